@@ -31,8 +31,8 @@ pub use admin::{Order, ReloadReport, ReloadResult};
 pub use compat::{auth, plugin_host};
 pub use node::reload::is_taken;
 pub use node::{LocalAddrs, Node, StartError};
-pub use policy::passage::Step;
 pub use policy::simulate::{SimulatedRequest, Simulator, Verdict, check_policy_files};
+pub use policy::state::Step;
 #[cfg(fuzzing)]
 pub use proxy::fuzz;
 pub use runtime::workers::Workers;

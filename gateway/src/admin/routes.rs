@@ -165,7 +165,7 @@ fn local(path: &str, state: &State) -> Option<AdminResponse> {
         "/status/upstream/health" => json(&view::ejected(&state.registry)),
         "/status/proxy/endpoints" => json(&view::endpoint_addresses(&state.registry)),
         "/status/revocations" => super::revocations::list(state),
-        "/status/claims" => json(&state.claims.local.status()),
+        "/status/claims" => json(&state.reservations.local.status()),
         "/status/certificates" => json(&state.proxy_certificates.status()),
         "/status/plugins" => json(&state.plugins.status()),
         "/status/gossip/nodes" => json(&view::gossip_nodes(state)),

@@ -17,7 +17,7 @@ use crate::metrics::Metrics;
 use crate::plugins::Plugins;
 use crate::proxy::Explainer;
 use crate::replicated::certificates::Certificates;
-use crate::replicated::claims::ClaimReplicator;
+use crate::replicated::reservations::ReservationReplicator;
 use crate::replicated::revocation::Replicator;
 use crate::route::{Links, Registry};
 use crate::runtime::phase::Lifecycle;
@@ -51,7 +51,7 @@ pub(crate) struct State {
     /// The revoked tokens.
     pub(crate) revocations: Arc<Replicator>,
     /// The custom domains and public ports.
-    pub(crate) claims: Arc<ClaimReplicator>,
+    pub(crate) reservations: Arc<ReservationReplicator>,
     /// Whether peer links are encrypted and authenticated with the cluster secret, as forwarded commands require.
     pub(crate) links_authenticated: bool,
     /// Reports stalled threads.

@@ -15,7 +15,7 @@ use super::{client_hello, h1, h2, raw};
 use crate::config::TlsMode;
 use crate::downstream::conn;
 use crate::proxy::snapshot::Snapshot;
-use crate::replicated::claims::Claims;
+use crate::replicated::reservations::Reservations;
 use crate::runtime::phase::Phase;
 use crate::runtime::tls::Acceptor;
 use crate::upstream::AgentHandoff;
@@ -27,7 +27,7 @@ pub(super) struct App {
     pub(super) tls: Acceptor,
     /// The same certificates without ALPN, for protocols other than HTTP.
     pub(super) raw_tls: Acceptor,
-    pub(super) claims: Arc<Claims>,
+    pub(super) reservations: Arc<Reservations>,
     pub(super) agents: AgentHandoff,
     pub(super) stopping: ShutdownWatch,
     pub(super) phase: watch::Receiver<Phase>,
@@ -38,7 +38,7 @@ impl App {
     /// Serves a connection to the proxy port.
     pub(super) async fn serve(&self, accepted: AcceptedConnection) {
         let Some((mut accepted, mut limits)) = self.prepare(accepted).await else { return };
-        if self.snapshot.load().agent_host.is_some() || self.claims.table().has_tls_hosts() {
+        if self.snapshot.load().agent_host.is_some() || self.reservations.table().has_tls_hosts() {
             let Some(http) = Box::pin(self.dispatch_by_name(accepted, &mut limits)).await else { return };
             accepted = http;
         }
@@ -104,7 +104,8 @@ impl App {
             self.agents.adopt(accepted, self.raw_tls.clone());
             return None;
         }
-        let claim = self.claims.table().tls_endpoint(name).map(|(endpoint, mode)| (endpoint.clone(), mode));
+        let claim =
+            self.reservations.table().tls_endpoint(name).map(|(endpoint, mode)| (endpoint.clone(), mode));
         let limits = ConnLimits { http: false, ..*limits };
         let (endpoint, conn) = match claim {
             Some((endpoint, TlsMode::Passthrough)) => (endpoint, Conn::open(accepted, None, limits).await?),

@@ -18,7 +18,7 @@ use super::worker_balance::WorkerLoads;
 use crate::metrics::Metrics;
 use crate::proxy::rules::Rules;
 use crate::proxy::snapshot::{Parts, PreparedConfig, SharedSnapshot};
-use crate::replicated::claims::Claims;
+use crate::replicated::reservations::Reservations;
 use crate::route::Router;
 use crate::runtime::phase::Phase;
 use crate::runtime::tls::Acceptor;
@@ -30,7 +30,7 @@ pub(crate) struct ProxyParts {
     pub(crate) tls: Acceptor,
     /// The same certificates without ALPN.
     pub(crate) raw_tls: Acceptor,
-    pub(crate) claims: Arc<Claims>,
+    pub(crate) reservations: Arc<Reservations>,
     pub(crate) agents: AgentHandoff,
     pub(crate) router: Arc<Router>,
     /// Routing rules, shared with the explainer.
@@ -74,11 +74,11 @@ impl Proxy {
         parts: ProxyParts,
         workers: &Arc<Workers>,
     ) -> std::io::Result<Proxy> {
-        let ProxyParts { tls, raw_tls, claims, agents, router, rules, metrics, traces, phase } = parts;
+        let ProxyParts { tls, raw_tls, reservations, agents, router, rules, metrics, traces, phase } = parts;
         let (close_websockets, abort_requests) = (CancellationToken::new(), CancellationToken::new());
         let parts = Parts {
             rules,
-            claims: claims.clone(),
+            reservations: reservations.clone(),
             router,
             metrics,
             traces,
@@ -97,7 +97,7 @@ impl Proxy {
             close_idle: close_idle.child_token(),
             tls: tls.clone(),
             raw_tls: raw_tls.clone(),
-            claims: claims.clone(),
+            reservations: reservations.clone(),
             agents: agents.clone(),
             stopping: stopping.clone(),
             phase: parts.phase.clone(),
@@ -106,7 +106,7 @@ impl Proxy {
         let apps: Arc<[Arc<App>]> = workers.all().map(app).map(Arc::new).collect();
         let public_ports = PublicPorts::start(
             shared.config(),
-            &claims,
+            &reservations,
             apps.clone(),
             loads.clone(),
             workers.clone(),

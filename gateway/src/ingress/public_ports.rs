@@ -23,7 +23,7 @@ use super::worker_balance::WorkerLoads;
 use crate::config::{ProxyConfig, PublicPortsConfig};
 use crate::downstream::udp_socket;
 use crate::metrics::Metrics;
-use crate::replicated::claims::{ClaimTable, Claims, PublicPort};
+use crate::replicated::reservations::{PublicPort, ReservationTable, Reservations};
 use crate::runtime::workers::{self, Workers};
 
 /// Delay before another attempt to bind a port that is in use.
@@ -93,7 +93,7 @@ impl PublicPorts {
     /// Opens the ports of the configuration file, and follows the claims until [`PublicPorts::close`].
     pub(super) fn start(
         config: &ProxyConfig,
-        claims: &Claims,
+        reservations: &Reservations,
         apps: Arc<[Arc<App>]>,
         loads: Arc<WorkerLoads>,
         workers: Arc<Workers>,
@@ -115,12 +115,12 @@ impl PublicPorts {
             changed: Notify::new(),
         };
         let ports = Arc::new(ports);
-        let mut table = claims.subscribe();
+        let mut table = reservations.subscribe();
         if let Some(error) = ports.reconcile(&table.borrow_and_update()) {
             return Err(error);
         }
         let probed = Arc::downgrade(&ports);
-        claims
+        reservations
             .set_port_probe(Box::new(move |port| probed.upgrade().map_or(Ok(()), |ports| ports.probe(port))));
         let this = ports.clone();
         tokio::spawn(async move {
@@ -172,7 +172,7 @@ impl PublicPorts {
     }
 
     /// Returns the error of a port that could not be opened.
-    fn reconcile(&self, table: &ClaimTable) -> Option<io::Error> {
+    fn reconcile(&self, table: &ReservationTable) -> Option<io::Error> {
         let state = &mut *self.state.lock();
         if state.is_closed {
             return None;

@@ -31,8 +31,8 @@ use crate::metrics::Metrics;
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::proxy::Rules;
 use crate::replicated::certificates::{CertificateParts, PreparedCertificates};
-use crate::replicated::claims::ClaimReplicator;
-use crate::replicated::claims::Claims;
+use crate::replicated::reservations::ReservationReplicator;
+use crate::replicated::reservations::Reservations;
 use crate::replicated::revocation::{Replicator, Revocations};
 use crate::route::Router;
 use crate::runtime::data_dir::DataDir;
@@ -108,9 +108,19 @@ impl Node {
         let rules = Rules::new(&config.proxy, &metrics, plugins.clone(), routing.router.clone(), policy_set);
         let rules = Arc::new(ArcSwap::from_pointee(rules));
         let events = Events::new(cluster.table().local_id(), webhooks, &metrics.registry());
-        let claims = Claims::new(&config.proxy);
-        let shared =
-            Shared { routing, plugins, metrics, rules, link_auth, settings, workers, traces, events, claims };
+        let reservations = Reservations::new(&config.proxy);
+        let shared = Shared {
+            routing,
+            plugins,
+            metrics,
+            rules,
+            link_auth,
+            settings,
+            workers,
+            traces,
+            events,
+            reservations,
+        };
         let background = shared.spawn_background(&tls, &guards);
         let replicator = Arc::new(Replicator {
             local: revocations.clone(),
@@ -119,15 +129,18 @@ impl Node {
             links_authenticated: key.is_some(),
         });
         background.spawn(replicator.clone().run(background.stop.clone()));
-        let claims =
-            ClaimReplicator::new(shared.claims.clone(), cluster.table(), shared.routing.links.clone());
-        background.spawn(claims.clone().run(background.stop.clone()));
+        let reservations = ReservationReplicator::new(
+            shared.reservations.clone(),
+            cluster.table(),
+            shared.routing.links.clone(),
+        );
+        background.spawn(reservations.clone().run(background.stop.clone()));
         if let Some(listener) = &sockets.redirect {
             let addr = listener.local_addr()?;
             info!(redirect.addr = %addr, "redirecting to HTTPS");
         }
         let certificate_parts = CertificateParts {
-            claims: shared.claims.clone(),
+            reservations: shared.reservations.clone(),
             table: cluster.table(),
             links: shared.routing.links.clone(),
             events: shared.events.clone(),
@@ -152,7 +165,7 @@ impl Node {
             lifecycle: lifecycle.clone(),
             tunnels: tunnels.clone(),
             revocations: replicator,
-            claims,
+            reservations,
             links_authenticated: key.is_some(),
             watchdog,
             hosts,
@@ -178,7 +191,7 @@ impl Node {
             tls: Acceptor::new(tls.upstream.as_ref())?,
             tunnels,
             revocations,
-            claims: shared.claims.clone(),
+            reservations: shared.reservations.clone(),
             rebalance: config.upstream.rebalance.clone(),
             workers: shared.workers.clone(),
             per_tenant: config.cluster.max_endpoints_per_tenant(),
@@ -231,7 +244,7 @@ impl Node {
         self.router.joined();
         tokio::join!(
             self.admin.revocations.catch_up(),
-            self.admin.claims.catch_up(),
+            self.admin.reservations.catch_up(),
             self.admin.proxy_certificates.catch_up()
         );
         Ok(joined)
@@ -277,7 +290,7 @@ impl Node {
         self.parts.upstream.reload(reload::admission(&config, &guards));
         self.policies.activate(policy_set);
         self.parts.proxy.reload(proxy_config);
-        self.admin.claims.local.reload(&config.proxy);
+        self.admin.reservations.local.reload(&config.proxy);
         self.admin.events.reload(webhooks);
         self.admin.proxy_certificates.reload(&config.proxy);
         self.admin.auth.store(guards.operators.clone());

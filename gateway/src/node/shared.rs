@@ -20,7 +20,7 @@ use crate::node::reload::Guards;
 use crate::peer::{self, Connector, Dialer, PeerParts, PeerPort};
 use crate::plugins::Plugins;
 use crate::proxy::{Explainer, PreparedConfig, Rules};
-use crate::replicated::claims::Claims;
+use crate::replicated::reservations::Reservations;
 use crate::route::target::Targets;
 use crate::route::{Links, Registry, Router};
 use crate::runtime::phase::Phase;
@@ -63,7 +63,7 @@ pub(super) struct Shared {
     pub(super) workers: Arc<Workers>,
     pub(super) traces: Traces,
     pub(super) events: Events,
-    pub(super) claims: Arc<Claims>,
+    pub(super) reservations: Arc<Reservations>,
 }
 
 impl Shared {
@@ -107,7 +107,7 @@ impl Shared {
     pub(super) fn explainer(&self, phase: watch::Receiver<Phase>) -> Explainer {
         Explainer {
             rules: self.rules.clone(),
-            claims: self.claims.clone(),
+            reservations: self.reservations.clone(),
             router: self.routing.router.clone(),
             table: self.routing.table.clone(),
             phase,
@@ -140,7 +140,7 @@ impl Shared {
                     }
                     let internal = peer::sync::respond(&method, &path, query, &state.table)
                         .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels))
-                        .or_else(|| state.claims.handle_peer_request(&method, &path, query));
+                        .or_else(|| state.reservations.handle_peer_request(&method, &path, query));
                     match internal {
                         Some(response) => response,
                         None => admin::handle_peer_request(&method, &path, query, &state).await,
@@ -184,7 +184,7 @@ impl Shared {
         let parts = ProxyParts {
             tls: Acceptor::http(tls.proxy.as_ref())?,
             raw_tls: Acceptor::new(tls.proxy.as_ref())?,
-            claims: self.claims.clone(),
+            reservations: self.reservations.clone(),
             agents: upstream.handoff(),
             router: self.routing.router.clone(),
             rules: self.rules.clone(),

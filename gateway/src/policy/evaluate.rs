@@ -10,11 +10,11 @@ use smol_str::ToSmolStr as _;
 use super::auth::request::FORWARDED_PREFIX;
 use super::entry::Entry;
 use super::limit::rate::{RateDecision, RateSubject};
-use super::passage::{Passage, Visit};
 use super::request::{PolicyRequest, Stop};
 use super::route::{Action, Route};
 use super::rule::{Decision, Rule};
 use super::set::PolicySet;
+use super::state::{PolicyState, Visit};
 use crate::downstream::head::{edit_headers, set_target};
 use crate::error::Failure;
 use crate::matcher::path;
@@ -31,13 +31,13 @@ pub(crate) enum Origin {
 pub(crate) struct Evaluation<'a, 'r> {
     pub(crate) set: &'a PolicySet,
     pub(crate) request: &'a mut PolicyRequest<'r>,
-    pub(crate) passage: &'a mut Passage,
+    pub(crate) state: &'a mut PolicyState,
 }
 
 /// An entry that matches the current endpoint.
 struct Matched<'a> {
     entry: &'a Arc<Entry>,
-    /// Its index in [`Passage::visits`].
+    /// Its index in [`PolicyState::visits`].
     visit: usize,
     /// The first of its routes that matches the request, with its index.
     route: Option<(usize, &'a Route)>,
@@ -45,7 +45,7 @@ struct Matched<'a> {
 
 impl<'a> Evaluation<'a, '_> {
     /// Checks the request and follows its routes. Returns the final destination, which may be served only if
-    /// [`Passage::is_permitted`] is then set.
+    /// [`PolicyState::is_permitted`] is then set.
     pub(crate) async fn run(
         &mut self,
         mut destination: Destination,
@@ -57,32 +57,32 @@ impl<'a> Evaluation<'a, '_> {
             if let Some(rule) = hidden {
                 self.record(rule, Decision::Denied);
                 let failure =
-                    if self.passage.is_permitted { Failure::EndpointUnknown } else { Failure::NotPermitted };
+                    if self.state.is_permitted { Failure::EndpointUnknown } else { Failure::NotPermitted };
                 return Err(failure.into());
             }
             let Some((visit, index, route)) = next else { break };
-            self.passage.visits[visit].routes_taken.push(index);
+            self.state.visits[visit].routes_taken.push(index);
             (destination, origin) = (self.forward(route, destination)?, Origin::Route);
         }
-        if self.passage.visits.iter().any(|visit| visit.entry.any_of.is_some()) {
-            edit_headers(self.request.head, |headers| self.passage.write_identity(headers));
+        if self.state.visits.iter().any(|visit| visit.entry.any_of.is_some()) {
+            edit_headers(self.request.head, |headers| self.state.write_identity(headers));
         }
         let head = &self.request.head;
-        self.passage.checked = Some((destination.endpoint.clone(), head.method.clone(), head.uri.clone()));
+        self.state.checked = Some((destination.endpoint.clone(), head.method.clone(), head.uri.clone()));
         Ok(destination)
     }
 
     /// Whether a plugin's fallback endpoint would serve this request as it is. If so, its policy is queued for
-    /// [`Passage::enter_fallback`].
+    /// [`PolicyState::enter_fallback`].
     pub(crate) async fn allows_fallback(&mut self, destination: &Destination) -> bool {
         // Separate, so that the fallback's policy does not affect a request that never gets there.
-        let mut passage = self.passage.for_fallback();
-        let mut evaluation = Evaluation { set: self.set, request: self.request, passage: &mut passage };
+        let mut state = self.state.for_fallback();
+        let mut evaluation = Evaluation { set: self.set, request: self.request, state: &mut state };
         let Ok((matched, _)) = evaluation.admit(destination, Origin::Plugin).await else { return false };
-        let is_allowed = matches!(evaluation.route(&matched), Ok(None)) && passage.is_permitted;
-        self.passage.consumed.append(&mut passage.consumed);
+        let is_allowed = matches!(evaluation.route(&matched), Ok(None)) && state.is_permitted;
+        self.state.consumed.append(&mut state.consumed);
         if is_allowed {
-            self.passage.fallbacks.push_back(passage);
+            self.state.fallbacks.push_back(state);
         }
         is_allowed
     }
@@ -100,8 +100,8 @@ impl<'a> Evaluation<'a, '_> {
             // Only the wider entries hold rules that an unknown endpoint would meet.
             entries = entries.into_iter().take_while(|entry| entry.internal.is_none()).collect();
         }
-        if self.passage.cors.is_none() {
-            self.passage.cors =
+        if self.state.cors.is_none() {
+            self.state.cors =
                 entries.iter().rfind(|entry| entry.cors.is_some()).map(|entry| Arc::clone(entry));
         }
         let mut matched: Vec<_> =
@@ -118,16 +118,16 @@ impl<'a> Evaluation<'a, '_> {
         let inherits = match origin {
             Origin::Client => false,
             Origin::Route => {
-                internal.is_some() || self.passage.via.last() == Some(&destination.endpoint.to_smolstr())
+                internal.is_some() || self.state.via.last() == Some(&destination.endpoint.to_smolstr())
             }
             Origin::Plugin => {
                 let stays = self
-                    .passage
+                    .state
                     .checked
                     .as_ref()
                     .is_some_and(|(endpoint, ..)| *endpoint == destination.endpoint);
                 internal.is_some()
-                    && (self.passage.by_policy && is_same_tenant || self.passage.is_permitted && stays)
+                    && (self.state.by_policy && is_same_tenant || self.state.is_permitted && stays)
             }
         };
         self.authenticate(&matched, destination, origin, inherits).await?;
@@ -136,7 +136,7 @@ impl<'a> Evaluation<'a, '_> {
     }
 
     fn visit(&mut self, entry: &'a Arc<Entry>, endpoint: &EndpointKey) -> Matched<'a> {
-        let visits = &mut self.passage.visits;
+        let visits = &mut self.state.visits;
         let visit = visits.iter().position(|visit| Arc::ptr_eq(&visit.entry, entry)).unwrap_or_else(|| {
             visits.push(Visit {
                 entry: entry.clone(),
@@ -144,7 +144,7 @@ impl<'a> Evaluation<'a, '_> {
                 is_counted: false,
                 routes_taken: Vec::new(),
             });
-            self.passage
+            self.state
                 .throttles
                 .extend(entry.bandwidth.as_ref().map(|(_, bandwidth)| bandwidth.of(endpoint)));
             visits.len() - 1
@@ -157,9 +157,9 @@ impl<'a> Evaluation<'a, '_> {
             let Some((rule, networks)) = list else { continue };
             match self.request.client {
                 Some(client) if networks.contains(client) == must_contain => {
-                    self.passage.trace(rule, "allowed")
+                    self.state.trace(rule, "allowed")
                 }
-                None if self.request.assumed.is_some() => self.passage.trace(rule, "skipped"),
+                None if self.request.assumed.is_some() => self.state.trace(rule, "skipped"),
                 _ => self.violate(rule, entry.enforces_access, Failure::AccessDenied.into())?,
             }
         }
@@ -177,15 +177,15 @@ impl<'a> Evaluation<'a, '_> {
             else {
                 continue;
             };
-            if std::mem::replace(&mut self.passage.visits[*visit].is_counted, true) {
+            if std::mem::replace(&mut self.state.visits[*visit].is_counted, true) {
                 continue;
             }
             if self.request.assumed.is_some() {
-                self.passage.trace(&limit.rule, "skipped");
+                self.state.trace(&limit.rule, "skipped");
                 continue;
             }
             let PolicyRequest { head, client, token, .. } = &*self.request;
-            let user = self.passage.user().or_else(|| token.claims?.get("sub")?.as_str());
+            let user = self.state.user().or_else(|| token.claims?.get("sub")?.as_str());
             match limit
                 .limiter
                 .check(RateSubject { endpoint, client: *client, user, headers: &head.headers })
@@ -194,9 +194,7 @@ impl<'a> Evaluation<'a, '_> {
                 RateDecision::Allowed => {}
                 RateDecision::Limited { retry_after } => {
                     let seconds = HeaderValue::from((retry_after.as_secs_f64().ceil() as u64).max(1));
-                    self.passage
-                        .error_headers
-                        .extend(limit.enforce.then_some((header::RETRY_AFTER, seconds)));
+                    self.state.error_headers.extend(limit.enforce.then_some((header::RETRY_AFTER, seconds)));
                     self.violate(&limit.rule, limit.enforce, Failure::RateLimited.into())?;
                 }
                 RateDecision::StoreUnavailable => {
@@ -208,12 +206,12 @@ impl<'a> Evaluation<'a, '_> {
     }
 
     fn preflight(&mut self) -> Result<(), Stop> {
-        let (head, Some(entry)) = (&self.request.head, self.passage.cors.clone()) else { return Ok(()) };
+        let (head, Some(entry)) = (&self.request.head, self.state.cors.clone()) else { return Ok(()) };
         let Some((rule, cors)) = &entry.cors else { return Ok(()) };
         let Some(response) = cors.preflight(&head.method, &head.headers) else { return Ok(()) };
         self.record(rule, if response.status().is_success() { Decision::Allowed } else { Decision::Denied });
         // The response is complete.
-        self.passage.cors = None;
+        self.state.cors = None;
         Err(Stop::Respond(Box::new(response)))
     }
 
@@ -226,7 +224,7 @@ impl<'a> Evaluation<'a, '_> {
         let head = &self.request.head;
         let segments = path::segments(head.uri.path()).ok_or(Failure::AmbiguousPath)?;
         for matched in matched {
-            let taken = &self.passage.visits[matched.visit].routes_taken;
+            let taken = &self.state.visits[matched.visit].routes_taken;
             let entry = matched.entry;
             let routes = move || entry.routes.iter().enumerate().filter(move |(i, _)| !taken.contains(i));
             matched.route = routes().find(|(_, route)| route.matches(&head.method, &segments));
@@ -250,7 +248,7 @@ impl<'a> Evaluation<'a, '_> {
     ) -> Result<(), Stop> {
         let mut replaces_default = false;
         for Matched { entry, visit, route } in matched {
-            let state = &self.passage.visits[*visit];
+            let state = &self.state.visits[*visit];
             // A public route that forwards within its own entry, as `strip_prefix` alone does, stays public.
             let was_public = origin == Origin::Route
                 && route.is_none()
@@ -264,21 +262,21 @@ impl<'a> Evaluation<'a, '_> {
                 Ok(((rule, method), identity)) => {
                     self.record(rule, Decision::Allowed);
                     // A token is valid for some endpoints only, so it is checked at each.
-                    self.passage.visits[*visit].is_authenticated = method.name() != "token";
-                    self.passage.admit(method.name(), identity);
+                    self.state.visits[*visit].is_authenticated = method.name() != "token";
+                    self.state.admit(method.name(), identity);
                 }
                 Err(mut denial) => {
                     let challenges = denial.challenges.drain(..).filter(|_| entry.enforces_access);
-                    self.passage
+                    self.state
                         .error_headers
                         .extend(challenges.map(|value| (header::WWW_AUTHENTICATE, value)));
-                    self.passage.response_headers.append(&mut denial.response_headers);
+                    self.state.response_headers.append(&mut denial.response_headers);
                     self.violate(&any_of.rule, entry.enforces_access, denial.into_stop())?;
                 }
             }
         }
-        self.passage.by_policy |= replaces_default;
-        self.passage.is_permitted = replaces_default || inherits || {
+        self.state.by_policy |= replaces_default;
+        self.state.is_permitted = replaces_default || inherits || {
             self.request.token.status.map_err(Failure::Denied)?;
             // Not an error yet: a plugin may reroute to an endpoint that the token permits.
             destination.all_permitted(self.request.token.permits)
@@ -293,7 +291,7 @@ impl<'a> Evaluation<'a, '_> {
         for (visit, (index, route)) in
             matched.iter().filter_map(|matched| Some((matched.visit, matched.route?)))
         {
-            if !self.passage.is_permitted && !matches!(route.action, Action::Serve) {
+            if !self.state.is_permitted && !matches!(route.action, Action::Serve) {
                 return Err(Failure::NotPermitted.into());
             }
             if let Some(response) = route.response(&self.request.head.uri) {
@@ -306,7 +304,7 @@ impl<'a> Evaluation<'a, '_> {
             match route.action {
                 Action::Forward { .. } => forward = Some((visit, index, route)),
                 _ if route.public => self.record(&route.rule, Decision::Allowed),
-                _ => self.passage.trace(&route.rule, "allowed"),
+                _ => self.state.trace(&route.rule, "allowed"),
             }
         }
         Ok(forward)
@@ -322,7 +320,7 @@ impl<'a> Evaluation<'a, '_> {
             set_target(head, rest.try_into().map_err(|_| Failure::BadRequest)?)?;
             head.insert_header(FORWARDED_PREFIX, &self.request.stripped).map_err(|_| Failure::BadRequest)?;
         }
-        self.passage.via.push(from.endpoint.to_smolstr());
+        self.state.via.push(from.endpoint.to_smolstr());
         let Some(name) = endpoint else { return Ok(from) };
         let target =
             EndpointKey::within(from.endpoint.tenant.as_ref(), name).map_err(|_| Failure::InvalidEndpoint)?;
@@ -342,6 +340,6 @@ impl<'a> Evaluation<'a, '_> {
         if self.request.assumed.is_none() {
             rule.count(decision, &self.set.decisions);
         }
-        self.passage.note(rule, decision);
+        self.state.note(rule, decision);
     }
 }

@@ -16,7 +16,7 @@ use super::entry::Entry;
 use crate::config::{ProxyConfig, TrustedProxies};
 use crate::downstream::head::host::Domains;
 use crate::matcher::pattern::PatternMap;
-use crate::replicated::claims::ClaimTable;
+use crate::replicated::reservations::ReservationTable;
 use crate::route::Destination;
 
 pub(crate) struct PolicySet {
@@ -80,7 +80,7 @@ impl PolicyLoader {
             let logins =
                 Logins::new(&config.logins, self.session_key, previous.and_then(|set| set.logins.as_ref()));
             // Not the hosts that agents claim: their DNS records could lead a handover elsewhere.
-            let (domains, hosts) = (Domains::of(config), ClaimTable::configured(config));
+            let (domains, hosts) = (Domains::of(config), ReservationTable::configured(config));
             let logins = logins.map_err(|message| Invalid::new("proxy.logins", message))?;
             // Without domains, any host would pass. Logins with a `callback` need them.
             set.logins = Some(match config.domains.is_empty() {

@@ -12,13 +12,13 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::evaluate::{Evaluation, Origin};
-use super::passage::{Passage, Step};
 use super::request::{Assumed, PolicyRequest, Stop, Token};
 use super::set::{PolicyLoader, PolicySet};
+use super::state::{PolicyState, Step};
 use crate::config::ProxyConfig;
 use crate::downstream::head::host::{self, Domains};
 use crate::error::Failure;
-use crate::replicated::claims::ClaimTable;
+use crate::replicated::reservations::ReservationTable;
 use crate::route::{Destination, RequestedName, Router};
 
 /// The methods that [`SimulatedRequest::via`] can name.
@@ -105,7 +105,7 @@ impl Simulator {
     }
 
     fn endpoint(&self, named: Option<&str>, host: Option<&str>) -> Result<EndpointKey, String> {
-        let (domains, claims) = (Domains::of(&self.config), ClaimTable::configured(&self.config));
+        let (domains, claims) = (Domains::of(&self.config), ReservationTable::configured(&self.config));
         let claimed = host.and_then(|host| claims.host(host)).map(|claim| &claim.endpoint);
         let tenant = claimed.map_or_else(|| domains.tenant(host?), |endpoint| endpoint.tenant.as_ref());
         let name = match (named, claimed, host::find(&http::HeaderMap::new(), host, &domains)) {
@@ -165,21 +165,21 @@ pub(crate) fn run(
         router,
         assumed: Some(Assumed { via, claims }),
     };
-    let mut passage = Passage { steps: Some(Vec::new()), ..Passage::default() };
-    let mut evaluation = Evaluation { set, request: &mut request, passage: &mut passage };
+    let mut state = PolicyState { steps: Some(Vec::new()), ..PolicyState::default() };
+    let mut evaluation = Evaluation { set, request: &mut request, state: &mut state };
     let result =
         evaluation.run(destination, Origin::Client).now_or_never().unwrap_or(Err(Failure::Internal.into()));
     let result = result
-        .and_then(|found| if passage.is_permitted { Ok(found) } else { Err(Failure::NotPermitted.into()) });
+        .and_then(|found| if state.is_permitted { Ok(found) } else { Err(Failure::NotPermitted.into()) });
     let mut verdict = Verdict {
         allowed: result.is_ok(),
-        rule: passage.rule.map(|(rule, _)| rule.to_string()),
+        rule: state.rule.map(|(rule, _)| rule.to_string()),
         status: None,
         code: None,
         headers: BTreeMap::new(),
         endpoint: None,
         path: None,
-        steps: passage.steps.unwrap_or_default(),
+        steps: state.steps.unwrap_or_default(),
     };
     match &result {
         Ok(destination) => {

@@ -35,7 +35,7 @@ pub(crate) fn log(
     let request_id = request.headers.get(headers::REQUEST_ID);
     // A request that `enforce: false` let through is logged like the failure that it would have been.
     let is_dry_run =
-        ctx.passage.as_ref().is_some_and(|passage| matches!(passage.rule, Some((_, Decision::NotEnforced))));
+        ctx.state.as_ref().is_some_and(|state| matches!(state.rule, Some((_, Decision::NotEnforced))));
     if !log.wants(status, failure.is_some() || is_dry_run, request_id.map(|id| id.as_bytes())) {
         return;
     }
@@ -60,10 +60,10 @@ pub(crate) fn log(
         log.show(Field::Agent, || ctx.remote_agent.as_ref().and_then(|id| id.to_str().ok())).flatten();
     let plugin = log.show(Field::Plugin, || ctx.plugin.as_deref()).flatten();
     let plugin_fields = log.show(Field::PluginFields, || plugin_fields(ctx)).flatten();
-    let decision = ctx.passage.as_ref().and_then(|passage| passage.rule.as_ref());
+    let decision = ctx.state.as_ref().and_then(|state| state.rule.as_ref());
     let rule = log.show(Field::Rule, || decision.map(|(rule, _)| rule.as_str())).flatten();
     let enforced = rule.and(is_dry_run.then_some(false));
-    let user = log.show(Field::User, || ctx.passage.as_ref()?.user()).flatten();
+    let user = log.show(Field::User, || ctx.state.as_ref()?.user()).flatten();
     let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();
     let gone_s = log.show(Field::GoneS, || ctx.gone.map(|gone| gone.as_secs())).flatten();

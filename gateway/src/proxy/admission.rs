@@ -107,7 +107,8 @@ pub(super) async fn authenticate(
             Some(AdmittedRequest { tenant: endpoint.tenant.clone(), claims: None, consumed_header: None });
         return Ok(());
     }
-    let claimed = ctx.head.host().and_then(|host| Some(gateway.claims.table().host(host)?.endpoint.clone()));
+    let claimed =
+        ctx.head.host().and_then(|host| Some(gateway.reservations.table().host(host)?.endpoint.clone()));
     let tenant = match &claimed {
         Some(endpoint) => endpoint.tenant.as_ref(),
         None => ctx.head.host().and_then(|host| gateway.domains.tenant(host)),
@@ -178,9 +179,9 @@ pub(super) fn authorize(
 ) -> Result<(), Failure> {
     let identity = ctx.identity.take().ok_or(Failure::Internal)?;
     let destination = ctx.destination.take().ok_or(Failure::MissingEndpoint)?;
-    let is_permitted = match &ctx.passage {
+    let is_permitted = match &ctx.state {
         // The policy filter has checked the token wherever it applies, and has dropped fallbacks that are not permitted.
-        Some(passage) => passage.is_permitted && passage.covers(&destination.endpoint, session.req_header()),
+        Some(state) => state.is_permitted && state.covers(&destination.endpoint, session.req_header()),
         None => {
             let permits =
                 |destination: &Destination| destination.all_permitted(|endpoint| identity.permits(endpoint));

@@ -20,7 +20,7 @@ use crate::downstream::head::parse::{self, ParsedHead};
 use crate::error::Failure;
 use crate::metrics::{EndpointRequest, GaugeGuard};
 use crate::policy::limit::bandwidth::Throttle;
-use crate::policy::passage::Passage;
+use crate::policy::state::PolicyState;
 use crate::route::affinity::Key;
 use crate::route::dispatch::Attempts;
 use crate::route::limiter::Permit;
@@ -70,7 +70,7 @@ pub(crate) struct RequestContext {
     /// The endpoint of the request's custom domain, until it is resolved.
     pub(super) claimed: Option<EndpointKey>,
     /// Set if any policy is configured.
-    pub(super) passage: Option<Box<Passage>>,
+    pub(super) state: Option<Box<PolicyState>>,
     /// The destination so far, which a filter may replace. Present only during `request_filter`.
     pub(super) destination: Option<Destination>,
     pub(super) policy: PolicyId,
@@ -130,7 +130,7 @@ impl RequestContext {
             identity: None,
             token_error: None,
             claimed: None,
-            passage: None,
+            state: None,
             timeout: None,
             destination: None,
             policy: PolicyId::default(),
@@ -161,12 +161,12 @@ impl RequestContext {
 
     /// Whether a route forwarded the request after the plugins ran.
     pub(super) fn is_routed_after_plugins(&self) -> bool {
-        self.passage.as_ref().is_some_and(|passage| passage.is_routed_after_plugins)
+        self.state.as_ref().is_some_and(|state| state.is_routed_after_plugins)
     }
 
     /// The bandwidth limits of the request.
     pub(super) fn throttles(&self) -> &[Throttle] {
-        self.passage.as_ref().map_or(&[], |passage| &passage.throttles)
+        self.state.as_ref().map_or(&[], |state| &state.throttles)
     }
 
     /// The ID of the client's connection, once it has started NTLM or Negotiate authentication.

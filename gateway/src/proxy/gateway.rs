@@ -21,7 +21,7 @@ use crate::downstream::client::Client;
 use crate::downstream::head::host::Domains;
 use crate::metrics::Metrics;
 use crate::policy::set::PolicySet;
-use crate::replicated::claims::Claims;
+use crate::replicated::reservations::Reservations;
 use crate::route::Router;
 use crate::runtime::phase::Phase;
 
@@ -41,7 +41,7 @@ pub(crate) struct Gateway {
     pub(super) metrics: Arc<Metrics>,
     pub(super) auth: Arc<Guard>,
     pub(super) domains: Domains,
-    pub(super) claims: Arc<Claims>,
+    pub(super) reservations: Arc<Reservations>,
     pub(super) policies: Arc<Policies>,
     pub(super) policy_set: Arc<PolicySet>,
     pub(super) trusted_proxies: TrustedProxies,

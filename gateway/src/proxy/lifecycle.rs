@@ -109,8 +109,8 @@ impl ProxyHttp for Gateway {
             if ctx.head.protocol() == Protocol::Tcp {
                 ctx.client_info.set_real_ip(headers);
             }
-            if let Some(passage) = &ctx.passage {
-                passage.edit_request(headers);
+            if let Some(state) = &ctx.state {
+                state.edit_request(headers);
             }
         });
         Ok(())

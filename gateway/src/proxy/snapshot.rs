@@ -20,14 +20,14 @@ use super::rules::Rules;
 use crate::config::{ProxyConfig, TrustedProxies};
 use crate::metrics::Metrics;
 use crate::policy::set::PolicySet;
-use crate::replicated::claims::Claims;
+use crate::replicated::reservations::Reservations;
 use crate::route::Router;
 use crate::runtime::phase::Phase;
 
 /// Components that survive a reload.
 pub(crate) struct Parts {
     pub(crate) rules: Arc<ArcSwap<Rules>>,
-    pub(crate) claims: Arc<Claims>,
+    pub(crate) reservations: Arc<Reservations>,
     pub(crate) router: Arc<Router>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) traces: Traces,
@@ -97,7 +97,7 @@ impl SharedSnapshot {
             auth: self.auth.clone(),
             pages: self.pages.clone(),
             domains,
-            claims: parts.claims.clone(),
+            reservations: parts.reservations.clone(),
             policies,
             policy_set: self.rules.policy_set().clone(),
             // Already validated with the configuration.

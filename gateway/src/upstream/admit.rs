@@ -7,14 +7,14 @@ use piko_plugin_host::{Chain, ListenOutcome, Listener};
 use piko_wire::{EndpointKey, Protocol};
 
 use super::shared::Agent;
-use crate::replicated::claims::ClaimRequest;
+use crate::replicated::reservations::ReservationRequest;
 
 /// What a listener asks for.
 #[derive(Clone)]
 pub(super) struct Listen {
     pub(super) endpoint: EndpointKey,
     pub(super) protocol: Protocol,
-    pub(super) request: ClaimRequest,
+    pub(super) request: ReservationRequest,
 }
 
 /// `claims` are those of the agent's token, or of one that it does not hold yet.

@@ -7,7 +7,7 @@ use tracing::{debug, info};
 
 use super::admit::{self, Listen};
 use super::shared::{Agent, Shared};
-use crate::replicated::claims::Permissions;
+use crate::replicated::reservations::Permissions;
 
 /// An open listener, which the new token must permit.
 pub(super) struct Admitted {
@@ -66,7 +66,12 @@ async fn check(
             };
         }
         let permissions = Permissions { token: Some(&claims), plugin_allowed };
-        listen.request.authorize(&shared.options.claims.table(), &listen.endpoint, port, permissions)?;
+        listen.request.authorize(
+            &shared.options.reservations.table(),
+            &listen.endpoint,
+            port,
+            permissions,
+        )?;
     }
     Ok(claims)
 }

@@ -23,7 +23,7 @@ use crate::events::{Event, Events};
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
 use crate::proxy::Rules;
-use crate::replicated::claims::{Claims, Refusal};
+use crate::replicated::reservations::{Refusal, Reservations};
 use crate::replicated::revocation::Revocations;
 use crate::route::registry::Registry;
 use crate::route::target::{Kind, Targets, agent_key};
@@ -45,7 +45,7 @@ pub(crate) struct UpstreamOptions {
     /// The revoked tokens, whose tunnels close.
     pub(crate) revocations: Arc<Revocations>,
     /// The custom domains and public ports.
-    pub(crate) claims: Arc<Claims>,
+    pub(crate) reservations: Arc<Reservations>,
     /// Rebalancing settings.
     pub rebalance: RebalanceConfig,
     /// The workers that tunnels are assigned to.

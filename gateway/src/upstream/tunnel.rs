@@ -25,7 +25,7 @@ use super::shared::{Agent, Shared};
 use super::timer::sleep;
 use super::tunnels::Entry;
 use crate::config::Public;
-use crate::replicated::claims::{ClaimRequest, Lease, Permissions, Refusal};
+use crate::replicated::reservations::{Lease, Permissions, Refusal, ReservationRequest};
 use crate::route::listener_guard::ListenerGuard;
 use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::Target;
@@ -100,7 +100,7 @@ struct Listeners<'a> {
 }
 
 struct Claimed {
-    request: ClaimRequest,
+    request: ReservationRequest,
     lease: Option<Lease>,
     plugin_allowed: bool,
 }
@@ -181,7 +181,8 @@ impl Listeners<'_> {
             }
             Message::Listen { id, endpoint, protocol, policy, priority, hosts, port, previous_port, udp } => {
                 let endpoint = EndpointKey { tenant: self.agent.admitted.tenant.clone(), endpoint };
-                let request = ClaimRequest { hosts, port, previous_port, udp, ..ClaimRequest::default() };
+                let request =
+                    ReservationRequest { hosts, port, previous_port, udp, ..ReservationRequest::default() };
                 let reply = match request.checked(&endpoint, protocol) {
                     Ok(request) => {
                         let listen = Listen { endpoint, protocol, request };
@@ -333,7 +334,7 @@ impl Listeners<'_> {
     fn claim(
         &self,
         endpoint: &EndpointKey,
-        request: &ClaimRequest,
+        request: &ReservationRequest,
         plugin_allowed: bool,
     ) -> Result<Option<Lease>, Refusal> {
         if request.is_empty() {
@@ -341,7 +342,7 @@ impl Listeners<'_> {
         }
         let token = self.agent.admitted.claims();
         let permissions = Permissions { token: token.as_deref(), plugin_allowed };
-        let lease = self.shared.options.claims.acquire(endpoint, request, permissions);
+        let lease = self.shared.options.reservations.acquire(endpoint, request, permissions);
         if let Err((code, reason)) = &lease {
             info!(%endpoint, agent.addr = %self.agent.addr, code, reason, "claim refused");
         }

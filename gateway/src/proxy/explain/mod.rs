@@ -19,7 +19,7 @@ use crate::policy::set::PolicySummary;
 use crate::policy::simulate::{self, SimulatedRequest};
 use crate::proxy::filter::Report;
 use crate::proxy::rules::Rules;
-use crate::replicated::claims::Claims;
+use crate::replicated::reservations::Reservations;
 use crate::route::state::CandidateState;
 use crate::route::{Destination, RequestedName, Router};
 use crate::runtime::phase::Phase;
@@ -37,7 +37,7 @@ struct ExplainRequest<'q> {
 /// Explains requests using this node's rules and routing state.
 pub(crate) struct Explainer {
     pub(crate) rules: Arc<ArcSwap<Rules>>,
-    pub(crate) claims: Arc<Claims>,
+    pub(crate) reservations: Arc<Reservations>,
     pub(crate) router: Arc<Router>,
     pub(crate) table: Arc<Table>,
     pub(crate) phase: watch::Receiver<Phase>,
@@ -52,8 +52,8 @@ impl Explainer {
     ) -> Result<Explanation, String> {
         let endpoint = endpoint.or(request.named_endpoint());
         let name = endpoint.filter(|_| request.tcp).or(request.host.as_deref());
-        let claims = self.claims.table();
-        let server_name = name.filter(|name| claims.tls_endpoint(name).is_some());
+        let reservations = self.reservations.table();
+        let server_name = name.filter(|name| reservations.tls_endpoint(name).is_some());
         let by_server_name = server_name.map(|name| SimulatedRequest {
             tcp: true,
             host: Some(name.to_owned()),
@@ -85,7 +85,7 @@ impl Explainer {
                 "this node is not ready (starting, drained or shutting down), so load balancers skip it";
             explanation.notes.push(note.to_owned());
         }
-        if let Some(claim) = name.and_then(|name| claims.host(name)).filter(|claim| claim.is_reserved) {
+        if let Some(claim) = name.and_then(|name| reservations.host(name)).filter(|claim| claim.is_reserved) {
             let note = format!("the host is reserved for {}, but no listener claims it now", claim.endpoint);
             explanation.notes.push(note);
         }
@@ -145,7 +145,7 @@ impl Explainer {
     fn find(&self, query: ExplainRequest<'_>) -> (String, Option<TenantId>, Result<Destination, Failure>) {
         let ExplainRequest { endpoint, host, .. } = query;
         let rules = self.rules.load();
-        let claimed = host.and_then(|host| Some(self.claims.table().host(host)?.endpoint.clone()));
+        let claimed = host.and_then(|host| Some(self.reservations.table().host(host)?.endpoint.clone()));
         if let (Some(EndpointKey { tenant, endpoint: id }), Some(host), None) = (&claimed, host, endpoint) {
             let found = self.router.resolve(tenant, &RequestedName::Exact(id.clone()));
             return (format!("the host {host} is a custom domain of {id}"), tenant.clone(), found);

@@ -86,16 +86,16 @@ impl PolicyFilter {
         };
         // For the access log of a request that is denied.
         ctx.endpoint = Some(destination.endpoint.clone());
-        let passage = ctx.passage.get_or_insert_default();
-        let mut evaluation = Evaluation { set: &self.set, request: &mut request, passage };
+        let state = ctx.state.get_or_insert_default();
+        let mut evaluation = Evaluation { set: &self.set, request: &mut request, state };
         if self.stage == Stage::BeforePlugins {
             destination = evaluation.run(destination, Origin::Client).await?;
-        } else if !evaluation.passage.covers(&destination.endpoint, evaluation.request.head) {
-            let routed = evaluation.passage.via.len();
+        } else if !evaluation.state.covers(&destination.endpoint, evaluation.request.head) {
+            let routed = evaluation.state.via.len();
             destination = Box::pin(evaluation.run(destination, Origin::Plugin)).await?;
-            let via = &evaluation.passage.via[routed..];
+            let via = &evaluation.state.via[routed..];
             if self.stage == Stage::AfterPlugins {
-                evaluation.passage.is_routed_after_plugins = !via.is_empty();
+                evaluation.state.is_routed_after_plugins = !via.is_empty();
             } else if let Some(plugins) = ctx.plugins.as_ref().filter(|_| !via.is_empty()) {
                 // Plugins get no third turn.
                 let target = destination.endpoint.to_smolstr();
@@ -105,7 +105,7 @@ impl PolicyFilter {
             }
         }
         if let Some(fallbacks) = &mut ctx.fallbacks {
-            evaluation.passage.fallbacks.clear();
+            evaluation.state.fallbacks.clear();
             for fallback in std::mem::take(&mut fallbacks.destinations) {
                 if Box::pin(evaluation.allows_fallback(&fallback)).await {
                     fallbacks.destinations.push_back(fallback);
@@ -113,11 +113,11 @@ impl PolicyFilter {
             }
         }
         ctx.destination = Some(destination);
-        if let (Some((rule, max)), Framing::Length(length)) = (passage.max_body(), ctx.head.body)
+        if let (Some((rule, max)), Framing::Length(length)) = (state.max_body(), ctx.head.body)
             && length > *max
         {
             rule.count(Decision::Denied, &self.set.decisions);
-            passage.rule = Some((rule.name.clone(), Decision::Denied));
+            state.rule = Some((rule.name.clone(), Decision::Denied));
             return Err(Failure::BodyTooLarge.into());
         }
         Ok(())
@@ -140,10 +140,10 @@ impl PolicyFilter {
         if self.stage == Stage::AfterTargetPlugins && !ctx.is_routed_after_plugins() {
             return true;
         }
-        let (Some(passage), Some(destination)) = (&ctx.passage, &ctx.destination) else { return false };
+        let (Some(state), Some(destination)) = (&ctx.state, &ctx.destination) else { return false };
         ctx.fallbacks.is_none()
             && ctx.request_body.is_none()
-            && passage.covers(&destination.endpoint, session.req_header())
+            && state.covers(&destination.endpoint, session.req_header())
     }
 
     fn edit_response(
@@ -152,9 +152,9 @@ impl PolicyFilter {
         response: &mut ResponseHeader,
         ctx: &RequestContext,
     ) -> Result<()> {
-        match &ctx.passage {
-            Some(passage) if self.stage == Stage::BeforePlugins => {
-                passage.edit_response(&session.req_header().headers, response)
+        match &ctx.state {
+            Some(state) if self.stage == Stage::BeforePlugins => {
+                state.edit_response(&session.req_header().headers, response)
             }
             _ => Ok(()),
         }

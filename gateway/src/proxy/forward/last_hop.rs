@@ -31,14 +31,14 @@ pub(super) async fn admit(
             Ok(None) => return Ok(true),
             Ok(Some(identity)) => {
                 identity.write("login", headers);
-                ctx.passage.get_or_insert_default().admit("login", identity);
+                ctx.state.get_or_insert_default().admit("login", identity);
                 return Ok(true);
             }
             Err(denial) => denial,
         };
-    let passage = ctx.passage.get_or_insert_default();
-    passage.rule = Some(("listener".into(), Decision::Denied));
-    passage.response_headers.append(&mut denial.response_headers);
+    let state = ctx.state.get_or_insert_default();
+    state.rule = Some(("listener".into(), Decision::Denied));
+    state.response_headers.append(&mut denial.response_headers);
     match denial.into_stop() {
         Stop::Fail(failure) => Err(AttemptError::fatal(failure)),
         Stop::Respond(response) => {

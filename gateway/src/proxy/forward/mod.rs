@@ -72,8 +72,8 @@ pub(super) async fn forward(
         session,
         ctx,
     };
-    if let Some(passage) = &request.ctx.passage {
-        request.body.limit(passage).map_err(Failure::into_error)?;
+    if let Some(state) = &request.ctx.state {
+        request.body.limit(state).map_err(Failure::into_error)?;
     }
     while let Err(error) = dispatch(&mut request).await {
         if request.fall_back(&error) {
@@ -161,9 +161,9 @@ impl Forward<'_> {
         else {
             return false;
         };
-        if let Some(passage) = &mut ctx.passage {
-            edit_headers(self.session.req_header_mut(), |headers| passage.enter_fallback(headers));
-            if self.body.limit(passage).is_err() {
+        if let Some(state) = &mut ctx.state {
+            edit_headers(self.session.req_header_mut(), |headers| state.enter_fallback(headers));
+            if self.body.limit(state).is_err() {
                 return false;
             }
         }

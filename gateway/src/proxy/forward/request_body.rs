@@ -19,7 +19,7 @@ use crate::error::Failure;
 use crate::policy::auth::request::remove_identity;
 use crate::policy::limit::bandwidth::Throttle;
 use crate::policy::limit::pacer::Pacer;
-use crate::policy::passage::Passage;
+use crate::policy::state::PolicyState;
 use crate::proxy::body_buffer::BodyBuffer;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
@@ -60,9 +60,9 @@ impl RequestBody {
     }
 
     /// Applies the size and bandwidth limits of the endpoint's policy.
-    pub(crate) fn limit(&mut self, passage: &Passage) -> Result<(), Failure> {
-        self.max_bytes = passage.max_body().map_or(u64::MAX, |(_, max)| *max);
-        self.pacer = Pacer::new(&passage.throttles, Throttle::upload);
+    pub(crate) fn limit(&mut self, state: &PolicyState) -> Result<(), Failure> {
+        self.max_bytes = state.max_body().map_or(u64::MAX, |(_, max)| *max);
+        self.pacer = Pacer::new(&state.throttles, Throttle::upload);
         self.check_size()
     }
 

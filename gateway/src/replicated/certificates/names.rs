@@ -9,7 +9,7 @@ use url::Url;
 
 use crate::cluster::Table;
 use crate::config::{ProxyConfig, TlsMode, certificate_name, normal_domain};
-use crate::replicated::claims::Claims;
+use crate::replicated::reservations::Reservations;
 
 /// Endpoints of one tenant that get a certificate under its domains. More need a wildcard.
 const MAX_ENDPOINTS: usize = 1000;
@@ -22,19 +22,24 @@ pub(super) struct Names {
     has_wildcards: bool,
     /// Each tenant's prefix of endpoint names, and its domains.
     domains: ArcSwap<Vec<(String, Vec<String>)>>,
-    claims: Arc<Claims>,
+    reservations: Arc<Reservations>,
     table: Arc<Table>,
     tls: ServerTls,
 }
 
 impl Names {
-    pub(super) fn new(config: &ProxyConfig, claims: Arc<Claims>, table: Arc<Table>, tls: ServerTls) -> Names {
+    pub(super) fn new(
+        config: &ProxyConfig,
+        reservations: Arc<Reservations>,
+        table: Arc<Table>,
+        tls: ServerTls,
+    ) -> Names {
         Names {
             listed: config.acme.names.iter().filter_map(|name| certificate_name(name)).collect(),
             own_hosts: ArcSwap::from_pointee(own_hosts(config)),
             has_wildcards: !config.acme.dns_command.is_empty(),
             domains: ArcSwap::from_pointee(domains(config)),
-            claims,
+            reservations,
             table,
             tls,
         }
@@ -47,11 +52,14 @@ impl Names {
 
     /// The names that need a certificate now.
     pub(super) fn current(&self) -> BTreeSet<String> {
-        let claims = self.claims.table();
+        let reservations = self.reservations.table();
         let is_passthrough = |tls: &Option<TlsMode>| matches!(tls, Some(TlsMode::Passthrough));
         let mut found = Vec::clone(&self.own_hosts.load());
         found.extend(
-            claims.hosts().filter(|(_, claim)| !is_passthrough(&claim.tls)).map(|(host, _)| host.to_owned()),
+            reservations
+                .hosts()
+                .filter(|(_, claim)| !is_passthrough(&claim.tls))
+                .map(|(host, _)| host.to_owned()),
         );
         for (prefix, domains) in self.domains.load().iter() {
             if self.has_wildcards {
@@ -62,11 +70,9 @@ impl Names {
                 let label = key.endpoint.as_str();
                 if !label.contains('.') {
                     let hosts = domains.iter().map(|domain| format!("{label}.{domain}"));
-                    found.extend(
-                        hosts.filter(|host| {
-                            !claims.host(host).is_some_and(|claim| is_passthrough(&claim.tls))
-                        }),
-                    );
+                    found.extend(hosts.filter(|host| {
+                        !reservations.host(host).is_some_and(|claim| is_passthrough(&claim.tls))
+                    }));
                 }
             }
         }

@@ -28,7 +28,7 @@ use crate::cluster::trust::ClusterKey;
 use crate::config::{ProxyConfig, PublicUrl};
 use crate::events::Events;
 use crate::metrics::CertificateMetrics;
-use crate::replicated::claims::Claims;
+use crate::replicated::reservations::Reservations;
 use crate::route::Links;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::tasks::Tasks;
@@ -42,7 +42,7 @@ pub(crate) struct PreparedCertificates {
 
 /// The node components that certificates use.
 pub(crate) struct CertificateParts {
-    pub(crate) claims: Arc<Claims>,
+    pub(crate) reservations: Arc<Reservations>,
     pub(crate) table: Arc<Table>,
     pub(crate) links: Arc<Links>,
     pub(crate) events: Events,
@@ -89,11 +89,11 @@ impl PreparedCertificates {
         tasks: &Tasks,
     ) -> io::Result<Arc<Certificates>> {
         let PreparedCertificates { tls, acme, sealer } = self;
-        let CertificateParts { claims, table, links, events, registry, redirect: listener, proxy_port } =
+        let CertificateParts { reservations, table, links, events, registry, redirect: listener, proxy_port } =
             parts;
         let metrics = CertificateMetrics::new(&registry);
         let acme = acme.zip(tls.clone()).map(|((authority, store), tls)| {
-            let names = Names::new(config, claims, table.clone(), tls.clone());
+            let names = Names::new(config, reservations, table.clone(), tls.clone());
             let (store, challenges) = (Arc::new(store), Arc::new(Challenges::new(tls)));
             Arc::new(Scheduler {
                 authority,

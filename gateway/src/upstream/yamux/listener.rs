@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::replicated::claims::ClaimRequest;
+use crate::replicated::reservations::ReservationRequest;
 use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::Target;
 use crate::upstream::admit::{Listen, on_listen};
@@ -124,7 +124,7 @@ pub(super) async fn admit(
     let claims = agent.admitted.claims();
     let (mut allowed, mut denial) = (Vec::new(), None);
     for &protocol in protocols {
-        let listen = Listen { endpoint: endpoint.clone(), protocol, request: ClaimRequest::default() };
+        let listen = Listen { endpoint: endpoint.clone(), protocol, request: ReservationRequest::default() };
         match on_listen(chain.clone(), agent, claims.as_deref(), &listen).await {
             ListenOutcome::Unchecked | ListenOutcome::Allowed => allowed.push(protocol),
             ListenOutcome::Denied(reason) => {

@@ -119,7 +119,7 @@ impl RequestHooks {
                 .and_then(|identity| identity.tenant.as_ref())
                 .map(|tenant| tenant.as_str().into()),
             endpoint,
-            via: ctx.passage.as_ref().map(|passage| passage.via.clone()).unwrap_or_default(),
+            via: ctx.state.as_ref().map(|state| state.via.clone()).unwrap_or_default(),
             headers: borrowed.clone(),
             state: None,
         };

@@ -27,7 +27,7 @@ use tracing::debug;
 
 use crate::cluster::Table;
 use crate::peer::query::{QueryError, query};
-use crate::replicated::claims::{Claims, Record};
+use crate::replicated::reservations::{Record, Reservations};
 use crate::route::Links;
 
 const PATH: &str = "/claims";
@@ -47,8 +47,8 @@ struct Snapshot {
 }
 
 /// Keeps this node's claims in step with the cluster.
-pub(crate) struct ClaimReplicator {
-    pub(crate) local: Arc<Claims>,
+pub(crate) struct ReservationReplicator {
+    pub(crate) local: Arc<Reservations>,
     table: Arc<Table>,
     links: Arc<Links>,
     /// The nodes to fetch from in the next round.
@@ -56,9 +56,15 @@ pub(crate) struct ClaimReplicator {
     wake: Notify,
 }
 
-impl ClaimReplicator {
-    pub(crate) fn new(local: Arc<Claims>, table: Arc<Table>, links: Arc<Links>) -> Arc<Self> {
-        Arc::new(ClaimReplicator { local, table, links, pending: Mutex::default(), wake: Notify::new() })
+impl ReservationReplicator {
+    pub(crate) fn new(local: Arc<Reservations>, table: Arc<Table>, links: Arc<Links>) -> Arc<Self> {
+        Arc::new(ReservationReplicator {
+            local,
+            table,
+            links,
+            pending: Mutex::default(),
+            wake: Notify::new(),
+        })
     }
 
     /// Fetches the claims of all nodes, so that a starting node does not grant what is taken.

@@ -12,9 +12,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::claim::{Claim, ClaimState, PublicPort, Record, Resource};
-use super::request::{ClaimRequest, Permissions, Refusal};
-use super::table::ClaimTable;
+use super::claim::{Claim, PublicPort, Record, ReservationState, Resource};
+use super::request::{Permissions, Refusal, ReservationRequest};
+use super::table::ReservationTable;
 use crate::config::ProxyConfig;
 
 /// How long a claim outlives its listener or its node, so that an agent gets it back after a reconnect or a restart.
@@ -27,10 +27,10 @@ const MAX_TENANT_CLAIMS: usize = 1_000;
 type PortProbe = Box<dyn Fn(PublicPort) -> Result<(), String> + Send + Sync>;
 
 /// All claims that this node knows.
-pub(crate) struct Claims {
+pub(crate) struct Reservations {
     state: Mutex<State>,
-    table: ArcSwap<ClaimTable>,
-    updates: watch::Sender<Arc<ClaimTable>>,
+    table: ArcSwap<ReservationTable>,
+    updates: watch::Sender<Arc<ReservationTable>>,
     probe: OnceLock<PortProbe>,
     /// Signals that this node's own claims have changed.
     pub(crate) changed: Notify,
@@ -38,7 +38,7 @@ pub(crate) struct Claims {
 
 #[derive(Default)]
 struct State {
-    configured: ClaimTable,
+    configured: ReservationTable,
     local: BTreeMap<(EndpointKey, Resource), Local>,
     /// Identifies the contents of `local`. Random, so that it also differs after a restart; 0 before the first claim.
     version: u64,
@@ -64,18 +64,18 @@ struct Remote {
 
 /// A listener's hold on its claims. Dropping it turns them into reservations.
 pub(crate) struct Lease {
-    claims: Arc<Claims>,
+    claims: Arc<Reservations>,
     endpoint: EndpointKey,
     resources: Vec<Resource>,
     /// The granted port.
     pub(crate) port: Option<u16>,
 }
 
-impl Claims {
-    pub(crate) fn new(proxy: &ProxyConfig) -> Arc<Claims> {
-        let configured = ClaimTable::configured(proxy);
+impl Reservations {
+    pub(crate) fn new(proxy: &ProxyConfig) -> Arc<Reservations> {
+        let configured = ReservationTable::configured(proxy);
         let table = Arc::new(configured.clone());
-        Arc::new(Claims {
+        Arc::new(Reservations {
             state: Mutex::new(State { configured, ..State::default() }),
             table: ArcSwap::new(table.clone()),
             updates: watch::Sender::new(table),
@@ -84,11 +84,11 @@ impl Claims {
         })
     }
 
-    pub(crate) fn table(&self) -> Guard<Arc<ClaimTable>> {
+    pub(crate) fn table(&self) -> Guard<Arc<ReservationTable>> {
         self.table.load()
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<ClaimTable>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<ReservationTable>> {
         self.updates.subscribe()
     }
 
@@ -99,7 +99,7 @@ impl Claims {
 
     /// Replaces the configured claims, which displace those of agents.
     pub(crate) fn reload(&self, proxy: &ProxyConfig) {
-        let configured = ClaimTable::configured(proxy);
+        let configured = ReservationTable::configured(proxy);
         let mut state = self.state.lock();
         state.configured = configured;
         self.rebuild(&mut state);
@@ -109,7 +109,7 @@ impl Claims {
     pub(crate) fn acquire(
         self: &Arc<Self>,
         endpoint: &EndpointKey,
-        request: &ClaimRequest,
+        request: &ReservationRequest,
         permissions: Permissions<'_>,
     ) -> Result<Lease, Refusal> {
         let mut state = self.state.lock();
@@ -127,14 +127,14 @@ impl Claims {
         state.check_capacity(endpoint, &resources).map_err(|message| (code, message))?;
 
         let now = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
-        let mut updated: Option<ClaimTable> = None;
+        let mut updated: Option<ReservationTable> = None;
         for resource in &resources {
             let held = table.claim(resource);
             // A claim keeps its age when it moves to another node.
             let since = held.map_or(now, |held| held.since);
             let claim = Claim { resource: resource.clone(), endpoint: endpoint.clone(), since, active: true };
             if held != Some(&claim) {
-                updated.get_or_insert_with(|| ClaimTable::clone(&table)).insert(claim.clone());
+                updated.get_or_insert_with(|| ReservationTable::clone(&table)).insert(claim.clone());
             }
             let key = (endpoint.clone(), resource.clone());
             let listeners = state.local.get(&key).map_or(0, |local| local.listeners) + 1;
@@ -154,7 +154,7 @@ impl Claims {
         let state = self.state.lock();
         let lost = state.local.values().filter(|local| local.lost).map(|local| &local.claim);
         records.extend(lost.map(|claim| {
-            Record::new(&claim.resource, &claim.endpoint, Some(claim.since), ClaimState::Conflict)
+            Record::new(&claim.resource, &claim.endpoint, Some(claim.since), ReservationState::Conflict)
         }));
         records
     }
@@ -171,7 +171,7 @@ impl Claims {
         self.state.lock().remote.get(node).map_or(0, |remote| remote.version)
     }
 
-    /// Replaces a node's claims. They take effect with [`Claims::refresh`].
+    /// Replaces a node's claims. They take effect with [`Reservations::refresh`].
     pub(crate) fn import(&self, node: NodeId, version: u64, records: Vec<Record>) {
         let claims = records.into_iter().take(MAX_CLAIMS).filter_map(Record::parse).collect();
         let mut state = self.state.lock();
@@ -230,7 +230,7 @@ impl Claims {
         self.publish(table);
     }
 
-    fn publish(&self, table: ClaimTable) {
+    fn publish(&self, table: ReservationTable) {
         let table = Arc::new(table);
         self.table.store(table.clone());
         self.updates.send_replace(table);

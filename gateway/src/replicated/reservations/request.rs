@@ -5,7 +5,7 @@ use piko_wire::{EndpointKey, Protocol};
 use sha2::{Digest as _, Sha256};
 
 use super::claim::{PublicPort, Resource};
-use super::table::ClaimTable;
+use super::table::ReservationTable;
 use crate::config::{parent_domains, parse_host};
 
 /// Maximum hosts of one listener. They must fit in one control message.
@@ -19,7 +19,7 @@ pub(super) type Probe<'a> = &'a dyn Fn(PublicPort) -> Result<(), String>;
 
 /// What a listener asks for.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ClaimRequest {
+pub(crate) struct ReservationRequest {
     /// Lowercase ASCII, without duplicates.
     pub(crate) hosts: Vec<String>,
     /// 0 asks the node to choose.
@@ -39,7 +39,7 @@ pub(crate) struct Permissions<'a> {
     pub(crate) plugin_allowed: bool,
 }
 
-impl ClaimRequest {
+impl ReservationRequest {
     /// Validates the request and normalizes its hosts.
     pub(crate) fn checked(mut self, endpoint: &EndpointKey, protocol: Protocol) -> Result<Self, Refusal> {
         if endpoint.endpoint.is_wildcard() && !self.is_empty() {
@@ -70,7 +70,7 @@ impl ClaimRequest {
     /// needs no permission.
     pub(crate) fn authorize(
         &self,
-        table: &ClaimTable,
+        table: &ReservationTable,
         endpoint: &EndpointKey,
         port: Option<u16>,
         permissions: Permissions<'_>,
@@ -113,7 +113,7 @@ impl ClaimRequest {
     /// Decides the request without changing anything. Returns the port, if one was requested.
     pub(super) fn decide(
         &self,
-        table: &ClaimTable,
+        table: &ReservationTable,
         endpoint: &EndpointKey,
         permissions: Permissions<'_>,
         probe: Probe<'_>,
@@ -155,7 +155,7 @@ impl ClaimRequest {
     /// endpoint, so that two nodes that are asked at once make the same choice.
     fn choose(
         &self,
-        table: &ClaimTable,
+        table: &ReservationTable,
         endpoint: &EndpointKey,
         permissions: Permissions<'_>,
         probe: Probe<'_>,

@@ -46,12 +46,12 @@ pub(crate) struct Record {
     endpoint: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     since_ms: Option<u64>,
-    state: ClaimState,
+    state: ReservationState,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum ClaimState {
+pub(super) enum ReservationState {
     Configured,
     Active,
     Reserved,
@@ -63,7 +63,7 @@ pub(super) enum ClaimState {
 
 impl Claim {
     pub(super) fn record(&self) -> Record {
-        let state = if self.active { ClaimState::Active } else { ClaimState::Reserved };
+        let state = if self.active { ReservationState::Active } else { ReservationState::Reserved };
         Record::new(&self.resource, &self.endpoint, Some(self.since), state)
     }
 }
@@ -73,7 +73,7 @@ impl Record {
         resource: &Resource,
         endpoint: &EndpointKey,
         since_ms: Option<u64>,
-        state: ClaimState,
+        state: ReservationState,
     ) -> Record {
         let (host, port, udp) = match resource {
             Resource::Host(host) => (Some(host.to_string()), None, false),
@@ -88,7 +88,7 @@ impl Record {
             Some(host) => Resource::Host(parse_host(&host).ok()?.into()),
             None => Resource::Port(PublicPort { number: self.port?, udp: self.udp }),
         };
-        let active = self.state == ClaimState::Active;
+        let active = self.state == ReservationState::Active;
         Some(Claim { resource, endpoint: self.endpoint.parse().ok()?, since: self.since_ms?, active })
     }
 }

@@ -9,7 +9,7 @@ mod table;
 mod tests;
 
 pub(crate) use claim::{PublicPort, Record};
-pub(crate) use replicate::ClaimReplicator;
-pub(crate) use request::{ClaimRequest, Permissions, Refusal};
-pub(crate) use store::{Claims, Lease};
-pub(crate) use table::ClaimTable;
+pub(crate) use replicate::ReservationReplicator;
+pub(crate) use request::{Permissions, Refusal, ReservationRequest};
+pub(crate) use store::{Lease, Reservations};
+pub(crate) use table::ReservationTable;

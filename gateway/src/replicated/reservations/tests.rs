@@ -9,38 +9,42 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::claim::{Claim, Resource};
-use super::request::{ClaimRequest, Permissions};
-use super::store::{Claims, Lease, RESERVATION};
-use super::table::ClaimTable;
+use super::request::{Permissions, ReservationRequest};
+use super::store::{Lease, RESERVATION, Reservations};
+use super::table::ReservationTable;
 use crate::config::ProxyConfig;
 
 fn config(proxy: Value) -> ProxyConfig {
     serde_json::from_value(proxy).unwrap()
 }
 
-fn acquire(claims: &Arc<Claims>, endpoint: &str, request: ClaimRequest) -> Result<Lease, String> {
+fn acquire(
+    reservations: &Arc<Reservations>,
+    endpoint: &str,
+    request: ReservationRequest,
+) -> Result<Lease, String> {
     let endpoint = endpoint.parse().unwrap();
     let protocol = if request.port.is_some() { Protocol::Tcp } else { Protocol::Http };
     let request = request.checked(&endpoint, protocol).map_err(|(_, message)| message)?;
     let permissions = Permissions { token: None, plugin_allowed: true };
-    claims.acquire(&endpoint, &request, permissions).map_err(|(_, message)| message)
+    reservations.acquire(&endpoint, &request, permissions).map_err(|(_, message)| message)
 }
 
-fn host(name: &str) -> ClaimRequest {
-    ClaimRequest { hosts: vec![name.to_owned()], ..ClaimRequest::default() }
+fn host(name: &str) -> ReservationRequest {
+    ReservationRequest { hosts: vec![name.to_owned()], ..ReservationRequest::default() }
 }
 
-fn port(number: u16) -> ClaimRequest {
-    ClaimRequest { port: Some(number), ..ClaimRequest::default() }
+fn port(number: u16) -> ReservationRequest {
+    ReservationRequest { port: Some(number), ..ReservationRequest::default() }
 }
 
-fn owner(table: &ClaimTable, host: &str) -> String {
+fn owner(table: &ReservationTable, host: &str) -> String {
     table.host(host).map(|claim| claim.endpoint.to_string()).unwrap_or_default()
 }
 
 #[test]
 fn the_most_specific_host_wins() {
-    let table = ClaimTable::configured(&config(json!({
+    let table = ReservationTable::configured(&config(json!({
         "domains": ["tunnel.example.org"],
         "agent_host": "agents.example.org",
         "endpoints": {
@@ -70,7 +74,7 @@ fn conflicts_resolve_alike_in_any_order() {
         since,
         active,
     };
-    let mut claims = [
+    let mut reservations = [
         claim("old.test", "z/web", 1, false),
         claim("old.test", "a/web", 2, true),
         claim("tie.test", "b", 3, true),
@@ -80,9 +84,9 @@ fn conflicts_resolve_alike_in_any_order() {
         claim("*.wild.test", "z/web", 5, true),
         claim("x.wild.test", "a/web", 6, true),
     ];
-    for _ in 0..claims.len() {
-        claims.rotate_left(1);
-        let table = ClaimTable::default().resolve(claims.iter().collect());
+    for _ in 0..reservations.len() {
+        reservations.rotate_left(1);
+        let table = ReservationTable::default().resolve(reservations.iter().collect());
         let owners = ["old.test", "tie.test", "moved.test", "x.wild.test"].map(|name| owner(&table, name));
         assert_eq!(owners, ["z/web", "a", "b", "z/web"]);
     }
@@ -90,13 +94,13 @@ fn conflicts_resolve_alike_in_any_order() {
 
 #[test]
 fn agents_cannot_claim_what_belongs_to_others() {
-    let claims = Claims::new(&config(json!({
+    let reservations = Reservations::new(&config(json!({
         "domains": ["example.com"],
         "agent_host": "agents.test",
         "tenants": { "acme": { "domains": ["acme.example.com"] } },
         "endpoints": { "shop": { "hosts": ["shop.test", "*.shop.test"], "port": 5432 } },
     })));
-    let _held = acquire(&claims, "acme/web", host("www.acme.example.com")).unwrap();
+    let _held = acquire(&reservations, "acme/web", host("www.acme.example.com")).unwrap();
     for (request, reason) in [
         (host("a.example.com"), "proxy.domains"),
         (host("agents.test"), "reserved"),
@@ -107,27 +111,27 @@ fn agents_cannot_claim_what_belongs_to_others() {
         (port(5432), "configured"),
         (port(0), "proxy.ports.range"),
     ] {
-        let message = acquire(&claims, "web", request).err().unwrap();
+        let message = acquire(&reservations, "web", request).err().unwrap();
         assert!(message.contains(reason), "{message}");
     }
-    assert_eq!(acquire(&claims, "shop", port(0)).unwrap().port, Some(5432));
+    assert_eq!(acquire(&reservations, "shop", port(0)).unwrap().port, Some(5432));
 }
 
 #[test]
 fn a_reload_displaces_an_agent() {
-    let claims = Claims::new(&ProxyConfig::default());
-    let _held = acquire(&claims, "web", host("a.test")).unwrap();
-    claims.reload(&config(json!({ "endpoints": { "shop": { "hosts": ["a.test"] } } })));
-    assert_eq!(owner(&claims.table(), "a.test"), "shop");
-    assert_eq!(serde_json::to_value(claims.status()).unwrap()[1]["state"], "conflict");
-    claims.reload(&ProxyConfig::default());
-    assert_eq!(owner(&claims.table(), "a.test"), "web");
+    let reservations = Reservations::new(&ProxyConfig::default());
+    let _held = acquire(&reservations, "web", host("a.test")).unwrap();
+    reservations.reload(&config(json!({ "endpoints": { "shop": { "hosts": ["a.test"] } } })));
+    assert_eq!(owner(&reservations.table(), "a.test"), "shop");
+    assert_eq!(serde_json::to_value(reservations.status()).unwrap()[1]["state"], "conflict");
+    reservations.reload(&ProxyConfig::default());
+    assert_eq!(owner(&reservations.table(), "a.test"), "web");
 }
 
 #[test]
 fn automatic_ports_are_stable_and_reserved() {
     let proxy = config(json!({ "ports": { "range": "15000-15001" } }));
-    let (one, two) = (Claims::new(&proxy), Claims::new(&proxy));
+    let (one, two) = (Reservations::new(&proxy), Reservations::new(&proxy));
     let first = acquire(&one, "db", port(0)).unwrap().port;
     assert_eq!(acquire(&two, "db", port(0)).unwrap().port, first);
     let second = acquire(&one, "cache", port(0)).unwrap();
@@ -140,36 +144,37 @@ fn automatic_ports_are_stable_and_reserved() {
 
 #[test]
 fn a_port_that_cannot_be_opened_is_skipped_or_refused() {
-    let claims = Claims::new(&config(json!({ "ports": { "range": "15000-15009" } })));
-    claims.set_port_probe(Box::new(|port| if port.number == 15007 { Ok(()) } else { Err("in use".into()) }));
-    assert_eq!(acquire(&claims, "db", port(15000)).err().unwrap(), "in use");
-    assert_eq!(acquire(&claims, "db", port(0)).unwrap().port, Some(15007));
+    let reservations = Reservations::new(&config(json!({ "ports": { "range": "15000-15009" } })));
+    reservations
+        .set_port_probe(Box::new(|port| if port.number == 15007 { Ok(()) } else { Err("in use".into()) }));
+    assert_eq!(acquire(&reservations, "db", port(15000)).err().unwrap(), "in use");
+    assert_eq!(acquire(&reservations, "db", port(0)).unwrap().port, Some(15007));
 }
 
 #[test]
 fn an_endpoint_has_either_tcp_or_udp_ports() {
-    let claims = Claims::new(&config(json!({ "ports": { "range": "15000-15009" } })));
-    let udp = || ClaimRequest { udp: true, ..port(15000) };
-    let tcp = acquire(&claims, "dns", port(15000)).unwrap();
-    assert!(acquire(&claims, "dns", udp()).err().unwrap().contains("use two endpoint names"));
-    assert!(acquire(&claims, "dns-udp", udp()).is_ok());
+    let reservations = Reservations::new(&config(json!({ "ports": { "range": "15000-15009" } })));
+    let udp = || ReservationRequest { udp: true, ..port(15000) };
+    let tcp = acquire(&reservations, "dns", port(15000)).unwrap();
+    assert!(acquire(&reservations, "dns", udp()).err().unwrap().contains("use two endpoint names"));
+    assert!(acquire(&reservations, "dns-udp", udp()).is_ok());
     drop(tcp);
-    assert!(acquire(&claims, "dns", udp()).is_ok());
+    assert!(acquire(&reservations, "dns", udp()).is_ok());
 }
 
 #[test]
 fn a_host_is_reserved_once_its_listener_is_gone() {
-    let claims = Claims::new(&ProxyConfig::default());
-    let lease = acquire(&claims, "web", host("*.a.test")).unwrap();
-    assert!(!claims.table().host("x.a.test").unwrap().is_reserved);
+    let reservations = Reservations::new(&ProxyConfig::default());
+    let lease = acquire(&reservations, "web", host("*.a.test")).unwrap();
+    assert!(!reservations.table().host("x.a.test").unwrap().is_reserved);
     drop(lease);
-    claims.refresh();
-    assert!(claims.table().host("x.a.test").unwrap().is_reserved);
+    reservations.refresh();
+    assert!(reservations.table().host("x.a.test").unwrap().is_reserved);
 }
 
 #[test]
 fn claims_of_a_dead_node_expire() {
-    let (one, two) = (Claims::new(&ProxyConfig::default()), Claims::new(&ProxyConfig::default()));
+    let (one, two) = (Reservations::new(&ProxyConfig::default()), Reservations::new(&ProxyConfig::default()));
     let _held = acquire(&one, "acme/web", host("a.test")).unwrap();
     let (version, records) = one.export(None).unwrap();
     assert!(one.export(Some(version)).is_none());
@@ -183,11 +188,13 @@ fn claims_of_a_dead_node_expire() {
 
 #[test]
 fn hosts_of_a_tcp_listener_need_a_tls_mode() {
-    let claims = Claims::new(&config(json!({
+    let reservations = Reservations::new(&config(json!({
         "ports": { "range": "15000-15009" },
         "endpoints": { "vault": { "tls": "passthrough" } },
     })));
-    let request = |name| ClaimRequest { port: Some(0), ..host(name) };
-    assert!(acquire(&claims, "vault", request("vault.test")).is_ok());
-    assert!(acquire(&claims, "db", request("db.test")).err().unwrap().contains("proxy.endpoints.db.tls"));
+    let request = |name| ReservationRequest { port: Some(0), ..host(name) };
+    assert!(acquire(&reservations, "vault", request("vault.test")).is_ok());
+    assert!(
+        acquire(&reservations, "db", request("db.test")).err().unwrap().contains("proxy.endpoints.db.tls")
+    );
 }

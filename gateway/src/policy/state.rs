@@ -16,7 +16,7 @@ use super::rule::{Decision, Rule};
 use crate::downstream::head::remove_if;
 
 #[derive(Default)]
-pub(crate) struct Passage {
+pub(crate) struct PolicyState {
     /// The entries that have applied so far, in order.
     pub(super) visits: Vec<Visit>,
     /// The endpoints that routes led away from.
@@ -24,7 +24,7 @@ pub(crate) struct Passage {
     /// A route forwarded the request after the plugins ran, so those of its target have yet to see it.
     pub(crate) is_routed_after_plugins: bool,
     /// The results for the allowed fallback endpoints, in order.
-    pub(crate) fallbacks: VecDeque<Passage>,
+    pub(crate) fallbacks: VecDeque<PolicyState>,
     /// The request as it was last checked. A plugin that changes any part causes another check.
     pub(super) checked: Option<(EndpointKey, Method, Uri)>,
     /// The last endpoint's access rules, or else the client's token, allow the request.
@@ -67,7 +67,7 @@ pub struct Step {
     pub detail: String,
 }
 
-impl Passage {
+impl PolicyState {
     pub(crate) fn user(&self) -> Option<&str> {
         self.identity.as_ref()?.1.user.as_deref()
     }
@@ -101,18 +101,18 @@ impl Passage {
 
     /// The state from which a fallback endpoint is checked. An entry that has already applied does not count or
     /// authenticate the request again.
-    pub(super) fn for_fallback(&self) -> Passage {
+    pub(super) fn for_fallback(&self) -> PolicyState {
         let visits = self.visits.iter().map(|visit| Visit {
             entry: visit.entry.clone(),
             is_authenticated: visit.is_authenticated,
             is_counted: visit.is_counted,
             routes_taken: Vec::new(),
         });
-        Passage {
+        PolicyState {
             visits: visits.collect(),
             by_policy: self.by_policy,
             identity: self.identity.clone(),
-            ..Passage::default()
+            ..PolicyState::default()
         }
     }
 

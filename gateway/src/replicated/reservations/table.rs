@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use piko_wire::{EndpointKey, TenantId};
 
-use super::claim::{Claim, ClaimState, PublicPort, Record, Resource};
+use super::claim::{Claim, PublicPort, Record, ReservationState, Resource};
 use crate::config::{ProxyConfig, TlsMode, normal_domain, parent_domains, parse_host};
 
 /// The endpoint that a host selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HostClaim {
+pub(crate) struct HostOwner {
     pub(crate) endpoint: EndpointKey,
     pub(crate) tls: Option<TlsMode>,
     /// No listener holds it at present.
@@ -30,20 +30,20 @@ struct Settings {
 
 /// An immutable snapshot of the claims in effect.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ClaimTable {
+pub(crate) struct ReservationTable {
     settings: Arc<Settings>,
-    hosts: HashMap<Arc<str>, HostClaim>,
+    hosts: HashMap<Arc<str>, HostOwner>,
     /// The wildcards of `hosts` without their `*.`, so that a lookup need not allocate.
-    wildcards: HashMap<Arc<str>, HostClaim>,
+    wildcards: HashMap<Arc<str>, HostOwner>,
     ports: BTreeMap<PublicPort, EndpointKey>,
     /// The entries that come from agents. All others are configured.
     agents: HashMap<Resource, Claim>,
     has_tls_hosts: bool,
 }
 
-impl ClaimTable {
+impl ReservationTable {
     /// The claims of the configuration. Validation has already rejected invalid entries.
-    pub(crate) fn configured(proxy: &ProxyConfig) -> ClaimTable {
+    pub(crate) fn configured(proxy: &ProxyConfig) -> ReservationTable {
         let endpoints: Vec<_> = proxy
             .endpoints
             .iter()
@@ -60,7 +60,7 @@ impl ClaimTable {
             range: proxy.ports.range(),
             tls: endpoints.iter().filter_map(|(key, config)| Some((key.clone(), config.tls?))).collect(),
         };
-        let mut table = ClaimTable { settings: Arc::new(settings), ..ClaimTable::default() };
+        let mut table = ReservationTable { settings: Arc::new(settings), ..ReservationTable::default() };
         for (key, config) in &endpoints {
             for host in config.hosts.iter().filter_map(|host| parse_host(host).ok()) {
                 table.assign(&Resource::Host(host.into()), key, false);
@@ -73,7 +73,7 @@ impl ClaimTable {
     }
 
     /// Adds agents' claims to the configured ones. The result does not depend on their order.
-    pub(super) fn resolve(&self, mut claims: Vec<&Claim>) -> ClaimTable {
+    pub(super) fn resolve(&self, mut claims: Vec<&Claim>) -> ReservationTable {
         claims.sort_by(|a, b| {
             (a.since, &a.endpoint, &a.resource, !a.active).cmp(&(
                 b.since,
@@ -97,7 +97,7 @@ impl ClaimTable {
 
     /// Looks up a host, which may have any case, a port and a trailing dot. An exact name wins over wildcards, and a
     /// longer wildcard over a shorter one.
-    pub(crate) fn host(&self, host: &str) -> Option<&HostClaim> {
+    pub(crate) fn host(&self, host: &str) -> Option<&HostOwner> {
         if self.hosts.is_empty() {
             return None;
         }
@@ -116,12 +116,12 @@ impl ClaimTable {
         Some((&claim.endpoint, claim.tls?))
     }
 
-    fn lookup(&self, host: &str) -> Option<&HostClaim> {
+    fn lookup(&self, host: &str) -> Option<&HostOwner> {
         self.hosts.get(host).or_else(|| self.wildcard(host).map(|(_, claim)| claim))
     }
 
     /// The wildcard that covers a host. Wildcards do not reach into the node's or a tenant's domains from above.
-    fn wildcard<'a>(&self, host: &'a str) -> Option<(&'a str, &HostClaim)> {
+    fn wildcard<'a>(&self, host: &'a str) -> Option<(&'a str, &HostOwner)> {
         let Settings { domains, agent_host, .. } = &*self.settings;
         if self.wildcards.is_empty() || host == agent_host || domains.contains_key(host) {
             return None;
@@ -132,7 +132,7 @@ impl ClaimTable {
     }
 
     /// All hosts, in lowercase ASCII. Wildcards are `*.name`.
-    pub(crate) fn hosts(&self) -> impl Iterator<Item = (&str, &HostClaim)> {
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = (&str, &HostOwner)> {
         self.hosts.iter().map(|(host, claim)| (&**host, claim))
     }
 
@@ -229,7 +229,7 @@ impl ClaimTable {
         Ok(())
     }
 
-    /// Adds a claim that has passed [`ClaimTable::check`].
+    /// Adds a claim that has passed [`ReservationTable::check`].
     pub(super) fn insert(&mut self, claim: Claim) {
         self.assign(&claim.resource, &claim.endpoint, !claim.active);
         self.agents.insert(claim.resource.clone(), claim);
@@ -239,7 +239,7 @@ impl ClaimTable {
         match resource {
             Resource::Host(host) => {
                 let tls = self.settings.tls.get(endpoint).copied();
-                let claim = HostClaim { endpoint: endpoint.clone(), tls, is_reserved };
+                let claim = HostOwner { endpoint: endpoint.clone(), tls, is_reserved };
                 self.has_tls_hosts |= claim.tls.is_some();
                 if let Some(domain) = host.strip_prefix("*.") {
                     self.wildcards.insert(domain.into(), claim.clone());
@@ -259,7 +259,7 @@ impl ClaimTable {
         let entries: BTreeMap<_, _> = hosts.chain(ports).collect();
         let record = |(resource, endpoint): (Resource, &EndpointKey)| match self.agents.get(&resource) {
             Some(claim) => claim.record(),
-            None => Record::new(&resource, endpoint, None, ClaimState::Configured),
+            None => Record::new(&resource, endpoint, None, ReservationState::Configured),
         };
         entries.into_iter().map(record).collect()
     }
