@@ -22,6 +22,7 @@ pub mod http1;
 mod key;
 mod node;
 pub mod ntlm;
+pub mod path;
 mod protocol;
 #[cfg(test)]
 mod test_headers;

@@ -13,8 +13,8 @@ use super::cors::CorsConfig;
 use super::headers::HeadersConfig;
 use super::rate_limit::RateLimitConfig;
 use super::routes::RouteConfig;
-use crate::matcher::path;
 use crate::matcher::pattern::PatternMap;
+use piko_wire::path;
 
 /// The policy of an endpoint, or of all endpoints that match a pattern. For `timeout`, `in_flight`, `affinity`,
 /// `protocol` and `cors`, the most specific entry wins. All other keys apply from every matching entry.

@@ -8,7 +8,7 @@ use piko_wire::{EndpointKey, headers};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::matcher::path::{self, Matching};
+use piko_wire::path::{self, Matching};
 
 /// Maximum size of a fixed response body in bytes.
 const MAX_BODY: usize = 64 << 10;

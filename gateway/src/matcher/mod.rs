@@ -2,5 +2,4 @@
 
 pub(crate) mod claims;
 pub(crate) mod networks;
-pub(crate) mod path;
 pub(crate) mod pattern;

@@ -17,8 +17,8 @@ use super::set::PolicySet;
 use super::state::{PolicyState, Visit};
 use crate::downstream::head::{edit_headers, set_target};
 use crate::error::Failure;
-use crate::matcher::path;
 use crate::route::{Destination, RequestedName};
+use piko_wire::path;
 
 /// Who chose an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

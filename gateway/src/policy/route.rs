@@ -7,7 +7,7 @@ use http::{HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header};
 
 use super::rule::Rule;
 use crate::config::{RespondConfig, RouteConfig};
-use crate::matcher::path::{self, Matching, Segment};
+use piko_wire::path::{self, Matching, Segment};
 
 pub(crate) struct Route {
     pub(crate) rule: Rule,

@@ -6,11 +6,11 @@ use std::borrow::Cow;
 use percent_encoding::percent_decode_str;
 
 /// A percent-decoded path segment.
-pub(crate) type Segment<'a> = Cow<'a, [u8]>;
+pub type Segment<'a> = Cow<'a, [u8]>;
 
 /// How segments are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Matching {
+pub enum Matching {
     /// Byte for byte. For a route that grants or forwards something.
     Exact,
     /// Ignoring case, `;parameters`, and trailing dots and spaces, as some servers do. For a route that restricts.
@@ -18,7 +18,7 @@ pub(crate) enum Matching {
 }
 
 /// Splits and decodes a path, without the empty segment after a trailing slash. Returns `None` if it is ambiguous.
-pub(crate) fn segments(path: &str) -> Option<Vec<Segment<'_>>> {
+pub fn segments(path: &str) -> Option<Vec<Segment<'_>>> {
     let path = path.strip_prefix('/')?;
     let segments = path.split_terminator('/').map(|segment| Segment::from(percent_decode_str(segment)));
     segments.map(|segment| is_plain(&segment).then_some(segment)).collect()
@@ -40,7 +40,8 @@ fn stem(segment: &[u8]) -> &[u8] {
     &name[..name.iter().rposition(|byte| !matches!(byte, b'.' | b' ')).map_or(0, |last| last + 1)]
 }
 
-pub(crate) fn starts_with(path: &[Segment<'_>], prefix: &[Segment<'_>], matching: Matching) -> bool {
+/// Whether `path` begins with all segments of `prefix`.
+pub fn starts_with(path: &[Segment<'_>], prefix: &[Segment<'_>], matching: Matching) -> bool {
     let is_equal = |(segment, wanted): (&Segment<'_>, &Segment<'_>)| match matching {
         Matching::Exact => segment == wanted,
         Matching::Loose => stem(segment).eq_ignore_ascii_case(stem(wanted)),
@@ -49,7 +50,7 @@ pub(crate) fn starts_with(path: &[Segment<'_>], prefix: &[Segment<'_>], matching
 }
 
 /// Splits an encoded path after `count` segments. The rest is at least `/`.
-pub(crate) fn strip(path: &str, count: usize) -> (&str, &str) {
+pub fn strip(path: &str, count: usize) -> (&str, &str) {
     match path.match_indices('/').nth(count) {
         Some((at, _)) => path.split_at(at),
         None => (path, "/"),
