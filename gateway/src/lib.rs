@@ -11,9 +11,11 @@ mod cluster;
 mod compat;
 pub mod config;
 mod downstream;
+#[path = "../../crates/policy/src/failure/mod.rs"]
 mod error;
 mod events;
 mod ingress;
+#[path = "../../crates/policy/src/matcher/mod.rs"]
 mod matcher;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.

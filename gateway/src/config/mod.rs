@@ -1,30 +1,39 @@
 //! Node configuration. The doc comments of fields are user documentation, shown by `piko config print`.
 
+#[path = "../../../crates/policy/src/config/access.rs"]
 mod access;
 mod acme;
 mod advertise;
+#[path = "../../../crates/policy/src/config/affinity.rs"]
 mod affinity;
+#[path = "../../../crates/policy/src/config/auth_methods.rs"]
 mod auth_methods;
 mod cluster;
 mod connections;
+#[path = "../../../crates/policy/src/config/cors.rs"]
 mod cors;
 mod endpoint_addresses;
+#[path = "../../../crates/policy/src/config/endpoints.rs"]
 mod endpoints;
 mod events;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+#[path = "../../../crates/policy/src/config/headers.rs"]
 mod headers;
 mod health;
 mod hosts;
 mod ineffective;
 mod limits;
 mod metrics;
+#[path = "../../../crates/policy/src/config/not_null.rs"]
 mod not_null;
 mod ports;
 mod proxy;
 mod public_ports;
 mod public_url;
+#[path = "../../../crates/policy/src/config/rate_limit.rs"]
 mod rate_limit;
+#[path = "../../../crates/policy/src/config/routes.rs"]
 mod routes;
 pub(crate) mod secret;
 mod values;

@@ -7,6 +7,7 @@ mod in_flight;
 pub(crate) mod lane;
 pub(crate) mod limiter;
 mod links;
+#[path = "../../../crates/policy/src/listener/guard.rs"]
 pub(crate) mod listener_guard;
 pub(crate) mod outlier;
 mod p2c;
@@ -15,6 +16,7 @@ mod priority;
 mod recent;
 pub(crate) mod registry;
 mod remote_retry;
+#[path = "../../../crates/policy/src/resolve/destination.rs"]
 mod resolve;
 pub(crate) mod retry;
 pub(crate) mod state;

@@ -6,6 +6,7 @@ mod changes;
 mod grant;
 mod handshake;
 mod lanes;
+#[path = "../../../crates/policy/src/protocols.rs"]
 mod protocols;
 mod rebalance;
 mod reloads;

@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod forwarded;
+#[path = "../../../../crates/policy/src/resolve/domains.rs"]
 pub(crate) mod host;
 pub(crate) mod origin;
 pub(crate) mod parse;
