@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use piko_wire::failure::Failure;
+use piko_wire::rewrite::{Url, is_http, map_cookies, map_urls, map_values, replace_prefix, same_host};
 
 use crate::client::request::ServiceRequest;
 use crate::config::strip_segments;
@@ -185,8 +186,7 @@ fn rewrite_origin(
     prefix: &str,
 ) {
     let Some(value) = headers.get(name).and_then(|value| value.to_str().ok()) else { return };
-    let Some((scheme, rest)) = value.split_once("://") else { return };
-    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let Some(Url { scheme, authority, rest: path }) = Url::parse(value) else { return };
     // An `http` page is another site to an `https` one. The reverse is a load balancer that does not state the scheme.
     let own_scheme = scheme.eq_ignore_ascii_case(client.scheme) || scheme.eq_ignore_ascii_case("https");
     if !own_scheme || !same_host(authority, &client.authority, scheme) {
@@ -217,7 +217,7 @@ fn rewrite_forwarded(headers: &mut HeaderMap, client: &Origin, service: &Origin)
     for name in FORWARDED_ALIASES {
         headers.remove(name);
     }
-    replace(headers, &header::FORWARDED, |value| {
+    map_values(headers, &header::FORWARDED, |value| {
         // RFC 7239, section 4. No valid host or scheme has a separator inside its quotes.
         let pairs = value.split_inclusive([',', ';']).map(|pair| {
             let name = pair.split('=').next().unwrap_or_default();
@@ -230,18 +230,6 @@ fn rewrite_forwarded(headers: &mut HeaderMap, client: &Origin, service: &Origin)
         });
         Some(pairs.collect())
     });
-}
-
-/// Replaces each value of a header for which `map` returns one.
-fn replace(headers: &mut HeaderMap, name: &HeaderName, map: impl Fn(&str) -> Option<String>) {
-    let header::Entry::Occupied(mut values) = headers.entry(name) else { return };
-    for value in values.iter_mut() {
-        if let Some(Ok(mapped)) =
-            str::from_utf8(value.as_bytes()).ok().and_then(&map).map(HeaderValue::try_from)
-        {
-            *value = mapped;
-        }
-    }
 }
 
 /// The host of an authority, and its port if it has one.
@@ -260,37 +248,20 @@ fn is_local(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }
 
-/// Whether two authorities are equal, ignoring case and the scheme's default port.
-fn same_host(one: &str, other: &str, scheme: &str) -> bool {
-    let port = if scheme.eq_ignore_ascii_case("https") { ":443" } else { ":80" };
-    let bare = |authority: &str| authority.strip_suffix(port).unwrap_or(authority).to_ascii_lowercase();
-    bare(one) == bare(other)
-}
-
 impl ResponseRewriter {
     /// Rewrites the URLs and cookies in a response head. Those of other hosts are unchanged.
     pub(crate) fn apply(&self, headers: &mut HeaderMap) {
-        for name in [header::LOCATION, header::CONTENT_LOCATION] {
-            replace(headers, &name, |value| self.url(value));
-        }
-        replace(headers, &header::REFRESH, |value| {
-            let at = value.to_ascii_lowercase().find("url=")? + "url=".len();
-            let (before, url) = value.split_at(at);
-            let bare = url.trim_matches(['\'', '"', ' ']);
-            Some(format!("{before}{}", url.replacen(bare, &self.url(bare)?, 1)))
-        });
-        replace(headers, &header::LINK, |value| {
-            let links = value.split_inclusive('<').map(|part| {
-                let mapped =
-                    part.split_once('>').and_then(|(url, rest)| Some(format!("{}>{rest}", self.url(url)?)));
-                mapped.unwrap_or_else(|| part.to_owned())
-            });
-            Some(links.collect())
-        });
-        replace(headers, &header::ACCESS_CONTROL_ALLOW_ORIGIN, |value| {
+        map_urls(headers, |url| self.url(url));
+        map_values(headers, &header::ACCESS_CONTROL_ALLOW_ORIGIN, |value| {
             value.contains("://").then(|| self.url(value))?
         });
-        replace(headers, &header::SET_COOKIE, |value| Some(self.cookie(value)));
+        // A cookie for the service's host, or a parent domain, becomes host-only.
+        let is_own = |domain: &str| is_local(domain) || self.own_hosts().any(|host| is_within(host, domain));
+        map_cookies(headers, is_own, |path| match self.path(path)? {
+            // A cookie for `/api/` would not be sent to `/api` (RFC 6265, section 5.1.4).
+            path if !self.stripped.is_empty() => Some(path.trim_end_matches('/').to_owned()),
+            path => (!self.prefix.is_empty()).then_some(path),
+        });
     }
 
     /// The hosts by which the service may name itself, other than [`is_local`] ones.
@@ -310,15 +281,12 @@ impl ResponseRewriter {
 
     /// Maps a URL or an absolute path. Returns `None` if it belongs to another host or needs no mapping.
     fn url(&self, url: &str) -> Option<String> {
-        let (scheme, rest) = match url.split_once("//") {
-            Some(("", rest)) => ("", rest),
-            Some((scheme, rest)) if is_scheme(scheme) => (scheme, rest),
-            _ => return url.starts_with('/').then(|| self.path(url))?,
+        let Some(Url { scheme, authority, rest: path }) = Url::parse(url) else {
+            return url.starts_with('/').then(|| self.path(url))?;
         };
-        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let named = if scheme.is_empty() { self.service.scheme } else { scheme.trim_end_matches(':') };
+        let named = if scheme.is_empty() { self.service.scheme } else { scheme };
         let https = named.eq_ignore_ascii_case("https");
-        if !(https || named.eq_ignore_ascii_case("http")) || !self.is_own(authority, named) {
+        if !is_http(named) || !self.is_own(authority, named) {
             return None;
         }
         let path = if path.is_empty() { String::new() } else { self.path(path)? };
@@ -333,43 +301,8 @@ impl ResponseRewriter {
 
     /// Replaces the prefix of a path with the route's. Returns `None` if the path is outside the prefix.
     fn path(&self, path: &str) -> Option<String> {
-        let rest = path.strip_prefix(self.prefix.as_str())?;
-        match rest.chars().next() {
-            None | Some('?' | '#') => Some(format!("{}/{rest}", self.stripped)),
-            Some('/') => Some(format!("{}{rest}", self.stripped)),
-            Some(_) => None,
-        }
+        replace_prefix(path, &self.prefix, &self.stripped)
     }
-
-    /// Makes a cookie for the service's host, or a parent domain, host-only, and strips the prefix from its path.
-    fn cookie(&self, cookie: &str) -> String {
-        let is_own = |domain: &str| is_local(domain) || self.own_hosts().any(|host| is_within(host, domain));
-        let mut mapped: Vec<String> = Vec::new();
-        for part in cookie.split(';') {
-            let (name, value) = part.split_once('=').unwrap_or((part, ""));
-            let (name, value) = (name.trim(), value.trim());
-            // The first part is the cookie's name and value, whatever it looks like; attributes follow.
-            let first = mapped.is_empty();
-            if !first && name.eq_ignore_ascii_case("domain") && is_own(value) {
-                continue;
-            }
-            match self.path(value).filter(|_| !first && name.eq_ignore_ascii_case("path")) {
-                // A cookie for `/api/` would not be sent to `/api` (RFC 6265, section 5.1.4).
-                Some(path) if !self.stripped.is_empty() => {
-                    mapped.push(format!(" {name}={}", path.trim_end_matches('/')))
-                }
-                Some(path) if !self.prefix.is_empty() => mapped.push(format!(" {name}={path}")),
-                _ => mapped.push(part.to_owned()),
-            }
-        }
-        mapped.join(";")
-    }
-}
-
-/// Whether the text is a scheme with its colon, such as `http:` (RFC 3986, section 3.1).
-fn is_scheme(text: &str) -> bool {
-    let name = text.strip_suffix(':').filter(|name| !name.is_empty());
-    name.is_some_and(|name| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte)))
 }
 
 /// Whether a host is the domain or one of its subdomains.
@@ -403,6 +336,12 @@ mod tests {
         let request = Request::builder().uri(format!("http://shop.example{path}"));
         let request = headers.iter().fold(request, |r, (name, value)| r.header(*name, *value));
         ServiceRequest::parse(request.body(()).unwrap().into_parts().0, true).unwrap()
+    }
+
+    fn cookie(responses: &ResponseRewriter, value: &str) -> HeaderValue {
+        let mut headers = HeaderMap::from_iter([(header::SET_COOKIE, value.parse().unwrap())]);
+        responses.apply(&mut headers);
+        headers[header::SET_COOKIE].clone()
     }
 
     fn written(rewriter: &RequestRewriter, mut request: ServiceRequest) -> http::Request<()> {
@@ -565,7 +504,10 @@ mod tests {
         assert_eq!(request.path.as_str(), "/v1/users?a=1");
         assert_eq!(request.headers["x-forwarded-prefix"], "/api");
         assert_eq!(responses.url("/v1/login").unwrap(), "/api/login");
-        assert_eq!(responses.cookie("a=1; Path=/v1"), "a=1; Path=/api");
+        assert_eq!(cookie(&responses, "a=1; Path=/v1"), "a=1; Path=/api");
+        let route = RequestRewriter { prefix: String::new(), ..route };
+        let responses = route.apply(&mut head("/api", &[])).unwrap().unwrap();
+        assert_eq!(cookie(&responses, "__Host-a=1; Path=/"), "__Host-a=1; Path=/");
     }
 
     #[test]
@@ -588,7 +530,7 @@ mod tests {
                 assert_eq!(responses.url(other), None, "{other}");
             }
             for domain in ["web", "localhost", "127.0.0.1", sent] {
-                assert_eq!(responses.cookie(&format!("a=1; Domain={domain}; Secure")), "a=1; Secure");
+                assert_eq!(cookie(&responses, &format!("a=1; Domain={domain}; Secure")), "a=1; Secure");
             }
         }
     }

@@ -8,6 +8,8 @@
 //! - [`failure`]: the errors that an agent reports in place of a service's response.
 //! - [`grpc`]: gRPC detection, deadlines and error responses.
 //! - [`ntlm`]: detection of connection-based authentication.
+//! - [`path`]: path matching for routes.
+//! - [`rewrite`]: URLs and cookies in response headers.
 //!
 //! Names are validated when parsed, so a value of these types is always valid. This crate does no I/O and needs no
 //! runtime.
@@ -24,6 +26,7 @@ mod node;
 pub mod ntlm;
 pub mod path;
 mod protocol;
+pub mod rewrite;
 #[cfg(test)]
 mod test_headers;
 mod text;
