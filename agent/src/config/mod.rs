@@ -37,7 +37,6 @@ pub use inspect::InspectConfig;
 pub use listener::{HostHeader, HttpClientConfig, Listener, ListenerConfig};
 pub use policy::LoginConfig;
 pub(crate) use policy::for_nodes as policy_for_nodes;
-pub(crate) use route::strip_segments;
 pub use route::{Route, RouteConfig};
 pub use url::ServerUrl;
 pub(crate) use url::is_loopback;

@@ -3,6 +3,7 @@
 use http::uri::{Authority, PathAndQuery};
 use percent_encoding::percent_decode_str;
 use piko_units::{Invalid, text_or_number};
+use piko_wire::path::strip_prefix;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +53,7 @@ pub(super) fn resolve(
                 "is not a path prefix; use a form like /api, without wildcards, dot segments or a query";
             invalid("path", format!("{:?} {message}", config.path))
         })?;
-        if let Some(earlier) = routes.iter().position(|route| strip_segments(&route.path, path).is_some()) {
+        if let Some(earlier) = routes.iter().position(|route| strip_prefix(path, &route.path).is_some()) {
             let message = format!("{:?} is unreachable; move it before routes[{earlier}]", config.path);
             return Err(invalid("path", message));
         }
@@ -79,48 +80,9 @@ fn parse_path(text: &str) -> Option<&str> {
     (is_path && path.split('/').skip(1).all(is_plain)).then_some(path)
 }
 
-/// Returns what follows `prefix` in `path`, or `None` if `path` does not start with its segments. Segments are compared
-/// decoded. Empty and `.` segments of `path` are skipped, since most services ignore them.
-pub(crate) fn strip_segments<'a>(prefix: &str, path: &'a str) -> Option<&'a str> {
-    let mut rest = path;
-    for expected in prefix.split('/').skip(1) {
-        let segment = loop {
-            let after = rest.strip_prefix('/')?;
-            let (segment, tail) = after.split_at(after.find('/').unwrap_or(after.len()));
-            rest = tail;
-            if !segment.is_empty() && !percent_decode_str(segment).eq(*b".") {
-                break segment;
-            }
-        };
-        if !percent_decode_str(segment).eq(percent_decode_str(expected)) {
-            return None;
-        }
-    }
-    Some(rest)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn prefix_matches_whole_decoded_segments() {
-        for (prefix, path, rest) in [
-            ("/api", "/api", Some("")),
-            ("/api", "/api/", Some("/")),
-            ("/api", "/api/a%20b", Some("/a%20b")),
-            ("/api", "/%61pi/a", Some("/a")),
-            ("/api/v1", "//api/./%2E/v1/a", Some("/a")),
-            ("", "/a", Some("/a")),
-            ("/api", "/apis", None),
-            ("/api", "/API", None),
-            ("/api", "/api%2Fa", None),
-            ("/api/v1", "/api", None),
-            ("/api", "*", None),
-        ] {
-            assert_eq!(strip_segments(prefix, path), rest, "{prefix} in {path}");
-        }
-    }
 
     #[test]
     fn path_must_be_a_plain_prefix() {

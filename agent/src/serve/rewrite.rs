@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use piko_wire::failure::Failure;
+use piko_wire::path::{has_parent_segment, strip_prefix};
 use piko_wire::rewrite::{Url, is_http, map_cookies, map_urls, map_values, replace_prefix, same_host};
 
 use crate::client::request::ServiceRequest;
-use crate::config::strip_segments;
 
 /// The target of a WebDAV MOVE or COPY (RFC 4918, section 10.3).
 const DESTINATION: HeaderName = HeaderName::from_static("destination");
@@ -128,7 +128,7 @@ impl RequestRewriter {
 
     /// Removes the route's path.
     fn strip(&self, path: &PathAndQuery) -> Result<PathAndQuery, Failure> {
-        let rest = strip_segments(&self.stripped, path.path()).ok_or(Failure::PathOutside)?;
+        let rest = strip_prefix(path.path(), &self.stripped).ok_or(Failure::PathOutside)?;
         let rest = if rest.is_empty() { "/" } else { rest };
         let target = path.query().map_or_else(|| rest.to_owned(), |query| format!("{rest}?{query}"));
         PathAndQuery::try_from(target).map_err(|_| Failure::PathOutside)
@@ -168,13 +168,6 @@ fn with_prefix(prefix: &str, path: &PathAndQuery) -> Result<Option<PathAndQuery>
         return Err(Failure::PathOutside);
     }
     PathAndQuery::try_from(format!("{prefix}{path}")).map(Some).map_err(|_| Failure::PathOutside)
-}
-
-/// Whether a path has a `..` segment, in any encoding that some service would accept.
-pub(super) fn has_parent_segment(path: &str) -> bool {
-    let plain = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
-    // Tomcat and others strip `;` parameters from a segment.
-    plain.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
 }
 
 /// Replaces the public origin in a header with the service's.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use piko_wire::failure::Failure;
+use piko_wire::path::{has_parent_segment, strip_prefix};
 
-use super::rewrite::{RequestRewriter, has_parent_segment};
+use super::rewrite::RequestRewriter;
 use crate::client::pool::Pool;
-use crate::config::strip_segments;
 
 /// A route and the service behind it.
 pub(crate) struct ServiceRoute {
@@ -28,5 +28,5 @@ pub(crate) fn select<'a>(
     if !routes.is_empty() && has_parent_segment(path) {
         return Err(Failure::PathOutside);
     }
-    Ok(routes.iter().find(|route| strip_segments(&route.path, path).is_some()))
+    Ok(routes.iter().find(|route| strip_prefix(path, &route.path).is_some()))
 }

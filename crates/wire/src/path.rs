@@ -1,9 +1,9 @@
-//! Path matching for routes. Servers normalize paths in different ways, so a path that they could read as different
-//! segments is rejected rather than normalized.
+//! Path matching for routes. Servers normalize paths in different ways, so [`segments`] rejects a path that they could
+//! read as different segments. An agent's routes only select a service, and accept such a path through [`strip_prefix`].
 
 use std::borrow::Cow;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{percent_decode, percent_decode_str};
 
 /// A percent-decoded path segment.
 pub type Segment<'a> = Cow<'a, [u8]>;
@@ -44,9 +44,53 @@ fn stem(segment: &[u8]) -> &[u8] {
 pub fn starts_with(path: &[Segment<'_>], prefix: &[Segment<'_>], matching: Matching) -> bool {
     let is_equal = |(segment, wanted): (&Segment<'_>, &Segment<'_>)| match matching {
         Matching::Exact => segment == wanted,
-        Matching::Loose => stem(segment).eq_ignore_ascii_case(stem(wanted)),
+        Matching::Loose => eq_ignore_case(stem(segment), stem(wanted)),
     };
     path.len() >= prefix.len() && path.iter().zip(prefix).all(is_equal)
+}
+
+/// Whether any common case mapping makes two segments equal.
+fn eq_ignore_case(one: &[u8], other: &[u8]) -> bool {
+    if one.is_ascii() && other.is_ascii() {
+        return one.eq_ignore_ascii_case(other);
+    }
+    fn folded(text: &str) -> impl Iterator<Item = char> {
+        // Both mappings, because the Kelvin sign has only a lowercase form, and `ſ` only an uppercase one. `İ` maps to
+        // `i` in Java, and to `i` with a combining dot elsewhere.
+        text.chars().flat_map(char::to_lowercase).flat_map(char::to_uppercase).filter(|c| *c != '\u{307}')
+    }
+    folded(&String::from_utf8_lossy(one)).eq(folded(&String::from_utf8_lossy(other)))
+}
+
+/// Returns what follows the segments of `prefix` in `path`, which may be ambiguous. Both are encoded, and compared as by
+/// [`Matching::Exact`]. Empty and `.` segments of `path` are skipped, since most servers ignore them.
+pub fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+    let mut rest = path;
+    for expected in prefix.split('/').skip(1) {
+        let segment = loop {
+            let after = rest.strip_prefix('/')?;
+            let (segment, tail) = after.split_at(after.find('/').unwrap_or(after.len()));
+            rest = tail;
+            if !segment.is_empty() && !percent_decode_str(segment).eq(*b".") {
+                break segment;
+            }
+        };
+        if !percent_decode_str(segment).eq(percent_decode_str(expected)) {
+            return None;
+        }
+    }
+    Some(rest)
+}
+
+/// Whether some server would find a `..` segment in an encoded path, and so leave a prefix.
+pub fn has_parent_segment(path: &str) -> bool {
+    // Some servers decode twice.
+    let once = Segment::from(percent_decode_str(path));
+    Segment::from(percent_decode(&once)).split(|byte| matches!(byte, b'/' | b'\\')).any(|segment| {
+        // Tomcat strips parameters, Windows trailing spaces, and C ends a string at NUL.
+        let name = segment.split(|byte| matches!(byte, b';' | 0)).next().unwrap_or_default();
+        name.trim_ascii_end() == b".."
+    })
 }
 
 /// Splits an encoded path after `count` segments. The rest is at least `/`.
@@ -106,6 +150,54 @@ mod tests {
                 (exact, loose),
                 "{path}"
             );
+        }
+    }
+
+    #[test]
+    fn prefix_is_stripped_from_ambiguous_paths() {
+        for (prefix, path, rest) in [
+            ("/api", "/api", Some("")),
+            ("/api", "/api/", Some("/")),
+            ("/api", "/api/a%20b", Some("/a%20b")),
+            ("/api", "/%61pi/a", Some("/a")),
+            ("/api/v1", "//api/./%2E/v1/a", Some("/a")),
+            ("", "/a", Some("/a")),
+            ("/api", "/apis", None),
+            ("/api", "/API", None),
+            ("/api", "/api%2Fa", None),
+            ("/api/v1", "/api", None),
+            ("/api", "*", None),
+        ] {
+            assert_eq!(strip_prefix(path, prefix), rest, "{prefix} in {path}");
+        }
+    }
+
+    #[test]
+    fn loose_matching_folds_any_case() {
+        for (path, prefix, loose) in [
+            ("/%C3%84rzte", "/ärzte", true),
+            ("/ΟΔΟΣ", "/οδος", true),
+            ("/STRAẞE", "/straße", true),
+            ("/admın", "/admin", true),
+            ("/ADMİN;x", "/admin", true),
+            ("/\u{212a}eyſ", "/keys", true),
+            ("/arzte", "/ärzte", false),
+            ("/%FF", "/ä", false),
+        ] {
+            let matches = |how| starts_with(&segments(path).unwrap(), &segments(prefix).unwrap(), how);
+            assert_eq!((matches(Matching::Exact), matches(Matching::Loose)), (false, loose), "{path}");
+        }
+    }
+
+    #[test]
+    fn parent_segment_is_found_in_every_spelling() {
+        let spellings =
+            ["..", "%2E%2e", "..%2fb", "b%5c..", "b\\..", "..;x", "..%3Bx", "..%20", "..%00", "%252e%252e"];
+        for segment in spellings {
+            assert!(has_parent_segment(&format!("/a/{segment}/c")), "{segment}");
+        }
+        for path in ["/", "/a..b", "/...", "/./a", "//a", "/a%2Fb", "/.well-known", "/a;..", "/100%"] {
+            assert!(!has_parent_segment(path), "{path}");
         }
     }
 
