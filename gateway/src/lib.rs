@@ -2,41 +2,38 @@
 //!
 //! A node has five ports: **proxy** for clients (`proxy`, Pingora's `ProxyHttp` lifecycle), **upstream** for agents
 //! (`upstream`), **admin** for operators and probes (`admin`), and **gossip** (`cluster`) and **peer** (`peer`) for
-//! other nodes. A request passes through `plugins`, and `route` selects its upstream: a local agent's tunnel, or the
-//! link to a node that has one. Traffic runs on the [`Workers`] threads. `node` assembles the components and `shutdown`
-//! stops them in order.
+//! other nodes. They all read one `snapshot` of the configuration. `piko-policy` and `plugins` admit a request, and `route`
+//! selects its upstream: a local agent's tunnel, or the link to a node that has one. Traffic runs on the [`Workers`]
+//! threads. `node` assembles the components and stops them in order.
 
 mod admin;
 mod cluster;
 mod compat;
 pub mod config;
 mod downstream;
-#[path = "../../crates/policy/src/failure/mod.rs"]
-mod error;
 mod events;
 mod ingress;
-#[path = "../../crates/policy/src/matcher/mod.rs"]
-mod matcher;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.
 pub mod node;
 mod peer;
 mod plugins;
-mod policy;
 mod proxy;
 mod replicated;
 mod route;
 mod runtime;
+mod simulator;
+mod snapshot;
 mod upstream;
 
 pub use admin::{Order, ReloadReport, ReloadResult};
 pub use compat::{auth, plugin_host};
 pub use node::reload::is_taken;
 pub use node::{LocalAddrs, Node, StartError};
-pub use policy::simulate::{SimulatedRequest, Simulator, Verdict, check_policy_files};
-pub use policy::state::Step;
+pub use piko_policy::{SimulatedRequest, Step, Verdict};
 #[cfg(fuzzing)]
 pub use proxy::fuzz;
 pub use runtime::workers::Workers;
 #[doc(hidden)] // Public in release f304093.
 pub use runtime::{tls, workers};
+pub use simulator::{Simulator, check_policy_files};

@@ -3,12 +3,15 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use piko_plugin_host::{
-    Chain, Directory, Host, HostError, HostOptions, PluginConfig, PluginStatus, ReloadCounts, SendError, When,
+    Chain, Directory, Hook, Host, HostError, HostOptions, PluginConfig, PluginStatus, ReloadCounts,
+    SendError, When,
 };
+use piko_policy::PluginHooks;
 use piko_store::StoreHandle;
 use piko_wire::{EndpointKey, TenantId};
 use prometheus::Registry;
@@ -70,6 +73,24 @@ impl Directory for ClusterDirectory {
     }
 }
 
+/// The plugins of one configuration. Only a change of their files replaces the chain.
+#[derive(Clone)]
+pub(crate) struct LiveChain(Option<Arc<ArcSwap<Chain>>>);
+
+impl LiveChain {
+    /// The current chain, or `None` if there are no plugins.
+    pub(crate) fn current(&self) -> Option<Arc<Chain>> {
+        self.0.as_ref().map(|chain| chain.load_full()).filter(|chain| !chain.is_empty())
+    }
+
+    /// The hooks of the plugins that match an endpoint.
+    pub(crate) fn hooks_for(&self, endpoint: &EndpointKey) -> PluginHooks {
+        let hooks = self.current().map(|chain| chain.hooks_for(&endpoint.to_string())).unwrap_or_default();
+        let sees_http = hooks.has(Hook::Request) || hooks.has(Hook::RequestBody) || hooks.sees_response();
+        PluginHooks { sees_http, sees_tcp: hooks.has(Hook::Connect) }
+    }
+}
+
 /// The node's plugins. The WebAssembly engine starts only when the first plugin is loaded.
 pub(crate) struct Plugins {
     directory: Arc<ClusterDirectory>,
@@ -95,9 +116,9 @@ impl Plugins {
         Plugins { directory, registry, cache, store, host, starting, started }
     }
 
-    /// The current chain, or `None` if there are no plugins.
-    pub(crate) fn current(&self) -> Option<Arc<Chain>> {
-        self.host.get().map(|host| host.current()).filter(|chain| !chain.is_empty())
+    /// The chain of the list that was loaded last.
+    pub(crate) fn live(&self) -> LiveChain {
+        LiveChain(self.host.get().map(|host| host.live()))
     }
 
     /// The status of every plugin, in chain order.
@@ -105,7 +126,7 @@ impl Plugins {
         self.host.get().map(|host| host.status()).unwrap_or_default()
     }
 
-    /// Replaces all plugins atomically.
+    /// Loads a new list, which takes effect with the [`LiveChain`] that follows.
     ///
     /// # Errors
     /// Returns an error if any plugin fails to load. The current chain then stays in place.

@@ -80,6 +80,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn modules_of_earlier_releases_enable_their_targets() {
+        let config =
+            LogConfig { subsystems: vec!["piko_gateway::policy::auth".into()], ..LogConfig::default() };
+        assert!(config.targets().any(|target| target == "piko_policy"));
+    }
+
+    #[test]
     fn subsystems_of_piko_in_go_enable_their_targets() {
         let subsystems = vec!["proxy.access".into(), "upstream".into()];
         let config = LogConfig { level: "error".into(), subsystems, ..LogConfig::default() };

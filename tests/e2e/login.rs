@@ -157,6 +157,30 @@ async fn a_login_works_across_nodes() {
 }
 
 #[tokio::test]
+async fn a_session_opens_only_its_own_listener_through_every_node() {
+    let setup = setup(2).await;
+    let _agents = ["notes", "payroll"].map(|name| {
+        let (service, upstream) = (setup._service.addr, setup.nodes[0].upstream);
+        let args = format!(
+            "agent http {name} {service} --login own --connect.url=http://{upstream} --inspect.disable"
+        );
+        Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>())
+    });
+    for node in &setup.nodes {
+        node.routes("notes", 401).await;
+        node.routes("payroll", 401).await;
+    }
+    let mut browser = Browser::new(&setup);
+    let notes = browser.follow("http://notes.example.com/", 3).await;
+    for _ in &setup.nodes {
+        assert_eq!(browser.error(&notes, &[("x-piko-endpoint", "payroll")]).await, "401 unauthenticated");
+    }
+    for _ in &setup.nodes {
+        assert_eq!(browser.get(&notes, &[]).await.status, 200);
+    }
+}
+
+#[tokio::test]
 async fn bad_logins_are_refused() {
     let setup = setup(1).await;
     let mut browser = Browser::new(&setup);

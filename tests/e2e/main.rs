@@ -10,6 +10,8 @@ mod access_forward_auth;
 mod acme;
 mod admin;
 mod admin_commands;
+mod admission;
+mod admission_property;
 mod affinity;
 mod agent_cli;
 mod auth;

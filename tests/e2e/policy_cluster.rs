@@ -1,5 +1,7 @@
 //! A fixture for endpoint policy tests: nodes that share a configuration, and one service per endpoint.
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use piko_test_support::client::{self, HttpResponse};
 use piko_test_support::eventually;
@@ -15,7 +17,7 @@ pub(crate) struct PolicyCluster {
     pub(crate) nodes: Vec<Node>,
     services: Vec<(&'static str, Service)>,
     _agent: Program,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl PolicyCluster {
@@ -41,7 +43,42 @@ impl PolicyCluster {
             })
             .await;
         }
-        PolicyCluster { nodes, services, _agent: agent, _dir: dir }
+        PolicyCluster { nodes, services, _agent: agent, dir }
+    }
+
+    /// The path of the configuration file.
+    pub(crate) fn file(&self) -> PathBuf {
+        self.dir.path().join("piko.yaml")
+    }
+
+    /// Reloads every node with a new configuration.
+    pub(crate) async fn reload(&self, config: &Value) {
+        std::fs::write(self.file(), config.to_string()).unwrap();
+        for node in &self.nodes {
+            let reloads = || node.program.log().matches("\"reloaded\"").count();
+            let before = reloads();
+            node.program.signal("HUP");
+            eventually("the node reloads", || async {
+                assert!(!node.program.log().contains("configuration refused"), "{config}");
+                (reloads() > before).then_some(())
+            })
+            .await;
+        }
+    }
+
+    /// Starts another agent at the first node, with space-separated arguments such as `tcp NAME ADDR`.
+    pub(crate) async fn listen(&self, args: &str) -> Program {
+        let name = args.split(' ').nth(1).unwrap();
+        let args = format!("agent {args} --connect.url=http://{} --inspect.disable", self.nodes[0].upstream);
+        let agent = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let owner = format!("/status/cluster/nodes/{}", self.nodes[0].id().await);
+        for node in &self.nodes {
+            eventually("the node knows the endpoint", || async {
+                node.status(&owner).await.to_string().contains(&format!("\"{name}\"")).then_some(())
+            })
+            .await;
+        }
+        agent
     }
 
     pub(crate) fn service(&self, endpoint: &str) -> &Service {

@@ -112,7 +112,7 @@ fn config_test_passes_fails_and_rejects_invalid_files() {
 }
 
 #[test]
-fn config_check_warns_of_unreachable_routes_and_rejects_loops() {
+fn config_check_rejects_routes_that_never_match_and_loops() {
     let dir = TempDir::new().unwrap();
     let check = |rest: &str, code: i32| {
         let text = format!(
@@ -123,8 +123,11 @@ fn config_check_warns_of_unreachable_routes_and_rejects_loops() {
     let reachable = check("        - {path: /y, public: true}\n", 0);
     assert!(!reachable.contains("unreachable"), "{reachable}");
 
-    let hidden = check("        - {path: /x/y, public: true}\n", 0);
+    let hidden = check("        - {path: /x/y, public: true}\n", 78);
     assert_contains(&hidden, "proxy.endpoints.a.routes[1]: is unreachable, because routes[0] matches first");
+
+    let wildcard = check("        - {path: /y, methods: ['*'], respond: {status: 404}}\n", 78);
+    assert_contains(&wildcard, "proxy.endpoints.a.routes[1].methods: \"*\" matches no request");
 
     let looping = check("    b:\n      routes:\n        - {path: /x, endpoint: a}\n", 78);
     assert_contains(&looping, "server.yaml:5:");

@@ -197,6 +197,39 @@ async fn echoes(stream: &mut TcpStream) -> bool {
 }
 
 #[tokio::test]
+async fn revocation_closes_the_connections_of_a_client_on_every_node() {
+    let (setup, service) = (Setup::new(), Service::start("one").await);
+    let near = setup.node(None, &[SECRET]);
+    let far = setup.node(Some(&near), &[SECRET]);
+    ready(&near).await;
+    ready(&far).await;
+    setup.issue("agent", "device");
+    let token_file = format!("--connect.token-file={}", setup.path("agent"));
+    let _agent = agent(piko(), near.upstream, &format!("web/{}", service.addr), &[&token_file]);
+    let token = |n: u8| sign(json!({ "piko": { "endpoints": ["web"] }, "n": n }));
+    eventually("the agent is reachable", || async {
+        (request(&far, &token(1)).await.0 == 200).then_some(())
+    })
+    .await;
+    let hold = async |node: &Node, token: String| {
+        let mut stream = TcpStream::connect(node.proxy).await.unwrap();
+        let head = format!("GET /hold HTTP/1.1\r\nhost: web.test\r\nauthorization: Bearer {token}\r\n\r\n");
+        let served = service.served();
+        stream.write_all(head.as_bytes()).await.unwrap();
+        eventually("the request arrives", || async { (service.served() > served).then_some(()) }).await;
+        stream
+    };
+    let (revoked, other) =
+        ([hold(&near, token(1)).await, hold(&far, token(1)).await], hold(&far, token(2)).await);
+    setup.write("client", &token(1));
+    assert!(setup.token(&near, &["revoke", &setup.path("client")]).status.success());
+    for mut stream in revoked {
+        assert!(crate::probe::read_until(&mut stream, "\r\n\r\n").await.starts_with("HTTP/1.1 401 "));
+    }
+    assert_eq!(other.try_read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[tokio::test]
 async fn tcp_connection_outlives_a_renewed_token() {
     let setup = Setup::new();
     let keys = ["upstream", "admin"].map(|port| format!("--{port}.auth.hmac-secret-key={KEY}"));

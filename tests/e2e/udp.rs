@@ -132,6 +132,22 @@ async fn idle_flow_expires_and_the_next_datagram_starts_another() {
 }
 
 #[tokio::test]
+async fn a_reload_ends_the_flows_that_it_denies_and_no_others() {
+    let (port, service) = (free_ports(1), free_addr());
+    let endpoints =
+        |denied: &str| format!("dns: {{port: {port}, udp: true, access: {{deny_ips: [{denied}]}}}}");
+    let node = PortNode::start(2, &[], "udp_idle_timeout: 1h", &endpoints("")).await;
+    let (_echo, agent) = (echo(service).await, node.agent(&format!("udp dns {service}")));
+    let (kept, denied) = (client(node.addr(port)).await, UdpSocket::bind("127.0.0.9:0").await.unwrap());
+    denied.connect(node.addr(port)).await.unwrap();
+    let flow = source(&kept).await;
+    source(&denied).await;
+    node.reload(&endpoints("127.0.0.9"));
+    eventually("the flow ends", || async { agent.log().contains("flow closed").then_some(()) }).await;
+    assert_eq!(source(&kept).await, flow);
+}
+
+#[tokio::test]
 async fn denied_clients_do_not_use_up_the_flows() {
     let (port, service) = (free_ports(1), free_addr());
     let endpoints = format!("dns: {{port: {port}, udp: true, access: {{deny_ips: [127.0.0.9]}}}}");

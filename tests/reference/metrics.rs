@@ -47,7 +47,7 @@ const SECTIONS: [(&str, &str, &[&str]); 11] = [
 /// For a metric that is declared in several of these directories, the first declaration is used.
 const SOURCES: [&str; 6] = [
     "gateway/src/metrics",
-    "gateway/src/policy/set.rs",
+    "crates/policy/src/set.rs",
     "crates/store/src/handle.rs",
     "crates/plugin-host/src",
     "crates/telemetry/src",

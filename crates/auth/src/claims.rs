@@ -22,7 +22,7 @@ pub struct Claims {
     ports: Vec<PortGrant>,
     expires: Option<SystemTime>,
     all: Map<String, Value>,
-    /// Set for a token without an ID, if a revocation may have to be matched against it.
+    /// Set for a token without an ID.
     pub(super) fingerprint: Option<Box<str>>,
 }
 
@@ -109,6 +109,13 @@ impl Payload {
 }
 
 impl Claims {
+    /// The claims of a simulated token. Returns `None` if they are malformed.
+    pub(super) fn assumed(json: &Map<String, Value>, tenant: Option<&TenantId>) -> Option<Claims> {
+        let payload: Payload = serde_json::from_value(json.clone().into()).ok()?;
+        let claims = payload.claims(true, Duration::ZERO);
+        Some(if json.contains_key("piko") { claims } else { Claims { tenant: tenant.cloned(), ..claims } })
+    }
+
     /// Whether the token permits this tenant's endpoint.
     pub fn permits(&self, key: &EndpointKey) -> bool {
         let named = match &self.endpoints {

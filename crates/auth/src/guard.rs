@@ -1,39 +1,23 @@
-//! Request admission for one port: key selection, tenant resolution and endpoint authorization.
-//!
-//! A request's tenant comes from `x-piko-tenant-id`, then the domain, then the token, and otherwise is the default
-//! tenant. A tenant with its own keys accepts only tokens signed with them. Any other token must claim the tenant.
+//! Token verification for one port.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use http::{HeaderMap, HeaderName, header};
-use piko_wire::{EndpointKey, TENANT_ID, TenantId, headers};
+use piko_wire::{TenantId, headers};
 
 use super::jwks::Jwks;
 use super::revocation::{RevocationList, fingerprint};
-use super::{AuthConfig, Claims, Denied, KeyError, Verifier};
+use super::tenancy::{AdmittedRequest, KeyScope};
+use super::{AuthConfig, Denied, KeyError, Verifier};
 
 /// Authenticates the requests of one port.
 pub struct Guard {
     default_verifier: Option<Verifier>,
     tenants: HashMap<TenantId, Verifier>,
-    /// Every request must belong to a tenant that has its own keys.
-    tenants_only: bool,
+    scope: KeyScope,
     revocations: Arc<ArcSwap<RevocationList>>,
-    /// Claims outlive the request, and are checked against later revocations.
-    retains_claims: bool,
-}
-
-/// An authenticated request.
-#[derive(Debug)]
-pub struct AdmittedRequest {
-    /// The tenant whose endpoints it addresses. `None` is the default tenant.
-    pub tenant: Option<TenantId>,
-    /// The token's claims, or `None` on an open port. Boxed because idle tunnels retain them.
-    pub claims: Option<Box<Claims>>,
-    /// The header whose token was consumed here and must not reach the service.
-    pub consumed_header: Option<HeaderName>,
 }
 
 /// A token, and the header it came in.
@@ -51,9 +35,8 @@ impl Guard {
         Ok(Guard {
             default_verifier: Verifier::new(auth)?,
             tenants: HashMap::new(),
-            tenants_only: false,
+            scope: KeyScope::new(auth, []),
             revocations: Arc::default(),
-            retains_claims: false,
         })
     }
 
@@ -68,6 +51,7 @@ impl Guard {
         let mut guard = Guard::new(auth)?;
         for (id, auth) in tenants {
             if let Some(verifier) = Verifier::new(auth)? {
+                guard.scope.own_keys.insert(id.clone());
                 guard.tenants.insert(id, verifier);
             }
         }
@@ -83,17 +67,16 @@ impl Guard {
         tenants: impl IntoIterator<Item = (TenantId, &'c AuthConfig)>,
     ) -> Result<Guard, KeyError> {
         let mut guard = Guard::for_clients(auth, tenants)?;
-        guard.retains_claims = true;
         if !guard.tenants.is_empty() {
             guard.default_verifier = None;
-            guard.tenants_only = true;
+            (guard.scope.has_shared_key, guard.scope.tenants_only) = (false, true);
         }
         Ok(guard)
     }
 
     /// Whether the port requires tokens.
     pub fn requires_token(&self) -> bool {
-        self.default_verifier.is_some() || self.tenants_only
+        self.default_verifier.is_some() || self.scope.tenants_only
     }
 
     /// Whether this guard admits requests without a token that needed one under `before`.
@@ -126,14 +109,6 @@ impl Guard {
         self.revocations = revocations;
     }
 
-    fn check_not_revoked(&self, token: &str, claims: &mut Claims) -> Result<(), Denied> {
-        let revocations = self.revocations.load();
-        if (self.retains_claims || revocations.has_fingerprints()) && claims.id().is_none() {
-            claims.fingerprint = Some(fingerprint(token).into());
-        }
-        if revocations.revokes(claims) { Err(Denied::Revoked) } else { Ok(()) }
-    }
-
     /// Authenticates a request. `domain` is the tenant that owns the requested domain.
     ///
     /// # Errors
@@ -143,45 +118,22 @@ impl Guard {
         headers: &HeaderMap,
         domain: Option<&TenantId>,
     ) -> Result<AdmittedRequest, Denied> {
-        let named = match headers.get(TENANT_ID) {
-            Some(id) => Some(id.to_str().ok().and_then(|id| id.parse().ok()).ok_or(Denied::UnknownTenant)?),
-            None => None,
-        };
-        let wanted = named.as_ref().or(domain);
-        let own = wanted.and_then(|tenant| Some((tenant, self.tenants.get(tenant)?)));
-        let Some(verifier) = own.map(|(_, verifier)| verifier).or(self.default_verifier.as_ref()) else {
-            // Without a token, the tenant header cannot be trusted.
-            if self.tenants_only || named.is_some() {
-                return Err(Denied::UnknownTenant);
-            }
-            return Ok(AdmittedRequest { tenant: domain.cloned(), claims: None, consumed_header: None });
-        };
+        let selection = self.scope.select(headers, domain)?;
+        if !selection.needs_token {
+            return Ok(AdmittedRequest::anonymous(selection.tenant));
+        }
+        let own = selection.tenant.as_ref().and_then(|tenant| self.tenants.get(tenant));
+        let verifier = own.or(self.default_verifier.as_ref()).ok_or(Denied::Invalid)?;
         let Bearer { token, header } = bearer(headers)?;
-        let claims = verifier.verify(token).await?;
-        let claims = match own {
-            Some((tenant, _)) => claims.for_tenant_key(tenant),
-            None => claims.for_shared_key(|tenant| self.tenants.contains_key(tenant)),
-        };
-        let mut claims = claims.ok_or(Denied::Invalid)?;
-        self.check_not_revoked(token, &mut claims)?;
-        if named.is_some() && !claims.allows_tenant(named.as_ref()) {
-            return Err(Denied::UnknownTenant);
+        let mut claims = verifier.verify(token).await?;
+        // Always, because the connection that the token opens is checked against later revocations.
+        claims.fingerprint = claims.id().is_none().then(|| fingerprint(token).into());
+        let admitted = self.scope.admit(selection, claims)?;
+        if admitted.claims.as_ref().is_some_and(|claims| self.revocations.load().revokes(claims)) {
+            return Err(Denied::Revoked);
         }
-        let tenant = wanted.or(claims.tenant()).cloned();
         // `x-piko-authorization` is never forwarded, regardless of this setting.
-        let consumed_header = (!verifier.forwards_token()).then_some(header);
-        Ok(AdmittedRequest { tenant, claims: Some(Box::new(claims)), consumed_header })
-    }
-}
-
-impl AdmittedRequest {
-    /// Whether the request may reach this endpoint. Call it with the final endpoint, after all plugins have run.
-    pub fn permits(&self, key: &EndpointKey) -> bool {
-        match &self.claims {
-            Some(claims) => claims.permits(key),
-            // Without a token, the request stays in its domain's tenant; plugins cannot move it to another.
-            None => key.tenant == self.tenant,
-        }
+        Ok(AdmittedRequest { consumed_header: (!verifier.forwards_token()).then_some(header), ..admitted })
     }
 }
 

@@ -14,17 +14,19 @@ mod jwks;
 mod ports;
 mod revocation;
 pub mod sign;
+mod tenancy;
 mod token;
 mod verifier;
 
 pub use claims::Claims;
 pub use config::{AuthConfig, JwksConfig, KeyError};
 pub use denied::Denied;
-pub use guard::{AdmittedRequest, Guard};
+pub use guard::Guard;
 pub use jwks::Jwks;
 pub use jwks::key_set::KeySetError;
 pub use ports::PortGrant;
 pub use revocation::{Revocation, RevocationKind, RevocationList, fingerprint};
+pub use tenancy::{AdmittedRequest, KeyScope};
 pub use verifier::{Verifier, VerifyError};
 
 #[cfg(test)]

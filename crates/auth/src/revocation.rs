@@ -90,7 +90,6 @@ pub fn fingerprint(token: &str) -> String {
 pub struct RevocationList {
     by_value: HashMap<String, Vec<Revocation>>,
     count: usize,
-    fingerprints: usize,
     digest: u128,
 }
 
@@ -106,7 +105,6 @@ impl RevocationList {
             return;
         }
         self.count += 1;
-        self.fingerprints += usize::from(entry.kind == RevocationKind::Fingerprint);
         self.digest ^= entry.digest();
         entries.push(entry);
     }
@@ -141,10 +139,6 @@ impl RevocationList {
             && (has(RevocationKind::Id, claims.id())
                 || has(RevocationKind::Subject, claims.subject())
                 || has(RevocationKind::Fingerprint, claims.fingerprint.as_deref()))
-    }
-
-    pub(super) fn has_fingerprints(&self) -> bool {
-        self.fingerprints > 0
     }
 }
 

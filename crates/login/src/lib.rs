@@ -22,8 +22,9 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub use browser::cookies::strip_cookies;
-pub use browser::request::LoginRequest;
+pub use browser::cookies::{is_login_cookie, strip_cookies};
+pub use browser::request::{LoginRequest, REQUEST_HEADERS};
 pub use config::{LoginConfig, PATH_PREFIX};
 pub use error::LoginError;
 pub use logins::{Authentication, Logins};
+pub use session::claims::has_unverified_email;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use piko_units::fold_name;
+
 use crate::bindings::api::types::Admission;
 use crate::failure::PluginError;
 use crate::head::Listener;
@@ -87,8 +89,9 @@ impl Version {
 
     /// Whether a wildcard listener such as `*.s3` may serve a name that the plugin's patterns match.
     fn overlaps(&self, listener: &str) -> bool {
+        let listener = fold_name(listener);
         let Some((tenant, suffix)) = listener.split_once('*') else { return false };
-        self.config.endpoints.iter().any(|pattern| {
+        self.config.endpoints.iter().map(|pattern| fold_name(pattern)).any(|pattern| {
             let head = pattern.split(['*', '?']).next().unwrap_or_default();
             let tail = pattern.rsplit(['*', '?']).next().unwrap_or_default();
             (head.starts_with(tenant) || tenant.starts_with(head))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use piko_units::fold_name;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 use wasmtime::component::{ComponentNamedList, Lift, Lower, TypedFunc};
@@ -37,7 +38,8 @@ pub(crate) struct Version {
     /// Whether its `on-tick` task has been started.
     pub(crate) is_ticking: AtomicBool,
     pub(crate) retired: CancellationToken,
-    endpoints: Vec<WildMatch>,
+    /// Each pattern as written, and folded.
+    endpoints: Vec<[WildMatch; 2]>,
 }
 
 impl Version {
@@ -74,7 +76,11 @@ impl Version {
 
     fn new(config: PluginConfig, shared: Arc<Shared>) -> Version {
         Version {
-            endpoints: config.endpoints.iter().map(|glob| WildMatch::new(glob)).collect(),
+            endpoints: config
+                .endpoints
+                .iter()
+                .map(|glob| [glob.as_str(), &*fold_name(glob)].map(WildMatch::new))
+                .collect(),
             config,
             shared,
             pool: None,
@@ -95,9 +101,10 @@ impl Version {
         self.pool.iter().for_each(Pool::retire);
     }
 
-    /// Whether the plugin applies to this endpoint. Only `*` matches a request without one.
+    /// Whether the plugin applies to this endpoint, in any spelling. Only `*` matches a request without one.
     pub(crate) fn matches(&self, endpoint: Option<&str>) -> bool {
-        self.endpoints.iter().any(|glob| glob.matches(endpoint.unwrap_or_default()))
+        let name = endpoint.unwrap_or_default();
+        self.endpoints.iter().any(|[glob, folded]| glob.matches(name) || folded.matches(&fold_name(name)))
     }
 
     /// Calls a hook of contract 0.2.

@@ -7,11 +7,13 @@ use piko_wire::headers::has_token;
 use pingora_http::ResponseHeader;
 
 use crate::config::CorsConfig;
+use crate::rule::Rule;
 
 const PREFLIGHT_VARY: &str = "origin, access-control-request-method, access-control-request-headers";
 
 /// An endpoint's compiled CORS policy.
 pub(crate) struct Cors {
+    pub(crate) rule: Rule,
     /// `None` allows any origin.
     origins: Option<Vec<OriginPattern>>,
     methods: AllowList,
@@ -35,9 +37,10 @@ enum AllowList {
 
 impl Cors {
     /// Compiles a validated configuration.
-    pub(crate) fn new(config: &CorsConfig) -> Cors {
+    pub(crate) fn new(rule: Rule, config: &CorsConfig) -> Cors {
         let patterns = config.origins.iter().map(|origin| OriginPattern::new(origin));
         Cors {
+            rule,
             origins: (!has_wildcard(&config.origins)).then(|| patterns.collect()),
             methods: AllowList::new(&config.methods),
             headers: AllowList::new(&config.headers),
@@ -49,7 +52,7 @@ impl Cors {
 
     /// Returns the response if the request is a preflight. The browser compares its request with the allowed lists.
     pub(crate) fn preflight(&self, method: &Method, request: &HeaderMap) -> Option<Response<Bytes>> {
-        if *method != Method::OPTIONS || !has_preflight_headers(request) {
+        if !is_preflight(method, request) {
             return None;
         }
         let mut response = Response::new(Bytes::new());
@@ -72,18 +75,13 @@ impl Cors {
 
     /// Replaces the CORS headers of a response. A response from [`Self::preflight`] is left as it is.
     pub(crate) fn apply(&self, request: &HeaderMap, response: &mut ResponseHeader) {
-        if response.status == StatusCode::NO_CONTENT && has_preflight_headers(request) {
+        if is_preflight_response(request, response) {
             return;
         }
         let names = response.headers.keys().filter(|name| name.as_str().starts_with("access-control-"));
         let from_service: Vec<HeaderName> = names.cloned().collect();
         for name in &from_service {
             response.remove_header(name);
-        }
-        // Also without an allowed origin, or a cache would serve this response to one.
-        let varies = |value: &HeaderValue| has_token(value, "origin") || has_token(value, "*");
-        if self.origins.is_some() && !response.headers.get_all(header::VARY).iter().any(varies) {
-            let _ = response.append_header(header::VARY, HeaderValue::from_static("origin"));
         }
         let Some(origin) = self.allowed_origin(request) else { return };
         for (name, value) in present([
@@ -93,6 +91,22 @@ impl Cors {
         ]) {
             // Fails only on conversion, and both arguments are already parsed.
             let _ = response.insert_header(name, value);
+        }
+    }
+
+    /// Adds the request headers that the response depends on to `Vary`. Also without an allowed origin, or a cache would
+    /// serve this response to one.
+    pub(crate) fn vary(&self, request: &HeaderMap, response: &mut ResponseHeader) {
+        let names = match self.origins {
+            _ if is_preflight_response(request, response) => PREFLIGHT_VARY,
+            Some(_) => "origin",
+            None => return,
+        };
+        for name in names.split(", ") {
+            let varies = |value: &HeaderValue| has_token(value, name) || has_token(value, "*");
+            if !response.headers.get_all(header::VARY).iter().any(varies) {
+                let _ = response.append_header(header::VARY, HeaderValue::from_static(name));
+            }
         }
     }
 
@@ -141,6 +155,14 @@ impl AllowList {
     }
 }
 
+pub(crate) fn is_preflight(method: &Method, request: &HeaderMap) -> bool {
+    *method == Method::OPTIONS && has_preflight_headers(request)
+}
+
+fn is_preflight_response(request: &HeaderMap, response: &ResponseHeader) -> bool {
+    response.status == StatusCode::NO_CONTENT && has_preflight_headers(request)
+}
+
 fn has_preflight_headers(request: &HeaderMap) -> bool {
     request.contains_key(header::ORIGIN) && request.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
@@ -165,7 +187,7 @@ mod tests {
     use super::*;
 
     fn cors(text: &str) -> Cors {
-        Cors::new(&serde_yaml::from_str(text).unwrap())
+        Cors::new(Rule::new("a", "cors", String::new()), &serde_yaml::from_str(text).unwrap())
     }
 
     fn from_origin(origin: &str) -> HeaderMap {
@@ -219,6 +241,7 @@ mod tests {
         assert!(!response.headers.contains_key("access-control-allow-origin"));
         listed.apply(&from_origin("https://a"), &mut response);
         assert_eq!(response.headers["access-control-allow-origin"], "https://a");
+        listed.vary(&from_origin("https://a"), &mut response);
         assert_eq!(response.headers.get_all("vary").iter().collect::<Vec<_>>(), ["accept", "origin"]);
         cors("{origins: ['*']}").apply(&HeaderMap::new(), &mut response);
         assert_eq!(response.headers["access-control-allow-origin"], "*");

@@ -1,48 +1,41 @@
 //! A request as policies see it, and their reasons to stop it.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use http::Response;
-use piko_auth::Denied;
-use piko_plugin_host::TlsInfo;
-use piko_wire::{EndpointKey, Protocol, TenantId};
+use piko_wire::Protocol;
 use pingora_http::RequestHeader;
 
-use super::auth::request::AuthRequest;
-use crate::error::Failure;
+use crate::auth::request::AuthRequest;
+use crate::failure::Failure;
 use crate::matcher::claims::Claims;
-use crate::route::Router;
+use crate::resolve::Token;
+use crate::resolve::destination::Endpoints;
 
-/// A real or simulated request. Routes may rewrite its head.
-pub(crate) struct PolicyRequest<'a> {
-    pub(crate) head: &'a mut RequestHeader,
-    /// The prefixes that routes have removed from the path.
-    pub(crate) stripped: String,
-    pub(crate) host: &'a str,
-    pub(crate) is_secure: bool,
-    pub(crate) client: Option<IpAddr>,
-    pub(crate) protocol: Protocol,
-    pub(crate) tls: Option<Arc<TlsInfo>>,
-    pub(crate) token: Token<'a>,
-    /// `None` if there is no cluster, in `piko config test`.
-    pub(crate) router: Option<&'a Router>,
-    /// Set in a simulation, which verifies no credential and consumes no quota.
-    pub(crate) assumed: Option<Assumed<'a>>,
+/// A real or simulated request.
+pub struct PolicyRequest<'a> {
+    /// Routes and authentication edit it.
+    pub head: &'a mut RequestHeader,
+    /// As sent, with its port.
+    pub host: &'a str,
+    /// The client used TLS, to the node or to a trusted proxy.
+    pub is_secure: bool,
+    /// The client's address, if it is known.
+    pub client: Option<IpAddr>,
+    /// HTTP, or a TCP connection.
+    pub protocol: Protocol,
+    /// The client's certificate chain.
+    pub certificates: &'a [Vec<u8>],
+    /// The length of the body, if it is known.
+    pub body_length: Option<u64>,
+    /// The result of `proxy.auth`.
+    pub token: &'a Token,
+    /// The cluster, for routes and forward auth.
+    pub endpoints: &'a dyn Endpoints,
 }
 
-/// The result of `proxy.auth`, which policies may use, replace or skip.
-#[derive(Clone, Copy)]
-pub(crate) struct Token<'a> {
-    /// Also `Ok` on a port that needs no token.
-    pub(crate) status: Result<(), Denied>,
-    pub(crate) claims: Option<&'a Claims>,
-    pub(crate) tenant: Option<&'a TenantId>,
-    pub(crate) permits: &'a (dyn Fn(&EndpointKey) -> bool + Sync),
-}
-
-/// The credential that a simulated client is assumed to have.
+/// The credential that a simulated client is assumed to have. A simulation verifies none and consumes no quota.
 #[derive(Clone, Copy)]
 pub(crate) struct Assumed<'a> {
     /// The name of the method that accepts it. `None` is an anonymous client.
@@ -51,8 +44,10 @@ pub(crate) struct Assumed<'a> {
 }
 
 /// The end of a request that is not forwarded.
-pub(crate) enum Stop {
+pub enum Stop {
+    /// With the node's error response.
     Fail(Failure),
+    /// With a response from a policy or a plugin.
     Respond(Box<Response<Bytes>>),
 }
 
@@ -64,12 +59,7 @@ impl From<Failure> for Stop {
 
 impl PolicyRequest<'_> {
     pub(crate) fn for_auth(&self) -> AuthRequest<'_> {
-        AuthRequest {
-            head: self.head,
-            host: self.host,
-            is_secure: self.is_secure,
-            client: self.client,
-            tls: self.tls.as_deref(),
-        }
+        let PolicyRequest { host, is_secure, client, certificates, .. } = *self;
+        AuthRequest { head: self.head, host, is_secure, client, certificates }
     }
 }

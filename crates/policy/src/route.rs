@@ -1,21 +1,19 @@
 //! One compiled route: matching, and the responses that it generates.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header};
+use http::{HeaderName, HeaderValue, Response, StatusCode, Uri, header};
 
 use super::rule::Rule;
-use crate::config::{RespondConfig, RouteConfig};
-use piko_wire::path::{self, Matching, Segment};
+use crate::config::{RequestPattern, RespondConfig, RouteConfig};
+use piko_wire::path::{self, Matching};
 
 pub(crate) struct Route {
     pub(crate) rule: Rule,
     pub(crate) public: bool,
     pub(crate) action: Action,
-    prefix: Vec<Segment<'static>>,
-    methods: Vec<Method>,
-    matching: Matching,
+    pub(crate) pattern: RequestPattern,
+    /// It grants something, so only the exact spelling of its path matches.
+    pub(crate) opens: bool,
 }
 
 pub(crate) enum Action {
@@ -46,44 +44,38 @@ impl Route {
             }
             _ => (Action::Serve, "serve".to_owned()),
         };
-        let restricts = !public && matches!(action, Action::Serve | Action::Respond(_));
         let summary =
             format!("{} {path}: {effect}{}", methods.join(","), if *public { ", public" } else { "" });
-        let segments = path::segments(path).unwrap_or_default();
         Route {
             rule: Rule::new(pattern, &format!("routes[{index}]"), summary.trim_start().to_owned()),
             public: *public,
             action,
-            prefix: segments.into_iter().map(|segment| Cow::Owned(segment.into_owned())).collect(),
-            methods: methods.iter().filter_map(|method| method.to_ascii_uppercase().parse().ok()).collect(),
-            matching: if restricts { Matching::Loose } else { Matching::Exact },
+            pattern: config.pattern(),
+            opens: config.opens(),
         }
     }
 
-    pub(crate) fn matches(&self, method: &Method, path: &[Segment<'_>]) -> bool {
-        self.matches_as(self.matching, method, path)
-    }
-
-    /// Whether this route forwards only authenticated requests, and a lenient server would take this one for such.
-    pub(crate) fn may_protect(&self, method: &Method, path: &[Segment<'_>]) -> bool {
-        !self.public
-            && matches!(self.action, Action::Forward { .. })
-            && self.matches_as(Matching::Loose, method, path)
-    }
-
-    fn matches_as(&self, matching: Matching, method: &Method, path: &[Segment<'_>]) -> bool {
-        let is_listed = |own: &Method| {
-            own == method
-                || own == Method::GET && method == Method::HEAD
-                || matching == Matching::Loose && own.as_str().eq_ignore_ascii_case(method.as_str())
+    /// Whether a request that misses this route only by its spelling, and gets `next` instead, escapes a restriction.
+    pub(crate) fn is_bypassed_by(&self, next: Option<&Route>) -> bool {
+        let own = &self.pattern.segments;
+        // The operator has given that spelling a route of its own.
+        let is_intended = |next: &Route| {
+            let spelled = &next.pattern.segments;
+            spelled.len() >= own.len() && !path::starts_with(spelled, own, Matching::Exact)
         };
-        path::starts_with(path, &self.prefix, matching)
-            && (self.methods.is_empty() || self.methods.iter().any(is_listed))
+        let restricts = match &self.action {
+            // The target's guards include those of its listener, which only its own node knows.
+            Action::Forward { endpoint: Some(_), .. } => true,
+            Action::Forward { .. } => !self.public && next.is_some_and(|next| next.public),
+            Action::Respond(response) => response.status().as_u16() >= 400,
+            Action::Serve | Action::Redirect(_) => false,
+        };
+        restricts && !next.is_some_and(is_intended)
     }
 
     /// Splits a matching request target into the prefix, and the rest with the query.
     pub(crate) fn strip<'u>(&self, uri: &'u Uri) -> (&'u str, String) {
-        let (prefix, rest) = path::strip(uri.path(), self.prefix.len());
+        let (prefix, rest) = path::strip(uri.path(), self.pattern.segments.len());
         (prefix, uri.query().map_or_else(|| rest.to_owned(), |query| format!("{rest}?{query}")))
     }
 
@@ -96,7 +88,7 @@ impl Route {
         };
         let (prefix, rest) = self.strip(uri);
         // The path has no empty segment or backslash, so the location cannot name another host.
-        let location = match prefix == uri.path() {
+        let location = match prefix == uri.path() || self.pattern.trailing_slash.is_some() {
             true => format!("{target}{}", &rest[1..]),
             false => format!("{}{rest}", target.trim_end_matches('/')),
         };

@@ -7,8 +7,10 @@ use smol_str::SmolStr;
 
 /// A rule's effect on one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub enum Decision {
+    /// It let the request through.
     Allowed,
+    /// It stopped the request.
     Denied,
     /// It would have denied the request, but has `enforce: false`.
     NotEnforced,

@@ -1,57 +1,73 @@
 //! The compiled policies of one configuration.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use piko_login::Logins;
+use piko_auth::KeyScope;
+use piko_login::{LoginConfig, Logins};
 use piko_store::StoreHandle;
 use piko_telemetry::metrics::counters;
-use piko_units::Invalid;
+use piko_units::{Invalid, fold_name};
 use piko_wire::EndpointKey;
 use prometheus::{IntCounterVec, Registry};
-use serde::Serialize;
 use smol_str::ToSmolStr as _;
 
-use super::auth::method::Loaded;
-use super::entry::Entry;
-use crate::config::{ProxyConfig, TrustedProxies};
-use crate::downstream::head::host::Domains;
+use crate::auth::method::Loaded;
+use crate::config::{EndpointConfig, target_patterns};
+use crate::endpoint::{EndpointPolicy, Matched};
+use crate::entry::Entry;
 use crate::matcher::pattern::PatternMap;
-use crate::replicated::reservations::ReservationTable;
-use crate::route::Destination;
+use crate::protocols::{self, PluginHooks, Served};
+use crate::resolve::CustomDomains;
+use crate::resolve::destination::Destination;
+use crate::resolve::domains::Domains;
+use crate::step::Source;
 
-pub(crate) struct PolicySet {
+/// The validated settings of the proxy port that admission depends on.
+pub struct Settings<'c> {
+    /// `proxy.endpoints`.
+    pub endpoints: &'c BTreeMap<String, EndpointConfig>,
+    /// `proxy.logins`.
+    pub logins: &'c BTreeMap<String, LoginConfig>,
+    /// `proxy.domains`, and those of the tenants.
+    pub domains: Domains,
+    /// The custom domains in `proxy.endpoints`.
+    pub hosts: Arc<dyn CustomDomains>,
+    /// The keys of `proxy.auth` and of the tenants.
+    pub keys: KeyScope,
+}
+
+/// Immutable: a reload builds a new one.
+pub struct PolicySet {
     entries: PatternMap<Arc<Entry>>,
-    /// `None` if `proxy.logins` is empty.
+    /// The entries whose patterns have uppercase letters, by the folded pattern.
+    folded: PatternMap<Vec<Arc<Entry>>>,
+    /// The endpoints that routes lead to, folded.
+    route_targets: PatternMap<()>,
+    has_rules: bool,
+    pub(crate) has_logins: bool,
+    /// `None` if `proxy.logins` is empty, and in a set for simulations.
     pub(crate) logins: Option<Logins>,
-    pub(crate) trusted_proxies: TrustedProxies,
+    /// The domains whose subdomains name endpoints.
+    pub domains: Domains,
+    /// The tenants whose clients need a token.
+    pub keys: KeyScope,
     /// TLS handshakes must ask for a client certificate.
-    pub(crate) wants_client_certs: bool,
+    pub wants_client_certs: bool,
     pub(crate) decisions: IntCounterVec,
 }
 
 /// The parts of a node that outlive its policies.
-pub(crate) struct PolicyLoader {
+pub struct PolicyLoader {
     /// Seals login sessions.
     session_key: [u8; 32],
     store: Arc<StoreHandle>,
     decisions: IntCounterVec,
 }
 
-/// The rules of one entry, for display.
-#[derive(Debug, Serialize)]
-pub(crate) struct PolicySummary {
-    pattern: String,
-    rules: Vec<RuleSummary>,
-}
-
-#[derive(Debug, Serialize)]
-struct RuleSummary {
-    rule: String,
-    summary: String,
-}
-
 impl PolicyLoader {
-    pub(crate) fn new(session_key: [u8; 32], store: Arc<StoreHandle>, registry: &Registry) -> PolicyLoader {
+    /// Registers the metric of policy decisions.
+    pub fn new(session_key: [u8; 32], store: Arc<StoreHandle>, registry: &Registry) -> PolicyLoader {
         let decisions = counters(
             registry,
             "piko_policy_decisions_total",
@@ -62,53 +78,65 @@ impl PolicyLoader {
     }
 
     /// A loader for checks outside a node.
-    pub(crate) fn detached() -> PolicyLoader {
+    pub fn detached() -> PolicyLoader {
         let registry = Registry::new();
         PolicyLoader::new(rand::random(), Arc::new(StoreHandle::new(&registry)), &registry)
     }
 
-    /// Compiles a validated configuration and reads its files.
-    pub(crate) fn load(
-        &self,
-        config: &ProxyConfig,
-        previous: Option<&PolicySet>,
-    ) -> Result<PolicySet, Invalid> {
+    /// Compiles the policies and reads their files. Unchanged logins keep the state that they have in `previous`.
+    ///
+    /// # Errors
+    /// If a file cannot be used.
+    pub fn load(&self, settings: Settings<'_>, previous: Option<&PolicySet>) -> Result<PolicySet, Invalid> {
         let mut loaded = Loaded::default();
-        let mut set = self.compile(config, Some(&mut loaded))?;
+        let mut set = self.build(&settings, Some(&mut loaded))?;
         set.wants_client_certs = loaded.has_client_certs();
-        if !config.logins.is_empty() {
-            let logins =
-                Logins::new(&config.logins, self.session_key, previous.and_then(|set| set.logins.as_ref()));
-            // Not the hosts that agents claim: their DNS records could lead a handover elsewhere.
-            let (domains, hosts) = (Domains::of(config), ReservationTable::configured(config));
+        if set.has_logins {
+            let Settings { logins, domains, hosts, .. } = settings;
+            let logins = Logins::new(logins, self.session_key, previous.and_then(|set| set.logins.as_ref()));
             let logins = logins.map_err(|message| Invalid::new("proxy.logins", message))?;
-            // Without domains, any host would pass. Logins with a `callback` need them.
-            set.logins = Some(match config.domains.is_empty() {
-                true => logins,
-                false => logins
-                    .with_hosts(Arc::new(move |host| domains.serves(host) || hosts.host(host).is_some())),
+            // Not the hosts that agents claim: their DNS records could lead a handover elsewhere. Without domains, any
+            // host would pass. Logins with a `callback` need them.
+            set.logins = Some(match domains.is_restricted() {
+                true => logins
+                    .with_hosts(Arc::new(move |host| domains.serves(host) || hosts.endpoint(host).is_some())),
+                false => logins,
             });
         }
         Ok(set)
     }
 
-    /// Without `loaded`, no file is opened, and the result is only good for simulations.
-    pub(super) fn compile(
-        &self,
-        config: &ProxyConfig,
-        mut loaded: Option<&mut Loaded>,
-    ) -> Result<PolicySet, Invalid> {
-        let mut entries = Vec::new();
-        for (pattern, endpoint) in config.endpoints.iter().filter(|(_, endpoint)| endpoint.has_rules()) {
-            entries.push((
-                pattern.as_str(),
-                Arc::new(Entry::new(pattern, endpoint, &self.store, loaded.as_deref_mut())?),
-            ));
+    /// Compiles the policies for simulations. Opens no file, so secrets need not be present.
+    ///
+    /// # Errors
+    /// If a value is invalid.
+    pub fn compile(&self, settings: &Settings<'_>) -> Result<PolicySet, Invalid> {
+        self.build(settings, None)
+    }
+
+    fn build(&self, settings: &Settings<'_>, mut loaded: Option<&mut Loaded>) -> Result<PolicySet, Invalid> {
+        let (mut entries, mut folded, mut targets) =
+            (Vec::new(), BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        for (pattern, config) in settings.endpoints {
+            let mut source = Source { pattern, config, store: &self.store, loaded: loaded.as_deref_mut() };
+            let entry = Arc::new(Entry::new(&mut source)?);
+            if fold_name(pattern) != *pattern {
+                folded.entry(fold_name(pattern)).or_default().push(entry.clone());
+            }
+            targets.extend(
+                target_patterns(pattern, &config.routes).map(|target| fold_name(&target).into_owned()),
+            );
+            entries.push((pattern.as_str(), entry));
         }
         Ok(PolicySet {
+            has_rules: entries.iter().any(|(_, entry)| entry.has_rules()),
             entries: PatternMap::new(entries.into_iter()),
+            folded: PatternMap::new(folded.iter().map(|(pattern, entries)| (&**pattern, entries.clone()))),
+            route_targets: PatternMap::new(targets.iter().map(|target| (target.as_str(), ()))),
+            has_logins: !settings.logins.is_empty(),
             logins: None,
-            trusted_proxies: TrustedProxies::parse(&config.trusted_proxies)?,
+            domains: settings.domains.clone(),
+            keys: settings.keys.clone(),
             wants_client_certs: false,
             decisions: self.decisions.clone(),
         })
@@ -116,34 +144,52 @@ impl PolicyLoader {
 }
 
 impl PolicySet {
-    /// Whether requests can skip policies altogether.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.logins.is_none()
+    /// Whether any request may have a rule or a login to pass. If not, the token alone decides.
+    pub fn has_policies(&self) -> bool {
+        self.has_rules || self.has_logins
     }
 
-    /// The entries for a destination, from least to most specific.
-    pub(crate) fn matching(&self, destination: &Destination) -> Vec<&Arc<Entry>> {
-        let name = destination.endpoint.to_smolstr();
-        let mut entries = self.entries.matching(&name);
-        // A wildcard listener's service dispatches on the host, which is case-insensitive.
-        if name.bytes().any(|byte| byte.is_ascii_uppercase())
-            && destination.listener() != destination.endpoint
-        {
-            let (tenant, endpoint) = name.split_at(name.len() - destination.endpoint.endpoint.as_str().len());
-            let mut more = self.entries.matching(&format!("{tenant}{}", endpoint.to_ascii_lowercase()));
-            more.retain(|entry| !entries.iter().any(|known| Arc::ptr_eq(known, entry)));
-            entries.extend(more);
+    /// Whether `proxy.logins` has an entry.
+    pub fn has_logins(&self) -> bool {
+        self.has_logins
+    }
+
+    /// The policy of an endpoint or of a listener.
+    pub fn policy(&self, endpoint: &EndpointKey) -> EndpointPolicy<'_> {
+        self.lookup(endpoint, false)
+    }
+
+    /// The policy that a request for this destination passes.
+    pub(crate) fn policy_of(&self, destination: &Destination) -> EndpointPolicy<'_> {
+        // A wildcard listener's service dispatches on the host, so all spellings are one endpoint.
+        self.lookup(&destination.endpoint, destination.is_under_wildcard())
+    }
+
+    /// The protocols that Go agents of the endpoint are served for.
+    pub fn protocols(&self, endpoint: &EndpointKey, hooks: PluginHooks) -> Served {
+        let is_target = !self.route_targets.matching(&fold_name(&endpoint.to_smolstr())).is_empty();
+        protocols::served(endpoint, &self.policy(endpoint), hooks, is_target)
+    }
+
+    /// A host reaches every spelling of a name, so the entries of all spellings match.
+    fn lookup(&self, endpoint: &EndpointKey, is_lowercase_exact: bool) -> EndpointPolicy<'_> {
+        if self.entries.is_empty() {
+            return EndpointPolicy::default();
         }
-        entries
-    }
-
-    pub(crate) fn summary(&self, endpoint: &EndpointKey) -> Vec<PolicySummary> {
-        let summarize = |entry: &Arc<Entry>| {
-            let rules = entry
-                .rules()
-                .map(|rule| RuleSummary { rule: rule.name.to_string(), summary: rule.summary.clone() });
-            PolicySummary { pattern: entry.pattern.clone(), rules: rules.collect() }
-        };
-        self.entries.matching(&endpoint.to_smolstr()).into_iter().map(summarize).collect()
+        let name = endpoint.to_smolstr();
+        let exact = self.entries.matching(&name).into_iter();
+        let mut entries: Vec<_> = exact.map(|entry| Matched { entry, is_exact: true }).collect();
+        let lowercase = fold_name(&name);
+        let by_name = if lowercase == *name { Vec::new() } else { self.entries.matching(&lowercase) };
+        let by_pattern = if self.folded.is_empty() { Vec::new() } else { self.folded.matching(&lowercase) };
+        let by_name = by_name.into_iter().map(|entry| Matched { entry, is_exact: is_lowercase_exact });
+        for other in
+            by_name.chain(by_pattern.into_iter().flatten().map(|entry| Matched { entry, is_exact: false }))
+        {
+            if !entries.iter().any(|known| Arc::ptr_eq(known.entry, other.entry)) {
+                entries.push(other);
+            }
+        }
+        EndpointPolicy { entries, has_tenant: endpoint.tenant.is_some() }
     }
 }

@@ -1,25 +1,24 @@
-//! Dry runs of policies, for `piko explain` and `piko config test`.
+//! Dry runs of admission, for `piko explain` and `piko config test`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use futures_util::FutureExt as _;
-use piko_auth::Denied;
-use piko_units::Invalid;
-use piko_wire::{EndpointKey, Protocol};
+use piko_tunnel::handshake::TCP_PATH;
+use piko_wire::{EndpointKey, Protocol, TenantId, framing, headers};
 use pingora_http::RequestHeader;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::evaluate::{Evaluation, Origin};
-use super::request::{Assumed, PolicyRequest, Stop, Token};
-use super::set::{PolicyLoader, PolicySet};
-use super::state::{PolicyState, Step};
-use crate::config::ProxyConfig;
-use crate::downstream::head::host::{self, Domains};
-use crate::error::Failure;
-use crate::replicated::reservations::ReservationTable;
-use crate::route::{Destination, RequestedName, Router};
+use crate::effects::Step;
+use crate::evaluate::Evaluation;
+use crate::failure::Failure;
+use crate::request::{Assumed, PolicyRequest, Stop};
+use crate::resolve::destination::{Destination, Endpoints};
+use crate::resolve::domains::parse_name;
+use crate::resolve::{CustomDomains, RequestHead, Selector, Token, resolve};
+use crate::set::PolicySet;
+use crate::state::PolicyState;
 
 /// The methods that [`SimulatedRequest::via`] can name.
 const METHODS: [&str; 5] = ["login", "token", "basic_auth", "client_cert", "forward_auth"];
@@ -44,15 +43,6 @@ pub struct SimulatedRequest {
     pub via: Option<String>,
     /// The client's claims. `sub` is its user name.
     pub claims: Map<String, Value>,
-}
-
-impl SimulatedRequest {
-    /// The value of `x-piko-endpoint`, which overrides the host.
-    pub(crate) fn named_endpoint(&self) -> Option<&str> {
-        let is_endpoint = |name: &str| name.eq_ignore_ascii_case(piko_wire::headers::ENDPOINT.as_str());
-        let (_, value) = self.headers.iter().find(|(name, _)| is_endpoint(name))?;
-        Some(value.trim()).filter(|value| !value.is_empty())
-    }
 }
 
 /// The decision of the policies.
@@ -83,108 +73,179 @@ pub struct Verdict {
     pub steps: Vec<Step>,
 }
 
-/// The policies of a configuration, without a node.
-pub struct Simulator {
-    set: PolicySet,
-    config: ProxyConfig,
+/// What a simulation runs against: a node, or only its configuration.
+pub struct Simulation<'a> {
+    /// The policies.
+    pub set: &'a PolicySet,
+    /// The custom domains.
+    pub hosts: &'a dyn CustomDomains,
+    /// The listeners.
+    pub endpoints: &'a dyn Endpoints,
 }
 
-impl Simulator {
-    /// Compiles a validated configuration. Opens no files, so secrets need not be present.
-    pub fn new(config: &ProxyConfig) -> Result<Simulator, Invalid> {
-        Ok(Simulator { set: PolicyLoader::detached().compile(config, None)?, config: config.clone() })
+/// The result of a simulation.
+pub struct Simulated {
+    /// A description of how the endpoint is selected.
+    pub selection: String,
+    /// The tenant that the name is looked up in.
+    pub tenant: Option<TenantId>,
+    /// HTTP, or a TCP connection.
+    pub protocol: Protocol,
+    /// The client could send a token.
+    pub takes_token: bool,
+    /// The endpoint that the client asks for.
+    pub requested: Option<Destination>,
+    /// Where an allowed request goes.
+    pub destination: Option<Destination>,
+    /// The node's error, unless the request is allowed or a policy responds to it.
+    pub failure: Option<Failure>,
+    /// The decision, for display.
+    pub verdict: Verdict,
+}
+
+impl Simulation<'_> {
+    /// Admits a request as the node would, up to the plugins. `endpoint` stands for `x-piko-endpoint` or the name in a TCP
+    /// handshake. As `TENANT/NAME`, it also stands for that tenant's domain or token.
+    ///
+    /// # Errors
+    /// Describes invalid input.
+    pub fn run(&self, endpoint: Option<&str>, request: &SimulatedRequest) -> Result<Simulated, String> {
+        self.simulate(None, endpoint, request)
     }
 
-    /// Evaluates a request for `endpoint`, or else for the one that its host names. The error describes invalid input.
-    pub fn check(&self, endpoint: Option<&str>, request: &SimulatedRequest) -> Result<Verdict, String> {
-        let endpoint = self.endpoint(endpoint.or(request.named_endpoint()), request.host.as_deref())?;
-        let own_keys = endpoint.tenant.as_ref().and_then(|tenant| self.config.tenants.get(tenant.as_str()));
-        let needs_token =
-            self.config.auth.is_enabled() || own_keys.is_some_and(|tenant| tenant.auth.is_enabled());
-        Ok(run(&self.set, None, Destination::exact(endpoint), request, needs_token)?.0)
+    /// Whether a client would be admitted at the public port of an endpoint. An auth service is assumed to allow it.
+    pub fn allows_public(&self, endpoint: &EndpointKey, client: IpAddr) -> bool {
+        let (client_ip, via) = (Some(client.to_canonical()), Some("forward_auth".into()));
+        let request = SimulatedRequest { client_ip, via, ..SimulatedRequest::default() };
+        self.simulate(Some(endpoint), None, &request).is_ok_and(|simulated| simulated.verdict.allowed)
     }
 
-    fn endpoint(&self, named: Option<&str>, host: Option<&str>) -> Result<EndpointKey, String> {
-        let (domains, claims) = (Domains::of(&self.config), ReservationTable::configured(&self.config));
-        let claimed = host.and_then(|host| claims.host(host)).map(|claim| &claim.endpoint);
-        let tenant = claimed.map_or_else(|| domains.tenant(host?), |endpoint| endpoint.tenant.as_ref());
-        let name = match (named, claimed, host::find(&http::HeaderMap::new(), host, &domains)) {
-            (Some(name), ..) => name.to_owned(),
-            (_, Some(endpoint), _) => return Ok(endpoint.clone()),
-            (.., Ok(RequestedName::Subdomain(name))) => name.to_ascii_lowercase(),
-            (.., Ok(RequestedName::Host(host))) => {
-                host.split('.').next().unwrap_or_default().to_ascii_lowercase()
+    fn simulate(
+        &self,
+        port: Option<&EndpointKey>,
+        endpoint: Option<&str>,
+        request: &SimulatedRequest,
+    ) -> Result<Simulated, String> {
+        let via = request.via.as_deref().or((!request.claims.is_empty()).then_some("login"));
+        if let Some(via) = via.filter(|via| !METHODS.contains(via)) {
+            return Err(format!("via: {via:?} is not one of {}", METHODS.join(", ")));
+        }
+        let mut head = head(request)?;
+        let in_path =
+            request.path.as_deref().filter(|_| head.method == http::Method::GET).and_then(tcp_endpoint);
+        let (is_tcp, endpoint) = (request.tcp || in_path.is_some(), in_path.or(endpoint));
+        // TLS for such a name never reaches HTTP.
+        let server_name = endpoint.filter(|_| is_tcp).or(request.host.as_deref());
+        let public = port.or_else(|| self.hosts.tls_endpoint(server_name?));
+        let host = if public.is_some() { server_name } else { request.host.as_deref() };
+        let (tenant, name) = split_tenant(endpoint.filter(|_| public.is_none()))?;
+        let id = name.and_then(|name| parse_name(name).ok());
+        let selector = match (public, &id) {
+            (Some(key), _) => Selector::Public(key),
+            (None, Some(id)) if is_tcp => Selector::Tcp(id),
+            _ => Selector::Http,
+        };
+        if let Some(name) = name {
+            head.insert_header(headers::ENDPOINT, name)
+                .map_err(|_| format!("{name:?} is not a valid endpoint"))?;
+        }
+        let mut resolution =
+            resolve(&self.set.domains, self.hosts, RequestHead { host, headers: &head.headers, selector });
+        resolution.tenant = tenant.clone().or(resolution.tenant);
+        let token = (via == Some("token")).then(|| with_tenant(&request.claims, tenant.as_ref()));
+        let assume = || self.set.keys.assume(&head.headers, resolution.tenant.as_ref(), token.as_ref());
+        let bound = resolution.bind(
+            resolution.exempt().map_or_else(assume, Ok),
+            self.set.has_policies(),
+            self.endpoints,
+        );
+        let anonymous = piko_auth::AdmittedRequest::anonymous(resolution.tenant.clone());
+        // What a denied client has asked for.
+        let unbound = resolution.bind(Ok(anonymous), true, self.endpoints);
+        let (asked, requested) = bound
+            .as_ref()
+            .or(unbound.as_ref())
+            .map_or((&resolution.tenant, None), |(token, found)| (&token.admitted.tenant, found.clone()));
+        let (selection, tenant) = (resolution.describe(&self.set.domains), asked.clone());
+        let protocol = if is_tcp || public.is_some() { Protocol::Tcp } else { Protocol::Http };
+        let mut state = PolicyState::default();
+        state.effects.trace = Some(Vec::new());
+        let result = bound.map_err(Stop::Fail).and_then(|(token, destination)| {
+            if !self.set.has_policies() {
+                let found = destination.ok_or(Failure::MissingEndpoint)?;
+                return if token.permits(&found) { Ok(found) } else { Err(Failure::NotPermitted.into()) };
             }
-            _ => return Err("the host names no endpoint; check proxy.domains, or set endpoint".into()),
-        };
-        EndpointKey::within(tenant, &name).map_err(|e| e.to_string())
+            let mut policy_request = self.request(&mut head, host, protocol, &token, request);
+            let mut evaluation = Evaluation::new(self.set, &mut policy_request, &mut state);
+            evaluation.assumed = Some(Assumed { via, claims: &request.claims });
+            let found = evaluation.start(destination).now_or_never().ok_or(Failure::Internal)??;
+            let found = found.ok_or(Failure::MissingEndpoint)?;
+            if state.permits(&found.endpoint, &head) { Ok(found) } else { Err(Failure::NotPermitted.into()) }
+        });
+        let failure = if let Err(Stop::Fail(failure)) = result { Some(failure) } else { None };
+        let verdict = verdict(&result, &head, state);
+        let (takes_token, destination) = (public.is_none(), result.ok());
+        Ok(Simulated { selection, tenant, protocol, takes_token, requested, destination, failure, verdict })
+    }
+
+    fn request<'r>(
+        &'r self,
+        head: &'r mut RequestHeader,
+        host: Option<&'r str>,
+        protocol: Protocol,
+        token: &'r Token,
+        simulated: &SimulatedRequest,
+    ) -> PolicyRequest<'r> {
+        PolicyRequest {
+            body_length: framing::content_length(&head.headers).ok().flatten(),
+            head,
+            host: host.unwrap_or_default(),
+            is_secure: true,
+            client: simulated.client_ip,
+            protocol,
+            certificates: &[],
+            token,
+            endpoints: self.endpoints,
+        }
     }
 }
 
-/// Reads the files that the policies of a validated configuration name, as a node does when it starts.
-pub fn check_policy_files(config: &ProxyConfig) -> Result<(), Invalid> {
-    PolicyLoader::detached().load(config, None).map(drop)
+/// The endpoint in the target of a TCP handshake.
+fn tcp_endpoint(target: &str) -> Option<&str> {
+    Some(target.split('?').next()?.strip_prefix(TCP_PATH)?.trim_end_matches('/'))
 }
 
-/// Also returns the destination of an allowed request. The error describes invalid input.
-pub(crate) fn run(
-    set: &PolicySet,
-    router: Option<&Router>,
-    destination: Destination,
-    simulated: &SimulatedRequest,
-    needs_token: bool,
-) -> Result<(Verdict, Option<Destination>), String> {
-    let SimulatedRequest { host, tcp, client_ip, claims, .. } = simulated;
-    let via = simulated.via.as_deref().or((!claims.is_empty()).then_some("login"));
-    if let Some(via) = via.filter(|via| !METHODS.contains(via)) {
-        return Err(format!("via: {via:?} is not one of {}", METHODS.join(", ")));
+fn split_tenant(endpoint: Option<&str>) -> Result<(Option<TenantId>, Option<&str>), String> {
+    let Some((tenant, name)) = endpoint.and_then(|endpoint| endpoint.split_once('/')) else {
+        return Ok((None, endpoint));
+    };
+    Ok((Some(tenant.parse().map_err(|_| format!("{tenant:?} is not a valid tenant ID"))?), Some(name)))
+}
+
+/// Completes a token's `piko` claim with the tenant that the endpoint names.
+fn with_tenant(claims: &Map<String, Value>, tenant: Option<&TenantId>) -> Map<String, Value> {
+    let mut claims = claims.clone();
+    if let (Some(Value::Object(piko)), Some(tenant)) = (claims.get_mut("piko"), tenant) {
+        piko.entry("tenant").or_insert_with(|| tenant.as_str().into());
     }
-    let (has_token, tenant) = (via == Some("token"), destination.endpoint.tenant.clone());
-    // A token without a list of endpoints is assumed to permit them all.
-    let listed = claims.get("piko").and_then(|piko| piko["endpoints"].as_array()).filter(|_| has_token);
-    let permits = |key: &EndpointKey| {
-        let lists = |name: &Value| {
-            *name == key.endpoint.as_str() || key.endpoint.wildcards().any(|other| *name == other)
-        };
-        key.tenant == tenant && listed.is_none_or(|names| names.iter().any(lists))
-    };
-    let mut request = PolicyRequest {
-        head: &mut head(simulated)?,
-        host: host.as_deref().unwrap_or_default(),
-        stripped: String::new(),
-        is_secure: true,
-        client: *client_ip,
-        protocol: if *tcp { Protocol::Tcp } else { Protocol::Http },
-        tls: None,
-        token: Token {
-            status: if needs_token && !has_token { Err(Denied::Missing) } else { Ok(()) },
-            claims: has_token.then_some(claims),
-            tenant: tenant.as_ref(),
-            permits: &permits,
-        },
-        router,
-        assumed: Some(Assumed { via, claims }),
-    };
-    let mut state = PolicyState { steps: Some(Vec::new()), ..PolicyState::default() };
-    let mut evaluation = Evaluation { set, request: &mut request, state: &mut state };
-    let result =
-        evaluation.run(destination, Origin::Client).now_or_never().unwrap_or(Err(Failure::Internal.into()));
-    let result = result
-        .and_then(|found| if state.is_permitted { Ok(found) } else { Err(Failure::NotPermitted.into()) });
+    claims
+}
+
+fn verdict(result: &Result<Destination, Stop>, head: &RequestHeader, state: PolicyState) -> Verdict {
     let mut verdict = Verdict {
         allowed: result.is_ok(),
-        rule: state.rule.map(|(rule, _)| rule.to_string()),
+        rule: state.effects.rule.map(|(rule, _)| rule.to_string()),
         status: None,
         code: None,
         headers: BTreeMap::new(),
         endpoint: None,
         path: None,
-        steps: state.steps.unwrap_or_default(),
+        steps: state.effects.trace.unwrap_or_default(),
     };
-    match &result {
+    match result {
         Ok(destination) => {
             verdict.endpoint = Some(destination.endpoint.to_string());
-            verdict.path = Some(request.head.uri.to_string());
+            verdict.path = Some(head.uri.to_string());
         }
         Err(Stop::Fail(failure)) => {
             (verdict.status, verdict.code) =
@@ -200,7 +261,7 @@ pub(crate) fn run(
                 response.headers().iter().map(|(name, value)| (name.to_string(), text(value))).collect();
         }
     }
-    Ok((verdict, result.ok()))
+    verdict
 }
 
 fn head(request: &SimulatedRequest) -> Result<RequestHeader, String> {
@@ -212,19 +273,4 @@ fn head(request: &SimulatedRequest) -> Result<RequestHeader, String> {
         head.append_header(name.clone(), value).map_err(|_| format!("header {name:?} is not valid"))?;
     }
     Ok(head)
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test may panic")]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wildcard_host_does_not_reach_into_proxy_domains() {
-        let config = "{domains: [tunnel.example.com], endpoints: {shop: {hosts: ['*.example.com']}}}";
-        let simulator = Simulator::new(&serde_yaml::from_str(config).unwrap()).unwrap();
-        let endpoint = |host| simulator.endpoint(None, Some(host)).unwrap().to_string();
-        assert_eq!(endpoint("www.example.com"), "shop");
-        assert_eq!(endpoint("blog.tunnel.example.com"), "blog");
-    }
 }

@@ -6,199 +6,184 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use piko_wire::EndpointKey;
 use pingora_http::{RequestHeader, ResponseHeader};
-use serde::Serialize;
 use smol_str::SmolStr;
 
-use super::auth::request::{Identity, is_same_header};
-use super::entry::Entry;
-use super::limit::bandwidth::Throttle;
-use super::rule::{Decision, Rule};
-use crate::downstream::head::remove_if;
+use crate::auth::request::Identity;
+use crate::body::{Body, BodyFilters};
+use crate::effects::Effects;
+use crate::entry::Entry;
+use crate::rule::{Decision, Rule};
+use crate::step::{PolicyStep, Visit};
 
+/// Filled by an [`crate::Evaluation`], and applied by the node as it forwards the request.
 #[derive(Default)]
-pub(crate) struct PolicyState {
+pub struct PolicyState {
     /// The entries that have applied so far, in order.
-    pub(super) visits: Vec<Visit>,
-    /// The endpoints that routes led away from.
-    pub(crate) via: Vec<SmolStr>,
-    /// A route forwarded the request after the plugins ran, so those of its target have yet to see it.
-    pub(crate) is_routed_after_plugins: bool,
+    pub(crate) visits: Vec<(Arc<Entry>, Visit)>,
+    pub(crate) effects: Effects,
+    /// The request as it was last checked. A plugin that changes any part causes another check.
+    pub(crate) checked: Option<(EndpointKey, Method)>,
+    /// Also set for a request that named no endpoint.
+    pub(crate) checked_target: Option<Uri>,
     /// The results for the allowed fallback endpoints, in order.
     pub(crate) fallbacks: VecDeque<PolicyState>,
-    /// The request as it was last checked. A plugin that changes any part causes another check.
-    pub(super) checked: Option<(EndpointKey, Method, Uri)>,
-    /// The last endpoint's access rules, or else the client's token, allow the request.
-    pub(crate) is_permitted: bool,
-    /// A method of `any_of` or a public route admitted the request.
-    pub(super) by_policy: bool,
-    /// The verified client, and the name of its method.
-    pub(super) identity: Option<(&'static str, Identity)>,
-    /// Headers from auth services, for the service.
-    pub(super) request_headers: Vec<(HeaderName, HeaderValue)>,
-    pub(super) consumed: Vec<HeaderName>,
-    pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
-    /// Headers of the error response, which replace the node's defaults.
-    pub(crate) error_headers: Vec<(HeaderName, HeaderValue)>,
-    pub(super) cors: Option<Arc<Entry>>,
-    pub(crate) throttles: Vec<Throttle>,
-    /// The rule for the access log: the one that denied or would have, or else the last that decided.
-    pub(crate) rule: Option<(SmolStr, Decision)>,
-    /// Every decision, in a simulation.
-    pub(super) steps: Option<Vec<Step>>,
-}
-
-/// The progress of a request through one entry.
-pub(super) struct Visit {
-    pub(super) entry: Arc<Entry>,
-    pub(super) is_authenticated: bool,
-    pub(super) is_counted: bool,
-    /// Routes that have forwarded it. Each does so only once, which rules out loops.
-    pub(super) routes_taken: Vec<usize>,
-}
-
-/// One decision of a simulation.
-#[derive(Debug, Clone, Serialize)]
-pub struct Step {
-    /// The rule's key, below `proxy.endpoints`.
-    pub rule: String,
-    /// `allowed`, `denied`, `not_enforced` or `skipped`.
-    pub result: &'static str,
-    /// A description of the rule.
-    pub detail: String,
 }
 
 impl PolicyState {
-    pub(crate) fn user(&self) -> Option<&str> {
-        self.identity.as_ref()?.1.user.as_deref()
+    /// The verified user.
+    pub fn user(&self) -> Option<&str> {
+        self.effects.user()
+    }
+
+    /// The endpoints that routes led away from.
+    pub fn via(&self) -> &[SmolStr] {
+        &self.effects.via
+    }
+
+    /// The rule that denied the request or would have, or else the last that decided.
+    pub fn rule(&self) -> Option<&(SmolStr, Decision)> {
+        self.effects.rule.as_ref()
+    }
+
+    /// Whether the request, as it is now, has been checked and may be served.
+    pub fn permits(&self, endpoint: &EndpointKey, head: &RequestHeader) -> bool {
+        self.effects.is_permitted && self.covers(endpoint, head)
     }
 
     /// Whether the request is still the one that was last checked.
     pub(crate) fn covers(&self, endpoint: &EndpointKey, head: &RequestHeader) -> bool {
-        self.checked.as_ref().is_some_and(|(checked, method, uri)| {
-            checked == endpoint && *method == head.method && uri.path() == head.uri.path()
+        self.checked.as_ref().zip(self.checked_target.as_ref()).is_some_and(|((checked, method), uri)| {
+            checked == endpoint
+                && *method == head.method
+                && uri.path() == head.uri.path()
+                && (!self.effects.depends_on_query || uri.query() == head.uri.query())
         })
     }
 
-    /// The strictest `max_body`, and its rule.
-    pub(crate) fn max_body(&self) -> Option<&(Rule, u64)> {
-        self.visits.iter().filter_map(|visit| visit.entry.max_body.as_ref()).min_by_key(|(_, max)| *max)
+    /// The steps of every entry that has applied.
+    fn steps(&self) -> impl Iterator<Item = (&dyn PolicyStep, &Visit)> {
+        let positions = 0..if self.visits.is_empty() { 0 } else { crate::steps::STEPS.len() };
+        positions.flat_map(|at| {
+            self.visits.iter().filter_map(move |(entry, visit)| Some((entry.step(at)?, visit)))
+        })
     }
 
-    /// Takes over a method's result. A later method replaces the identity only if it knows the user.
-    pub(crate) fn admit(&mut self, method: &'static str, mut identity: Identity) {
-        self.set_request_headers(std::mem::take(&mut identity.headers));
-        self.response_headers.append(&mut identity.response_headers);
-        self.consumed.extend(identity.consumed.take());
-        if identity.user.is_some() || self.identity.is_none() {
-            self.identity = Some((method, identity));
-        }
+    /// The rule that rejects a request body of this length, if any.
+    pub(crate) fn rejecting(&self, length: u64) -> Option<&Rule> {
+        self.steps().find_map(|(step, _)| step.check_length(length).err())
     }
 
-    fn set_request_headers(&mut self, mut headers: Vec<(HeaderName, HeaderValue)>) {
-        self.request_headers.retain(|(name, _)| headers.iter().all(|(new, _)| new != name));
-        self.request_headers.append(&mut headers);
+    /// Whether a request body of this length is within the limits.
+    pub fn allows_length(&self, length: u64) -> bool {
+        self.rejecting(length).is_none()
     }
 
-    /// The state from which a fallback endpoint is checked. An entry that has already applied does not count or
-    /// authenticate the request again.
-    pub(super) fn for_fallback(&self) -> PolicyState {
-        let visits = self.visits.iter().map(|visit| Visit {
-            entry: visit.entry.clone(),
-            is_authenticated: visit.is_authenticated,
-            is_counted: visit.is_counted,
-            routes_taken: Vec::new(),
-        });
-        PolicyState {
-            visits: visits.collect(),
-            by_policy: self.by_policy,
-            identity: self.identity.clone(),
-            ..PolicyState::default()
-        }
+    /// The filters for one body, if it has any.
+    pub fn body_filters(&self, body: Body) -> Option<BodyFilters> {
+        BodyFilters::build(|chain| {
+            self.steps().for_each(|(step, visit)| step.add_body_filters(visit, body, chain))
+        })
+    }
+
+    /// The state from which a fallback endpoint is checked. An entry that has already applied does not authenticate the
+    /// request again.
+    pub(crate) fn for_fallback(&self) -> PolicyState {
+        let mut visits = self.visits.clone();
+        visits.iter_mut().for_each(|(_, visit)| visit.routes_taken.clear());
+        let Effects { by_policy, identity, stripped, reserved, .. } = &self.effects;
+        let effects = Effects {
+            by_policy: *by_policy,
+            identity: identity.clone(),
+            stripped: stripped.clone(),
+            reserved: reserved.clone(),
+            ..Effects::default()
+        };
+        PolicyState { visits, effects, ..PolicyState::default() }
     }
 
     /// Adds the policy of the next fallback endpoint, and writes its identity to the request's `headers`.
-    pub(crate) fn enter_fallback(&mut self, headers: &mut HeaderMap) {
+    pub fn enter_fallback(&mut self, headers: &mut HeaderMap) {
         let Some(mut next) = self.fallbacks.pop_front() else { return };
-        next.visits.retain(|visit| !self.visits.iter().any(|known| Arc::ptr_eq(&known.entry, &visit.entry)));
-        self.visits.append(&mut next.visits);
-        self.throttles.append(&mut next.throttles);
-        self.response_headers.append(&mut next.response_headers);
-        self.set_request_headers(next.request_headers);
-        self.identity = next.identity;
-        self.write_identity(headers);
+        for (entry, visit) in next.visits {
+            match self.visits.iter_mut().find(|(known, _)| Arc::ptr_eq(known, &entry)) {
+                Some((_, known)) => known.endpoints = visit.endpoints,
+                None => self.visits.push((entry, visit)),
+            }
+        }
+        self.effects.reserve(next.effects.reserved.iter());
+        self.effects.response_headers.append(&mut next.effects.response_headers);
+        self.effects.set_request_headers(next.effects.request_headers);
+        self.effects.identity = next.effects.identity;
+        self.effects.write_identity(headers);
     }
 
-    /// Adds the verified identity to the request. Headers that an auth service may set are removed first, even if another
-    /// method or a public route admitted it.
-    pub(super) fn write_identity(&self, headers: &mut HeaderMap) {
-        let methods =
-            self.visits.iter().flat_map(|visit| &visit.entry.any_of).flat_map(|any_of| &any_of.methods);
-        let reserved: Vec<_> = methods.flat_map(|(_, method)| method.reserved_headers()).collect();
-        if !reserved.is_empty() {
-            remove_if(headers, |name| reserved.iter().any(|reserved| is_same_header(name, reserved)));
-        }
-        if let Some((method, identity)) = &self.identity {
-            identity.write(method, headers);
-        }
-        for (name, value) in &self.request_headers {
-            headers.append(name, value.clone());
-        }
+    /// Records that a listener's policy has identified the user.
+    pub(crate) fn admit(&mut self, identity: Identity) {
+        self.effects.admit("login", identity);
     }
 
-    /// Removes consumed credentials from the upstream request, and applies `headers.request`.
-    pub(crate) fn edit_request(&self, headers: &mut HeaderMap) {
-        // Browsers also send a password to public routes, and when another method admits the request.
-        let mut methods =
-            self.visits.iter().flat_map(|visit| &visit.entry.any_of).flat_map(|any_of| &any_of.methods);
-        if headers
-            .get(header::AUTHORIZATION)
-            .is_some_and(|value| methods.any(|(_, method)| method.owns(value)))
-        {
-            headers.remove(header::AUTHORIZATION);
-        }
+    /// Records that a listener's policy has denied the request. `cookies` renew a login session all the same.
+    pub fn deny_by_listener(&mut self, cookies: impl IntoIterator<Item = (HeaderName, HeaderValue)>) {
+        self.effects.rule = Some(("listener".into(), Decision::Denied));
+        self.effects.response_headers.extend(cookies);
+    }
+
+    /// The cookies that renew login sessions.
+    pub fn into_cookies(self) -> Vec<(HeaderName, HeaderValue)> {
+        self.effects.response_headers
+    }
+
+    /// Removes consumed credentials from the upstream request, and applies the steps' edits.
+    pub fn edit_request(&self, headers: &mut HeaderMap) {
+        let Effects { consumed, request_headers, .. } = &self.effects;
         // An auth service may have replaced the credential with one for the service.
-        let consumed =
-            self.consumed.iter().filter(|name| self.request_headers.iter().all(|(set, _)| set != *name));
+        let consumed = consumed.iter().filter(|name| request_headers.iter().all(|(set, _)| set != *name));
         consumed.for_each(|name| drop(headers.remove(name)));
-        let edits = self.visits.iter().filter_map(|visit| visit.entry.request_headers.as_ref());
-        edits.for_each(|(_, edits)| edits.apply(headers));
+        self.steps().for_each(|(step, visit)| step.edit_request(visit, headers));
     }
 
-    /// Applies CORS and `headers.response`, and adds renewed cookies.
-    pub(crate) fn edit_response(
+    /// Puts the prefix that routes have stripped back into the URLs and cookies of an upstream's response.
+    pub fn restore_prefix(&self, response: &mut ResponseHeader, host: &str) {
+        if !self.effects.restores_prefix {
+            return;
+        }
+        let mut headers = response.headers.clone();
+        piko_wire::rewrite::restore_prefix(&mut headers, &self.effects.stripped, host);
+        // Another node may have renewed a login session, which is for the whole host.
+        if let header::Entry::Occupied(mut cookies) = headers.entry(header::SET_COOKIE) {
+            for (cookie, sent) in cookies.iter_mut().zip(response.headers.get_all(header::SET_COOKIE)) {
+                if piko_login::is_login_cookie(sent.as_bytes()) {
+                    cookie.clone_from(sent);
+                }
+            }
+        }
+        let (mut parts, ()) = http::Response::new(()).into_parts();
+        (parts.status, parts.version, parts.headers) = (response.status, response.version, headers);
+        *response = parts.into();
+    }
+
+    /// Applies CORS and the steps' edits, and adds renewed cookies.
+    ///
+    /// # Errors
+    /// If Pingora rejects a header.
+    pub fn edit_response(
         &self,
         request: &HeaderMap,
         response: &mut ResponseHeader,
     ) -> pingora_error::Result<()> {
-        if let Some((_, cors)) = self.cors.as_ref().and_then(|entry| entry.cors.as_ref()) {
-            cors.apply(request, response);
-        }
-        let edits = self.visits.iter().filter_map(|visit| visit.entry.response_headers.as_ref());
-        edits.for_each(|(_, edits)| edits.apply_to_response(response));
-        self.error_headers.iter().for_each(|(name, _)| drop(response.remove_header(name)));
-        for (name, value) in self.error_headers.iter().chain(&self.response_headers) {
+        let Effects { cors, error_headers, response_headers, .. } = &self.effects;
+        cors.iter().for_each(|cors| cors.apply(request, response));
+        self.steps().for_each(|(step, _)| step.edit_response(response));
+        // After the edits, which must not let a cache mix up origins.
+        cors.iter().for_each(|cors| cors.vary(request, response));
+        error_headers.iter().for_each(|(name, _)| drop(response.remove_header(name)));
+        for (name, value) in error_headers.iter().chain(response_headers) {
             response.append_header(name, value)?;
         }
         // A shared cache must not hand one user's session to another.
-        if self.response_headers.iter().any(|(name, _)| name == header::SET_COOKIE) {
+        if response_headers.iter().any(|(name, _)| name == header::SET_COOKIE) {
             response.insert_header(header::CACHE_CONTROL, "no-store")?;
         }
         Ok(())
-    }
-
-    /// Records a decision for the access log and for simulations.
-    pub(super) fn note(&mut self, rule: &Rule, decision: Decision) {
-        let hides_violation =
-            decision == Decision::Allowed && matches!(self.rule, Some((_, Decision::NotEnforced)));
-        if !hides_violation {
-            self.rule = Some((rule.name.clone(), decision));
-        }
-        self.trace(rule, decision.as_str());
-    }
-
-    pub(super) fn trace(&mut self, rule: &Rule, result: &'static str) {
-        if let Some(steps) = &mut self.steps {
-            steps.push(Step { rule: rule.name.to_string(), result, detail: rule.summary.clone() });
-        }
     }
 }

@@ -21,6 +21,17 @@ const GO_SUBSYSTEMS: [(&[&str], &[&str]); 7] = [
     (&["main", "server"], &["piko::commands", "piko_gateway::node"]),
 ];
 
+/// Modules that release 0.3.0 had in `piko_gateway`, and their log targets now.
+const MOVED_MODULES: [(&[&str], &str); 7] = [
+    (&["certificates"], "piko_gateway::replicated::certificates"),
+    (&["claims"], "piko_gateway::replicated::reservations"),
+    (&["revocation"], "piko_gateway::replicated::revocation"),
+    (&["policy"], "piko_policy"),
+    (&["trust"], "piko_gateway::cluster::trust"),
+    (&["ports", "reload", "shutdown"], "piko_gateway::node"),
+    (&["data_dir", "tls", "watchdog", "workers"], "piko_gateway::runtime"),
+];
+
 /// Logging.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -68,11 +79,19 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// The log targets of `subsystems`, with the names of Piko in Go translated.
+    /// The log targets of `subsystems`, with the names of Piko in Go and of earlier releases translated.
     pub fn targets(&self) -> impl Iterator<Item = &str> {
         self.subsystems.iter().flat_map(|name| {
             let go = GO_SUBSYSTEMS.iter().find(|(names, _)| names.contains(&name.as_str()));
-            go.map_or_else(|| vec![name.as_str()], |(_, targets)| targets.to_vec())
+            let module = name.strip_prefix("piko_gateway::").and_then(|path| path.split("::").next());
+            let moved =
+                MOVED_MODULES.iter().find(|(names, _)| module.is_some_and(|module| names.contains(&module)));
+            let moved =
+                moved.map(|(_, target)| *target).or((name == "piko_gateway").then_some("piko_policy"));
+            go.map_or_else(
+                || std::iter::once(name.as_str()).chain(moved).collect(),
+                |(_, targets)| targets.to_vec(),
+            )
         })
     }
 

@@ -5,9 +5,11 @@ mod duration;
 pub mod file;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod name;
 mod spec;
 mod types;
 
 pub use duration::HumanDuration;
+pub use name::fold_name;
 pub use spec::{ConfigSpec, Invalid, InvalidValue};
 pub use types::{BindAddr, ByteSize, Secret, UnexpandedSecret, reference_in, text_or_number};

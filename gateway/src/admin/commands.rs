@@ -45,7 +45,7 @@ pub(super) fn is_command(method: &Method, path: &str) -> bool {
 /// Returns the error response if commands and inspector queries are not allowed. `remote` is whether the request
 /// targets another node.
 pub(super) fn refusal(state: &State, remote: bool) -> Option<AdminResponse> {
-    if !state.auth.load().requires_token() {
+    if !state.snapshot.load().guards.operators.requires_token() {
         let message = "admin commands and access to agents' requests require authentication on this port; set \
                        admin.auth, or use signals";
         return Some(error(StatusCode::FORBIDDEN, "open_port", message));

@@ -1,31 +1,19 @@
 //! `GET /status/explain`: parsing of the request to explain.
 
 use http::StatusCode;
-use piko_tunnel::handshake::TCP_PATH;
 
+use super::explainer::Explainer;
 use super::query::value;
 use super::response::{AdminResponse, error, json};
-use crate::policy::simulate::SimulatedRequest;
-use crate::proxy::Explainer;
+use piko_policy::SimulatedRequest;
 
 pub(super) fn explain(query: Option<&str>, explainer: &Explainer) -> AdminResponse {
     let explained =
-        parse(query).and_then(|request| match (value(query, "endpoint"), tcp_endpoint(&request)) {
-            (None, Some(endpoint)) => explainer
-                .explain(Some(endpoint), &SimulatedRequest { tcp: true, path: None, ..request.clone() }),
-            (endpoint, _) => explainer.explain(endpoint.as_deref(), &request),
-        });
+        parse(query).and_then(|request| explainer.explain(value(query, "endpoint").as_deref(), &request));
     match explained {
         Ok(explanation) => json(&explanation),
         Err(message) => error(StatusCode::BAD_REQUEST, "bad_query", &message),
     }
-}
-
-/// The endpoint in the path of a TCP connection's handshake.
-fn tcp_endpoint(request: &SimulatedRequest) -> Option<&str> {
-    let is_get = request.method.as_deref().is_none_or(|method| method.eq_ignore_ascii_case("GET"));
-    let path = request.path.as_deref().filter(|_| is_get)?.split('?').next()?;
-    Some(path.strip_prefix(TCP_PATH)?.trim_end_matches('/'))
 }
 
 fn parse(query: Option<&str>) -> Result<SimulatedRequest, String> {
@@ -50,6 +38,9 @@ fn parse(query: Option<&str>) -> Result<SimulatedRequest, String> {
         Ok((name.trim().to_owned(), value.trim().to_owned()))
     });
     let headers = headers.collect::<Result<_, &str>>()?;
-    let (host, method, path, via) = (value("host"), value("method"), value("path"), value("via"));
-    Ok(SimulatedRequest { host, method, path, tcp, client_ip, headers, via, claims })
+    let mut request = SimulatedRequest::default();
+    (request.host, request.method, request.path, request.via) =
+        (value("host"), value("method"), value("path"), value("via"));
+    (request.tcp, request.client_ip, request.headers, request.claims) = (tcp, client_ip, headers, claims);
+    Ok(request)
 }

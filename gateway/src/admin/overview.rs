@@ -80,7 +80,13 @@ struct ErrorRow {
 pub(super) async fn collect(state: &State, query: Option<&str>) -> Overview {
     let nodes = state.table.nodes();
     let reports = join_all(nodes.iter().map(|node| fetch_stats(state, node, query))).await;
-    merge(state.table.local_id(), state.auth.load().requires_token(), &nodes, reports, &Search::of(query))
+    merge(
+        state.table.local_id(),
+        state.snapshot.load().guards.operators.requires_token(),
+        &nodes,
+        reports,
+        &Search::of(query),
+    )
 }
 
 /// The statistics of one node, or `None` if it does not respond.

@@ -53,12 +53,14 @@ async fn early_response(
         return Some(busy());
     }
     // The page's files contain no cluster data, so they need no token.
-    if let Some(page) =
-        page::handle(request.method(), request.uri().path(), state.auth.load().requires_token())
-    {
+    if let Some(page) = page::handle(
+        request.method(),
+        request.uri().path(),
+        state.snapshot.load().guards.operators.requires_token(),
+    ) {
         return Some(page);
     }
-    match state.auth.load_full().admit(request.headers(), None).await {
+    match state.snapshot.load_full().guards.operators.admit(request.headers(), None).await {
         Ok(_) => None,
         // The token cannot be verified, but failing the liveness probe would restart the node and drop its clients.
         Err(Denied::KeysUnavailable) if request.uri().path() == "/health" => {

@@ -3,19 +3,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
-use piko_auth::Guard;
 use piko_net::tls::ServerTls;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::command::Order;
+use super::explainer::Explainer;
 use super::hosts::Hosts;
 use super::rates::History;
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
-use crate::proxy::Explainer;
 use crate::replicated::certificates::Certificates;
 use crate::replicated::reservations::ReservationReplicator;
 use crate::replicated::revocation::Replicator;
@@ -23,6 +21,7 @@ use crate::route::{Links, Registry};
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::watchdog::Watchdog;
 use crate::runtime::workers::Workers;
+use crate::snapshot::Current;
 use crate::upstream::Tunnels;
 
 /// Maximum event streams per node. Each holds a connection and polls every node.
@@ -58,8 +57,7 @@ pub(crate) struct State {
     pub watchdog: Arc<Watchdog>,
     /// The allowed `Host` values.
     pub(crate) hosts: Hosts,
-    /// Verifies admin tokens.
-    pub auth: ArcSwap<Guard>,
+    pub(crate) snapshot: Current,
     /// Sends commands to the program that runs the node.
     pub(crate) commands: mpsc::Sender<Order>,
     /// The links to other nodes, for `?forward=`.

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use piko_units::Invalid;
 use piko_wire::EndpointKey;
 
-use super::endpoints::EndpointConfig;
 use super::hosts::{parent_domains, parse_host};
 use super::proxy::ProxyConfig;
-use super::values::normal_domain;
+use piko_policy::config::EndpointConfig;
+use piko_policy::normal_domain;
 
 /// A port of the node itself: its key, its number, and whether it also uses UDP.
 pub(super) type NodePort = (&'static str, u16, bool);

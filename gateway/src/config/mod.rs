@@ -1,40 +1,23 @@
 //! Node configuration. The doc comments of fields are user documentation, shown by `piko config print`.
 
-#[path = "../../../crates/policy/src/config/access.rs"]
-mod access;
 mod acme;
+mod addresses;
 mod advertise;
-#[path = "../../../crates/policy/src/config/affinity.rs"]
-mod affinity;
-#[path = "../../../crates/policy/src/config/auth_methods.rs"]
-mod auth_methods;
 mod cluster;
 mod connections;
-#[path = "../../../crates/policy/src/config/cors.rs"]
-mod cors;
 mod endpoint_addresses;
-#[path = "../../../crates/policy/src/config/endpoints.rs"]
-mod endpoints;
 mod events;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-#[path = "../../../crates/policy/src/config/headers.rs"]
-mod headers;
 mod health;
 mod hosts;
 mod ineffective;
 mod limits;
 mod metrics;
-#[path = "../../../crates/policy/src/config/not_null.rs"]
-mod not_null;
 mod ports;
 mod proxy;
 mod public_ports;
 mod public_url;
-#[path = "../../../crates/policy/src/config/rate_limit.rs"]
-mod rate_limit;
-#[path = "../../../crates/policy/src/config/routes.rs"]
-mod routes;
 pub(crate) mod secret;
 mod values;
 
@@ -49,33 +32,31 @@ use piko_units::{ConfigSpec, HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use crate::matcher::claims::{ClaimValue, ClaimsConfig};
-pub use access::{AccessConfig, AuthMethodConfig, LoginRuleConfig, TokenRuleConfig};
 pub(crate) use acme::certificate_name;
 pub use acme::{AcmeChallenge, AcmeConfig, CertificateConfig};
+pub(crate) use addresses::Addresses;
 pub use advertise::advertised;
-pub use affinity::{Affinity, AffinityConfig};
-pub(crate) use auth_methods::ForwardAuthSettings;
-pub use auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
-pub use cors::CorsConfig;
-pub use endpoints::{EndpointConfig, EndpointProtocol, TlsMode};
 pub use events::{EventType, EventsConfig, WebhookConfig};
-pub use headers::{HeaderEditsConfig, HeadersConfig};
 pub use health::HealthConfig;
 pub(crate) use hosts::parent_domains;
 pub use hosts::parse_host;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;
 pub use piko_login::LoginConfig;
+pub use piko_policy::config::{
+    AccessConfig, Affinity, AffinityConfig, AuthMethodConfig, BasicAuthConfig, ClaimValue, ClaimsConfig,
+    ClientCertConfig, CorsConfig, EndpointConfig, EndpointProtocol, ForwardAuthConfig, HeaderEditsConfig,
+    HeadersConfig, LoginRuleConfig, RateLimitConfig, RateLimitKey, RespondConfig, RouteConfig, TlsMode,
+    TokenRuleConfig,
+};
+pub use piko_policy::normal_domain;
 pub use ports::{AdminConfig, NodeTlsConfig, PeerConfig, RebalanceConfig, TenantConfig, UpstreamConfig};
 pub use proxy::{HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, UnderscoreHeaders};
 pub use public_ports::PublicPortsConfig;
 pub use public_url::{Public, PublicUrl};
-pub use rate_limit::{RateLimitConfig, RateLimitKey};
-pub use routes::{RespondConfig, RouteConfig};
-pub use values::{TrustedProxies, normal_domain};
+pub use values::TrustedProxies;
 
 /// A node's configuration.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -242,7 +223,6 @@ impl ConfigSpec for Config {
         warnings
             .chain(auth.into_iter().filter_map(ineffective::auth_without_key))
             .chain(ineffective::plugin_patterns(&self.plugins))
-            .chain(endpoints::warnings(&self.proxy.endpoints))
             .collect()
     }
 }

@@ -13,11 +13,11 @@ use piko_wire::TenantId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::access::AuthProviders;
 use super::acme::{AcmeConfig, CertificateConfig};
-use super::endpoints::{self, EndpointConfig};
-use super::values::{TrustedProxies, bind, check_domain, normal_domain};
+use super::values::{TrustedProxies, bind, check_domain};
 use super::{ConnectionsConfig, LimitsConfig, PublicPortsConfig, PublicUrl};
+use piko_policy::config::{AuthProviders, EndpointConfig};
+use piko_policy::normal_domain;
 
 /// Loopback, private, link-local, carrier-grade NAT and unique local networks (RFC 1918, 3927, 6598, 4193, 4291).
 const TRUSTED: [&str; 9] = [
@@ -263,7 +263,7 @@ impl ProxyConfig {
             has_token_keys: self.requires_tokens(),
             has_tls: self.has_tls(),
         };
-        endpoints::validate(&self.endpoints, &providers, self.http.passes_underscores())?;
+        piko_policy::config::validate(&self.endpoints, &providers, self.http.passes_underscores())?;
         TrustedProxies::parse(&self.trusted_proxies)?;
         if self.proxy_protocol && self.trusted_proxies.is_empty() {
             let message = "applies only to proxy.trusted_proxies, which is empty";

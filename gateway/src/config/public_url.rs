@@ -4,7 +4,7 @@ use piko_units::Invalid;
 use piko_wire::EndpointKey;
 use url::{Host, Url};
 
-use super::values::normal_domain;
+use piko_policy::normal_domain;
 
 /// Maximum length of a DNS label (RFC 1035, section 2.3.4).
 const MAX_LABEL: usize = 63;

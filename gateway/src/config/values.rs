@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::IpNet;
+use piko_policy::{Networks, normal_domain};
 use piko_units::{BindAddr, Invalid};
 
 /// The proxies trusted to report a client's address: `proxy.trusted_proxies`.
 #[derive(Debug, Clone, Default)]
-pub struct TrustedProxies(Arc<[IpNet]>);
+pub struct TrustedProxies(Arc<Networks>);
 
 impl TrustedProxies {
     /// Parses networks such as `10.0.0.0/8` and single addresses.
@@ -16,29 +16,15 @@ impl TrustedProxies {
     /// # Errors
     /// Returns an error that names the invalid entry.
     pub fn parse(networks: &[String]) -> Result<TrustedProxies, Invalid> {
-        let network = |text: &String| {
-            let address = || text.parse::<IpAddr>().map(IpNet::from);
-            let network = text.parse().or_else(|_| address());
-            network.map_err(|_| {
-                let message =
-                    format!("{text:?} is not a valid network; expected a value like 10.0.0.0/8 or fd00::/8");
-                Invalid::new("proxy.trusted_proxies", message)
-            })
-        };
-        networks.iter().map(network).collect::<Result<_, _>>().map(TrustedProxies)
+        let networks =
+            Networks::parse(networks).map_err(|message| Invalid::new("proxy.trusted_proxies", message))?;
+        Ok(TrustedProxies(Arc::new(networks)))
     }
 
     /// Whether `ip` is trusted. IPv4-mapped addresses (`::ffff:10.0.0.1`) are matched as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
-        let ip = ip.to_canonical();
-        self.0.iter().any(|network| network.contains(&ip))
+        self.0.contains(ip)
     }
-}
-
-/// Normalizes a domain for comparison: lowercase, without leading or trailing dots. `*.example.com` is equivalent to
-/// `example.com`, since both cover all subdomains.
-pub fn normal_domain(domain: &str) -> String {
-    domain.strip_prefix("*.").unwrap_or(domain).trim_matches('.').to_ascii_lowercase()
 }
 
 /// Validates a domain.

@@ -16,7 +16,7 @@ use pingora_http::ResponseHeader;
 use tokio::time::{sleep, timeout};
 
 use super::exchange::{self, BodyChunk, Exchange, MAX_DRAIN};
-use crate::error::Failure;
+use piko_policy::Failure;
 
 /// Maximum unread body of an HTTP/2 stream, in bytes, that is drained rather than reset.
 const MAX_STREAM_DRAIN: u64 = 256 << 10;

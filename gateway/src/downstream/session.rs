@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::conn::ConnInfo;
 use super::exchange::{Attached, BodyChunk, Exchange};
-use crate::error::Failure;
+use piko_policy::Failure;
 
 /// The session of one client request.
 pub(crate) struct ClientSession {

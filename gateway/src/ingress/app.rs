@@ -1,8 +1,5 @@
 //! A worker's connection handler: dispatches by port, TLS server name and HTTP version.
 
-use std::sync::Arc;
-
-use arc_swap::ArcSwap;
 use piko_net::Reason;
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Port};
 use piko_wire::EndpointKey;
@@ -14,20 +11,18 @@ use tokio_util::sync::CancellationToken;
 use super::{client_hello, h1, h2, raw};
 use crate::config::TlsMode;
 use crate::downstream::conn;
-use crate::proxy::snapshot::Snapshot;
-use crate::replicated::reservations::Reservations;
+use crate::proxy::worker::WorkerProxy;
+use crate::replicated::reservations::PublicPort;
 use crate::runtime::phase::Phase;
 use crate::runtime::tls::Acceptor;
 use crate::upstream::AgentHandoff;
 
 pub(super) struct App {
-    /// This worker's current configuration.
-    pub(super) snapshot: ArcSwap<Snapshot>,
+    pub(super) worker: WorkerProxy,
     pub(super) close_idle: CancellationToken,
     pub(super) tls: Acceptor,
     /// The same certificates without ALPN, for protocols other than HTTP.
     pub(super) raw_tls: Acceptor,
-    pub(super) reservations: Arc<Reservations>,
     pub(super) agents: AgentHandoff,
     pub(super) stopping: ShutdownWatch,
     pub(super) phase: watch::Receiver<Phase>,
@@ -38,7 +33,11 @@ impl App {
     /// Serves a connection to the proxy port.
     pub(super) async fn serve(&self, accepted: AcceptedConnection) {
         let Some((mut accepted, mut limits)) = self.prepare(accepted).await else { return };
-        if self.snapshot.load().agent_host.is_some() || self.reservations.table().has_tls_hosts() {
+        let has_other_names = {
+            let snapshot = &self.worker.load().snapshot;
+            !snapshot.config.proxy.agent_host.is_empty() || snapshot.reservations.load().has_tls_hosts()
+        };
+        if has_other_names {
             let Some(http) = Box::pin(self.dispatch_by_name(accepted, &mut limits)).await else { return };
             accepted = http;
         }
@@ -54,28 +53,33 @@ impl App {
         // Boxed so that a connection only pays for the protocol it uses, and a silent client for neither.
         if http2 {
             let tasks = self.port.tasks().clone();
-            Box::pin(h2::serve(conn, tasks, &self.snapshot, &self.stopping, self.phase.clone())).await;
+            Box::pin(h2::serve(conn, tasks, &self.worker, &self.stopping, self.phase.clone())).await;
         } else {
-            Box::pin(h1::serve(conn, &self.snapshot, &self.stopping, &self.close_idle)).await;
+            Box::pin(h1::serve(conn, &self.worker, &self.stopping, &self.close_idle)).await;
         }
     }
 
     /// Serves a connection to a public TCP port.
-    pub(super) async fn serve_tcp(&self, accepted: AcceptedConnection, endpoint: &EndpointKey) {
+    pub(super) async fn serve_tcp(
+        &self,
+        accepted: AcceptedConnection,
+        port: PublicPort,
+        endpoint: &EndpointKey,
+    ) {
         // Shutdown waits for it as for a connection to the proxy port.
         let _tracked = self.port.tasks().token();
         let Some((accepted, limits)) = self.prepare(accepted).await else { return };
         let Some(conn) = Conn::open(accepted, None, ConnLimits { http: false, ..limits }).await else {
             return;
         };
-        raw::serve(conn, endpoint, "", &self.snapshot, &self.stopping).await;
+        raw::serve(conn, endpoint, "", |table| table.port(port), &self.worker, &self.stopping).await;
     }
 
     /// Reads the PROXY protocol header, if one is expected.
     async fn prepare(&self, accepted: AcceptedConnection) -> Option<(AcceptedConnection, ConnLimits)> {
         let (limits, expects_proxy_header) = {
-            let snapshot = self.snapshot.load();
-            (snapshot.connections, snapshot.proxy_protocol_sources.contains(accepted.from.ip()))
+            let serving = self.worker.load();
+            (serving.connections, serving.expects_proxy_header(accepted.from.ip()))
         };
         // Boxed to keep this future small.
         let accepted =
@@ -99,13 +103,20 @@ impl App {
         limits.tls = limits.tls.saturating_sub(started.elapsed());
         let Some(hello) = hello else { return Some(accepted) };
         let name = hello.server_name.as_str();
-        let is_agent = self.snapshot.load().agent_host.as_ref().is_some_and(|h| h.eq_ignore_ascii_case(name));
+        let (is_agent, claim) = {
+            let snapshot = &self.worker.load().snapshot;
+            let agent_host = &snapshot.config.proxy.agent_host;
+            let owner = snapshot
+                .reservations
+                .load()
+                .tls_endpoint(name)
+                .map(|(endpoint, mode)| (endpoint.clone(), mode));
+            (!agent_host.is_empty() && agent_host.eq_ignore_ascii_case(name), owner)
+        };
         if is_agent && !hello.is_acme_challenge {
             self.agents.adopt(accepted, self.raw_tls.clone());
             return None;
         }
-        let claim =
-            self.reservations.table().tls_endpoint(name).map(|(endpoint, mode)| (endpoint.clone(), mode));
         let limits = ConnLimits { http: false, ..*limits };
         let (endpoint, conn) = match claim {
             Some((endpoint, TlsMode::Passthrough)) => (endpoint, Conn::open(accepted, None, limits).await?),
@@ -114,7 +125,15 @@ impl App {
             }
             _ => return Some(accepted),
         };
-        Box::pin(raw::serve(conn, &endpoint, name, &self.snapshot, &self.stopping)).await;
+        Box::pin(raw::serve(
+            conn,
+            &endpoint,
+            name,
+            |table| Some(table.tls_endpoint(name)?.0),
+            &self.worker,
+            &self.stopping,
+        ))
+        .await;
         None
     }
 }

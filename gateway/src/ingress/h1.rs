@@ -3,7 +3,6 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
 use piko_net::Conn;
 use piko_net::limiter::ConnState;
 use pingora_core::apps::HttpServerApp as _;
@@ -15,13 +14,13 @@ use crate::downstream::h1::exchange::Http1;
 
 use crate::downstream::head::{connection, parse};
 use crate::downstream::{conn, session};
-use crate::proxy::snapshot::Snapshot;
+use crate::proxy::worker::WorkerProxy;
 
 /// Serves a client connection until it closes. [`Conn`] enforces the header, idle and write timeouts. Each request uses
-/// the current `snapshot`. `close_idle` closes the connection between requests.
+/// the current snapshot. `close_idle` closes the connection between requests.
 pub(crate) async fn serve(
     conn: Conn,
-    snapshot: &ArcSwap<Snapshot>,
+    worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
     close_idle: &CancellationToken,
 ) {
@@ -33,7 +32,7 @@ pub(crate) async fn serve(
     loop {
         // The exchange is not shared between requests.
         let Some(next) = Arc::get_mut(&mut exchange) else { return };
-        let max_header_bytes = snapshot.load().max_header_bytes;
+        let max_header_bytes = worker.load().max_header_bytes;
         let mut closing = false;
         let head = loop {
             tokio::select! {
@@ -58,7 +57,7 @@ pub(crate) async fn serve(
         };
         next.begin(&head, framing.ok());
         let session = session::new(head, framing.err(), exchange.clone(), &info);
-        let proxy = snapshot.load().proxy.clone();
+        let proxy = worker.load().proxy.clone();
         proxy.process_new_http(session, shutdown).await;
         let Some(done) = Arc::get_mut(&mut exchange) else { return };
         if !done.finish() {

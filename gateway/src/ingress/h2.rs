@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use h2::Reason;
 use piko_net::Conn;
@@ -34,7 +33,7 @@ use crate::downstream::conn::LingeringConnection;
 use crate::downstream::exchange::Exchange as _;
 use crate::downstream::head::parse;
 use crate::downstream::session;
-use crate::proxy::snapshot::Snapshot;
+use crate::proxy::worker::WorkerProxy;
 use crate::runtime::phase::Phase;
 
 /// Maximum concurrent streams per connection (RFC 9113, section 6.5.2). Browsers use about 100.
@@ -65,7 +64,7 @@ const REQUEST_GRACE: Duration = Duration::from_secs(1);
 pub(crate) async fn serve(
     mut conn: Conn,
     tasks: TaskTracker,
-    snapshot: &ArcSwap<Snapshot>,
+    worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
     phase: watch::Receiver<Phase>,
 ) {
@@ -140,7 +139,7 @@ pub(crate) async fn serve(
             unread.add(&exchange);
         }
         let session = session::new(head, failure, exchange, &info);
-        let (proxy, shutdown) = (snapshot.load().proxy.clone(), shutdown.clone());
+        let (proxy, shutdown) = (worker.load().proxy.clone(), shutdown.clone());
         requests.spawn(async move { proxy.process_new_http(session, &shutdown).await });
         if malformed > MAX_MALFORMED {
             connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);

@@ -4,10 +4,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use parking_lot::Mutex;
 use piko_net::Port;
-use piko_telemetry::traces::Traces;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -15,12 +12,8 @@ use tokio_util::sync::CancellationToken;
 use super::app::App;
 use super::public_ports::PublicPorts;
 use super::worker_balance::WorkerLoads;
-use crate::metrics::Metrics;
-use crate::proxy::rules::Rules;
-use crate::proxy::snapshot::{Parts, PreparedConfig, SharedSnapshot};
+use crate::proxy::worker::{Parts, WorkerProxy};
 use crate::replicated::reservations::Reservations;
-use crate::route::Router;
-use crate::runtime::phase::Phase;
 use crate::runtime::tls::Acceptor;
 use crate::runtime::workers::{self, Workers};
 use crate::upstream::AgentHandoff;
@@ -32,12 +25,8 @@ pub(crate) struct ProxyParts {
     pub(crate) raw_tls: Acceptor,
     pub(crate) reservations: Arc<Reservations>,
     pub(crate) agents: AgentHandoff,
-    pub(crate) router: Arc<Router>,
-    /// Routing rules, shared with the explainer.
-    pub(crate) rules: Arc<ArcSwap<Rules>>,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) traces: Traces,
-    pub(crate) phase: watch::Receiver<Phase>,
+    /// Those of its requests.
+    pub(crate) parts: Parts,
 }
 
 /// Time that idle connections stay open after the port closes, for requests that are already in transit.
@@ -54,13 +43,8 @@ pub(crate) struct Proxy {
     public_ports: Arc<PublicPorts>,
     /// Closes idle connections.
     close_idle: CancellationToken,
-    /// Closes WebSockets, with a close frame where possible.
-    close_websockets: CancellationToken,
-    /// Aborts all remaining requests.
-    abort_requests: CancellationToken,
     stop: watch::Sender<bool>,
     parts: Parts,
-    shared: Mutex<SharedSnapshot>,
     /// One per worker.
     apps: Arc<[Arc<App>]>,
 }
@@ -70,34 +54,20 @@ impl Proxy {
     pub(crate) fn start(
         listener: TcpListener,
         port: Port,
-        prepared: PreparedConfig,
         parts: ProxyParts,
         workers: &Arc<Workers>,
     ) -> std::io::Result<Proxy> {
-        let ProxyParts { tls, raw_tls, reservations, agents, router, rules, metrics, traces, phase } = parts;
-        let (close_websockets, abort_requests) = (CancellationToken::new(), CancellationToken::new());
-        let parts = Parts {
-            rules,
-            reservations: reservations.clone(),
-            router,
-            metrics,
-            traces,
-            phase,
-            close_websockets: close_websockets.clone(),
-            abort_requests: abort_requests.clone(),
-        };
-        let shared = SharedSnapshot::new(prepared, Rules::clone(&parts.rules.load()));
+        let ProxyParts { tls, raw_tls, reservations, agents, parts } = parts;
         let (stop, stopping) = watch::channel(false);
         let close_idle = CancellationToken::new();
         // All workers accept from the same socket. A worker hands a connection over only if it has too many.
         let loads = WorkerLoads::new(workers);
         let app = |_| App {
-            snapshot: ArcSwap::from_pointee(shared.snapshot(&parts)),
+            worker: WorkerProxy::new(parts.clone()),
             // A child token per worker avoids contention on the waiter list.
             close_idle: close_idle.child_token(),
             tls: tls.clone(),
             raw_tls: raw_tls.clone(),
-            reservations: reservations.clone(),
             agents: agents.clone(),
             stopping: stopping.clone(),
             phase: parts.phase.clone(),
@@ -105,7 +75,7 @@ impl Proxy {
         };
         let apps: Arc<[Arc<App>]> = workers.all().map(app).map(Arc::new).collect();
         let public_ports = PublicPorts::start(
-            shared.config(),
+            &parts.snapshot.load().config.proxy,
             &reservations,
             apps.clone(),
             loads.clone(),
@@ -129,27 +99,14 @@ impl Proxy {
                 },
             )?;
         }
-        let shared = Mutex::new(shared);
-        Ok(Proxy {
-            port,
-            public_ports,
-            close_idle,
-            close_websockets,
-            abort_requests,
-            stop,
-            parts,
-            shared,
-            apps,
-        })
+        Ok(Proxy { port, public_ports, close_idle, stop, parts, apps })
     }
 
-    /// Applies a new configuration from the next request on, including on open connections. Those keep their original
-    /// connection-level limits.
-    pub(crate) fn reload(&self, prepared: PreparedConfig) {
-        let mut shared = self.shared.lock();
-        *shared = shared.reloaded(prepared, &self.parts);
-        self.apps.iter().for_each(|app| app.snapshot.store(Arc::new(shared.snapshot(&self.parts))));
-        self.public_ports.reload(shared.config());
+    /// Releases the previous snapshot, and updates the public ports. Requests use a new snapshot without this call, also on
+    /// open connections. Those keep their original connection-level limits.
+    pub(crate) fn reload(&self) {
+        self.apps.iter().for_each(|app| drop(app.worker.load()));
+        self.public_ports.reload(&self.parts.snapshot.load().config.proxy);
     }
 
     /// Stops accepting, waits up to `grace` for in-flight requests, then aborts the rest. Returns the number of aborted
@@ -169,13 +126,13 @@ impl Proxy {
         let websocket_deadline =
             Instant::now() + deadline.saturating_duration_since(Instant::now() + WEBSOCKET_CLOSE_GRACE);
         if timeout_at(websocket_deadline, self.port.tasks().wait()).await.is_err() {
-            self.close_websockets.cancel();
+            self.parts.close_websockets.cancel();
         }
         if timeout_at(deadline, self.port.tasks().wait()).await.is_ok() {
             return 0;
         }
         let aborted = self.port.tasks().len();
-        self.abort_requests.cancel();
+        self.parts.abort_requests.cancel();
         self.port.drain(Instant::now() + ABORT_GRACE).await.max(aborted)
     }
 }

@@ -146,6 +146,8 @@ impl PublicPorts {
             state.open.clear();
             self.changed.notify_one();
         }
+        // The UDP ports check their flows again.
+        state.open.values().for_each(|open| open.owner.send_modify(|_| ()));
     }
 
     /// Stops accepting on every port, and ends the UDP flows.
@@ -218,6 +220,7 @@ impl PublicPorts {
         let tcp = open.tcp.insert(Port::new(limits, self.metrics.ports.tcp.clone(), Rejections::default()));
         for (index, worker) in self.workers.all().enumerate() {
             let (loads, apps, owner) = (self.loads.clone(), self.apps.clone(), open.owner.subscribe());
+            let public = port;
             let (port, max, grace) =
                 (tcp.clone(), settings.ports.max_connections as usize, self.endpoint_grace);
             let serve = move |accepted: AcceptedConnection| {
@@ -231,7 +234,7 @@ impl PublicPorts {
                     } else if let Some(endpoint) = port_owner::endpoint(owner, grace).await
                         && let Some(app) = workers::current().and_then(|worker| apps.get(worker))
                     {
-                        app.serve_tcp(accepted, &endpoint).await;
+                        app.serve_tcp(accepted, public, &endpoint).await;
                     }
                 }
             };
@@ -252,6 +255,7 @@ impl PublicPorts {
         let counts = &self.metrics.ports;
         let udp = UdpPort {
             app: self.apps[index].clone(),
+            port,
             owner: open.owner.subscribe(),
             limiter: Limiter::new(settings.limits(settings.ports.udp_max_flows), counts.udp.clone()),
             max_flows: settings.ports.udp_max_flows as usize,

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
 use piko_net::Conn;
 use piko_net::limiter::ConnState;
 use piko_wire::EndpointKey;
@@ -13,23 +12,29 @@ use pingora_core::server::ShutdownWatch;
 use crate::downstream::conn::ConnInfo;
 use crate::downstream::raw::{self, RawTcp};
 use crate::downstream::session;
-use crate::proxy::snapshot::Snapshot;
+use crate::proxy::worker::WorkerProxy;
+use crate::replicated::reservations::ReservationTable;
 
-/// `host` is the server name, or empty.
+/// `host` is the server name, or empty. `owner` finds the endpoint that is public there: a reload may have taken that
+/// away, together with its guards.
 pub(super) async fn serve(
     conn: Conn,
     endpoint: &EndpointKey,
     host: &str,
-    snapshot: &ArcSwap<Snapshot>,
+    owner: impl FnOnce(&ReservationTable) -> Option<&EndpointKey>,
+    worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
 ) {
+    let serving = Arc::clone(&worker.load());
+    if owner(&serving.snapshot.reservations.load()) != Some(endpoint) {
+        return;
+    }
     let Ok(head) = raw::request(endpoint, host, TCP_UPGRADE_TOKEN) else { return };
     // The server may speak first, so no read timeout applies.
     conn.permit().set(ConnState::Busy);
     let info = ConnInfo::of(&conn);
     let exchange = Arc::new(RawTcp::new(conn, &head));
-    let proxy = snapshot.load().proxy.clone();
-    proxy.process_new_http(session::new(head, None, exchange.clone(), &info), shutdown).await;
+    serving.proxy.process_new_http(session::new(head, None, exchange.clone(), &info), shutdown).await;
     if let Some(exchange) = Arc::into_inner(exchange) {
         exchange.close().await;
     }

@@ -24,6 +24,7 @@ use crate::downstream::conn::ConnInfo;
 use crate::downstream::datagrams::Datagrams;
 use crate::downstream::udp_socket::{self, FlowAddrs};
 use crate::downstream::{raw, session};
+use crate::replicated::reservations::PublicPort;
 
 /// How long a refused client's datagrams are dropped, so that a flood is not evaluated and logged per datagram.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
@@ -34,6 +35,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct UdpPort {
     pub(super) app: Arc<App>,
+    pub(super) port: PublicPort,
     pub(super) owner: watch::Receiver<PortOwner>,
     pub(super) limiter: Arc<Limiter>,
     pub(super) max_flows: usize,
@@ -57,9 +59,11 @@ impl UdpPort {
                 Ok(()) = self.owner.changed() => {
                     // A client that keeps sending would otherwise stay with the previous endpoint.
                     let previous = std::mem::replace(&mut endpoint, self.owner.borrow().endpoint.clone());
-                    if previous != endpoint {
-                        flows.values().for_each(|flow| flow.end());
-                    }
+                    // A flow has no end of its own, so one that a reload denies would never notice.
+                    let ending = flows.iter().filter(|(from, _)| {
+                        previous != endpoint || !self.app.worker.allows_flow(&endpoint, from.client.ip())
+                    });
+                    ending.for_each(|(_, flow)| flow.end());
                     continue;
                 }
                 Some(ended) = tasks.join_next() => {
@@ -117,11 +121,14 @@ impl UdpPort {
         backoff: Duration,
     ) -> impl Future<Output = FlowAddrs> + use<> {
         let (app, idle_timeout, closed) = (self.app.clone(), self.idle_timeout, self.closed.clone());
-        let head = raw::request(&self.owner.borrow().endpoint, "", UDP_UPGRADE_TOKEN);
+        let (serving, endpoint) = (Arc::clone(&app.worker.load()), self.owner.borrow().endpoint.clone());
+        // A reload may have closed the port, together with its guards.
+        let is_public = serving.snapshot.reservations.load().port(self.port) == Some(&endpoint);
+        let head = raw::request(&endpoint, "", UDP_UPGRADE_TOKEN).ok().filter(|_| is_public);
         async move {
-            let Ok(head) = head else { return from };
+            let Some(head) = head else { return from };
             let session = session::new(head, None, flow.clone(), &info);
-            let (proxy, stopping) = (app.snapshot.load().proxy.clone(), app.stopping.clone());
+            let (proxy, stopping) = (serving.proxy.clone(), app.stopping.clone());
             let mut lifecycle = Box::pin(async move {
                 proxy.process_new_http(session, &stopping).await;
             });

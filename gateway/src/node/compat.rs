@@ -3,6 +3,7 @@
 use piko_plugin_host::{HostError, PluginConfig, ReloadCounts, When};
 
 use super::Node;
+use crate::snapshot::Snapshot;
 
 impl Node {
     /// Replaces the plugin chain atomically and leaves the rest of the configuration unchanged.
@@ -11,6 +12,9 @@ impl Node {
     /// Returns an error if a plugin fails to load. The current chain then stays in place.
     #[deprecated(note = "use `Node::reload`, which applies every reloadable setting")]
     pub async fn reload_plugins(&self, plugins: &[PluginConfig]) -> Result<ReloadCounts, HostError> {
-        self.parts.plugins.load(plugins, When::Reload).await
+        let compiler = self.compiler.lock().await;
+        let counts = compiler.plugins.load(plugins, When::Reload).await?;
+        self.publish(Snapshot { plugins: compiler.plugins.live(), ..Snapshot::clone(&self.snapshot.load()) });
+        Ok(counts)
     }
 }

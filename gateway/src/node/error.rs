@@ -9,7 +9,7 @@ use piko_wire::InvalidNode;
 
 use crate::cluster::ClusterError;
 use crate::config::secret::SecretError;
-use crate::proxy::PagesError;
+use crate::downstream::pages::PagesError;
 use crate::runtime::data_dir::DataDirError;
 use crate::runtime::tls::PortTlsError;
 

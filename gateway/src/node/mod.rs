@@ -1,9 +1,9 @@
 //! Node assembly. This is the only module that knows every component.
 
 mod compat;
+mod compile;
 mod error;
 mod membership;
-mod policies;
 mod ports;
 pub(crate) mod reload;
 mod shared;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use piko_plugin_host::{ReloadCounts, When};
+use piko_plugin_host::ReloadCounts;
 use piko_store::StoreHandle;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
@@ -29,7 +29,6 @@ use crate::config::Config;
 use crate::events::{Events, PreparedWebhooks};
 use crate::metrics::Metrics;
 use crate::plugins::{ClusterDirectory, Plugins};
-use crate::proxy::Rules;
 use crate::replicated::certificates::{CertificateParts, PreparedCertificates};
 use crate::replicated::reservations::ReservationReplicator;
 use crate::replicated::reservations::Reservations;
@@ -39,13 +38,15 @@ use crate::runtime::data_dir::DataDir;
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::tls::{Acceptor, NodeTls};
 use crate::runtime::workers::Workers;
+use crate::snapshot::{Current, Guards, Snapshot};
 use crate::upstream::{Tunnels, UpstreamOptions};
+use piko_net::tls::ServerTls;
+use piko_policy::PolicyLoader;
 use ports::Ports;
-use reload::Guards;
 use shutdown::Parts;
 
+use compile::Compiler;
 pub use error::StartError;
-use policies::Policies;
 use shared::{Routing, Shared};
 pub use sockets::LocalAddrs;
 use sockets::Sockets;
@@ -59,11 +60,12 @@ pub struct Node {
     cluster: Arc<Cluster>,
     router: Arc<Router>,
     store: Arc<StoreHandle>,
-    policies: Policies,
+    snapshot: Current,
+    /// Held for the whole of a reload.
+    compiler: Mutex<Compiler>,
+    proxy_tls: Option<ServerTls>,
     admin: Arc<admin::State>,
     commands: Mutex<mpsc::Receiver<admin::Order>>,
-    /// The authentication guards currently in use.
-    guards: Mutex<Guards>,
     parts: Parts,
 }
 
@@ -87,13 +89,20 @@ impl Node {
         let cache = config.plugin_cache_dir.clone();
         let store = Arc::new(StoreHandle::new(&metrics.registry()));
         store.configure(&config.store);
-        let policies = Policies::new(key.as_ref(), store.clone(), &metrics.registry(), tls.proxy.clone());
-        let policy_set = policies.load(&config.proxy)?;
-        policies.activate(policy_set.clone());
-        let proxy_config = reload::proxy_config(&config.proxy, &guards, policy_set.clone())?;
         let plugins = Arc::new(Plugins::new(directory.clone(), metrics.registry(), cache, store.clone()));
-        // Compile before binding, or clients would wait on a port that is not being served.
-        plugins.load(&config.plugins, When::Start).await?;
+        let reservations = Reservations::new(&config.proxy);
+        // Without a cluster key, login sessions are valid only on this node and until it restarts.
+        let session_key = key.as_ref().map_or_else(rand::random, |key| key.key("login sessions", &[]));
+        let compiler = Compiler {
+            policies: PolicyLoader::new(session_key, store.clone(), &metrics.registry()),
+            plugins: plugins.clone(),
+            reservations: reservations.clone(),
+            metrics: metrics.clone(),
+        };
+        // Before binding, or clients would wait on a port that is not being served while plugins compile.
+        let (snapshot, _) = compiler.compile(config, guards, None).await?;
+        tls.proxy.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
+        let (config, snapshot) = (snapshot.config.clone(), Arc::new(ArcSwap::from_pointee(snapshot)));
 
         let sockets = Sockets::bind(&config)?;
         let bound = sockets.addrs(config.cluster.gossip_bind().socket())?;
@@ -105,15 +114,12 @@ impl Node {
         let link_auth = LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?;
         let stalled = metrics.targets.stalled.clone();
         let settings = Settings { stalled, ..Settings::from(&config.tunnel) };
-        let rules = Rules::new(&config.proxy, &metrics, plugins.clone(), routing.router.clone(), policy_set);
-        let rules = Arc::new(ArcSwap::from_pointee(rules));
         let events = Events::new(cluster.table().local_id(), webhooks, &metrics.registry());
-        let reservations = Reservations::new(&config.proxy);
         let shared = Shared {
             routing,
             plugins,
             metrics,
-            rules,
+            snapshot,
             link_auth,
             settings,
             workers,
@@ -121,7 +127,7 @@ impl Node {
             events,
             reservations,
         };
-        let background = shared.spawn_background(&tls, &guards);
+        let background = shared.spawn_background(&tls);
         let replicator = Arc::new(Replicator {
             local: revocations.clone(),
             table: cluster.table(),
@@ -169,7 +175,7 @@ impl Node {
             links_authenticated: key.is_some(),
             watchdog,
             hosts,
-            auth: ArcSwap::new(guards.operators.clone()),
+            snapshot: shared.snapshot.clone(),
             commands: command_sender,
             links: shared.routing.links.clone(),
             events: shared.events.clone(),
@@ -187,10 +193,9 @@ impl Node {
         let options = UpstreamOptions {
             node_id: cluster.table().local_id(),
             tunnel: Settings { moved: shared.metrics.targets.moved.clone(), ..shared.settings.clone() },
-            admission: ArcSwap::from_pointee(reload::admission(&config, &guards)),
             tls: Acceptor::new(tls.upstream.as_ref())?,
             tunnels,
-            revocations,
+            revocations: revocations.clone(),
             reservations: shared.reservations.clone(),
             rebalance: config.upstream.rebalance.clone(),
             workers: shared.workers.clone(),
@@ -200,7 +205,7 @@ impl Node {
         };
         let upstream = shared.upstream(sockets.upstream, ports.upstream, options)?;
         let proxy =
-            shared.proxy(sockets.proxy, ports.proxy, proxy_config, &tls, &upstream, lifecycle.watch())?;
+            shared.proxy(sockets.proxy, ports.proxy, revocations, &tls, &upstream, lifecycle.watch())?;
 
         let node = Node {
             id: cluster.table().local_id(),
@@ -209,10 +214,11 @@ impl Node {
             grace: config.grace_period.into(),
             router: shared.routing.router.clone(),
             store,
-            policies,
+            snapshot: shared.snapshot.clone(),
+            compiler: Mutex::new(compiler),
+            proxy_tls: tls.proxy.clone(),
             admin: state,
             commands: Mutex::new(commands),
-            guards: Mutex::new(guards),
             parts: Parts {
                 proxy,
                 upstream,
@@ -254,7 +260,7 @@ impl Node {
     /// this keeps the old nodes, which still have their keys, in service. After a reload, call it again to wait for the
     /// new key sets instead.
     pub async fn be_ready(&self) {
-        let guards = self.guards.lock().await.clone();
+        let guards = self.snapshot.load().guards.clone();
         guards.clients.wait_for_keys().await;
         guards.agents.wait_for_keys().await;
         self.parts.lifecycle.joined();
@@ -275,28 +281,31 @@ impl Node {
     /// # Errors
     /// Returns an error if a key, error page, policy or plugin is invalid. Nothing changes in that case.
     pub async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
-        let mut running = self.guards.lock().await;
-        let known = running.key_sets();
+        let compiler = self.compiler.lock().await;
+        let running = self.snapshot.load_full();
+        let known = running.guards.key_sets();
         let guards = Guards::new(&config, &known, &self.admin.revocations.local)?;
-        guards.check_auth_not_disabled(&running).map_err(StartError::Opens)?;
-        let policy_set = self.policies.load(&config.proxy)?;
-        let proxy_config = reload::proxy_config(&config.proxy, &guards, policy_set.clone())?;
+        guards.check_auth_not_disabled(&running.guards).map_err(StartError::Opens)?;
         let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         guards.fetch_new_keys(&known, &self.parts.background).await?;
-        let plugins = self.parts.plugins.load(&config.plugins, When::Reload).await?;
-        // Nothing can fail from here on.
+        let (snapshot, counts) = compiler.compile(config, guards, Some(&running)).await?;
+        self.publish(snapshot);
+        self.admin.events.reload(webhooks);
+        Ok(counts)
+    }
+
+    /// Switches every port to a snapshot at once. The services that run beside requests then follow.
+    fn publish(&self, snapshot: Snapshot) {
+        let snapshot = Arc::new(snapshot);
+        self.snapshot.store(snapshot.clone());
+        let config = &snapshot.config;
         self.store.configure(&config.store);
         self.router.set_rules((&config.health).into());
-        self.parts.upstream.reload(reload::admission(&config, &guards));
-        self.policies.activate(policy_set);
-        self.parts.proxy.reload(proxy_config);
-        self.admin.reservations.local.reload(&config.proxy);
-        self.admin.events.reload(webhooks);
+        self.proxy_tls.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
+        self.parts.upstream.reload();
+        self.parts.proxy.reload();
         self.admin.proxy_certificates.reload(&config.proxy);
-        self.admin.auth.store(guards.operators.clone());
-        guards.key_sets().iter().for_each(|keys| keys.renew());
-        *running = guards;
-        Ok(plugins)
+        snapshot.guards.key_sets().iter().for_each(|keys| keys.renew());
     }
 
     /// This node's ID. Unless configured, it changes at every start.

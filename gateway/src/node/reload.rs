@@ -1,6 +1,5 @@
 //! Configuration reload. Everything fallible is prepared first and then swapped in, so a reload is atomic.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +7,10 @@ use futures_util::future::join_all;
 use piko_auth::{Guard, Jwks, KeyError};
 use tokio::time::timeout;
 
-use crate::config::{Config, ProxyConfig};
-use crate::policy::set::PolicySet;
-use crate::proxy::{Pages, PagesError, PreparedConfig};
+use crate::config::Config;
 use crate::replicated::revocation::Revocations;
 use crate::runtime::tasks::Tasks;
-use crate::upstream::Admission;
+use crate::snapshot::Guards;
 
 /// Timeout for the first fetch of a newly configured key set.
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -58,14 +55,6 @@ pub fn is_taken(key: &str) -> bool {
     RELOADABLE
         .iter()
         .any(|taken| key.strip_prefix(taken).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
-}
-
-/// The authentication guard of each port.
-#[derive(Clone)]
-pub(crate) struct Guards {
-    pub(crate) clients: Arc<Guard>,
-    pub(crate) agents: Arc<Guard>,
-    pub(crate) operators: Arc<Guard>,
 }
 
 impl Guards {
@@ -129,24 +118,6 @@ impl Guards {
         let _ = timeout(FIRST_FETCH_TIMEOUT, join_all(new.iter().map(|keys| keys.fetched_once()))).await;
         new.iter().try_for_each(|keys| keys.check())
     }
-}
-
-/// Prepares the proxy port's configuration.
-///
-/// # Errors
-/// Returns an error if an error page cannot be read.
-pub(crate) fn proxy_config(
-    config: &ProxyConfig,
-    guards: &Guards,
-    policy_set: Arc<PolicySet>,
-) -> Result<PreparedConfig, PagesError> {
-    let pages = Pages::load(config.error_pages.dir.as_deref().map(Path::new))?;
-    Ok(PreparedConfig { config: config.clone(), auth: guards.clients.clone(), pages, policy_set })
-}
-
-/// Prepares the upstream port's configuration.
-pub(crate) fn admission(config: &Config, guards: &Guards) -> Admission {
-    Admission::new(config, guards.agents.clone())
 }
 
 #[cfg(test)]

@@ -3,24 +3,24 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
 use piko_net::Port;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-use crate::admin;
+use crate::admin::{self, Explainer};
 use crate::cluster::Table;
 use crate::cluster::trust::LinkAuth;
 use crate::config::Config;
 use crate::events::{EndpointWatcher, Events};
 use crate::ingress::{Proxy, ProxyParts};
 use crate::metrics::Metrics;
-use crate::node::reload::Guards;
-use crate::peer::{self, Connector, Dialer, PeerParts, PeerPort};
+use crate::peer::{self, Connector, Dialer, LastHop, PeerParts, PeerPort};
 use crate::plugins::Plugins;
-use crate::proxy::{Explainer, PreparedConfig, Rules};
+use crate::proxy::worker;
 use crate::replicated::reservations::Reservations;
+use crate::replicated::revocation::Revocations;
 use crate::route::target::Targets;
 use crate::route::{Links, Registry, Router};
 use crate::runtime::phase::Phase;
@@ -28,6 +28,7 @@ use crate::runtime::tasks::Tasks;
 use crate::runtime::tls::{Acceptor, NodeTls};
 use crate::runtime::watchdog::{Heartbeat, Watchdog};
 use crate::runtime::workers::Workers;
+use crate::snapshot::Current;
 use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort, replaced};
 
 /// The router and its sources of upstreams.
@@ -56,7 +57,7 @@ pub(super) struct Shared {
     pub(super) routing: Routing,
     pub(super) plugins: Arc<Plugins>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) rules: Arc<ArcSwap<Rules>>,
+    pub(super) snapshot: Current,
     /// Authenticates connections between nodes.
     pub(super) link_auth: LinkAuth,
     pub(super) settings: Settings,
@@ -68,7 +69,7 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Spawns the background tasks: peer links, events, and the refresh of keys, certificates and plugins.
-    pub(super) fn spawn_background(&self, tls: &NodeTls, guards: &Guards) -> Tasks {
+    pub(super) fn spawn_background(&self, tls: &NodeTls) -> Tasks {
         let background = Tasks::default();
         let stop = || background.stop.clone();
         let dialer = Arc::new(Dialer {
@@ -89,7 +90,7 @@ impl Shared {
         for (_, certificate) in tls.certificates() {
             background.spawn(certificate.watch(stop()));
         }
-        guards.key_sets().into_iter().for_each(|keys| background.refresh_keys(keys));
+        self.snapshot.load().guards.key_sets().into_iter().for_each(|keys| background.refresh_keys(keys));
         background
     }
 
@@ -106,8 +107,7 @@ impl Shared {
     /// Builds the handler that explains how a request would be routed.
     pub(super) fn explainer(&self, phase: watch::Receiver<Phase>) -> Explainer {
         Explainer {
-            rules: self.rules.clone(),
-            reservations: self.reservations.clone(),
+            snapshot: self.snapshot.clone(),
             router: self.routing.router.clone(),
             table: self.routing.table.clone(),
             phase,
@@ -121,8 +121,15 @@ impl Shared {
         port: Port,
         state: Arc<admin::State>,
     ) -> std::io::Result<PeerPort> {
+        let snapshot = self.snapshot.clone();
         let parts = PeerParts {
-            rules: self.rules.clone(),
+            last_hop: Arc::new(move || {
+                let snapshot = snapshot.load();
+                LastHop {
+                    policies: snapshot.policies.clone(),
+                    trusted_proxies: snapshot.trusted_proxies.clone(),
+                }
+            }),
             router: self.routing.router.clone(),
             traces: self.traces.clone(),
             query_handler: Arc::new(move |method, path, query| {
@@ -164,9 +171,8 @@ impl Shared {
             table: self.routing.table.clone(),
             links: self.routing.links.clone(),
             targets: self.routing.targets.clone(),
-            rules: self.rules.clone(),
+            snapshot: self.snapshot.clone(),
             events: self.events.clone(),
-            plugins: self.plugins.clone(),
             metrics: self.metrics.clone(),
         };
         UpstreamPort::start(listener, port, options, parts)
@@ -176,7 +182,7 @@ impl Shared {
         &self,
         listener: TcpListener,
         port: Port,
-        proxy_config: PreparedConfig,
+        revocations: Arc<Revocations>,
         tls: &NodeTls,
         upstream: &UpstreamPort,
         phase: watch::Receiver<Phase>,
@@ -186,12 +192,17 @@ impl Shared {
             raw_tls: Acceptor::new(tls.proxy.as_ref())?,
             reservations: self.reservations.clone(),
             agents: upstream.handoff(),
-            router: self.routing.router.clone(),
-            rules: self.rules.clone(),
-            metrics: self.metrics.clone(),
-            traces: self.traces.clone(),
-            phase,
+            parts: worker::Parts {
+                snapshot: self.snapshot.clone(),
+                router: self.routing.router.clone(),
+                revocations,
+                metrics: self.metrics.clone(),
+                traces: self.traces.clone(),
+                phase,
+                close_websockets: CancellationToken::new(),
+                abort_requests: CancellationToken::new(),
+            },
         };
-        Proxy::start(listener, port, proxy_config, parts, &self.workers)
+        Proxy::start(listener, port, parts, &self.workers)
     }
 }

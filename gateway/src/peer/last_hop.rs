@@ -1,47 +1,40 @@
-//! The checks before a relayed request goes to one of this node's agents. See [`crate::policy::last_hop`].
+//! The policy of the listener that a relayed request goes to.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{HeaderName, HeaderValue, Response, header, request};
+use piko_policy::{AsSent, ListenerGuard, PolicySet, PolicyState, Stop};
 use piko_wire::{Protocol, headers};
-use pingora_http::RequestHeader;
 
+use crate::config::TrustedProxies;
 use crate::downstream::head::forwarded;
-use crate::policy::auth::request::AuthRequest;
-use crate::policy::last_hop;
-use crate::policy::request::Stop;
-use crate::policy::set::PolicySet;
-use crate::route::listener_guard::ListenerGuard;
+
+/// The parts of the node's snapshot that a relayed request needs.
+pub(crate) struct LastHop {
+    pub(crate) policies: Arc<PolicySet>,
+    pub(crate) trusted_proxies: TrustedProxies,
+}
 
 /// Applies the listener's policy, and adds the user to `head`. Returns the headers to add to the response, or `None` if
 /// the request was denied and has had its response.
 pub(super) async fn admit(
     guard: &ListenerGuard,
-    set: &PolicySet,
+    last_hop: &LastHop,
     (head, protocol): (&mut request::Parts, Protocol),
     respond: &mut SendResponse<Bytes>,
 ) -> Option<Vec<(HeaderName, HeaderValue)>> {
-    let copy = RequestHeader::from(head.clone());
-    let request = AuthRequest {
-        head: &copy,
-        host: copy.uri.authority().map_or("", |authority| authority.as_str()),
-        is_secure: copy
-            .headers
-            .get(forwarded::PROTO)
-            .is_some_and(|proto| proto.as_bytes().eq_ignore_ascii_case(b"https")),
-        client: forwarded::relayed_client(&copy.headers, &set.trusted_proxies),
-        tls: None,
-    };
-    let mut denial = match last_hop::check(guard, set, &request, protocol).await {
-        Ok(None) => return Some(Vec::new()),
-        Ok(Some(identity)) => {
-            identity.write("login", &mut head.headers);
-            return Some(identity.response_headers);
-        }
-        Err(denial) => denial,
-    };
-    let cookies = std::mem::take(&mut denial.response_headers);
-    let mut response = match denial.into_stop() {
+    let as_sent = AsSent::read(head).unwrap_or_else(|| {
+        let client = forwarded::relayed_client(&head.headers, &last_hop.trusted_proxies);
+        AsSent::new(client, forwarded::is_forwarded_secure(&head.headers) == Some(true), Some(head))
+    });
+    let host = head.uri.authority().map_or("", |authority| authority.as_str());
+    let decision = guard.check(&last_hop.policies, &as_sent, host, protocol).await;
+    let mut state = PolicyState::default();
+    let (result, cookies) = (decision.apply(&mut head.headers, &mut state), state.into_cookies());
+    let Err(stop) = result else { return Some(cookies) };
+    let mut response = match stop {
         Stop::Respond(response) => *response,
         Stop::Fail(failure) => {
             let reply = failure.reply();

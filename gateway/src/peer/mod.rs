@@ -18,4 +18,5 @@ mod worker_balance;
 
 pub(crate) use connect::Connector;
 pub(crate) use dial::Dialer;
+pub(crate) use last_hop::LastHop;
 pub(crate) use serve::{PeerParts, PeerPort};

@@ -21,20 +21,20 @@ use smol_str::ToSmolStr as _;
 use tracing::debug;
 
 use super::attempt::{MAX_ATTEMPTS, RelayAttempt, Stop};
-use super::last_hop;
+use super::last_hop::{self, LastHop};
 use super::pump::{pump, wants_byte_stream};
-use crate::error::Failure;
-use crate::policy::set::PolicySet;
 use crate::route::affinity::Key;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use crate::route::retry::{FailurePoint, RetryFacts};
 use crate::route::transport::{RequestSender, StreamError, Transport};
 use crate::route::{Criteria, InFlight, RemoteRetry, Router};
+use piko_policy::AsSent;
+use piko_policy::Failure;
 
 /// A relayed stream in the retry loop.
 struct Relay<'a> {
     router: &'a Router,
-    policies: &'a PolicySet,
+    last_hop: &'a LastHop,
     route: &'a RouteKey,
     respond: &'a mut SendResponse<Bytes>,
     frame_size: &'a FrameSize,
@@ -47,7 +47,7 @@ struct Relay<'a> {
     attempts: Attempts,
 }
 
-pub(super) async fn relay(incoming: Incoming, router: &Router, policies: &PolicySet) {
+pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHop) {
     let Incoming { request, mut respond } = incoming;
     let protocol = if request.method() == Method::CONNECT { Protocol::Tcp } else { Protocol::Http };
     let (mut head, body) = request.into_parts();
@@ -69,7 +69,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, policies: &Policy
     let bodiless = body.is_end_stream() || wants_byte_stream(&head);
     let mut relay = Relay {
         router,
-        policies,
+        last_hop,
         route,
         respond: &mut respond,
         frame_size,
@@ -140,11 +140,12 @@ impl Dispatch for Relay<'_> {
         attempt.probe_timeout = attempt.upstream.probe().filter(|_| repeatable && attempt.has_alternative());
         let copy = attempt.can_retry_locally().then(|| head.clone());
         if let Some(guard) = attempt.upstream.policy() {
-            let admit = last_hop::admit(guard, self.policies, (&mut head, route.protocol), self.respond);
+            let admit = last_hop::admit(guard, self.last_hop, (&mut head, route.protocol), self.respond);
             let Some(response_headers) = Box::pin(admit).await else { return Ok(()) };
             attempt.response_headers = response_headers;
         }
-        if self.policies.logins.is_some() {
+        AsSent::remove(&mut head.headers);
+        if self.last_hop.policies.has_logins() {
             piko_login::strip_cookies(&mut head.headers);
         }
         let Err(stop) = pump((head, self.body.take()), self.respond, self.frame_size, sender, &attempt).await

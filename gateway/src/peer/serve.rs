@@ -4,7 +4,6 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use piko_net::limiter::ConnState;
 use piko_net::socket::limit_unsent;
 use piko_net::tls::first_byte;
@@ -20,12 +19,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
+use super::last_hop::LastHop;
 use super::query;
 use super::query::QueryHandler;
 use super::relay::{relay, start_span};
 use super::worker_balance::WorkerBalancer;
 use crate::cluster::trust::LinkAuth;
-use crate::proxy::Rules;
 use crate::route::Router;
 use crate::runtime::workers::Workers;
 
@@ -48,7 +47,7 @@ pub(crate) struct PeerPort {
 #[derive(Clone)]
 struct Shared {
     router: Arc<Router>,
-    rules: Arc<ArcSwap<Rules>>,
+    last_hop: Arc<dyn Fn() -> LastHop + Send + Sync>,
     traces: Traces,
     query_handler: QueryHandler,
     /// Limits concurrent queries to [`MAX_QUERIES`].
@@ -63,7 +62,7 @@ struct Shared {
 /// The dependencies of the peer port.
 pub(crate) struct PeerParts {
     pub(crate) router: Arc<Router>,
-    pub(crate) rules: Arc<ArcSwap<Rules>>,
+    pub(crate) last_hop: Arc<dyn Fn() -> LastHop + Send + Sync>,
     pub(crate) traces: Traces,
     /// Handles queries about this node.
     pub(crate) query_handler: QueryHandler,
@@ -79,7 +78,7 @@ impl PeerPort {
         parts: PeerParts,
         workers: Arc<Workers>,
     ) -> std::io::Result<PeerPort> {
-        let PeerParts { router, rules, traces, query_handler, link_auth, settings } = parts;
+        let PeerParts { router, last_hop, traces, query_handler, link_auth, settings } = parts;
         let peer = PeerPort {
             port,
             leaving: CancellationToken::new(),
@@ -88,7 +87,7 @@ impl PeerPort {
         };
         let shared = Shared {
             router,
-            rules,
+            last_hop,
             traces,
             query_handler,
             query_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
@@ -174,11 +173,11 @@ async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
             }
             Some(Ok(mut incoming)) => {
                 let (router, abort) = (shared.router.clone(), shared.abort.clone());
-                let policies = shared.rules.load().policy_set().clone();
+                let last_hop = (shared.last_hop)();
                 let span = start_span(&mut incoming.request, &shared.traces);
                 shared.tasks.spawn(boxed(|| async move {
                     tokio::select! {
-                        () = relay(incoming, &router, &policies) => {}
+                        () = relay(incoming, &router, &last_hop) => {}
                         () = abort.cancelled() => {}
                     }
                     drop(span);

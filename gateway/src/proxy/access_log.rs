@@ -13,8 +13,8 @@ use super::context::RequestContext;
 use crate::downstream::head::forwarded;
 use crate::downstream::head::parse::{TcpEncoding, Upgrade};
 use crate::downstream::raw::PublicEndpoint;
-use crate::policy::rule::Decision;
 use crate::route::Kind;
+use piko_policy::Decision;
 
 /// Logs one request. `status` is 0 if no response was sent; a client disconnect is then logged as 499, as in NGINX.
 /// `failure` is the error code of a response that a node or agent generated.
@@ -26,21 +26,19 @@ pub(crate) fn log(
     failure: Option<&str>,
     elapsed: Duration,
 ) {
-    if log.config.disable {
-        return;
-    }
     let request = session.req_header();
     let gone = ctx.failure.filter(|failure| status == 0 && failure.is_client_error());
     let status = gone.map_or(status, |failure| failure.reply().status.as_u16());
-    let request_id = request.headers.get(headers::REQUEST_ID);
     // A request that `enforce: false` let through is logged like the failure that it would have been.
-    let is_dry_run =
-        ctx.state.as_ref().is_some_and(|state| matches!(state.rule, Some((_, Decision::NotEnforced))));
-    if !log.wants(status, failure.is_some() || is_dry_run, request_id.map(|id| id.as_bytes())) {
+    let decision = ctx.policy.as_ref().and_then(|state| state.rule());
+    let is_dry_run = matches!(decision, Some((_, Decision::NotEnforced)));
+    if !log.wants(status, failure.is_some() || is_dry_run, || {
+        Some(request.headers.get(headers::REQUEST_ID)?.as_bytes())
+    }) {
         return;
     }
     let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
-    let request_id = log.show(Field::RequestId, || request_id.and_then(|id| id.to_str().ok())).flatten();
+    let request_id = log.show(Field::RequestId, || text(headers::REQUEST_ID)).flatten();
     let trace_id = log.show(Field::TraceId, || Context::trace_id(&request.headers)).flatten();
     let method = log.show(Field::Method, || match ctx.head.upgrade {
         Some(Upgrade::Tcp(_, TcpEncoding::Datagrams)) => "UDP",
@@ -60,10 +58,9 @@ pub(crate) fn log(
         log.show(Field::Agent, || ctx.remote_agent.as_ref().and_then(|id| id.to_str().ok())).flatten();
     let plugin = log.show(Field::Plugin, || ctx.plugin.as_deref()).flatten();
     let plugin_fields = log.show(Field::PluginFields, || plugin_fields(ctx)).flatten();
-    let decision = ctx.state.as_ref().and_then(|state| state.rule.as_ref());
     let rule = log.show(Field::Rule, || decision.map(|(rule, _)| rule.as_str())).flatten();
     let enforced = rule.and(is_dry_run.then_some(false));
-    let user = log.show(Field::User, || ctx.state.as_ref()?.user()).flatten();
+    let user = log.show(Field::User, || ctx.policy.as_ref()?.user()).flatten();
     let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();
     let gone_s = log.show(Field::GoneS, || ctx.gone.map(|gone| gone.as_secs())).flatten();

@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use super::forward::response_body::{Next, ResponseBody};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
-use crate::error::Failure;
-use crate::policy::auth::request::remove_identity;
+use piko_policy::Failure;
+use piko_policy::remove_identity;
 
 /// Timeout for buffering a whole body, so that a trickle cannot hold memory forever.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,6 +29,10 @@ pub(crate) struct BodyBuffer {
 impl BodyBuffer {
     pub(super) fn complete(data: &[u8]) -> BodyBuffer {
         BodyBuffer { data: data.into(), end: Some(None) }
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.data.len() as u64
     }
 
     /// A copy of the data so far.

@@ -1,41 +1,27 @@
 //! Per-request state, from the request head to the access log line.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{Extensions, HeaderValue};
-use piko_auth::{AdmittedRequest, Denied};
+use http::HeaderValue;
 use piko_plugin_host::Exchange;
+use piko_policy::{Body, BodyFilters, PolicyState};
 use piko_telemetry::traces::Recording;
-use piko_wire::{EndpointKey, RouteKey};
+use piko_wire::EndpointKey;
 use pingora_http::RequestHeader;
 use smol_str::SmolStr;
 
+use super::admitted::Admitted;
 use super::body_buffer::BodyBuffer;
 use super::forward::response_body::ResponseBody;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::ClientInfo;
 use crate::downstream::head::parse::{self, ParsedHead};
-use crate::error::Failure;
 use crate::metrics::{EndpointRequest, GaugeGuard};
-use crate::policy::limit::bandwidth::Throttle;
-use crate::policy::state::PolicyState;
 use crate::route::affinity::Key;
 use crate::route::dispatch::Attempts;
 use crate::route::limiter::Permit;
-use crate::route::{Destination, InFlight};
-
-/// The index of an endpoint's policy in the configuration snapshot that serves the request.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct PolicyId(pub(super) usize);
-
-/// Endpoints to try after the current one fails.
-pub(super) struct Fallbacks {
-    pub(super) destinations: VecDeque<Destination>,
-    /// A request that is not idempotent may be sent again.
-    pub(super) any_method: bool,
-}
+use piko_policy::Failure;
 
 /// A response body that filters may read or replace before it is sent.
 pub(super) struct HeldResponse {
@@ -63,41 +49,27 @@ pub(crate) struct RequestContext {
     pub(super) request_size: usize,
     pub(super) trace: Option<Box<Recording>>,
 
-    /// The verified token. Present only during `request_filter`.
-    pub(super) identity: Option<AdmittedRequest>,
-    /// Why the token was not accepted, if a policy may still admit the request. `identity` is then anonymous.
-    pub(super) token_error: Option<Denied>,
-    /// The endpoint of the request's custom domain, until it is resolved.
-    pub(super) claimed: Option<EndpointKey>,
     /// Set if any policy is configured.
-    pub(super) state: Option<Box<PolicyState>>,
-    /// The destination so far, which a filter may replace. Present only during `request_filter`.
-    pub(super) destination: Option<Destination>,
-    pub(super) policy: PolicyId,
-    /// State that a filter carries from the request to the response, by type.
-    pub(super) extensions: Extensions,
+    pub(super) policy: Option<Box<PolicyState>>,
     /// The plugins that saw the request, if they have later hooks or state.
     pub(super) plugins: Option<Box<Exchange>>,
-    /// The request body, if a filter has read it.
-    pub(super) request_body: Option<Box<BodyBuffer>>,
-    pub(super) fallbacks: Option<Box<Fallbacks>>,
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
+    /// The endpoint and its listener, for logs and metrics.
     pub(super) endpoint: Option<EndpointKey>,
-    /// Time to the response head. `None` is unlimited.
-    pub(super) timeout: Option<Duration>,
-    /// The listener that serves the endpoint, which may be a wildcard.
-    pub(super) route: Option<RouteKey>,
+    pub(super) listener: Option<EndpointKey>,
+    /// The result of `request_filter`, until the next phase forwards it.
+    pub(super) admitted: Option<Admitted>,
 
     /// The client's HTTP/1 connection.
     pub(super) connection: Option<Arc<connection::Connection>>,
     pub(super) affinity_key: Option<Key>,
+    /// The `Set-Cookie` value for a client that had no affinity cookie.
+    pub(super) affinity_cookie: Option<HeaderValue>,
     pub(super) permit: Option<Permit>,
 
     /// The request is idempotent and has no body, so it may leave an upstream that could already have it.
     pub(super) repeatable: bool,
-    /// The result of `upstream_peer`, until the attempt takes it.
-    pub(super) upstream: Option<InFlight>,
     pub(super) attempts: Attempts,
     pub(super) attempt_started: Option<Instant>,
     pub(super) endpoint_metrics: Option<EndpointRequest>,
@@ -127,25 +99,17 @@ impl RequestContext {
             expects_continue: false,
             request_size: 0,
             trace: None,
-            identity: None,
-            token_error: None,
-            claimed: None,
-            state: None,
-            timeout: None,
-            destination: None,
-            policy: PolicyId::default(),
-            extensions: Extensions::new(),
+            policy: None,
             plugins: None,
-            request_body: None,
-            fallbacks: None,
             plugin: None,
             endpoint: None,
-            route: None,
+            listener: None,
+            admitted: None,
             connection: None,
             affinity_key: None,
+            affinity_cookie: None,
             permit: None,
             repeatable: false,
-            upstream: None,
             attempts: Attempts::default(),
             attempt_started: None,
             endpoint_metrics: None,
@@ -159,14 +123,14 @@ impl RequestContext {
         }
     }
 
-    /// Whether a route forwarded the request after the plugins ran.
-    pub(super) fn is_routed_after_plugins(&self) -> bool {
-        self.state.as_ref().is_some_and(|state| state.is_routed_after_plugins)
+    /// The endpoints that routes led away from.
+    pub(super) fn via(&self) -> &[SmolStr] {
+        self.policy.as_ref().map_or(&[], |state| state.via())
     }
 
-    /// The bandwidth limits of the request.
-    pub(super) fn throttles(&self) -> &[Throttle] {
-        self.state.as_ref().map_or(&[], |state| &state.throttles)
+    /// A new chain of filters for one of the request's bodies, if it has any.
+    pub(super) fn body_filters(&self, body: Body) -> Option<BodyFilters> {
+        self.policy.as_ref()?.body_filters(body)
     }
 
     /// The ID of the client's connection, once it has started NTLM or Negotiate authentication.

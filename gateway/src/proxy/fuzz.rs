@@ -10,9 +10,7 @@ use super::forward::headers::upstream_request;
 use crate::config::TrustedProxies;
 use crate::downstream::h1;
 use crate::downstream::head::forwarded::ClientInfo;
-use crate::downstream::head::host::Domains;
 use crate::downstream::head::parse::{ParsedHead, Upgrade};
-use crate::route::RequestedName;
 
 /// Takes a raw request head. If our parser accepts it, httparse must accept it too and end it at the same byte.
 pub(crate) fn client_head(input: &[u8]) {
@@ -62,17 +60,7 @@ pub(crate) fn client_head(input: &[u8]) {
         let empty = matches!(parsed_head.body, Framing::Absent | Framing::Length(0));
         assert!(empty || !bytes && !websocket, "TCP or WebSocket upgrade with a body");
     }
-    let Ok(requested) = parsed_head.requested_name(&head, &Domains::default()) else { return };
-    let endpoint = match requested {
-        RequestedName::Exact(endpoint) => endpoint,
-        RequestedName::Subdomain(name) | RequestedName::Host(name) => {
-            match name.split('.').next().unwrap_or_default().parse() {
-                Ok(endpoint) => endpoint,
-                Err(_) => return,
-            }
-        }
-    };
-    let endpoint = EndpointKey { tenant: None, endpoint };
+    let Ok(endpoint) = "endpoint".parse::<EndpointKey>() else { return };
     let peer = Some(([192, 0, 2, 1], 1).into());
     let client_info = ClientInfo::from_request(&mut head, peer, "http", &TrustedProxies::default());
     let Ok(mut request) = upstream_request(&head, &parsed_head, &endpoint) else { return };

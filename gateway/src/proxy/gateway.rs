@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
-use piko_auth::Guard;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use pingora_error::Result;
@@ -13,17 +12,15 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::context::RequestContext;
+use super::filter::{request_id, wasm};
 use super::local_reply::LocalReply;
-use super::local_reply::pages::Pages;
-use super::policy::{EndpointPolicy, Policies};
-use crate::config::{TrustedProxies, UnderscoreHeaders};
+use crate::config::ProxyConfig;
 use crate::downstream::client::Client;
-use crate::downstream::head::host::Domains;
 use crate::metrics::Metrics;
-use crate::policy::set::PolicySet;
-use crate::replicated::reservations::Reservations;
+use crate::replicated::revocation::Revocations;
 use crate::route::Router;
 use crate::runtime::phase::Phase;
+use crate::snapshot::Snapshot;
 
 /// Per-request timeouts on the client side.
 #[derive(Debug, Clone, Copy)]
@@ -39,15 +36,10 @@ pub(super) struct Timeouts {
 pub(crate) struct Gateway {
     pub(super) router: Arc<Router>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) auth: Arc<Guard>,
-    pub(super) domains: Domains,
-    pub(super) reservations: Arc<Reservations>,
-    pub(super) policies: Arc<Policies>,
-    pub(super) policy_set: Arc<PolicySet>,
-    pub(super) trusted_proxies: TrustedProxies,
+    pub(super) snapshot: Arc<Snapshot>,
+    pub(super) revocations: Arc<Revocations>,
     pub(super) access_log: AccessLog,
     pub(super) traces: Traces,
-    pub(super) pages: Arc<Pages>,
     pub(super) phase: watch::Receiver<Phase>,
     /// Cancelled shortly before the grace period ends, to close WebSockets cleanly.
     pub(super) close_websockets: CancellationToken,
@@ -55,15 +47,13 @@ pub(crate) struct Gateway {
     pub(super) abort_requests: CancellationToken,
     pub(super) timeouts: Timeouts,
     pub(super) max_header_bytes: usize,
-    pub(super) underscore_headers: UnderscoreHeaders,
     /// HTTP/1 connections may be reused.
     pub(super) keep_alive: bool,
 }
 
 impl Gateway {
-    /// The policy of the request's endpoint, or the default policy while that is unknown.
-    pub(super) fn policy(&self, ctx: &RequestContext) -> &EndpointPolicy {
-        self.policies.get(ctx.policy)
+    pub(super) fn config(&self) -> &ProxyConfig {
+        &self.snapshot.config.proxy
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -85,7 +75,12 @@ impl Gateway {
         reply: LocalReply,
     ) -> Result<()> {
         let LocalReply { mut head, body } = reply;
-        self.policy(ctx).local_reply_filter(session, &mut head, ctx)?;
+        let request = session.req_header();
+        request_id::echo(self.config().request_id, request, &mut head)?;
+        ctx.plugins
+            .iter()
+            .try_for_each(|plugins| wasm::response::apply(plugins.response_edits(), &mut head))?;
+        ctx.policy.iter().try_for_each(|state| state.edit_response(&request.headers, &mut head))?;
         // A response to HEAD has no body (RFC 9110, section 9.3.2), and HTTP/2 clients enforce that.
         let empty = body.is_empty() || session.req_header().method == Method::HEAD;
         let client = Client::of(&session.downstream_session)?;

@@ -3,21 +3,20 @@
 //! | Phase | Called by | Work |
 //! |---|---|---|
 //! | `early_request_filter` | Pingora | client address, request ID, head parsed once |
-//! | `request_filter` | Pingora | token, endpoint resolution, policies, plugins, policies again, authorization |
-//! | `proxy_upstream_filter` | Pingora | affinity, concurrency permit, then [`forward`] |
-//! | `upstream_peer` | [`forward`], per attempt | upstream selection |
+//! | `request_filter` | Pingora | [`admit`] |
+//! | `proxy_upstream_filter` | Pingora | concurrency permit, then [`forward`] |
 //! | `upstream_request_filter` | [`forward`], per attempt | `Forwarded`, `X-Forwarded-*`, `headers.request` |
-//! | `response_filter` | [`forward`] | `Server-Timing`, request ID, plugins, CORS, `headers.response`, affinity cookie |
+//! | `response_filter` | [`forward`] | stripped prefix, `Server-Timing`, request ID, plugins, CORS, `headers.response`, affinity cookie |
 //! | `fail_to_proxy` | Pingora | local error response |
 //! | `logging` | Pingora | metrics, access log, trace, the plugins' `on-complete` |
 //!
-//! Pingora's own upstream loop cannot drive a tunnel, so [`forward`] takes its place and calls the middle phases. See
-//! docs/internals/request.md.
-
-use std::net::{Ipv4Addr, SocketAddr};
+//! Pingora's own upstream loop cannot drive a tunnel, so [`forward`] takes its place, selects the upstream and calls the
+//! middle phases. See docs/internals/request.md.
 
 use async_trait::async_trait;
-use http::StatusCode;
+use http::{StatusCode, header};
+use piko_policy::Stop;
+use piko_policy::head::edit_headers;
 use piko_tunnel::boxed::boxed;
 use piko_wire::failure::Failure as AgentFailure;
 use piko_wire::{Protocol, headers};
@@ -27,19 +26,41 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::{FailToProxy, ProxyHttp, Session};
 use tracing::debug;
 
+use super::admission::{Admission, head};
+use super::admitted::Admitted;
 use super::context::RequestContext;
-use super::filter::{Filter, wasm};
-use super::forward::{forward, select_upstream};
+use super::filter::{request_id, server_timing, wasm};
+use super::forward::forward;
 use super::gateway::Gateway;
-use super::{access_log, admission, local_reply, trace};
+use super::local_reply::LocalReply;
+use super::{access_log, local_reply, trace};
 use crate::downstream::client::Client;
+use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::{self, ClientInfo};
-use crate::downstream::head::{connection, edit_headers};
-use crate::error::Failure;
-use crate::route::Kind;
+use piko_policy::Failure;
 
 /// Size limit of the forwarding future, which is allocated for every request. Rare paths box their own futures.
 const MAX_FORWARD_FUTURE: usize = 7 << 10;
+
+/// Plugins see a request once, and once more if their change makes a route forward it to an endpoint with others.
+const MAX_PLUGIN_ROUNDS: usize = 2;
+
+/// Decides whether a request is served, and by which endpoint. The policy steps are listed, in order, in
+/// crates/policy/src/steps/mod.rs.
+async fn admit(gateway: &Gateway, session: &mut Session, ctx: &mut RequestContext) -> Result<Admitted, Stop> {
+    // Tenant and endpoint, from the head and the token.
+    let mut request = Admission::identify(gateway, session, ctx).await?;
+    request.run_policy().await?;
+    for _ in 0..MAX_PLUGIN_ROUNDS {
+        let is_changed = request.run_plugins().await?;
+        if !is_changed {
+            break;
+        }
+        request.run_policy().await?;
+    }
+    // After the last reroute: the endpoint that is authorized is the endpoint that is served.
+    Ok(request.authorize()?)
+}
 
 #[async_trait]
 impl ProxyHttp for Gateway {
@@ -54,48 +75,45 @@ impl ProxyHttp for Gateway {
         ctx.in_flight = Some(self.metrics.proxy.enter());
         let (peer, scheme) = (forwarded::client(session), forwarded::scheme(session));
         ctx.client_info =
-            ClientInfo::from_request(session.req_header_mut(), peer, scheme, &self.trusted_proxies);
-        admission::prepare_connection(self, session, ctx)?;
+            ClientInfo::from_request(session.req_header_mut(), peer, scheme, &self.snapshot.trusted_proxies);
+        head::prepare_connection(self, session, ctx)?;
         // From here on, `Connection` cannot nominate a header that this node adds.
-        admission::strip_connection_options(session.req_header_mut())?;
-        self.policy(ctx).early_request_filter(session)?;
+        head::strip_connection_options(session.req_header_mut())?;
+        request_id::assign(self.config().request_id, session.req_header_mut())?;
         trace::start(&self.traces, session, ctx)?;
-        admission::parse_head(self, session, ctx).map_err(Failure::into_error)
+        head::parse_head(self, session, ctx).map_err(Failure::into_error)
     }
 
     async fn request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
-        admission::authenticate(self, session, ctx).await.map_err(Failure::into_error)?;
-        admission::resolve_endpoint(self, session, ctx).map_err(Failure::into_error)?;
-        if let Some(reply) = self.policy(ctx).run(Filter::request_filter, session, ctx).await? {
-            Box::pin(self.reply(session, ctx, *reply)).await?;
-            return Ok(true);
+        match admit(self, session, ctx).await {
+            Ok(admitted) => ctx.admitted = Some(admitted),
+            Err(Stop::Fail(failure)) => return Err(failure.into_error()),
+            Err(Stop::Respond(response)) => {
+                Box::pin(self.reply(session, ctx, LocalReply::framed(*response)?)).await?
+            }
         }
-        // After the last filter that can reroute: the endpoint that is authorized is the endpoint that is served.
-        admission::authorize(self, session, ctx).map_err(Failure::into_error)?;
-        Ok(false)
+        Ok(ctx.admitted.is_none())
     }
 
     /// Returns false because the response has been sent, so Pingora skips its own upstream loop.
     async fn proxy_upstream_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
+        let mut admitted = ctx.admitted.take().ok_or_else(|| Failure::Internal.into_error())?;
         ctx.connection = connection::observe_request(session.req_header());
-        if let Some(reply) = self.policy(ctx).run(Filter::proxy_upstream_filter, session, ctx).await? {
-            Box::pin(self.reply(session, ctx, *reply)).await?;
-            return Ok(false);
-        }
-        let forwarding = boxed(|| forward(self, session, ctx));
+        let claims = admitted.claims.take();
+        let forwarding = boxed(|| forward(self, session, ctx, &mut admitted));
         debug_assert!(size_of_val(&*forwarding) <= MAX_FORWARD_FUTURE, "{}", size_of_val(&*forwarding));
-        forwarding.await?;
+        match claims {
+            Some(claims) => boxed(|| self.revocations.until_revoked(&claims, forwarding))
+                .await
+                .map_err(|denied| Failure::Denied(denied).into_error())??,
+            None => forwarding.await?,
+        }
         Ok(false)
     }
 
-    /// The upstream is already connected, so it is left in the context. The returned peer only describes it.
-    async fn upstream_peer(&self, _: &mut Session, ctx: &mut Self::CTX) -> Result<Box<HttpPeer>> {
-        let upstream = select_upstream(self, ctx).await.map_err(Failure::into_error)?;
-        let addr = match ctx.upstream.insert(upstream).target().kind() {
-            Kind::Agent { addr, .. } => *addr,
-            Kind::Node { .. } => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-        };
-        Ok(Box::new(HttpPeer::new(addr, false, String::new())))
+    /// Pingora asks for a peer only in its own upstream loop.
+    async fn upstream_peer(&self, _: &mut Session, _: &mut Self::CTX) -> Result<Box<HttpPeer>> {
+        Err(Failure::Internal.into_error())
     }
 
     async fn upstream_request_filter(
@@ -109,7 +127,7 @@ impl ProxyHttp for Gateway {
             if ctx.head.protocol() == Protocol::Tcp {
                 ctx.client_info.set_real_ip(headers);
             }
-            if let Some(state) = &ctx.state {
+            if let Some(state) = &ctx.policy {
                 state.edit_request(headers);
             }
         });
@@ -122,7 +140,24 @@ impl ProxyHttp for Gateway {
         response: &mut ResponseHeader,
         ctx: &mut Self::CTX,
     ) -> Result<()> {
-        self.policy(ctx).response_filter(session, response, ctx).await
+        let (config, request) = (self.config(), session.req_header());
+        if let Some(state) = &ctx.policy {
+            state.restore_prefix(response, ctx.head.host().unwrap_or_default());
+        }
+        if config.server_timing {
+            server_timing::report(response, ctx)?;
+        }
+        request_id::echo(config.request_id, request, response)?;
+        match &ctx.plugins {
+            Some(plugins) if plugins.wants_response() => boxed(|| wasm::response::run(response, ctx)).await?,
+            Some(plugins) => wasm::response::apply(plugins.response_edits(), response)?,
+            None => {}
+        }
+        ctx.policy.iter().try_for_each(|state| state.edit_response(&request.headers, response))?;
+        // Last, so that nothing can remove it.
+        ctx.affinity_cookie
+            .take()
+            .map_or(Ok(()), |cookie| response.append_header(header::SET_COOKIE, cookie).map(drop))
     }
 
     async fn fail_to_proxy(&self, session: &mut Session, error: &Error, ctx: &mut Self::CTX) -> FailToProxy {
@@ -135,7 +170,7 @@ impl ProxyHttp for Gateway {
         if response_head(session).is_some() {
             // A response that has started can only be aborted.
             match (failure, Client::of(&session.downstream_session)) {
-                (Failure::Draining, Ok(client)) => client.cancel(),
+                (Failure::Draining | Failure::Denied(_), Ok(client)) => client.cancel(),
                 (_, Ok(client)) => client.abort_response().await,
                 (_, Err(_)) => session.downstream_session.shutdown().await,
             }
@@ -147,7 +182,8 @@ impl ProxyHttp for Gateway {
         if failure.ends_connection() {
             let _ = Client::of(&session.downstream_session).map(|client| client.set_keep_alive(false));
         }
-        let Ok(response) = local_reply::for_failure(failure, ctx.gone, session.req_header(), &self.pages)
+        let Ok(response) =
+            local_reply::for_failure(failure, ctx.gone, session.req_header(), &self.snapshot.pages)
         else {
             return aborted;
         };
@@ -166,7 +202,7 @@ impl ProxyHttp for Gateway {
         let (elapsed, received, sent) =
             (ctx.started.elapsed(), session.body_bytes_read(), session.body_bytes_sent());
         self.metrics.proxy.observe(&session.req_header().method, status, elapsed, ctx.request_size, sent);
-        let known = || self.metrics.endpoints.enter_known(&ctx.route.as_ref()?.endpoint);
+        let known = || self.metrics.endpoints.enter_known(ctx.listener.as_ref()?);
         if let Some(endpoint) = ctx.endpoint_metrics.take().or_else(known) {
             endpoint.done(status, elapsed, received, sent);
         }

@@ -72,8 +72,18 @@ impl Attempts {
         self.last = Some(upstream.target().clone());
     }
 
+    /// Readmits a relaying node that has `upstreams` agents, one of which could not reach its service. That node retries
+    /// only streams without a body itself. Returns whether it was readmitted.
+    pub(crate) fn readmit_relay(&mut self, point: FailurePoint, has_body: bool, upstreams: u32) -> bool {
+        let has_other_agent = point == FailurePoint::NotReached && has_body && upstreams > 1;
+        if has_other_agent {
+            self.readmit_last();
+        }
+        has_other_agent
+    }
+
     /// Lets the next attempt select the last target again.
-    pub(crate) fn readmit_last(&mut self) {
+    fn readmit_last(&mut self) {
         self.excluded.pop();
     }
 

@@ -12,7 +12,7 @@ use super::registry::Registry;
 use super::target::{Target, TargetId};
 use super::upstream::Upstream;
 use crate::cluster::RemoteNode;
-use crate::route::listener_guard::ListenerGuard;
+use piko_policy::ListenerGuard;
 
 /// A request at a target. It is counted there until dropped, and its outcome feeds outlier detection.
 pub(crate) struct InFlight {

@@ -13,22 +13,19 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::config::ProxyConfig;
-use crate::error::Failure;
+use crate::config::LimitsConfig;
 use crate::metrics::{Metrics, ShedReason};
-use crate::proxy::endpoint_map::EndpointMap;
+use piko_policy::Failure;
 
 /// Listener limits retained before unused ones are evicted. A bound is needed because clients choose the names.
 const MAX_RETAINED: usize = 1_024;
 
-/// The limits of one node.
+/// The limits of one node. Its methods take `own`, the `in_flight` of the listener's policy.
 pub(crate) struct Limiter {
     node: Option<Arc<Limit>>,
     per_endpoint: u32,
     /// Limits of active and recently used listeners.
     listeners: RwLock<HashMap<EndpointKey, Arc<Limit>>>,
-    /// `proxy.endpoints.NAME.in_flight`.
-    overrides: EndpointMap<u32>,
     queue: Queue,
     metrics: Arc<Metrics>,
 }
@@ -82,18 +79,17 @@ pub(crate) struct Permit {
 }
 
 impl Limiter {
-    pub(crate) fn new(config: &ProxyConfig, metrics: Arc<Metrics>) -> Limiter {
-        let (overrides, config) = (EndpointMap::new(config, |endpoint| endpoint.in_flight), config.limits);
+    pub(crate) fn new(config: LimitsConfig, metrics: Arc<Metrics>) -> Limiter {
         let queue = Queue { length: config.queue as usize, time: config.queue_timeout.into() };
         let (per_endpoint, listeners) = (config.per_endpoint, RwLock::default());
-        Limiter { node: Limit::new(config.in_flight), per_endpoint, listeners, overrides, queue, metrics }
+        Limiter { node: Limit::new(config.in_flight), per_endpoint, listeners, queue, metrics }
     }
 
     /// Acquires the listener permit, then the node permit. In this order, requests queued for a slow service hold no
     /// node permits that other services need.
-    pub(crate) async fn acquire(&self, listener: &EndpointKey) -> Result<Permit, Failure> {
+    pub(crate) async fn acquire(&self, listener: &EndpointKey, own: Option<u32>) -> Result<Permit, Failure> {
         let mut permit = Permit { at: [None, None], held: AtomicBool::new(true) };
-        if let Some(limit) = self.limit_for(listener) {
+        if let Some(limit) = self.limit_for(listener, own) {
             if let Err(full) = limit.acquire(self.queue).await {
                 self.metrics.proxy.shed(full.at_endpoint());
                 return Err(Failure::EndpointOverloaded);
@@ -111,9 +107,9 @@ impl Limiter {
     }
 
     /// Acquires both permits if that needs no waiting.
-    pub(crate) fn try_acquire(&self, listener: &EndpointKey) -> Option<Permit> {
+    pub(crate) fn try_acquire(&self, listener: &EndpointKey, own: Option<u32>) -> Option<Permit> {
         let mut permit = Permit { at: [None, None], held: AtomicBool::new(true) };
-        for (slot, limit) in [self.limit_for(listener), self.node.clone()].into_iter().enumerate() {
+        for (slot, limit) in [self.limit_for(listener, own), self.node.clone()].into_iter().enumerate() {
             let Some(limit) = limit else { continue };
             limit.permits.try_acquire().ok()?.forget();
             permit.at[slot] = Some(limit);
@@ -122,24 +118,23 @@ impl Limiter {
     }
 
     /// The utilization of the limits that apply to a listener. Creates no state for an unknown name.
-    pub(crate) fn usage(&self, listener: &EndpointKey) -> Vec<Usage> {
-        let max = self.max_in_flight(listener) as usize;
+    pub(crate) fn usage(&self, listener: &EndpointKey, own: Option<u32>) -> Vec<Usage> {
+        let max = own.unwrap_or(self.per_endpoint) as usize;
         let idle = Usage { at: "endpoint", max, in_flight: 0, waiting: 0 };
         let known = self.listeners.read().get(listener).map(|limit| limit.usage("endpoint"));
-        let own = known.or_else(|| (max > 0).then_some(idle));
-        own.into_iter().chain(self.node.as_ref().map(|limit| limit.usage("node"))).collect()
-    }
-
-    fn max_in_flight(&self, listener: &EndpointKey) -> u32 {
-        self.overrides.get(listener).copied().unwrap_or(self.per_endpoint)
+        known
+            .or_else(|| (max > 0).then_some(idle))
+            .into_iter()
+            .chain(self.node.as_ref().map(|limit| limit.usage("node")))
+            .collect()
     }
 
     /// The listener's limit. Returns `None` if it has none.
-    fn limit_for(&self, listener: &EndpointKey) -> Option<Arc<Limit>> {
+    fn limit_for(&self, listener: &EndpointKey, own: Option<u32>) -> Option<Arc<Limit>> {
         if let Some(limit) = self.listeners.read().get(listener) {
             return Some(limit.clone());
         }
-        let limit = Limit::new(self.max_in_flight(listener))?;
+        let limit = Limit::new(own.unwrap_or(self.per_endpoint))?;
         let mut listeners = self.listeners.write();
         if listeners.len() >= MAX_RETAINED && listeners.len() == listeners.capacity() {
             // Evict instead of growing the map. An unreferenced limit is equivalent to a new one.
@@ -242,15 +237,9 @@ mod tests {
     use piko_units::HumanDuration;
 
     use super::*;
-    use crate::config::{EndpointConfig, LimitsConfig};
 
     fn limits(config: LimitsConfig) -> Limiter {
-        let own = |in_flight| EndpointConfig { in_flight: Some(in_flight), ..EndpointConfig::default() };
-        let endpoints = [("one", own(1)), ("any", own(0))].map(|(name, own)| (name.to_owned(), own)).into();
-        Limiter::new(
-            &ProxyConfig { endpoints, limits: config, ..ProxyConfig::default() },
-            Arc::new(Metrics::new(0)),
-        )
+        Limiter::new(config, Arc::new(Metrics::new(0)))
     }
 
     /// Uses a queue timeout that a passing test never reaches.
@@ -267,46 +256,47 @@ mod tests {
     async fn queue_is_fifo_and_sheds_when_full() {
         let limits = limits(config(0, 2, 2));
         let (a, b) = (key("a"), key("b"));
-        let first = limits.acquire(&a).await.unwrap();
-        let _second = limits.acquire(&a).await.unwrap();
-        let (mut third, mut fourth) = (Box::pin(limits.acquire(&a)), Box::pin(limits.acquire(&a)));
+        let first = limits.acquire(&a, None).await.unwrap();
+        let _second = limits.acquire(&a, None).await.unwrap();
+        let (mut third, mut fourth) =
+            (Box::pin(limits.acquire(&a, None)), Box::pin(limits.acquire(&a, None)));
         assert!(third.as_mut().now_or_never().is_none() && fourth.as_mut().now_or_never().is_none());
-        assert_eq!(limits.acquire(&a).await.err(), Some(Failure::EndpointOverloaded));
-        limits.acquire(&b).await.unwrap();
+        assert_eq!(limits.acquire(&a, None).await.err(), Some(Failure::EndpointOverloaded));
+        limits.acquire(&b, None).await.unwrap();
         drop(first);
         assert!(fourth.as_mut().now_or_never().is_none(), "the queue is FIFO");
         let third = third.now_or_never().unwrap().unwrap();
-        assert!(limits.acquire(&a).now_or_never().is_none(), "queued without a permit");
+        assert!(limits.acquire(&a, None).now_or_never().is_none(), "queued without a permit");
         drop(fourth);
         drop(third);
-        limits.acquire(&a).now_or_never().unwrap().unwrap();
+        limits.acquire(&a, None).now_or_never().unwrap().unwrap();
     }
 
     #[test]
     fn try_acquire_takes_both_permits_or_neither() {
         let limits = limits(config(1, 0, 8));
-        let node = limits.try_acquire(&key("a")).unwrap();
-        assert!(limits.try_acquire(&key("one")).is_none(), "the node is full");
+        let node = limits.try_acquire(&key("a"), None).unwrap();
+        assert!(limits.try_acquire(&key("one"), Some(1)).is_none(), "the node is full");
         drop(node);
-        assert!(limits.try_acquire(&key("one")).is_some(), "the endpoint permit was returned");
+        assert!(limits.try_acquire(&key("one"), Some(1)).is_some(), "the endpoint permit was returned");
     }
 
     #[tokio::test]
     async fn queued_request_times_out() {
         let limits = limits(LimitsConfig { queue_timeout: HumanDuration::millis(5), ..config(1, 0, 8) });
-        let permit = limits.acquire(&key("a")).await.unwrap();
-        assert_eq!(limits.acquire(&key("b")).await.err(), Some(Failure::Overloaded));
+        let permit = limits.acquire(&key("a"), None).await.unwrap();
+        assert_eq!(limits.acquire(&key("b"), None).await.err(), Some(Failure::Overloaded));
         // The timed-out request must not leak a permit or queue slot.
         permit.release();
-        limits.acquire(&key("b")).now_or_never().unwrap().unwrap();
+        limits.acquire(&key("b"), None).now_or_never().unwrap().unwrap();
         drop(permit);
-        let one = limits.acquire(&key("b")).await.unwrap();
+        let one = limits.acquire(&key("b"), None).await.unwrap();
         assert_eq!(
-            limits.acquire(&key("b")).await.err(),
+            limits.acquire(&key("b"), None).await.err(),
             Some(Failure::Overloaded),
             "a permit is released only once"
         );
-        let usage = limits.usage(&key("b"));
+        let usage = limits.usage(&key("b"), None);
         assert!(usage.len() == 1 && usage[0].at == "node" && usage[0].in_flight == 1 && usage[0].is_full());
         drop(one);
     }
@@ -314,34 +304,34 @@ mod tests {
     #[tokio::test]
     async fn endpoint_overrides_default_limit() {
         let limits = limits(config(0, 2, 0));
-        let _one = limits.acquire(&key("one")).await.unwrap();
-        assert_eq!(limits.acquire(&key("one")).await.err(), Some(Failure::EndpointOverloaded));
+        let _one = limits.acquire(&key("one"), Some(1)).await.unwrap();
+        assert_eq!(limits.acquire(&key("one"), Some(1)).await.err(), Some(Failure::EndpointOverloaded));
         let mut permits = Vec::new();
         for _ in 0..10 {
-            permits.push(limits.acquire(&key("any")).await.unwrap());
+            permits.push(limits.acquire(&key("any"), Some(0)).await.unwrap());
         }
     }
 
     #[tokio::test]
     async fn node_rejection_releases_endpoint_permit() {
         let limits = limits(config(1, 1, 0));
-        let permit = limits.acquire(&key("a")).await.unwrap();
-        assert_eq!(limits.acquire(&key("b")).await.err(), Some(Failure::Overloaded));
+        let permit = limits.acquire(&key("a"), None).await.unwrap();
+        assert_eq!(limits.acquire(&key("b"), None).await.err(), Some(Failure::Overloaded));
         drop(permit);
-        limits.acquire(&key("b")).await.unwrap();
+        limits.acquire(&key("b"), None).await.unwrap();
     }
 
     /// Clients choose the names, so the map must stay bounded.
     #[tokio::test]
     async fn unused_listener_limits_are_evicted() {
         let limits = limits(config(0, 2, 0));
-        let held = limits.acquire(&key("held")).await.unwrap();
-        let _other = limits.acquire(&key("held")).await.unwrap();
+        let held = limits.acquire(&key("held"), None).await.unwrap();
+        let _other = limits.acquire(&key("held"), None).await.unwrap();
         for n in 0..20 * MAX_RETAINED {
-            limits.acquire(&key(&format!("name-{n}"))).await.unwrap();
+            limits.acquire(&key(&format!("name-{n}")), None).await.unwrap();
         }
         assert!(limits.listeners.read().len() <= 4 * MAX_RETAINED);
-        assert_eq!(limits.acquire(&key("held")).await.err(), Some(Failure::EndpointOverloaded));
+        assert_eq!(limits.acquire(&key("held"), None).await.err(), Some(Failure::EndpointOverloaded));
         drop(held);
     }
 }

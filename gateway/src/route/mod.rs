@@ -7,8 +7,6 @@ mod in_flight;
 pub(crate) mod lane;
 pub(crate) mod limiter;
 mod links;
-#[path = "../../../crates/policy/src/listener/guard.rs"]
-pub(crate) mod listener_guard;
 pub(crate) mod outlier;
 mod p2c;
 mod pick;
@@ -16,8 +14,6 @@ mod priority;
 mod recent;
 pub(crate) mod registry;
 mod remote_retry;
-#[path = "../../../crates/policy/src/resolve/destination.rs"]
-mod resolve;
 pub(crate) mod retry;
 pub(crate) mod state;
 pub(crate) mod subrequest;
@@ -31,23 +27,22 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use piko_cluster::Load;
-use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey, TenantId};
+use piko_policy::Liveness;
+use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::{RemoteNode, Table};
-use crate::error::Failure;
 use affinity::{Key, Rings};
 pub(crate) use in_flight::{Exclusion, InFlight};
 pub(crate) use links::Entry;
 pub(crate) use links::Links;
 use outlier::OutlierConfig;
+use piko_policy::Failure;
 use recent::Recent;
 pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;
 pub(crate) use remote_retry::{MAX_RETRY_BUFFER, RemoteRetry};
-use resolve::Liveness;
-pub(crate) use resolve::{Destination, RequestedName};
 pub(crate) use target::{Kind, Target};
 
 /// Selects upstreams. One per node, shared by the proxy port and the peer port.
@@ -108,26 +103,22 @@ impl Router {
         self.has_joined.store(true, Relaxed);
     }
 
-    /// Resolves a requested name to its listener, of either protocol. If there is no listener, returns the name that it
-    /// would have.
-    ///
-    /// # Errors
-    /// The host names no endpoint, or the name is invalid.
-    pub(crate) fn resolve(
-        &self,
-        tenant: &Option<TenantId>,
-        requested: &RequestedName<'_>,
-    ) -> Result<Destination, Failure> {
-        let liveness = |key: &EndpointKey| {
-            let routes = [Protocol::Http, Protocol::Tcp].map(|protocol| key.by(protocol));
-            let exists = |route| self.registry.lookup(route).is_some() || self.table.remote(route).is_some();
-            match () {
-                () if routes.iter().any(exists) => Liveness::Live,
-                () if routes.iter().any(|route| self.had_upstream_recently(route)) => Liveness::Recent,
-                () => Liveness::Absent,
-            }
-        };
-        resolve::resolve(self.table.names(), &liveness, tenant, requested)
+    /// Whether the name has a listener of either protocol.
+    fn listener_liveness(&self, key: &EndpointKey) -> Liveness {
+        let routes = [Protocol::Http, Protocol::Tcp].map(|protocol| key.by(protocol));
+        let exists = |route| self.registry.lookup(route).is_some() || self.table.remote(route).is_some();
+        match () {
+            () if routes.iter().any(exists) => Liveness::Live,
+            () if routes.iter().any(|route| self.had_upstream_recently(route)) => Liveness::Recent,
+            () => Liveness::Absent,
+        }
+    }
+
+    /// Whether a Go agent that is served for HTTP would also get a TCP connection to this listener.
+    pub(crate) fn serves_tcp_as_http(&self, listener: &EndpointKey) -> bool {
+        let route = listener.by(Protocol::Tcp);
+        self.registry.lookup(&route).is_some_and(|all| all.iter().any(|upstream| upstream.is_duplicate))
+            || self.table.remote(&route).is_some_and(|all| all.iter().any(|peer| peer.listed.duplicates > 0))
     }
 
     /// Selects an upstream for the route and counts the request as in flight there.

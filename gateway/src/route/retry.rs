@@ -3,8 +3,8 @@
 //! A request is retried only if that cannot duplicate its effects (RFC 9110, section 9.2.2), and only while its body is
 //! still buffered.
 
-use crate::error::Failure;
 use crate::route::transport::{StreamError, StreamErrorKind};
+use piko_policy::Failure;
 
 /// Maximum attempts per request, including the first. When a node is killed, its link, a detour to it and the last
 /// lanes of both may fail in succession within a millisecond.

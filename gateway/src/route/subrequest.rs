@@ -12,9 +12,11 @@ use piko_wire::{EndpointKey, Protocol, RouteKey, headers};
 use super::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use super::outlier::Outcome;
 use super::retry::{self, FailurePoint, RetryFacts};
-use super::{Criteria, InFlight, RequestedName, Router};
-use crate::error::Failure;
+use super::{Criteria, InFlight, Kind, Router};
 use crate::route::transport::{RequestSender, ResponseHead, StreamError, Transport, is_graceful_end};
+use futures_util::future::BoxFuture;
+use piko_cluster::Names;
+use piko_policy::{AsSent, Destination, Endpoints, Failure, Liveness};
 
 struct Subrequest<'a> {
     router: &'a Router,
@@ -34,8 +36,7 @@ pub(crate) async fn send(
     request: Request<Bytes>,
     max_body: usize,
 ) -> Result<Response<Bytes>, SendError> {
-    let destination = router.resolve(&endpoint.tenant, &RequestedName::Exact(endpoint.endpoint.clone()));
-    let route = destination.map_err(unreachable)?.listener().by(Protocol::Http);
+    let route = Destination::named(router, endpoint).listener().by(Protocol::Http);
     let (mut head, body) = request.into_parts();
     // The caller may have copied the client's headers.
     piko_login::strip_cookies(&mut head.headers);
@@ -54,6 +55,27 @@ pub(crate) async fn send(
         Subrequest { router, route, head, body, max_body, attempts: Attempts::default(), response: None };
     dispatch(&mut request).await?;
     request.response.ok_or_else(|| unreachable(Failure::Internal))
+}
+
+impl Endpoints for Router {
+    fn names(&self) -> &Names {
+        self.table.names()
+    }
+
+    fn liveness(&self, listener: &EndpointKey) -> Liveness {
+        self.listener_liveness(listener)
+    }
+
+    fn send<'a>(
+        &'a self,
+        endpoint: &'a EndpointKey,
+        request: Request<Bytes>,
+        max_body: usize,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
+        Box::pin(
+            async move { send(self, endpoint, request, max_body).await.map_err(|error| error.to_string()) },
+        )
+    }
 }
 
 impl Dispatch for Subrequest<'_> {
@@ -90,7 +112,12 @@ impl Dispatch for Subrequest<'_> {
         if upstream.policy().is_some() {
             return Err(failed(FailurePoint::NothingSent, Failure::AccessDenied));
         }
-        let mut head = self.head.clone();
+        let (mut head, ()) = self.head.clone().into_parts();
+        // Nor to the listeners of another node, which would otherwise go by the caller's `X-Forwarded-For`.
+        if let Kind::Node { .. } = upstream.target().kind() {
+            AsSent::default().write(&mut head);
+        }
+        let mut head = Request::from_parts(head, ());
         if let Some(node) = upstream.through().and_then(|node| HeaderValue::from_str(node).ok()) {
             head.headers_mut().insert(headers::THROUGH, node);
         }
@@ -110,6 +137,8 @@ impl Dispatch for Subrequest<'_> {
                 let not_reached = matches!(class, Some(FailureClass::NotReached));
                 let point =
                     if not_reached { FailurePoint::NotReached } else { FailurePoint::ResponseStarted };
+                let upstreams = self.router.remote_upstreams(&self.route, &upstream);
+                self.attempts.readmit_relay(point, !self.body.is_empty(), upstreams);
                 return Err(Failed {
                     point,
                     error: SendError::Unreachable(format!("agent reported {code:?}")),

@@ -13,7 +13,7 @@ use piko_wire::RouteKey;
 
 use super::outlier::{Ejection, Health};
 use super::target::Target;
-use crate::route::listener_guard::ListenerGuard;
+use piko_policy::ListenerGuard;
 
 /// What an agent's listener declares besides its route.
 #[derive(Debug, Clone, Default)]

@@ -29,7 +29,7 @@ pub(super) async fn authenticate(headers: &HeaderMap, shared: &Shared) -> Result
         let message = "this node is shutting down or drained";
         return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message));
     }
-    let guard = shared.options.admission.load().auth.clone();
+    let guard = shared.snapshot.load().guards.agents.clone();
     match guard.admit(headers, None).await {
         Ok(admitted) => Ok(Grant::new(admitted, headers)),
         Err(denied) => Err(Rejection::new(denied.status(), denied.code(), denied.message())),

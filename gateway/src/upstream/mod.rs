@@ -1,13 +1,10 @@
 //! The upstream port, where agents open tunnels and register listeners.
 
-mod addresses;
 mod admit;
 mod changes;
 mod grant;
 mod handshake;
 mod lanes;
-#[path = "../../../crates/policy/src/protocols.rs"]
-mod protocols;
 mod rebalance;
 mod reloads;
 mod renew;
@@ -21,5 +18,5 @@ mod tunnels;
 mod yamux;
 
 pub(crate) use serve::{AgentHandoff, UpstreamParts, UpstreamPort};
-pub(crate) use shared::{Admission, UpstreamOptions};
+pub(crate) use shared::UpstreamOptions;
 pub(crate) use tunnels::Tunnels;

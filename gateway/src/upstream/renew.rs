@@ -43,7 +43,7 @@ async fn check(
     current: &Claims,
     listeners: Vec<Admitted>,
 ) -> Result<Claims, (&'static str, String)> {
-    let guard = shared.options.admission.load().auth.clone();
+    let guard = shared.snapshot.load().guards.agents.clone();
     let claims = agent.admitted.verify(&guard, token).await.map_err(|denied| match denied {
         Denied::UnknownTenant => (denied.code(), "the token is not for this tunnel's tenant".to_owned()),
         _ => (denied.code(), denied.message().to_owned()),
@@ -54,7 +54,7 @@ async fn check(
         return Err((NOT_PERMITTED, format!("the token does not permit {endpoint}")));
     }
     // Plugins admitted the listeners on the strength of the previous claims.
-    let chain = shared.plugins.current().filter(|chain| chain.has(Hook::Listen));
+    let chain = shared.snapshot.load().plugins.current().filter(|chain| chain.has(Hook::Listen));
     let chain = chain.filter(|_| claims.json() != current.json());
     for Admitted { listen, port, mut plugin_allowed } in listeners {
         if let Some(chain) = &chain {

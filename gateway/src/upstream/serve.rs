@@ -4,7 +4,6 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -27,17 +26,16 @@ use super::handshake::{Rejection, authenticate, raw};
 use super::lanes::BundleName;
 use super::rebalance;
 use super::replaced::Reporter;
-use super::shared::{Admission, Agent, Shared, UpstreamOptions};
+use super::shared::{Agent, Shared, UpstreamOptions};
 use super::{tunnel, yamux};
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
-use crate::plugins::Plugins;
-use crate::proxy::Rules;
 use crate::route::Links;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
 use crate::runtime::tls::Acceptor;
+use crate::snapshot::Current;
 
 /// Maximum size in bytes of a tunnel's future, which stays allocated while the tunnel is idle. With tokio's overhead,
 /// the task fits the allocator's 1,792-byte size class.
@@ -71,8 +69,7 @@ pub(crate) struct UpstreamParts {
     pub(crate) table: Arc<Table>,
     pub(crate) links: Arc<Links>,
     pub(crate) targets: Arc<Targets>,
-    pub(crate) plugins: Arc<Plugins>,
-    pub(crate) rules: Arc<ArcSwap<Rules>>,
+    pub(crate) snapshot: Current,
     pub(crate) events: Events,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -85,13 +82,12 @@ impl UpstreamPort {
         options: UpstreamOptions,
         parts: UpstreamParts,
     ) -> std::io::Result<UpstreamPort> {
-        let UpstreamParts { registry, table, links, targets, plugins, rules, events, metrics } = parts;
+        let UpstreamParts { registry, table, links, targets, snapshot, events, metrics } = parts;
         let shared = Arc::new(Shared {
             options,
             registry,
             targets,
-            plugins,
-            rules,
+            snapshot,
             events,
             metrics,
             abort: CancellationToken::new(),
@@ -101,10 +97,10 @@ impl UpstreamPort {
         });
         let accepting = CancellationToken::new();
         let upstream = UpstreamPort { shared, port, background: TaskTracker::new(), accepting };
-        let Shared { options, registry, plugins, reloads, .. } = &*upstream.shared;
-        let (plugins, reloads, stop) = (plugins.clone(), reloads.clone(), upstream.accepting.clone());
+        let Shared { options, registry, snapshot, reloads, .. } = &*upstream.shared;
+        let (snapshot, reloads, stop) = (snapshot.clone(), reloads.clone(), upstream.accepting.clone());
         upstream.background.spawn(async move {
-            stop.run_until_cancelled(reloads.watch_plugins(move || plugins.current())).await;
+            stop.run_until_cancelled(reloads.watch_plugins(move || snapshot.load().plugins.current())).await;
         });
         if options.rebalance.threshold > 0.0 {
             let (config, stop) = (options.rebalance.clone(), upstream.accepting.clone());
@@ -128,9 +124,8 @@ impl UpstreamPort {
         AgentHandoff { shared: self.shared.clone(), port: self.port.clone() }
     }
 
-    /// Applies new admission settings to future handshakes, and to the protocols of Go agents.
-    pub(crate) fn reload(&self, admission: Admission) {
-        self.shared.options.admission.store(Arc::new(admission));
+    /// Applies a new snapshot to the protocols of Go agents.
+    pub(crate) fn reload(&self) {
         self.shared.reloads.notify();
     }
 
@@ -181,7 +176,10 @@ impl AgentHandoff {
 }
 
 async fn serve_connection(accepted: AcceptedConnection, shared: Arc<Shared>) {
-    let is_load_balancer = shared.options.admission.load().load_balancers.contains(accepted.from.ip());
+    let is_load_balancer = {
+        let snapshot = shared.snapshot.load();
+        snapshot.config.upstream.proxy_protocol && snapshot.trusted_proxies.contains(accepted.from.ip())
+    };
     let accepted = if is_load_balancer { accepted.read_proxy_header().await } else { Some(accepted) };
     let Some(accepted) = accepted else { return };
     serve_handshake(accepted, &shared.options.tls.clone(), shared).await;

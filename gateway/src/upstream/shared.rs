@@ -4,31 +4,26 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use piko_auth::Guard;
 use piko_tunnel::Settings;
 use piko_wire::{EndpointKey, NodeId};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::addresses::Addresses;
 use super::grant::Grant;
 use super::lanes::BundleName;
-use super::protocols::ProtocolRules;
 use super::reloads::Reloads;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
-use crate::config::{Config, RebalanceConfig, TrustedProxies};
+use crate::config::RebalanceConfig;
 use crate::events::{Event, Events};
 use crate::metrics::Metrics;
-use crate::plugins::Plugins;
-use crate::proxy::Rules;
 use crate::replicated::reservations::{Refusal, Reservations};
 use crate::replicated::revocation::Revocations;
 use crate::route::registry::Registry;
 use crate::route::target::{Kind, Targets, agent_key};
 use crate::runtime::tls::Acceptor;
 use crate::runtime::workers::Workers;
+use crate::snapshot::Current;
 
 /// Options of the upstream port.
 pub(crate) struct UpstreamOptions {
@@ -36,8 +31,6 @@ pub(crate) struct UpstreamOptions {
     pub node_id: NodeId,
     /// Flow control and keepalive settings of tunnels.
     pub tunnel: Settings,
-    /// The reloadable settings.
-    pub admission: ArcSwap<Admission>,
     /// The port's TLS acceptor.
     pub(crate) tls: Acceptor,
     /// The open tunnels.
@@ -58,39 +51,12 @@ pub(crate) struct UpstreamOptions {
     pub grace_period: Duration,
 }
 
-/// The upstream port's reloadable settings. A reload replaces them as a whole and closes no tunnel.
-pub(crate) struct Admission {
-    /// Verifies agents' tokens and determines which endpoints they may listen on.
-    pub auth: Arc<Guard>,
-    /// The public addresses of listeners, for agents to display.
-    pub addresses: Addresses,
-    /// Load balancers whose connections start with a PROXY protocol header.
-    pub load_balancers: TrustedProxies,
-    /// The protocols that Go agents are served for.
-    pub protocols: ProtocolRules,
-}
-
-impl Admission {
-    pub(crate) fn new(config: &Config, auth: Arc<Guard>) -> Admission {
-        let Config { proxy, upstream, .. } = config;
-        let load_balancers = if upstream.proxy_protocol { &proxy.trusted_proxies[..] } else { &[] };
-        let load_balancers = TrustedProxies::parse(load_balancers).unwrap_or_default();
-        Admission {
-            auth,
-            addresses: Addresses::new(proxy),
-            load_balancers,
-            protocols: ProtocolRules::new(proxy),
-        }
-    }
-}
-
 /// State shared by all connections of the port.
 pub(super) struct Shared {
     pub(super) options: UpstreamOptions,
     pub(super) registry: Arc<Registry>,
     pub(super) targets: Arc<Targets>,
-    pub(super) plugins: Arc<Plugins>,
-    pub(super) rules: Arc<ArcSwap<Rules>>,
+    pub(super) snapshot: Current,
     pub(super) events: Events,
     pub(super) metrics: Arc<Metrics>,
     pub(super) abort: CancellationToken,

@@ -26,9 +26,9 @@ use super::timer::sleep;
 use super::tunnels::Entry;
 use crate::config::Public;
 use crate::replicated::reservations::{Lease, Permissions, Refusal, ReservationRequest};
-use crate::route::listener_guard::ListenerGuard;
 use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::Target;
+use piko_policy::ListenerGuard;
 
 /// Agents register listeners in a burst. The connection is logged after this long without another message.
 const LOG_DELAY: Duration = Duration::from_millis(100);
@@ -222,7 +222,7 @@ impl Listeners<'_> {
     /// tunnel is closed instead: an agent treats a refusal as final, but reconnects.
     async fn admit(&self, listen: &Listen) -> Result<Result<bool, Refusal>, SessionError> {
         let endpoint = &listen.endpoint;
-        let chain = self.shared.plugins.current().filter(|chain| chain.has(Hook::Listen));
+        let chain = self.shared.snapshot.load().plugins.current().filter(|chain| chain.has(Hook::Listen));
         let Some(chain) = chain.filter(|_| self.agent.admitted.permits(endpoint)) else {
             return Ok(Ok(false));
         };
@@ -269,8 +269,7 @@ impl Listeners<'_> {
     }
 
     fn guard(&self, policy: Option<&ListenerPolicy>) -> Result<Option<Arc<ListenerGuard>>, Refusal> {
-        let compile =
-            |policy| ListenerGuard::new(policy, self.shared.rules.load().policy_set().logins.as_ref());
+        let compile = |policy| ListenerGuard::new(policy, &self.shared.snapshot.load().policies);
         policy
             .map(|policy| compile(policy).map(Arc::new))
             .transpose()
@@ -312,9 +311,9 @@ impl Listeners<'_> {
         if lease.is_some() || request.udp {
             self.claimed.insert(id, Claimed { request, lease, plugin_allowed });
         }
-        let admission = self.shared.options.admission.load();
-        let Public { url, proxy } = admission.addresses.urls(&endpoint, protocol, &hosts);
-        let address = port.and_then(|port| admission.addresses.port(&endpoint, port));
+        let snapshot = self.shared.snapshot.load();
+        let Public { url, proxy } = snapshot.addresses.urls(&endpoint, protocol, &hosts);
+        let address = port.and_then(|port| snapshot.addresses.port(&endpoint, port));
         debug!(%endpoint, ?protocol, agent.addr = %self.agent.addr, "registered endpoint");
         self.changes.count(Instant::now());
         self.open.insert(id, self.shared.registry.register(route, self.target.clone(), options));

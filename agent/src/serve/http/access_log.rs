@@ -48,7 +48,7 @@ impl Line {
         failed: Option<Failure>,
     ) {
         let (log, status) = (&service.access_log, summary.status.as_u16());
-        if !log.wants(status, failed.is_some(), request_id.map(|id| id.as_bytes())) {
+        if !log.wants(status, failed.is_some(), || request_id.map(|id| id.as_bytes())) {
             return;
         }
         let bytes = summary.bytes;

@@ -21,11 +21,11 @@ pub(crate) const MAX_SESSION_LEN: usize = CHUNK_LEN * MAX_CHUNKS;
 
 /// Removes this crate's cookies from the Cookie headers, so that no service sees them. Cheap if there are none.
 pub fn strip_cookies(headers: &mut HeaderMap) {
-    if !headers.get_all(COOKIE).iter().flat_map(pairs).any(is_ours) {
+    if !headers.get_all(COOKIE).iter().flat_map(pairs).any(is_login_cookie) {
         return;
     }
     let kept: Vec<&[u8]> =
-        headers.get_all(COOKIE).iter().flat_map(pairs).filter(|pair| !is_ours(pair)).collect();
+        headers.get_all(COOKIE).iter().flat_map(pairs).filter(|pair| !is_login_cookie(pair)).collect();
     let kept = kept.join(b"; ".as_slice());
     match HeaderValue::from_bytes(&kept) {
         Ok(value) if !kept.is_empty() => headers.insert(COOKIE, value),
@@ -45,7 +45,8 @@ fn pairs(header: &HeaderValue) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-fn is_ours(pair: &[u8]) -> bool {
+/// Whether a `NAME=VALUE` pair, or the value of `Set-Cookie`, is one of this crate's cookies.
+pub fn is_login_cookie(pair: &[u8]) -> bool {
     let name = pair.strip_prefix(HOST_PREFIX.as_bytes()).unwrap_or(pair);
     name.starts_with(SESSION_PREFIX.as_bytes()) || name.starts_with(FLOW.as_bytes())
 }

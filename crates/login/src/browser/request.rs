@@ -3,6 +3,19 @@
 use http::header::{ACCEPT, CONTENT_TYPE, ORIGIN, SEC_WEBSOCKET_VERSION, UPGRADE};
 use http::{HeaderMap, Method};
 
+/// Every request header that a login depends on.
+pub const REQUEST_HEADERS: [&str; 9] = [
+    "accept",
+    "content-type",
+    "cookie",
+    "origin",
+    "sec-fetch-mode",
+    "sec-fetch-site",
+    "sec-websocket-version",
+    "upgrade",
+    "x-piko-endpoint",
+];
+
 /// A DNS name and a port.
 const MAX_HOST_LEN: usize = 253 + 6;
 

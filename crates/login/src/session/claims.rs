@@ -45,9 +45,12 @@ impl Profile {
     }
 }
 
-/// Some providers send the flag as a string.
-fn has_unverified_email(claims: &Claims) -> bool {
-    claims
-        .get("email_verified")
-        .is_some_and(|flag| flag.as_bool() == Some(false) || flag.as_str() == Some("false"))
+/// Whether the provider marks the email address as unverified, which makes it no address. Some send the flag as a
+/// string or a number, and some send none because they verify every address.
+pub fn has_unverified_email(claims: &Claims) -> bool {
+    match claims.get("email_verified") {
+        None | Some(Value::Null) => false,
+        Some(Value::String(flag)) => !flag.eq_ignore_ascii_case("true") && flag != "1",
+        Some(flag) => *flag != true && *flag != 1,
+    }
 }

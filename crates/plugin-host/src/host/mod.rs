@@ -122,7 +122,7 @@ pub struct Host {
     runtime: Arc<Runtime>,
     cache: Option<Arc<Cache>>,
     env: Arc<Environment>,
-    current: ArcSwap<Chain>,
+    current: ArcSwap<ArcSwap<Chain>>,
     slots: Mutex<Vec<Slot>>,
     /// Serializes reloads.
     reloading: tokio::sync::Mutex<()>,
@@ -152,6 +152,12 @@ impl Host {
 
     /// The current chain. A request calls this once and keeps the result.
     pub fn current(&self) -> Arc<Chain> {
+        self.current.load().load_full()
+    }
+
+    /// The chain of the current plugin list. It follows changes of the plugins' files, but [`Host::take`] starts a new one,
+    /// so that a node can switch to it together with the rest of its configuration.
+    pub fn live(&self) -> Arc<ArcSwap<Chain>> {
         self.current.load_full()
     }
 
@@ -193,7 +199,7 @@ impl Host {
             loaded += 1;
         }
         let total = slots.len();
-        self.swap(slots).await;
+        self.swap(slots, Arc::default()).await;
         Ok(ReloadCounts { loaded, total })
     }
 
@@ -255,7 +261,7 @@ impl Host {
                 slots[at] = before.refuse(&e, last_seen);
             }
         }
-        self.swap(slots).await;
+        self.swap(slots, self.live()).await;
     }
 
     async fn load(
@@ -285,14 +291,15 @@ impl Host {
         Slot { version, number: 0, last_seen: None, refused: None, retry: None }
     }
 
-    async fn swap(&self, slots: Vec<Slot>) {
+    async fn swap(&self, slots: Vec<Slot>, live: Arc<ArcSwap<Chain>>) {
         let plugins: Vec<_> = slots.iter().map(|slot| slot.version.clone()).collect();
         let digest = |version: &Arc<Version>| Some(version.compiled()?.digest.clone());
         // `None` while a plugin is pending, since its digest is not known yet.
         let running: Option<Vec<_>> = plugins.iter().map(digest).collect();
         let before = std::mem::replace(&mut *self.slots.lock(), slots);
         let chain = Arc::new(Chain { plugins });
-        self.current.store(chain.clone());
+        live.store(chain.clone());
+        self.current.store(live);
         let runs = |slot: &&Slot| chain.plugins.iter().any(|version| Arc::ptr_eq(version, &slot.version));
         for replaced in before.iter().filter(|slot| !runs(slot)) {
             replaced.version.retire();

@@ -13,8 +13,8 @@ use tracing::debug;
 use wildmatch::WildMatch;
 use x509_parser::extensions::GeneralName;
 
+use crate::auth::request::{AuthRequest, AuthResult, Identity};
 use crate::config::ClientCertConfig;
-use crate::policy::auth::request::{AuthRequest, AuthResult, Identity};
 
 /// Maximum cached chains. The cache is cleared when it is full, which costs each client one verification.
 const MAX_CACHED: usize = 16_384;
@@ -52,10 +52,10 @@ impl ClientCert {
     }
 
     pub(crate) fn check(&self, request: &AuthRequest<'_>) -> AuthResult {
-        let Some(tls) = request.tls.filter(|tls| !tls.chain.is_empty()) else {
+        if request.certificates.is_empty() {
             return AuthResult::Unauthenticated(None);
-        };
-        match self.cached_verdict(&tls.chain) {
+        }
+        match self.cached_verdict(request.certificates) {
             Verdict::Allowed { user, email } => {
                 AuthResult::Allowed(Identity { user: Some(user), email, ..Identity::default() })
             }

@@ -8,7 +8,7 @@ use piko_login::{Authentication, LoginError, LoginRequest, Logins};
 use tracing::debug;
 
 use super::request::{AuthRequest, AuthResult, Identity};
-use crate::error::Failure;
+use crate::failure::Failure;
 use crate::matcher::claims::ClaimRules;
 
 /// `stripped` is the prefix that routes have removed from the path, which the browser must return to.

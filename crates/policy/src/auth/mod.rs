@@ -1,8 +1,8 @@
 //! Authentication methods of `access.any_of`.
 
-pub(crate) mod any_of;
 pub(crate) mod basic;
 pub(crate) mod client_cert;
+pub(crate) mod denial;
 pub(crate) mod forward;
 pub(crate) mod login;
 pub(crate) mod method;

@@ -4,13 +4,12 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use piko_plugin_host::TlsInfo;
 use pingora_http::RequestHeader;
 use serde_json::Value;
 
-use crate::downstream::head::remove_if;
-use crate::error::Failure;
-use crate::matcher::claims::{Claims, as_list};
+use crate::failure::Failure;
+use crate::head::remove_if;
+use crate::matcher::claims::{Claims, as_list, claim};
 
 /// The prefix of the headers that carry a verified identity to the service. Clients and plugins cannot set them.
 const PREFIX: &str = "x-piko-auth-";
@@ -19,15 +18,20 @@ const USER: HeaderName = HeaderName::from_static("x-piko-auth-user");
 const EMAIL: HeaderName = HeaderName::from_static("x-piko-auth-email");
 const GROUPS: HeaderName = HeaderName::from_static("x-piko-auth-groups");
 pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+/// Maximum length of `x-piko-auth-groups`. NGINX, Apache and Tomcat reject a header line, or all of them, above 8 KiB.
+const MAX_GROUPS_LEN: usize = 4 << 10;
+/// Present if some groups did not fit.
+const GROUPS_TRUNCATED: HeaderName = HeaderName::from_static("x-piko-auth-groups-truncated");
 
 /// The request that a method checks.
+#[derive(Clone, Copy)]
 pub(crate) struct AuthRequest<'a> {
     pub(crate) head: &'a RequestHeader,
     /// As sent, with its port.
     pub(crate) host: &'a str,
     pub(crate) is_secure: bool,
     pub(crate) client: Option<IpAddr>,
-    pub(crate) tls: Option<&'a TlsInfo>,
+    pub(crate) certificates: &'a [Vec<u8>],
 }
 
 /// A verified client.
@@ -63,7 +67,7 @@ impl Identity {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         Identity {
             user: claims.get("sub").and_then(text),
-            email: claims.get("email").and_then(text),
+            email: claim(claims, "email").and_then(text),
             groups: claims.get("groups").map_or(&[][..], as_list).iter().filter_map(text).collect(),
             ..Identity::default()
         }
@@ -72,21 +76,40 @@ impl Identity {
     /// Sets the identity headers, replacing those of an earlier method.
     pub(crate) fn write(&self, method: &'static str, headers: &mut HeaderMap) {
         headers.insert(METHOD, HeaderValue::from_static(method));
-        // A comma in a group's name would let it pose as two groups.
-        let groups: Vec<_> =
-            self.groups.iter().map(|group| group.replace('%', "%25").replace(',', "%2C")).collect();
-        let groups = Some(groups.join(",")).filter(|groups| !groups.is_empty());
-        for (name, text) in [(USER, &self.user), (EMAIL, &self.email), (GROUPS, &groups)] {
+        let (groups, is_truncated) = self.joined_groups();
+        let (groups, truncated) =
+            (Some(groups).filter(|groups| !groups.is_empty()), is_truncated.then(|| "true".into()));
+        for (name, text) in
+            [(USER, &self.user), (EMAIL, &self.email), (GROUPS, &groups), (GROUPS_TRUNCATED, &truncated)]
+        {
             match text.as_ref().and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok()) {
                 Some(value) => headers.insert(name, value),
                 None => headers.remove(name),
             };
         }
     }
+
+    /// The whole groups that fit in the header, and whether any was left out.
+    fn joined_groups(&self) -> (String, bool) {
+        let (mut joined, mut is_truncated) = (String::new(), false);
+        for group in &self.groups {
+            // A comma in a group's name would let it pose as two groups.
+            let group = group.replace('%', "%25").replace(',', "%2C");
+            let separator = if joined.is_empty() { "" } else { "," };
+            if joined.len() + separator.len() + group.len() > MAX_GROUPS_LEN
+                || group.contains(char::is_control)
+            {
+                is_truncated = true;
+            } else {
+                joined.extend([separator, &group]);
+            }
+        }
+        (joined, is_truncated)
+    }
 }
 
 /// Whether a service could take this header for an identity header. CGI maps `_` and `-` to the same character.
-pub(crate) fn is_identity_header(name: &HeaderName) -> bool {
+pub fn is_identity_header(name: &HeaderName) -> bool {
     let name = name.as_str().as_bytes();
     let is_equal = |(byte, wanted): (&u8, u8)| *byte == wanted || *byte == b'_' && wanted == b'-';
     name.len() > PREFIX.len() && name.iter().zip(PREFIX.bytes()).all(is_equal)
@@ -99,7 +122,7 @@ pub(crate) fn is_same_header(a: &HeaderName, b: &HeaderName) -> bool {
 }
 
 /// Removes identity headers from a client's trailers, which some servers merge into the headers.
-pub(crate) fn remove_identity(trailers: &mut HeaderMap) {
+pub fn remove_identity(trailers: &mut HeaderMap) {
     remove_if(trailers, is_identity_header);
 }
 

@@ -64,10 +64,13 @@ pub struct TokenRuleConfig {
 }
 
 /// The parts of `proxy` that methods refer to.
-pub(super) struct AuthProviders<'a> {
-    pub(super) logins: &'a [&'a str],
-    pub(super) has_token_keys: bool,
-    pub(super) has_tls: bool,
+pub struct AuthProviders<'a> {
+    /// The names in `proxy.logins`.
+    pub logins: &'a [&'a str],
+    /// The port or a tenant has keys to verify tokens with.
+    pub has_token_keys: bool,
+    /// The port has a certificate.
+    pub has_tls: bool,
 }
 
 impl Default for AccessConfig {

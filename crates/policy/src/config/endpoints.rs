@@ -12,9 +12,8 @@ use super::affinity::AffinityConfig;
 use super::cors::CorsConfig;
 use super::headers::HeadersConfig;
 use super::rate_limit::RateLimitConfig;
+use super::route_graph;
 use super::routes::RouteConfig;
-use crate::matcher::pattern::PatternMap;
-use piko_wire::path;
 
 /// The policy of an endpoint, or of all endpoints that match a pattern. For `timeout`, `in_flight`, `affinity`,
 /// `protocol` and `cors`, the most specific entry wins. All other keys apply from every matching entry.
@@ -81,24 +80,7 @@ pub enum EndpointProtocol {
     Any,
 }
 
-type Endpoints = BTreeMap<String, EndpointConfig>;
-
 impl EndpointConfig {
-    /// Whether any key is set that [`crate::policy`] enforces.
-    pub(crate) fn has_rules(&self) -> bool {
-        let EndpointConfig {
-            access, internal, routes, rate_limit, bandwidth, max_body, cors, headers, ..
-        } = self;
-        access.is_some()
-            || *internal
-            || !routes.is_empty()
-            || rate_limit.is_some()
-            || bandwidth.is_some()
-            || max_body.is_some()
-            || cors.is_some()
-            || headers.is_some()
-    }
-
     fn validate(&self, key: &str, providers: &AuthProviders<'_>, underscores: bool) -> Result<(), Invalid> {
         let key = |name: &str| format!("{key}.{name}");
         self.affinity
@@ -109,6 +91,7 @@ impl EndpointConfig {
             .iter()
             .enumerate()
             .try_for_each(|(i, route)| route.validate(&key(&format!("routes[{i}]"))))?;
+        route_graph::check_reachable(&self.routes, &key("routes"))?;
         self.rate_limit.iter().try_for_each(|limit| limit.validate(&key("rate_limit")))?;
         if self.bandwidth.is_some_and(|bandwidth| bandwidth.0 < 1 << 10) {
             return Err(Invalid::new(key("bandwidth"), "must be at least 1KiB; remove the key for no limit"));
@@ -118,8 +101,12 @@ impl EndpointConfig {
     }
 }
 
-pub(super) fn validate(
-    endpoints: &Endpoints,
+/// Validates `proxy.endpoints`. `underscores` is whether header names with underscores are forwarded.
+///
+/// # Errors
+/// Returns the first invalid key.
+pub fn validate(
+    endpoints: &BTreeMap<String, EndpointConfig>,
     providers: &AuthProviders<'_>,
     underscores: bool,
 ) -> Result<(), Invalid> {
@@ -130,62 +117,5 @@ pub(super) fn validate(
         }
         endpoint.validate(&key, providers, underscores)?;
     }
-    let routed = endpoints.iter().filter(|(_, endpoint)| !endpoint.routes.is_empty());
-    let routes =
-        PatternMap::new(routed.clone().map(|(pattern, endpoint)| (pattern.as_str(), &endpoint.routes[..])));
-    for (pattern, endpoint) in routed {
-        for (i, route) in endpoint.routes.iter().enumerate() {
-            if let Some(cycle) = find_loop(&routes, pattern, route) {
-                let message = format!("is a route loop ({}); remove one of these routes", cycle.join(" -> "));
-                return Err(Invalid::new(format!("proxy.endpoints.{pattern}.routes[{i}].endpoint"), message));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Follows a request for the route's own path, and returns its steps if it comes back to where it has been.
-fn find_loop(routes: &PatternMap<&[RouteConfig]>, pattern: &str, first: &RouteConfig) -> Option<Vec<String>> {
-    let (mut route, mut path) = (first, first.path.as_str());
-    let mut visited = vec![(pattern.to_owned(), path)];
-    loop {
-        let (target, from) = (route.endpoint.as_deref()?, &visited.last()?.0);
-        let target = match from.split_once('/').filter(|_| !target.contains('/')) {
-            Some((tenant, _)) => format!("{tenant}/{target}"),
-            None => target.to_owned(),
-        };
-        if route.strip_prefix {
-            path = path::strip(path, path::segments(&route.path)?.len()).1;
-        }
-        // A pattern may send some paths of all its endpoints to one of them.
-        if target == *from && visited.len() > 1 {
-            return None;
-        }
-        let is_repeated = visited.contains(&(target.clone(), path));
-        let mut candidates = routes.matching(&target).into_iter().rev().copied();
-        let next =
-            candidates.find_map(|routes| routes.iter().find(|route| route.covers(path, &first.methods)));
-        visited.push((target, path));
-        if is_repeated {
-            return Some(visited.iter().map(|(name, path)| format!("{name} {path}")).collect());
-        }
-        route = next?;
-    }
-}
-
-/// Routes that an earlier one hides.
-pub(super) fn warnings(endpoints: &Endpoints) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (pattern, endpoint) in endpoints {
-        for (i, route) in endpoint.routes.iter().enumerate() {
-            if let Some(earlier) =
-                endpoint.routes[..i].iter().position(|earlier| earlier.covers(&route.path, &route.methods))
-            {
-                warnings.push(format!(
-                    "proxy.endpoints.{pattern}.routes[{i}]: is unreachable, because routes[{earlier}] matches first; move it up"
-                ));
-            }
-        }
-    }
-    warnings
+    route_graph::check_loops(endpoints.iter().map(|(pattern, entry)| (pattern.as_str(), &entry.routes[..])))
 }

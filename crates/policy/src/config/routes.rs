@@ -1,5 +1,6 @@
 //! Routes: `proxy.endpoints.NAME.routes`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use http::{HeaderName, HeaderValue, Method, Uri};
@@ -8,7 +9,7 @@ use piko_wire::{EndpointKey, headers};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use piko_wire::path::{self, Matching};
+use piko_wire::path::{self, Matching, Segment};
 
 /// Maximum size of a fixed response body in bytes.
 const MAX_BODY: usize = 64 << 10;
@@ -17,7 +18,8 @@ const MAX_BODY: usize = 64 << 10;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouteConfig {
-    /// A prefix of whole, decoded path segments: `/api` matches `/api/x`, but not `/apix`.
+    /// A prefix of whole, decoded path segments: `/api` matches `/api/x`, but not `/apix`. With `= ` in front, as
+    /// in `= /app`, only that one path.
     pub path: String,
     /// Methods that the route applies to. GET includes HEAD. Empty: all.
     #[serde(default, deserialize_with = "super::not_null::not_null")]
@@ -56,12 +58,22 @@ pub struct RespondConfig {
 impl RouteConfig {
     pub(super) fn validate(&self, key: &str) -> Result<(), Invalid> {
         let invalid = |name: &str, message: String| Err(Invalid::new(format!("{key}.{name}"), message));
-        if self.path.contains(['*', '?', '#', ';']) || path::segments(&self.path).is_none() {
-            let message = "must be a plain prefix like /api, without wildcards, a query or dot segments";
+        if self.path.contains(['*', '?', '#', ';']) || path::segments(self.split_path().0).is_none() {
+            let message = "must be a plain prefix like /api or an exact path like \"= /api\", without wildcards, a query \
+                           or dot segments";
             return invalid("path", format!("{:?} {message}", self.path));
         }
-        if let Some(method) = self.methods.iter().find(|method| Method::try_from(method.as_str()).is_err()) {
-            return invalid("methods", format!("{method:?} is not an HTTP method"));
+        for method in &self.methods {
+            // These are valid tokens, but no request that reaches a route has one.
+            if method.contains(['*', '|'])
+                || ["ANY", "ALL", "CONNECT"].contains(&&*method.to_ascii_uppercase())
+            {
+                let fix = "list one method per item, or remove the key to match all";
+                return invalid("methods", format!("{method:?} matches no request; {fix}"));
+            }
+            if Method::try_from(method.as_str()).is_err() {
+                return invalid("methods", format!("{method:?} is not an HTTP method"));
+            }
         }
         let responds = [self.redirect.is_some(), self.respond.is_some()];
         let forwards = self.endpoint.is_some() || self.strip_prefix;
@@ -87,24 +99,82 @@ impl RouteConfig {
                     format!("{target:?} must be a path or an http(s) URL, without a query"),
                 );
             }
-            if is_path && self.covers(target, &self.methods) {
+            if is_path && self.pattern().matches_path(target) {
                 return invalid(
                     "redirect",
-                    format!("{target} matches this route again, which is a redirect loop"),
+                    format!(
+                        "{target} matches this route again, which is a redirect loop; to redirect only one path, write \
+                         path: \"= {}\"",
+                        self.split_path().0
+                    ),
                 );
             }
         }
         self.respond.as_ref().map_or(Ok(()), |respond| respond.validate(&format!("{key}.respond")))
     }
 
-    /// Whether this route matches every request for `path` with one of `methods` (empty: any).
-    pub(super) fn covers(&self, path: &str, methods: &[String]) -> bool {
-        let has = |method: &String| self.methods.iter().any(|own| own.eq_ignore_ascii_case(method));
-        let covers_methods = self.methods.is_empty() || !methods.is_empty() && methods.iter().all(has);
-        let (Some(prefix), Some(path)) = (path::segments(&self.path), path::segments(path)) else {
-            return false;
+    /// The path without its `=`, and whether it had one.
+    pub(super) fn split_path(&self) -> (&str, bool) {
+        self.path.strip_prefix('=').map_or((&self.path, false), |path| (path.trim_start(), true))
+    }
+
+    /// The requests that a validated route matches.
+    pub(crate) fn pattern(&self) -> RequestPattern {
+        let (path, is_whole) = self.split_path();
+        let segments = path::segments(path).unwrap_or_default();
+        RequestPattern {
+            segments: segments.into_iter().map(|segment| Cow::Owned(segment.into_owned())).collect(),
+            trailing_slash: is_whole.then(|| path.ends_with('/')),
+            methods: self
+                .methods
+                .iter()
+                .filter_map(|method| method.to_ascii_uppercase().parse().ok())
+                .collect(),
+        }
+    }
+
+    /// Whether the route grants something, so that only the exact spelling of its path may match.
+    pub(crate) fn opens(&self) -> bool {
+        self.public || self.endpoint.is_some() || self.strip_prefix || self.redirect.is_some()
+    }
+}
+
+/// The paths and methods of a route.
+pub(crate) struct RequestPattern {
+    pub(crate) segments: Vec<Segment<'static>>,
+    /// For an exact path, whether it ends with a slash. `None` for a prefix.
+    pub(crate) trailing_slash: Option<bool>,
+    /// Empty: all.
+    pub(crate) methods: Vec<Method>,
+}
+
+impl RequestPattern {
+    /// `segments` are those of `path`.
+    pub(crate) fn matches(&self, path: &str, segments: &[Segment<'_>], matching: Matching) -> bool {
+        let is_whole = |slash: bool| {
+            segments.len() == self.segments.len()
+                && (matching == Matching::Loose || slash == path.ends_with('/'))
         };
-        covers_methods && path::starts_with(&path, &prefix, Matching::Exact)
+        path::starts_with(segments, &self.segments, matching) && self.trailing_slash.is_none_or(is_whole)
+    }
+
+    pub(super) fn matches_path(&self, path: &str) -> bool {
+        path::segments(path).is_some_and(|segments| self.matches(path, &segments, Matching::Exact))
+    }
+
+    pub(crate) fn matches_method(&self, method: &Method, matching: Matching) -> bool {
+        let is = |name: &Method| match matching {
+            Matching::Exact => name == method,
+            Matching::Loose => name.as_str().eq_ignore_ascii_case(method.as_str()),
+        };
+        self.methods.is_empty()
+            || self.methods.iter().any(|own| is(own) || own == Method::GET && is(&Method::HEAD))
+    }
+
+    /// Whether it matches every one of `methods`, where none stands for all.
+    pub(super) fn covers_methods(&self, methods: &[Method]) -> bool {
+        let is_covered = |method| self.matches_method(method, Matching::Exact);
+        self.methods.is_empty() || !methods.is_empty() && methods.iter().all(is_covered)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Conversions between [`Failure`] and other error types.
 
-use piko_plugin_host::PluginError;
 use piko_wire::framing::BadFraming;
 use pingora_error::{Error, ErrorSource, ErrorType};
 
@@ -8,16 +7,15 @@ use super::Failure;
 
 impl Failure {
     /// Converts to a Pingora error, to return from a filter. [`Failure::of`] is the inverse.
-    pub(crate) fn into_error(self) -> Box<Error> {
+    pub fn into_error(self) -> Box<Error> {
         let reply = self.reply();
         Error::explain(ErrorType::CustomCode(reply.code, reply.status.as_u16()), reply.message)
     }
 
     /// Classifies a Pingora error.
-    pub(crate) fn of(error: &Error) -> Failure {
+    pub fn of(error: &Error) -> Failure {
         if let ErrorType::CustomCode(code, _) = error.etype() {
-            let known = Failure::ALL.iter().copied().find(|failure| failure.reply().code == *code);
-            return known.unwrap_or(Failure::Internal);
+            return Failure::of_code(code).unwrap_or(Failure::Internal);
         }
         match error.esource() {
             ErrorSource::Upstream => match error.etype() {
@@ -35,17 +33,6 @@ impl Failure {
                 _ => Failure::BadRequest,
             },
             ErrorSource::Internal | ErrorSource::Unset => Failure::Internal,
-        }
-    }
-}
-
-impl From<PluginError> for Failure {
-    fn from(error: PluginError) -> Failure {
-        match error {
-            PluginError::Failed => Failure::Plugin,
-            PluginError::BackendFailed => Failure::PluginBackend,
-            PluginError::BodyTooLarge => Failure::BodyTooLarge,
-            PluginError::BodyUnreadable => Failure::Truncated,
         }
     }
 }

@@ -13,7 +13,7 @@ use piko_auth::Denied;
 
 /// The reason why a node failed a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// The token is missing, invalid or cannot be verified.
     Denied(Denied),
     /// The token does not permit this endpoint.
@@ -111,7 +111,8 @@ const CLIENT_CLOSED: StatusCode = match StatusCode::from_u16(499) {
 };
 
 /// The response for a [`Failure`].
-pub(crate) struct Reply {
+pub struct Reply {
+    /// The HTTP status.
     pub status: StatusCode,
     /// The stable code: `x-piko-error`, `code` in the JSON body, and the label of `piko_proxy_errors_total`.
     pub code: &'static str,
@@ -123,7 +124,7 @@ pub(crate) struct Reply {
 
 impl Failure {
     /// All failures.
-    pub(crate) const ALL: &[Failure] = &[
+    pub const ALL: &[Failure] = &[
         Failure::Denied(Denied::Missing),
         Failure::Denied(Denied::Unsupported),
         Failure::Denied(Denied::Invalid),
@@ -176,8 +177,13 @@ impl Failure {
         Failure::ClientStalled,
     ];
 
+    /// The failure with this error code.
+    pub fn of_code(code: &str) -> Option<Failure> {
+        Failure::ALL.iter().copied().find(|failure| failure.reply().code == code)
+    }
+
     /// The status, code and message of this failure.
-    pub(crate) const fn reply(self) -> Reply {
+    pub const fn reply(self) -> Reply {
         let (status, code, message) = match self {
             Failure::Denied(denied) => (denied.status(), denied.code(), denied.message()),
             Failure::NotPermitted => {
@@ -313,7 +319,7 @@ impl Failure {
 
     /// Whether the client's connection must be closed. After a request that was not fully understood, the start of the
     /// next one is unknown.
-    pub(crate) fn ends_connection(self) -> bool {
+    pub fn ends_connection(self) -> bool {
         matches!(
             self,
             Failure::BadRequest
@@ -330,14 +336,14 @@ impl Failure {
     }
 
     /// Whether the client is gone, so that no response can be sent.
-    pub(crate) fn is_client_error(self) -> bool {
+    pub fn is_client_error(self) -> bool {
         matches!(self, Failure::ClientClosed | Failure::ClientStalled)
     }
 }
 
 impl Reply {
     /// The JSON body, with a trailing newline as in Piko in Go. `gone` is how long the endpoint has had no upstream.
-    pub(crate) fn body(&self, gone: Option<Duration>, request_id: Option<&HeaderValue>) -> String {
+    pub fn body(&self, gone: Option<Duration>, request_id: Option<&HeaderValue>) -> String {
         piko_wire::failure::body(self.message, self.code, gone, request_id)
     }
 }

@@ -1,11 +1,19 @@
 //! The policy that an agent has attached to a listener. It can only narrow access.
 
-use piko_login::Logins;
+use http::HeaderMap;
 use piko_tunnel::control::ListenerPolicy;
+use piko_wire::Protocol;
 
-use crate::matcher::claims::ClaimRules;
-use crate::matcher::claims::ClaimValue;
+use super::as_sent::AsSent;
+use crate::auth::denial::Denial;
+use crate::auth::login;
+use crate::auth::request::{AuthRequest, Identity, stripped_prefix};
+use crate::failure::Failure;
+use crate::matcher::claims::{ClaimRules, ClaimValue};
 use crate::matcher::networks::Networks;
+use crate::request::Stop;
+use crate::set::PolicySet;
+use crate::state::PolicyState;
 
 /// Maximum logins of a listener, each of which a request may have to try.
 const MAX_LOGINS: usize = 8;
@@ -14,16 +22,31 @@ const MAX_ITEMS: usize = 1024;
 /// Maximum length of an email pattern (RFC 5321, section 4.5.3.1.3).
 const MAX_EMAIL: usize = 256;
 
+/// A compiled [`ListenerPolicy`].
 #[derive(Debug)]
-pub(crate) struct ListenerGuard {
-    pub(crate) allow_ips: Option<Networks>,
+pub struct ListenerGuard {
+    allow_ips: Option<Networks>,
     /// Names in `proxy.logins`, of which one must have an allowed user.
-    pub(crate) logins: Vec<(String, ClaimRules)>,
+    logins: Vec<(String, ClaimRules)>,
 }
 
+/// The result of a listener's policy, not yet applied to the request.
+pub struct ListenerDecision(Result<Option<Identity>, Denial>);
+
 impl ListenerGuard {
-    /// The error tells the agent why this node cannot enforce the policy.
-    pub(crate) fn new(policy: &ListenerPolicy, logins: Option<&Logins>) -> Result<ListenerGuard, String> {
+    /// The errors that a listener's policy responds with.
+    pub const FAILURES: [Failure; 4] = [
+        Failure::AccessDenied,
+        Failure::Unauthenticated,
+        Failure::LoginFailed,
+        Failure::IdentityProviderUnavailable,
+    ];
+
+    /// Compiles an agent's policy.
+    ///
+    /// # Errors
+    /// Tells the agent why this node cannot enforce it.
+    pub fn new(policy: &ListenerPolicy, set: &PolicySet) -> Result<ListenerGuard, String> {
         if let Some(key) = policy.unknown.keys().next() {
             return Err(format!("this node does not support the policy key {key:.64?}; upgrade it"));
         }
@@ -41,7 +64,7 @@ impl ListenerGuard {
             guard.allow_ips = Some(Networks::parse(&policy.allow_ips)?);
         }
         for login in &policy.logins {
-            if !logins.is_some_and(|logins| logins.contains(&login.name)) {
+            if !set.logins.as_ref().is_some_and(|logins| logins.contains(&login.name)) {
                 return Err(format!(
                     "the node has no login {:?}; its operator defines them in proxy.logins",
                     login.name
@@ -52,5 +75,57 @@ impl ListenerGuard {
             guard.logins.push((login.name.clone(), ClaimRules::new(&claims.into_iter().collect())));
         }
         Ok(guard)
+    }
+
+    /// Decides on a request for `host`.
+    pub async fn check(
+        &self,
+        set: &PolicySet,
+        sent: &AsSent,
+        host: &str,
+        protocol: Protocol,
+    ) -> ListenerDecision {
+        let is_listed = |allowed: &Networks| sent.client.is_some_and(|client| allowed.contains(client));
+        if !self.allow_ips.as_ref().is_none_or(is_listed) {
+            return ListenerDecision(Err(Denial::forbidden()));
+        }
+        if self.logins.is_empty() {
+            return ListenerDecision(Ok(None));
+        }
+        let mut denial = Denial::default();
+        // A reload may have removed a login, which then admits nobody.
+        if let (Some(logins), Some(head), Protocol::Http) = (&set.logins, &sent.head, protocol) {
+            let request =
+                AuthRequest { head, host, is_secure: sent.is_secure, client: sent.client, certificates: &[] };
+            for (name, rules) in self.logins.iter().filter(|(name, _)| logins.contains(name)) {
+                let result =
+                    login::check(logins, name, rules, &request, stripped_prefix(&head.headers)).await;
+                if let Some(identity) = denial.add(result) {
+                    return ListenerDecision(Ok(Some(identity)));
+                }
+            }
+        }
+        ListenerDecision(Err(denial))
+    }
+}
+
+impl ListenerDecision {
+    /// Adds the user to the upstream request's `headers`, and records the decision and any renewed cookies.
+    ///
+    /// # Errors
+    /// If the request is denied.
+    pub fn apply(self, headers: &mut HeaderMap, state: &mut PolicyState) -> Result<(), Stop> {
+        match self.0 {
+            Ok(None) => Ok(()),
+            Ok(Some(identity)) => {
+                identity.write("login", headers);
+                state.admit(identity);
+                Ok(())
+            }
+            Err(mut denial) => {
+                state.deny_by_listener(std::mem::take(&mut denial.response_headers));
+                Err(denial.into_stop())
+            }
+        }
     }
 }

@@ -48,7 +48,7 @@ impl ClaimRules {
     pub(crate) fn allows(&self, claims: &Claims) -> bool {
         self.0.iter().all(|(name, accepted)| {
             let accepts = |text: &str| accepted.iter().any(|pattern| pattern.matches(text));
-            let values = lookup(claims, name).map_or(&[][..], as_list);
+            let values = claim(claims, name).map_or(&[][..], as_list);
             values.iter().any(|value| match value {
                 // RFC 8693, section 4.2.
                 Value::String(text) if matches!(name.as_str(), "scope" | "scp") => {
@@ -71,6 +71,11 @@ impl fmt::Display for ClaimRules {
         }
         Ok(())
     }
+}
+
+/// The value of a claim. An unverified email address is no email address.
+pub(crate) fn claim<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
+    lookup(claims, name).filter(|_| name != "email" || !piko_login::has_unverified_email(claims))
 }
 
 /// A claim by its name, or else by a dotted path such as `realm_access.roles`.

@@ -1,4 +1,4 @@
-//! Matchers for names, paths, addresses and claims, shared by configuration checks and policies.
+//! Matchers for names, addresses and claims, shared by configuration checks and policies.
 
 pub(crate) mod claims;
 pub(crate) mod networks;

@@ -3,19 +3,18 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 
 /// Disjoint networks in order, so that a lookup in a long block list is a binary search.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Networks(Vec<IpNet>);
+pub struct Networks(Vec<IpNet>);
 
 impl Networks {
     /// Parses networks and single addresses. The error quotes the invalid one.
-    pub(crate) fn parse(list: &[String]) -> Result<Networks, String> {
+    pub fn parse(list: &[String]) -> Result<Networks, String> {
         let parse = |text: &String| {
-            let network =
-                text.parse().or_else(|_| text.parse().map(|ip: IpAddr| IpNet::from(ip.to_canonical())));
-            network.map_err(|_| {
+            let network = text.parse().or_else(|_| text.parse().map(|ip: IpAddr| IpNet::from(ip)));
+            network.map(unmapped).map_err(|_| {
                 format!("{text:?} is not a valid network; expected a value like 10.0.0.0/8 or fd00::/8")
             })
         };
@@ -24,11 +23,19 @@ impl Networks {
         Ok(Networks(networks))
     }
 
-    pub(crate) fn contains(&self, ip: IpAddr) -> bool {
+    /// Whether any network has the address. An IPv4-mapped address is matched as IPv4.
+    pub fn contains(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         let after = self.0.partition_point(|network| network.network() <= ip);
         after.checked_sub(1).is_some_and(|at| self.0[at].contains(&ip))
     }
+}
+
+/// Converts a network within `::ffff:0:0/96` to IPv4, as addresses are (RFC 4291, section 2.5.5.2).
+fn unmapped(network: IpNet) -> IpNet {
+    let IpNet::V6(v6) = network else { return network };
+    let v4 = || Ipv4Net::new(v6.addr().to_ipv4_mapped()?, v6.prefix_len().checked_sub(96)?).ok();
+    v4().map_or(network, IpNet::V4)
 }
 
 impl fmt::Display for Networks {
@@ -44,6 +51,13 @@ impl fmt::Display for Networks {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mapped_networks_match_ipv4_clients() {
+        let networks = Networks::parse(&["::ffff:10.0.0.0/104".into(), "::ffff:c000:207".into()]).unwrap();
+        assert_eq!(networks.to_string(), "10.0.0.0/8, 192.0.2.7/32");
+        assert!(networks.contains("10.1.2.3".parse().unwrap()));
+    }
 
     #[test]
     fn overlapping_networks_of_both_families() {

@@ -8,7 +8,7 @@ use wildmatch::WildMatch;
 const WILDCARDS: [char; 2] = ['*', '?'];
 
 /// Values by pattern, in which `*` matches any text and `?` one character.
-pub(crate) struct PatternMap<T> {
+pub struct PatternMap<T> {
     exact: HashMap<String, T>,
     /// From least to most specific.
     globs: Vec<(WildMatch, T)>,
@@ -24,7 +24,8 @@ struct Index {
 }
 
 impl<T> PatternMap<T> {
-    pub(crate) fn new<'p>(entries: impl Iterator<Item = (&'p str, T)>) -> PatternMap<T> {
+    /// Indexes the values by their patterns.
+    pub fn new<'p>(entries: impl Iterator<Item = (&'p str, T)>) -> PatternMap<T> {
         let (mut globs, exact): (Vec<_>, Vec<_>) =
             entries.partition(|(pattern, _)| pattern.contains(WILDCARDS));
         // The pattern with more literal characters is the more specific.
@@ -46,12 +47,13 @@ impl<T> PatternMap<T> {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether there is no pattern.
+    pub fn is_empty(&self) -> bool {
         self.exact.is_empty() && self.globs.is_empty()
     }
 
     /// The values of all matching patterns, from least to most specific.
-    pub(crate) fn matching(&self, name: &str) -> Vec<&T> {
+    pub fn matching(&self, name: &str) -> Vec<&T> {
         let prefixed = self.prefixes.lookup(name.len(), |length| name.get(..length));
         let suffixed = self.suffixes.lookup(name.len(), |length| name.get(name.len() - length..));
         let mut found: Vec<_> =

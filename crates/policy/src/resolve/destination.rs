@@ -3,17 +3,20 @@
 //! Exact names take precedence, then wildcards, longest first. A name from a header, a path or a plugin is
 //! case-sensitive. A name from the host is not (RFC 9110, section 4.2.3).
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
 use piko_cluster::Names;
 use piko_wire::{EndpointId, EndpointKey, TenantId};
 
-use crate::error::Failure;
+use crate::failure::Failure;
 
 /// Maximum number of labels in a host that can match a wildcard.
 const MAX_LABELS: usize = 10;
 
 /// The name in a request, by source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RequestedName<'a> {
+pub enum RequestedName<'a> {
     /// An endpoint named by a header, a path or a plugin.
     Exact(EndpointId),
     /// The part of a host before a configured domain: `my-endpoint`, or `bucket.s3`.
@@ -24,7 +27,7 @@ pub(crate) enum RequestedName<'a> {
 
 /// The endpoint of a request and the listener that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Destination {
+pub struct Destination {
     /// The requested endpoint, spelled as it is registered.
     pub endpoint: EndpointKey,
     /// The listener that serves it, if that is a wildcard.
@@ -34,26 +37,48 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
+    /// Finds the listener for a requested name. If there is none, returns the name that it would have.
+    ///
+    /// # Errors
+    /// The host names no endpoint, or the name is invalid.
+    pub fn find(
+        endpoints: &dyn Endpoints,
+        tenant: &Option<TenantId>,
+        requested: &RequestedName<'_>,
+    ) -> Result<Destination, Failure> {
+        resolve(endpoints.names(), &|key| endpoints.liveness(key), tenant, requested)
+    }
+
+    /// The destination of an endpoint that a route or a plugin names.
+    pub fn named(endpoints: &dyn Endpoints, key: &EndpointKey) -> Destination {
+        by_name(endpoints.names(), &|key| endpoints.liveness(key), &key.tenant, &key.endpoint)
+    }
+
+    /// Whether a wildcard listener serves it.
+    pub fn is_under_wildcard(&self) -> bool {
+        self.wildcard.is_some()
+    }
+
     /// An endpoint that is not served by a wildcard.
-    pub(crate) fn exact(endpoint: EndpointKey) -> Destination {
+    pub fn exact(endpoint: EndpointKey) -> Destination {
         Destination { endpoint, wildcard: None, by_host: false }
     }
 
     /// The listener that requests are routed to: the wildcard, if there is one.
-    pub(crate) fn listener(&self) -> EndpointKey {
+    pub fn listener(&self) -> EndpointKey {
         let endpoint = self.wildcard.as_ref().unwrap_or(&self.endpoint.endpoint);
         EndpointKey { tenant: self.endpoint.tenant.clone(), endpoint: endpoint.clone() }
     }
 
     /// Whether `permits` allows every name that the request can reach. A service behind a wildcard dispatches on
     /// `Host`, so a token for one endpoint, named in a header, must not give access to another one named in `Host`.
-    pub(crate) fn all_permitted(&self, permits: impl Fn(&EndpointKey) -> bool) -> bool {
+    pub fn all_permitted(&self, permits: impl Fn(&EndpointKey) -> bool) -> bool {
         let whole = self.wildcard.is_some() && !self.by_host;
         permits(&self.endpoint) && (!whole || permits(&self.listener()))
     }
 
     /// The equivalent check for plugins, which see only one name: whether `host` is consistent with this endpoint.
-    pub(crate) fn fits_host(&self, host: &str) -> bool {
+    pub fn fits_host(&self, host: &str) -> bool {
         let wildcard = self.wildcard.as_ref().filter(|_| !self.by_host);
         !wildcard.is_some_and(|wildcard| names_another(host, wildcard, &self.endpoint.endpoint))
     }
@@ -73,18 +98,33 @@ fn names_another(host: &str, wildcard: &EndpointId, own: &EndpointId) -> bool {
 
 /// Whether a name has listeners of either protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Liveness {
+pub enum Liveness {
+    /// It has none.
     Absent,
     /// It had one recently, so requests wait for it to reconnect.
     Recent,
+    /// It has one, on any node.
     Live,
 }
 
-/// Resolves a requested name to its listener. If there is no listener, returns the name that it would have.
-///
-/// # Errors
-/// The host names no endpoint, or the name is invalid.
-pub(super) fn resolve(
+/// The endpoints of a cluster, as admission sees them.
+pub trait Endpoints: Sync {
+    /// The registered names that a lookup by host would miss.
+    fn names(&self) -> &Names;
+
+    /// Whether the name has a listener.
+    fn liveness(&self, listener: &EndpointKey) -> Liveness;
+
+    /// Sends a request of the node's own to an endpoint, and buffers up to `max_body` bytes of the response.
+    fn send<'a>(
+        &'a self,
+        endpoint: &'a EndpointKey,
+        request: Request<Bytes>,
+        max_body: usize,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, String>>;
+}
+
+fn resolve(
     names: &Names,
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
     tenant: &Option<TenantId>,

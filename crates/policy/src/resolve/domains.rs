@@ -1,5 +1,4 @@
-//! Extraction of the requested endpoint name, from `x-piko-endpoint` or the host, and of the tenant that owns the
-//! host's domain. `route/resolve.rs` maps the name to a listener.
+//! The domains whose subdomains name endpoints, and the tenants that own them.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -8,13 +7,12 @@ use std::sync::Arc;
 use http::HeaderMap;
 use piko_wire::{EndpointId, TenantId, headers};
 
-use crate::config::{ProxyConfig, normal_domain};
-use crate::error::Failure;
-use crate::route::RequestedName;
+use super::destination::RequestedName;
+use crate::failure::Failure;
 
 /// The domains whose subdomains name endpoints, and the tenants that own them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Domains {
+pub struct Domains {
     /// Owner by lowercase domain. `None` is the default tenant.
     owners: Arc<HashMap<String, Option<TenantId>>>,
     /// `proxy.domains` is set, so hosts outside these domains do not name an endpoint.
@@ -24,10 +22,7 @@ pub(crate) struct Domains {
 impl Domains {
     /// `domains` is `proxy.domains`, with optional leading dots; empty allows all hosts. `tenants` lists each tenant's
     /// domains.
-    pub(crate) fn new<'d>(
-        domains: &[String],
-        tenants: impl IntoIterator<Item = (TenantId, &'d [String])>,
-    ) -> Self {
+    pub fn new<'d>(domains: &[String], tenants: impl IntoIterator<Item = (TenantId, &'d [String])>) -> Self {
         let mut owners: HashMap<_, _> = domains.iter().map(|domain| (normal_domain(domain), None)).collect();
         for (tenant, domains) in tenants {
             owners.extend(domains.iter().map(|domain| (normal_domain(domain), Some(tenant.clone()))));
@@ -35,8 +30,9 @@ impl Domains {
         Domains { owners: Arc::new(owners), restricted: !domains.is_empty() }
     }
 
-    pub(crate) fn of(config: &ProxyConfig) -> Domains {
-        Domains::new(&config.domains, config.tenants().map(|(id, tenant)| (id, &tenant.domains[..])))
+    /// Whether `proxy.domains` is set.
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.restricted
     }
 
     /// Whether the host is within the configured domains.
@@ -86,6 +82,12 @@ impl Domains {
     }
 }
 
+/// Normalizes a domain for comparison: lowercase, without leading or trailing dots. `*.example.com` is equivalent to
+/// `example.com`, since both cover all subdomains.
+pub fn normal_domain(domain: &str) -> String {
+    domain.strip_prefix("*.").unwrap_or(domain).trim_matches('.').to_ascii_lowercase()
+}
+
 /// Strips the port. Returns `None` for an IPv6 literal, which cannot name an endpoint.
 fn without_port(authority: &str) -> Option<&str> {
     if authority.starts_with('[') {
@@ -95,20 +97,25 @@ fn without_port(authority: &str) -> Option<&str> {
 }
 
 /// Finds the requested name. The header overrides the host; if it is repeated, the first value is used.
-pub(crate) fn find<'h>(
+pub(super) fn find<'h>(
     headers: &HeaderMap,
     authority: Option<&'h str>,
     domains: &Domains,
 ) -> Result<RequestedName<'h>, Failure> {
     let named = headers.get(headers::ENDPOINT).filter(|value| !value.is_empty());
     match named {
-        Some(value) => name(value.to_str().map_err(|_| Failure::InvalidEndpoint)?).map(RequestedName::Exact),
+        Some(value) => {
+            parse_name(value.to_str().map_err(|_| Failure::InvalidEndpoint)?).map(RequestedName::Exact)
+        }
         None => authority.and_then(|host| domains.requested(host)).ok_or(Failure::MissingEndpoint),
     }
 }
 
 /// Parses a requested endpoint name. Wildcards are only valid for listeners.
-pub(crate) fn name(text: &str) -> Result<EndpointId, Failure> {
+///
+/// # Errors
+/// If it is invalid.
+pub fn parse_name(text: &str) -> Result<EndpointId, Failure> {
     let id: EndpointId = text.parse().map_err(|_| Failure::InvalidEndpoint)?;
     if id.is_wildcard() { Err(Failure::InvalidEndpoint) } else { Ok(id) }
 }

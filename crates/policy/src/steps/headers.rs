@@ -1,15 +1,58 @@
-//! Request and response header edits.
+//! `headers`: edits of request and response headers.
 
 use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use piko_units::Secret;
+use piko_units::{Invalid, Secret};
 use pingora_http::ResponseHeader;
 
 use crate::config::HeaderEditsConfig;
+use crate::rule::Rule;
+use crate::step::{Compile, PolicyStep, Source, Visit};
+
+pub(super) struct Headers {
+    request: Option<(Rule, HeaderEdits)>,
+    response: Option<(Rule, HeaderEdits)>,
+}
+
+impl Compile for Headers {
+    fn compile(source: &mut Source<'_>) -> Result<Option<Headers>, Invalid> {
+        let edits = |key, config| Some((source.rule(key, "edit headers".into()), HeaderEdits::new(config)?));
+        Ok(source.config.headers.as_ref().map(|config| Headers {
+            request: edits("headers.request", &config.request),
+            response: edits("headers.response", &config.response),
+        }))
+    }
+}
+
+impl PolicyStep for Headers {
+    fn rules(&self) -> Vec<&Rule> {
+        self.request.iter().chain(&self.response).map(|(rule, _)| rule).collect()
+    }
+
+    fn edit_request(&self, visit: &Visit, headers: &mut HeaderMap) {
+        match &self.request {
+            Some((_, edits)) if visit.is_exact => edits.apply(headers),
+            // The values may be credentials for the named endpoint. Its clients still must not supply their own.
+            Some((_, edits)) => {
+                let names = edits.remove.iter().chain(edits.set.iter().map(|(name, _)| name));
+                names.for_each(|name| drop(headers.remove(name)));
+            }
+            None => {}
+        }
+    }
+
+    fn edit_response(&self, response: &mut ResponseHeader) {
+        self.response.iter().for_each(|(_, edits)| edits.apply_to_response(response));
+    }
+
+    fn http_only(&self) -> Option<&'static str> {
+        Some("headers")
+    }
+}
 
 /// The parsed edits for one direction.
-pub(crate) struct HeaderEdits {
+struct HeaderEdits {
     remove: Vec<HeaderName>,
     set: Vec<(HeaderName, HeaderValue)>,
     add: Vec<(HeaderName, HeaderValue)>,
@@ -17,7 +60,7 @@ pub(crate) struct HeaderEdits {
 
 impl HeaderEdits {
     /// Compiles a validated configuration. Returns `None` if it has no edits.
-    pub(crate) fn new(config: &HeaderEditsConfig) -> Option<HeaderEdits> {
+    fn new(config: &HeaderEditsConfig) -> Option<HeaderEdits> {
         let edits = HeaderEdits {
             remove: config.remove.iter().filter_map(|name| name.parse().ok()).collect(),
             set: parse(&config.set),
@@ -27,7 +70,7 @@ impl HeaderEdits {
         (!is_empty).then_some(edits)
     }
 
-    pub(crate) fn apply(&self, headers: &mut HeaderMap) {
+    fn apply(&self, headers: &mut HeaderMap) {
         for name in &self.remove {
             headers.remove(name);
         }
@@ -40,7 +83,7 @@ impl HeaderEdits {
     }
 
     /// Like [`Self::apply`], through the methods that keep Pingora's map of original name case in step.
-    pub(crate) fn apply_to_response(&self, response: &mut ResponseHeader) {
+    fn apply_to_response(&self, response: &mut ResponseHeader) {
         for name in &self.remove {
             response.remove_header(name);
         }

@@ -24,7 +24,7 @@ impl AccessLog {
 
     /// Whether to log a request. `status` is 0 if there was no response, and `failed` means that a node or agent could
     /// not serve it. Sampling hashes `id`, so node and agent log the same requests.
-    pub fn wants(&self, status: u16, failed: bool, id: Option<&[u8]>) -> bool {
+    pub fn wants<'i>(&self, status: u16, failed: bool, id: impl FnOnce() -> Option<&'i [u8]>) -> bool {
         let AccessLogConfig { min_status, sample_one_in, disable, .. } = self.config;
         if disable || failed {
             return !disable;
@@ -32,7 +32,7 @@ impl AccessLog {
         if status < min_status {
             return false;
         }
-        let chosen = || match id {
+        let chosen = || match id() {
             Some(id) => fnv(id).is_multiple_of(sample_one_in),
             // Without a request ID (`proxy.request_id: pass`), sample randomly.
             None => RandomState::new().hash_one(()).is_multiple_of(u64::from(sample_one_in)),
@@ -73,19 +73,23 @@ mod tests {
     fn successes_are_sampled_and_failures_always_logged() {
         let log = log(|config| config.sample_one_in = 10);
         let ids: Vec<_> = (0..10_000).map(|n: u32| format!("{n:032x}")).collect();
-        let chosen = ids.iter().filter(|id| log.wants(200, false, Some(id.as_bytes()))).count();
+        let chosen = ids.iter().filter(|id| log.wants(200, false, || Some(id.as_bytes()))).count();
         assert!((800..1_200).contains(&chosen), "{chosen}");
-        let again = ids.iter().filter(|id| log.wants(204, false, Some(id.as_bytes()))).count();
+        let again = ids.iter().filter(|id| log.wants(204, false, || Some(id.as_bytes()))).count();
         assert_eq!(chosen, again, "the id alone decides");
-        assert!(ids.iter().all(|id| log.wants(404, false, Some(id.as_bytes()))));
-        assert!(ids.iter().all(|id| log.wants(0, true, Some(id.as_bytes()))));
+        assert!(ids.iter().all(|id| log.wants(404, false, || Some(id.as_bytes()))));
+        assert!(ids.iter().all(|id| log.wants(0, true, || Some(id.as_bytes()))));
     }
 
     #[test]
     fn min_status_does_not_filter_failures() {
         let log = log(|config| config.min_status = 500);
-        assert!(!log.wants(200, false, None) && !log.wants(404, false, None) && log.wants(500, false, None));
-        assert!(log.wants(200, true, None), "a truncated response");
+        assert!(
+            !log.wants(200, false, || None)
+                && !log.wants(404, false, || None)
+                && log.wants(500, false, || None)
+        );
+        assert!(log.wants(200, true, || None), "a truncated response");
     }
 
     #[test]

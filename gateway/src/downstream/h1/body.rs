@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use piko_wire::http1::body::{BodyError, Chunk, Decoder};
 
 use crate::downstream::exchange::BodyChunk;
-use crate::error::Failure;
+use piko_policy::Failure;
 
 /// Takes the next chunk from `read`. Returns `None` if more input is needed.
 pub(super) fn take(decoder: &mut Decoder, read: &mut BytesMut) -> Result<Option<BodyChunk>, Failure> {

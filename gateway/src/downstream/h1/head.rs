@@ -6,7 +6,7 @@ use piko_wire::http1::lines::{self, HeaderError, Lines, Malformed};
 use pingora_http::RequestHeader;
 
 use super::target;
-use crate::error::Failure;
+use piko_policy::Failure;
 
 /// Maximum empty lines before a request. Some old clients send one after a body (RFC 9112, section 2.2).
 const MAX_EMPTY_LINES: usize = 4;

@@ -5,10 +5,10 @@
 
 use std::io::Write as _;
 
-use crate::error::Failure;
 use bytes::Bytes;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Uri, uri};
+use piko_policy::Failure;
 
 /// Maximum target length in bytes, the limit of the `http` crate. NGINX allows 8 KiB; browsers can send 64 KiB or more.
 pub(crate) const MAX: usize = u16::MAX as usize - 1;

@@ -238,7 +238,7 @@ mod tests {
     use http::{Request, StatusCode};
 
     use super::*;
-    use crate::error::Failure as NodeFailure;
+    use piko_policy::Failure as NodeFailure;
 
     /// The race must not be logged and counted as an internal error with status 0.
     #[tokio::test]

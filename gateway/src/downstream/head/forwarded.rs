@@ -16,7 +16,7 @@ use super::connection::{Connection, address_value};
 use crate::config::TrustedProxies;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-pub(crate) const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 /// Maximum `X-Forwarded-For` entries to examine. No legitimate chain is longer.
@@ -29,7 +29,7 @@ pub(crate) struct ClientInfo {
     peer: Option<SocketAddr>,
     /// The peer is a trusted proxy.
     trusted: bool,
-    /// The nearest untrusted address in the chain, which is taken as the client.
+    /// The nearest untrusted address in the chain, which is taken as the client. `None` if it cannot be read.
     client: Option<IpAddr>,
     /// The scheme between the peer and this node: `http` or `https`.
     scheme: &'static str,
@@ -45,7 +45,7 @@ impl ClientInfo {
     ) -> ClientInfo {
         let from = peer.map(|peer| peer.ip());
         if from.is_some_and(|from| trusted.contains(from)) {
-            let client = from.map(|from| first_untrusted(&head.headers, from, trusted));
+            let client = from.and_then(|from| first_untrusted(&head.headers, from, trusted));
             return ClientInfo { peer, trusted: true, client, scheme };
         }
         if head.headers.keys().any(is_forwarding_header) {
@@ -59,7 +59,7 @@ impl ClientInfo {
     /// The client address for logs. Includes the port if the client is the direct peer.
     pub(crate) fn client(&self) -> Option<String> {
         match (self.peer, self.client) {
-            (Some(peer), Some(client)) if peer.ip() == client => Some(peer.to_string()),
+            (Some(peer), client) if client.is_none_or(|client| peer.ip() == client) => Some(peer.to_string()),
             (_, client) => client.map(|client| client.to_string()),
         }
     }
@@ -71,8 +71,7 @@ impl ClientInfo {
 
     /// Whether the client used TLS, to this node or to a trusted proxy.
     pub(crate) fn is_secure(&self, headers: &HeaderMap) -> bool {
-        let sent = headers.get(PROTO).filter(|_| self.trusted);
-        sent.map_or(self.scheme == "https", |proto| proto.as_bytes().eq_ignore_ascii_case(b"https"))
+        is_forwarded_secure(headers).filter(|_| self.trusted).unwrap_or(self.scheme == "https")
     }
 
     /// Adds the forwarding headers to an upstream request, which may already have some from a trusted proxy or plugin.
@@ -119,29 +118,38 @@ fn is_forwarding_header(name: &HeaderName) -> bool {
     *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with("x-forwarded-")
 }
 
-/// The client of a request that another node relays, which has appended its own peer to `X-Forwarded-For`.
+/// Whether the first proxy received the request over TLS, if it says so. Traefik writes `wss` for a WebSocket.
+pub(crate) fn is_forwarded_secure(headers: &HeaderMap) -> Option<bool> {
+    let first = headers.get(PROTO)?.as_bytes().split(|byte| *byte == b',').next()?.trim_ascii();
+    Some(first.eq_ignore_ascii_case(b"https") || first.eq_ignore_ascii_case(b"wss"))
+}
+
+/// The client of a request that a node of release 0.3.0 or earlier relays, which has appended its own peer to `X-Forwarded-For`.
 pub(crate) fn relayed_client(headers: &HeaderMap, trusted: &TrustedProxies) -> Option<IpAddr> {
     let last =
         headers.get_all(FOR).into_iter().next_back()?.as_bytes().rsplit(|byte| *byte == b',').next()?;
-    Some(first_untrusted(headers, address(str::from_utf8(last).ok()?.trim())?, trusted))
+    first_untrusted(headers, address(last)?, trusted)
 }
 
-/// Walks `X-Forwarded-For` from right to left, up to the first untrusted address.
-fn first_untrusted(headers: &HeaderMap, peer: IpAddr, trusted: &TrustedProxies) -> IpAddr {
-    let lines = headers.get_all(FOR).into_iter().rev().filter_map(|line| line.to_str().ok());
+/// Walks `X-Forwarded-For` from right to left, up to the first untrusted address. If that one cannot be read, the client
+/// is unknown: the proxy that reported it must not take its place in IP rules.
+fn first_untrusted(headers: &HeaderMap, peer: IpAddr, trusted: &TrustedProxies) -> Option<IpAddr> {
+    let items =
+        headers.get_all(FOR).into_iter().rev().flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
     let mut client = peer;
-    for item in lines.flat_map(|line| line.rsplit(',')).take(MAX_HOPS) {
-        let Some(address) = address(item.trim()) else { break };
-        client = address;
-        if !trusted.contains(address) {
+    // Empty list elements do not count (RFC 9110, section 5.6.1.2).
+    for (hop, item) in items.filter(|item| !item.trim_ascii().is_empty()).enumerate() {
+        if !trusted.contains(client) {
             break;
         }
+        client = address(item).filter(|_| hop < MAX_HOPS)?;
     }
-    client
+    Some(client)
 }
 
 /// `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1` or `[2001:db8::1]:80`.
-fn address(item: &str) -> Option<IpAddr> {
+fn address(item: &[u8]) -> Option<IpAddr> {
+    let item = str::from_utf8(item).ok()?.trim();
     let with_port = || item.parse::<SocketAddr>().map(|address| address.ip());
     let in_brackets = || item.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
     let address = item.parse().or_else(|_| with_port()).ok().or_else(in_brackets)?;

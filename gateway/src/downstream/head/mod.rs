@@ -2,39 +2,5 @@
 
 pub(crate) mod connection;
 pub(crate) mod forwarded;
-#[path = "../../../../crates/policy/src/resolve/domains.rs"]
-pub(crate) mod host;
 pub(crate) mod origin;
 pub(crate) mod parse;
-
-use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, Request, Uri, request};
-use pingora_http::RequestHeader;
-
-use crate::error::Failure;
-
-/// Edits the header map in place. Pingora gives no mutable access to it, so the head is taken apart. That loses nothing,
-/// because our codecs build heads from the same parts. `insert_header` would copy and parse the name each time.
-pub(crate) fn edit_headers<T>(head: &mut RequestHeader, edit: impl FnOnce(&mut HeaderMap) -> T) -> T {
-    let (empty, ()) = Request::new(()).into_parts();
-    let mut parts = request::Parts::from(std::mem::replace(head, empty.into()));
-    let result = edit(&mut parts.headers);
-    *head = parts.into();
-    result
-}
-
-/// Removes every field whose name matches.
-pub(crate) fn remove_if(fields: &mut HeaderMap, predicate: impl Fn(&HeaderName) -> bool) {
-    let names: Vec<_> = fields.keys().filter(|name| predicate(name)).cloned().collect();
-    for name in names {
-        fields.remove(name);
-    }
-}
-
-/// Replaces the path and query.
-pub(crate) fn set_target(head: &mut RequestHeader, target: PathAndQuery) -> Result<(), Failure> {
-    let mut parts = head.uri.clone().into_parts();
-    parts.path_and_query = Some(target);
-    head.set_uri(Uri::from_parts(parts).map_err(|_| Failure::BadRequest)?);
-    Ok(())
-}

@@ -8,11 +8,9 @@ use piko_wire::headers::{self, TCP_UPGRADE_TOKEN};
 use piko_wire::{EndpointId, Protocol};
 use pingora_http::RequestHeader;
 
-use super::host;
-use super::host::Domains;
 use super::origin;
-use crate::error::Failure;
-use crate::route::RequestedName;
+use piko_policy::Failure;
+use piko_policy::{Selector, parse_name};
 
 /// The parts of a request head that affect routing and framing.
 #[derive(Debug, Default)]
@@ -87,17 +85,12 @@ impl ParsedHead {
         self.authority.as_ref().map(uri::Authority::as_str).or(self.empty_host.then_some(""))
     }
 
-    /// The requested endpoint: from the TCP path, else from `x-piko-endpoint`, else from the host.
-    pub(crate) fn requested_name(
-        &self,
-        head: &RequestHeader,
-        domains: &Domains,
-    ) -> Result<RequestedName<'_>, Failure> {
+    /// How the request selects its endpoint, unless its port has.
+    pub(crate) fn selector(&self, head: &RequestHeader) -> Selector<'_> {
         match &self.upgrade {
-            // RFC 9112, section 3.2.
-            _ if self.host().is_none() && head.version == Version::HTTP_11 => Err(Failure::InvalidHost),
-            Some(Upgrade::Tcp(endpoint, _)) => Ok(RequestedName::Exact(endpoint.clone())),
-            _ => host::find(&head.headers, self.host(), domains),
+            _ if self.host().is_none() && head.version == Version::HTTP_11 => Selector::MissingHost,
+            Some(Upgrade::Tcp(endpoint, _)) => Selector::Tcp(endpoint),
+            _ => Selector::Http,
         }
     }
 }
@@ -219,7 +212,7 @@ fn upgrade(
     } else {
         return Err(Failure::UpgradeRequired);
     };
-    let endpoint = host::name(endpoint.trim_end_matches('/'))?;
+    let endpoint = parse_name(endpoint.trim_end_matches('/'))?;
     Ok(Some(Upgrade::Tcp(endpoint, encoding)))
 }
 

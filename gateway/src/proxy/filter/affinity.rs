@@ -1,63 +1,25 @@
 //! Session affinity: `proxy.endpoints.NAME.affinity`. It derives the key that [`crate::route::affinity`] hashes.
 
 use http::{HeaderMap, HeaderValue, header};
-use pingora_http::ResponseHeader;
-use pingora_proxy::Session;
 
-use super::{Filter, Flow, Step};
-use crate::config::{Affinity, EndpointConfig, ProxyConfig};
+use crate::config::Affinity;
 use crate::proxy::context::RequestContext;
 use crate::route::affinity::Key;
 
-/// Keys a request by a header, a cookie or the client address.
-pub(crate) struct AffinityFilter(Affinity);
-
-/// The `Set-Cookie` value for a client that had no affinity cookie.
-#[derive(Clone)]
-struct NewCookie(HeaderValue);
-
-impl AffinityFilter {
-    pub(crate) fn new(config: &ProxyConfig, endpoint: &EndpointConfig) -> Option<AffinityFilter> {
-        // The name is only for error messages, and the configuration has been validated.
-        endpoint.affinity.as_ref()?.checked("", config.http.passes_underscores()).ok().map(AffinityFilter)
-    }
-}
-
-impl Filter for AffinityFilter {
-    fn proxy_upstream_filter<'a>(
-        &'a self,
-        session: &'a mut Session,
-        ctx: &'a mut RequestContext,
-    ) -> Step<'a, Flow> {
-        let headers = &session.req_header().headers;
-        ctx.affinity_key = match &self.0 {
-            Affinity::Header(name) => headers.get(name).map(|value| Key::of(value.as_bytes())),
-            Affinity::ClientIp => {
-                ctx.client_info.address().map(|address| Key::of(address.to_string().as_bytes()))
-            }
-            Affinity::Cookie(name) => Some(cookie(headers, name).map(Key::of).unwrap_or_else(|| {
-                // Random, so it reveals nothing about the agents.
-                let value = format!("{:032x}", rand::random::<u128>());
-                if let Some(cookie) = set_cookie(name, &value, ctx.client_info.is_secure(headers)) {
-                    ctx.extensions.insert(NewCookie(cookie));
-                }
-                Key::of(value.as_bytes())
-            })),
-        };
-        Step::Ready(Ok(Flow::Continue))
-    }
-
-    fn response_filter<'a>(
-        &'a self,
-        _: &'a Session,
-        response: &'a mut ResponseHeader,
-        ctx: &'a mut RequestContext,
-    ) -> Step<'a, ()> {
-        Step::Ready(match ctx.extensions.get() {
-            Some(NewCookie(cookie)) => response.append_header(header::SET_COOKIE, cookie.clone()).map(drop),
-            None => Ok(()),
-        })
-    }
+/// Keys a request by a header, a cookie or the client address. A client without the cookie gets one.
+pub(crate) fn assign(by: &Affinity, headers: &HeaderMap, ctx: &mut RequestContext) {
+    ctx.affinity_key = match by {
+        Affinity::Header(name) => headers.get(name).map(|value| Key::of(value.as_bytes())),
+        Affinity::ClientIp => {
+            ctx.client_info.address().map(|address| Key::of(address.to_string().as_bytes()))
+        }
+        Affinity::Cookie(name) => Some(cookie(headers, name).map(Key::of).unwrap_or_else(|| {
+            // Random, so it reveals nothing about the agents.
+            let value = format!("{:032x}", rand::random::<u128>());
+            ctx.affinity_cookie = set_cookie(name, &value, ctx.client_info.is_secure(headers));
+            Key::of(value.as_bytes())
+        })),
+    };
 }
 
 /// The first non-empty value of a cookie (RFC 6265, section 4.2.1), as most servers read it.

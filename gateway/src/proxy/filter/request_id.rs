@@ -6,65 +6,28 @@ use http::HeaderValue;
 use piko_wire::headers::REQUEST_ID;
 use pingora_error::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
-use pingora_proxy::Session;
 
-use super::{Filter, Step};
 use crate::config::RequestIds;
-use crate::downstream::head::edit_headers;
-use crate::error::Failure;
-use crate::proxy::context::RequestContext;
+use piko_policy::Failure;
+use piko_policy::head::edit_headers;
 
 /// Longest ID accepted from a client, in bytes. Common ones have 32 to 64, and each appears in every log line.
 const MAX_LENGTH: usize = 128;
 
-/// Gives every request one well-formed ID and echoes it in the response.
-pub(crate) struct RequestIdFilter {
-    /// A valid ID from the client is kept.
-    preserve: bool,
+/// Gives the request one well-formed ID.
+pub(crate) fn assign(policy: RequestIds, head: &mut RequestHeader) -> Result<()> {
+    if policy == RequestIds::Pass || policy == RequestIds::Take && has_valid_id(head) {
+        return Ok(());
+    }
+    let id = generate()?;
+    edit_headers(head, |headers| headers.insert(REQUEST_ID, id));
+    Ok(())
 }
 
-impl RequestIdFilter {
-    pub(crate) fn new(policy: RequestIds) -> Option<RequestIdFilter> {
-        (policy != RequestIds::Pass).then_some(RequestIdFilter { preserve: policy == RequestIds::Take })
-    }
-
-    fn assign(&self, head: &mut RequestHeader) -> Result<()> {
-        if self.preserve && has_valid_id(head) {
-            return Ok(());
-        }
-        let id = generate()?;
-        edit_headers(head, |headers| headers.insert(REQUEST_ID, id));
-        Ok(())
-    }
-}
-
-impl Filter for RequestIdFilter {
-    fn early_request_filter(&self, session: &mut Session) -> Result<()> {
-        self.assign(session.req_header_mut())
-    }
-
-    fn response_filter<'a>(
-        &'a self,
-        session: &'a Session,
-        response: &'a mut ResponseHeader,
-        _: &'a mut RequestContext,
-    ) -> Step<'a, ()> {
-        Step::Ready(echo(session.req_header(), response))
-    }
-
-    fn local_reply_filter(
-        &self,
-        session: &Session,
-        response: &mut ResponseHeader,
-        _: &RequestContext,
-    ) -> Result<()> {
-        echo(session.req_header(), response)
-    }
-}
-
-/// An ID that the service set itself is kept.
-fn echo(request: &RequestHeader, response: &mut ResponseHeader) -> Result<()> {
-    match request.headers.get(REQUEST_ID).filter(|_| !response.headers.contains_key(REQUEST_ID)) {
+/// Adds the ID to the response, unless the service has set one.
+pub(crate) fn echo(policy: RequestIds, request: &RequestHeader, response: &mut ResponseHeader) -> Result<()> {
+    let is_needed = policy != RequestIds::Pass && !response.headers.contains_key(REQUEST_ID);
+    match request.headers.get(REQUEST_ID).filter(|_| is_needed) {
         Some(id) => response.insert_header(REQUEST_ID, id.clone()),
         None => Ok(()),
     }
@@ -97,7 +60,7 @@ mod tests {
         for id in ids {
             head.append_header(REQUEST_ID, HeaderValue::from_bytes(id.as_bytes()).unwrap()).unwrap();
         }
-        RequestIdFilter::new(policy).iter().for_each(|filter| filter.assign(&mut head).unwrap());
+        assign(policy, &mut head).unwrap();
         let ids = head.headers.get_all(REQUEST_ID).into_iter();
         ids.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()).collect()
     }

@@ -5,35 +5,17 @@ use std::time::Duration;
 
 use pingora_error::Result;
 use pingora_http::ResponseHeader;
-use pingora_proxy::Session;
 
-use super::{Filter, Step};
 use crate::proxy::context::RequestContext;
 
 /// The header; `http` has no constant for it.
 const SERVER_TIMING: &str = "server-timing";
 
 /// Reports how the time to the response head was spent.
-pub(crate) struct ServerTimingFilter;
-
-impl Filter for ServerTimingFilter {
-    fn response_filter<'a>(
-        &'a self,
-        _: &'a Session,
-        response: &'a mut ResponseHeader,
-        ctx: &'a mut RequestContext,
-    ) -> Step<'a, ()> {
-        let upstream = ctx.attempt_started.map(|start| start.elapsed()).unwrap_or_default();
-        let total = ctx.first_byte.unwrap_or_default();
-        let timings = Timings {
-            total,
-            queued: ctx.queued,
-            retried: ctx.retried,
-            upstream,
-            attempts: ctx.attempts.count,
-        };
-        Step::Ready(append(response, timings))
-    }
+pub(crate) fn report(response: &mut ResponseHeader, ctx: &RequestContext) -> Result<()> {
+    let upstream = ctx.attempt_started.map(|start| start.elapsed()).unwrap_or_default();
+    let (total, attempts) = (ctx.first_byte.unwrap_or_default(), ctx.attempts.count);
+    append(response, Timings { total, queued: ctx.queued, retried: ctx.retried, upstream, attempts })
 }
 
 /// The breakdown of a request's latency.

@@ -13,14 +13,13 @@ use piko_tunnel::stream::classify::FailureClass;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::timeout::ResponseTimeout;
-use piko_wire::RouteKey;
 use pingora_http::ResponseHeader;
 use pingora_proxy::Session;
 use tokio::time::{sleep, timeout_at};
 
 use super::error::AttemptError;
 use crate::downstream::client::Client;
-use crate::error::Failure;
+use crate::proxy::admitted::Admitted;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::route::InFlight;
@@ -28,13 +27,14 @@ use crate::route::limiter::Permit;
 use crate::route::outlier::{Fault, Outcome};
 use crate::route::retry::FailurePoint;
 use crate::route::transport::{PendingResponse, ResponseHead, Transport};
+use piko_policy::Failure;
 
 pub(super) struct Attempt<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) session: &'a mut Session,
     pub(super) ctx: &'a mut Box<RequestContext>,
     pub(super) client: &'a Client,
-    pub(super) route: &'a RouteKey,
+    pub(super) admitted: &'a Admitted,
     pub(super) upstream: InFlight,
     pub(super) transport: Transport,
     pub(super) timeout: ResponseTimeout,
@@ -60,20 +60,16 @@ impl Attempt<'_> {
 
     /// Whether an untried, healthy upstream exists.
     pub(super) fn has_alternative(&self) -> bool {
-        let alternatives = self.gateway.router.alternatives(self.route, &self.ctx.attempts.excluded);
+        let alternatives =
+            self.gateway.router.alternatives(&self.admitted.route, &self.ctx.attempts.excluded);
         alternatives.local || alternatives.remote
     }
 
-    /// Readmits the relaying node if it has another agent, since it retries only streams without a body itself.
-    /// Returns whether that leaves an alternative.
+    /// Whether readmitting the relaying node leaves an alternative.
     pub(super) fn readmit_relay(&mut self, point: FailurePoint, has_body: bool) -> bool {
-        let has_other_agent = point == FailurePoint::NotReached
-            && (has_body || self.ctx.head.upgrade.is_some())
-            && self.gateway.router.remote_upstreams(self.route, &self.upstream) > 1;
-        if has_other_agent {
-            self.ctx.attempts.readmit_last();
-        }
-        has_other_agent && self.has_alternative()
+        let upstreams = self.gateway.router.remote_upstreams(&self.admitted.route, &self.upstream);
+        let has_body = has_body || self.ctx.head.upgrade.is_some();
+        self.ctx.attempts.readmit_relay(point, has_body, upstreams) && self.has_alternative()
     }
 
     /// A gRPC deadline does not count against the service: clients with short deadlines could get it ejected.
@@ -126,7 +122,7 @@ impl Attempt<'_> {
     /// A gRPC call or an event stream may wait days for its head. It releases its permits after the normal timeout, or a
     /// few thousand of them would starve other requests.
     async fn release_when_long_lived(&self) -> Infallible {
-        let normal = self.ctx.timeout;
+        let normal = self.admitted.timeout;
         if let Some(normal) = normal.filter(|_| !matches!(self.timeout, ResponseTimeout::Idle(_))) {
             sleep(normal).await;
             self.release_permits();
@@ -167,7 +163,7 @@ impl Attempt<'_> {
             (_, Outcome::Bad(_)) if self.probe_timeout.is_some() => {
                 Err(AttemptError::Declined(FailurePoint::ProbeFailed, response.into()))
             }
-            _ if self.ctx.fallbacks.is_some() && response.status().is_server_error() => {
+            _ if !self.admitted.fallbacks.destinations.is_empty() && response.status().is_server_error() => {
                 Err(AttemptError::Declined(FailurePoint::ResponseStarted, response.into()))
             }
             _ => Ok(response),

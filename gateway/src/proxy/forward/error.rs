@@ -1,12 +1,13 @@
 //! Errors of one attempt.
 
 use http::Response;
-use piko_tunnel::stream::receive::{ReceiveError, Receiver};
+use piko_tunnel::stream::receive::Receiver;
 use pingora_error::{Error, ErrorType};
 
-use crate::error::Failure;
+use super::response_body::BodyError;
 use crate::route::retry::{self, FailurePoint};
 use crate::route::transport::StreamError;
+use piko_policy::Failure;
 
 pub(super) enum AttemptError {
     /// The client disconnected, stalled or aborted its request.
@@ -35,8 +36,12 @@ impl AttemptError {
     }
 
     /// Reading the response body failed.
-    pub(super) fn body(error: &ReceiveError) -> AttemptError {
-        if error.is_stalled() { AttemptError::stalled() } else { AttemptError::fatal(Failure::Truncated) }
+    pub(super) fn body(error: &BodyError) -> AttemptError {
+        match error {
+            BodyError::Receive(error) if error.is_stalled() => AttemptError::stalled(),
+            BodyError::Receive(_) => AttemptError::fatal(Failure::Truncated),
+            BodyError::Filter(failure) => AttemptError::fatal(*failure),
+        }
     }
 
     /// The tunnel evicted the stream to free its buffer.

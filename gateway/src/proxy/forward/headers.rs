@@ -7,7 +7,7 @@ use piko_wire::{EndpointId, EndpointKey, headers};
 use pingora_http::RequestHeader;
 
 use crate::downstream::head::parse::{Framing, ParsedHead, TcpEncoding, Upgrade};
-use crate::error::Failure;
+use piko_policy::Failure;
 
 /// Builds the HTTP/2 request head (RFC 9113, section 8.3) in one pass over the client's headers.
 pub(crate) fn upstream_request(

@@ -1,50 +1,44 @@
-//! The checks before a request goes to one of this node's own agents. See [`crate::policy::last_hop`].
+//! The policy of the listener that a request goes to, on this node or on another.
 
-use http::HeaderMap;
+use http::{HeaderMap, header};
+use piko_policy::{Failure, ListenerGuard, Stop};
+use piko_wire::headers;
 
 use super::attempt::Attempt;
 use super::error::AttemptError;
-use crate::policy::auth::request::AuthRequest;
-use crate::policy::last_hop;
-use crate::policy::request::Stop;
-use crate::policy::rule::Decision;
 use crate::proxy::local_reply::LocalReply;
-use crate::route::listener_guard::ListenerGuard;
+use crate::route::Kind;
 
-/// Applies the listener's policy, and adds the user to the upstream request's `headers`. Returns `false` if the client
-/// has been sent a response instead.
+/// Applies the policy of a local listener, and adds the user to the upstream request's `headers`. Returns `false` if the
+/// client has been sent a response instead.
 pub(super) async fn admit(
     attempt: &mut Attempt<'_>,
     guard: &ListenerGuard,
     headers: &mut HeaderMap,
 ) -> Result<bool, AttemptError> {
-    let (ctx, head) = (&mut **attempt.ctx, attempt.session.req_header());
-    let request = AuthRequest {
-        head,
-        host: ctx.head.host().unwrap_or_default(),
-        is_secure: ctx.client_info.is_secure(&head.headers),
-        client: ctx.client_info.address(),
-        tls: None,
-    };
-    let mut denial =
-        match last_hop::check(guard, &attempt.gateway.policy_set, &request, ctx.head.protocol()).await {
-            Ok(None) => return Ok(true),
-            Ok(Some(identity)) => {
-                identity.write("login", headers);
-                ctx.state.get_or_insert_default().admit("login", identity);
-                return Ok(true);
-            }
-            Err(denial) => denial,
-        };
-    let state = ctx.state.get_or_insert_default();
-    state.rule = Some(("listener".into(), Decision::Denied));
-    state.response_headers.append(&mut denial.response_headers);
-    match denial.into_stop() {
-        Stop::Fail(failure) => Err(AttemptError::fatal(failure)),
-        Stop::Respond(response) => {
+    let (ctx, policies) = (&mut **attempt.ctx, &attempt.gateway.snapshot.policies);
+    let host = ctx.head.host().unwrap_or_default();
+    let decision = guard.check(policies, &attempt.admitted.as_sent, host, ctx.head.protocol()).await;
+    match decision.apply(headers, ctx.policy.get_or_insert_default()) {
+        Ok(()) => Ok(true),
+        Err(Stop::Fail(failure)) => Err(AttemptError::fatal(failure)),
+        Err(Stop::Respond(response)) => {
             let reply = LocalReply::framed(*response).map_err(AttemptError::filter)?;
             attempt.gateway.reply(attempt.session, ctx, reply).await.map_err(AttemptError::Client)?;
             Ok(false)
         }
     }
+}
+
+/// Turns another node's denial into this node's own, so that the client gets the same response through either.
+pub(super) fn check_response(attempt: &mut Attempt<'_>, response: &HeaderMap) -> Result<(), AttemptError> {
+    let Kind::Node { .. } = attempt.upstream.target().kind() else { return Ok(()) };
+    let failure = response.get(headers::ERROR).and_then(|code| Failure::of_code(code.to_str().ok()?));
+    let Some(failure) = failure.filter(|failure| ListenerGuard::FAILURES.contains(failure)) else {
+        return Ok(());
+    };
+    let cookies =
+        response.get_all(header::SET_COOKIE).iter().map(|cookie| (header::SET_COOKIE, cookie.clone()));
+    attempt.ctx.policy.get_or_insert_default().deny_by_listener(cookies);
+    Err(AttemptError::fatal(failure))
 }

@@ -16,17 +16,15 @@ mod ws_frames;
 
 use piko_telemetry::traces::Recording;
 use piko_tunnel::stream::timeout;
-use piko_wire::RouteKey;
 use piko_wire::framing::Framing;
 use pingora_error::{Error, Result};
-use pingora_proxy::{ProxyHttp as _, Session};
+use pingora_proxy::Session;
 
+use super::admitted::{Admitted, Fallbacks};
 use super::context::RequestContext;
 use super::gateway::Gateway;
 use super::trace;
 use crate::downstream::client::Client;
-use crate::downstream::head::edit_headers;
-use crate::error::Failure;
 use crate::metrics::ShedReason;
 use crate::route::InFlight;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
@@ -34,8 +32,10 @@ use crate::route::retry::{self, FailurePoint, RetryFacts, may_retry};
 use crate::route::transport::{RequestSender, StreamError, Transport};
 use attempt::Attempt;
 use error::AttemptError;
+use piko_policy::Failure;
+use piko_policy::head::edit_headers;
 use request_body::RequestBody;
-pub(super) use select::select_upstream;
+use select::{acquire_permit, select_upstream};
 
 /// A client request in the retry loop.
 struct Forward<'a> {
@@ -43,7 +43,7 @@ struct Forward<'a> {
     session: &'a mut Session,
     ctx: &'a mut Box<RequestContext>,
     client: Client,
-    route: RouteKey,
+    admitted: &'a mut Admitted,
     body: RequestBody,
     idempotent: bool,
     /// Another node refused an attempt because its tunnels are full.
@@ -57,12 +57,13 @@ pub(super) async fn forward(
     gateway: &Gateway,
     session: &mut Session,
     ctx: &mut Box<RequestContext>,
+    admitted: &mut Admitted,
 ) -> Result<()> {
+    acquire_permit(gateway, ctx, admitted).await.map_err(Failure::into_error)?;
     let mut request = Forward {
         gateway,
         client: Client::of(&session.downstream_session)?,
-        route: ctx.route.clone().ok_or_else(|| Failure::Internal.into_error())?,
-        body: match ctx.request_body.take() {
+        body: match admitted.body.take() {
             Some(buffer) => RequestBody::buffered(*buffer),
             None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
         },
@@ -71,10 +72,8 @@ pub(super) async fn forward(
         saw_overload: false,
         session,
         ctx,
+        admitted,
     };
-    if let Some(state) = &request.ctx.state {
-        request.body.limit(state).map_err(Failure::into_error)?;
-    }
     while let Err(error) = dispatch(&mut request).await {
         if request.fall_back(&error) {
             continue;
@@ -109,11 +108,10 @@ impl Dispatch for Forward<'_> {
 
     async fn select(&mut self) -> Result<InFlight> {
         self.ctx.repeatable = self.idempotent && self.body.is_empty();
-        if let Err(error) = self.gateway.upstream_peer(self.session, self.ctx).await {
-            let overloaded = self.saw_overload && Failure::of(&error) == Failure::Unreachable;
-            return Err(if overloaded { Failure::TunnelOverloaded.into_error() } else { error });
-        }
-        self.ctx.upstream.take().ok_or_else(|| Failure::Internal.into_error())
+        select_upstream(self.gateway, self.ctx, &self.admitted.route).await.map_err(|failure| match failure {
+            Failure::Unreachable if self.saw_overload => Failure::TunnelOverloaded.into_error(),
+            failure => failure.into_error(),
+        })
     }
 
     async fn attempt(
@@ -152,23 +150,25 @@ impl Forward<'_> {
     fn fall_back(&mut self, error: &Error) -> bool {
         let failure = Failure::of(error);
         let is_upstream_failure = failure.reply().status.is_server_error() && failure != Failure::Draining;
-        let is_safe = may_fall_back(self.ctx, &self.body, self.idempotent || !self.maybe_processed);
+        let is_safe = may_fall_back(
+            &self.admitted.fallbacks,
+            self.ctx,
+            &self.body,
+            self.idempotent || !self.maybe_processed,
+        );
         if !is_upstream_failure || !is_safe {
             return false;
         }
         let ctx = &mut **self.ctx;
-        let Some(next) = ctx.fallbacks.as_mut().and_then(|fallbacks| fallbacks.destinations.pop_front())
-        else {
-            return false;
-        };
-        if let Some(state) = &mut ctx.state {
+        let Some(next) = self.admitted.fallbacks.destinations.pop_front() else { return false };
+        if let Some(state) = &mut ctx.policy {
             edit_headers(self.session.req_header_mut(), |headers| state.enter_fallback(headers));
-            if self.body.limit(state).is_err() {
+            if !state.allows_length(self.body.bytes_read()) {
                 return false;
             }
         }
-        self.route.endpoint = next.listener();
-        (ctx.route, ctx.endpoint) = (Some(self.route.clone()), Some(next.endpoint));
+        self.admitted.route.endpoint = next.listener();
+        (ctx.listener, ctx.endpoint) = (Some(next.listener()), Some(next.endpoint));
         (ctx.attempts, ctx.endpoint_metrics, ctx.gone) = (Attempts::default(), None, None);
         true
     }
@@ -181,20 +181,20 @@ impl Forward<'_> {
         sender: Result<RequestSender, StreamError>,
         span: Option<&Recording>,
     ) -> Result<(), AttemptError> {
-        let Forward { gateway, client, route, body, idempotent, .. } = self;
+        let Forward { gateway, client, admitted, body, idempotent, .. } = self;
         if std::mem::take(&mut self.ctx.expects_continue) {
             Box::pin(client.send_continue(gateway.keep_alive, gateway.timeouts.write))
                 .await
                 .map_err(AttemptError::Client)?;
         }
-        let timeout = timeout::with(&self.session.req_header().headers, self.ctx.timeout);
+        let timeout = timeout::with(&self.session.req_header().headers, admitted.timeout);
         let (session, ctx) = (&mut *self.session, &mut *self.ctx);
         let mut attempt = Attempt {
             gateway,
             session,
             ctx,
             client,
-            route,
+            admitted,
             upstream,
             transport,
             timeout,
@@ -212,7 +212,12 @@ impl Forward<'_> {
             attempts: attempt.ctx.attempts.count,
         };
         let falls_back = declined.status().is_server_error()
-            && may_fall_back(attempt.ctx, body, *idempotent || point.is_unprocessed());
+            && may_fall_back(
+                &attempt.admitted.fallbacks,
+                attempt.ctx,
+                body,
+                *idempotent || point.is_unprocessed(),
+            );
         let retries = may_retry(point, facts)
             && (attempt.has_alternative() || attempt.readmit_relay(point, !body.is_empty()));
         if falls_back || retries {
@@ -223,11 +228,9 @@ impl Forward<'_> {
 }
 
 /// `harmless` means that sending the request again cannot duplicate its effects.
-fn may_fall_back(ctx: &RequestContext, body: &RequestBody, harmless: bool) -> bool {
-    ctx.fallbacks.as_ref().is_some_and(|fallbacks| {
-        !fallbacks.destinations.is_empty()
-            && (harmless || fallbacks.any_method)
-            && body.is_replayable()
-            && ctx.first_byte.is_none()
-    })
+fn may_fall_back(fallbacks: &Fallbacks, ctx: &RequestContext, body: &RequestBody, harmless: bool) -> bool {
+    !fallbacks.destinations.is_empty()
+        && (harmless || fallbacks.any_method)
+        && body.is_replayable()
+        && ctx.first_byte.is_none()
 }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
 use piko_tunnel::stream::progress::Progress;
-use piko_tunnel::stream::send::{SendError, Sender};
+use piko_tunnel::stream::send::Sender;
 use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
 use piko_wire::headers;
 use tokio::task::yield_now;
@@ -15,14 +15,12 @@ use super::error::AttemptError;
 use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
-use crate::error::Failure;
-use crate::policy::auth::request::remove_identity;
-use crate::policy::limit::bandwidth::Throttle;
-use crate::policy::limit::pacer::Pacer;
-use crate::policy::state::PolicyState;
 use crate::proxy::body_buffer::BodyBuffer;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
+use piko_policy::BodyFilters;
+use piko_policy::Failure;
+use piko_policy::remove_identity;
 
 /// A request body and its replay buffer.
 pub(crate) struct RequestBody {
@@ -33,9 +31,8 @@ pub(crate) struct RequestBody {
     overflowed: bool,
     /// Set once the body has been read completely, with its trailers if any.
     ended: Option<Option<HeaderMap>>,
-    /// The endpoint's `max_body`.
-    max_bytes: u64,
-    pacer: Option<Box<Pacer>>,
+    /// The chain of the current attempt.
+    filters: Option<BodyFilters>,
 }
 
 impl RequestBody {
@@ -46,8 +43,7 @@ impl RequestBody {
             buffered_bytes: 0,
             overflowed: false,
             ended: empty.then_some(None),
-            max_bytes: u64::MAX,
-            pacer: None,
+            filters: None,
         }
     }
 
@@ -59,15 +55,12 @@ impl RequestBody {
         RequestBody { buffered, buffered_bytes, ended, ..RequestBody::new(false) }
     }
 
-    /// Applies the size and bandwidth limits of the endpoint's policy.
-    pub(crate) fn limit(&mut self, state: &PolicyState) -> Result<(), Failure> {
-        self.max_bytes = state.max_body().map_or(u64::MAX, |(_, max)| *max);
-        self.pacer = Pacer::new(&state.throttles, Throttle::upload);
-        self.check_size()
+    pub(crate) fn set_filters(&mut self, filters: Option<BodyFilters>) {
+        self.filters = filters;
     }
 
-    fn check_size(&self) -> Result<(), Failure> {
-        if self.buffered_bytes as u64 > self.max_bytes { Err(Failure::BodyTooLarge) } else { Ok(()) }
+    pub(crate) fn bytes_read(&self) -> u64 {
+        self.buffered_bytes as u64
     }
 
     /// Whether there is nothing to send after the request head.
@@ -153,10 +146,8 @@ impl RequestBody {
         progress: &Progress,
         idle_timeout: Option<Duration>,
     ) -> Result<(), AttemptError> {
-        // An earlier attempt may have buffered more of the body while discarding it.
-        self.check_size().map_err(AttemptError::fatal)?;
         for chunk in self.buffered.clone() {
-            if send_paced(&mut self.pacer, stream, progress, chunk, false).await.is_err() {
+            if !send_filtered(&mut self.filters, stream, progress, chunk, false).await? {
                 return Ok(());
             }
         }
@@ -168,12 +159,11 @@ impl RequestBody {
             let data = self.coalesce(client, data)?;
             let joined = small && data.len() >= SMALL_CHUNK;
             self.buffer(&data);
-            self.check_size().map_err(AttemptError::fatal)?;
             let end = self.ended.is_none() && client.body_ended();
             if end {
                 self.ended = Some(None);
             }
-            if send_paced(&mut self.pacer, stream, progress, data, end).await.is_err() {
+            if !send_filtered(&mut self.filters, stream, progress, data, end).await? {
                 return Ok(());
             }
             progress.touch();
@@ -252,24 +242,26 @@ impl RequestBody {
     }
 }
 
-/// Sends a chunk within the bandwidth limits, if there are any.
-pub(super) async fn send_paced(
-    pacer: &mut Option<Box<Pacer>>,
+/// Sends a chunk through the body's filters, if it has any. Returns `false` if the upstream has stopped reading.
+pub(super) async fn send_filtered(
+    filters: &mut Option<BodyFilters>,
     stream: &mut Sender,
     progress: &Progress,
     data: Bytes,
     end: bool,
-) -> Result<(), SendError> {
-    let Some(pacer) = pacer else { return stream.data(data, end).await };
-    pacer.push(data);
-    // Boxed so that its timer does not inflate every request's future.
+) -> Result<bool, AttemptError> {
+    let Some(filters) = filters else { return Ok(stream.data(data, end).await.is_ok()) };
+    filters.push(data).map_err(AttemptError::fatal)?;
+    // Boxed so that it does not inflate every request's future.
     Box::pin(async {
         loop {
-            let part = pacer.next().await;
-            stream.data(part, end && pacer.is_empty()).await?;
+            let part = filters.next().await.map_err(AttemptError::fatal)?;
+            if stream.data(part, end && filters.is_empty()).await.is_err() {
+                return Ok(false);
+            }
             progress.touch();
-            if pacer.is_empty() {
-                return Ok(());
+            if filters.is_empty() {
+                return Ok(true);
             }
         }
     })

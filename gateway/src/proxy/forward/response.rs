@@ -9,12 +9,13 @@ use pingora_proxy::ProxyHttp as _;
 use super::attempt::Attempt;
 use super::error::AttemptError;
 use super::headers::downstream_response;
+use super::last_hop;
 use super::response_body::{Next, ResponseBody};
-use crate::error::Failure;
+use crate::downstream::pages::Page;
 use crate::proxy::body_buffer::BodyBuffer;
 use crate::proxy::context::HeldResponse;
-use crate::proxy::local_reply::pages::Page;
 use crate::route::Kind;
+use piko_policy::{Body, Failure};
 
 /// Sends the head and the body. If the body is truncated, the client still gets everything before the error.
 pub(super) async fn relay(
@@ -22,14 +23,16 @@ pub(super) async fn relay(
     response: Response<Receiver>,
 ) -> Result<(), AttemptError> {
     let (head, body) = response.into_parts();
-    let body = ResponseBody::new(body).paced(attempt.ctx.throttles());
+    last_hop::check_response(attempt, &head.headers)?;
+    let body = ResponseBody::new(body, attempt.ctx.body_filters(Body::Response));
     let ended = body.is_ended();
     if grpc::may_stay_open(&head.headers) {
         attempt.release_permits();
     }
     note_remote_agent(attempt, &head.headers);
     let mut head = ResponseHeader::from(downstream_response(head).map_err(AttemptError::fatal)?);
-    if let Some(page) = attempt.gateway.pages.of_agent(&head, &attempt.session.req_header().headers) {
+    if let Some(page) = attempt.gateway.snapshot.pages.of_agent(&head, &attempt.session.req_header().headers)
+    {
         return Box::pin(send_error_page(attempt, page, head)).await;
     }
     if attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_response()) {

@@ -6,9 +6,8 @@ use http::HeaderMap;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver, StallWatch};
 use piko_wire::headers;
 
-use crate::policy::limit::bandwidth::Throttle;
-use crate::policy::limit::pacer::Pacer;
 use crate::route::transport::is_graceful_end;
+use piko_policy::{BodyFilters, Failure};
 
 /// Chunks below this many bytes are coalesced with others that are ready.
 pub(crate) const SMALL_CHUNK: usize = 1 << 10;
@@ -21,7 +20,7 @@ pub(crate) struct ResponseBody {
     body: Receiver,
     /// An error to report after the data that preceded it.
     error: Option<ReceiveError>,
-    pacer: Option<Box<Pacer>>,
+    filters: Option<BodyFilters>,
 }
 
 /// The next item of a response body.
@@ -32,18 +31,20 @@ pub(crate) enum Next {
     End(Option<HeaderMap>),
 }
 
-impl ResponseBody {
-    pub(crate) fn new(stream: Receiver) -> ResponseBody {
-        ResponseBody { body: stream, error: None, pacer: None }
-    }
+/// Why a response body ended early.
+#[derive(Debug)]
+pub(crate) enum BodyError {
+    Receive(ReceiveError),
+    Filter(Failure),
+}
 
-    /// Limits the body to the endpoint's bandwidth.
-    pub(crate) fn paced(self, throttles: &[Throttle]) -> ResponseBody {
-        let pacer = Pacer::new(throttles, Throttle::download);
-        if pacer.is_some() {
-            self.extend_timeout();
+impl ResponseBody {
+    pub(crate) fn new(stream: Receiver, filters: Option<BodyFilters>) -> ResponseBody {
+        // A filter may pause the reader.
+        if filters.is_some() {
+            stream.extend_timeout();
         }
-        ResponseBody { pacer, ..self }
+        ResponseBody { body: stream, error: None, filters }
     }
 
     /// Marks this as a byte stream, whose reader may pause for longer. See [`Receiver::extend_timeout`].
@@ -60,23 +61,28 @@ impl ResponseBody {
     pub(crate) fn is_ended(&self) -> bool {
         self.error.is_none()
             && self.body.is_end_stream()
-            && self.pacer.as_ref().is_none_or(|pacer| pacer.is_empty())
+            && self.filters.as_ref().is_none_or(BodyFilters::is_empty)
     }
 
     /// Reads the next item. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<Next, ReceiveError> {
-        if self.pacer.is_some() { Box::pin(self.next_paced()).await } else { self.read().await }
+    pub(crate) async fn next(&mut self) -> Result<Next, BodyError> {
+        match self.filters {
+            Some(_) => Box::pin(self.next_filtered()).await,
+            None => self.read().await.map_err(BodyError::Receive),
+        }
     }
 
-    async fn next_paced(&mut self) -> Result<Next, ReceiveError> {
-        if self.pacer.as_ref().is_some_and(|pacer| pacer.is_empty()) {
-            match (self.read().await?, &mut self.pacer) {
-                (Next::Data(data, _), Some(pacer)) => pacer.push(data),
+    async fn next_filtered(&mut self) -> Result<Next, BodyError> {
+        if self.filters.as_ref().is_none_or(BodyFilters::is_empty) {
+            match (self.read().await.map_err(BodyError::Receive)?, &mut self.filters) {
+                (Next::Data(data, _), Some(filters)) => filters.push(data).map_err(BodyError::Filter)?,
                 (end, _) => return Ok(end),
             }
         }
-        let Some(pacer) = &mut self.pacer else { return self.read().await };
-        let part = pacer.next().await;
+        let part = match &mut self.filters {
+            Some(filters) => filters.next().await.map_err(BodyError::Filter)?,
+            None => Bytes::new(),
+        };
         Ok(Next::Data(part, self.is_ended()))
     }
 
@@ -91,16 +97,16 @@ impl ResponseBody {
     }
 
     /// Returns the next data chunk or error if it is ready.
-    pub(crate) fn next_now(&mut self) -> Option<Result<Next, ReceiveError>> {
-        if self.pacer.is_some() {
+    pub(crate) fn next_now(&mut self) -> Option<Result<Next, BodyError>> {
+        if self.filters.is_some() {
             return None;
         }
         if let Some(error) = self.error.take() {
-            return Some(Err(error));
+            return Some(Err(BodyError::Receive(error)));
         }
         match self.data_now()? {
             Some(Ok(data)) => Some(Ok(self.finish_chunk(data))),
-            Some(Err(error)) => Some(Err(error)),
+            Some(Err(error)) => Some(Err(BodyError::Receive(error))),
             None => None,
         }
     }
@@ -188,7 +194,7 @@ mod tests {
         let request = Request::get("http://x/").body(()).unwrap();
         let (head, _) = opener.ready().await.unwrap().send_request(request, true).unwrap();
         let body = body.await.unwrap();
-        let download = ResponseBody::new(opener.windows().receive(head.await.unwrap().into_body()));
+        let download = ResponseBody::new(opener.windows().receive(head.await.unwrap().into_body()), None);
         (body, download, [agent, node])
     }
 
@@ -199,7 +205,7 @@ mod tests {
         }
     }
 
-    fn data(next: Result<Next, ReceiveError>) -> (Bytes, bool) {
+    fn data(next: Result<Next, BodyError>) -> (Bytes, bool) {
         match next.unwrap() {
             Next::Data(data, end) => (data, end),
             Next::End(_) => panic!("unexpected end of body"),

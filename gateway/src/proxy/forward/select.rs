@@ -1,18 +1,38 @@
-//! Upstream selection for one attempt of a client request, with its timing and metrics.
+//! The waits of a client request for a permit and for an upstream, with their timing and metrics.
 
 use std::time::Instant;
 
-use crate::error::Failure;
+use crate::proxy::admitted::Admitted;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::route::{Criteria, InFlight, Kind};
+use piko_policy::Failure;
+use piko_wire::RouteKey;
 
-/// Selects an upstream that has not failed this request, waiting briefly for one that is reconnecting.
-pub(crate) async fn select_upstream(
+/// Holds a request until the concurrency limits have room for it, or sheds it.
+pub(super) async fn acquire_permit(
     gateway: &Gateway,
     ctx: &mut RequestContext,
+    admitted: &Admitted,
+) -> Result<(), Failure> {
+    let (limiter, listener) = (&gateway.snapshot.limiter, &admitted.route.endpoint);
+    // Fast path without clock reads: a permit is usually free.
+    ctx.permit = limiter.try_acquire(listener, admitted.in_flight);
+    if ctx.permit.is_none() {
+        let start = Instant::now();
+        let permit = Box::pin(limiter.acquire(listener, admitted.in_flight)).await;
+        ctx.queued += start.elapsed();
+        ctx.permit = Some(permit?);
+    }
+    Ok(())
+}
+
+/// Selects an upstream that has not failed this request, waiting briefly for one that is reconnecting.
+pub(super) async fn select_upstream(
+    gateway: &Gateway,
+    ctx: &mut RequestContext,
+    route: &RouteKey,
 ) -> Result<InFlight, Failure> {
-    let route = ctx.route.as_ref().ok_or(Failure::Internal)?;
     let start = Instant::now();
     if let Some(previous) = ctx.attempt_started {
         ctx.retried += start - previous;

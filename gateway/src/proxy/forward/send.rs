@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request};
+use http::{HeaderValue, Request, request};
 use piko_telemetry::traces::{Recording, TRACEPARENT};
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
@@ -16,10 +16,10 @@ use super::error::AttemptError;
 use super::headers::upstream_request;
 use super::request_body::RequestBody;
 use super::{last_hop, response, upgrade};
-use crate::error::Failure;
 use crate::route::Kind;
 use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
 use crate::route::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
+use piko_policy::{Body, Failure};
 
 pub(super) async fn run(
     attempt: &mut Attempt<'_>,
@@ -29,17 +29,19 @@ pub(super) async fn run(
 ) -> Result<(), AttemptError> {
     let sender =
         sender.map_err(|_| AttemptError::Upstream(FailurePoint::NothingSent, Failure::Unreachable))?;
-    let head = upstream_request(attempt.session.req_header(), &attempt.ctx.head, &attempt.route.endpoint);
+    let head =
+        upstream_request(attempt.session.req_header(), &attempt.ctx.head, &attempt.admitted.route.endpoint);
     let mut head = RequestHeader::from(head.map_err(AttemptError::fatal)?);
     let filtered = attempt.gateway.upstream_request_filter(attempt.session, &mut head, attempt.ctx).await;
     filtered.map_err(AttemptError::filter)?;
-    let mut request = Request::from_parts(head.into(), ());
+    let mut head = request::Parts::from(head);
     if let Some(guard) = attempt.upstream.policy().cloned()
-        && !Box::pin(last_hop::admit(attempt, &guard, request.headers_mut())).await?
+        && !Box::pin(last_hop::admit(attempt, &guard, &mut head.headers)).await?
     {
         return Ok(());
     }
-    add_hop_headers(attempt, request.headers_mut(), span).map_err(AttemptError::fatal)?;
+    add_hop_headers(attempt, &mut head, span).map_err(AttemptError::fatal)?;
+    let request = Request::from_parts(head, ());
     if attempt.ctx.head.upgrade.is_some() {
         return Box::pin(send_upgrade(attempt, sender, request, body)).await;
     }
@@ -51,13 +53,18 @@ pub(super) async fn run(
 /// Adds the headers that address the next node or the agent.
 fn add_hop_headers(
     attempt: &Attempt<'_>,
-    map: &mut HeaderMap,
+    head: &mut request::Parts,
     span: Option<&Recording>,
 ) -> Result<(), Failure> {
+    let is_relayed = matches!(attempt.upstream.target().kind(), Kind::Node { .. });
+    if is_relayed {
+        attempt.admitted.as_sent.write(head);
+    }
+    let map = &mut head.headers;
     if let Some(id) = attempt.ctx.ntlm_connection() {
         map.insert(headers::CLIENT, id.clone());
     }
-    if let Kind::Node { .. } = attempt.upstream.target().kind() {
+    if is_relayed {
         if let Some(key) = attempt.ctx.hash_key() {
             map.insert(headers::AFFINITY, key.write());
         }
@@ -66,7 +73,7 @@ fn add_hop_headers(
         if count > 1 && (count >= MAX_ATTEMPTS || !attempt.has_alternative()) {
             map.insert(headers::FINAL_ATTEMPT, HeaderValue::from_static("1"));
         }
-    } else if attempt.gateway.policy_set.logins.is_some() {
+    } else if attempt.gateway.snapshot.policies.has_logins() {
         // Only now, because another node may need the session for a listener's policy.
         piko_login::strip_cookies(map);
     }
@@ -88,6 +95,9 @@ async fn send_upgrade(
 ) -> Result<(), AttemptError> {
     let body = body.read_to_end(attempt.client, attempt.gateway.timeouts.request_body).await?;
     let length = body.iter().map(Bytes::len).sum::<usize>();
+    if attempt.ctx.policy.as_ref().is_some_and(|state| !state.allows_length(length as u64)) {
+        return Err(AttemptError::fatal(Failure::BodyTooLarge));
+    }
     if length > 0 {
         request.headers_mut().insert(headers::UPGRADE_BODY, HeaderValue::from(length));
     }
@@ -106,6 +116,8 @@ async fn exchange(
     let progress = Progress::default();
     let result = {
         let read_timeout = attempt.gateway.timeouts.request_body;
+        // Each attempt sends the body from its start.
+        body.set_filters(if end_stream { None } else { attempt.ctx.body_filters(Body::Request) });
         let upload = pin!(body.send(attempt.client, &mut stream, &progress, read_timeout, end_stream));
         let download = pin!(async {
             let response = attempt.response_head(response, &progress).await?;

@@ -17,18 +17,16 @@ use tokio::time::sleep;
 use super::attempt::Attempt;
 use super::error::AttemptError;
 use super::headers::switching_protocols;
-use super::request_body::send_paced;
+use super::request_body::send_filtered;
 use super::response::{filter_head, note_remote_agent};
 use super::response_body::{Next, ResponseBody};
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::downstream::head::parse::{TcpEncoding, Upgrade};
-use crate::error::Failure;
-use crate::policy::limit::bandwidth::Throttle;
-use crate::policy::limit::pacer::Pacer;
 use crate::route::retry::FailurePoint;
 use crate::route::transport::PendingResponse;
+use piko_policy::{Body, Failure};
 
 /// Idle timeout of a half-closed WebSocket, enough for the closing handshake (RFC 6455, section 7).
 const LINGER: Duration = Duration::from_secs(10);
@@ -82,7 +80,7 @@ pub(crate) async fn run(
     let client = attempt.client;
     client.queue_head(head, false).map_err(AttemptError::Client)?;
     client.flush(attempt.gateway.timeouts.write).await.map_err(AttemptError::Client)?;
-    splice(attempt, upgrade, stream, ResponseBody::new(body).paced(attempt.ctx.throttles())).await
+    splice(attempt, upgrade, stream, ResponseBody::new(body, attempt.ctx.body_filters(Body::Response))).await
 }
 
 /// The protocol that the upstream accepted, and `Sec-WebSocket-Accept` if this node computes it.
@@ -120,12 +118,12 @@ async fn splice(
     let client = attempt.client;
     let activity = Progress::default();
     let up = async {
-        let mut pacer = Pacer::new(attempt.ctx.throttles(), Throttle::upload);
+        let mut filters = attempt.ctx.body_filters(Body::Upgraded);
         loop {
             match client.read(None).await.map_err(AttemptError::Client)? {
                 BodyChunk::Data(data) => {
                     activity.touch();
-                    if send_paced(&mut pacer, &mut stream, &activity, data, false).await.is_err() {
+                    if !send_filtered(&mut filters, &mut stream, &activity, data, false).await? {
                         // The download direction reports how the upstream ended.
                         return Ok(());
                     }

@@ -39,6 +39,8 @@ pub(crate) struct Reservations {
 #[derive(Default)]
 struct State {
     configured: ReservationTable,
+    /// The table as requests see it. Each configuration has its own, so that the two change together.
+    live: Arc<ArcSwap<ReservationTable>>,
     local: BTreeMap<(EndpointKey, Resource), Local>,
     /// Identifies the contents of `local`. Random, so that it also differs after a restart; 0 before the first claim.
     version: u64,
@@ -76,7 +78,11 @@ impl Reservations {
         let configured = ReservationTable::configured(proxy);
         let table = Arc::new(configured.clone());
         Arc::new(Reservations {
-            state: Mutex::new(State { configured, ..State::default() }),
+            state: Mutex::new(State {
+                configured,
+                live: Arc::new(ArcSwap::new(table.clone())),
+                ..State::default()
+            }),
             table: ArcSwap::new(table.clone()),
             updates: watch::Sender::new(table),
             probe: OnceLock::new(),
@@ -86,6 +92,11 @@ impl Reservations {
 
     pub(crate) fn table(&self) -> Guard<Arc<ReservationTable>> {
         self.table.load()
+    }
+
+    /// The table for the snapshot of the current configuration. It follows the agents' claims until the next reload.
+    pub(crate) fn live(&self) -> Arc<ArcSwap<ReservationTable>> {
+        self.state.lock().live.clone()
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<ReservationTable>> {
@@ -101,7 +112,7 @@ impl Reservations {
     pub(crate) fn reload(&self, proxy: &ProxyConfig) {
         let configured = ReservationTable::configured(proxy);
         let mut state = self.state.lock();
-        state.configured = configured;
+        (state.configured, state.live) = (configured, Arc::default());
         self.rebuild(&mut state);
     }
 
@@ -141,7 +152,7 @@ impl Reservations {
             state.local.insert(key, Local { claim, listeners, released: None, lost: false });
         }
         if let Some(table) = updated {
-            self.publish(table);
+            self.publish(&state, table);
         }
         self.announce(&mut state);
         Ok(Lease { claims: self.clone(), endpoint: endpoint.clone(), resources, port })
@@ -227,11 +238,12 @@ impl Reservations {
             local.lost = lost;
         }
         state.stale = false;
-        self.publish(table);
+        self.publish(state, table);
     }
 
-    fn publish(&self, table: ReservationTable) {
+    fn publish(&self, state: &State, table: ReservationTable) {
         let table = Arc::new(table);
+        state.live.store(table.clone());
         self.table.store(table.clone());
         self.updates.send_replace(table);
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use piko_policy::CustomDomains;
 use piko_wire::{EndpointKey, TenantId};
 
 use super::claim::{Claim, PublicPort, Record, ReservationState, Resource};
@@ -39,6 +40,16 @@ pub(crate) struct ReservationTable {
     /// The entries that come from agents. All others are configured.
     agents: HashMap<Resource, Claim>,
     has_tls_hosts: bool,
+}
+
+impl CustomDomains for ReservationTable {
+    fn endpoint(&self, host: &str) -> Option<&EndpointKey> {
+        self.host(host).map(|owner| &owner.endpoint)
+    }
+
+    fn tls_endpoint(&self, name: &str) -> Option<&EndpointKey> {
+        ReservationTable::tls_endpoint(self, name).map(|(endpoint, _)| endpoint)
+    }
 }
 
 impl ReservationTable {
@@ -138,6 +149,11 @@ impl ReservationTable {
 
     pub(crate) fn ports(&self) -> impl Iterator<Item = (PublicPort, &EndpointKey)> {
         self.ports.iter().map(|(port, endpoint)| (*port, endpoint))
+    }
+
+    /// The endpoint that a port is open for.
+    pub(crate) fn port(&self, port: PublicPort) -> Option<&EndpointKey> {
+        self.ports.get(&port)
     }
 
     /// Whether the port is kept for a listener that has disconnected.

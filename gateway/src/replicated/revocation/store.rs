@@ -83,6 +83,19 @@ impl Revocations {
         }
     }
 
+    /// Runs `work` unless the token is revoked first.
+    pub(crate) async fn until_revoked<T>(
+        &self,
+        claims: &Claims,
+        work: impl Future<Output = T>,
+    ) -> Result<T, piko_auth::Denied> {
+        tokio::select! {
+            biased;
+            () = self.revoked(claims) => Err(piko_auth::Denied::Revoked),
+            result = work => Ok(result),
+        }
+    }
+
     /// Enforces the entries that are valid and not expired. Returns `false` if some did not fit.
     pub(super) fn merge(&self, entries: Vec<Revocation>) -> bool {
         let _update = self.update.lock();

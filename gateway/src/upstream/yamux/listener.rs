@@ -16,8 +16,8 @@ use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::Target;
 use crate::upstream::admit::{Listen, on_listen};
 use crate::upstream::handshake::Rejection;
-use crate::upstream::protocols::Served;
 use crate::upstream::shared::{Agent, Shared};
+use piko_policy::Served;
 
 /// Delay before a failed `on-listen` is called again for an open tunnel.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -107,8 +107,8 @@ impl Listener {
 
 /// The protocols that the current configuration and plugins leave for Go agents of the endpoint.
 pub(super) fn served(endpoint: &EndpointKey, shared: &Shared) -> Served {
-    let hooks = shared.plugins.current().map(|chain| chain.hooks_for(&endpoint.to_string()));
-    shared.options.admission.load().protocols.served(endpoint, hooks.unwrap_or_default())
+    let snapshot = shared.snapshot.load();
+    snapshot.policies.protocols(endpoint, snapshot.plugins.hooks_for(endpoint))
 }
 
 /// Asks the plugins about each protocol, and returns those that they allow. It is an error if they deny all.
@@ -118,7 +118,7 @@ pub(super) async fn admit(
     agent: &Agent,
     shared: &Shared,
 ) -> Result<Vec<Protocol>, Rejection> {
-    let Some(chain) = shared.plugins.current().filter(|chain| chain.has(Hook::Listen)) else {
+    let Some(chain) = shared.snapshot.load().plugins.current().filter(|chain| chain.has(Hook::Listen)) else {
         return Ok(protocols.to_vec());
     };
     let claims = agent.admitted.claims();

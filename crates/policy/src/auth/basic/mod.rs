@@ -10,9 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
 
+use crate::auth::request::{AuthRequest, AuthResult, Identity};
 use crate::config::BasicAuthConfig;
-use crate::error::Failure;
-use crate::policy::auth::request::{AuthRequest, AuthResult, Identity};
+use crate::failure::Failure;
 use verifier::{Overloaded, Verifier};
 
 /// Maximum length of the encoded credentials, which queued attempts keep in memory.

@@ -5,9 +5,9 @@ use http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use piko_wire::headers;
 
+use crate::auth::request::{AuthRequest, Identity, is_same_header};
 use crate::config::ForwardAuthSettings;
-use crate::downstream::head::remove_if;
-use crate::policy::auth::request::{AuthRequest, Identity, is_same_header};
+use crate::head::remove_if;
 
 /// The response headers in which oauth2-proxy, Authelia and authentik report an identity.
 const USER: [&str; 4] = ["x-auth-request-user", "remote-user", "x-authentik-username", "x-forwarded-user"];

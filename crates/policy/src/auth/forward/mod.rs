@@ -13,10 +13,10 @@ use piko_wire::EndpointKey;
 use tokio::sync::Semaphore;
 use tracing::warn;
 
+use crate::auth::request::{AuthRequest, AuthResult};
 use crate::config::{ForwardAuthConfig, ForwardAuthSettings};
-use crate::error::Failure;
-use crate::policy::auth::request::{AuthRequest, AuthResult};
-use crate::route::{Router, subrequest};
+use crate::failure::Failure;
+use crate::resolve::destination::Endpoints;
 
 /// Maximum concurrent requests to one auth service, each of which may hold a connection. Others wait, up to the
 /// timeout.
@@ -65,13 +65,14 @@ impl ForwardAuth {
         &self,
         request: &AuthRequest<'_>,
         stripped: &str,
-        router: &Router,
+        endpoints: &dyn Endpoints,
     ) -> AuthResult {
         let Some(request) = message::request(request, stripped, &self.settings) else {
             return AuthResult::Forbidden;
         };
         // Boxed to keep the future small for requests that use other methods.
-        let response = match tokio::time::timeout(self.timeout, Box::pin(self.send(request, router))).await {
+        let response = match tokio::time::timeout(self.timeout, Box::pin(self.send(request, endpoints))).await
+        {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => return self.unavailable(&error),
             Err(_) => return self.unavailable(&format!("no complete response within {:?}", self.timeout)),
@@ -83,13 +84,15 @@ impl ForwardAuth {
         }
     }
 
-    async fn send(&self, request: Request<Bytes>, router: &Router) -> Result<Response<Bytes>, String> {
+    async fn send(
+        &self,
+        request: Request<Bytes>,
+        endpoints: &dyn Endpoints,
+    ) -> Result<Response<Bytes>, String> {
         let _permit = self.permits.acquire().await.map_err(|error| error.to_string())?;
         match &self.target {
             Target::Url(client) => client.send(request).await.map_err(|error| error.to_string()),
-            Target::Endpoint(endpoint) => {
-                subrequest::send(router, endpoint, request, MAX_BODY).await.map_err(|error| error.to_string())
-            }
+            Target::Endpoint(endpoint) => endpoints.send(endpoint, request, MAX_BODY).await,
         }
     }
 

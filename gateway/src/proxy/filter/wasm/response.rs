@@ -10,11 +10,11 @@ use pingora_error::Result;
 use pingora_http::ResponseHeader;
 use smol_str::ToSmolStr as _;
 
-use crate::error::Failure;
+use super::error::failure;
 use crate::proxy::context::{HeldResponse, RequestContext};
 
 /// Runs the response hooks of the plugins that saw the request.
-pub(super) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext) -> Result<()> {
+pub(crate) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext) -> Result<()> {
     let Some(exchange) = &mut ctx.plugins else { return Ok(()) };
     let head = ResponseHead {
         status: response.status,
@@ -22,8 +22,7 @@ pub(super) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext)
         headers: Arc::new(response.headers.clone()),
     };
     let mut body = ServiceBody(ctx.response.as_deref_mut());
-    let edited =
-        exchange.on_response(head, &mut body).await.map_err(|error| Failure::from(error).into_error())?;
+    let edited = exchange.on_response(head, &mut body).await.map_err(|error| failure(error).into_error())?;
     let (mut parts, ()) = Response::new(()).into_parts();
     (parts.status, parts.version) = (edited.head.status, response.version);
     parts.headers = Arc::unwrap_or_clone(edited.head.headers);
@@ -40,7 +39,7 @@ pub(super) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext)
 }
 
 /// Applies the edits that request hooks made for the response.
-pub(super) fn apply(edits: &[Edit], response: &mut ResponseHeader) -> Result<()> {
+pub(crate) fn apply(edits: &[Edit], response: &mut ResponseHeader) -> Result<()> {
     for edit in edits {
         match edit.clone() {
             Edit::Set(name, value) => response.insert_header(name, value)?,

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use piko_wire::{EndpointKey, Protocol, TenantId};
 use url::Url;
 
-use crate::config::{ProxyConfig, ProxyTenantConfig, Public, PublicUrl};
+use super::proxy::{ProxyConfig, ProxyTenantConfig};
+use super::public_url::{Public, PublicUrl};
 
 /// The settings that determine public addresses.
 pub(crate) struct Addresses {
@@ -18,7 +19,7 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    pub(super) fn new(proxy: &ProxyConfig) -> Addresses {
+    pub(crate) fn new(proxy: &ProxyConfig) -> Addresses {
         let domain =
             |(id, tenant): (TenantId, &ProxyTenantConfig)| Some((id, tenant.domains.first()?.clone()));
         let bound = || {
@@ -36,7 +37,7 @@ impl Addresses {
 
     /// The URLs of a listener with these custom domains. TCP endpoints are reached through `piko forward`, which can use
     /// any host of the port.
-    pub(super) fn urls(&self, endpoint: &EndpointKey, protocol: Protocol, hosts: &[String]) -> Public {
+    pub(crate) fn urls(&self, endpoint: &EndpointKey, protocol: Protocol, hosts: &[String]) -> Public {
         let public = self.by_name(endpoint);
         if protocol == Protocol::Tcp {
             return Public { proxy: public.proxy.or(public.url), url: None };
@@ -49,7 +50,7 @@ impl Addresses {
     }
 
     /// `HOST:PORT` of a public port, if a public name of the node is known.
-    pub(super) fn port(&self, endpoint: &EndpointKey, port: u16) -> Option<String> {
+    pub(crate) fn port(&self, endpoint: &EndpointKey, port: u16) -> Option<String> {
         let public = self.by_name(endpoint);
         let url = Url::parse(&public.url.or(public.proxy)?).ok()?;
         Some(format!("{}:{port}", url.host_str()?))

@@ -1,7 +1,5 @@
 //! Local replies: responses that this node generates, as JSON, an HTML page or a gRPC status.
 
-pub(crate) mod pages;
-
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,8 +8,8 @@ use piko_wire::{grpc, headers};
 use pingora_error::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 
-use crate::error::Failure;
-use pages::Pages;
+use crate::downstream::pages::Pages;
+use piko_policy::Failure;
 
 /// A complete response from this node or a plugin.
 pub(super) struct LocalReply {

@@ -13,7 +13,7 @@ use piko_wire::{grpc, headers};
 use pingora_error::Result;
 use pingora_http::ResponseHeader;
 
-use crate::error::Failure;
+use piko_policy::Failure;
 
 const BUILTIN_PAGE: &str = include_str!("page.html");
 /// Template variable for the request ID.

@@ -3,11 +3,11 @@
 use piko_wire::{NodeId, Protocol};
 use serde::Serialize;
 
-use crate::error::Failure;
-use crate::policy::simulate::Verdict;
 use crate::route::explain::{CandidateTarget, CandidateView};
 use crate::route::limiter::Usage;
 use crate::route::state::CandidateState;
+use piko_policy::Failure;
+use piko_policy::Verdict;
 
 /// `GET /status/explain`.
 #[derive(Debug, Serialize)]

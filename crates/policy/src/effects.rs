@@ -1,0 +1,113 @@
+//! What the steps decide about one request, and what they leave to be applied later.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use serde::Serialize;
+use smol_str::SmolStr;
+
+use crate::auth::request::{Identity, is_same_header};
+use crate::cors::Cors;
+use crate::head::remove_if;
+use crate::rule::{Decision, Rule};
+
+#[derive(Default)]
+pub(crate) struct Effects {
+    /// The endpoints that routes led away from.
+    pub(crate) via: Vec<SmolStr>,
+    /// The prefixes that routes and plugins have removed from the path.
+    pub(crate) stripped: String,
+    /// A route has removed one of them, so they are restored in the response.
+    pub(crate) restores_prefix: bool,
+    /// The last endpoint's access rules, or else the client's token, allow the request.
+    pub(crate) is_permitted: bool,
+    /// A method of `any_of` or a public route admitted the request.
+    pub(crate) by_policy: bool,
+    /// An auth service has seen the query, and must see it again if it changes.
+    pub(crate) depends_on_query: bool,
+    /// The verified client, and the name of its method.
+    pub(crate) identity: Option<(&'static str, Identity)>,
+    /// The headers that only an auth service may set.
+    pub(crate) reserved: Vec<HeaderName>,
+    /// Headers from auth services, for the service.
+    pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
+    /// The headers with the credentials that were verified.
+    pub(crate) consumed: Vec<HeaderName>,
+    pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
+    /// Headers of the error response, which replace the node's defaults.
+    pub(crate) error_headers: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) cors: Option<Arc<Cors>>,
+    /// The rule for the access log: the one that denied or would have, or else the last that decided.
+    pub(crate) rule: Option<(SmolStr, Decision)>,
+    /// Every decision, in a simulation.
+    pub(crate) trace: Option<Vec<Step>>,
+}
+
+/// One decision of a simulation.
+#[derive(Debug, Clone, Serialize)]
+pub struct Step {
+    /// The rule's key, below `proxy.endpoints`.
+    pub rule: String,
+    /// `allowed`, `denied`, `not_enforced` or `skipped`.
+    pub result: &'static str,
+    /// A description of the rule.
+    pub detail: String,
+}
+
+impl Effects {
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.identity.as_ref()?.1.user.as_deref()
+    }
+
+    /// Takes over a method's result. A later method replaces the identity only if it knows the user.
+    pub(crate) fn admit(&mut self, method: &'static str, mut identity: Identity) {
+        self.set_request_headers(std::mem::take(&mut identity.headers));
+        self.response_headers.append(&mut identity.response_headers);
+        self.consumed.extend(identity.consumed.take());
+        if identity.user.is_some() || self.identity.is_none() {
+            self.identity = Some((method, identity));
+        }
+    }
+
+    pub(crate) fn set_request_headers(&mut self, mut headers: Vec<(HeaderName, HeaderValue)>) {
+        self.request_headers.retain(|(name, _)| headers.iter().all(|(new, _)| new != name));
+        self.request_headers.append(&mut headers);
+    }
+
+    pub(crate) fn reserve<'n>(&mut self, names: impl Iterator<Item = &'n HeaderName>) {
+        for name in names {
+            if !self.reserved.contains(name) {
+                self.reserved.push(name.clone());
+            }
+        }
+    }
+
+    /// Adds the verified identity to the request, in place of the headers that an auth service may set.
+    pub(crate) fn write_identity(&self, headers: &mut HeaderMap) {
+        if !self.reserved.is_empty() {
+            remove_if(headers, |name| self.reserved.iter().any(|reserved| is_same_header(name, reserved)));
+        }
+        if let Some((method, identity)) = &self.identity {
+            identity.write(method, headers);
+        }
+        for (name, value) in &self.request_headers {
+            headers.append(name, value.clone());
+        }
+    }
+
+    /// Records a decision for the access log and for simulations.
+    pub(crate) fn note(&mut self, rule: &Rule, decision: Decision) {
+        let hides_violation =
+            decision == Decision::Allowed && matches!(self.rule, Some((_, Decision::NotEnforced)));
+        if !hides_violation {
+            self.rule = Some((rule.name.clone(), decision));
+        }
+        self.trace(rule, decision.as_str());
+    }
+
+    pub(crate) fn trace(&mut self, rule: &Rule, result: &'static str) {
+        if let Some(steps) = &mut self.trace {
+            steps.push(Step { rule: rule.name.to_string(), result, detail: rule.summary.clone() });
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The whole policy of one endpoint: the entries that match it.
+
+use std::sync::Arc;
+
+use piko_units::HumanDuration;
+use serde::Serialize;
+
+use crate::config::Affinity;
+use crate::entry::Entry;
+
+/// The result of one lookup in a [`crate::PolicySet`].
+#[derive(Default)]
+pub struct EndpointPolicy<'s> {
+    /// From least to most specific. Those for other spellings of the name come last.
+    pub(crate) entries: Vec<Matched<'s>>,
+    pub(crate) has_tenant: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Matched<'s> {
+    pub(crate) entry: &'s Arc<Entry>,
+    /// It spells the name exactly. Otherwise it may restrict, but must grant nothing.
+    pub(crate) is_exact: bool,
+}
+
+/// The rules of one entry, for display.
+#[derive(Debug, Serialize)]
+pub struct PolicySummary {
+    pattern: String,
+    rules: Vec<RuleSummary>,
+}
+
+#[derive(Debug, Serialize)]
+struct RuleSummary {
+    rule: String,
+    summary: String,
+}
+
+impl<'s> EndpointPolicy<'s> {
+    /// Overrides `proxy.timeout`.
+    pub fn timeout(&self) -> Option<HumanDuration> {
+        self.most_specific(|entry| entry.timeout)
+    }
+
+    /// Overrides `proxy.limits.per_endpoint`.
+    pub fn in_flight(&self) -> Option<u32> {
+        self.most_specific(|entry| entry.in_flight)
+    }
+
+    /// How a client's requests stay with one agent.
+    pub fn affinity(&self) -> Option<&'s Affinity> {
+        self.most_specific(|entry| entry.affinity.as_ref())
+    }
+
+    /// Whether a request has anything to pass.
+    pub fn has_rules(&self) -> bool {
+        self.entries.iter().any(|matched| matched.entry.has_rules())
+    }
+
+    /// The rules of each entry, in the order of evaluation.
+    pub fn summary(&self) -> Vec<PolicySummary> {
+        let summarize = |entry: &Arc<Entry>| {
+            let rules = entry.internal.iter().chain(entry.steps().flat_map(|step| step.rules()));
+            let rules =
+                rules.map(|rule| RuleSummary { rule: rule.name.to_string(), summary: rule.summary.clone() });
+            PolicySummary { pattern: entry.pattern.clone(), rules: rules.collect() }
+        };
+        self.entries
+            .iter()
+            .map(|matched| matched.entry)
+            .filter(|entry| entry.has_rules())
+            .map(summarize)
+            .collect()
+    }
+
+    fn most_specific<T>(&self, setting: impl Fn(&'s Entry) -> Option<T>) -> Option<T> {
+        let applies =
+            |matched: &&Matched<'s>| matched.is_exact && (matched.entry.covers_tenants || !self.has_tenant);
+        self.entries.iter().rev().filter(applies).find_map(|matched| setting(matched.entry))
+    }
+}

@@ -1,0 +1,36 @@
+//! Edits of a request head.
+
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, Request, Uri, request};
+use pingora_http::RequestHeader;
+
+use crate::failure::Failure;
+
+/// Edits the header map in place. Pingora gives no mutable access to it, so the head is taken apart. That loses nothing,
+/// because our codecs build heads from the same parts. `insert_header` would copy and parse the name each time.
+pub fn edit_headers<T>(head: &mut RequestHeader, edit: impl FnOnce(&mut HeaderMap) -> T) -> T {
+    let (empty, ()) = Request::new(()).into_parts();
+    let mut parts = request::Parts::from(std::mem::replace(head, empty.into()));
+    let result = edit(&mut parts.headers);
+    *head = parts.into();
+    result
+}
+
+/// Removes every field whose name matches.
+pub fn remove_if(fields: &mut HeaderMap, predicate: impl Fn(&HeaderName) -> bool) {
+    let names: Vec<_> = fields.keys().filter(|name| predicate(name)).cloned().collect();
+    for name in names {
+        fields.remove(name);
+    }
+}
+
+/// Replaces the path and query.
+///
+/// # Errors
+/// If the result is not a URI.
+pub fn set_target(head: &mut RequestHeader, target: PathAndQuery) -> Result<(), Failure> {
+    let mut parts = head.uri.clone().into_parts();
+    parts.path_and_query = Some(target);
+    head.set_uri(Uri::from_parts(parts).map_err(|_| Failure::BadRequest)?);
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! The admission of a request, without a node: which endpoint it is for, and whether that endpoint's policy lets it
+//! through. The node, `piko explain` and `piko config test` all call this code.
+//!
+//! A [`PolicySet`] is the compiled form of `proxy.endpoints`. [`resolve`] finds a request's tenant and endpoint, and an
+//! [`Evaluation`] takes it through the steps that `steps/mod.rs` lists. What remains to be applied to the request and
+//! its response is kept in a [`PolicyState`]. The crate opens no port, and sees the cluster only through [`Endpoints`].
+
+mod auth;
+mod body;
+pub mod config;
+mod cors;
+mod effects;
+mod endpoint;
+mod entry;
+mod evaluate;
+mod failure;
+pub mod head;
+mod limit;
+mod listener;
+mod matcher;
+mod protocols;
+mod request;
+mod resolve;
+mod route;
+mod rule;
+mod set;
+mod simulate;
+mod state;
+mod step;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+pub use auth::request::{is_identity_header, remove_identity};
+pub use body::{Body, BodyFilter, BodyFilters};
+pub use effects::Step;
+pub use endpoint::{EndpointPolicy, PolicySummary};
+pub use evaluate::Evaluation;
+pub use failure::{Failure, Reply};
+pub use listener::as_sent::AsSent;
+pub use listener::guard::{ListenerDecision, ListenerGuard};
+pub use matcher::networks::Networks;
+pub use matcher::pattern::PatternMap;
+pub use protocols::{PluginHooks, Served};
+pub use request::{PolicyRequest, Stop};
+pub use resolve::destination::{Destination, Endpoints, Liveness, RequestedName};
+pub use resolve::domains::{Domains, normal_domain, parse_name};
+pub use resolve::{CustomDomains, RequestHead, Resolution, Selector, Token, resolve};
+pub use rule::Decision;
+pub use set::{PolicyLoader, PolicySet, Settings};
+pub use simulate::{Simulated, SimulatedRequest, Simulation, Verdict};
+pub use state::PolicyState;

@@ -1,0 +1,182 @@
+//! From a request head to its tenant and endpoint. Nothing else reads `Host`, the server name or `x-piko-endpoint` for that.
+//!
+//! [`resolve`] needs only the head. The token is verified next, with the keys of the tenant that it found, and
+//! [`Resolution::bind`] combines the two.
+
+pub(crate) mod destination;
+pub(crate) mod domains;
+
+use http::HeaderMap;
+use piko_auth::{AdmittedRequest, Denied};
+use piko_wire::{EndpointId, EndpointKey, TENANT_ID, TenantId};
+
+use self::destination::{Destination, Endpoints, RequestedName};
+use self::domains::Domains;
+use crate::failure::Failure;
+
+/// The hosts that the configuration or an agent has given to an endpoint.
+pub trait CustomDomains: Send + Sync {
+    /// The endpoint of a host, which may have any case, a port and a trailing dot.
+    fn endpoint(&self, host: &str) -> Option<&EndpointKey>;
+
+    /// The TCP endpoint that a TLS server name selects.
+    fn tls_endpoint(&self, name: &str) -> Option<&EndpointKey>;
+}
+
+/// The parts of a request that select its endpoint.
+#[derive(Clone, Copy)]
+pub struct RequestHead<'h> {
+    /// As sent, with its port.
+    pub host: Option<&'h str>,
+    /// The request headers.
+    pub headers: &'h HeaderMap,
+    /// What takes precedence over both.
+    pub selector: Selector<'h>,
+}
+
+/// How a request selects its endpoint.
+#[derive(Clone, Copy)]
+pub enum Selector<'h> {
+    /// By `x-piko-endpoint`, or else by its host.
+    Http,
+    /// Not at all: it is an HTTP/1.1 request without a host (RFC 9112, section 3.2).
+    MissingHost,
+    /// By the path of a TCP handshake.
+    Tcp(&'h EndpointId),
+    /// By a public port or a TLS server name. Such a client cannot send a token.
+    Public(&'h EndpointKey),
+}
+
+/// What a request head says about its tenant and endpoint.
+pub struct Resolution<'h> {
+    head: RequestHead<'h>,
+    /// The tenant that owns the host.
+    pub tenant: Option<TenantId>,
+    pub(crate) name: Result<RequestedName<'h>, Failure>,
+    /// The name is that of a custom domain, and so valid only in `tenant`.
+    pub(crate) is_custom_domain: bool,
+}
+
+/// The result of `proxy.auth`, which policies may use, replace or skip.
+pub struct Token {
+    /// Anonymous if `status` is an error.
+    pub admitted: AdmittedRequest,
+    /// Also `Ok` if the request needs no token.
+    pub status: Result<(), Denied>,
+}
+
+/// Reads the requested tenant and endpoint from a head.
+pub fn resolve<'h>(domains: &Domains, custom: &dyn CustomDomains, head: RequestHead<'h>) -> Resolution<'h> {
+    let owner = head.host.and_then(|host| custom.endpoint(host));
+    let name = match head.selector {
+        Selector::Http => domains::find(head.headers, head.host, domains),
+        Selector::MissingHost => Err(Failure::InvalidHost),
+        Selector::Tcp(endpoint) => Ok(RequestedName::Exact(endpoint.clone())),
+        Selector::Public(key) => Ok(RequestedName::Exact(key.endpoint.clone())),
+    };
+    let tenant = match (head.selector, owner) {
+        (Selector::Public(key), _) | (_, Some(key)) => key.tenant.clone(),
+        _ => head.host.and_then(|host| domains.tenant(host)).cloned(),
+    };
+    // A custom domain takes precedence over the name in the host, but not over an explicit one.
+    let is_by_host = matches!(
+        name,
+        Ok(RequestedName::Subdomain(_) | RequestedName::Host(_)) | Err(Failure::MissingEndpoint)
+    );
+    let owner = owner.filter(|_| is_by_host);
+    let name = owner.map_or(name, |key| Ok(RequestedName::Exact(key.endpoint.clone())));
+    Resolution { head, tenant, name, is_custom_domain: owner.is_some() }
+}
+
+impl Resolution<'_> {
+    /// The result of `proxy.auth` for a request that is exempt from it. Its policy still applies.
+    pub fn exempt(&self) -> Option<AdmittedRequest> {
+        matches!(self.head.selector, Selector::Public(_))
+            .then(|| AdmittedRequest::anonymous(self.tenant.clone()))
+    }
+
+    /// Finds the listener, in the tenant that the token selects. A request without an endpoint may still get one from a
+    /// plugin. `has_policies` is whether any policy could admit a request that `proxy.auth` denies.
+    ///
+    /// # Errors
+    /// If the name is invalid, or if no policy could admit the request.
+    pub fn bind(
+        &self,
+        admitted: Result<AdmittedRequest, Denied>,
+        has_policies: bool,
+        endpoints: &dyn Endpoints,
+    ) -> Result<(Token, Option<Destination>), Failure> {
+        let token = match admitted {
+            Ok(admitted) => Token { admitted, status: Ok(()) },
+            Err(denied) if !has_policies || self.names_another_tenant() => {
+                return Err(Failure::Denied(denied));
+            }
+            Err(denied) => {
+                Token { admitted: AdmittedRequest::anonymous(self.tenant.clone()), status: Err(denied) }
+            }
+        };
+        let tenant = &token.admitted.tenant;
+        // A token of another tenant must not redirect the host to that tenant's endpoint of the same name.
+        if self.is_custom_domain && *tenant != self.tenant {
+            return Err(Failure::NotPermitted);
+        }
+        match self
+            .name
+            .as_ref()
+            .map_err(|failure| *failure)
+            .and_then(|name| Destination::find(endpoints, tenant, name))
+        {
+            Ok(destination) => Ok((token, Some(destination))),
+            Err(Failure::MissingEndpoint) => Ok((token, None)),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Only a token can select a tenant. Without one, the request would go to an endpoint of the wrong tenant.
+    fn names_another_tenant(&self) -> bool {
+        let named = self.head.headers.get(TENANT_ID);
+        named.is_some_and(|named| self.tenant.as_ref().is_none_or(|own| named != own.as_str()))
+    }
+
+    /// The rule that selects the endpoint, for `piko explain`.
+    pub(crate) fn describe(&self, domains: &Domains) -> String {
+        let host = self.head.host.unwrap_or_default();
+        match (&self.name, self.head.selector) {
+            (Ok(RequestedName::Exact(id)), Selector::Public(_)) => {
+                format!("the host {host} is a custom domain of {id}")
+            }
+            (Ok(RequestedName::Exact(id)), _) if self.is_custom_domain => {
+                format!("the host {host} is a custom domain of {id}")
+            }
+            (Ok(RequestedName::Exact(id)), _) => {
+                format!("`x-piko-endpoint: {id}` names it and overrides the host")
+            }
+            (Ok(RequestedName::Subdomain(name)), _) => {
+                let under =
+                    host.split(':').next().and_then(|host| host.get(name.len() + 1..)).unwrap_or_default();
+                format!("{name:?} is the part of the host before the domain {under}")
+            }
+            (Ok(RequestedName::Host(host)), _) => {
+                format!("the first label of the host {host} (proxy.domains is empty), or a matching wildcard")
+            }
+            (Err(Failure::MissingEndpoint), _) => match domains.display_list() {
+                list if list.is_empty() => {
+                    "the host does not name an endpoint: it is an IP address or a single label".to_owned()
+                }
+                list => format!("the host is not a subdomain of any configured domain: {list}"),
+            },
+            (Err(_), _) => "the requested name is not a valid endpoint name".to_owned(),
+        }
+    }
+}
+
+impl Token {
+    /// Whether the token, or the lack of a need for one, permits the destination.
+    pub fn permits(&self, destination: &Destination) -> bool {
+        self.status.is_ok() && destination.all_permitted(|endpoint| self.admitted.permits(endpoint))
+    }
+
+    pub(crate) fn claims(&self) -> Option<&crate::matcher::claims::Claims> {
+        self.admitted.claims.as_ref().map(|claims| claims.json())
+    }
+}

@@ -1,0 +1,146 @@
+//! The interface of a policy step, and what a step can see and change.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use http::HeaderMap;
+use piko_login::Logins;
+use piko_store::StoreHandle;
+use piko_units::Invalid;
+use piko_wire::EndpointKey;
+use pingora_http::ResponseHeader;
+use prometheus::IntCounterVec;
+
+use crate::auth::method::Loaded;
+use crate::body::{Body, BodyFilters};
+use crate::config::EndpointConfig;
+use crate::effects::Effects;
+use crate::request::{Assumed, PolicyRequest, Stop};
+use crate::resolve::destination::Destination;
+use crate::route::Route;
+use crate::rule::{Decision, Rule};
+
+/// One policy of one entry. Every hook does nothing by default.
+pub(crate) trait PolicyStep: Send + Sync {
+    /// Its rules, for display.
+    fn rules(&self) -> Vec<&Rule> {
+        Vec::new()
+    }
+
+    /// Decides on a request. It runs again whenever a route or a plugin changes the endpoint, the path or the method.
+    fn check<'a>(&'a self, _: &'a mut Context<'_>, _: &'a mut Visit) -> Check<'a> {
+        Check::Ready(Ok(()))
+    }
+
+    /// Rejects a request body by its length, before any of it is forwarded.
+    fn check_length(&self, _: u64) -> Result<(), &Rule> {
+        Ok(())
+    }
+
+    /// Edits the head of the upstream request.
+    fn edit_request(&self, _: &Visit, _: &mut HeaderMap) {}
+
+    /// Edits the head of a response, also of one that the node generates.
+    fn edit_response(&self, _: &mut ResponseHeader) {}
+
+    /// Adds its filters to the chain of a body.
+    fn add_body_filters(&self, _: &Visit, _: Body, _: &mut BodyFilters) {}
+
+    /// Its key, if a client could bypass it by sending HTTP over a TCP connection.
+    fn http_only(&self) -> Option<&'static str> {
+        None
+    }
+}
+
+/// A step that an entry can configure.
+pub(crate) trait Compile: PolicyStep + Sized + 'static {
+    /// Returns `None` if the entry does not have it, which then costs its requests nothing.
+    fn compile(source: &mut Source<'_>) -> Result<Option<Self>, Invalid>;
+}
+
+/// The result of [`PolicyStep::check`]. Unlike with `async_trait`, a step that does not wait allocates nothing.
+pub(crate) enum Check<'a> {
+    Ready(Result<(), Stop>),
+    Pending(BoxFuture<'a, Result<(), Stop>>),
+}
+
+/// A validated entry of `proxy.endpoints`.
+pub(crate) struct Source<'a> {
+    pub(crate) pattern: &'a str,
+    pub(crate) config: &'a EndpointConfig,
+    pub(crate) store: &'a Arc<StoreHandle>,
+    /// `None` if no file may be opened, for a simulation.
+    pub(crate) loaded: Option<&'a mut Loaded>,
+}
+
+/// A request at one endpoint.
+pub(crate) struct Context<'a> {
+    pub(crate) request: &'a PolicyRequest<'a>,
+    pub(crate) destination: &'a Destination,
+    pub(crate) effects: &'a mut Effects,
+    pub(crate) logins: Option<&'a Logins>,
+    pub(crate) decisions: &'a IntCounterVec,
+    /// Set in a simulation, in which a step does no I/O and consumes no quota.
+    pub(crate) assumed: Option<Assumed<'a>>,
+    /// A route led here.
+    pub(crate) is_routed: bool,
+    /// The request is a preflight on its way to an endpoint that responds to it. It skips authentication.
+    pub(crate) follows_preflight: bool,
+    /// No earlier endpoint has a CORS policy.
+    pub(crate) selects_cors: bool,
+    /// A policy of this endpoint has taken the place of `proxy.auth`.
+    pub(crate) replaces_token: bool,
+    /// The operator has let the previous endpoint's clients through to this one.
+    pub(crate) inherits: bool,
+    /// The rule that hides the endpoint from this request.
+    pub(crate) hidden_by: Option<&'a Rule>,
+}
+
+/// The progress of a request through one entry.
+#[derive(Clone, Default)]
+pub(crate) struct Visit {
+    /// The entry spells the endpoint's name exactly. Otherwise it may restrict the request, but must grant nothing.
+    pub(crate) is_exact: bool,
+    /// The entry may take the place of the token that the endpoint's tenant requires.
+    pub(crate) replaces_token: bool,
+    /// The endpoints at which the entry has applied, as limits count them. The last is the current one.
+    pub(crate) endpoints: Vec<EndpointKey>,
+    /// It applies at the current endpoint for the first time.
+    pub(crate) is_first: bool,
+    /// The route that matches at the current endpoint.
+    pub(crate) route: Option<Arc<Route>>,
+    /// Routes that have forwarded the request. Each does so only once, which rules out loops.
+    pub(crate) routes_taken: Vec<Arc<Route>>,
+    pub(crate) is_public: bool,
+    /// By a method that depends on neither the endpoint, the path nor the method.
+    pub(crate) is_authenticated: bool,
+    /// The request headers that an auth service first allowed.
+    pub(crate) first_headers: Option<Box<HeaderMap>>,
+}
+
+impl Source<'_> {
+    /// Names a rule after its key within the entry. `summary` must have no secrets.
+    pub(crate) fn rule(&self, key: &str, summary: String) -> Rule {
+        Rule::new(self.pattern, key, summary)
+    }
+
+    pub(crate) fn invalid(&self, key: &str, message: String) -> Invalid {
+        Invalid::new(format!("proxy.endpoints.{}.{key}", self.pattern), message)
+    }
+}
+
+impl Context<'_> {
+    /// Records that the request breaks a rule, and stops it if the rule is enforced.
+    pub(crate) fn violate(&mut self, rule: &Rule, enforce: bool, stop: impl Into<Stop>) -> Result<(), Stop> {
+        self.record(rule, Decision::of_violation(enforce));
+        if enforce { Err(stop.into()) } else { Ok(()) }
+    }
+
+    /// Counts and logs a decision.
+    pub(crate) fn record(&mut self, rule: &Rule, decision: Decision) {
+        if self.assumed.is_none() {
+            rule.count(decision, self.decisions);
+        }
+        self.effects.note(rule, decision);
+    }
+}

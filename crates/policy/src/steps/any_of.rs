@@ -1,0 +1,182 @@
+//! `access.any_of`: the first method that succeeds admits the request.
+
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
+use piko_auth::Denied;
+use piko_units::Invalid;
+use piko_wire::Protocol;
+use pingora_http::RequestHeader;
+
+use crate::auth::denial::Denial;
+use crate::auth::login;
+use crate::auth::method::Method;
+use crate::auth::request::{AuthRequest, AuthResult, Identity};
+use crate::failure::Failure;
+use crate::head::edit_headers;
+use crate::matcher::claims::ClaimRules;
+use crate::request::{Assumed, Stop};
+use crate::rule::{Decision, Rule};
+use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
+
+pub(super) struct AnyOf {
+    /// Named in a denial, for which no single method is responsible.
+    rule: Rule,
+    methods: Vec<(Rule, Method)>,
+    /// A dry run neither denies a request nor takes its `Authorization` header from the service.
+    enforce: bool,
+}
+
+impl Compile for AnyOf {
+    fn compile(source: &mut Source<'_>) -> Result<Option<AnyOf>, Invalid> {
+        let Some(access) = &source.config.access else { return Ok(None) };
+        let Some(configs) = &access.any_of else { return Ok(None) };
+        let mut methods = Vec::new();
+        for (i, method) in configs.iter().enumerate() {
+            let key = format!("access.any_of[{i}]");
+            let method =
+                Method::new(method, source.loaded.as_deref_mut()).map_err(|e| source.invalid(&key, e))?;
+            methods.push((source.rule(&key, method.summary()), method));
+        }
+        let names: Vec<_> = methods.iter().map(|(_, method)| method.name()).collect();
+        let rule = source.rule("access.any_of", format!("one of: {}", names.join(", ")));
+        Ok(Some(AnyOf { rule, methods, enforce: access.enforce }))
+    }
+}
+
+impl PolicyStep for AnyOf {
+    fn rules(&self) -> Vec<&Rule> {
+        self.methods.iter().map(|(rule, _)| rule).collect()
+    }
+
+    fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
+        // Also if another method or a public route admits the request.
+        let reserved = self.methods.iter().flat_map(|(_, method)| method.reserved_headers());
+        cx.effects.reserve(reserved.filter(|name| self.enforce || **name != AUTHORIZATION));
+        cx.replaces_token |= self.enforce && visit.replaces_token;
+        if visit.is_public || visit.is_authenticated || cx.follows_preflight {
+            return Check::Ready(Ok(()));
+        }
+        Check::Pending(Box::pin(self.authenticate(cx, visit)))
+    }
+
+    /// Browsers also send a password to public routes, and when another method admits the request.
+    fn edit_request(&self, _: &Visit, headers: &mut HeaderMap) {
+        let is_owned = |value: &HeaderValue| self.methods.iter().any(|(_, method)| method.owns(value));
+        if self.enforce && headers.get(AUTHORIZATION).is_some_and(is_owned) {
+            headers.remove(AUTHORIZATION);
+        }
+    }
+
+    /// The service may trust the identity headers, which a TCP client could forge.
+    fn http_only(&self) -> Option<&'static str> {
+        self.methods.iter().any(|(_, method)| !matches!(method, Method::Ips(_))).then_some("access.any_of")
+    }
+}
+
+impl AnyOf {
+    async fn authenticate(&self, cx: &mut Context<'_>, visit: &mut Visit) -> Result<(), Stop> {
+        let mut denial = Denial::default();
+        for (rule, method) in &self.methods {
+            let Some(result) = check(method, cx, visit).await else { continue };
+            if let Some(identity) = denial.add(result) {
+                cx.record(rule, Decision::Allowed);
+                self.admit(method, identity, cx, visit);
+                return Ok(());
+            }
+            // Tell a client with an expired or invalid token so.
+            match (method, cx.request.token.status) {
+                (_, Err(Denied::Missing | Denied::Unsupported)) => {}
+                (Method::Token(_), Err(denied)) => denial.unauthenticated = Some(Failure::Denied(denied)),
+                _ => {}
+            }
+        }
+        let challenges = denial.challenges.drain(..).filter(|_| self.enforce);
+        cx.effects.error_headers.extend(challenges.map(|value| (http::header::WWW_AUTHENTICATE, value)));
+        cx.effects.response_headers.append(&mut denial.response_headers);
+        cx.violate(&self.rule, self.enforce, denial.into_stop())
+    }
+
+    fn admit(&self, method: &Method, mut identity: Identity, cx: &mut Context<'_>, visit: &mut Visit) {
+        // A token is valid for some endpoints only, and an auth service decides on one path and method.
+        let is_forward = method.name() == "forward_auth";
+        visit.is_authenticated = !is_forward && !matches!(method, Method::Token(_));
+        // The tenant's own key has verified such a token, so it is not replaced.
+        cx.replaces_token |= self.enforce && visit.is_exact && matches!(method, Method::Token(_));
+        if is_forward {
+            cx.effects.depends_on_query = true;
+            match visit.first_headers {
+                Some(_) => {
+                    cx.effects.request_headers.retain(|(name, _)| !method.reserved_headers().contains(name))
+                }
+                None => visit.first_headers = Some(Box::new(cx.request.head.headers.clone())),
+            }
+        }
+        if !self.enforce {
+            identity.consumed = None;
+            identity.headers.retain(|(name, _)| name != AUTHORIZATION);
+        }
+        cx.effects.admit(method.name(), identity);
+    }
+}
+
+/// Returns `None` if the method does not apply, so that no credential could help.
+async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthResult> {
+    let (request, stripped) = (cx.request, &cx.effects.stripped);
+    let auth = request.for_auth();
+    Some(match (method, cx.assumed) {
+        (Method::Ips(networks), _) => {
+            request.client.filter(|client| networks.contains(*client))?;
+            AuthResult::Allowed(Identity::default())
+        }
+        (Method::Token(rules), _) => check_token(rules, cx),
+        (Method::Login { .. }, _) if request.protocol != Protocol::Http => return None,
+        (_, Some(assumed)) => assume(method, assumed),
+        // Boxed because their slow paths would inflate the future of every method.
+        (Method::Login { name, rules }, None) => {
+            Box::pin(login::check(cx.logins?, name, rules, &auth, stripped)).await
+        }
+        (Method::Basic(basic), None) => Box::pin(basic.check(&auth)).await,
+        (Method::Forward(forward), None) => {
+            // Its first response, or a plugin, may have replaced the client's credentials since.
+            let restored = visit.first_headers.as_deref().map(|headers| with_headers(auth.head, headers));
+            let auth = AuthRequest { head: restored.as_deref().unwrap_or(auth.head), ..auth };
+            Box::pin(forward.check(&auth, stripped, request.endpoints)).await
+        }
+        (Method::ClientCert(certificates), None) => certificates.check(&auth),
+        (Method::Unloaded(_), None) => return None,
+    })
+}
+
+fn with_headers(head: &RequestHeader, headers: &HeaderMap) -> Box<RequestHeader> {
+    let mut head = Box::new(head.clone());
+    edit_headers(&mut head, |current| current.clone_from(headers));
+    head
+}
+
+fn check_token(rules: &ClaimRules, cx: &Context<'_>) -> AuthResult {
+    let token = cx.request.token;
+    let claims = match (token.status, token.claims()) {
+        (Ok(()), Some(claims)) => claims,
+        (Err(Denied::KeysUnavailable), _) => {
+            return AuthResult::Unavailable(Failure::Denied(Denied::KeysUnavailable));
+        }
+        _ => return AuthResult::Unauthenticated(Some(HeaderValue::from_static("Bearer"))),
+    };
+    // A token from another issuer lists no endpoints; the claim rules take their place, but not across tenants.
+    let by_claims = !rules.is_empty()
+        && !claims.contains_key("piko")
+        && token.admitted.tenant == cx.destination.endpoint.tenant;
+    if (by_claims || token.permits(cx.destination)) && rules.allows(claims) {
+        AuthResult::Allowed(Identity::of_claims(claims))
+    } else {
+        AuthResult::Forbidden
+    }
+}
+
+fn assume(method: &Method, assumed: Assumed<'_>) -> AuthResult {
+    match method {
+        _ if assumed.via != Some(method.name()) => AuthResult::Unauthenticated(None),
+        Method::Login { rules, .. } if !rules.allows(assumed.claims) => AuthResult::Forbidden,
+        _ => AuthResult::Allowed(Identity::of_claims(assumed.claims)),
+    }
+}

@@ -1,0 +1,81 @@
+//! `bandwidth`: pacing of bodies and byte streams.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use piko_units::Invalid;
+use tokio::time::{Sleep, sleep};
+
+use crate::body::{Body, BodyFilter, BodyFilters};
+use crate::failure::Failure;
+use crate::limit::bandwidth::{Bandwidth, Throttle};
+use crate::rule::Rule;
+use crate::step::{Compile, PolicyStep, Source, Visit};
+
+pub(super) struct BandwidthLimit {
+    rule: Rule,
+    bandwidth: Bandwidth,
+}
+
+/// Releases a chunk in parts, each when the limit allows it.
+struct Pacer {
+    throttle: Throttle,
+    body: Body,
+    pending: Bytes,
+    /// Set while a part that has been reserved is not yet due.
+    delay: Option<Pin<Box<Sleep>>>,
+}
+
+impl Compile for BandwidthLimit {
+    fn compile(source: &mut Source<'_>) -> Result<Option<BandwidthLimit>, Invalid> {
+        Ok(source.config.bandwidth.map(|rate| BandwidthLimit {
+            rule: source.rule("bandwidth", format!("{rate}/s")),
+            bandwidth: Bandwidth::new(rate.0),
+        }))
+    }
+}
+
+impl PolicyStep for BandwidthLimit {
+    fn rules(&self) -> Vec<&Rule> {
+        vec![&self.rule]
+    }
+
+    fn add_body_filters(&self, visit: &Visit, body: Body, chain: &mut BodyFilters) {
+        for endpoint in &visit.endpoints {
+            chain.add(Pacer {
+                throttle: self.bandwidth.of(endpoint),
+                body,
+                pending: Bytes::new(),
+                delay: None,
+            });
+        }
+    }
+}
+
+impl BodyFilter for Pacer {
+    fn push(&mut self, chunk: Bytes) -> Result<(), Failure> {
+        self.pending = chunk;
+        Ok(())
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
+        let length = self.pending.len().min(self.throttle.max_chunk());
+        if self.delay.is_none() {
+            let delay = match self.body {
+                Body::Request | Body::Upgraded => self.throttle.upload(length),
+                Body::Response => self.throttle.download(length),
+            };
+            self.delay = (!delay.is_zero()).then(|| Box::pin(sleep(delay)));
+        }
+        if let Some(delay) = &mut self.delay {
+            ready!(delay.as_mut().poll(cx));
+            self.delay = None;
+        }
+        Poll::Ready(self.pending.split_to(length))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+}

@@ -1,0 +1,58 @@
+//! `access.deny_ips` and `access.allow_ips`.
+
+use piko_units::Invalid;
+
+use crate::failure::Failure;
+use crate::matcher::networks::Networks;
+use crate::request::Stop;
+use crate::rule::Rule;
+use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
+
+pub(super) struct IpLists {
+    /// Each list, and whether the client must be in it.
+    lists: Vec<(Rule, Networks, bool)>,
+    enforce: bool,
+}
+
+impl Compile for IpLists {
+    fn compile(source: &mut Source<'_>) -> Result<Option<IpLists>, Invalid> {
+        let Some(access) = &source.config.access else { return Ok(None) };
+        let allowed = access.allow_ips.as_deref().unwrap_or_default();
+        let mut lists = Vec::new();
+        for (key, list, must_contain) in
+            [("access.deny_ips", &access.deny_ips[..], false), ("access.allow_ips", allowed, true)]
+        {
+            if !list.is_empty() {
+                let networks = Networks::parse(list).map_err(|e| source.invalid(key, e))?;
+                lists.push((source.rule(key, networks.to_string()), networks, must_contain));
+            }
+        }
+        Ok((!lists.is_empty()).then_some(IpLists { lists, enforce: access.enforce }))
+    }
+}
+
+impl PolicyStep for IpLists {
+    fn rules(&self) -> Vec<&Rule> {
+        self.lists.iter().map(|(rule, ..)| rule).collect()
+    }
+
+    fn check<'a>(&'a self, cx: &'a mut Context<'_>, _: &'a mut Visit) -> Check<'a> {
+        Check::Ready(self.check_client(cx))
+    }
+}
+
+impl IpLists {
+    /// A client whose address is unknown passes neither list.
+    fn check_client(&self, cx: &mut Context<'_>) -> Result<(), Stop> {
+        for (rule, networks, must_contain) in &self.lists {
+            match cx.request.client {
+                Some(client) if networks.contains(client) == *must_contain => {
+                    cx.effects.trace(rule, "allowed")
+                }
+                None if cx.assumed.is_some() => cx.effects.trace(rule, "skipped"),
+                _ => cx.violate(rule, self.enforce, Failure::AccessDenied)?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! `rate_limit`.
+
+use http::{HeaderValue, header};
+use piko_units::Invalid;
+use piko_wire::EndpointKey;
+
+use crate::config::RateLimitKey;
+use crate::failure::Failure;
+use crate::limit::rate::{RateDecision, RateLimiter, RateSubject};
+use crate::request::Stop;
+use crate::rule::Rule;
+use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
+
+pub(super) const BY_ADDRESS: bool = true;
+
+/// The limits by address, or all others. The two run on either side of authentication.
+pub(super) struct RateLimit<const IS_BY_ADDRESS: bool> {
+    rule: Rule,
+    limiter: RateLimiter,
+    enforce: bool,
+}
+
+impl<const IS_BY_ADDRESS: bool> Compile for RateLimit<IS_BY_ADDRESS> {
+    fn compile(source: &mut Source<'_>) -> Result<Option<Self>, Invalid> {
+        let config = source.config.rate_limit.as_ref();
+        let Some(config) = config.filter(|config| (config.by == RateLimitKey::Address) == IS_BY_ADDRESS)
+        else {
+            return Ok(None);
+        };
+        let by = match &config.by {
+            RateLimitKey::Address => "address",
+            RateLimitKey::Identity => "identity",
+            RateLimitKey::Endpoint => "endpoint",
+            RateLimitKey::Header(name) => name,
+        };
+        let rule =
+            source.rule("rate_limit", format!("{} requests per {}, by {by}", config.requests, config.per));
+        let limiter = RateLimiter::new(&rule.name, config, source.store.clone());
+        Ok(Some(RateLimit { rule, limiter, enforce: config.enforce }))
+    }
+}
+
+impl<const IS_BY_ADDRESS: bool> PolicyStep for RateLimit<IS_BY_ADDRESS> {
+    fn rules(&self) -> Vec<&Rule> {
+        vec![&self.rule]
+    }
+
+    fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
+        match visit.endpoints.last().filter(|_| visit.is_first && (IS_BY_ADDRESS || !cx.follows_preflight)) {
+            Some(_) if cx.assumed.is_some() => cx.effects.trace(&self.rule, "skipped"),
+            Some(endpoint) => return Check::Pending(Box::pin(self.count(cx, endpoint))),
+            None => {}
+        }
+        Check::Ready(Ok(()))
+    }
+
+    fn http_only(&self) -> Option<&'static str> {
+        Some("rate_limit")
+    }
+}
+
+impl<const IS_BY_ADDRESS: bool> RateLimit<IS_BY_ADDRESS> {
+    async fn count(&self, cx: &mut Context<'_>, endpoint: &EndpointKey) -> Result<(), Stop> {
+        let request = cx.request;
+        let user = cx.effects.user().or_else(|| request.token.claims()?.get("sub")?.as_str());
+        let subject = RateSubject { endpoint, client: request.client, user, headers: &request.head.headers };
+        match self.limiter.check(subject).await {
+            RateDecision::Allowed => Ok(()),
+            RateDecision::Limited { retry_after } => {
+                let seconds = HeaderValue::from((retry_after.as_secs_f64().ceil() as u64).max(1));
+                cx.effects.error_headers.extend(self.enforce.then_some((header::RETRY_AFTER, seconds)));
+                cx.violate(&self.rule, self.enforce, Failure::RateLimited)
+            }
+            RateDecision::StoreUnavailable => cx.violate(&self.rule, self.enforce, Failure::StoreUnavailable),
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! `routes`: the choice of each entry's route, and the responses that routes generate. The evaluation follows those that
+//! forward.
+
+use std::sync::Arc;
+
+use http::{Method, header};
+use piko_units::Invalid;
+use piko_wire::Protocol;
+use piko_wire::path::{self, Matching};
+
+use crate::failure::Failure;
+use crate::request::Stop;
+use crate::route::{Action, Route};
+use crate::rule::{Decision, Rule};
+use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
+
+/// Finds the entry's first route that matches.
+pub(super) struct MatchRoutes(Vec<Arc<Route>>);
+
+/// Sends the response of that route, if it has one. So a response of any entry precedes the forwarding of another.
+pub(super) struct ApplyRoutes;
+
+impl Compile for MatchRoutes {
+    fn compile(source: &mut Source<'_>) -> Result<Option<MatchRoutes>, Invalid> {
+        let routes = source.config.routes.iter().enumerate();
+        let routes: Vec<_> =
+            routes.map(|(i, route)| Arc::new(Route::new(source.pattern, i, route))).collect();
+        Ok((!routes.is_empty()).then_some(MatchRoutes(routes)))
+    }
+}
+
+impl PolicyStep for MatchRoutes {
+    fn rules(&self) -> Vec<&Rule> {
+        self.0.iter().map(|route| &route.rule).collect()
+    }
+
+    fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
+        if cx.request.protocol != Protocol::Http {
+            return Check::Ready(Ok(()));
+        }
+        visit.route = match self.find(cx, visit) {
+            Ok(route) => route.cloned(),
+            Err(failure) => return Check::Ready(Err(failure.into())),
+        };
+        // A public route that forwards within its own entry, as `strip_prefix` alone does, stays public.
+        let route =
+            visit.route.as_ref().or(visit.routes_taken.last().filter(|_| cx.is_routed && visit.is_exact));
+        visit.is_public = route.is_some_and(|route| route.public);
+        cx.replaces_token |= visit.is_public && visit.replaces_token;
+        Check::Ready(Ok(()))
+    }
+
+    fn http_only(&self) -> Option<&'static str> {
+        Some("routes")
+    }
+}
+
+impl MatchRoutes {
+    /// A route that restricts matches every spelling. One that opens matches only the exact one, and rejects the others if
+    /// they would get around it: `/ADMIN` must not reach the service because `/admin` goes to a guarded endpoint.
+    fn find(&self, cx: &Context<'_>, visit: &Visit) -> Result<Option<&Arc<Route>>, Failure> {
+        let head = &cx.request.head;
+        let announced =
+            head.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| cx.follows_preflight);
+        let announced = announced.and_then(|method| Method::from_bytes(method.as_bytes()).ok());
+        let (method, path) = (announced.as_ref().unwrap_or(&head.method), head.uri.path());
+        let segments = path::segments(path).ok_or(Failure::AmbiguousPath)?;
+        let matches = |route: &Route, matching| {
+            route.pattern.matches(path, &segments, matching) && route.pattern.matches_method(method, matching)
+        };
+        let is_taken = |route: &Arc<Route>| visit.routes_taken.iter().any(|taken| Arc::ptr_eq(taken, route));
+        let (mut found, mut missed) = (None, Vec::new());
+        for route in self.0.iter().filter(|route| matches(route, Matching::Loose) && !is_taken(route)) {
+            if !route.opens || visit.is_exact && matches(route, Matching::Exact) {
+                found = Some(route);
+                break;
+            }
+            missed.push(route);
+        }
+        match missed.into_iter().any(|route| route.is_bypassed_by(found.map(|found| &**found))) {
+            true if visit.is_exact => Err(Failure::AmbiguousPath),
+            true => Err(Failure::AccessDenied),
+            false => Ok(found),
+        }
+    }
+}
+
+impl Compile for ApplyRoutes {
+    fn compile(source: &mut Source<'_>) -> Result<Option<ApplyRoutes>, Invalid> {
+        Ok((!source.config.routes.is_empty()).then_some(ApplyRoutes))
+    }
+}
+
+impl PolicyStep for ApplyRoutes {
+    fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
+        Check::Ready(visit.route.as_ref().map_or(Ok(()), |route| apply(route, cx)))
+    }
+}
+
+fn apply(route: &Route, cx: &mut Context<'_>) -> Result<(), Stop> {
+    if !cx.effects.is_permitted && !matches!(route.action, Action::Serve) {
+        return Err(Failure::NotPermitted.into());
+    }
+    match (route.response(&cx.request.head.uri), &route.action) {
+        // It has not authenticated.
+        (Some(_), _) if cx.follows_preflight => return Err(Failure::AccessDenied.into()),
+        (Some(response), _) => {
+            let is_allowed = response.status().as_u16() < 400;
+            cx.record(&route.rule, if is_allowed { Decision::Allowed } else { Decision::Denied });
+            return Err(Stop::Respond(Box::new(response)));
+        }
+        (None, Action::Forward { .. }) => {}
+        (None, _) if route.public => cx.record(&route.rule, Decision::Allowed),
+        (None, _) => cx.effects.trace(&route.rule, "allowed"),
+    }
+    Ok(())
+}

@@ -1,0 +1,71 @@
+//! The compilation of a configuration into a [`Snapshot`], at startup and on reload.
+
+use std::sync::Arc;
+
+use piko_plugin_host::{ReloadCounts, When};
+use piko_policy::PolicyLoader;
+
+use super::error::StartError;
+use crate::config::{Addresses, Config, ProxyConfig, TrustedProxies};
+use crate::downstream::pages::Pages;
+use crate::metrics::Metrics;
+use crate::plugins::Plugins;
+use crate::replicated::reservations::Reservations;
+use crate::route::limiter::Limiter;
+use crate::snapshot::{Guards, Snapshot, policy_settings};
+
+/// The parts of a node that outlive its snapshots.
+pub(super) struct Compiler {
+    pub(super) policies: PolicyLoader,
+    pub(super) plugins: Arc<Plugins>,
+    pub(super) reservations: Arc<Reservations>,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+impl Compiler {
+    /// Reads the files of a validated configuration. On an error, nothing has changed. Otherwise the caller must publish
+    /// the snapshot, since `previous` no longer follows plugin files and agents' claims.
+    pub(super) async fn compile(
+        &self,
+        config: Config,
+        guards: Guards,
+        previous: Option<&Snapshot>,
+    ) -> Result<(Snapshot, ReloadCounts), StartError> {
+        let proxy = &config.proxy;
+        let invalid = |invalid: piko_units::Invalid| {
+            StartError::Setting(format!("{}: {}", invalid.key, invalid.message))
+        };
+        let policies =
+            self.policies.load(policy_settings(proxy), previous.map(|previous| &*previous.policies));
+        let policies = Arc::new(policies.map_err(invalid)?);
+        let pages = Arc::new(Pages::load(proxy.error_pages.dir.as_deref())?);
+        let trusted_proxies = TrustedProxies::parse(&proxy.trusted_proxies).map_err(invalid)?;
+        let counts =
+            self.plugins.load(&config.plugins, previous.map_or(When::Start, |_| When::Reload)).await?;
+        self.reservations.reload(proxy);
+        // Requests in flight keep counting toward the concurrency limits, unless the limits changed.
+        let limiter = match previous.filter(|previous| has_same_limits(&previous.config.proxy, proxy)) {
+            Some(previous) => previous.limiter.clone(),
+            None => Arc::new(Limiter::new(proxy.limits, self.metrics.clone())),
+        };
+        let snapshot = Snapshot {
+            guards,
+            policies,
+            plugins: self.plugins.live(),
+            reservations: self.reservations.live(),
+            limiter,
+            pages,
+            trusted_proxies,
+            addresses: Arc::new(Addresses::new(proxy)),
+            config: Arc::new(config),
+        };
+        Ok((snapshot, counts))
+    }
+}
+
+fn has_same_limits(old: &ProxyConfig, new: &ProxyConfig) -> bool {
+    fn in_flight(config: &ProxyConfig) -> impl Iterator<Item = (&String, u32)> {
+        config.endpoints.iter().filter_map(|(pattern, endpoint)| Some((pattern, endpoint.in_flight?)))
+    }
+    old.limits == new.limits && in_flight(old).eq(in_flight(new))
+}

@@ -1,0 +1,55 @@
+//! The compiled configuration: one immutable value that every port reads, and that a reload swaps once. A request keeps
+//! the snapshot that it started with.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use piko_auth::{Guard, KeyScope};
+use piko_policy::{Domains, PolicySet, Settings};
+
+use crate::config::{Addresses, Config, ProxyConfig, TrustedProxies};
+use crate::downstream::pages::Pages;
+use crate::plugins::LiveChain;
+use crate::replicated::reservations::ReservationTable;
+use crate::route::limiter::Limiter;
+
+/// A node's current snapshot.
+pub(crate) type Current = Arc<ArcSwap<Snapshot>>;
+
+#[derive(Clone)]
+pub(crate) struct Snapshot {
+    /// As loaded last. Only its reloadable keys are in effect.
+    pub(crate) config: Arc<Config>,
+    pub(crate) guards: Guards,
+    pub(crate) policies: Arc<PolicySet>,
+    pub(crate) plugins: LiveChain,
+    /// The custom domains and public ports, which agents can add to.
+    pub(crate) reservations: Arc<ArcSwap<ReservationTable>>,
+    pub(crate) limiter: Arc<Limiter>,
+    pub(crate) pages: Arc<Pages>,
+    pub(crate) trusted_proxies: TrustedProxies,
+    /// The public addresses of listeners, for agents to display.
+    pub(crate) addresses: Arc<Addresses>,
+}
+
+/// The authentication guard of each port.
+#[derive(Clone)]
+pub(crate) struct Guards {
+    pub(crate) clients: Arc<Guard>,
+    pub(crate) agents: Arc<Guard>,
+    pub(crate) operators: Arc<Guard>,
+}
+
+/// The part of the configuration that policies are compiled from.
+pub(crate) fn policy_settings(config: &ProxyConfig) -> Settings<'_> {
+    Settings {
+        endpoints: &config.endpoints,
+        logins: &config.logins,
+        domains: Domains::new(
+            &config.domains,
+            config.tenants().map(|(id, tenant)| (id, &tenant.domains[..])),
+        ),
+        hosts: Arc::new(ReservationTable::configured(config)),
+        keys: KeyScope::new(&config.auth, config.tenants().map(|(id, tenant)| (id, &tenant.auth))),
+    }
+}
