@@ -1,4 +1,14 @@
-//! Paths that release f304093 exported, kept so that its users still compile.
+//! Names that earlier releases exported, kept so that their users still compile.
+
+// Not a deprecated type alias, through which a variant cannot be imported.
+#[doc(hidden)]
+pub use crate::admin::AdminCommand as Order;
+
+/// Former name of [`is_reloadable`](crate::is_reloadable).
+#[deprecated(note = "use `is_reloadable`")]
+pub fn is_taken(key: &str) -> bool {
+    crate::is_reloadable(key)
+}
 
 /// Former location of the authentication configuration, which is now in `piko-auth`.
 pub mod auth {

@@ -27,9 +27,10 @@ mod route;
 mod runtime;
 mod upstream;
 
-pub use admin::{Order, ReloadReport, ReloadResult};
-pub use compat::{auth, plugin_host};
-pub use node::reload::is_taken;
+pub use admin::{AdminCommand, ReloadReport, ReloadResult};
+#[allow(deprecated, reason = "released names")]
+pub use compat::{Order, auth, is_taken, plugin_host};
+pub use node::reload::is_reloadable;
 pub use node::{LocalAddrs, Node, StartError};
 pub use policy::simulate::{SimulatedRequest, Simulator, Verdict, check_policy_files};
 pub use policy::state::Step;

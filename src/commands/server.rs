@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use piko_config::{FileKeys, Flags};
 use piko_gateway::config::Config;
-use piko_gateway::{Node, Order, ReloadReport, ReloadResult, Workers, is_taken};
+use piko_gateway::{AdminCommand, Node, ReloadReport, ReloadResult, Workers, is_reloadable};
 use piko_telemetry::traces::Traces;
 use tracing::{info, warn};
 
@@ -82,12 +82,12 @@ async fn serve(
                 continue;
             }
             // Readiness may need a reload, for example to correct a JWKS URL.
-            () = node.be_ready(), if joined && !ready => {
+            () = node.mark_ready(), if joined && !ready => {
                 ready = true;
                 continue;
             }
             Some(()) = hangup.recv() => None,
-            Order::Reload(reply) = node.order() => Some(reply),
+            AdminCommand::Reload(reply) = node.next_command() => Some(reply),
         };
         // Compiling a plugin may take longer than the shutdown grace period.
         let reload = reload(&node, &traces, flags, &seen);
@@ -134,6 +134,6 @@ async fn reload(
     log::set(&log);
     traces.set_ratio(ratio);
     info!(loaded = result.loaded, plugins = result.total, log.level = log.level, "reloaded");
-    let needs_restart = started_with.changed(&now).into_iter().filter(|key| !is_taken(key)).collect();
+    let needs_restart = started_with.changed(&now).into_iter().filter(|key| !is_reloadable(key)).collect();
     Ok(ReloadReport { loaded_plugins: result.loaded, needs_restart })
 }

@@ -5,7 +5,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// An admin command for the program that runs the node.
 #[derive(Debug)]
-pub enum Order {
+pub enum AdminCommand {
     /// Reload the configuration and send back the result.
     Reload(oneshot::Sender<ReloadResult>),
 }
@@ -23,6 +23,6 @@ pub struct ReloadReport {
 }
 
 /// Creates the command channel. A capacity of one is enough, because senders wait for the result.
-pub(crate) fn channel() -> (mpsc::Sender<Order>, mpsc::Receiver<Order>) {
+pub(crate) fn channel() -> (mpsc::Sender<AdminCommand>, mpsc::Receiver<AdminCommand>) {
     mpsc::channel(1)
 }

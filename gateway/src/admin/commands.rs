@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::info;
 
-use super::command::Order;
+use super::command::AdminCommand;
 use super::query::value;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
@@ -96,7 +96,7 @@ async fn reload(state: &State) -> AdminResponse {
     let mut phase = state.lifecycle.watch();
     let done = async {
         let (reply, result) = oneshot::channel();
-        state.commands.send(Order::Reload(reply)).await.ok()?;
+        state.commands.send(AdminCommand::Reload(reply)).await.ok()?;
         result.await.ok()
     };
     let leaving = async {

@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::runtime::tls::Acceptor;
 pub(crate) use command::channel;
-pub use command::{Order, ReloadReport, ReloadResult};
+pub use command::{AdminCommand, ReloadReport, ReloadResult};
 pub(crate) use hosts::Hosts;
 pub(crate) use rates::History;
 pub(crate) use routes::handle_peer_request;

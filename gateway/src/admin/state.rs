@@ -8,7 +8,7 @@ use piko_auth::Guard;
 use piko_net::tls::ServerTls;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::command::Order;
+use super::command::AdminCommand;
 use super::hosts::Hosts;
 use super::rates::History;
 use crate::cluster::Table;
@@ -61,7 +61,7 @@ pub(crate) struct State {
     /// Verifies admin tokens.
     pub auth: ArcSwap<Guard>,
     /// Sends commands to the program that runs the node.
-    pub(crate) commands: mpsc::Sender<Order>,
+    pub(crate) commands: mpsc::Sender<AdminCommand>,
     /// The links to other nodes, for `?forward=`.
     pub links: Arc<Links>,
     /// Serves `/status/explain`.

@@ -1,10 +1,23 @@
-//! Methods that `Node` had in release f304093, kept so that its users still compile.
+//! Methods that `Node` had in earlier releases, kept so that their users still compile.
 
 use piko_plugin_host::{HostError, PluginConfig, ReloadCounts, When};
 
 use super::Node;
+use crate::admin::AdminCommand;
 
 impl Node {
+    /// Former name of [`Node::mark_ready`].
+    #[deprecated(note = "use `Node::mark_ready`")]
+    pub async fn be_ready(&self) {
+        self.mark_ready().await;
+    }
+
+    /// Former name of [`Node::next_command`].
+    #[deprecated(note = "use `Node::next_command`")]
+    pub async fn order(&self) -> AdminCommand {
+        self.next_command().await
+    }
+
     /// Replaces the plugin chain atomically and leaves the rest of the configuration unchanged.
     ///
     /// # Errors

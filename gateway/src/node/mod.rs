@@ -61,7 +61,7 @@ pub struct Node {
     store: Arc<StoreHandle>,
     policies: Policies,
     admin: Arc<admin::State>,
-    commands: Mutex<mpsc::Receiver<admin::Order>>,
+    commands: Mutex<mpsc::Receiver<admin::AdminCommand>>,
     /// The authentication guards currently in use.
     guards: Mutex<Guards>,
     parts: Parts,
@@ -253,7 +253,7 @@ impl Node {
     /// Marks the node ready once the JWKS keys for clients and agents, if any, have been fetched. In a rolling restart,
     /// this keeps the old nodes, which still have their keys, in service. After a reload, call it again to wait for the
     /// new key sets instead.
-    pub async fn be_ready(&self) {
+    pub async fn mark_ready(&self) {
         let guards = self.guards.lock().await.clone();
         guards.clients.wait_for_keys().await;
         guards.agents.wait_for_keys().await;
@@ -261,15 +261,15 @@ impl Node {
     }
 
     /// Waits for the next command from the admin port.
-    pub async fn order(&self) -> admin::Order {
+    pub async fn next_command(&self) -> admin::AdminCommand {
         match self.commands.lock().await.recv().await {
-            Some(order) => order,
+            Some(command) => command,
             // The admin port holds the sender for the lifetime of the node.
             None => std::future::pending().await,
         }
     }
 
-    /// Atomically applies the reloadable keys of `config` (see [`crate::is_taken`]). In-flight requests and open
+    /// Atomically applies the reloadable keys of `config` (see [`crate::is_reloadable`]). In-flight requests and open
     /// tunnels are not affected.
     ///
     /// # Errors

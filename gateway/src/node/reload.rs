@@ -54,10 +54,10 @@ pub(crate) const RELOADABLE: &[&str] = &[
 ];
 
 /// Whether a configuration key, given as a dotted path, can be reloaded without a restart.
-pub fn is_taken(key: &str) -> bool {
+pub fn is_reloadable(key: &str) -> bool {
     RELOADABLE
         .iter()
-        .any(|taken| key.strip_prefix(taken).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
+        .any(|prefix| key.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
 }
 
 /// The authentication guard of each port.
@@ -160,9 +160,9 @@ mod tests {
             let found = key.split('.').try_fold(&config, |at, part| at.get(part));
             assert!(found.is_some(), "{key}");
         }
-        assert!(is_taken("proxy.auth.hmac_secret_key") && is_taken("plugins") && is_taken("log.level"));
-        assert!(!is_taken("log.format"), "the log format is fixed at startup");
-        assert!(!is_taken("proxy.bind_addr") && !is_taken("proxy.timeouts") && !is_taken("proxy"));
+        assert!(is_reloadable("proxy.auth.hmac_secret_key") && is_reloadable("plugins") && is_reloadable("log.level"));
+        assert!(!is_reloadable("log.format"), "the log format is fixed at startup");
+        assert!(!is_reloadable("proxy.bind_addr") && !is_reloadable("proxy.timeouts") && !is_reloadable("proxy"));
     }
 
     #[test]

@@ -138,7 +138,7 @@ async fn start_nodes(count: u16, proxy: u16) -> anyhow::Result<Vec<Node>> {
             .await
             .with_context(|| format!("failed to start node {n}"))?;
         node.join().await.with_context(|| format!("node {n} failed to join"))?;
-        node.be_ready().await;
+        node.mark_ready().await;
         nodes.push(node);
     }
     Ok(nodes)

@@ -54,7 +54,7 @@ impl DevNode {
         let node = Node::start(config, workers, Traces::default())
             .await
             .with_context(|| format!("failed to start a node with --port {}", args.port))?;
-        node.be_ready().await;
+        node.mark_ready().await;
 
         let mut echo = JoinSet::new();
         let service = if let Some(addr) = &args.upstream {
