@@ -26,7 +26,7 @@ pub enum StartError {
         /// The underlying error.
         source: std::io::Error,
     },
-    /// A port could not be set up, or `data_dir` cannot be used.
+    /// A port could not be set up.
     #[error("cannot serve: {0}")]
     Serve(#[from] std::io::Error),
     /// A reload would disable authentication on a port.
@@ -54,7 +54,7 @@ pub enum StartError {
     /// The error pages cannot be loaded.
     #[error(transparent)]
     Pages(#[from] PagesError),
-    /// A file or value of a policy or webhook cannot be used. The message starts with its key.
+    /// `data_dir`, or a file or value of a policy or webhook, cannot be used. The message starts with its key.
     #[error("{0}")]
     Setting(String),
     /// A plugin cannot be loaded.
@@ -65,12 +65,13 @@ pub enum StartError {
     Cluster(#[from] ClusterError),
 }
 
-impl StartError {
-    /// Not a variant of its own, which would break exhaustive matches on this released type.
-    pub(super) fn data_dir(error: DataDirError) -> StartError {
-        StartError::Serve(std::io::Error::other(error))
+impl From<DataDirError> for StartError {
+    fn from(error: DataDirError) -> StartError {
+        StartError::Setting(error.to_string())
     }
+}
 
+impl StartError {
     /// Whether the configuration is at fault, so that retrying cannot succeed.
     pub fn is_config(&self) -> bool {
         match self {
@@ -83,8 +84,7 @@ impl StartError {
             | StartError::Tls(_)
             | StartError::Pages(_) => true,
             StartError::Plugin(e) => !matches!(e, HostError::Engine(_)),
-            StartError::Serve(e) => e.get_ref().is_some_and(|cause| cause.is::<DataDirError>()),
-            StartError::Cluster(_) => false,
+            StartError::Serve(_) | StartError::Cluster(_) => false,
         }
     }
 }

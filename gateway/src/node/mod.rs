@@ -73,8 +73,8 @@ impl Node {
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
         // Find all configuration errors before binding a port.
         let data_dir = config.data_dir.as_deref().filter(|path| !path.as_os_str().is_empty());
-        let data_dir = data_dir.map(DataDir::open).transpose().map_err(StartError::data_dir)?;
-        let revocations = Arc::new(Revocations::load(data_dir.as_ref()).map_err(StartError::data_dir)?);
+        let data_dir = data_dir.map(DataDir::open).transpose()?;
+        let revocations = Arc::new(Revocations::load(data_dir.as_ref())?);
         let guards = Guards::new(&config, &[], &revocations)?;
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
