@@ -32,7 +32,7 @@ pub(crate) enum Command {
         /// Expand ${VAR} and ${VAR:default} in the file.
         #[arg(long)]
         expand_env: bool,
-        /// Also check against this machine: files must exist, plugins must load, ports must be free and host names should resolve.
+        /// Also check against this machine: variables that guards need must be set, files must exist, plugins must load, ports must be free and host names should resolve.
         #[arg(long)]
         live: bool,
     },
@@ -126,6 +126,9 @@ fn report<T>(
     let shown = path.display();
     let mut errors: Vec<String> = checked.errors.iter().map(ToString::to_string).collect();
     let mut warnings = checked.warnings;
+    // The file may be meant for a process that has more variables.
+    let reports = if live { &mut errors } else { &mut warnings };
+    reports.extend(checked.environment_errors.iter().map(ToString::to_string));
     let findings = checked.config.as_ref().map(|config| preflight(config).findings(live)).unwrap_or_default();
     for finding in findings {
         let at = checked.positions.show(&finding.key).unwrap_or_else(|| shown.to_string());

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::process::Command;
 
-use piko_test_support::program::Node;
 use tempfile::TempDir;
 
 use crate::piko;
@@ -173,26 +172,63 @@ fn a_protection_without_a_value_is_an_error_not_the_default() {
     }
 }
 
-#[tokio::test]
-async fn an_empty_variable_that_removes_policies_gets_a_warning() {
-    let dir = WorkDir::with(&[("a.yaml", "proxy: {endpoints: {a: {internal: true}}}\n")]);
-    let flag = format!("--config.path={}", dir.path().join("a.yaml").display());
-    let variables = [("PIKO_PROXY_ENDPOINTS", String::new()), ("PIKO_PLUGINS", String::new())];
-    let node = Node::start_with(piko(), &[], &[&flag], &variables);
-    node.ready().await;
-    let log = node.program.log();
-    assert!(log.contains("PIKO_PROXY_ENDPOINTS: is empty") && !log.contains("PIKO_PLUGINS"), "{log}");
+#[test]
+fn an_empty_variable_or_flag_cannot_disable_a_guard() {
+    let server = format!(
+        "proxy: {{endpoints: {{a: {{internal: true}}}}, tenants: {{acme: {{}}}}}}\n\
+         plugins: [{{name: a, path: 'builtin:api-key'}}]\n\
+         upstream: {{auth: {{hmac_secret_key: {KEY}, audience: agents}}}}\n"
+    );
+    let old = format!("auth: {{token_hmac_secret_key: {KEY}}}\n");
+    let agent = "listeners: [{endpoint_id: a, addr: 1, allow_ips: ['::1']}]\n";
+    let dir = WorkDir::with(&[("server.yaml", &server), ("old.yaml", &old), ("agent.yaml", agent)]);
+    for (kind, file, variable, value) in [
+        ("server", "server.yaml", "PIKO_PLUGINS", ""),
+        ("server", "server.yaml", "PIKO_PROXY_ENDPOINTS", " "),
+        ("server", "server.yaml", "PIKO_PROXY_TENANTS", "null"),
+        ("server", "server.yaml", "PIKO_UPSTREAM_AUTH_AUDIENCE", ""),
+        ("server", "server.yaml", "PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY", ""),
+        ("server", "server.yaml", "PIKO_ADMIN_AUTH_JWKS_ENDPOINT", ""),
+        ("server", "old.yaml", "PIKO_AUTH_TOKEN_HMAC_SECRET_KEY", ""),
+        ("agent", "agent.yaml", "PIKO_LISTENERS", ""),
+    ] {
+        let load = format!("config print --effective {kind} -- --config.path={file}");
+        for line in [load, format!("config check --kind {kind} {file}")] {
+            let Outcome { code, stderr, .. } = dir.run(&line, &[(variable, value)]);
+            assert_eq!(code, Some(78), "{variable} {line}: {stderr}");
+            assert!(stderr.contains(&format!("{variable}: is empty")) && !stderr.contains(KEY), "{stderr}");
+        }
+    }
+    let flag = dir.run("config print --effective server -- --proxy.auth.hmac-secret-key=", &[]);
+    assert!(flag.code == Some(78) && flag.stderr.contains("would not require a token"), "{flag:?}");
+    // Nothing is lost, the removal is explicit, or another key takes over.
+    let replaced = [("PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY", ""), ("PIKO_UPSTREAM_AUTH_JWKS_ENDPOINT", "file:///k")];
+    for env in [&[("PIKO_UPSTREAM_TENANTS", "")][..], &[("PIKO_PLUGINS", "[]")], &replaced] {
+        dir.effective("server", "--config.path=server.yaml", env);
+    }
 }
 
+/// A check may run where the variables of the node are not set.
 #[test]
-fn protections_that_can_have_no_effect_are_reported() {
-    for (text, message) in [
-        ("admin: {auth: {issuer: x}}", "admin.auth: has no key"),
-        ("plugins: [{name: a, path: 'builtin:api-key', endpoints: ['a,b']}]", "matches no endpoint"),
-        ("plugins: [{name: a, path: 'builtin:api-key', endpoints: ['']}]", "matches no endpoint"),
+fn a_guard_that_lacks_a_variable_stops_the_node_and_a_live_check() {
+    let ports = "cluster: {gossip: {bind_addr: '127.0.0.1:0'}, peer: {bind_addr: '127.0.0.1:0'}}\n\
+                 proxy: {bind_addr: '127.0.0.1:0'}\nupstream: {bind_addr: '127.0.0.1:0'}\n";
+    for (auth, variable, message) in [
+        ("{issuer: x}", "PIKO_ADMIN_AUTH_HMAC_SECRET_KEY", "admin.auth: has no key"),
+        ("{audience: x, hmac_secret_key: '${ADMIN_KEY}'}", "ADMIN_KEY", "ADMIN_KEY is not set"),
     ] {
-        let outcome = WorkDir::with(&[("a.yaml", text)]).run("config check --kind server a.yaml", &[]);
-        assert!(outcome.stderr.contains(message), "{outcome:?}");
+        let text = format!("{ports}admin: {{bind_addr: '127.0.0.1:0', auth: {auth}}}\n");
+        let dir = WorkDir::with(&[("a.yaml", &text)]);
+        for (line, code) in [
+            ("config print --effective server -- --config.path=a.yaml --config.expand-env", 78),
+            ("config check --expand-env --live a.yaml", 78),
+            ("config check --expand-env a.yaml", 0),
+        ] {
+            let unset = dir.run(line, &[]);
+            assert!(unset.code == Some(code) && unset.stderr.contains(message), "{line}: {unset:?}");
+            let set = dir.run(line, &[(variable, KEY)]);
+            assert!(set.code == Some(0) && !set.stderr.contains(message), "{line}: {set:?}");
+        }
     }
 }
 

@@ -5,8 +5,8 @@
 
 use serde_yaml::Value;
 
+use crate::empty::AUTH_KEYS;
 use crate::input::yaml;
-use crate::warnings::AUTH_KEYS;
 use crate::{expand, keys};
 
 /// The base64 of the algorithm identifier that starts every P-521 public key (RFC 5480, section 2.1.1).

@@ -12,13 +12,13 @@ use serde_yaml::Value;
 
 use crate::document::{self, Document};
 use crate::error::ConfigError;
-use crate::keys;
-use crate::load::finish;
+use crate::load::{Overrides, finish, located};
 use crate::positions::Positions;
 use crate::references::{self, MAX_REPORTED};
 use crate::terminal::escape;
 use crate::typed::paths::PathSetting;
 use crate::warnings::file_warnings;
+use crate::{empty, keys};
 
 /// The result of checking a configuration file.
 pub struct CheckResult<T> {
@@ -26,6 +26,8 @@ pub struct CheckResult<T> {
     pub config: Option<T>,
     /// The errors, in file order.
     pub errors: Vec<ConfigError>,
+    /// The errors that would stop a command in this environment, but not where more variables are set.
+    pub environment_errors: Vec<ConfigError>,
     /// The warnings.
     pub warnings: Vec<String>,
     /// The positions of the keys.
@@ -34,18 +36,20 @@ pub struct CheckResult<T> {
     pub paths: Vec<PathSetting>,
 }
 
-/// Checks a configuration as a command would, ignoring flags and environment overrides, and reports all errors.
+/// Checks a configuration as a command would, and reports all errors. The result has no environment overrides.
 pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let mut parsed = match document::parse::<T>(path, expand) {
         Ok(parsed) => parsed,
         Err(error) => {
-            let (warnings, positions, paths) = Default::default();
-            return CheckResult { config: None, errors: vec![error], warnings, positions, paths };
+            let (environment_errors, warnings, positions, paths) = Default::default();
+            let errors = vec![error];
+            return CheckResult { config: None, errors, environment_errors, warnings, positions, paths };
         }
     };
     // Taken before expansion: a secret that comes from a variable is not in the file.
     let written = parsed.positions();
-    // Only warnings, since the variables may be set where the command actually runs.
+    let unset = parsed.files.iter().flat_map(references::unset).filter(|unset| unset.affects_access);
+    let mut environment_errors: Vec<_> = unset.map(ConfigError::from).collect();
     let mut warnings: Vec<_> =
         parsed.files.iter().flat_map(|file| references::warnings(file, expand)).collect();
     warnings.extend(parsed.files.iter().flat_map(|file| file.warnings.clone()));
@@ -61,9 +65,19 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     errors.dedup_by_key(|error| error.to_string());
     if let Some(config) = &config {
         warnings.extend(file_warnings(&written, config));
+        if errors.is_empty() {
+            let (mut root, _) = parsed.merge(&positions);
+            // An invalid variable is not a fault of the file.
+            let overrides = Overrides::apply::<T>(&mut root, &positions, None).unwrap_or_default();
+            errors.extend(empty::check(&root, &overrides.empty).err());
+            environment_errors.extend(match overrides.keys.is_empty() {
+                true => config.validate_complete().err().map(|e| located(e, &positions)),
+                false => overrides.complete::<T>(&root, &positions).err(),
+            });
+        }
     }
     let warnings = warnings.iter().map(|note| escape(note)).collect();
-    CheckResult { config, errors, warnings, positions, paths: paths.unwrap_or_default() }
+    CheckResult { config, errors, environment_errors, warnings, positions, paths: paths.unwrap_or_default() }
 }
 
 /// A key that must be removed for the rest of the document to be valid.

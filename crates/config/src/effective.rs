@@ -8,16 +8,16 @@ use serde_json::Value as Json;
 use crate::error::ConfigError;
 use crate::flags::Flags;
 use crate::keys::{self, Key};
-use crate::load::load;
+use crate::load::layered;
 use crate::positions::Positions;
 use crate::{document, print};
 
 /// Every key with its value and, where that is not the default, its origin.
 ///
 /// # Errors
-/// As [`load`].
+/// As [`load`](crate::load()), except that an incomplete configuration is shown.
 pub fn effective<T: ConfigSpec>(flags: &Flags<T>) -> Result<String, ConfigError> {
-    let config: T = load(flags)?;
+    let (config, ..) = layered(flags)?;
     let json = redacted(&config);
     let positions = match flags.path() {
         Some(path) => Some(document::parse::<T>(Path::new(&path), flags.expands())?.positions()),
@@ -38,11 +38,7 @@ pub fn effective<T: ConfigSpec>(flags: &Flags<T>) -> Result<String, ConfigError>
 }
 
 /// Returns the flag, variable or file positions that set a key. `None` for a default.
-pub(crate) fn origin<T: ConfigSpec>(
-    flags: &Flags<T>,
-    positions: Option<&Positions>,
-    key: &Key,
-) -> Option<String> {
+fn origin<T: ConfigSpec>(flags: &Flags<T>, positions: Option<&Positions>, key: &Key) -> Option<String> {
     if let Some((name, _)) = flags.values(key).first() {
         return Some(format!("--{}", keys::flag(name)));
     }

@@ -12,6 +12,7 @@ mod check;
 mod compat;
 mod document;
 mod effective;
+mod empty;
 mod error;
 mod expand;
 mod file;

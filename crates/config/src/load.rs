@@ -8,6 +8,7 @@ use serde_yaml::{Mapping, Value};
 
 use crate::changes::FileKeys;
 use crate::compat::{aliases, switches};
+use crate::empty::{self, EmptyOverride};
 use crate::error::ConfigError;
 use crate::flags::Flags;
 use crate::input::limits::Budget;
@@ -29,25 +30,62 @@ pub fn load_with_keys<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys), 
         Some(path) => document::read::<T>(Path::new(&path), flags.expands())?,
         None => (Value::Mapping(Mapping::new()), Positions::default()),
     };
-    let (file_keys, mut overridden) = (FileKeys::of(&root), Vec::new());
-    for key in keys::of::<T>() {
-        let mut below = in_file(&root, &positions, &key);
-        for layer in [from_env::<T>(&key), from_flags(flags, &key)] {
-            let Some(setting) = agreed(layer)? else { continue };
-            refuse_clearing(&setting, below.as_ref())?;
-            set::<T>(&mut root, &key, &setting)?;
-            overridden.push(key.path.clone());
-            below = Some(setting);
-        }
-    }
+    let file_keys = FileKeys::of(&root);
+    let overrides = Overrides::apply(&mut root, &positions, Some(flags))?;
+    empty::check(&root, &overrides.empty)?;
     for (section, enabled) in flags.tls_switches() {
         keys::put(&mut root, &format!("{section}.enabled"), enabled.into());
         if let Some(Value::Mapping(tls)) = keys::lookup_mut(&mut root, &section) {
             switches::tls_enabled(tls, &section, &mut Vec::new()).map_err(ConfigError::Invalid)?;
         }
     }
-    let file_of = |key: &str| positions.file_of(key).filter(|_| !overridden.iter().any(|other| other == key));
-    Ok((finish(&root, file_of).map_err(|e| located(e, &positions))?.0, file_keys))
+    Ok((overrides.complete(&root, &positions)?, file_keys))
+}
+
+/// The keys that variables and flags set.
+#[derive(Default)]
+pub(crate) struct Overrides {
+    pub(crate) keys: Vec<String>,
+    pub(crate) empty: Vec<EmptyOverride>,
+}
+
+impl Overrides {
+    /// Applies the environment to `root`, and then the flags.
+    pub(crate) fn apply<T: ConfigSpec>(
+        root: &mut Value,
+        positions: &Positions,
+        flags: Option<&Flags<T>>,
+    ) -> Result<Overrides, ConfigError> {
+        let mut overrides = Overrides::default();
+        for key in keys::of::<T>() {
+            let mut below = in_file(root, positions, &key);
+            let typed = flags.map(|flags| from_flags(flags, &key)).unwrap_or_default();
+            for layer in [from_env::<T>(&key), typed] {
+                let Some(setting) = agreed(layer)? else { continue };
+                refuse_clearing(&setting, below.as_ref())?;
+                let replaces_value = empty::has_value(root, &key.path);
+                set::<T>(root, &key, &setting)?;
+                // `[]` and `{}` are deliberate.
+                let is_deliberate =
+                    key.shape == Shape::Structs && keys::lookup(root, &key.path) != Some(&Value::Null);
+                if !is_deliberate && !empty::has_value(root, &key.path) {
+                    let origin = setting.origin.clone();
+                    overrides.empty.push(EmptyOverride { key: key.clone(), origin, replaces_value });
+                }
+                overrides.keys.push(key.path.clone());
+                below = Some(setting);
+            }
+        }
+        Ok(overrides)
+    }
+
+    /// Validates a configuration that has all of its layers.
+    pub(crate) fn complete<T: ConfigSpec>(&self, root: &Value, positions: &Positions) -> Result<T, ConfigError> {
+        let file_of = |key: &str| positions.file_of(key).filter(|_| !self.keys.iter().any(|other| other == key));
+        let (config, _) = finish::<T>(root, file_of).map_err(|e| located(e, positions))?;
+        config.validate_complete().map_err(|e| located(e, positions))?;
+        Ok(config)
+    }
 }
 
 /// Checks one file as a command would, ignoring flags and environment overrides.
@@ -56,7 +94,7 @@ pub fn check_file<T: ConfigSpec>(path: &Path, expand: bool) -> Result<T, ConfigE
     Ok(finish(&root, |key| positions.file_of(key)).map_err(|e| located(e, &positions))?.0)
 }
 
-fn located(Invalid { key, message }: Invalid, positions: &Positions) -> ConfigError {
+pub(crate) fn located(Invalid { key, message }: Invalid, positions: &Positions) -> ConfigError {
     match positions.files.is_empty() {
         true => ConfigError::Invalid(Invalid { key, message }),
         false => positions.error(&key, &format!("{key}: {message}")),

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use piko_units::reference_in;
 use serde_json::Value as Json;
 
+use crate::empty::is_guard;
 use crate::error::{ConfigError, position_suffix};
 use crate::expand::{self, Reference};
 use crate::file::File;
@@ -14,9 +15,6 @@ use crate::line_index::Position;
 
 /// Maximum number of errors or warnings reported at once. Each costs time proportional to the file size.
 pub(crate) const MAX_REPORTED: usize = 100;
-
-/// Sections that control access. An empty value there could disable authentication.
-const ACCESS_SECTIONS: [&str; 5] = ["access", "auth", "basic_auth", "methods", "tls"];
 
 /// A reference to a variable that is not set.
 pub(crate) struct Unset {
@@ -41,7 +39,10 @@ impl From<Unset> for ConfigError {
 
 /// Returns the warnings about a file's references. Must be called before they are expanded.
 pub(crate) fn warnings(file: &File, expands: bool) -> Vec<String> {
-    if expands { unset(file).iter().map(ToString::to_string).collect() } else { unexpanded(file) }
+    if !expands {
+        return unexpanded(file);
+    }
+    unset(file).iter().filter(|unset| !unset.affects_access).map(ToString::to_string).collect()
 }
 
 /// Returns the references to unset variables. Must be called before they are expanded.
@@ -54,7 +55,7 @@ pub(crate) fn unset(file: &File) -> Vec<Unset> {
     let references = named.filter_map(|(key, number)| Some((key, file.references.get(number)?)));
     let describe = |(key, reference): (&String, &Reference)| {
         let (name, text) = (&reference.name, reference.text());
-        let affects_access = affects_access(key);
+        let affects_access = is_guard(key);
         let why = match affects_access {
             true => format!("and this key controls access; write ${{{name}:}} to allow an empty value"),
             false => "so it expands to an empty string".to_owned(),
@@ -64,12 +65,8 @@ pub(crate) fn unset(file: &File) -> Vec<Unset> {
     };
     let mut unset: Vec<_> = references.filter(|(_, reference)| reference.is_unset()).collect();
     // Errors that prevent startup come first, so that the limit hides none of them.
-    unset.sort_by_key(|(key, _)| !affects_access(key));
+    unset.sort_by_key(|(key, _)| !is_guard(key));
     unset.into_iter().take(MAX_REPORTED).map(describe).collect()
-}
-
-fn affects_access(key: &str) -> bool {
-    key.split(['.', '[']).any(|part| ACCESS_SECTIONS.contains(&part))
 }
 
 /// Warns about references in a file that is read without `--config.expand-env`.
@@ -152,6 +149,22 @@ mod tests {
         assert!(affects_access("listeners: [{basic_auth: ['me:pre${PIKO_TEST_NONE}']}]"));
         assert!(affects_access("proxy: {endpoints: {a: {access: {deny_ips: '${PIKO_TEST_NONE}'}}}}"));
         assert!(affects_access("proxy: {endpoints: {a: {routes: [{methods: '${PIKO_TEST_NONE}'}]}}}"));
+        for text in [
+            "plugins: [{sha256: '${PIKO_TEST_NONE}'}]",
+            "plugins: [{endpoints: ['${PIKO_TEST_NONE}-*']}]",
+            "plugins: '${PIKO_TEST_NONE}'",
+            "upstream: {tenants: '${PIKO_TEST_NONE}'}",
+            "admin: {bind_addr: '${PIKO_TEST_NONE}:8002'}",
+            "proxy: {endpoints: {a: {routes: [{path: '/${PIKO_TEST_NONE}', public: true}]}}}",
+            "proxy: {endpoints: {a: {routes: [{respond: '${PIKO_TEST_NONE}'}]}}}",
+            "proxy: {endpoints: {a: {max_body: '${PIKO_TEST_NONE}'}}}",
+            "listeners: [{logins: [{allow_emails: ['*@${PIKO_TEST_NONE}example.com']}]}]",
+        ] {
+            assert!(affects_access(text), "{text}");
+        }
+        assert!(!affects_access(
+            "proxy: {endpoints: {a: {routes: [{respond: {body: '${PIKO_TEST_NONE}'}}]}}}"
+        ));
         assert!(!affects_access(
             "proxy: {tls: {client_cas: '${PIKO_TEST_NONE:}'}, url: '${PIKO_TEST_NONE}'}"
         ));

@@ -7,19 +7,17 @@ use serde_json::Value as Json;
 
 use crate::compat::removed;
 use crate::document::{self, Document};
+use crate::empty::AUTH_KEYS;
 use crate::flags::Flags;
-use crate::keys::{self, Key, Shape};
+use crate::keys::{self, Key};
 use crate::positions::Positions;
 use crate::terminal::escape;
-use crate::{effective, expand, references};
+use crate::{expand, references};
 
 /// Variables that every command accepts and that do not correspond to keys.
 const ALWAYS_KNOWN: [&str; 3] = ["PIKO_CONFIG_PATH", "PIKO_CONFIG_EXPAND_ENV", DUMPABLE];
 /// The variable that allows debuggers and core dumps (see the binary's `src/memory.rs`).
 pub const DUMPABLE: &str = "PIKO_DUMPABLE";
-/// Keys under `PORT.auth` that enable token authentication.
-pub(crate) const AUTH_KEYS: [&str; 4] =
-    ["hmac_secret_key", "rsa_public_key", "ecdsa_public_key", "jwks.endpoint"];
 /// Suffixes of keys that name a file containing a secret.
 const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.client.key"];
 
@@ -49,8 +47,7 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
         let text = keys::lookup(&resolved.source.root, &resolved.key)?.as_str()?;
         expand::is_marked(text).then(|| positions.show(&key.path))?
     };
-    let origin = |key: &Key| effective::origin(flags, None, key).or_else(|| by_reference(key));
-    all.extend(empty_auth_keys(&json, &keys, origin));
+    all.extend(empty_auth_keys(&json, &keys, by_reference));
     let files = || document.iter().flat_map(|document| &document.files);
     all.extend(files().flat_map(|file| references::warnings(file, flags.expands())));
     let references = files().flat_map(|file| &file.references);
@@ -58,7 +55,6 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     all.extend(unknown_variables(&variables, known, &named));
     all.extend(files().flat_map(|file| file.warnings.clone()));
     all.extend(removed_overrides(flags));
-    all.extend(positions.iter().flat_map(|positions| cleared_by_variables(&keys, positions)));
     all.iter().map(|warning| escape(warning)).collect()
 }
 
@@ -75,18 +71,6 @@ fn removed_overrides<T: ConfigSpec>(flags: &Flags<T>) -> Vec<String> {
         }
     }
     all
-}
-
-/// Empty variables that replace the file's policies, plugins or tenants. Compose passes an unset variable on as empty.
-fn cleared_by_variables(keys: &[Key], positions: &Positions) -> Vec<String> {
-    let describe = |key: &Key| {
-        let name = keys::env(&key.path);
-        let is_empty = std::env::var(&name).is_ok_and(|text| text.trim().is_empty());
-        let is_in_file = positions.find(&key.path).is_some_and(|resolved| resolved.is_present);
-        (is_empty && is_in_file)
-            .then(|| format!("{name}: is empty, so the file's `{}` is ignored; unset the variable", key.path))
-    };
-    keys.iter().filter(|key| key.shape == Shape::Structs).filter_map(describe).collect()
 }
 
 /// Returns the warnings that do not depend on flags or the environment.
@@ -151,7 +135,7 @@ fn secrets_in_arguments<T: ConfigSpec>(flags: &Flags<T>, json: &Json, keys: &[Ke
     secret.map(describe).collect()
 }
 
-/// Warns about auth keys that a flag or variable sets to an empty value, which leaves the port unauthenticated.
+/// Warns about auth keys that `${VAR:}` sets to an empty value, which leaves the port unauthenticated.
 fn empty_auth_keys(json: &Json, keys: &[Key], origin: impl Fn(&Key) -> Option<String>) -> Vec<String> {
     let given =
         |path: &str| json.pointer(&format!("/{}", path.replace('.', "/"))).is_some_and(|value| value != "");

@@ -15,6 +15,11 @@ pub trait ConfigSpec: Serialize + DeserializeOwned + JsonSchema + Default {
     /// Checks the constraints that serde cannot, on single values and their combinations.
     fn validate(&self) -> Result<(), Invalid>;
 
+    /// Checks the constraints that a file alone need not meet, because a flag or a variable may supply what it lacks.
+    fn validate_complete(&self) -> Result<(), Invalid> {
+        Ok(())
+    }
+
     /// Warnings about settings that are valid but questionable.
     fn warnings(&self) -> Vec<String> {
         Vec::new()

@@ -1,21 +1,43 @@
-//! Warnings about protections that are valid, but have no effect.
+//! Guards that are well-formed but can have no effect. Each is an error, because it would leave something open.
 
 use piko_auth::AuthConfig;
 use piko_plugin_host::PluginConfig;
+use piko_units::Invalid;
+use piko_wire::EndpointKey;
 
-/// Not an error, because the key may be in a variable that `config check` does not see.
-pub(super) fn auth_without_key((port, auth): (&str, &AuthConfig)) -> Option<String> {
-    let has_claims = !auth.issuer.is_empty() || !auth.audience.is_empty();
-    let problem = "has no key, so its issuer and audience are not checked; set jwks.endpoint or a key";
-    (has_claims && !auth.is_enabled()).then(|| format!("{port}.auth: {problem}"))
+/// Rejects an `auth` section that has requirements for tokens, but no key to verify any.
+pub(super) fn check_auth(key: &str, auth: &AuthConfig) -> Result<(), Invalid> {
+    let requirements = [
+        ("issuer", !auth.issuer.is_empty()),
+        ("audience", !auth.audience.is_empty()),
+        ("jwks.token_file", auth.jwks.token_file.as_ref().is_some_and(|file| !file.as_os_str().is_empty())),
+        ("jwks.tls.root_cas", auth.jwks.tls.root_cas.is_some()),
+        ("jwks.tls.cert", auth.jwks.tls.cert.is_some()),
+    ];
+    match requirements.into_iter().find(|(_, is_set)| *is_set) {
+        Some((name, _)) if !auth.is_enabled() => Err(Invalid::new(
+            key,
+            format!(
+                "has no key, so its {name} has no effect; set jwks.endpoint, hmac_secret_key, rsa_public_key or \
+                 ecdsa_public_key, or remove the section"
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
-/// Patterns that no endpoint can match, such as an empty variable or a list in one item.
-pub(super) fn plugin_patterns(plugins: &[PluginConfig]) -> impl Iterator<Item = String> {
-    let is_malformed = |pattern: &&String| pattern.is_empty() || pattern.contains([',', ' ']);
-    plugins.iter().enumerate().flat_map(move |(i, plugin)| {
-        plugin.endpoints.iter().filter(is_malformed).map(move |pattern| {
-            format!("plugins[{i}].endpoints: {pattern:?} matches no endpoint; write one pattern per item")
-        })
-    })
+/// Rejects a pattern that no endpoint can match, such as a list in one item or a URL.
+pub(super) fn check_plugin_patterns(plugins: &[PluginConfig]) -> Result<(), Invalid> {
+    for (i, plugin) in plugins.iter().enumerate() {
+        for (j, pattern) in plugin.endpoints.iter().enumerate() {
+            if let Err(reason) = pattern.replace(['*', '?'], "x").parse::<EndpointKey>() {
+                let message = format!(
+                    "{pattern:?} matches no endpoint ({reason}); write one name or pattern per item, such as shop \
+                     or acme/*"
+                );
+                return Err(Invalid::new(format!("plugins[{i}].endpoints[{j}]"), message));
+            }
+        }
+    }
+    Ok(())
 }

@@ -183,6 +183,9 @@ impl ConfigSpec for Config {
             return Err(Invalid::new(key, "must be more than 0"));
         }
         self.proxy.validate()?;
+        for (id, tenant) in &self.proxy.tenants {
+            ineffective::check_auth(&format!("proxy.tenants.{id}.auth"), &tenant.auth)?;
+        }
         let node_ports = [
             ("proxy.bind_addr", self.proxy.bind_addr.socket().port(), false),
             ("upstream.bind_addr", self.upstream.bind_addr.socket().port(), false),
@@ -219,6 +222,7 @@ impl ConfigSpec for Config {
         self.log.validate()?;
         self.traces.validate()?;
         PluginConfig::validate(&self.plugins)?;
+        ineffective::check_plugin_patterns(&self.plugins)?;
         self.store.validate()?;
         self.events.validate("events")?;
         self.tunnel.validate()?;
@@ -226,13 +230,15 @@ impl ConfigSpec for Config {
         self.cluster.validate()
     }
 
+    fn validate_complete(&self) -> Result<(), Invalid> {
+        ineffective::check_auth("proxy.auth", &self.proxy.auth)?;
+        ineffective::check_auth("upstream.auth", &self.upstream.auth)?;
+        ineffective::check_auth("admin.auth", &self.admin.auth)
+    }
+
     fn warnings(&self) -> Vec<String> {
-        let auth =
-            [("proxy", &self.proxy.auth), ("upstream", &self.upstream.auth), ("admin", &self.admin.auth)];
         let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning());
         warnings
-            .chain(auth.into_iter().filter_map(ineffective::auth_without_key))
-            .chain(ineffective::plugin_patterns(&self.plugins))
             .chain(endpoints::warnings(&self.proxy.endpoints))
             .collect()
     }

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use piko_auth::{Guard, Jwks, KeyError};
+use piko_units::ConfigSpec as _;
 use tokio::time::timeout;
 
+use super::error::StartError;
 use crate::config::{Config, ProxyConfig};
 use crate::policy::set::PolicySet;
 use crate::proxy::{Pages, PagesError, PreparedConfig};
@@ -72,12 +74,14 @@ impl Guards {
     /// Builds the guards, reusing each key set in `known` whose configuration is unchanged.
     ///
     /// # Errors
-    /// Returns an error if a key is invalid.
+    /// Returns an error if a key is invalid or missing.
     pub(crate) fn new(
         config: &Config,
         known: &[Arc<Jwks>],
         revocations: &Revocations,
-    ) -> Result<Guards, KeyError> {
+    ) -> Result<Guards, StartError> {
+        // A program that embeds a node may not have validated its configuration.
+        config.validate_complete().map_err(|e| StartError::Setting(format!("{}: {}", e.key, e.message)))?;
         let ready = |mut guard: Guard| {
             guard.reuse_key_sets(known);
             guard.set_revocations(revocations.shared());

@@ -76,6 +76,11 @@ pub(crate) fn tls_enabled(
         Some(true) => {
             return Err(Invalid::new(key, "is true, but there is no certificate; set cert and key"));
         }
+        Some(false) if tls.get("client_cas").is_some_and(|file| !file.is_null() && file != "") => {
+            let message =
+                "is false, so client_cas would admit clients without a certificate; remove one of them";
+            return Err(Invalid::new(key, message));
+        }
         Some(false) => {
             tls.retain(|name, _| !matches!(name.as_str(), Some("cert" | "key" | "client_cas")));
             if has_cert {

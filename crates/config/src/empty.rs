@@ -1,0 +1,91 @@
+//! Empty variables and flags that would disable a guard. Compose and shell scripts pass an unset variable on as empty.
+
+use serde_yaml::Value;
+
+use crate::error::ConfigError;
+use crate::input::yaml;
+use crate::keys::{self, Key, Shape};
+
+/// Keys under `PORT.auth` that enable token authentication.
+pub(crate) const AUTH_KEYS: [&str; 4] =
+    ["hmac_secret_key", "rsa_public_key", "ecdsa_public_key", "jwks.endpoint"];
+
+/// Keys and sections in which an empty value can remove a restriction.
+const GUARDS: [&str; 15] = [
+    "access",
+    "allow_ips",
+    "auth",
+    "bandwidth",
+    "basic_auth",
+    "bind_addr",
+    "bind_ip",
+    "certificates",
+    "logins",
+    "max_body",
+    "plugins",
+    "rate_limit",
+    "routes",
+    "tenants",
+    "tls",
+];
+
+/// Whether an empty value of this key can remove a restriction.
+pub(crate) fn is_guard(key: &str) -> bool {
+    // The text of a fixed response restricts nothing.
+    key.split(['.', '[']).any(|part| GUARDS.contains(&part)) && !key.contains(".respond.")
+}
+
+/// A key that a flag or a variable sets to an empty value.
+pub(crate) struct EmptyOverride {
+    pub(crate) key: Key,
+    /// The flag or variable, as it was spelled.
+    pub(crate) origin: String,
+    /// Whether a lower layer had a value.
+    pub(crate) replaces_value: bool,
+}
+
+/// Whether a key has a value other than empty text, an empty list or an empty mapping.
+pub(crate) fn has_value(root: &Value, key: &str) -> bool {
+    match keys::lookup(root, key) {
+        None | Some(Value::Null) => false,
+        Some(Value::Sequence(items)) => !items.is_empty(),
+        Some(Value::Mapping(fields)) => !fields.is_empty(),
+        Some(scalar) => yaml::scalar_text(scalar).is_some_and(|text| !text.trim().is_empty()),
+    }
+}
+
+/// The port that `key` holds a token key for, if that port requires no token.
+pub(crate) fn open_port<'k>(root: &Value, key: &'k str) -> Option<&'k str> {
+    let (port, _) = key.split_once(".auth.").filter(|(_, name)| AUTH_KEYS.contains(name))?;
+    let has_key = AUTH_KEYS.iter().any(|name| has_value(root, &format!("{port}.auth.{name}")));
+    // With tenants, only their keys verify agents.
+    let has_tenants = port == "upstream" && has_value(root, "upstream.tenants");
+    (!has_key && !has_tenants).then_some(port)
+}
+
+/// Rejects the first override that disables a guard. `root` has all layers applied.
+pub(crate) fn check(root: &Value, overrides: &[EmptyOverride]) -> Result<(), ConfigError> {
+    for EmptyOverride { key, origin, replaces_value } in overrides {
+        let path = &key.path;
+        let is_token_key = path.split_once(".auth.").is_some_and(|(_, name)| AUTH_KEYS.contains(&name));
+        let message = match open_port(root, path) {
+            Some(port) => {
+                format!("is empty, so the {port} port would not require a token; set a key, or unset it")
+            }
+            // One kind of key may be replaced by another.
+            None if is_token_key || !replaces_value || has_value(root, path) => continue,
+            None if key.shape == Shape::Structs => {
+                let none = &key.default;
+                format!(
+                    "is empty, which would remove the file's `{path}`; unset it, or set it to {none} for no entries"
+                )
+            }
+            None if is_guard(path) => {
+                format!("is empty, which would clear `{path}`; give it a value, or unset it")
+            }
+            None => continue,
+        };
+        return Err(ConfigError::Value { origin: origin.clone(), message });
+    }
+    Ok(())
+}
