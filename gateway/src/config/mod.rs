@@ -28,6 +28,7 @@ mod rate_limit;
 mod routes;
 pub(crate) mod secret;
 mod values;
+mod warnings;
 
 use std::path::PathBuf;
 
@@ -67,6 +68,7 @@ pub use public_url::{Public, PublicUrl};
 pub use rate_limit::{RateLimitConfig, RateLimitKey};
 pub use routes::{RespondConfig, RouteConfig};
 pub use values::{TrustedProxies, normal_domain};
+pub(crate) use warnings::ListenerTrustWarning;
 
 /// A node's configuration.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -239,6 +241,7 @@ impl ConfigSpec for Config {
     fn warnings(&self) -> Vec<String> {
         let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning());
         warnings
+            .chain(warnings::of_policies(&self.proxy, &self.plugins))
             .chain(endpoints::warnings(&self.proxy.endpoints))
             .collect()
     }

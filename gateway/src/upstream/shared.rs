@@ -18,7 +18,7 @@ use super::protocols::ProtocolRules;
 use super::reloads::Reloads;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
-use crate::config::{Config, RebalanceConfig, TrustedProxies};
+use crate::config::{Config, ListenerTrustWarning, RebalanceConfig, TrustedProxies};
 use crate::events::{Event, Events};
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
@@ -68,6 +68,8 @@ pub(crate) struct Admission {
     pub load_balancers: TrustedProxies,
     /// The protocols that Go agents are served for.
     pub protocols: ProtocolRules,
+    /// Logged when a listener's IP list depends on the default `proxy.trusted_proxies`.
+    pub trust_warning: ListenerTrustWarning,
 }
 
 impl Admission {
@@ -80,6 +82,7 @@ impl Admission {
             addresses: Addresses::new(proxy),
             load_balancers,
             protocols: ProtocolRules::new(proxy),
+            trust_warning: ListenerTrustWarning::new(proxy),
         }
     }
 }

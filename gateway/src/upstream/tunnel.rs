@@ -269,6 +269,8 @@ impl Listeners<'_> {
     }
 
     fn guard(&self, policy: Option<&ListenerPolicy>) -> Result<Option<Arc<ListenerGuard>>, Refusal> {
+        policy
+            .inspect(|policy| self.shared.options.admission.load().trust_warning.log_once(&policy.allow_ips));
         let compile =
             |policy| ListenerGuard::new(policy, self.shared.rules.load().policy_set().logins.as_ref());
         policy

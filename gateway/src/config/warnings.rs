@@ -1,0 +1,211 @@
+//! Warnings about policies that are valid, but probably do not do what their author expects.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use piko_plugin_host::PluginConfig;
+use tracing::warn;
+
+use super::access::AccessConfig;
+use super::endpoints::EndpointConfig;
+use super::hosts::{parent_domains, parse_host};
+use super::proxy::ProxyConfig;
+use super::rate_limit::RateLimitKey;
+use super::values::normal_domain;
+use crate::matcher::claims::{ClaimValue, ClaimsConfig};
+
+const DEFAULT_TRUST: &str = "depends on the client's address, but with the default proxy.trusted_proxies any client on a \
+                             private network can choose its address with X-Forwarded-For; list only your load \
+                             balancers there, or [] if there are none";
+
+/// Each warning starts with its key.
+pub(super) fn of_policies(proxy: &ProxyConfig, plugins: &[PluginConfig]) -> Vec<String> {
+    let mut warnings = Vec::from_iter(default_trust(proxy));
+    let domains = proxy.domains.iter().chain(proxy.tenants.values().flat_map(|tenant| &tenant.domains));
+    let domains: HashSet<_> = domains.map(|domain| normal_domain(domain)).collect();
+    for (pattern, endpoint) in &proxy.endpoints {
+        let key = format!("proxy.endpoints.{pattern}");
+        let naming = own_host(pattern, endpoint).or_else(|| subdomain(pattern, &domains));
+        warnings.extend(naming.map(|message| format!("{key}: {message}")));
+        if endpoint.max_body.is_some_and(|size| size.0 == 0) {
+            warnings
+                .push(format!("{key}.max_body: 0 refuses every request body; remove the key for no limit"));
+        }
+        warnings.extend(endpoint.access.iter().flat_map(|access| of_access(&key, access)));
+    }
+    for (i, plugin) in plugins.iter().enumerate() {
+        let misnamed = plugin.endpoints.iter().filter_map(|pattern| subdomain(pattern, &domains));
+        warnings.extend(misnamed.map(|message| format!("plugins[{i}].endpoints: {message}")));
+    }
+    warnings
+}
+
+fn has_default_trust(proxy: &ProxyConfig) -> bool {
+    proxy.trusted_proxies == ProxyConfig::default().trusted_proxies
+}
+
+/// One warning for all rules, since they have one fix.
+fn default_trust(proxy: &ProxyConfig) -> Option<String> {
+    let mut rules =
+        proxy.endpoints.iter().filter_map(|(name, endpoint)| Some((name, address_rule(endpoint)?)));
+    let (name, rule) = rules.next().filter(|_| has_default_trust(proxy))?;
+    let others = match rules.count() {
+        0 => String::new(),
+        count => format!(" (and rules of {count} more entries)"),
+    };
+    Some(format!("proxy.endpoints.{name}.{rule}: this rule{others} {DEFAULT_TRUST}"))
+}
+
+/// The key of the first rule that reads the client's address.
+fn address_rule(endpoint: &EndpointConfig) -> Option<&'static str> {
+    let by_address = endpoint.rate_limit.as_ref().is_some_and(|limit| limit.by == RateLimitKey::Address);
+    match &endpoint.access {
+        Some(access) if access.allow_ips.is_some() => Some("access.allow_ips"),
+        Some(access) if !access.deny_ips.is_empty() => Some("access.deny_ips"),
+        Some(access) if access.any_of.iter().flatten().any(|method| method.ips.is_some()) => {
+            Some("access.any_of")
+        }
+        _ => by_address.then_some("rate_limit"),
+    }
+}
+
+/// The same warning for the `allow_ips` of agents' listeners, which the configuration does not show.
+pub(crate) struct ListenerTrustWarning {
+    is_due: AtomicBool,
+}
+
+impl ListenerTrustWarning {
+    pub(crate) fn new(proxy: &ProxyConfig) -> ListenerTrustWarning {
+        ListenerTrustWarning { is_due: AtomicBool::new(has_default_trust(proxy)) }
+    }
+
+    /// Logs it for the first listener that has an IP list.
+    pub(crate) fn log_once(&self, allow_ips: &[String]) {
+        if !allow_ips.is_empty() && self.is_due.swap(false, Relaxed) {
+            warn!("a listener's allow_ips {DEFAULT_TRUST}");
+        }
+    }
+}
+
+fn without_tenant(pattern: &str) -> &str {
+    pattern.split_once('/').map_or(pattern, |(_, name)| name)
+}
+
+fn own_host(pattern: &str, endpoint: &EndpointConfig) -> Option<String> {
+    let name = without_tenant(pattern);
+    let as_host = parse_host(name).ok().filter(|host| host.contains('.'))?;
+    endpoint.hosts.iter().any(|host| parse_host(host).is_ok_and(|host| host == as_host)).then(|| {
+        format!(
+            "is named after its host, so it applies only if an agent listens on the endpoint {name}; name the \
+             entry after the agent's endpoint"
+        )
+    })
+}
+
+/// A host under a domain selects the endpoint that its first labels name, not one with the whole host as its name.
+fn subdomain(pattern: &str, domains: &HashSet<String>) -> Option<String> {
+    let lower = without_tenant(pattern).to_ascii_lowercase();
+    let domain = parent_domains(lower.trim_end_matches('.')).find(|domain| domains.contains(*domain))?;
+    let name = pattern.trim_end_matches('.');
+    let name = &name[..name.len() - domain.len() - 1];
+    Some(format!(
+        "{pattern:?} is a host under {domain}, not an endpoint, so it does not apply to requests for that host; \
+         write {name:?}"
+    ))
+}
+
+fn of_access(key: &str, access: &AccessConfig) -> Vec<String> {
+    if access.allow_ips.is_none() && access.deny_ips.is_empty() && access.any_of.is_none() {
+        return vec![format!(
+            "{key}.access: has no rule, so it restricts nothing; add allow_ips, deny_ips or any_of"
+        )];
+    }
+    let mut warnings = Vec::new();
+    for (i, method) in access.any_of.iter().flatten().enumerate() {
+        let login = method.login.iter().map(|login| ("login", &login.claims));
+        for (name, claims) in login.chain(method.token.iter().map(|token| ("token", &token.claims))) {
+            let describe = |message| format!("{key}.access.any_of[{i}].{name}.claims.email: {message}");
+            warnings.extend(emails(claims).map(describe));
+        }
+    }
+    warnings
+}
+
+fn emails(claims: &ClaimsConfig) -> impl Iterator<Item = String> {
+    claims.get("email").into_iter().flatten().filter_map(|value| {
+        let ClaimValue::Text(text) = value else { return None };
+        let domain = text.trim_start_matches(['*', '@']);
+        let problem = match (text.contains('@'), text.contains('*')) {
+            (true, _) if text.starts_with('@') => "matches no address",
+            (false, false) => "matches no address",
+            (false, true) if domain.contains('.') && !domain.starts_with('.') && !domain.contains('*') => {
+                "also matches other domains that end in the same letters"
+            }
+            _ => return None,
+        };
+        Some(format!("{text:?} {problem}; for a whole domain, write \"*@{domain}\""))
+    })
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    fn warnings(proxy: &str) -> Vec<String> {
+        of_policies(&serde_yaml::from_str(proxy).unwrap(), &[])
+    }
+
+    #[test]
+    fn address_rules_warn_once_under_the_default_trust() {
+        for (rule, key) in [
+            ("access: {allow_ips: ['::1']}", "access.allow_ips"),
+            ("access: {deny_ips: ['::1']}", "access.deny_ips"),
+            ("access: {any_of: [{token: {}}, {ips: ['::1']}]}", "access.any_of"),
+            ("rate_limit: {requests: 1}", "rate_limit"),
+        ] {
+            let endpoints = format!("endpoints: {{a: {{{rule}}}, b: {{{rule}}}}}");
+            let found = warnings(&endpoints);
+            assert!(
+                found.len() == 1 && found[0].starts_with(&format!("proxy.endpoints.a.{key}: ")),
+                "{found:?}"
+            );
+            assert_eq!(warnings(&format!("{endpoints}\ntrusted_proxies: []")), [""; 0]);
+        }
+        assert_eq!(warnings("endpoints: {a: {rate_limit: {requests: 1, by: endpoint}}}"), [""; 0]);
+    }
+
+    #[test]
+    fn likely_mistakes_name_their_fix() {
+        let email = |value: &str| {
+            format!("a: {{access: {{any_of: [{{token: {{claims: {{email: ['{value}']}}}}}}]}}}}")
+        };
+        let check = |entry: &str| {
+            warnings(&format!(
+                "domains: ['*.example.test']\ntenants: {{acme: {{domains: [acme.test]}}}}\nendpoints: {{{entry}}}"
+            ))
+        };
+        for (entry, fix) in [
+            ("shop.example.org: {hosts: [Shop.example.org.]}", "name the entry after"),
+            ("App.Example.test: {internal: true}", "write \"App\""),
+            ("'*.example.test': {internal: true}", "write \"*\""),
+            ("acme/a.acme.test: {internal: true}", "write \"acme/a\""),
+            ("a: {max_body: 0}", "remove the key"),
+            ("a: {access: {}}", "add allow_ips"),
+            (&email("@example.com"), "\"*@example.com\""),
+            (&email("example.com"), "\"*@example.com\""),
+            (&email("*example.com"), "\"*@example.com\""),
+        ] {
+            let found = check(entry);
+            assert!(found.len() == 1 && found[0].contains(fix), "{entry}: {found:?}");
+        }
+        for entry in [
+            "shop: {hosts: [shop.example.org]}",
+            "'*.s3': {max_body: 1}",
+            &email("*@example.com"),
+            &email("*"),
+        ] {
+            assert_eq!(check(entry), [""; 0], "{entry}");
+        }
+    }
+}
