@@ -208,6 +208,17 @@ fn an_empty_variable_or_flag_cannot_disable_a_guard() {
     }
 }
 
+#[test]
+fn a_misspelled_variable_cannot_leave_a_port_open() {
+    let load = |env: &[(&str, &str)]| WorkDir::with(&[]).run("config print --effective server", env);
+    for name in ["PIKO_PROXY_AUTH_HMAC_SECRET", "PIKO_PROXY_AUTH_JWKS_URL", "PIKO_PORXY_AUTH_RSA_PUBLIC_KEY"] {
+        let Outcome { code, stderr, .. } = load(&[(name, KEY)]);
+        assert!(code == Some(78) && stderr.contains("did you mean PIKO_PROXY_AUTH_"), "{name}: {stderr}");
+        assert_eq!(load(&[(name, KEY), ("PIKO_PROXY_AUTH_HMAC_SECRET_KEY", KEY)]).code, Some(0));
+    }
+    assert_eq!(load(&[("PIKO_PROXY_AUTH_URL", "http://localhost")]).code, Some(0));
+}
+
 /// A check may run where the variables of the node are not set.
 #[test]
 fn a_guard_that_lacks_a_variable_stops_the_node_and_a_live_check() {

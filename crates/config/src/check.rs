@@ -12,13 +12,13 @@ use serde_yaml::Value;
 
 use crate::document::{self, Document};
 use crate::error::ConfigError;
+use crate::keys;
 use crate::load::{Overrides, finish, located};
 use crate::positions::Positions;
 use crate::references::{self, MAX_REPORTED};
 use crate::terminal::escape;
 use crate::typed::paths::PathSetting;
 use crate::warnings::file_warnings;
-use crate::{empty, keys};
 
 /// The result of checking a configuration file.
 pub struct CheckResult<T> {
@@ -69,10 +69,11 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
             let (mut root, _) = parsed.merge(&positions);
             // An invalid variable is not a fault of the file.
             let overrides = Overrides::apply::<T>(&mut root, &positions, None).unwrap_or_default();
-            errors.extend(empty::check(&root, &overrides.empty).err());
+            errors.extend(overrides.check_guards::<T>(&root).err());
+            let complete = |config: &T| config.validate_complete().map_err(|e| located(e, &positions));
             environment_errors.extend(match overrides.keys.is_empty() {
-                true => config.validate_complete().err().map(|e| located(e, &positions)),
-                false => overrides.complete::<T>(&root, &positions).err(),
+                true => complete(config).err(),
+                false => overrides.finish::<T>(&root, &positions).and_then(|config| complete(&config)).err(),
             });
         }
     }

@@ -27,6 +27,7 @@ mod line_index;
 mod load;
 mod messages;
 mod migrate;
+mod misspelled;
 mod positions;
 mod print;
 mod references;

@@ -17,7 +17,7 @@ use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
 use crate::typed::paths::{self, PathSetting};
 use crate::typed::{deserialize, scalars};
-use crate::{document, messages};
+use crate::{document, messages, misspelled};
 
 /// The configuration of a command: file, then environment, then flags; validated.
 pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
@@ -26,27 +26,34 @@ pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
 
 /// Like [`load`], but also returns a snapshot of the file, which is empty if there is none.
 pub fn load_with_keys<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys), ConfigError> {
+    let (config, file_keys, positions) = layered(flags)?;
+    config.validate_complete().map_err(|e| located(e, &positions))?;
+    Ok((config, file_keys))
+}
+
+/// Applies all layers. The result is valid, but may be incomplete.
+pub(crate) fn layered<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys, Positions), ConfigError> {
     let (mut root, positions) = match flags.path() {
         Some(path) => document::read::<T>(Path::new(&path), flags.expands())?,
         None => (Value::Mapping(Mapping::new()), Positions::default()),
     };
     let file_keys = FileKeys::of(&root);
     let overrides = Overrides::apply(&mut root, &positions, Some(flags))?;
-    empty::check(&root, &overrides.empty)?;
+    overrides.check_guards::<T>(&root)?;
     for (section, enabled) in flags.tls_switches() {
         keys::put(&mut root, &format!("{section}.enabled"), enabled.into());
         if let Some(Value::Mapping(tls)) = keys::lookup_mut(&mut root, &section) {
             switches::tls_enabled(tls, &section, &mut Vec::new()).map_err(ConfigError::Invalid)?;
         }
     }
-    Ok((overrides.complete(&root, &positions)?, file_keys))
+    Ok((overrides.finish(&root, &positions)?, file_keys, positions))
 }
 
 /// The keys that variables and flags set.
 #[derive(Default)]
 pub(crate) struct Overrides {
     pub(crate) keys: Vec<String>,
-    pub(crate) empty: Vec<EmptyOverride>,
+    empty: Vec<EmptyOverride>,
 }
 
 impl Overrides {
@@ -79,12 +86,21 @@ impl Overrides {
         Ok(overrides)
     }
 
+    /// Rejects a variable or flag that would disable a guard. `root` has all layers applied.
+    pub(crate) fn check_guards<T: ConfigSpec>(&self, root: &Value) -> Result<(), ConfigError> {
+        empty::check(root, &self.empty)?;
+        misspelled::check::<T>(root)
+    }
+
     /// Validates a configuration that has all of its layers.
-    pub(crate) fn complete<T: ConfigSpec>(&self, root: &Value, positions: &Positions) -> Result<T, ConfigError> {
-        let file_of = |key: &str| positions.file_of(key).filter(|_| !self.keys.iter().any(|other| other == key));
-        let (config, _) = finish::<T>(root, file_of).map_err(|e| located(e, positions))?;
-        config.validate_complete().map_err(|e| located(e, positions))?;
-        Ok(config)
+    pub(crate) fn finish<T: ConfigSpec>(
+        &self,
+        root: &Value,
+        positions: &Positions,
+    ) -> Result<T, ConfigError> {
+        let file_of =
+            |key: &str| positions.file_of(key).filter(|_| !self.keys.iter().any(|other| other == key));
+        Ok(finish::<T>(root, file_of).map_err(|e| located(e, positions))?.0)
     }
 }
 
