@@ -21,10 +21,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let response = process::block_on_current_thread(admin.send(Method::POST, "/reload", &[]))??;
     let pending = response["needs_restart"].as_array().into_iter().flatten().filter_map(|key| key.as_str());
     let pending = pending.collect::<Vec<_>>().join(", ");
-    let output = match pending.as_str() {
+    let mut output = match pending.as_str() {
         "" => "reloaded\n".to_owned(),
         keys => format!("reloaded; these keys need a restart: {keys}\n"),
     };
+    for guard in response["weakened_guards"].as_array().into_iter().flatten() {
+        let [key, change] = ["key", "change"].map(|field| guard[field].as_str().unwrap_or_default());
+        let tenant = guard["tenant"].as_str().map(|id| format!(" (tenant {id})")).unwrap_or_default();
+        output += &piko_config::escape(&format!("warning: weakened a guard: {key} {change}{tenant}"));
+        output.push('\n');
+    }
     process::print(output.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -17,15 +17,13 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::{Method, Request, StatusCode};
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::info;
 
-use super::command::AdminCommand;
 use super::query::value;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
-use super::{revocations, view};
+use super::{reload, revocations, view};
 use crate::cluster::RemoteNode;
 use crate::peer::query;
 use crate::runtime::phase::Phase;
@@ -45,7 +43,7 @@ pub(super) fn is_command(method: &Method, path: &str) -> bool {
 /// Returns the error response if commands and inspector queries are not allowed. `remote` is whether the request
 /// targets another node.
 pub(super) fn refusal(state: &State, remote: bool) -> Option<AdminResponse> {
-    if !state.auth.load().requires_token() {
+    if !state.auth().guard.requires_token() {
         let message = "admin commands and access to agents' requests require authentication on this port; set \
                        admin.auth, or use signals";
         return Some(error(StatusCode::FORBIDDEN, "open_port", message));
@@ -62,7 +60,7 @@ pub(super) fn open_links() -> AdminResponse {
 /// Executes a command on this node.
 pub(super) async fn handle<B>(request: &Request<B>, state: &State) -> AdminResponse {
     match request.uri().path() {
-        "/reload" => reload(state).await,
+        "/reload" => reload::handle(state).await,
         path => execute(request.method(), path, request.uri().query(), state).await,
     }
 }
@@ -88,28 +86,6 @@ async fn execute(method: &Method, path: &str, query: Option<&str>, state: &State
             "not_forwarded",
             "this command cannot be forwarded; use the node's own admin port",
         ),
-    }
-}
-
-async fn reload(state: &State) -> AdminResponse {
-    // The program stops reading commands during shutdown, so the reply might never arrive.
-    let mut phase = state.lifecycle.watch();
-    let done = async {
-        let (reply, result) = oneshot::channel();
-        state.commands.send(AdminCommand::Reload(reply)).await.ok()?;
-        result.await.ok()
-    };
-    let leaving = async {
-        let _ = phase.wait_for(|phase| *phase == Phase::Leaving).await;
-    };
-    let done = tokio::select! {
-        done = done => done,
-        () = leaving => None,
-    };
-    match done {
-        Some(Ok(report)) => json(&report),
-        Some(Err(reason)) => error(StatusCode::UNPROCESSABLE_ENTITY, "configuration_refused", &reason),
-        None => error(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is shutting down"),
     }
 }
 

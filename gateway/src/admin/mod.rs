@@ -13,6 +13,7 @@ mod overview;
 mod page;
 mod query;
 mod rates;
+mod reload;
 mod requests;
 mod response;
 mod revocations;
@@ -40,6 +41,7 @@ pub(crate) use command::channel;
 pub use command::{AdminCommand, ReloadReport, ReloadResult};
 pub(crate) use hosts::Hosts;
 pub(crate) use rates::History;
+pub(crate) use reload::record_reload;
 pub(crate) use routes::handle_peer_request;
 pub(crate) use state::{State, Subscribers};
 

@@ -12,6 +12,7 @@ use super::command::AdminCommand;
 use super::hosts::Hosts;
 use super::rates::History;
 use crate::cluster::Table;
+use crate::config::Config;
 use crate::events::Events;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
@@ -58,8 +59,10 @@ pub(crate) struct State {
     pub watchdog: Arc<Watchdog>,
     /// The allowed `Host` values.
     pub(crate) hosts: Hosts,
-    /// Verifies admin tokens.
+    /// Verifies admin tokens. Read it with [`State::auth`].
     pub auth: ArcSwap<Guard>,
+    /// The configuration that was loaded last.
+    pub(crate) config: ArcSwap<Config>,
     /// Sends commands to the program that runs the node.
     pub(crate) commands: mpsc::Sender<AdminCommand>,
     /// The links to other nodes, for `?forward=`.
@@ -77,6 +80,18 @@ pub(crate) struct State {
     pub(crate) query_lock: Mutex<()>,
     /// This node's own gossip address, which its table does not have.
     pub gossip_addr: SocketAddr,
+}
+
+/// The reloadable settings that decide who may use the port.
+pub(super) struct AdminAuth {
+    pub(super) guard: Arc<Guard>,
+    pub(super) open_probes: bool,
+}
+
+impl State {
+    pub(super) fn auth(&self) -> AdminAuth {
+        AdminAuth { guard: self.auth.load_full(), open_probes: self.config.load().admin.open_probes }
+    }
 }
 
 /// The limit on open event streams.

@@ -29,6 +29,7 @@ mod routes;
 pub(crate) mod secret;
 mod values;
 mod warnings;
+pub(crate) mod weakened;
 
 use std::path::PathBuf;
 

@@ -68,8 +68,10 @@ pub struct AdminConfig {
     pub bind_addr: BindAddr,
     /// Advertised address, if it differs from the listen address.
     pub advertise_addr: String,
-    /// Authentication of admin requests.
+    /// Authentication of admin requests. A token with `piko.admin: read` cannot run commands.
     pub auth: AuthConfig,
+    /// Serve `/health` and `/ready` without a token, even if `auth` has a key.
+    pub open_probes: bool,
     /// TLS on this port.
     pub tls: ServerTlsConfig,
     /// Limits on admin connections. A few more are reserved for `/health`, `/ready` and `/metrics`.
@@ -138,6 +140,7 @@ impl Default for AdminConfig {
             bind_addr: bind(":8002"),
             advertise_addr: String::new(),
             auth: AuthConfig::default(),
+            open_probes: false,
             tls: ServerTlsConfig::default(),
             connections: ConnectionsConfig::default(),
             allowed_hosts: Vec::new(),

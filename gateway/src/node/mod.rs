@@ -170,6 +170,7 @@ impl Node {
             watchdog,
             hosts,
             auth: ArcSwap::new(guards.operators.clone()),
+            config: ArcSwap::from_pointee(config.clone()),
             commands: command_sender,
             links: shared.routing.links.clone(),
             events: shared.events.clone(),
@@ -270,7 +271,7 @@ impl Node {
     }
 
     /// Atomically applies the reloadable keys of `config` (see [`crate::is_reloadable`]). In-flight requests and open
-    /// tunnels are not affected.
+    /// tunnels are not affected. Each guard that it weakens is logged as a warning.
     ///
     /// # Errors
     /// Returns an error if a key, error page, policy or plugin is invalid. Nothing changes in that case.
@@ -294,6 +295,7 @@ impl Node {
         self.admin.events.reload(webhooks);
         self.admin.proxy_certificates.reload(&config.proxy);
         self.admin.auth.store(guards.operators.clone());
+        admin::record_reload(&self.admin, config);
         guards.key_sets().iter().for_each(|keys| keys.renew());
         *running = guards;
         Ok(plugins)

@@ -23,6 +23,7 @@ const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The reloadable keys, including everything nested under them. The binary applies the last three.
 pub(crate) const RELOADABLE: &[&str] = &[
     "admin.auth",
+    "admin.open_probes",
     "events",
     "health",
     "plugins",
@@ -164,9 +165,15 @@ mod tests {
             let found = key.split('.').try_fold(&config, |at, part| at.get(part));
             assert!(found.is_some(), "{key}");
         }
-        assert!(is_reloadable("proxy.auth.hmac_secret_key") && is_reloadable("plugins") && is_reloadable("log.level"));
+        assert!(
+            is_reloadable("proxy.auth.hmac_secret_key")
+                && is_reloadable("plugins")
+                && is_reloadable("log.level")
+        );
         assert!(!is_reloadable("log.format"), "the log format is fixed at startup");
-        assert!(!is_reloadable("proxy.bind_addr") && !is_reloadable("proxy.timeouts") && !is_reloadable("proxy"));
+        assert!(
+            !is_reloadable("proxy.bind_addr") && !is_reloadable("proxy.timeouts") && !is_reloadable("proxy")
+        );
     }
 
     #[test]
