@@ -16,6 +16,8 @@ proxy:
 # Allow the in-cluster names NAME.NAMESPACE.svc and NAME.NAMESPACE on the admin port.
 admin:
   allowed_hosts: ["*.svc", "piko-admin.${POD_NAMESPACE}"]
+  # With admin.auth, the probes then need no token.
+  open_probes: true
 data_dir: /var/lib/piko
 # At least one period of the readiness probe (GET /ready on the admin port).
 shutdown_delay: 5s

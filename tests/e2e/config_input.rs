@@ -26,7 +26,7 @@ impl WorkDir {
         dir
     }
 
-    fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.0.path()
     }
 
@@ -202,7 +202,8 @@ fn an_empty_variable_or_flag_cannot_disable_a_guard() {
     let flag = dir.run("config print --effective server -- --proxy.auth.hmac-secret-key=", &[]);
     assert!(flag.code == Some(78) && flag.stderr.contains("would not require a token"), "{flag:?}");
     // Nothing is lost, the removal is explicit, or another key takes over.
-    let replaced = [("PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY", ""), ("PIKO_UPSTREAM_AUTH_JWKS_ENDPOINT", "file:///k")];
+    let replaced =
+        [("PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY", ""), ("PIKO_UPSTREAM_AUTH_JWKS_ENDPOINT", "file:///k")];
     for env in [&[("PIKO_UPSTREAM_TENANTS", "")][..], &[("PIKO_PLUGINS", "[]")], &replaced] {
         dir.effective("server", "--config.path=server.yaml", env);
     }
@@ -211,7 +212,8 @@ fn an_empty_variable_or_flag_cannot_disable_a_guard() {
 #[test]
 fn a_misspelled_variable_cannot_leave_a_port_open() {
     let load = |env: &[(&str, &str)]| WorkDir::with(&[]).run("config print --effective server", env);
-    for name in ["PIKO_PROXY_AUTH_HMAC_SECRET", "PIKO_PROXY_AUTH_JWKS_URL", "PIKO_PORXY_AUTH_RSA_PUBLIC_KEY"] {
+    for name in ["PIKO_PROXY_AUTH_HMAC_SECRET", "PIKO_PROXY_AUTH_JWKS_URL", "PIKO_PORXY_AUTH_RSA_PUBLIC_KEY"]
+    {
         let Outcome { code, stderr, .. } = load(&[(name, KEY)]);
         assert!(code == Some(78) && stderr.contains("did you mean PIKO_PROXY_AUTH_"), "{name}: {stderr}");
         assert_eq!(load(&[(name, KEY), ("PIKO_PROXY_AUTH_HMAC_SECRET_KEY", KEY)]).code, Some(0));
@@ -230,11 +232,13 @@ fn a_guard_that_lacks_a_variable_stops_the_node_and_a_live_check() {
     ] {
         let text = format!("{ports}admin: {{bind_addr: '127.0.0.1:0', auth: {auth}}}\n");
         let dir = WorkDir::with(&[("a.yaml", &text)]);
-        for (line, code) in [
-            ("config print --effective server -- --config.path=a.yaml --config.expand-env", 78),
-            ("config check --expand-env --live a.yaml", 78),
-            ("config check --expand-env a.yaml", 0),
-        ] {
+        // The missing secret file ends a node that accepts its keys.
+        let started =
+            dir.run("server --config.path=a.yaml --config.expand-env --cluster.secret-file=none", &[]);
+        assert!(started.code == Some(78) && started.stderr.contains(message), "{started:?}");
+        for (line, code) in
+            [("config check --expand-env --live a.yaml", 78), ("config check --expand-env a.yaml", 0)]
+        {
             let unset = dir.run(line, &[]);
             assert!(unset.code == Some(code) && unset.stderr.contains(message), "{line}: {unset:?}");
             let set = dir.run(line, &[(variable, KEY)]);

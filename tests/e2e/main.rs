@@ -9,6 +9,7 @@ mod access_client_cert;
 mod access_forward_auth;
 mod acme;
 mod admin;
+mod admin_auth;
 mod admin_commands;
 mod affinity;
 mod agent_cli;

@@ -65,6 +65,9 @@ struct Piko {
     /// Strings or numbers. An invalid entry grants nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ports: Vec<Value>,
+    /// See [`crate::AdminScope`].
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    admin: Option<Value>,
     /// Misspelled or newer claims. They may be restrictions that this node does not understand.
     #[serde(flatten)]
     unknown: Map<String, Value>,
@@ -89,14 +92,15 @@ impl Payload {
         if let Some(piko) = piko.as_ref().and_then(|piko| serde_json::to_value(piko).ok()) {
             all.insert("piko".into(), piko);
         }
-        let Piko { endpoints, tenant, tenants, hosts, ports, unknown } = piko.unwrap_or_default();
+        let Piko { endpoints, tenant, tenants, hosts, ports, admin, unknown } = piko.unwrap_or_default();
         let grant = |port: &Value| match port {
             Value::String(text) => PortGrant::parse(text),
             number => PortGrant::parse(&number.to_string()),
         };
         let ports = ports.iter().filter_map(grant).collect();
         let endpoints = match (endpoints.is_empty(), allow_all) {
-            (true, true) => Endpoints::All,
+            // A token for the admin port is not one for every endpoint.
+            (true, true) if admin.is_none() => Endpoints::All,
             (false, _) if unknown.is_empty() || allow_all => {
                 Endpoints::Named(endpoints.into_iter().collect())
             }

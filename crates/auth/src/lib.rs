@@ -13,6 +13,7 @@ mod guard;
 mod jwks;
 mod ports;
 mod revocation;
+mod scope;
 pub mod sign;
 mod token;
 mod verifier;
@@ -25,6 +26,7 @@ pub use jwks::Jwks;
 pub use jwks::key_set::KeySetError;
 pub use ports::PortGrant;
 pub use revocation::{Revocation, RevocationKind, RevocationList, fingerprint};
+pub use scope::AdminScope;
 pub use verifier::{Verifier, VerifyError};
 
 #[cfg(test)]

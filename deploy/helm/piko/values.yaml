@@ -53,7 +53,7 @@ server:
   # Expect a PROXY protocol header on both ports of the Service. Requires config.proxy.trusted_proxies; connections from those
   # addresses without the header are closed.
   proxyProtocol: false
-  # With `admin.auth`, probes and Prometheus need a token. With `admin.tls`, they need the scheme HTTPS.
+  # Probes need no token, because the chart sets `admin.open_probes`. With `admin.tls`, they need the scheme HTTPS.
   probes:
     scheme: HTTP
     httpHeaders: []
@@ -74,7 +74,7 @@ server:
     enabled: false
     interval: 15s
     labels: {}
-    # With admin.auth: a Secret in this namespace that holds a token (piko token new --admin), such as
+    # With admin.auth: a Secret in this namespace that holds a token (piko token new --admin read), such as
     # {credentials: {name: piko-scrape, key: token}}.
     authorization: {}
   # The alerts of deploy/alerts, for the Prometheus Operator.

@@ -5,14 +5,15 @@
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
+use piko_auth::RevocationList;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -33,6 +34,9 @@ const LIFETIME: Duration = Duration::from_secs(300);
 struct Subscription {
     state: Arc<State>,
     selection: Selection,
+    /// The request's headers, and the revocations that its token was last checked against.
+    credentials: HeaderMap,
+    revocations: Weak<RevocationList>,
     deadline: Instant,
     stop: CancellationToken,
     is_started: bool,
@@ -58,6 +62,8 @@ pub(super) fn open(
     let subscription = Subscription {
         state: state.clone(),
         selection,
+        credentials: request.headers().clone(),
+        revocations: Weak::new(),
         deadline: Instant::now() + LIFETIME,
         stop: stop.clone(),
         is_started: false,
@@ -103,6 +109,9 @@ impl Subscription {
                 sleep(POLL_INTERVAL).await;
             }
             let batch = collect(&self.selection, &self.state).await;
+            if !self.is_authorized().await {
+                return None;
+            }
             let is_due = !self.is_started || batch.missed > 0 || Instant::now() >= keepalive;
             let text = (is_due || !batch.events.is_empty()).then(|| encode(&batch));
             self.selection.after = Some(batch.cursor);
@@ -112,6 +121,14 @@ impl Subscription {
             }
         }
         None
+    }
+
+    /// Verifies the token again whenever the revocations have changed.
+    async fn is_authorized(&mut self) -> bool {
+        let current = Arc::downgrade(&self.state.revocations.local.current());
+        let is_unchanged = current.ptr_eq(&self.revocations);
+        self.revocations = current;
+        is_unchanged || self.state.auth().guard.admit(&self.credentials, None).await.is_ok()
     }
 }
 

@@ -1,5 +1,6 @@
 //! The admin port: health checks, metrics, status API, events, admin commands and the cluster page.
 
+mod authorize;
 mod command;
 mod commands;
 mod endpoint;

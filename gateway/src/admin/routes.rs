@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use hyper::body::Incoming;
-use piko_auth::Denied;
 use piko_wire::NodeId;
 use tokio_util::sync::CancellationToken;
 
@@ -13,7 +12,8 @@ use super::query::value;
 use super::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
 use super::state::State;
 use super::{
-    commands, endpoint, event_stream, events, explain, forward, overview, page, requests, scrape, stats, view,
+    authorize, commands, endpoint, event_stream, events, explain, forward, overview, page, requests, scrape,
+    stats, view,
 };
 use crate::events::LOCAL_PATH;
 
@@ -52,19 +52,11 @@ async fn early_response(
     if probes_only && (!PROBES.contains(&request.uri().path()) || request.uri().query().is_some()) {
         return Some(busy());
     }
+    let auth = state.auth();
     // The page's files contain no cluster data, so they need no token.
-    if let Some(page) =
-        page::handle(request.method(), request.uri().path(), state.auth.load().requires_token())
-    {
-        return Some(page);
-    }
-    match state.auth.load_full().admit(request.headers(), None).await {
-        Ok(_) => None,
-        // The token cannot be verified, but failing the liveness probe would restart the node and drop its clients.
-        Err(Denied::KeysUnavailable) if request.uri().path() == "/health" => {
-            Some(serve_status(request.method(), "/health", None, state).await)
-        }
-        Err(denied) => Some(refuse(denied)),
+    match page::handle(request.method(), request.uri().path(), auth.guard.requires_token()) {
+        Some(page) => Some(page),
+        None => authorize::refusal(request, &auth).await,
     }
 }
 
@@ -77,6 +69,10 @@ async fn dispatch(request: &Request<Incoming>, state: &State) -> AdminResponse {
         Err(_) => return status(StatusCode::NOT_FOUND),
     };
     let is_command = commands::is_command(request.method(), request.uri().path());
+    // Forwarded, any other method would reach the routes by which nodes change each other's state.
+    if !is_command && !authorize::is_query(request.method()) {
+        return not_found();
+    }
     let inspected = requests::parse(request.method(), request.uri().path(), request.uri().query());
     if (is_command || inspected.is_some())
         && let Some(refusal) = commands::refusal(state, remote.is_some())
@@ -120,7 +116,7 @@ pub(crate) async fn handle_peer_request(
 
 /// Serves a status query from local state.
 async fn serve_status(method: &Method, path: &str, query: Option<&str>, state: &State) -> AdminResponse {
-    if *method != Method::GET && *method != Method::HEAD {
+    if !authorize::is_query(method) {
         return not_found();
     }
     // Not behind the query lock: other nodes poll this route, and a slow scrape must not delay their streams.
@@ -217,16 +213,6 @@ fn unknown_host() -> AdminResponse {
         "unknown_host",
         "host not allowed on the admin port; use an IP address, or add the name to admin.allowed_hosts",
     )
-}
-
-fn refuse(denied: Denied) -> AdminResponse {
-    let mut response = error(denied.status(), denied.code(), denied.message());
-    let (name, value) = match denied {
-        Denied::KeysUnavailable => (header::RETRY_AFTER, "1"),
-        _ => (header::WWW_AUTHENTICATE, "Bearer"),
-    };
-    response.headers_mut().insert(name, HeaderValue::from_static(value));
-    response
 }
 
 fn not_found() -> AdminResponse {

@@ -56,9 +56,10 @@ pub(crate) struct Args {
     /// Signing algorithm. Default: inferred from the key (HS256 for a secret, RS256 for RSA).
     #[arg(long, short, value_name = "algorithm", value_parser = ALGORITHMS)]
     algorithm: Option<String>,
-    /// Create a token for the admin port, which needs no endpoints.
-    #[arg(long, conflicts_with = "endpoints")]
-    admin: bool,
+    /// Create a token for the admin port (piko.admin): read for probes, metrics and status, or write for commands too.
+    /// Without a value, the token has no scope and may do everything.
+    #[arg(long, value_name = "SCOPE", value_parser = ["read", "write"], conflicts_with = "endpoints")]
+    admin: Option<Option<String>>,
     /// File with a JSON object of additional claims, for plugins. Flags take precedence, as does the default of --expires.
     #[arg(long, value_name = "FILE")]
     claims_file: Option<String>,
@@ -106,13 +107,17 @@ fn claims(args: &Args) -> anyhow::Result<Map<String, Value>> {
     for tenant in tenants.iter().chain(tenant) {
         tenant.parse::<TenantId>().with_context(|| format!("tenant {tenant:?}"))?;
     }
-    if endpoints.is_empty() && !args.admin && !claims.contains_key("piko") {
+    if endpoints.is_empty() && args.admin.is_none() && !claims.contains_key("piko") {
         bail!("the token would permit nothing: specify --endpoints or --admin");
     }
-    if !endpoints.is_empty() || !tenants.is_empty() || tenant.is_some() {
+    let scope = args.admin.clone().flatten();
+    if !endpoints.is_empty() || !tenants.is_empty() || tenant.is_some() || scope.is_some() {
         let mut piko = claims.get("piko").and_then(Value::as_object).cloned().unwrap_or_default();
         if !endpoints.is_empty() || !piko.contains_key("endpoints") {
             piko.insert("endpoints".into(), json!(endpoints));
+        }
+        if let Some(scope) = scope {
+            piko.insert("admin".into(), scope.into());
         }
         if let Some(tenant) = tenant {
             piko.insert("tenant".into(), tenant.as_str().into());

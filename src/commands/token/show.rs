@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use piko_auth::AdminScope;
 use piko_auth::sign::{self, Read};
 use serde_json::Value;
 
@@ -56,6 +57,13 @@ pub(super) fn describe(read: &Read, now: SystemTime) -> String {
         Some(at) => relative_time(at, now),
         None => "never".into(),
     };
+    let admin = match (piko.get("admin"), AdminScope::of(&read.claims)) {
+        (None, _) => {
+            list(&piko["endpoints"]).is_none().then(|| "write (no scope), if its key is in admin.auth".into())
+        }
+        (Some(_), Some(scope)) => Some(scope.as_str().to_owned()),
+        (Some(value), None) => Some(format!("none: {value} is neither read nor write")),
+    };
     let lines = [
         ("signed by", of_header("alg")),
         ("key (kid)", of_header("kid")),
@@ -63,6 +71,7 @@ pub(super) fn describe(read: &Read, now: SystemTime) -> String {
             "endpoints",
             Some(list(&piko["endpoints"]).unwrap_or_else(|| "none: not valid for any endpoint".into())),
         ),
+        ("admin", admin),
         ("hosts", list(&piko["hosts"])),
         ("ports", list(&piko["ports"])),
         ("tenant", piko["tenant"].as_str().map(str::to_owned)),

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
-use piko_auth::{AuthConfig, Claims, Jwks, Verifier, VerifyError, sign};
+use piko_auth::{AdminScope, AuthConfig, Claims, Jwks, Verifier, VerifyError, sign};
 use piko_gateway::config::Config;
 use piko_wire::{EndpointKey, TenantId};
 use tokio_util::sync::CancellationToken;
@@ -74,6 +74,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         && port_auth(file, &args.port, Some(claimed))?.1
     {
         return Err(NotPermitted(format!("refused: the tenant {claimed} has its own keys")).into());
+    }
+    if args.port == "admin" && AdminScope::of(claims.json()).is_none() {
+        return Err(NotPermitted("refused: the token's piko.admin is neither read nor write".into()).into());
     }
     if let Some(endpoint) = args.endpoint {
         let endpoint = endpoint.parse().with_context(|| format!("--endpoint: {endpoint:?}"))?;

@@ -10,7 +10,7 @@ server:
       valueFrom: {secretKeyRef: {name: piko-keys, key: clients}}
   tls: {proxy: proxy-tls, upstream: upstream-tls}
   service: {type: LoadBalancer, externalTrafficPolicy: Local, annotations: {example.com/kind: internal}}
-  probes: {scheme: HTTPS, httpHeaders: [{name: authorization, value: Bearer probe}]}
+  probes: {scheme: HTTPS, httpHeaders: [{name: host, value: localhost}]}
   persistence: {enabled: true, size: 2Gi, storageClassName: fast}
   autoscaling: {enabled: true}
   serviceMonitor:

@@ -35,7 +35,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $cluster := dict "node_id_prefix" "${POD_NAME}-" "join" (list (include "piko.name" .)) "abort_if_join_fails" false
       "secret_file" "/secrets/cluster" "gossip" (dict "advertise_addr" "${POD_IP}") "peer" (dict "advertise_addr" "${POD_IP}") }}
 {{- $hosts := list "*.svc" (printf "%s-admin.${POD_NAMESPACE}" (include "piko.name" .)) }}
-{{- $config := dict "cluster" $cluster "admin" (dict "allowed_hosts" $hosts) "shutdown_delay" (printf "%ds" (int .Values.server.shutdownDelaySeconds))
+{{- $config := dict "cluster" $cluster "admin" (dict "allowed_hosts" $hosts "open_probes" true) "shutdown_delay" (printf "%ds" (int .Values.server.shutdownDelaySeconds))
       "grace_period" (printf "%ds" (int .Values.server.gracePeriodSeconds)) "data_dir" "/var/lib/piko" }}
 {{- range $port, $secret := .Values.server.tls }}
 {{- if $secret }}

@@ -25,6 +25,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         hint: "Set `admin.auth`. To reload without it, send SIGHUP.",
     },
     Entry {
+        code: "insufficient_scope",
+        statuses: &[403],
+        owner: Owner::TokenIssuer,
+        meaning: "The admin token has `piko.admin: read` and the request is a command or for an agent's inspector, or \
+            the claim has an unknown value.",
+        hint: "Use a token from `piko token new --admin write`.",
+    },
+    Entry {
         code: "open_links",
         statuses: &[403],
         owner: Owner::Cluster,
