@@ -17,9 +17,10 @@ use crate::events::Events;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
 use crate::proxy::Explainer;
+use crate::replicated::Replicator;
 use crate::replicated::certificates::Certificates;
-use crate::replicated::reservations::ReservationReplicator;
-use crate::replicated::revocation::Replicator;
+use crate::replicated::reservations::Reservations;
+use crate::replicated::revocation::Revocations;
 use crate::route::{Links, Registry};
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::watchdog::Watchdog;
@@ -50,9 +51,9 @@ pub(crate) struct State {
     /// The open tunnels, for draining and kicking.
     pub(crate) tunnels: Arc<Tunnels>,
     /// The revoked tokens.
-    pub(crate) revocations: Arc<Replicator>,
+    pub(crate) revocations: Arc<Replicator<Revocations>>,
     /// The custom domains and public ports.
-    pub(crate) reservations: Arc<ReservationReplicator>,
+    pub(crate) reservations: Arc<Replicator<Reservations>>,
     /// Whether peer links are encrypted and authenticated with the cluster secret, as forwarded commands require.
     pub(crate) links_authenticated: bool,
     /// Reports stalled threads.

@@ -31,9 +31,9 @@ use crate::metrics::Metrics;
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::proxy::Rules;
 use crate::replicated::certificates::{CertificateParts, PreparedCertificates};
-use crate::replicated::reservations::ReservationReplicator;
 use crate::replicated::reservations::Reservations;
-use crate::replicated::revocation::{Replicator, Revocations};
+use crate::replicated::revocation::Revocations;
+use crate::replicated::{LinkedPeers, Replicator};
 use crate::route::Router;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::phase::Lifecycle;
@@ -122,19 +122,12 @@ impl Node {
             reservations,
         };
         let background = shared.spawn_background(&tls, &guards);
-        let replicator = Arc::new(Replicator {
-            local: revocations.clone(),
-            table: cluster.table(),
-            links: shared.routing.links.clone(),
-            links_authenticated: key.is_some(),
-        });
+        let peers = Arc::new(LinkedPeers { table: cluster.table(), links: shared.routing.links.clone() });
+        let replicator = Replicator::new(revocations.clone(), peers.clone(), key.is_some());
         background.spawn(replicator.clone().run(background.stop.clone()));
-        let reservations = ReservationReplicator::new(
-            shared.reservations.clone(),
-            cluster.table(),
-            shared.routing.links.clone(),
-        );
+        let reservations = Replicator::new(shared.reservations.clone(), peers, true);
         background.spawn(reservations.clone().run(background.stop.clone()));
+        background.spawn(reservations.clone().announce_changes(background.stop.clone()));
         if let Some(listener) = &sockets.redirect {
             let addr = listener.local_addr()?;
             info!(redirect.addr = %addr, "redirecting to HTTPS");

@@ -20,8 +20,9 @@ use tracing::warn;
 
 use super::dns_command;
 use super::record::{ACCOUNT, Record, now};
-use super::replicate::Replicator;
+use super::replicate::AcmeState;
 use crate::config::{AcmeChallenge, AcmeConfig};
+use crate::replicated::anti_entropy::Replicator;
 
 /// A certificate chain takes a few kilobytes.
 const LIMITS: Limits = Limits { timeout: Duration::from_secs(30), max_body: 1 << 20 };
@@ -65,7 +66,7 @@ impl Authority {
         &self,
         name: &str,
         challenge: AcmeChallenge,
-        cluster: &Replicator,
+        cluster: &Replicator<AcmeState>,
     ) -> Result<Record, OrderError> {
         let transport = Transport { http: self.http.clone(), retry_after: Arc::default() };
         self.try_order(name, challenge, cluster, &transport).await.map_err(|error| OrderError {
@@ -78,7 +79,7 @@ impl Authority {
         &self,
         name: &str,
         challenge: AcmeChallenge,
-        cluster: &Replicator,
+        cluster: &Replicator<AcmeState>,
         transport: &Transport,
     ) -> Result<Record, BoxError> {
         let identifiers = [Identifier::Dns(name.to_owned())];
@@ -113,14 +114,14 @@ impl Authority {
     /// The stored account and its version. Creates one if there is none, or if its version is `rejected`.
     async fn account(
         &self,
-        cluster: &Replicator,
+        cluster: &Replicator<AcmeState>,
         transport: &Transport,
         rejected: Option<i64>,
     ) -> Result<(Account, i64), BoxError> {
         let _registering = self.registering.lock().await;
         let (builder, directory) =
             (Account::builder_with_http(Box::new(transport.clone())), &self.config.directory);
-        if let Some(stored) = cluster.store.get(ACCOUNT)
+        if let Some(stored) = cluster.local.store.get(ACCOUNT)
             && stored.directory == *directory
             && Some(stored.version) != rejected
             && let Ok(credentials) = serde_json::from_str::<AccountCredentials>(&stored.key)
@@ -132,9 +133,13 @@ impl Authority {
         let new =
             NewAccount { contact: &contacts, terms_of_service_agreed: true, only_return_existing: false };
         let (account, credentials) = builder.create(&new, directory.clone(), None).await?;
-        let version = now().max(cluster.store.version(ACCOUNT).saturating_add(1));
-        cluster.store.insert(Record::account(directory, serde_json::to_string(&credentials)?, version))?;
-        cluster.store.save().await;
+        let version = now().max(cluster.local.store.version(ACCOUNT).saturating_add(1));
+        cluster.local.store.insert(Record::account(
+            directory,
+            serde_json::to_string(&credentials)?,
+            version,
+        ))?;
+        cluster.local.store.save().await;
         Ok((account, version))
     }
 
@@ -144,7 +149,7 @@ impl Authority {
         order: &mut Order,
         name: &str,
         challenge: AcmeChallenge,
-        cluster: &Replicator,
+        cluster: &Replicator<AcmeState>,
         txt_value: &mut Option<String>,
     ) -> Result<(), BoxError> {
         let (kind, label) = match challenge {
@@ -166,8 +171,8 @@ impl Authority {
                     dns_command::run(&self.config.dns_command, "present", name, value).await?;
                 } else {
                     let value = key_authorization.as_str();
-                    cluster.challenges.insert(name, value)?;
-                    cluster.orders.in_flight.lock().insert(name.to_owned(), Some(value.to_owned()));
+                    cluster.local.challenges.insert(name, value)?;
+                    cluster.local.orders.in_flight.lock().insert(name.to_owned(), Some(value.to_owned()));
                     // A load balancer may send the validation to any node.
                     cluster.notify().await;
                 }

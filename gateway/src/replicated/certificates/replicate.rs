@@ -12,34 +12,28 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::join_all;
+use async_trait::async_trait;
 use http::{Method, Response, StatusCode};
-use http_body_util::Full;
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use piko_wire::NodeId;
 use rand::seq::SliceRandom as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::challenges::Challenges;
 use super::orders::{Failure, InFlight, Orders};
 use super::record::Record;
 use super::seal::Sealer;
 use super::store::{Store, Versions};
-use crate::cluster::Table;
-use crate::peer::query::{QueryError, query};
-use crate::route::Links;
+use crate::peer::query::QueryError;
+use crate::replicated::anti_entropy::{
+    PEER_TIMEOUT, PeerResponse, Replica, Replicator, argument, status, target,
+};
+use crate::replicated::peers::Peers;
 
 const SUMMARY: &str = "/certificates";
 const RECORD: &str = "/certificates/record";
 const CHANGED: &str = "/certificates/changed";
-/// How long to wait for a peer. A pull that is interrupted keeps the records that it has fetched.
-const PEER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Peers per periodic pull.
-const FANOUT: usize = 3;
 
 #[derive(Serialize, Deserialize)]
 struct Summary {
@@ -49,7 +43,6 @@ struct Summary {
 }
 
 /// What the other nodes are doing.
-#[derive(Default)]
 pub(super) struct Survey {
     /// The nodes that may order certificates, including those that did not respond.
     pub(super) nodes: Vec<NodeId>,
@@ -57,77 +50,53 @@ pub(super) struct Survey {
     pub(super) taken: HashSet<String>,
 }
 
-/// Keeps this node's certificates in step with the cluster.
-pub(super) struct Replicator {
+/// The state that nodes with ACME share.
+pub(super) struct AcmeState {
     pub(super) store: Arc<Store>,
     pub(super) challenges: Arc<Challenges>,
     pub(super) orders: Orders,
-    pub(super) table: Arc<Table>,
-    pub(super) links: Arc<Links>,
     pub(super) sealer: Option<Sealer>,
 }
 
-impl Replicator {
-    /// Pulls from every active node.
-    pub(super) async fn survey(&self) -> Survey {
-        self.pull_all(self.peers()).await
+impl AcmeState {
+    fn seal(&self, path: &str, value: &impl Serialize) -> Option<Vec<u8>> {
+        Some(self.sealer.as_ref()?.seal(path, &serde_json::to_vec(value).ok()?).into_bytes())
     }
 
-    /// Pulls from a few nodes, which repairs lost notifications.
-    pub(super) async fn repair(&self) {
-        let mut peers = self.peers();
-        peers.shuffle(&mut rand::rng());
-        peers.truncate(FANOUT);
-        self.pull_all(peers).await;
+    fn open<T: DeserializeOwned>(&self, path: &str, body: &[u8]) -> Result<T, QueryError> {
+        let json = self.sealer.as_ref().and_then(|sealer| sealer.open(path, body));
+        json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or(QueryError::Malformed)
+    }
+}
+
+#[async_trait]
+impl Replica for AcmeState {
+    /// See [`Survey::taken`].
+    type Observed = HashSet<String>;
+
+    const PATH: &'static str = SUMMARY;
+    const PULL_TIMEOUT: Duration = PEER_TIMEOUT;
+
+    fn digest(&self, _: &NodeId) -> String {
+        self.store.digest().to_string()
     }
 
-    /// Has every active node pull from this one, and waits for them.
-    pub(super) async fn notify(&self) {
-        let target = with_query(CHANGED, self.table.local_id().as_str());
-        let notifications: Vec<_> = self.peers().into_iter().map(|id| self.notify_one(id, &target)).collect();
-        join_all(notifications).await;
+    fn export(&self, digest: &str) -> Option<Vec<u8>> {
+        // Read first: an order records its result before it ends, so the summary shows one or the other.
+        let in_flight = self.orders.in_flight.lock().clone();
+        let is_same = digest.parse::<u64>() == Ok(self.store.digest());
+        let versions = if is_same { Versions::new() } else { self.store.versions() };
+        self.seal(SUMMARY, &Summary { in_flight, failures: self.orders.failures(), versions })
     }
 
-    async fn notify_one(&self, id: NodeId, target: &str) {
-        let response = timeout(PEER_TIMEOUT, query(&self.links, &id, &Method::POST, target)).await;
-        if !matches!(response, Ok(Ok(response)) if !response.status.is_server_error()) {
-            warn!(node.id = %id, "a node did not confirm a certificate or challenge");
-        }
-    }
-
-    fn peers(&self) -> Vec<NodeId> {
-        if self.sealer.is_none() {
-            return Vec::new();
-        }
-        self.table.active_remotes().iter().map(|node| node.id.clone()).collect()
-    }
-
-    async fn pull_all(&self, peers: Vec<NodeId>) -> Survey {
-        let pulls: Vec<_> = peers.into_iter().map(|id| self.survey_one(id)).collect();
-        let mut all = Survey::default();
-        for one in join_all(pulls).await {
-            all.nodes.extend(one.nodes);
-            all.taken.extend(one.taken);
-        }
-        self.store.save().await;
-        all
-    }
-
-    async fn survey_one(&self, id: NodeId) -> Survey {
-        let mut taken = HashSet::new();
-        match timeout(PEER_TIMEOUT, self.pull(&id, &mut taken)).await {
-            Ok(Ok(true)) => {}
-            Ok(Ok(false)) => return Survey::default(),
-            Ok(Err(error)) => debug!(node.id = %id, %error, "failed to fetch a node's certificates"),
-            Err(_) => debug!(node.id = %id, "timed out fetching a node's certificates"),
-        }
-        Survey { nodes: vec![id], taken }
-    }
-
-    /// Returns `false` if the node does not use ACME.
-    async fn pull(&self, id: &NodeId, taken: &mut HashSet<String>) -> Result<bool, QueryError> {
-        let digest = self.store.digest().to_string();
-        let Some(summary) = self.fetch::<Summary>(id, SUMMARY, &digest).await? else { return Ok(false) };
+    async fn merge(
+        &self,
+        peer: &NodeId,
+        export: &[u8],
+        peers: &dyn Peers,
+        taken: &mut HashSet<String>,
+    ) -> Result<(), QueryError> {
+        let summary: Summary = self.open(SUMMARY, export)?;
         for (name, key_authorization) in summary.in_flight {
             if let Some(Err(error)) = key_authorization.map(|value| self.challenges.insert(&name, &value)) {
                 warn!(%name, %error, "cannot serve another node's challenge");
@@ -144,10 +113,11 @@ impl Replicator {
         // Concurrent pulls from several nodes then fetch different records.
         missing.shuffle(&mut rand::rng());
         for name in missing {
-            if let Some(record) = self.fetch::<Record>(id, RECORD, &name).await?
-                && let Err(error) = self.store.insert(record)
+            let response = peers.query(peer, &Method::GET, &target(RECORD, &name)).await?;
+            if response.status != StatusCode::NOT_FOUND
+                && let Err(error) = self.store.insert(self.open::<Record>(RECORD, &response.body)?)
             {
-                warn!(node.id = %id, %name, %error, "ignoring another node's certificate");
+                warn!(node.id = %peer, %name, %error, "ignoring another node's certificate");
             }
         }
         for (name, failure) in summary.failures {
@@ -155,22 +125,35 @@ impl Replicator {
                 self.orders.merge(name, failure);
             }
         }
-        Ok(true)
+        Ok(())
     }
 
-    async fn fetch<T: DeserializeOwned>(
-        &self,
-        id: &NodeId,
-        path: &str,
-        argument: &str,
-    ) -> Result<Option<T>, QueryError> {
-        let target = with_query(path, argument);
-        let response = query(&self.links, id, &Method::GET, &target).await?;
-        if response.status == StatusCode::NOT_FOUND {
-            return Ok(None);
+    async fn commit(&self) {
+        self.store.save().await;
+    }
+
+    fn expire(&self, _: &[NodeId]) -> Vec<NodeId> {
+        self.challenges.remove_expired();
+        self.orders.remove_expired();
+        Vec::new()
+    }
+}
+
+impl Replicator<AcmeState> {
+    /// Pulls from every active node.
+    pub(super) async fn survey(&self) -> Survey {
+        let pulls = self.pull_all(self.peers.active()).await;
+        let nodes = pulls.iter().map(|pull| pull.node.clone()).collect();
+        Survey { nodes, taken: pulls.into_iter().flat_map(|pull| pull.observed).collect() }
+    }
+
+    /// Has every active node pull from this one, and waits for them.
+    pub(super) async fn notify(&self) {
+        for (node, response) in self.announce(CHANGED, self.peers.local_id().as_str()).await {
+            if self.is_enabled && !response.is_ok_and(|response| !response.status.is_server_error()) {
+                warn!(node.id = %node, "a node did not confirm a certificate or challenge");
+            }
         }
-        let json = self.sealer.as_ref().and_then(|sealer| sealer.open(path, &response.body));
-        json.and_then(|json| serde_json::from_slice(&json).ok()).map(Some).ok_or(QueryError::Malformed)
     }
 
     /// Handles another node's pull or notification. Returns `None` for any other peer request.
@@ -179,41 +162,19 @@ impl Replicator {
         method: &Method,
         path: &str,
         query: Option<&str>,
-    ) -> Option<Response<Full<Bytes>>> {
-        if !path.starts_with(SUMMARY) {
-            return None;
-        }
-        let sealer = self.sealer.as_ref()?;
-        let argument = percent_decode_str(query.unwrap_or_default()).decode_utf8_lossy().into_owned();
-        let json = match path {
-            SUMMARY => serde_json::to_vec(&self.summary(&argument)).ok()?,
-            RECORD => serde_json::to_vec(&*self.store.get(&argument)?).ok()?,
+    ) -> Option<PeerResponse> {
+        match path {
+            _ if !self.is_enabled => None,
+            SUMMARY => Some(self.serve_pull(&argument(query))),
+            RECORD => Some(Response::new(
+                self.local.seal(RECORD, &*self.local.store.get(&argument(query))?)?.into(),
+            )),
             CHANGED if method == Method::POST => {
-                return Some(self.handle_changed(argument.parse().ok()?).await);
+                let pulls = self.pull_all(vec![argument(query).parse().ok()?]).await;
+                let is_complete = pulls.iter().all(|pull| pull.is_complete);
+                Some(status(if is_complete { StatusCode::NO_CONTENT } else { StatusCode::BAD_GATEWAY }))
             }
-            _ => return None,
-        };
-        Some(Response::new(Full::new(Bytes::from(sealer.seal(path, &json)))))
+            _ => None,
+        }
     }
-
-    fn summary(&self, digest: &str) -> Summary {
-        // Read first: an order records its result before it ends, so the summary shows one or the other.
-        let in_flight = self.orders.in_flight.lock().clone();
-        let is_same = digest.parse::<u64>() == Ok(self.store.digest());
-        let versions = if is_same { Versions::new() } else { self.store.versions() };
-        Summary { in_flight, failures: self.orders.failures(), versions }
-    }
-
-    async fn handle_changed(&self, id: NodeId) -> Response<Full<Bytes>> {
-        let mut taken = HashSet::new();
-        let pulled = matches!(timeout(PEER_TIMEOUT, self.pull(&id, &mut taken)).await, Ok(Ok(_)));
-        self.store.save().await;
-        let mut response = Response::new(Full::default());
-        *response.status_mut() = if pulled { StatusCode::NO_CONTENT } else { StatusCode::BAD_GATEWAY };
-        response
-    }
-}
-
-fn with_query(path: &str, argument: &str) -> String {
-    format!("{path}?{}", utf8_percent_encode(argument, NON_ALPHANUMERIC))
 }

@@ -19,13 +19,12 @@ use tracing::{info, warn};
 use super::authority::{Authority, OrderError};
 use super::names::Names;
 use super::record::{now, rfc3339};
-use super::replicate::Replicator;
+use super::replicate::AcmeState;
 use crate::config::AcmeChallenge;
 use crate::events::{Event, Events};
+use crate::replicated::anti_entropy::Replicator;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Interval of pulls from other nodes, and of retries after a failed write.
-const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a name may be due before the next node in its ranking orders it.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(60);
 /// Concurrent orders per node. Certificate authorities limit the request rate.
@@ -33,7 +32,7 @@ const MAX_ORDERS: usize = 4;
 
 pub(super) struct Scheduler {
     pub(super) authority: Authority,
-    pub(super) cluster: Replicator,
+    pub(super) cluster: Arc<Replicator<AcmeState>>,
     pub(super) names: Names,
     /// The last result of [`Names::current`].
     pub(super) wanted: ArcSwap<BTreeSet<String>>,
@@ -48,22 +47,9 @@ pub(super) struct Scheduler {
 impl Scheduler {
     /// Runs until it is dropped, which aborts the orders in flight.
     pub(super) async fn run(self: Arc<Self>) {
-        tokio::join!(self.clone().schedule(), self.maintain());
-    }
-
-    async fn maintain(&self) {
-        loop {
-            sleep(REPAIR_INTERVAL).await;
-            self.cluster.challenges.remove_expired();
-            self.cluster.orders.remove_expired();
-            self.cluster.repair().await;
-        }
-    }
-
-    async fn schedule(self: Arc<Self>) {
         let mut orders = JoinSet::<()>::new();
         let mut due_since = HashMap::<String, Instant>::new();
-        let local = self.cluster.table.local_id();
+        let local = self.cluster.peers.local_id();
         loop {
             if orders.is_empty() {
                 sleep(TICK).await;
@@ -86,7 +72,7 @@ impl Scheduler {
                 let waited = due_since.entry(name.clone()).or_insert_with(Instant::now).elapsed();
                 if orders.len() < MAX_ORDERS && waited >= TAKEOVER_DELAY * rank(&name, &local, &survey.nodes)
                 {
-                    self.cluster.orders.in_flight.lock().insert(name.clone(), None);
+                    self.cluster.local.orders.in_flight.lock().insert(name.clone(), None);
                     orders.spawn(self.clone().order(name));
                 }
             }
@@ -94,7 +80,8 @@ impl Scheduler {
     }
 
     fn is_due(&self, name: &str) -> bool {
-        let (Replicator { store, orders, .. }, config, now) = (&self.cluster, &self.authority.config, now());
+        let (AcmeState { store, orders, .. }, config, now) =
+            (&*self.cluster.local, &self.authority.config, now());
         let is_current = store.get(name).is_some_and(|record| {
             record.directory == config.directory && now < record.renew_at(config.renew_before.get())
         });
@@ -104,7 +91,7 @@ impl Scheduler {
     }
 
     async fn order(self: Arc<Self>, name: String) {
-        let version = self.cluster.store.version(&name);
+        let version = self.cluster.local.store.version(&name);
         match self.obtain(&name, version).await {
             Ok(expires_at) => {
                 info!(%name, expires_at = %rfc3339(expires_at), "certificate issued");
@@ -112,25 +99,25 @@ impl Scheduler {
                 self.events.publish(Event::CertificateIssued { name: name.clone(), expires_at });
             }
             Err(OrderError { message, retry_after }) => {
-                let failure = self.cluster.orders.fail(&name, version, &message, retry_after);
+                let failure = self.cluster.local.orders.fail(&name, version, &message, retry_after);
                 let (error, retry_at) = (failure.error, failure.retry_at);
                 warn!(%name, %error, retry_at = %rfc3339(retry_at), "cannot obtain a certificate");
                 self.results.with_label_values(&["failed"]).inc();
                 self.events.publish(Event::CertificateFailed { name: name.clone(), error, retry_at });
             }
         }
-        self.cluster.orders.in_flight.lock().remove(&name);
-        self.cluster.store.save().await;
+        self.cluster.local.orders.in_flight.lock().remove(&name);
+        self.cluster.local.store.save().await;
         self.cluster.notify().await;
     }
 
     /// Orders a certificate and starts to serve it. Returns its expiry.
     async fn obtain(&self, name: &str, version: i64) -> Result<i64, OrderError> {
         let failed = |message: &str| OrderError { message: message.to_owned(), retry_after: Duration::ZERO };
-        if !self.cluster.store.has_room(name) {
+        if !self.cluster.local.store.has_room(name) {
             return Err(failed("this node holds the maximum number of certificates"));
         }
-        let attempts = self.cluster.orders.failure(name, version).map_or(0, |failure| failure.attempts);
+        let attempts = self.cluster.local.orders.failure(name, version).map_or(0, |failure| failure.attempts);
         let challenge = if name.starts_with("*.") {
             AcmeChallenge::Dns01
         } else {
@@ -138,13 +125,13 @@ impl Scheduler {
         };
         let record = self.authority.order(name, challenge, &self.cluster).await?;
         let expires = record.version;
-        let is_stored = self.cluster.store.insert(record).map_err(|error| failed(&error))?;
+        let is_stored = self.cluster.local.store.insert(record).map_err(|error| failed(&error))?;
         // Without a backoff, the name would be ordered again at once.
-        if !is_stored && self.cluster.store.version(name) == version {
+        if !is_stored && self.cluster.local.store.version(name) == version {
             return Err(failed("the new certificate expires no later than the current one"));
         }
         if expires <= now() {
-            self.cluster.orders.fail(
+            self.cluster.local.orders.fail(
                 name,
                 expires,
                 "the new certificate has expired; check the clock",

@@ -18,7 +18,7 @@ use super::challenges::Challenges;
 use super::names::Names;
 use super::orders::Orders;
 use super::redirect::Redirect;
-use super::replicate::Replicator;
+use super::replicate::AcmeState;
 use super::scheduler::Scheduler;
 use super::seal::Sealer;
 use super::status::{self, CertificateStatus};
@@ -28,6 +28,8 @@ use crate::cluster::trust::ClusterKey;
 use crate::config::{ProxyConfig, PublicUrl};
 use crate::events::Events;
 use crate::metrics::CertificateMetrics;
+use crate::replicated::anti_entropy::Replicator;
+use crate::replicated::peers::LinkedPeers;
 use crate::replicated::reservations::Reservations;
 use crate::route::Links;
 use crate::runtime::data_dir::DataDir;
@@ -95,9 +97,11 @@ impl PreparedCertificates {
         let acme = acme.zip(tls.clone()).map(|((authority, store), tls)| {
             let names = Names::new(config, reservations, table.clone(), tls.clone());
             let (store, challenges) = (Arc::new(store), Arc::new(Challenges::new(tls)));
+            let (peers, is_shared) = (Arc::new(LinkedPeers { table, links }), sealer.is_some());
+            let state = Arc::new(AcmeState { store, challenges, orders: Orders::default(), sealer });
             Arc::new(Scheduler {
                 authority,
-                cluster: Replicator { store, challenges, orders: Orders::default(), table, links, sealer },
+                cluster: Replicator::new(state, peers, is_shared),
                 wanted: ArcSwap::from_pointee(names.current()),
                 names,
                 challenge_types: config.acme.challenge_order(config.redirect_bind_addr.is_some()),
@@ -108,7 +112,7 @@ impl PreparedCertificates {
         });
         let redirect = Arc::new(Redirect {
             https_port: AtomicU16::new(https_port(config, proxy_port)),
-            challenges: acme.as_ref().map(|acme| acme.cluster.challenges.clone()),
+            challenges: acme.as_ref().map(|acme| acme.cluster.local.challenges.clone()),
         });
         if let Some(listener) = listener {
             tasks.spawn(redirect.clone().start(listener, tasks.stop.clone())?);
@@ -117,6 +121,7 @@ impl PreparedCertificates {
             for result in ["issued", "failed"] {
                 metrics.orders.with_label_values(&[result]).inc_by(0);
             }
+            tasks.spawn(scheduler.cluster.clone().run(tasks.stop.clone()));
             let stop = tasks.stop.clone();
             tasks.spawn(async move {
                 stop.run_until_cancelled(scheduler.run()).await;
@@ -130,7 +135,7 @@ impl Certificates {
     /// Fetches what this node missed while it was down, and then allows orders. Call it after joining the cluster.
     pub(crate) async fn catch_up(&self) {
         let Some(acme) = &self.acme else { return };
-        if acme.cluster.sealer.is_none() && !acme.cluster.table.active_remotes().is_empty() {
+        if !acme.cluster.is_enabled && !acme.cluster.peers.active().is_empty() {
             warn!(
                 "nodes share certificates and challenges only with cluster.secret; each node will order its own"
             );

@@ -73,13 +73,13 @@ pub(super) fn of_files(tls: &ServerTls) -> Vec<CertificateStatus> {
 
 /// One entry for each name that needs or has an ACME certificate.
 pub(super) fn of_acme(scheduler: &Scheduler) -> Vec<CertificateStatus> {
-    let (now, wanted, store) = (now(), scheduler.wanted.load_full(), &scheduler.cluster.store);
+    let (now, wanted, store) = (now(), scheduler.wanted.load_full(), &scheduler.cluster.local.store);
     let stored =
         store.versions().into_iter().filter(|(name, (_, expires))| name != ACCOUNT && *expires > now);
     let names: BTreeSet<String> = stored.map(|(name, _)| name).chain(wanted.iter().cloned()).collect();
     let entry = |name: String| {
         let expires = store.get(&name).map(|record| record.version);
-        let failure = scheduler.cluster.orders.failure(&name, expires.unwrap_or_default());
+        let failure = scheduler.cluster.local.orders.failure(&name, expires.unwrap_or_default());
         let state = match (expires.is_some_and(|expires| expires > now), failure.is_some()) {
             (true, _) => State::Valid,
             (false, true) => State::Failed,

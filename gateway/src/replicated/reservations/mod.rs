@@ -9,7 +9,6 @@ mod table;
 mod tests;
 
 pub(crate) use claim::{PublicPort, Record};
-pub(crate) use replicate::ReservationReplicator;
 pub(crate) use request::{Permissions, Refusal, ReservationRequest};
 pub(crate) use store::{Lease, Reservations};
 pub(crate) use table::ReservationTable;

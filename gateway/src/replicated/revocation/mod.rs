@@ -3,5 +3,4 @@
 mod replicate;
 mod store;
 
-pub(crate) use replicate::Replicator;
 pub(crate) use store::{MAX_REVOCATIONS, Revocations, unix_time};
