@@ -352,6 +352,8 @@ admin:
         server_name: ""
         # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
         insecure_skip_verify: false
+  # Serve `/health` and `/ready` without a token, even if `auth` has a key.
+  open_probes: false
   tls:
     # PEM file with the port's certificate, followed by its intermediates. Reloaded when it changes.
     cert: null
