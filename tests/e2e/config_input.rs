@@ -188,7 +188,6 @@ fn an_empty_variable_or_flag_cannot_disable_a_guard() {
         ("server", "server.yaml", "PIKO_PROXY_TENANTS", "null"),
         ("server", "server.yaml", "PIKO_UPSTREAM_AUTH_AUDIENCE", ""),
         ("server", "server.yaml", "PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY", ""),
-        ("server", "server.yaml", "PIKO_ADMIN_AUTH_JWKS_ENDPOINT", ""),
         ("server", "old.yaml", "PIKO_AUTH_TOKEN_HMAC_SECRET_KEY", ""),
         ("agent", "agent.yaml", "PIKO_LISTENERS", ""),
     ] {
@@ -199,7 +198,10 @@ fn an_empty_variable_or_flag_cannot_disable_a_guard() {
             assert!(stderr.contains(&format!("{variable}: is empty")) && !stderr.contains(KEY), "{stderr}");
         }
     }
-    let flag = dir.run("config print --effective server -- --proxy.auth.hmac-secret-key=", &[]);
+    let flag = dir.run(
+        "config print --effective server -- --config.path=server.yaml --upstream.auth.hmac-secret-key=",
+        &[],
+    );
     assert!(flag.code == Some(78) && flag.stderr.contains("would not require a token"), "{flag:?}");
     // Nothing is lost, the removal is explicit, or another key takes over.
     let replaced =

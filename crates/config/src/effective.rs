@@ -38,7 +38,11 @@ pub fn effective<T: ConfigSpec>(flags: &Flags<T>) -> Result<String, ConfigError>
 }
 
 /// Returns the flag, variable or file positions that set a key. `None` for a default.
-fn origin<T: ConfigSpec>(flags: &Flags<T>, positions: Option<&Positions>, key: &Key) -> Option<String> {
+pub(crate) fn origin<T: ConfigSpec>(
+    flags: &Flags<T>,
+    positions: Option<&Positions>,
+    key: &Key,
+) -> Option<String> {
     if let Some((name, _)) = flags.values(key).first() {
         return Some(format!("--{}", keys::flag(name)));
     }

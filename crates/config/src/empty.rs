@@ -63,27 +63,28 @@ pub(crate) fn open_port<'k>(root: &Value, key: &'k str) -> Option<&'k str> {
     (!has_key && !has_tenants).then_some(port)
 }
 
-/// Rejects the first override that disables a guard. `root` has all layers applied.
+/// Rejects the first override that disables a guard. `root` has all layers applied. An empty value that replaces
+/// nothing is allowed, since it is a released way to spell the default.
 pub(crate) fn check(root: &Value, overrides: &[EmptyOverride]) -> Result<(), ConfigError> {
     for EmptyOverride { key, origin, replaces_value } in overrides {
         let path = &key.path;
         let is_token_key = path.split_once(".auth.").is_some_and(|(_, name)| AUTH_KEYS.contains(&name));
         let message = match open_port(root, path) {
-            Some(port) => {
+            Some(port) if *replaces_value => {
                 format!("is empty, so the {port} port would not require a token; set a key, or unset it")
             }
             // One kind of key may be replaced by another.
-            None if is_token_key || !replaces_value || has_value(root, path) => continue,
-            None if key.shape == Shape::Structs => {
+            _ if is_token_key || !replaces_value || has_value(root, path) => continue,
+            _ if key.shape == Shape::Structs => {
                 let none = &key.default;
                 format!(
                     "is empty, which would remove the file's `{path}`; unset it, or set it to {none} for no entries"
                 )
             }
-            None if is_guard(path) => {
+            _ if is_guard(path) => {
                 format!("is empty, which would clear `{path}`; give it a value, or unset it")
             }
-            None => continue,
+            _ => continue,
         };
         return Err(ConfigError::Value { origin: origin.clone(), message });
     }

@@ -12,7 +12,7 @@ use crate::flags::Flags;
 use crate::keys::{self, Key};
 use crate::positions::Positions;
 use crate::terminal::escape;
-use crate::{expand, references};
+use crate::{effective, expand, references};
 
 /// Variables that every command accepts and that do not correspond to keys.
 const ALWAYS_KNOWN: [&str; 3] = ["PIKO_CONFIG_PATH", "PIKO_CONFIG_EXPAND_ENV", DUMPABLE];
@@ -47,7 +47,8 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
         let text = keys::lookup(&resolved.source.root, &resolved.key)?.as_str()?;
         expand::is_marked(text).then(|| positions.show(&key.path))?
     };
-    all.extend(empty_auth_keys(&json, &keys, by_reference));
+    let origin = |key: &Key| effective::origin(flags, None, key).or_else(|| by_reference(key));
+    all.extend(empty_auth_keys(&json, &keys, origin));
     let files = || document.iter().flat_map(|document| &document.files);
     all.extend(files().flat_map(|file| references::warnings(file, flags.expands())));
     let references = files().flat_map(|file| &file.references);
@@ -135,7 +136,7 @@ fn secrets_in_arguments<T: ConfigSpec>(flags: &Flags<T>, json: &Json, keys: &[Ke
     secret.map(describe).collect()
 }
 
-/// Warns about auth keys that `${VAR:}` sets to an empty value, which leaves the port unauthenticated.
+/// Warns about auth keys that a flag or variable sets to an empty value, which leaves the port unauthenticated.
 fn empty_auth_keys(json: &Json, keys: &[Key], origin: impl Fn(&Key) -> Option<String>) -> Vec<String> {
     let given =
         |path: &str| json.pointer(&format!("/{}", path.replace('.', "/"))).is_some_and(|value| value != "");
