@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use piko_auth::{Guard, KeyScope};
 use piko_policy::{Domains, PolicySet, Settings};
 
-use crate::config::{Addresses, Config, ProxyConfig, TrustedProxies};
+use crate::config::{Addresses, Config, ListenerTrustWarning, ProxyConfig, TrustedProxies};
 use crate::downstream::pages::Pages;
 use crate::plugins::LiveChain;
 use crate::replicated::reservations::ReservationTable;
@@ -30,6 +30,8 @@ pub(crate) struct Snapshot {
     pub(crate) trusted_proxies: TrustedProxies,
     /// The public addresses of listeners, for agents to display.
     pub(crate) addresses: Arc<Addresses>,
+    /// Logged when a listener's IP list depends on the default `proxy.trusted_proxies`.
+    pub(crate) trust_warning: Arc<ListenerTrustWarning>,
 }
 
 /// The authentication guard of each port.

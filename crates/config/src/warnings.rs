@@ -7,8 +7,9 @@ use serde_json::Value as Json;
 
 use crate::compat::removed;
 use crate::document::{self, Document};
+use crate::empty::AUTH_KEYS;
 use crate::flags::Flags;
-use crate::keys::{self, Key, Shape};
+use crate::keys::{self, Key};
 use crate::positions::Positions;
 use crate::terminal::escape;
 use crate::{effective, expand, references};
@@ -17,9 +18,6 @@ use crate::{effective, expand, references};
 const ALWAYS_KNOWN: [&str; 3] = ["PIKO_CONFIG_PATH", "PIKO_CONFIG_EXPAND_ENV", DUMPABLE];
 /// The variable that allows debuggers and core dumps (see the binary's `src/memory.rs`).
 pub const DUMPABLE: &str = "PIKO_DUMPABLE";
-/// Keys under `PORT.auth` that enable token authentication.
-pub(crate) const AUTH_KEYS: [&str; 4] =
-    ["hmac_secret_key", "rsa_public_key", "ecdsa_public_key", "jwks.endpoint"];
 /// Suffixes of keys that name a file containing a secret.
 const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.client.key"];
 
@@ -58,7 +56,6 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     all.extend(unknown_variables(&variables, known, &named));
     all.extend(files().flat_map(|file| file.warnings.clone()));
     all.extend(removed_overrides(flags));
-    all.extend(positions.iter().flat_map(|positions| cleared_by_variables(&keys, positions)));
     all.iter().map(|warning| escape(warning)).collect()
 }
 
@@ -75,18 +72,6 @@ fn removed_overrides<T: ConfigSpec>(flags: &Flags<T>) -> Vec<String> {
         }
     }
     all
-}
-
-/// Empty variables that replace the file's policies, plugins or tenants. Compose passes an unset variable on as empty.
-fn cleared_by_variables(keys: &[Key], positions: &Positions) -> Vec<String> {
-    let describe = |key: &Key| {
-        let name = keys::env(&key.path);
-        let is_empty = std::env::var(&name).is_ok_and(|text| text.trim().is_empty());
-        let is_in_file = positions.find(&key.path).is_some_and(|resolved| resolved.is_present);
-        (is_empty && is_in_file)
-            .then(|| format!("{name}: is empty, so the file's `{}` is ignored; unset the variable", key.path))
-    };
-    keys.iter().filter(|key| key.shape == Shape::Structs).filter_map(describe).collect()
 }
 
 /// Returns the warnings that do not depend on flags or the environment.

@@ -1,5 +1,6 @@
 //! The admin port: health checks, metrics, status API, events, admin commands and the cluster page.
 
+mod authorize;
 mod command;
 mod commands;
 mod endpoint;
@@ -14,6 +15,7 @@ mod overview;
 mod page;
 mod query;
 mod rates;
+mod reload;
 mod requests;
 mod response;
 mod revocations;
@@ -38,10 +40,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::runtime::tls::Acceptor;
 pub(crate) use command::channel;
-pub use command::{Order, ReloadReport, ReloadResult};
+pub use command::{AdminCommand, ReloadReport, ReloadResult};
 pub(crate) use explainer::Explainer;
 pub(crate) use hosts::Hosts;
 pub(crate) use rates::History;
+pub(crate) use reload::log_weakened_guards;
 pub(crate) use routes::handle_peer_request;
 pub(crate) use state::{State, Subscribers};
 

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use piko_auth::Guard;
 use piko_net::tls::ServerTls;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::command::Order;
+use super::command::AdminCommand;
 use super::explainer::Explainer;
 use super::hosts::Hosts;
 use super::rates::History;
@@ -14,9 +15,10 @@ use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
+use crate::replicated::Replicator;
 use crate::replicated::certificates::Certificates;
-use crate::replicated::reservations::ReservationReplicator;
-use crate::replicated::revocation::Replicator;
+use crate::replicated::reservations::Reservations;
+use crate::replicated::revocation::Revocations;
 use crate::route::{Links, Registry};
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::watchdog::Watchdog;
@@ -48,9 +50,9 @@ pub(crate) struct State {
     /// The open tunnels, for draining and kicking.
     pub(crate) tunnels: Arc<Tunnels>,
     /// The revoked tokens.
-    pub(crate) revocations: Arc<Replicator>,
+    pub(crate) revocations: Arc<Replicator<Revocations>>,
     /// The custom domains and public ports.
-    pub(crate) reservations: Arc<ReservationReplicator>,
+    pub(crate) reservations: Arc<Replicator<Reservations>>,
     /// Whether peer links are encrypted and authenticated with the cluster secret, as forwarded commands require.
     pub(crate) links_authenticated: bool,
     /// Reports stalled threads.
@@ -59,7 +61,7 @@ pub(crate) struct State {
     pub(crate) hosts: Hosts,
     pub(crate) snapshot: Current,
     /// Sends commands to the program that runs the node.
-    pub(crate) commands: mpsc::Sender<Order>,
+    pub(crate) commands: mpsc::Sender<AdminCommand>,
     /// The links to other nodes, for `?forward=`.
     pub links: Arc<Links>,
     /// Serves `/status/explain`.
@@ -75,6 +77,19 @@ pub(crate) struct State {
     pub(crate) query_lock: Mutex<()>,
     /// This node's own gossip address, which its table does not have.
     pub gossip_addr: SocketAddr,
+}
+
+/// The reloadable settings that decide who may use the port.
+pub(super) struct AdminAuth {
+    pub(super) guard: Arc<Guard>,
+    pub(super) open_probes: bool,
+}
+
+impl State {
+    pub(super) fn auth(&self) -> AdminAuth {
+        let snapshot = self.snapshot.load();
+        AdminAuth { guard: snapshot.guards.operators.clone(), open_probes: snapshot.config.admin.open_probes }
+    }
 }
 
 /// The limit on open event streams.

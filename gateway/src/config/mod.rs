@@ -20,6 +20,8 @@ mod public_ports;
 mod public_url;
 pub(crate) mod secret;
 mod values;
+mod warnings;
+pub(crate) mod weakened;
 
 use std::path::PathBuf;
 
@@ -57,6 +59,7 @@ pub use proxy::{HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, Undersco
 pub use public_ports::PublicPortsConfig;
 pub use public_url::{Public, PublicUrl};
 pub use values::TrustedProxies;
+pub(crate) use warnings::ListenerTrustWarning;
 
 /// A node's configuration.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -173,6 +176,9 @@ impl ConfigSpec for Config {
             return Err(Invalid::new(key, "must be more than 0"));
         }
         self.proxy.validate()?;
+        for (id, tenant) in &self.proxy.tenants {
+            ineffective::check_auth(&format!("proxy.tenants.{id}.auth"), &tenant.auth)?;
+        }
         let node_ports = [
             ("proxy.bind_addr", self.proxy.bind_addr.socket().port(), false),
             ("upstream.bind_addr", self.upstream.bind_addr.socket().port(), false),
@@ -209,6 +215,7 @@ impl ConfigSpec for Config {
         self.log.validate()?;
         self.traces.validate()?;
         PluginConfig::validate(&self.plugins)?;
+        ineffective::check_plugin_patterns(&self.plugins)?;
         self.store.validate()?;
         self.events.validate("events")?;
         self.tunnel.validate()?;
@@ -216,14 +223,15 @@ impl ConfigSpec for Config {
         self.cluster.validate()
     }
 
+    fn validate_complete(&self) -> Result<(), Invalid> {
+        ineffective::check_auth("proxy.auth", &self.proxy.auth)?;
+        ineffective::check_auth("upstream.auth", &self.upstream.auth)?;
+        ineffective::check_auth("admin.auth", &self.admin.auth)
+    }
+
     fn warnings(&self) -> Vec<String> {
-        let auth =
-            [("proxy", &self.proxy.auth), ("upstream", &self.upstream.auth), ("admin", &self.admin.auth)];
         let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning());
-        warnings
-            .chain(auth.into_iter().filter_map(ineffective::auth_without_key))
-            .chain(ineffective::plugin_patterns(&self.plugins))
-            .collect()
+        warnings.chain(warnings::of_policies(&self.proxy, &self.plugins)).collect()
     }
 }
 

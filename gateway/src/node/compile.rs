@@ -6,7 +6,7 @@ use piko_plugin_host::{ReloadCounts, When};
 use piko_policy::PolicyLoader;
 
 use super::error::StartError;
-use crate::config::{Addresses, Config, ProxyConfig, TrustedProxies};
+use crate::config::{Addresses, Config, ListenerTrustWarning, ProxyConfig, TrustedProxies};
 use crate::downstream::pages::Pages;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
@@ -57,6 +57,7 @@ impl Compiler {
             pages,
             trusted_proxies,
             addresses: Arc::new(Addresses::new(proxy)),
+            trust_warning: Arc::new(ListenerTrustWarning::new(proxy)),
             config: Arc::new(config),
         };
         Ok((snapshot, counts))

@@ -30,9 +30,9 @@ use crate::events::{Events, PreparedWebhooks};
 use crate::metrics::Metrics;
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::replicated::certificates::{CertificateParts, PreparedCertificates};
-use crate::replicated::reservations::ReservationReplicator;
 use crate::replicated::reservations::Reservations;
-use crate::replicated::revocation::{Replicator, Revocations};
+use crate::replicated::revocation::Revocations;
+use crate::replicated::{LinkedPeers, Replicator};
 use crate::route::Router;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::phase::Lifecycle;
@@ -65,7 +65,7 @@ pub struct Node {
     compiler: Mutex<Compiler>,
     proxy_tls: Option<ServerTls>,
     admin: Arc<admin::State>,
-    commands: Mutex<mpsc::Receiver<admin::Order>>,
+    commands: Mutex<mpsc::Receiver<admin::AdminCommand>>,
     parts: Parts,
 }
 
@@ -75,8 +75,8 @@ impl Node {
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
         // Find all configuration errors before binding a port.
         let data_dir = config.data_dir.as_deref().filter(|path| !path.as_os_str().is_empty());
-        let data_dir = data_dir.map(DataDir::open).transpose().map_err(StartError::data_dir)?;
-        let revocations = Arc::new(Revocations::load(data_dir.as_ref()).map_err(StartError::data_dir)?);
+        let data_dir = data_dir.map(DataDir::open).transpose()?;
+        let revocations = Arc::new(Revocations::load(data_dir.as_ref())?);
         let guards = Guards::new(&config, &[], &revocations)?;
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
@@ -128,19 +128,12 @@ impl Node {
             reservations,
         };
         let background = shared.spawn_background(&tls);
-        let replicator = Arc::new(Replicator {
-            local: revocations.clone(),
-            table: cluster.table(),
-            links: shared.routing.links.clone(),
-            links_authenticated: key.is_some(),
-        });
+        let peers = Arc::new(LinkedPeers { table: cluster.table(), links: shared.routing.links.clone() });
+        let replicator = Replicator::new(revocations.clone(), peers.clone(), key.is_some());
         background.spawn(replicator.clone().run(background.stop.clone()));
-        let reservations = ReservationReplicator::new(
-            shared.reservations.clone(),
-            cluster.table(),
-            shared.routing.links.clone(),
-        );
+        let reservations = Replicator::new(shared.reservations.clone(), peers, true);
         background.spawn(reservations.clone().run(background.stop.clone()));
+        background.spawn(reservations.clone().announce_changes(background.stop.clone()));
         if let Some(listener) = &sockets.redirect {
             let addr = listener.local_addr()?;
             info!(redirect.addr = %addr, "redirecting to HTTPS");
@@ -259,7 +252,7 @@ impl Node {
     /// Marks the node ready once the JWKS keys for clients and agents, if any, have been fetched. In a rolling restart,
     /// this keeps the old nodes, which still have their keys, in service. After a reload, call it again to wait for the
     /// new key sets instead.
-    pub async fn be_ready(&self) {
+    pub async fn mark_ready(&self) {
         let guards = self.snapshot.load().guards.clone();
         guards.clients.wait_for_keys().await;
         guards.agents.wait_for_keys().await;
@@ -267,16 +260,16 @@ impl Node {
     }
 
     /// Waits for the next command from the admin port.
-    pub async fn order(&self) -> admin::Order {
+    pub async fn next_command(&self) -> admin::AdminCommand {
         match self.commands.lock().await.recv().await {
-            Some(order) => order,
+            Some(command) => command,
             // The admin port holds the sender for the lifetime of the node.
             None => std::future::pending().await,
         }
     }
 
-    /// Atomically applies the reloadable keys of `config` (see [`crate::is_taken`]). In-flight requests and open
-    /// tunnels are not affected.
+    /// Atomically applies the reloadable keys of `config` (see [`crate::is_reloadable`]). In-flight requests and open
+    /// tunnels are not affected. Each guard that it weakens is logged as a warning.
     ///
     /// # Errors
     /// Returns an error if a key, error page, policy or plugin is invalid. Nothing changes in that case.
@@ -289,7 +282,9 @@ impl Node {
         let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         guards.fetch_new_keys(&known, &self.parts.background).await?;
         let (snapshot, counts) = compiler.compile(config, guards, Some(&running)).await?;
+        let config = snapshot.config.clone();
         self.publish(snapshot);
+        admin::log_weakened_guards(&running.config, &config);
         self.admin.events.reload(webhooks);
         Ok(counts)
     }

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use piko_auth::{Guard, Jwks, KeyError};
+use piko_units::ConfigSpec as _;
 use tokio::time::timeout;
 
+use super::error::StartError;
 use crate::config::Config;
 use crate::replicated::revocation::Revocations;
 use crate::runtime::tasks::Tasks;
@@ -18,6 +20,7 @@ const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The reloadable keys, including everything nested under them. The binary applies the last three.
 pub(crate) const RELOADABLE: &[&str] = &[
     "admin.auth",
+    "admin.open_probes",
     "events",
     "health",
     "plugins",
@@ -51,22 +54,24 @@ pub(crate) const RELOADABLE: &[&str] = &[
 ];
 
 /// Whether a configuration key, given as a dotted path, can be reloaded without a restart.
-pub fn is_taken(key: &str) -> bool {
+pub fn is_reloadable(key: &str) -> bool {
     RELOADABLE
         .iter()
-        .any(|taken| key.strip_prefix(taken).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
+        .any(|prefix| key.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
 }
 
 impl Guards {
     /// Builds the guards, reusing each key set in `known` whose configuration is unchanged.
     ///
     /// # Errors
-    /// Returns an error if a key is invalid.
+    /// Returns an error if a key is invalid or missing.
     pub(crate) fn new(
         config: &Config,
         known: &[Arc<Jwks>],
         revocations: &Revocations,
-    ) -> Result<Guards, KeyError> {
+    ) -> Result<Guards, StartError> {
+        // A program that embeds a node may not have validated its configuration.
+        config.validate_complete().map_err(|e| StartError::Setting(format!("{}: {}", e.key, e.message)))?;
         let ready = |mut guard: Guard| {
             guard.reuse_key_sets(known);
             guard.set_revocations(revocations.shared());
@@ -131,9 +136,15 @@ mod tests {
             let found = key.split('.').try_fold(&config, |at, part| at.get(part));
             assert!(found.is_some(), "{key}");
         }
-        assert!(is_taken("proxy.auth.hmac_secret_key") && is_taken("plugins") && is_taken("log.level"));
-        assert!(!is_taken("log.format"), "the log format is fixed at startup");
-        assert!(!is_taken("proxy.bind_addr") && !is_taken("proxy.timeouts") && !is_taken("proxy"));
+        assert!(
+            is_reloadable("proxy.auth.hmac_secret_key")
+                && is_reloadable("plugins")
+                && is_reloadable("log.level")
+        );
+        assert!(!is_reloadable("log.format"), "the log format is fixed at startup");
+        assert!(
+            !is_reloadable("proxy.bind_addr") && !is_reloadable("proxy.timeouts") && !is_reloadable("proxy")
+        );
     }
 
     #[test]

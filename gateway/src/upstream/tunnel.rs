@@ -269,7 +269,9 @@ impl Listeners<'_> {
     }
 
     fn guard(&self, policy: Option<&ListenerPolicy>) -> Result<Option<Arc<ListenerGuard>>, Refusal> {
-        let compile = |policy| ListenerGuard::new(policy, &self.shared.snapshot.load().policies);
+        let snapshot = self.shared.snapshot.load();
+        policy.inspect(|policy| snapshot.trust_warning.log_once(&policy.allow_ips));
+        let compile = |policy| ListenerGuard::new(policy, &snapshot.policies);
         policy
             .map(|policy| compile(policy).map(Arc::new))
             .transpose()

@@ -9,13 +9,14 @@ use super::routes::{RequestPattern, RouteConfig};
 use crate::matcher::pattern::PatternMap;
 
 /// The routes of one entry, filed by their folded paths so that a check takes linear time.
-struct RouteIndex<'c> {
+pub struct RouteIndex<'c> {
     routes: Vec<(&'c RouteConfig, RequestPattern)>,
     by_path: HashMap<Vec<String>, Vec<usize>>,
 }
 
 impl<'c> RouteIndex<'c> {
-    fn new(routes: &'c [RouteConfig]) -> RouteIndex<'c> {
+    /// Indexes validated routes.
+    pub fn new(routes: &'c [RouteConfig]) -> RouteIndex<'c> {
         let routes: Vec<_> = routes.iter().map(|route| (route, route.pattern())).collect();
         let mut by_path: HashMap<_, Vec<_>> = HashMap::new();
         for (i, (_, pattern)) in routes.iter().enumerate() {
@@ -24,7 +25,25 @@ impl<'c> RouteIndex<'c> {
         RouteIndex { routes, by_path }
     }
 
-    /// The routes that match a request for `path`, in order.
+    /// The paths that the routes name.
+    pub fn paths(&self) -> impl Iterator<Item = &'c str> {
+        self.routes.iter().map(|(route, _)| route.split_path().0)
+    }
+
+    /// The routes that match a request for `path` with some method, in order.
+    pub fn routes(&self, path: &str) -> impl Iterator<Item = &'c RouteConfig> {
+        self.matching(path).into_iter().map(|at| self.routes[at].0)
+    }
+
+    /// The route that a request gets.
+    pub fn first(&self, path: &str, method: &str) -> Option<&'c RouteConfig> {
+        let method = method.to_ascii_uppercase().parse().ok()?;
+        let mut matching = self.matching(path).into_iter().map(|at| &self.routes[at]);
+        matching
+            .find(|(_, pattern)| pattern.matches_method(&method, Matching::Exact))
+            .map(|(route, _)| *route)
+    }
+
     fn matching(&self, path: &str) -> Vec<usize> {
         let Some(segments) = path::segments(path) else { return Vec::new() };
         let folded = fold(&segments);
@@ -119,7 +138,7 @@ fn find_loop<'c>(
 }
 
 /// Puts a route's target in the tenant of the entry `from`, unless it names one.
-fn qualify(target: &str, from: &str) -> String {
+pub fn qualify(target: &str, from: &str) -> String {
     match from.split_once('/').filter(|_| !target.contains('/')) {
         Some((tenant, _)) => format!("{tenant}/{target}"),
         None => target.to_owned(),
