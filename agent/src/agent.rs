@@ -6,6 +6,7 @@ use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_service::client::connect::Connect;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use piko_tunnel::io::BoxIo;
@@ -14,13 +15,12 @@ use piko_wire::NodeId;
 use tokio::io::duplex;
 use tracing::{info, warn};
 
-use crate::client::connect::Connect;
 use crate::config::{AgentConfig, InspectConfig, Listener, ServerConfig};
 use crate::dial::cluster::Cluster;
 use crate::error::AgentError;
 use crate::inspect::api;
 use crate::inspect::ring::Ring;
-use crate::limits::IN_PROCESS_BUFFER;
+use crate::local::IN_PROCESS_BUFFER;
 use crate::metrics::Metrics;
 use crate::public_url::Public;
 use crate::registry::Registry;

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use piko_net::tls::{ClientTls, ClientTlsConfig, LiveClientTls};
+use piko_service::client::connect;
+use piko_service::client::error::Failure;
 use piko_wire::NodeId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::client::connect::{self, Connector};
-use crate::client::error::Failure;
 use crate::config::{ConnectConfig, HttpScheme, Listener, ServiceAddr, Transport};
 use crate::dial::cluster::Cluster;
 use crate::dial::proxy_env;
@@ -103,7 +103,7 @@ pub async fn service(listener: &Listener) -> Result<(), Trouble> {
     let connected = match &listener.service {
         ServiceAddr::Tcp(place) => {
             let connecting = connect::raw(place, listener.proxy_protocol, None);
-            let limit = listener.timeout.limit().unwrap_or(crate::limits::CONNECT_TIMEOUT);
+            let limit = listener.timeout.limit().unwrap_or(piko_service::limits::CONNECT_TIMEOUT);
             let connecting = tokio::time::timeout(limit, connecting);
             connect::timed(async { connecting.await.unwrap_or_else(|_| Err(connect::timed_out())) })
                 .await
@@ -115,7 +115,7 @@ pub async fn service(listener: &Listener) -> Result<(), Trouble> {
                 _ => None,
             };
             match tls.transpose() {
-                Ok(tls) => match Connector::new(addr, tls, &listener.http_client) {
+                Ok(tls) => match listener.http_client.connector(addr, tls) {
                     Some(connector) => connector.connect().await.map(drop),
                     None => Err(Failure::Dns),
                 },

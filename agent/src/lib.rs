@@ -2,21 +2,18 @@
 //!
 #![doc = include_str!("../README.md")]
 
-#[doc(hidden)]
-pub mod adapter;
 mod agent;
 pub mod checkup;
-mod client;
 pub mod config;
+mod datagram;
 mod dial;
 mod embed;
 mod error;
+mod failure_log;
 mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod inspect;
-mod io;
-mod limits;
 mod local;
 mod local_server;
 mod maintenance;

@@ -135,21 +135,18 @@ impl Metrics {
     pub(crate) fn begin<'a>(&'a self, endpoint: &'a str, method: &Method) -> RequestCount<'a> {
         let in_flight = self.in_flight.with_label_values(&[endpoint]);
         in_flight.inc();
-        RequestCount(Some(InFlight {
+        RequestCount {
             metrics: self,
             endpoint,
             in_flight,
             method: method_label(method),
             started: Instant::now(),
-        }))
+        }
     }
 }
 
-/// A request that counts as in flight until dropped. The default counts nothing.
-#[derive(Default)]
-pub(crate) struct RequestCount<'a>(Option<InFlight<'a>>);
-
-struct InFlight<'a> {
+/// A request that counts as in flight until dropped.
+pub(crate) struct RequestCount<'a> {
     metrics: &'a Metrics,
     endpoint: &'a str,
     in_flight: IntGauge,
@@ -160,14 +157,14 @@ struct InFlight<'a> {
 impl RequestCount<'_> {
     /// Records the status and latency. A request that is dropped without this call is not counted.
     pub(crate) fn done(self, status: StatusCode) {
-        let Some(InFlight { metrics, endpoint, method, started, .. }) = &self.0 else { return };
+        let RequestCount { metrics, endpoint, method, started, .. } = &self;
         let labels = [status_label(&status), method, endpoint];
         metrics.requests.with_label_values(&labels).inc();
         metrics.latency.with_label_values(&labels).observe(started.elapsed().as_secs_f64());
     }
 }
 
-impl Drop for InFlight<'_> {
+impl Drop for RequestCount<'_> {
     fn drop(&mut self) {
         self.in_flight.dec();
     }

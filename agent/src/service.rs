@@ -5,15 +5,16 @@ use std::sync::atomic::{AtomicBool, AtomicU16};
 use std::time::Duration;
 
 use http::{HeaderMap, Method};
-use piko_telemetry::access_log::{AccessLog, AccessLogConfig, Side};
+use piko_service::client::connect::ConnectFor;
+use piko_service::client::error::Failure;
+use piko_service::client::pool::Pool;
+use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::control::ListenerPolicy;
 use piko_wire::{EndpointId, Protocol};
 
-use crate::client::connect::ConnectFor;
-use crate::client::error::{Failure, FailureLog};
-use crate::client::pool::Pool;
 use crate::config::{Health, Place, ProxyProtocol};
+use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
 use crate::local::client_pools::ClientPools;
 use crate::local::handler::Handler;
@@ -35,8 +36,8 @@ pub(crate) struct Service {
     pub(crate) timeout: Option<Duration>,
     pub(crate) access_log: AccessLog,
     pub(crate) traces: Traces,
-    pub(crate) metrics: Option<Arc<Metrics>>,
-    pub(crate) failure_log: Option<FailureLog>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) failure_log: FailureLog,
     /// `None` leaves requests as they are.
     pub(crate) rewriter: Option<RequestRewriter>,
     /// The protocols that clients may upgrade to.
@@ -65,44 +66,14 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// A service without timeout, policies, rewriting, metrics or logs.
-    pub(crate) fn bare(endpoint: EndpointId, target: Target) -> Service {
-        Service {
-            endpoint,
-            addr: IN_PROCESS.into(),
-            proxy_protocol: None,
-            timeout: None,
-            access_log: AccessLog::new(&AccessLogConfig { disable: true, ..Default::default() }, Side::Agent),
-            traces: Traces::default(),
-            metrics: None,
-            failure_log: None,
-            rewriter: None,
-            upgrades: vec!["*".into()],
-            basic_auth: None,
-            policy: None,
-            priority: 0,
-            udp: false,
-            hosts: Vec::new(),
-            remote_port: None,
-            granted_port: AtomicU16::new(0),
-            routes: Vec::new(),
-            target,
-            health: None,
-            inspect: None,
-            removed: AtomicBool::new(false),
-        }
-    }
-
     /// Counts a request as in flight until the result is finished or dropped.
     pub(crate) fn count(&self, method: &Method) -> RequestCount<'_> {
-        self.metrics.as_ref().map(|metrics| metrics.begin(self.endpoint.as_str(), method)).unwrap_or_default()
+        self.metrics.begin(self.endpoint.as_str(), method)
     }
 
     /// Logs a failure of the service at `addr`; see [`FailureLog`].
     pub(crate) fn log_failure(&self, failure: Failure, addr: &str) {
-        if let Some(log) = &self.failure_log {
-            log.log(failure, &self.endpoint, addr);
-        }
+        self.failure_log.log(failure, &self.endpoint, addr);
     }
 
     /// The route for a path: see [`routes::select`].

@@ -1,17 +1,18 @@
 //! Construction of services from validated listeners.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16};
 
 use http::uri::{Authority, Scheme};
 use piko_net::tls::{ClientTlsConfig, LiveClientTls};
+use piko_service::client::connect::Connect;
+use piko_service::client::pool::Pool;
 use piko_telemetry::access_log::{AccessLog, Side};
 use piko_telemetry::traces::Traces;
 
-use crate::client::connect::{Connect, Connector};
-use crate::client::error::FailureLog;
-use crate::client::pool::Pool;
 use crate::config::{HttpAddr, HttpClientConfig, HttpScheme, Listener, Route, ServiceAddr, policy_for_nodes};
 use crate::error::AgentError;
+use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
 use crate::metrics::Metrics;
 use crate::serve::basic_auth::BasicAuth;
@@ -40,8 +41,9 @@ impl ServiceFactory {
         let mut pools = Pools { threads: self.threads, pools: Vec::new() };
         let build = |listener: &Listener| {
             let connect = connect.filter(|_| matches!(listener.service, ServiceAddr::Http(_)));
-            let pool =
-                connect.map(|connect| Pool::custom(connect.clone(), &listener.http_client, self.threads));
+            let pool = connect.map(|connect| {
+                Pool::custom(connect.clone(), listener.http_client.idle_limits(), self.threads)
+            });
             self.build(listener, pool.map(|pool| Target::Http(Arc::new(pool))), &mut pools).map(Arc::new)
         };
         listeners.iter().map(build).collect()
@@ -68,13 +70,14 @@ impl ServiceFactory {
         };
         let routes = listener.routes.iter().map(|route| service_route(listener, route, pools));
         Ok(Service {
+            endpoint: listener.endpoint.clone(),
             addr,
             proxy_protocol: listener.proxy_protocol,
             timeout: listener.timeout.limit(),
             access_log: AccessLog::new(&listener.access_log, Side::Agent),
             traces: self.traces.clone(),
-            metrics: Some(self.metrics.clone()),
-            failure_log: Some(FailureLog::default()),
+            metrics: self.metrics.clone(),
+            failure_log: FailureLog::default(),
             rewriter,
             upgrades: listener.upgrades.clone(),
             basic_auth: listener.basic_auth.as_ref().map(|basic_auth| BasicAuth::new(basic_auth.expose())),
@@ -86,7 +89,9 @@ impl ServiceFactory {
             routes: routes.collect::<Result<_, _>>()?,
             health: listener.health.clone(),
             inspect: self.ring.clone(),
-            ..Service::bare(listener.endpoint.clone(), target)
+            target,
+            granted_port: AtomicU16::new(0),
+            removed: AtomicBool::new(false),
         })
     }
 }
@@ -147,7 +152,6 @@ fn pool(key: &PoolKey, listener: &Listener, threads: usize) -> Result<Pool, Agen
         tls.map_err(|source| AgentError::ServiceTls { endpoint: listener.endpoint.to_string(), source })?;
     let scheme = if tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
     let authority = key.addr.authority().ok_or_else(invalid)?;
-    let connector = Connector::new(&key.addr, tls, &key.client).ok_or_else(invalid)?;
-    let idle = (key.client.idle_conn_timeout.limit(), key.client.max_idle());
-    Ok(Pool::new((scheme, authority), connector, idle, threads))
+    let connector = key.client.connector(&key.addr, tls).ok_or_else(invalid)?;
+    Ok(Pool::new((scheme, authority), connector, key.client.idle_limits(), threads))
 }

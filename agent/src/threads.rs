@@ -8,12 +8,12 @@
 //! All tunnels run on the first thread, and lanes are spread across threads. A lightly loaded agent therefore uses one
 //! thread and one set of connections, and a busy one uses all threads.
 
-use std::cell::Cell;
 use std::num::NonZero;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
+use piko_service::per_thread;
 use piko_tunnel::SessionError;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
@@ -21,20 +21,6 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::AgentError;
-
-thread_local! {
-    static INDEX: Cell<usize> = const { Cell::new(0) };
-}
-
-/// The index of the calling worker thread, or 0 on any other thread.
-pub(crate) fn current() -> usize {
-    INDEX.get()
-}
-
-/// Returns the calling thread's element of a non-empty per-thread slice. Other threads get the first element.
-pub(crate) fn own<T>(all: &[T]) -> &T {
-    all.get(current()).unwrap_or(&all[0])
-}
 
 /// The worker threads of one agent. Dropping them aborts their tasks.
 pub(crate) struct Threads(Vec<Thread>);
@@ -87,7 +73,7 @@ fn start_one(index: usize) -> std::io::Result<Thread> {
     let handle = runtime.handle().clone();
     let (running, ended) = oneshot::channel::<()>();
     thread::Builder::new().name("lane".into()).spawn(move || {
-        INDEX.set(index);
+        per_thread::set_index(index);
         // Resolves with an error when the sender is dropped, which is the shutdown signal.
         let _ = runtime.block_on(ended);
         runtime.shutdown_background();
@@ -163,7 +149,7 @@ mod tests {
     async fn work_runs_on_its_thread_until_the_last_slot_is_dropped() {
         let threads = threads(2);
         let (first, next) = (threads.first(), threads.next());
-        let index = async |slot: &ThreadSlot| slot.run(async { Ok(current()) }).await.unwrap();
+        let index = async |slot: &ThreadSlot| slot.run(async { Ok(per_thread::index()) }).await.unwrap();
         assert_eq!((index(&first).await, index(&next).await), (0, 1));
         let (held, dropped) = oneshot::channel::<()>();
         next.handle().spawn(async move {

@@ -1,9 +1,9 @@
 //! Parsing of service addresses, with a specific error for each invalid part.
 
 use std::fmt;
-use std::path::PathBuf;
 
 use http::uri::Authority;
+use piko_service::{Place, bracketed};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -54,20 +54,6 @@ pub enum HttpScheme {
     H2c,
 }
 
-/// The socket address of a service.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
-    /// A host and a port.
-    Tcp {
-        /// A host name or an IP address, without brackets.
-        host: String,
-        /// The port.
-        port: u16,
-    },
-    /// A Unix socket path.
-    Unix(PathBuf),
-}
-
 impl HttpScheme {
     /// The URL scheme.
     pub fn as_str(self) -> &'static str {
@@ -112,19 +98,6 @@ impl fmt::Display for ServiceAddr {
             ServiceAddr::Tcp(place) => write!(f, "tcp://{place}"),
         }
     }
-}
-
-impl fmt::Display for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Place::Tcp { host, port } => write!(f, "{}:{port}", bracketed(host)),
-            Place::Unix(path) => write!(f, "unix:{}", path.display()),
-        }
-    }
-}
-
-fn bracketed(host: &str) -> String {
-    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
 /// An invalid service address. The message shows the expected form.

@@ -2,14 +2,17 @@
 
 use http::uri::Authority;
 use piko_net::ProxyProtocol;
-use piko_net::tls::ClientTlsConfig;
+use piko_net::tls::{ClientTlsConfig, LiveClientTls};
+use piko_service::client::connect::Connector;
+use piko_service::client::pool::IdleLimits;
+use piko_service::limits::{IDLE_TIMEOUT, MAX_IDLE};
 use piko_telemetry::access_log::AccessLogConfig;
 use piko_units::{HumanDuration, Invalid, Secret, text_or_number};
 use piko_wire::EndpointId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::address::{HttpAddr, Protocol, ServiceAddr};
+use super::address::{HttpAddr, HttpScheme, Protocol, ServiceAddr};
 use super::health::{Health, HealthConfig};
 use super::policy::{LoginConfig, credentials, non_empty};
 use super::route::{Route, RouteConfig};
@@ -210,8 +213,8 @@ impl Default for HttpClientConfig {
     fn default() -> Self {
         HttpClientConfig {
             keep_alive_timeout: HumanDuration::secs(30),
-            idle_conn_timeout: HumanDuration::millis(1500),
-            max_idle_conns: 512,
+            idle_conn_timeout: HumanDuration::millis(IDLE_TIMEOUT.as_millis() as u64),
+            max_idle_conns: MAX_IDLE.into(),
             disable_compression: false,
         }
     }
@@ -228,9 +231,14 @@ impl HttpClientConfig {
         Ok(())
     }
 
-    /// `max_idle_conns`, with -1 mapped to `usize::MAX`.
-    pub(crate) fn max_idle(&self) -> usize {
-        usize::try_from(self.max_idle_conns).unwrap_or(usize::MAX)
+    pub(crate) fn idle_limits(&self) -> IdleLimits {
+        let max = usize::try_from(self.max_idle_conns).unwrap_or(usize::MAX);
+        IdleLimits { timeout: self.idle_conn_timeout.limit(), max }
+    }
+
+    /// See [`Connector::new`].
+    pub(crate) fn connector(&self, addr: &HttpAddr, tls: Option<LiveClientTls>) -> Option<Connector> {
+        Connector::new(&addr.place, tls, addr.scheme == HttpScheme::H2c, self.keep_alive_timeout.limit())
     }
 }
 

@@ -16,6 +16,7 @@ mod url;
 
 pub use piko_net::ProxyProtocol;
 pub use piko_net::tls::ClientTlsConfig;
+pub use piko_service::Place;
 use piko_telemetry::access_log::Side;
 pub use piko_telemetry::access_log::{AccessLogConfig, HeaderLists};
 pub use piko_telemetry::log::{LogConfig, LogFormat};
@@ -27,7 +28,7 @@ pub use piko_units::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use address::{HttpAddr, HttpScheme, InvalidAddr, Place, Protocol, ServiceAddr, parse_addr};
+pub use address::{HttpAddr, HttpScheme, InvalidAddr, Protocol, ServiceAddr, parse_addr};
 pub use connect::{ConnectConfig, Transport};
 pub(crate) use connect::{PROXY_SCHEMES, PROXY_URL_FORMS};
 pub use forward::{ForwardConfig, ForwardConnectConfig, Port, PortConfig};

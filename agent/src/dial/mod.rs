@@ -16,6 +16,8 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use piko_net::dial as tcp;
 use piko_net::socket::{SILENCE, limit_unsent};
+use piko_service::io::abort::AbortOnDrop;
+use piko_service::io::dns;
 use piko_tunnel::handshake::{
     AGENT_ID, AGENT_VERSION, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, TRACES, websocket_key,
 };
@@ -28,8 +30,6 @@ use tokio_rustls::rustls::{ClientConfig, pki_types::ServerName};
 
 use crate::config::{ServerUrl, Transport};
 use crate::error::dial::{DialError, refused};
-use crate::io::abort::AbortOnDrop;
-use crate::io::dns;
 pub(crate) use lost::LostTunnels;
 use proxy::Proxy;
 pub(crate) use purpose::{Bundle, Purpose};

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 
 use crate::config::Protocol;
-use crate::limits::IN_PROCESS_BUFFER;
+use crate::local::IN_PROCESS_BUFFER;
 
 /// A connection from a [`StreamListener`](crate::StreamListener).
 ///

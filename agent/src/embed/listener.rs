@@ -3,12 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
+use piko_service::client::connect::ConnectFor;
 use piko_tunnel::io::BoxIo;
 use tokio::sync::mpsc;
 
 use super::connection::Connection;
 use super::registration::Registration;
-use crate::client::connect::ConnectFor;
 use crate::config::Protocol;
 
 /// Connections that wait to be accepted. Further clients wait for room, and get `service_timeout` if there is none.

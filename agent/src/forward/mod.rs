@@ -11,6 +11,8 @@ use std::time::Duration;
 use piko_net::limiter::ConnState;
 use piko_net::socket::{SILENCE, set_keepalive};
 use piko_net::{AcceptedConnection, Counts, LimiterConfig, Placement, Port as NetPort, Rejections};
+use piko_service::io::abort::AbortOnDrop;
+use piko_service::io::copy::copy_bidirectional;
 use piko_wire::EndpointId;
 use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
@@ -21,8 +23,6 @@ use tracing::{debug, info, warn};
 
 use crate::config::ForwardConfig;
 use crate::error::AgentError;
-use crate::io::abort::AbortOnDrop;
-use crate::io::copy::copy_bidirectional;
 pub use dialer::Dialer;
 
 /// Concurrent connections per port; further ones are closed. Bounds the resources that a runaway local program can

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
-use crate::io::datagram;
+use crate::datagram;
 
 /// Concurrent flows per socket. Datagrams from further clients are dropped.
 const MAX_FLOWS: usize = 1_000;

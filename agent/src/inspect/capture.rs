@@ -11,25 +11,17 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use http_body::{Body, Frame, SizeHint};
+use piko_service::client::body::BodyTap;
+use piko_service::client::request::ServiceRequest;
+use piko_service::relay::Direction;
 
 use super::exchange::{Exchange, RequestHead, ResponseHead, header_size};
 use super::ring::Ring;
-use crate::client::body::BodyTap;
-use crate::client::request::ServiceRequest;
 
 /// Handle to a request being recorded. Dropping it ends the exchange.
 pub(crate) struct RecordedRequest {
     ring: Arc<Ring>,
     exchange: Arc<Exchange>,
-}
-
-/// The direction of a body.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Direction {
-    /// To the service.
-    Up,
-    /// To the client.
-    Down,
 }
 
 impl RecordedRequest {
@@ -124,30 +116,6 @@ pub(crate) struct Tap {
 }
 
 impl Tap {
-    pub(crate) fn take(&self, data: &[u8]) {
-        let recording = match self.way {
-            Direction::Up => &self.exchange.up,
-            Direction::Down => &self.exchange.down,
-        };
-        recording.size.fetch_add(data.len() as u64, Relaxed);
-        // Only a contiguous prefix is recorded, so stop after a gap.
-        if recording.cut.load(Relaxed) || self.exchange.is_evicted() {
-            return;
-        }
-        let whole = recording.kept.try_lock().is_some_and(|mut kept| {
-            let wanted = data.len().min(self.ring.max_body - kept.len());
-            if !self.grow(&mut kept, wanted) {
-                return false;
-            }
-            kept.extend_from_slice(&data[..wanted]);
-            wanted == data.len()
-        });
-        if !whole {
-            recording.cut.store(true, Relaxed);
-        }
-        self.ring.notify_change();
-    }
-
     /// Reserves space for `wanted` more bytes, with exact accounting.
     fn grow(&self, kept: &mut Vec<u8>, wanted: usize) -> bool {
         let (old_capacity, needed) = (kept.capacity(), kept.len() + wanted);
@@ -177,21 +145,40 @@ impl Tap {
             Err(_) => self.ring.release(bytes),
         }
     }
+}
 
-    /// Records the data or trailers of a body frame.
-    pub(crate) fn frame(&self, frame: &Frame<Bytes>) {
+impl BodyTap for Tap {
+    fn on_data(&self, data: &[u8]) {
+        let recording = match self.way {
+            Direction::Up => &self.exchange.up,
+            Direction::Down => &self.exchange.down,
+        };
+        recording.size.fetch_add(data.len() as u64, Relaxed);
+        // Only a contiguous prefix is recorded, so stop after a gap.
+        if recording.cut.load(Relaxed) || self.exchange.is_evicted() {
+            return;
+        }
+        let whole = recording.kept.try_lock().is_some_and(|mut kept| {
+            let wanted = data.len().min(self.ring.max_body - kept.len());
+            if !self.grow(&mut kept, wanted) {
+                return false;
+            }
+            kept.extend_from_slice(&data[..wanted]);
+            wanted == data.len()
+        });
+        if !whole {
+            recording.cut.store(true, Relaxed);
+        }
+        self.ring.notify_change();
+    }
+
+    fn on_frame(&self, frame: &Frame<Bytes>) {
         if let Some(data) = frame.data_ref() {
-            self.take(data);
+            self.on_data(data);
         }
         if let (Some(trailers), Direction::Down) = (frame.trailers_ref(), self.way) {
             self.trailers(trailers);
         }
-    }
-}
-
-impl BodyTap for Tap {
-    fn on_frame(&self, frame: &Frame<Bytes>) {
-        self.frame(frame);
     }
 }
 
@@ -208,7 +195,7 @@ impl<B: Body<Data = Bytes> + Unpin> Drop for TappedBody<B> {
         let cut = &tap.exchange.up.cut;
         while !cut.load(Relaxed) && !self.inner.is_end_stream() && self.inner.size_hint().exact() != Some(0) {
             match Pin::new(&mut self.inner).poll_frame(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(Some(Ok(frame))) if !tap.exchange.is_evicted() => tap.frame(&frame),
+                Poll::Ready(Some(Ok(frame))) if !tap.exchange.is_evicted() => tap.on_frame(&frame),
                 Poll::Ready(None) => return,
                 _ => cut.store(true, Relaxed),
             }
@@ -226,7 +213,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for TappedBody<B> {
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let frame = ready!(Pin::new(&mut self.inner).poll_frame(cx));
         if let (Some(tap), Some(Ok(frame))) = (&self.tap, &frame) {
-            tap.frame(frame);
+            tap.on_frame(frame);
         }
         Poll::Ready(frame)
     }

@@ -120,9 +120,11 @@ mod tests {
     use std::sync::Arc;
 
     use http::HeaderMap;
+    use piko_service::client::body::BodyTap as _;
+    use piko_service::relay::Direction;
     use piko_units::ByteSize;
 
-    use super::super::capture::{Direction, RecordedRequest};
+    use super::super::capture::RecordedRequest;
     use super::super::exchange::RequestHead;
     use super::super::ring::Ring;
     use super::*;
@@ -142,7 +144,7 @@ mod tests {
         let path = path.parse().unwrap();
         let request_head = RequestHead { method, path, host: host.into(), headers, upgrade: None };
         let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
-        recorded.tap(Direction::Up).take(body);
+        recorded.tap(Direction::Up).on_data(body);
         command(&ring.one(1).unwrap(), &ring.secrets)
     }
 
@@ -217,7 +219,7 @@ mod tests {
         let request_head =
             RequestHead { method: Method::GET, path, host, headers: HeaderMap::new(), upgrade };
         let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
-        recorded.tap(Direction::Up).take(b"\x81\x80\0\0\0\0");
+        recorded.tap(Direction::Up).on_data(b"\x81\x80\0\0\0\0");
         recorded.response_head(StatusCode::SWITCHING_PROTOCOLS, &HeaderMap::new());
         let command = command(&ring.one(1).unwrap(), &ring.secrets);
         assert!(command.starts_with("curl ") && command.ends_with("-H 'upgrade: websocket'"), "{command}");

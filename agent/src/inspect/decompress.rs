@@ -106,10 +106,12 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
     use http::{Method, StatusCode};
+    use piko_service::client::body::BodyTap as _;
+    use piko_service::relay::Direction;
 
     use super::*;
     use crate::config::InspectConfig;
-    use crate::inspect::capture::{Direction, RecordedRequest};
+    use crate::inspect::capture::RecordedRequest;
     use crate::inspect::exchange::RequestHead;
     use crate::inspect::filter::Filter;
     use crate::inspect::ring::Ring;
@@ -153,7 +155,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_ENCODING, "gzip".parse().unwrap());
         recorded.response_head(StatusCode::OK, &headers);
-        recorded.tap(Direction::Down).take(&gzip(b"hello"));
+        recorded.tap(Direction::Down).on_data(&gzip(b"hello"));
         let one = ring.one(1).unwrap();
         assert!(Filter::parse("text=hello").unwrap().matches(&one, &ring.secrets));
         assert_eq!(view::whole(&one, &ring.secrets)["response"]["text"], "hello");

@@ -111,8 +111,10 @@ mod tests {
     use std::sync::Arc;
 
     use http::{HeaderMap, Method, StatusCode};
+    use piko_service::client::body::BodyTap as _;
+    use piko_service::relay::Direction;
 
-    use super::super::capture::{Direction, RecordedRequest};
+    use super::super::capture::RecordedRequest;
     use super::super::exchange::RequestHead;
     use super::super::ring::Ring;
     use super::*;
@@ -128,7 +130,7 @@ mod tests {
         let request_head =
             RequestHead { method: Method::POST, path, host: "shop".into(), headers, upgrade: None };
         let recorded = RecordedRequest::begin(&ring, "web", request_head, None).unwrap();
-        recorded.tap(Direction::Up).take(b"{\"Name\": 1}");
+        recorded.tap(Direction::Up).on_data(b"{\"Name\": 1}");
         recorded.response_head(StatusCode::NOT_FOUND, &HeaderMap::new());
         let matches =
             |query: &str| Filter::parse(query).unwrap().matches(&ring.one(1).unwrap(), &ring.secrets);

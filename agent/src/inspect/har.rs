@@ -141,8 +141,10 @@ mod tests {
     use std::time::Duration;
 
     use http::{Method, StatusCode};
+    use piko_service::client::body::BodyTap as _;
+    use piko_service::relay::Direction;
 
-    use super::super::capture::{Direction, RecordedRequest};
+    use super::super::capture::RecordedRequest;
     use super::super::exchange::RequestHead;
     use super::super::ring::Ring;
     use super::*;
@@ -165,7 +167,7 @@ mod tests {
             let (path, headers) = ("/".parse().unwrap(), HeaderMap::new());
             let head = RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
             let recorded = RecordedRequest::begin(&ring, "a", head, None).unwrap();
-            recorded.tap(Direction::Up).take(body.as_bytes());
+            recorded.tap(Direction::Up).on_data(body.as_bytes());
             recorded.body_unread();
             recorded.response_head(StatusCode::BAD_GATEWAY, &HeaderMap::new());
             drop(recorded);
@@ -189,8 +191,8 @@ mod tests {
         let request_head =
             RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
         let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
-        recorded.tap(Direction::Up).take(b"text");
-        recorded.tap(Direction::Down).take(b"\xff");
+        recorded.tap(Direction::Up).on_data(b"text");
+        recorded.tap(Direction::Down).on_data(b"\xff");
         let all = ring.all();
         assert_eq!(archive(all.iter().map(|e| &**e), &ring.secrets)["log"]["entries"], json!([]));
         let mut headers = HeaderMap::new();
@@ -231,7 +233,7 @@ mod tests {
             &HeaderMap::from_iter([(header::CONTENT_ENCODING, "br".parse().unwrap())]),
         );
         // `printf hello | brotli`.
-        recorded.tap(Direction::Down).take(b"\x0b\x02\x80hello\x03");
+        recorded.tap(Direction::Down).on_data(b"\x0b\x02\x80hello\x03");
         drop(recorded);
         let one = ring.one(1).unwrap();
         let content =

@@ -10,22 +10,24 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use piko_service::client::body::BodyTap as _;
+use piko_service::client::connect;
+use piko_service::client::error::{Failure, NoResponse};
+use piko_service::client::head::ResponseHead;
+use piko_service::client::pool::Pool;
+use piko_service::client::request::ServiceRequest;
+use piko_service::client::response::{self, ResponseBody};
+use piko_service::relay::Direction;
 use piko_tunnel::stream::progress::Progress;
 use piko_units::Secret;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::capture::{Direction, RecordedRequest};
+use super::capture::RecordedRequest;
 use super::exchange::Exchange;
 use super::redact;
 use super::ring::Ring;
-use crate::client::connect;
-use crate::client::error::{Failure, NoResponse};
-use crate::client::head::ResponseHead;
-use crate::client::pool::Pool;
-use crate::client::request::ServiceRequest;
-use crate::client::response::{self, ResponseBody};
 use crate::service::Service;
 use crate::threads::ThreadSlot;
 
@@ -164,7 +166,7 @@ async fn send_request(
     recorded: &RecordedRequest,
     (mut service_request, body): (ServiceRequest, Bytes),
 ) -> Result<(), NoResponse> {
-    recorded.tap(Direction::Up).take(&body);
+    recorded.tap(Direction::Up).on_data(&body);
     let route = service.route(service_request.path.path())?;
     let pool = route.map_or(pool, |route| &route.pool);
     let response_rewrite = match route.map(|route| &route.rewriter).or(service.rewriter.as_ref()) {
@@ -218,7 +220,7 @@ mod tests {
         let request_head =
             RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
         let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
-        recorded.tap(Direction::Up).take(body);
+        recorded.tap(Direction::Up).on_data(body);
         ring.one(1).unwrap()
     }
 

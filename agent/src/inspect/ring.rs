@@ -157,11 +157,13 @@ mod tests {
     use http::HeaderMap;
     use http::Method;
     use http::uri::PathAndQuery;
+    use piko_service::client::body::BodyTap as _;
+    use piko_service::relay::Direction;
     use piko_units::ByteSize;
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
 
-    use super::super::capture::{Direction, RecordedRequest};
+    use super::super::capture::RecordedRequest;
     use super::*;
 
     fn ring(memory: u64, max_body: u64) -> Arc<Ring> {
@@ -201,7 +203,7 @@ mod tests {
                     3..8 if !open.is_empty() => {
                         let one = &open[rng.random_range(0..open.len())];
                         let way = if rng.random_bool(0.5) { Direction::Up } else { Direction::Down };
-                        one.tap(way).take(&vec![7; rng.random_range(0..20_000)]);
+                        one.tap(way).on_data(&vec![7; rng.random_range(0..20_000)]);
                     }
                     8 if !open.is_empty() => {
                         let one = &open[rng.random_range(0..open.len())];
@@ -234,15 +236,15 @@ mod tests {
         let recorded = RecordedRequest::begin(&ring, "a", request_head(1), None).unwrap();
         let ring_guard = ring.kept.lock();
         assert!(RecordedRequest::begin(&ring, "a", request_head(1), None).is_none());
-        recorded.tap(Direction::Up).take(b"goes on");
+        recorded.tap(Direction::Up).on_data(b"goes on");
         drop(ring_guard);
         assert_eq!((ring.lost(), ring.all().len()), (1, 1));
         let exchange = ring.one(1).unwrap();
         assert_eq!(&*exchange.up.kept.lock(), b"goes on");
         let reading = exchange.up.kept.lock();
-        recorded.tap(Direction::Up).take(b" and on");
+        recorded.tap(Direction::Up).on_data(b" and on");
         drop(reading);
-        recorded.tap(Direction::Up).take(b" and on");
+        recorded.tap(Direction::Up).on_data(b" and on");
         assert_eq!(&*exchange.up.kept.lock(), b"goes on", "recording must stop at a gap");
         assert!(exchange.up.cut.load(Relaxed));
         assert_eq!(exchange.up.size.load(Relaxed), 21);
@@ -253,7 +255,7 @@ mod tests {
         let ring = ring(256 << 10, 64 << 10);
         for _ in 0..8 {
             let recorded = RecordedRequest::begin(&ring, "a", request_head(0), None).unwrap();
-            recorded.tap(Direction::Down).take(&[1; 60 << 10]);
+            recorded.tap(Direction::Down).on_data(&[1; 60 << 10]);
         }
         let ids: Vec<_> = ring.all().iter().map(|exchange| exchange.id).collect();
         assert_eq!(ids, [8, 7, 6, 5]);

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use http_body_util::Either;
 use hyper::body::Incoming;
-
-use crate::client;
+use piko_service::client;
 
 /// The body of a request that [`Handle::serve`](crate::Handle::serve) passes to a service. It streams from the client
 /// as it is read, and may end with trailers. The default is an empty body.

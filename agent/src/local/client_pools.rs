@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use parking_lot::Mutex;
+use piko_service::client::connect::ConnectFor;
+use piko_service::client::pool::Pool;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::client_addr::TrustedProxies;
-use crate::client::connect::ConnectFor;
-use crate::client::pool::Pool;
 use crate::config::HttpClientConfig;
 
 /// Maximum clients whose connections are kept alive. Further clients get a new connection for each request.
@@ -49,7 +49,11 @@ impl ClientPools {
             return pool.clone();
         }
         let connect = self.connect.clone();
-        let pool = Arc::new(Pool::custom(Arc::new(move || connect(client)), &self.config, self.threads));
+        let pool = Arc::new(Pool::custom(
+            Arc::new(move || connect(client)),
+            self.config.idle_limits(),
+            self.threads,
+        ));
         // Otherwise every client would wait once to see whether its idle connection closes.
         pool.record_idle_reuse(true);
         if pools.is_empty() {

@@ -14,18 +14,18 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use piko_service::client::connect::Connecting;
+use piko_service::client::error::Failure;
+use piko_service::client::pool::{IdleLimits, Pool};
+use piko_service::limits::MAX_HEADERS;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::io::BoxIo;
 use tokio::io::duplex;
 use tracing::debug;
 
+use super::IN_PROCESS_BUFFER;
 use super::body::Body;
 use super::client_addr::{ClientAddr, TrustedProxies};
-use crate::client::connect::Connecting;
-use crate::client::error::Failure;
-use crate::client::pool::Pool;
-use crate::config::HttpClientConfig;
-use crate::limits::{IN_PROCESS_BUFFER, MAX_HEADERS};
 
 /// Any error of the embedding program.
 pub type BoxError = Box<dyn Error + Send + Sync>;
@@ -91,7 +91,7 @@ impl Handler {
     pub(crate) fn over_http1(&self, headers: &HeaderMap) -> Pool {
         let (handler, client) = (self.clone(), self.client(headers));
         let connect = move || -> Connecting { Box::pin(ready(Ok(handler.clone().connect(client)))) };
-        Pool::custom(Arc::new(connect), &HttpClientConfig::default(), 1)
+        Pool::custom(Arc::new(connect), IdleLimits::default(), 1)
     }
 
     fn connect(self, client: ClientAddr) -> BoxIo {

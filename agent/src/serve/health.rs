@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use piko_service::client::connect;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::client::connect;
 use crate::config::{Health, Question};
 use crate::service::{Service, Target};
 

@@ -5,11 +5,10 @@ use std::net::IpAddr;
 
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use piko_service::client::request::ServiceRequest;
 use piko_wire::failure::Failure;
 use piko_wire::path::{has_parent_segment, strip_prefix};
 use piko_wire::rewrite::{Url, is_http, map_cookies, map_urls, map_values, replace_prefix, same_host};
-
-use crate::client::request::ServiceRequest;
 
 /// The target of a WebDAV MOVE or COPY (RFC 4918, section 10.3).
 const DESTINATION: HeaderName = HeaderName::from_static("destination");

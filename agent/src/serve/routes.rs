@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use piko_service::client::pool::Pool;
 use piko_wire::failure::Failure;
 use piko_wire::path::{has_parent_segment, strip_prefix};
 
 use super::rewrite::RequestRewriter;
-use crate::client::pool::Pool;
 
 /// A route and the service behind it.
 pub(crate) struct ServiceRoute {

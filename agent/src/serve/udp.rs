@@ -9,6 +9,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{Request, Response, StatusCode};
+use piko_service::client::error::{Failure, classify_connect, reply};
+use piko_service::io::dns;
+use piko_service::relay::exchange::count;
 use piko_telemetry::access_line;
 use piko_telemetry::access_log::{Field, ms};
 use piko_tunnel::stream::byte_stream::TunnelStream;
@@ -18,16 +21,10 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
-use super::http::{CLIENT_GONE, count};
-use crate::client::error::{Failure, classify_connect, reply};
+use super::http::CLIENT_GONE;
 use crate::config::Place;
-use crate::io::{datagram, dns};
+use crate::datagram;
 use crate::service::Service;
-
-/// Whether a CONNECT stream carries datagrams.
-pub(crate) fn is_flow(request: &Request<Receiver>) -> bool {
-    request.headers().get(headers::UPGRADE).is_some_and(|kind| kind == "udp")
-}
 
 /// Relays datagrams through a socket of the flow's own, until the stream ends or `stop` is canceled. Idle flows are
 /// ended by the side that faces the client.

@@ -1,9 +1,7 @@
 //! Tests that run the agent between a scripted h2 client, acting as the node, and a test service.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-mod adapter;
 mod client_gone;
-mod differential;
 mod framing;
 mod hints;
 mod http2;
@@ -21,7 +19,7 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
 use piko_telemetry::traces::Traces;
 use piko_tunnel::handshake::CONTROL_PATH;
-use piko_tunnel::session::agent::{AgentSession, Incoming};
+use piko_tunnel::session::agent::AgentSession;
 use tokio::io::duplex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -90,23 +88,12 @@ impl Tunnel {
         all.into_iter().for_each(|service| services.insert(service));
         let streams = Streams::new(None);
         let serving = streams.clone();
-        let serve = move |incoming| accept::spawn(incoming, &services, &serving);
-        Tunnel::serving(&config, streams, tasks, serve).await
-    }
-
-    /// Opens a tunnel whose streams go to `serve`.
-    async fn serving(
-        config: &AgentConfig,
-        streams: Streams,
-        mut tasks: JoinSet<()>,
-        serve: impl Fn(Incoming) + Send + 'static,
-    ) -> Tunnel {
         let settings = piko_tunnel::Settings::from(&config.tunnel);
         let (near, far) = duplex(1 << 20);
         tasks.spawn(async move {
             let (mut agent, _control) = AgentSession::handshake(far, &settings).await.unwrap();
             while let Some(Ok(incoming)) = agent.accept().await {
-                serve(incoming);
+                accept::spawn(incoming, &services, &serving);
             }
         });
         let (node, connection) = h2::client::handshake(near).await.unwrap();

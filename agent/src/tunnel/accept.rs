@@ -7,6 +7,10 @@ use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
 use http::{Method, Request};
+use piko_service::client::connect;
+use piko_service::client::error::{Failure, reply_with};
+use piko_service::limits::MAX_ACTIVE_STREAMS;
+use piko_service::relay::tcp::is_udp_flow;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::limits::BUSY;
 use piko_tunnel::session::agent::Incoming;
@@ -19,11 +23,8 @@ use tokio_util::task::TaskTracker;
 
 use super::rate::RateDetector;
 use super::services::Services;
-use crate::client::connect;
-use crate::client::error::{Failure, reply_with};
 use crate::inspect::query;
 use crate::inspect::ring::Ring;
-use crate::limits::MAX_ACTIVE_STREAMS;
 use crate::serve;
 use crate::serve::http::Backend;
 use crate::serve::tcp::Destination;
@@ -90,13 +91,12 @@ pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) 
 }
 
 /// Resets a stream that was not processed, so that the node may retry it elsewhere.
-pub(crate) fn refuse_stream(mut respond: SendResponse<Bytes>) {
+fn refuse_stream(mut respond: SendResponse<Bytes>) {
     respond.send_reset(Reason::REFUSED_STREAM);
 }
 
 /// Like [`spawn`], for a known service.
-#[inline]
-pub(crate) fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, streams: &Streams) {
+fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, streams: &Streams) {
     // Refuse rather than respond, since another agent may have capacity.
     if streams.tasks.len() >= MAX_ACTIVE_STREAMS {
         return refuse_stream(respond);
@@ -130,7 +130,7 @@ async fn serve_connect(
     service: &Service,
     end_flows: Option<CancellationToken>,
 ) {
-    let destination = match (&service.target, end_flows, serve::udp::is_flow(&request)) {
+    let destination = match (&service.target, end_flows, is_udp_flow(&request)) {
         (Target::Tcp(place), None, false) => Destination::Socket(place),
         (Target::TcpStreams(connect), None, false) => Destination::Custom(connect),
         (Target::Tcp(place), Some(stop), true) => {

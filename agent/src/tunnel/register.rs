@@ -1,6 +1,7 @@
 //! Listener registration: the `listen` messages of a new tunnel, and the node's confirmations.
 
 use h2::Reason;
+use piko_service::limits::MAX_ACTIVE_STREAMS;
 use piko_tunnel::SessionError;
 use piko_tunnel::control::{ControlReceiver, ControlSender};
 use piko_tunnel::io::BoxIo;
@@ -8,7 +9,6 @@ use piko_tunnel::session::agent::{AgentSession, Incoming};
 
 use super::registrations::Registrations;
 use crate::error::AgentError;
-use crate::limits::MAX_ACTIVE_STREAMS;
 
 /// Registers every listener and waits for the node's responses.
 pub(super) async fn listen(

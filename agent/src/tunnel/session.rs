@@ -305,8 +305,7 @@ mod tests {
     use tokio_util::task::AbortOnDropHandle;
 
     use super::*;
-    use crate::config::Place;
-    use crate::service::{Service, Target};
+    use crate::config::{AgentConfig, ListenerConfig, Protocol};
 
     /// The messages exceed the control stream's window, so sending them depends on window updates.
     #[tokio::test]
@@ -314,9 +313,10 @@ mod tests {
         const LISTENERS: u64 = 20_000;
         let settings = Settings::from(&piko_tunnel::TunnelConfig::default());
         let (agent, node) = tokio::io::duplex(1 << 20);
-        let service =
-            |i| Service::bare(format!("e{i}").parse().unwrap(), Target::Tcp(Place::Unix("/e".into())));
-        let mut listeners = Registry::new((0..LISTENERS).map(service).map(Arc::new).collect()).follow();
+        let listener = |i| ListenerConfig::new(format!("e{i}"), "1", Protocol::Tcp);
+        let config =
+            AgentConfig { listeners: (0..LISTENERS).map(listener).collect(), ..AgentConfig::default() };
+        let mut listeners = Registry::new(crate::tests::services(&config)).follow();
         listeners.update();
         let drain = CancellationToken::new();
         let agent = Box::new(agent) as BoxIo;

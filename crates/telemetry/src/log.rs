@@ -2,22 +2,28 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use piko_units::Invalid;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use piko_units::Invalid;
 
 /// Subsystem names of Piko in Go, and the equivalent log targets.
 const GO_SUBSYSTEMS: [(&[&str], &[&str]); 7] = [
     (&["proxy.access", "proxy.http.access", "proxy.tcp.access"], &["piko::access"]),
     (
         &["proxy", "proxy.http", "proxy.tcp"],
-        &["piko_gateway::ingress", "piko_gateway::downstream", "piko_gateway::proxy", "piko_agent"],
+        &[
+            "piko_gateway::ingress",
+            "piko_gateway::downstream",
+            "piko_gateway::proxy",
+            "piko_agent",
+            "piko_service",
+        ],
     ),
     (&["upstream"], &["piko_gateway::upstream"]),
     (&["admin"], &["piko_gateway::admin"]),
     (&["cluster", "gossip"], &["piko_gateway::cluster", "piko_cluster"]),
-    (&["client", "forwarder"], &["piko_agent"]),
+    // The agent includes its HTTP client.
+    (&["client", "forwarder", "piko_agent"], &["piko_agent", "piko_service"]),
     (&["main", "server"], &["piko::commands", "piko_gateway::node"]),
 ];
 

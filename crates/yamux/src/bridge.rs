@@ -4,7 +4,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
-use piko_agent::adapter::{Adapter, Connect, Connecting};
+use piko_service::client::connect::{Connect, Connecting};
 use piko_tunnel::Settings;
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::liveness::rtt::RoundTrip;
@@ -14,6 +14,7 @@ use tokio::io::DuplexStream;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::adapter::Adapter;
 use crate::connection::Connection;
 use crate::error::Error;
 use crate::limits::{CLOSE_TIMEOUT, LINGER};
@@ -67,7 +68,7 @@ impl Bridge {
             let connection = Connection::new(io, driven, &settings, round_trip);
             connection.run().await
         }));
-        let mut evict_idle = pin!(adapter.evict_idle());
+        let mut evict_idle = pin!(adapter.pool.evict_idle());
         let (mut is_draining, mut ended) = (false, None);
         loop {
             let drain = async {
@@ -81,7 +82,7 @@ impl Bridge {
                 _ = &mut evict_idle => break,
                 () = drain, if !is_draining => {
                     is_draining = true;
-                    adapter.close_idle();
+                    adapter.pool.close_idle();
                     sender.finish();
                     tunnel.graceful_shutdown();
                 }
@@ -98,7 +99,7 @@ impl Bridge {
             }
         }
         drop(tunnel);
-        adapter.close_idle();
+        adapter.pool.close_idle();
         if is_draining && ended.is_none() {
             let _ = timeout(LINGER, session.idle()).await;
             // Go's `Listener.Close` fails if the connection ends while it is still sending its GoAway.
@@ -122,7 +123,7 @@ fn connector(session: Arc<Session>) -> Connect {
 }
 
 /// Serves streams until the tunnel ends. Cancel safe.
-async fn accept_all(tunnel: &mut AgentSession<DuplexStream>, adapter: &Adapter) {
+async fn accept_all(tunnel: &mut AgentSession<DuplexStream>, adapter: &Arc<Adapter>) {
     while let Some(Ok(incoming)) = tunnel.accept().await {
         adapter.spawn(incoming);
     }

@@ -11,6 +11,9 @@
 //!
 //! [yamux]: https://github.com/hashicorp/yamux/blob/master/spec.md
 
+mod adapter;
+#[cfg(test)]
+mod adapter_tests;
 mod bridge;
 mod connection;
 mod error;

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| piko_agent::fuzz::service_response(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| piko_service::fuzz::service_response(input));

@@ -11,13 +11,13 @@ use ::http::{HeaderValue, Uri};
 use piko_net::dial;
 use piko_net::socket::{SILENCE, limit_unsent};
 use piko_net::tls::LiveClientTls;
+use piko_service::io::dns;
 use piko_tunnel::io::BoxIo;
 use rand::seq::SliceRandom as _;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::error::DialError;
-use crate::io::dns;
 
 /// Maximum addresses of one name to try, in turn, through a SOCKS5 proxy.
 const MAX_SOCKS_TARGETS: usize = 8;

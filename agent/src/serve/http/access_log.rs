@@ -3,13 +3,13 @@
 use std::time::Instant;
 
 use http::{HeaderValue, Method, Request, header};
+use piko_service::client::connect;
+use piko_service::client::error::Failure;
+use piko_service::relay::exchange::ResponseSummary;
 use piko_telemetry::access_line;
 use piko_telemetry::access_log::{Field, ms};
 use piko_telemetry::traces::Context;
 
-use super::exchange::ResponseSummary;
-use crate::client::connect;
-use crate::client::error::Failure;
 use crate::service::Service;
 
 /// Request data captured for the log line before the request is forwarded.

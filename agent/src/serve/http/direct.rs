@@ -12,18 +12,19 @@ use h2::server::SendResponse;
 use http::{Method, Response, StatusCode, Version, header};
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
+use piko_service::client::error::{Failure, NoResponse};
+use piko_service::client::head::normalize;
+use piko_service::client::request::ServiceRequest;
+use piko_service::relay::exchange::{
+    ByteCounts, ResponseSummary, count, is_open, respond_during_upload, send_head,
+};
+use piko_service::relay::plain::upload;
+use piko_service::relay::{Direction, RequestContext as _};
 use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::send::{SendBodyError, Sender};
 use tracing::debug;
 
-use super::exchange::{
-    ByteCounts, RequestContext, ResponseSummary, count, is_open, respond_during_upload, send_head,
-};
-use super::plain::upload;
-use crate::client::error::{Failure, NoResponse};
-use crate::client::head::normalize;
-use crate::client::request::ServiceRequest;
-use crate::inspect::capture::Direction;
+use super::context::ListenerContext;
 use crate::local::body::Body;
 use crate::local::handler::{Handler, HandlerResponse};
 
@@ -32,13 +33,13 @@ pub(super) async fn serve(
     head: Box<ServiceRequest>,
     stream: Receiver,
     respond: &mut SendResponse<Bytes>,
-    ctx: RequestContext<'_>,
+    ctx: ListenerContext<'_>,
     handler: &Handler,
 ) -> Result<ResponseSummary, NoResponse> {
     let (method, client) = (head.method.clone(), handler.client(&head.headers));
     let response_timeout = head.response_timeout(ctx.service.timeout);
     let stalled = stream.stalled();
-    let (body, progress) = upload(stream, head.framing, ctx.tap(Direction::Up));
+    let (body, progress) = upload(stream, head.framing, &ctx);
     let progress = progress.unwrap_or_default();
     let response = {
         let calling = pin!(handler.call(head.in_process(Body::from_tunnel(body)), client));
@@ -50,14 +51,14 @@ pub(super) async fn serve(
     };
     let status = response.status();
     let responding = pin!(send(response, &method, respond, &ctx));
-    respond_during_upload(responding, status, (&progress, &stalled), ctx.service).await
+    respond_during_upload(responding, status, (&progress, &stalled), ctx.endpoint()).await
 }
 
 async fn send(
     response: HandlerResponse,
     method: &Method,
     respond: &mut SendResponse<Bytes>,
-    ctx: &RequestContext<'_>,
+    ctx: &ListenerContext<'_>,
 ) -> Result<ResponseSummary, NoResponse> {
     let (mut parts, body) = response.into_parts();
     let status = parts.status;
@@ -68,9 +69,7 @@ async fn send(
     }
     parts.version = Version::HTTP_2;
     normalize(&mut parts)?;
-    if let Some(response_rewriter) = &ctx.response_rewriter {
-        response_rewriter.apply(&mut parts.headers);
-    }
+    ctx.rewrite_response(&mut parts.headers);
     let has_content = !matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
     // As hyper does, declare a known length. An empty body for HEAD says nothing about that for GET. HTTP/1.1 clients
     // get trailers only without a length.
@@ -89,7 +88,7 @@ async fn send(
         let tap = ctx.tap(Direction::Down);
         let body = body.map_frame(|frame: Frame<Bytes>| {
             frame.data_ref().into_iter().for_each(|data| count(&sent, data));
-            tap.iter().for_each(|tap| tap.frame(&frame));
+            tap.iter().for_each(|tap| tap.on_frame(&frame));
             frame
         });
         let sending = Sender::new(stream, ctx.frame_size.clone()).body(body);

@@ -1,32 +1,37 @@
 //! Proxying of one HTTP request from the node to the service.
 
 mod access_log;
+mod context;
 mod direct;
-mod exchange;
-mod plain;
 mod trace;
-mod upgrade;
 
 use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
-use http::{HeaderMap, Request};
+use http::{HeaderMap, Request, StatusCode};
+use piko_service::client::error::{Failure, NoResponse, reply};
+use piko_service::client::pool::Pool;
+use piko_service::client::request::ServiceRequest;
+use piko_service::relay::exchange::ResponseSummary;
+use piko_service::relay::{plain, upgrade};
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 
 use super::basic_auth;
 use super::routes::ServiceRoute;
-use crate::client::error::{Failure, NoResponse, reply};
-use crate::client::pool::Pool;
-use crate::client::request::ServiceRequest;
 use crate::inspect::capture::RecordedRequest;
 use crate::local::handler::Handler;
 use crate::service::Service;
 use access_log::Line;
-pub(crate) use exchange::{CLIENT_GONE, count};
-use exchange::{RequestContext, ResponseSummary};
+use context::ListenerContext;
 use trace::Spans;
+
+/// The status in logs and metrics for a client that disconnected before the response, as in NGINX.
+pub(crate) const CLIENT_GONE: StatusCode = match StatusCode::from_u16(499) {
+    Ok(status) => status,
+    Err(_) => StatusCode::BAD_REQUEST,
+};
 
 /// Where a request goes.
 #[derive(Clone, Copy)]
@@ -58,7 +63,7 @@ pub(crate) async fn serve(
         _ => None,
     };
     let frame_size = stream.frame_size().clone();
-    let ctx = |response_rewriter| RequestContext {
+    let ctx = |response_rewriter| ListenerContext {
         service,
         response_rewriter,
         recording: recording.as_ref(),

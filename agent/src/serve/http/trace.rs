@@ -1,9 +1,9 @@
 //! Trace spans for a request: a server span for the whole request, and a client span for the call to the service.
 
 use http::{StatusCode, request};
+use piko_service::client::error::Failure;
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT};
 
-use crate::client::error::Failure;
 use crate::service::Service;
 
 /// Both spans end on drop.

@@ -1,0 +1,307 @@
+//! New connections to a service, over TCP, a Unix socket or a custom transport, with TLS for `https` addresses.
+
+use std::cell::Cell;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use piko_net::ProxyProtocol;
+use piko_net::dial;
+use piko_net::fd_limit;
+use piko_net::loopback;
+use piko_net::socket::SILENCE;
+use piko_net::tls::LiveClientTls;
+use piko_tunnel::io::BoxIo;
+use rustls::pki_types::ServerName;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+#[cfg(unix)]
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tracing::debug;
+
+use super::error::{Failure, classify_connect, classify_tls};
+use crate::address::Place;
+use crate::io::dns;
+use crate::io::tls::ServiceTls;
+use crate::limits::CONNECT_TIMEOUT;
+
+/// ALPN protocol IDs (RFC 7301).
+const H2: &[u8] = b"h2";
+const HTTP1: &[u8] = b"http/1.1";
+
+/// A connection that is being opened.
+pub type Connecting = Pin<Box<dyn Future<Output = io::Result<BoxIo>> + Send>>;
+/// Opens a connection to a service. [`io::ErrorKind::ConnectionRefused`] means that the service takes no new work. The
+/// request was not sent, so its stream is reset with `REFUSED_STREAM` and the node retries elsewhere, whatever the
+/// method.
+pub type Connect = Arc<dyn Fn() -> Connecting + Send + Sync>;
+/// Like [`Connect`], on behalf of a client.
+pub type ConnectFor = Arc<dyn Fn(Option<SocketAddr>) -> Connecting + Send + Sync>;
+
+tokio::task_local! {
+    /// Connection attempts of the request that the current task serves.
+    static ATTEMPTS: Attempts;
+}
+
+#[derive(Default)]
+struct Attempts {
+    /// Total time spent connecting.
+    waited: Cell<Option<Duration>>,
+    /// The latest attempt is still in its DNS lookup.
+    resolving: Cell<bool>,
+}
+
+/// Runs a request in a scope that tracks its connection attempts for [`waited`] and [`timed_out`].
+pub fn timed<T>(serving: impl Future<Output = T>) -> impl Future<Output = T> {
+    ATTEMPTS.scope(Attempts::default(), serving)
+}
+
+/// Time the current request has spent connecting to its service, including failed attempts. `None` if it opened no
+/// connection.
+pub fn waited() -> Option<Duration> {
+    ATTEMPTS.try_with(|attempts| attempts.waited.get()).ok().flatten()
+}
+
+/// Classifies an elapsed request timeout: it is a DNS failure if the service's name was still being resolved.
+pub fn timed_out() -> Failure {
+    match ATTEMPTS.try_with(|attempts| attempts.resolving.get()) {
+        Ok(true) => Failure::Dns,
+        _ => Failure::Timeout,
+    }
+}
+
+/// Records the connect time on drop, so that canceled attempts count too.
+struct ConnectTimer(Instant);
+
+impl Drop for ConnectTimer {
+    fn drop(&mut self) {
+        let more = self.0.elapsed();
+        // Health checks run outside any request scope.
+        let _ = ATTEMPTS
+            .try_with(|Attempts { waited, .. }| waited.set(Some(waited.get().unwrap_or_default() + more)));
+    }
+}
+
+/// Opens connections to one service.
+pub struct Connector {
+    destination: Destination,
+    tls: Option<Tls>,
+    /// The service speaks HTTP/2 with prior knowledge (h2c).
+    pub(crate) prior_knowledge: bool,
+    /// The service supports HTTP/2 but has sent `HTTP_1_1_REQUIRED`.
+    http1_required: AtomicBool,
+}
+
+enum Destination {
+    Tcp {
+        host: String,
+        port: u16,
+        /// See [`piko_net::socket::set_keepalive`].
+        keepalive: Option<Duration>,
+    },
+    Unix(PathBuf),
+    Custom(Connect),
+}
+
+struct Tls {
+    name: ServerName<'static>,
+    live: LiveClientTls,
+}
+
+/// An established connection and its negotiated protocol.
+pub struct ServiceConnection {
+    pub(crate) io: BoxIo,
+    pub(crate) http2: bool,
+}
+
+impl Connector {
+    /// `tls` is set for an `https` service, and `prior_knowledge` for an `h2c` one. Returns `None` if the host is not a
+    /// valid TLS server name.
+    pub fn new(
+        place: &Place,
+        tls: Option<LiveClientTls>,
+        prior_knowledge: bool,
+        keepalive: Option<Duration>,
+    ) -> Option<Connector> {
+        let destination = match place {
+            Place::Unix(path) => Destination::Unix(path.clone()),
+            Place::Tcp { host, port } => Destination::Tcp { host: host.clone(), port: *port, keepalive },
+        };
+        let tls = match (tls, place) {
+            (Some(tls), Place::Tcp { host, .. }) => Some(Tls::new(tls, host)?),
+            (Some(_), Place::Unix(_)) => return None,
+            (None, _) => None,
+        };
+        Some(Connector { destination, tls, prior_knowledge, http1_required: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn custom(connect: Connect) -> Connector {
+        let destination = Destination::Custom(connect);
+        Connector { destination, tls: None, prior_knowledge: false, http1_required: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn is_custom(&self) -> bool {
+        matches!(self.destination, Destination::Custom(_))
+    }
+
+    /// Connects within [`CONNECT_TIMEOUT`] and lets the service choose the protocol.
+    pub async fn connect(&self) -> Result<ServiceConnection, Failure> {
+        self.connect_with_timeout(self.http1_required.load(Relaxed)).await
+    }
+
+    /// Uses only HTTP/1.1 for all future connections.
+    pub(crate) fn require_http1(&self) {
+        self.http1_required.store(true, Relaxed);
+    }
+
+    /// Connects within [`CONNECT_TIMEOUT`] using HTTP/1.1, which upgrades require.
+    pub(crate) async fn connect_http1(&self) -> Result<ServiceConnection, Failure> {
+        self.connect_with_timeout(true).await
+    }
+
+    async fn connect_with_timeout(&self, http1: bool) -> Result<ServiceConnection, Failure> {
+        let _timer = ConnectTimer(Instant::now());
+        let connected = timeout(CONNECT_TIMEOUT, self.connect_inner(http1)).await;
+        connected.unwrap_or(Err(Failure::Timeout))
+    }
+
+    /// Opens a raw TCP connection and returns it with the host name. `None` unless the service is plaintext TCP.
+    pub(crate) async fn without_tls(&self) -> Option<(TcpStream, String)> {
+        let (Destination::Tcp { host, port, keepalive }, None) = (&self.destination, &self.tls) else {
+            return None;
+        };
+        Some((dial(host, *port, *keepalive).await.ok()?, host.clone()))
+    }
+
+    async fn connect_inner(&self, http1: bool) -> Result<ServiceConnection, Failure> {
+        let stream: TcpStream = match &self.destination {
+            Destination::Tcp { host, port, keepalive } => dial(host, *port, *keepalive).await?,
+            Destination::Unix(path) => {
+                let io = unix(path).await.map_err(|e| {
+                    debug!(service = %path.display(), error = %e, "failed to connect to the service");
+                    classify_connect(&e)
+                })?;
+                return Ok(ServiceConnection { io, http2: false });
+            }
+            Destination::Custom(connect) => {
+                let io = connect().await.map_err(|e| classify_connect(&e))?;
+                return Ok(ServiceConnection { io, http2: false });
+            }
+        };
+        let Some(tls) = &self.tls else {
+            return Ok(ServiceConnection { io: Box::new(stream), http2: self.prior_knowledge && !http1 });
+        };
+        // The service picks the protocol by ALPN.
+        let connector = tls.with_alpn(if http1 { &[HTTP1] } else { &[H2, HTTP1] });
+        let stream = connector.connect(tls.name.clone(), stream).await.map_err(|e| {
+            debug!(error = %e, "TLS handshake with the service failed");
+            classify_tls(&e)
+        })?;
+        let http2 = stream.get_ref().1.alpn_protocol() == Some(H2);
+        Ok(ServiceConnection { io: Box::new(ServiceTls(stream)), http2 })
+    }
+}
+
+async fn dial(host: &str, port: u16, keepalive: Option<Duration>) -> Result<TcpStream, Failure> {
+    let failed = |failure: fn(&io::Error) -> Failure| {
+        move |error: io::Error| {
+            debug!(host, port, %error, "failed to connect to the service");
+            failure(&error)
+        }
+    };
+    let resolving = |now| ATTEMPTS.try_with(|attempts| attempts.resolving.set(now)).unwrap_or_default();
+    resolving(true);
+    let found = dns::lookup(host, port).await.map_err(failed(|_| classify_lookup()))?;
+    resolving(false);
+    let stream = dial::connect(found, keepalive).await.map_err(failed(classify_connect))?;
+    loopback::send_unpaced(&stream);
+    Ok(stream)
+}
+
+/// Classifies a failed lookup. A resolver that is out of file descriptors reports the same error as for an unknown
+/// name, so this checks by opening a socket.
+fn classify_lookup() -> Failure {
+    match std::net::UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0)) {
+        Err(e) if fd_limit::is_exhausted(&e) => Failure::NoDescriptors,
+        _ => Failure::Dns,
+    }
+}
+
+#[cfg(unix)]
+async fn unix(path: &Path) -> io::Result<BoxIo> {
+    Ok(Box::new(UnixStream::connect(path).await?))
+}
+
+/// tokio has no Unix sockets on Windows. Configuration validation rejects such addresses earlier.
+#[cfg(not(unix))]
+async fn unix(_: &Path) -> io::Result<BoxIo> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Connects to a TCP listener's service and sends the PROXY protocol header, if configured. `client` is `None` for the
+/// agent's own connections.
+pub async fn raw(
+    place: &Place,
+    proxy_protocol: Option<ProxyProtocol>,
+    client: Option<SocketAddr>,
+) -> Result<BoxIo, Failure> {
+    let _timer = ConnectTimer(Instant::now());
+    let mut io: BoxIo = match place {
+        Place::Unix(path) => unix(path).await.map_err(|e| classify_connect(&e))?,
+        Place::Tcp { host, port } => Box::new(dial(host, *port, Some(SILENCE)).await?),
+    };
+    if let Some(version) = proxy_protocol {
+        let port = match place {
+            Place::Tcp { port, .. } => *port,
+            Place::Unix(_) => 0,
+        };
+        io.write_all(&version.header(client, port)).await.map_err(|e| classify_connect(&e))?;
+    }
+    Ok(io)
+}
+
+impl Tls {
+    fn new(live: LiveClientTls, host: &str) -> Option<Tls> {
+        let name = match live.current().server_name {
+            Some(name) => name,
+            None => ServerName::try_from(host.to_owned()).ok()?,
+        };
+        Some(Tls { name, live })
+    }
+
+    fn with_alpn(&self, protocols: &[&[u8]]) -> TlsConnector {
+        let mut config = (*self.live.current().config).clone();
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        TlsConnector::from(Arc::new(config))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_during_lookup_is_a_dns_failure() {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+        runtime.unwrap().block_on(timed(async {
+            // The lookup cannot finish while the only blocking thread is busy. The resolver parses this name itself.
+            let (release, busy) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || busy.recv());
+            timeout(Duration::from_millis(1), dial("127.1", 1, None)).await.unwrap_err();
+            assert_eq!(timed_out(), Failure::Dns);
+            drop(release);
+            let service = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            dial("127.0.0.1", service.local_addr().unwrap().port(), None).await.unwrap();
+            assert_eq!(timed_out(), Failure::Timeout);
+        }));
+    }
+}

@@ -1,0 +1,189 @@
+//! Service failures: classification and error responses. The failures are defined in [`piko_wire::failure`].
+
+use std::io;
+
+use bytes::Bytes;
+use h2::server::SendResponse;
+use http::{HeaderValue, Method, Response, StatusCode, header};
+use piko_net::fd_limit;
+pub use piko_wire::failure::Failure;
+use piko_wire::failure::Row;
+use piko_wire::framing::BadFraming;
+use piko_wire::headers;
+use piko_wire::{failure, grpc};
+
+use super::body::Body;
+
+/// The reason a request ended without a response from the service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoResponse {
+    /// The client disconnected.
+    ClientGone,
+    /// The request or the service is at fault.
+    Failed(Failure),
+}
+
+impl From<Failure> for NoResponse {
+    fn from(failure: Failure) -> Self {
+        NoResponse::Failed(failure)
+    }
+}
+
+impl From<BadFraming> for NoResponse {
+    fn from(bad: BadFraming) -> Self {
+        NoResponse::Failed(bad.into())
+    }
+}
+
+/// The reason an exchange produced no response.
+pub(crate) enum ExchangeError {
+    /// The connection closed before any of the request was written. Carries the body for a retry.
+    Unsent(Body),
+    /// The connection closed before the first response byte. The service may have processed the request.
+    ClosedEarly,
+    /// The service did not process the request. Carries the complete body for a retry.
+    Refused(Body),
+    /// The service did not process the request and requires HTTP/1.1. Carries the body if it can be replayed.
+    Http1Required(Option<Body>),
+    Failed(NoResponse),
+}
+
+impl From<ExchangeError> for NoResponse {
+    fn from(error: ExchangeError) -> Self {
+        match error {
+            ExchangeError::Failed(no_response) => no_response,
+            ExchangeError::Unsent(_) | ExchangeError::ClosedEarly | ExchangeError::Refused(_) => {
+                Failure::Closed.into()
+            }
+            ExchangeError::Http1Required(_) => Failure::BadResponse.into(),
+        }
+    }
+}
+
+impl From<Failure> for ExchangeError {
+    fn from(failure: Failure) -> Self {
+        ExchangeError::Failed(failure.into())
+    }
+}
+
+/// The client aborted its request body. Neither the request nor its response may be treated as complete.
+pub(crate) struct UploadAborted;
+
+/// Classifies a connect error.
+pub fn classify_connect(error: &io::Error) -> Failure {
+    match error.kind() {
+        _ if fd_limit::is_exhausted(error) => Failure::NoDescriptors,
+        io::ErrorKind::TimedOut => Failure::Timeout,
+        io::ErrorKind::HostUnreachable
+        | io::ErrorKind::NetworkUnreachable
+        | io::ErrorKind::NetworkDown
+        | io::ErrorKind::AddrNotAvailable
+        // Blocked by a firewall, or by the permissions of a Unix socket.
+        | io::ErrorKind::PermissionDenied => Failure::NoRoute,
+        // Includes a Unix socket that does not exist.
+        _ => Failure::Refused,
+    }
+}
+
+/// Classifies an error in a response body.
+pub(crate) fn classify_body(error: &io::Error) -> Failure {
+    match error.kind() {
+        io::ErrorKind::InvalidData => Failure::BadResponse,
+        _ => Failure::Truncated,
+    }
+}
+
+/// Classifies a TLS handshake error.
+pub(crate) fn classify_tls(error: &io::Error) -> Failure {
+    let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    match tls {
+        Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented) => {
+            Failure::TlsUntrusted
+        }
+        Some(rustls::Error::InvalidMessage(_)) => Failure::SpeaksNoTls,
+        Some(_) | None => Failure::Tls,
+    }
+}
+
+/// Whether the bytes start a TLS alert or handshake record (RFC 8446, section 5.1), as a TLS-only service sends in
+/// response to plaintext.
+pub(crate) fn is_tls(bytes: &[u8]) -> bool {
+    matches!(bytes, [0x15 | 0x16, 3, ..])
+}
+
+/// Whether the bytes start an HTTP/2 server preface, a SETTINGS frame (RFC 9113, section 3.4). An HTTP/2-only service
+/// sends it regardless of the request.
+pub(crate) fn is_http2(bytes: &[u8]) -> bool {
+    matches!(bytes, [0, _, _, 4, 0, 0, 0, 0, 0, ..])
+}
+
+/// Sends an error response. A response to HEAD has no body (RFC 9110, section 9.3.2). `grpc` is the content type of a
+/// gRPC request; `request_id` is included so that the client can report it.
+pub fn reply(
+    respond: &mut SendResponse<Bytes>,
+    method: &Method,
+    about: (Option<&HeaderValue>, Option<&HeaderValue>),
+    failure: Failure,
+) -> StatusCode {
+    reply_with(respond, method, about, failure.row())
+}
+
+/// Like [`reply`], for a row with a more specific message.
+pub fn reply_with(
+    respond: &mut SendResponse<Bytes>,
+    method: &Method,
+    (grpc, request_id): (Option<&HeaderValue>, Option<&HeaderValue>),
+    row: Row,
+) -> StatusCode {
+    if let Some(content_type) = grpc {
+        let response = grpc::error_response(content_type, grpc::Code::of(row.status), row.message, row.code);
+        // The stream may already be reset.
+        let _ = respond.send_response(response, true);
+        return row.status;
+    }
+    let body = Bytes::from(failure::body(row.message, row.code, None, request_id));
+    let mut response = Response::new(());
+    *response.status_mut() = row.status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
+    response.headers_mut().insert(headers::ERROR, HeaderValue::from_static(row.code));
+    let head = *method == Method::HEAD;
+    if let Ok(mut send) = respond.send_response(response, head)
+        && !head
+    {
+        // The stream may already be reset.
+        let _ = send.send_data(body, true);
+    }
+    row.status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connect_and_tls_errors_are_classified() {
+        let of = |kind: io::ErrorKind| classify_connect(&kind.into());
+        assert_eq!(of(io::ErrorKind::ConnectionRefused), Failure::Refused);
+        assert_eq!(of(io::ErrorKind::NotFound), Failure::Refused);
+        assert_eq!(of(io::ErrorKind::TimedOut), Failure::Timeout);
+        assert_eq!(of(io::ErrorKind::HostUnreachable), Failure::NoRoute);
+        // EMFILE and ENFILE are not the service's fault.
+        for code in [24, 23] {
+            assert_eq!(classify_connect(&io::Error::from_raw_os_error(code)), Failure::NoDescriptors);
+        }
+        let tls = |error: rustls::Error| classify_tls(&io::Error::new(io::ErrorKind::InvalidData, error));
+        let untrusted = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        assert_eq!(tls(untrusted), Failure::TlsUntrusted);
+        assert_eq!(
+            tls(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)),
+            Failure::SpeaksNoTls
+        );
+        assert_eq!(
+            tls(rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure)),
+            Failure::Tls
+        );
+        assert_eq!(classify_tls(&io::ErrorKind::UnexpectedEof.into()), Failure::Tls);
+        assert!(is_tls(b"\x15\x03\x01\x00\x02\x02\x46") && !is_tls(b"HTTP/1.1") && !is_tls(b"\x15"));
+    }
+}

@@ -1,0 +1,14 @@
+//! HTTP client for local services: connections, pooling, and the HTTP/1.1 and HTTP/2 exchanges.
+
+pub mod body;
+pub mod connect;
+pub mod error;
+pub(crate) mod h1;
+pub(crate) mod h2;
+pub mod head;
+mod keepalive;
+mod pinned;
+pub mod pool;
+pub mod request;
+pub mod response;
+mod sniff;

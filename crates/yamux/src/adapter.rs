@@ -1,0 +1,106 @@
+//! The relay of a tunnel's streams to the connections of a Go agent.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use h2::Reason;
+use h2::server::SendResponse;
+use http::{Method, Request};
+use piko_service::client::connect::Connect;
+use piko_service::client::error::{Failure, NoResponse, classify_connect, reply};
+use piko_service::client::pool::{IdleLimits, Pool};
+use piko_service::client::request::ServiceRequest;
+use piko_service::limits::{CONNECT_TIMEOUT, MAX_ACTIVE_STREAMS};
+use piko_service::relay::{RequestContext, plain, tcp, upgrade};
+use piko_tunnel::FrameSize;
+use piko_tunnel::boxed::boxed;
+use piko_tunnel::session::agent::Incoming;
+use piko_tunnel::stream::receive::Receiver;
+use piko_wire::{EndpointId, grpc, headers};
+use tokio_util::task::TaskTracker;
+
+/// Serves the streams of one endpoint. It has no metrics, access log or response timeout, since the node has its own,
+/// and leaves `Host` and all other end-to-end headers unchanged.
+pub(crate) struct Adapter {
+    endpoint: EndpointId,
+    connect: Connect,
+    pub(crate) pool: Pool,
+    streams: TaskTracker,
+}
+
+impl Adapter {
+    /// Creates an adapter without connecting.
+    pub(crate) fn new(endpoint: EndpointId, connect: Connect) -> Arc<Adapter> {
+        let pool = Pool::custom(connect.clone(), IdleLimits::default(), 1);
+        Arc::new(Adapter { endpoint, connect, pool, streams: TaskTracker::new() })
+    }
+
+    /// Serves a stream in its own task: CONNECT as a TCP connection, and any other method as HTTP/1.1. Refuses streams
+    /// that are not for a listener, such as inspector queries.
+    pub(crate) fn spawn(self: &Arc<Self>, Incoming { request, mut respond }: Incoming) {
+        if !request.headers().contains_key(headers::LISTENER) || self.streams.len() >= MAX_ACTIVE_STREAMS {
+            return respond.send_reset(Reason::REFUSED_STREAM);
+        }
+        let adapter = self.clone();
+        self.streams.spawn(boxed(|| async move {
+            let method = request.method().clone();
+            let grpc = grpc::content_type(request.headers()).cloned();
+            let request_id = request.headers().get(headers::REQUEST_ID).cloned();
+            let served = match method == Method::CONNECT {
+                true => boxed(|| adapter.serve_tcp(request, &mut respond)).await,
+                false => adapter.serve_http(request, &mut respond).await,
+            };
+            match served {
+                Ok(()) | Err(NoResponse::ClientGone) => {}
+                // The agent has received nothing, so the node may retry.
+                Err(NoResponse::Failed(Failure::Refused)) => respond.send_reset(Reason::REFUSED_STREAM),
+                Err(NoResponse::Failed(failure)) => {
+                    reply(&mut respond, &method, (grpc.as_ref(), request_id.as_ref()), failure);
+                }
+            }
+        }));
+    }
+
+    async fn serve_http(
+        &self,
+        request: Request<Receiver>,
+        respond: &mut SendResponse<Bytes>,
+    ) -> Result<(), NoResponse> {
+        let (parts, stream) = request.into_parts();
+        let head = Box::new(ServiceRequest::parse(parts, stream.is_end_stream())?);
+        let ctx = Unobserved { endpoint: &self.endpoint, frame_size: stream.frame_size().clone() };
+        match head.upgrade {
+            None => plain::serve(head, stream, respond, ctx, &self.pool).await.map(drop),
+            Some(_) => boxed(|| upgrade::serve(head, stream, respond, ctx, &self.pool)).await.map(drop),
+        }
+    }
+
+    async fn serve_tcp(
+        &self,
+        request: Request<Receiver>,
+        respond: &mut SendResponse<Bytes>,
+    ) -> Result<(), NoResponse> {
+        if tcp::is_udp_flow(&request) {
+            return Err(Failure::NotTcp.into());
+        }
+        let connecting = async { (self.connect)().await.map_err(|e| classify_connect(&e)) };
+        let service_io = tcp::connect(connecting, CONNECT_TIMEOUT, respond).await?;
+        tcp::copy(request, respond, service_io, &self.endpoint).await;
+        Ok(())
+    }
+}
+
+struct Unobserved<'a> {
+    endpoint: &'a EndpointId,
+    frame_size: FrameSize,
+}
+
+impl RequestContext for Unobserved<'_> {
+    fn endpoint(&self) -> &EndpointId {
+        self.endpoint
+    }
+
+    fn frame_size(&self) -> &FrameSize {
+        &self.frame_size
+    }
+}
