@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use piko_agent::config::{AgentConfig, ForwardConfig};
-use piko_config::{MigratedFile, escape, foreign, migrated};
+use piko_config::{MigratedFile, escape, migrated};
 
 use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BAD_CONFIG;
@@ -37,7 +37,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let path = Path::new(&args.file);
     let out = args.out.as_deref();
-    if let Some((tool, translation)) = foreign::translated::<AgentConfig, Config>(path)? {
+    if let Some((tool, translation)) = piko_migrate::translated::<AgentConfig, Config>(path)? {
         if translation.is_node {
             Kind::Server.supported(path)?;
         }

@@ -6,14 +6,15 @@
 use std::cmp::Reverse;
 use std::path::Path;
 
-use piko_units::ConfigSpec;
+use piko_units::{ConfigSpec, Invalid};
 use serde_yaml::Value;
 
 use crate::check::{Removal, find_removals, remove_key, sort};
 use crate::document::Document;
 use crate::error::ConfigError;
 use crate::file::{Context, File};
-use crate::messages::UNKNOWN;
+use crate::messages::{self, UNKNOWN};
+use crate::typed::deserialize;
 use crate::{advice, expand, include, keys};
 
 /// Sections, at any depth, that only tune performance or diagnostics.
@@ -105,6 +106,12 @@ fn is_harmless(key: &str) -> bool {
         || last.ends_with("timeout");
     // By the convention of Compose, `x-…` holds anchors. Those are expanded by now.
     key.starts_with("x-") || is_tuning && !is_in_named
+}
+
+/// Reads a generated document as a configuration, and validates it.
+pub fn validated<T: ConfigSpec>(root: &Value) -> Result<T, Invalid> {
+    let config = deserialize::from_value::<T>(root, None).map_err(|e| messages::invalid::<T>(&e))?;
+    config.validate().map(|()| config)
 }
 
 #[cfg(test)]

@@ -21,7 +21,8 @@ pub fn read_yaml(path: &Path) -> Result<Value, ConfigError> {
     parse_yaml(path, &read_within(path, &budget)?, &budget)
 }
 
-pub(crate) fn read_within(path: &Path, budget: &Budget) -> Result<String, ConfigError> {
+/// Reads a file, and counts its size against `budget`.
+pub fn read_within(path: &Path, budget: &Budget) -> Result<String, ConfigError> {
     let too_large =
         |limit: Exceeded| ConfigError::File { path: path.into(), at: None, message: limit.to_string() };
     let text = read_text_limited(path, MAX_BYTES as u64).map_err(|source| match source.kind() {
@@ -32,7 +33,8 @@ pub(crate) fn read_within(path: &Path, budget: &Budget) -> Result<String, Config
     Ok(text)
 }
 
-pub(crate) fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, ConfigError> {
+/// Parses the text of the file at `path`, merge keys expanded.
+pub fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, ConfigError> {
     let file_error = |at, message| ConfigError::File { path: path.into(), at, message };
     let mut root = yaml::parse(text, budget).map_err(|e| match e {
         yaml::Error::Limit(limit, at) => file_error(at, limit.to_string()),

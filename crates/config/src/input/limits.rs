@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 /// Bytes of a configuration and its includes: over 1,600 for each of 10,000 listeners.
-pub(crate) const MAX_BYTES: usize = 16 << 20;
+pub const MAX_BYTES: usize = 16 << 20;
 /// Bytes of text once aliases are expanded.
 pub(crate) const MAX_EXPANDED_BYTES: usize = 2 * MAX_BYTES;
 /// Scalars, lists and mappings once aliases are expanded: 50 for each of 10,000 listeners.
@@ -17,7 +17,8 @@ pub(crate) const MAX_INCLUDES: usize = 10_000;
 
 /// A limit that the input exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Exceeded {
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum Exceeded {
     #[error("is too large: the size limit is {} MiB, included files counted; is this the right file?", MAX_BYTES >> 20)]
     Size,
     #[error("its aliases expand to more than the limit of {} MiB; use fewer aliases", MAX_EXPANDED_BYTES >> 20)]
@@ -32,7 +33,7 @@ pub(crate) enum Exceeded {
 
 /// Usage so far, shared by a file and its includes.
 #[derive(Default)]
-pub(crate) struct Budget {
+pub struct Budget {
     bytes: Cell<usize>,
     expanded_bytes: Cell<usize>,
     values: Cell<usize>,
@@ -110,7 +111,7 @@ pub(crate) fn prescan(text: &str) -> Result<(), (usize, Exceeded)> {
 }
 
 /// Rejects TOML or INI with too many values. Their parsers also hold every token, or an error for it, in memory.
-pub(crate) fn check_tokens(text: &str) -> Result<(), Exceeded> {
+pub fn check_tokens(text: &str) -> Result<(), Exceeded> {
     let separators = text.bytes().filter(|byte| b"\n=,.[]{}".contains(byte)).count();
     let words = text.split_ascii_whitespace().count();
     if separators.max(words) > 2 * MAX_VALUES { Err(Exceeded::Values) } else { Ok(()) }

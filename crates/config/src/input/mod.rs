@@ -1,4 +1,4 @@
 //! Parsing of input files within fixed limits.
 
-pub(crate) mod limits;
+pub mod limits;
 pub(crate) mod yaml;

@@ -55,7 +55,7 @@ pub(crate) fn literal(value: &Value) -> Option<&str> {
 }
 
 /// Any scalar except null, as it was written.
-pub(crate) fn scalar_text(value: &Value) -> Option<String> {
+pub fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),

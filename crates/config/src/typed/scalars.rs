@@ -68,7 +68,7 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 }
 
 /// A boolean of a flag or a variable, which may also be written as Go's `strconv.ParseBool` reads it.
-pub(crate) fn switch(text: &str) -> Option<bool> {
+pub fn switch(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" => Some(true),
         "0" | "f" | "F" => Some(false),

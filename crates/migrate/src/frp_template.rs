@@ -10,7 +10,7 @@ const CLOSE: char = '\u{F8FE}';
 ///
 /// # Errors
 /// The line of a template that is not a variable.
-pub(super) fn mark(text: &str, is_toml: bool) -> Result<String, usize> {
+pub(crate) fn mark(text: &str, is_toml: bool) -> Result<String, usize> {
     let mut out = String::with_capacity(text.len());
     for (number, line) in (1..).zip(text.split_inclusive('\n')) {
         let mut rest = line;
@@ -45,19 +45,19 @@ fn variable(action: &str) -> Option<&str> {
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_').then_some(name)
 }
 
-pub(super) fn is_mark(c: char) -> bool {
+pub(crate) fn is_mark(c: char) -> bool {
     c == OPEN || c == CLOSE
 }
 
-pub(super) fn is_in(text: &str) -> bool {
+pub(crate) fn is_in(text: &str) -> bool {
     text.contains(OPEN)
 }
 
-pub(super) fn unmark(text: &str) -> String {
+pub(crate) fn unmark(text: &str) -> String {
     text.replace(OPEN, "${").replace(CLOSE, "}")
 }
 
 /// Turns the marks of a file into references. Such a file is expanded, so every other `$` is escaped.
-pub(super) fn to_references(yaml: String) -> String {
+pub(crate) fn to_references(yaml: String) -> String {
     if is_in(&yaml) { unmark(&yaml.replace('$', "$$")) } else { yaml }
 }

@@ -5,21 +5,20 @@
 
 use std::cell::RefCell;
 
+use piko_config::{scalar_text, switch};
 use serde_yaml::Value;
 
-use super::agent::{Agent, clip};
-use crate::input::yaml;
-use crate::typed::scalars;
+use crate::agent::{Agent, clip};
 
 /// Keys that do not affect access, separated by spaces, and a hint for them. A key that ends in `*` is a prefix.
-pub(super) type Harmless = (&'static str, &'static str);
+pub(crate) type Harmless = (&'static str, &'static str);
 
-pub(super) const NO_EQUIVALENT: &str = "has no equivalent";
-pub(super) const UNTRANSLATED: &str = "is not translated, and may have restricted access";
-pub(super) const USE_TOKEN: &str = "agents authenticate with a token of your own (`piko token new`)";
-pub(super) const TCP_ONLY: &str = "is for TCP only here; an HTTP service reads `X-Forwarded-For`";
+pub(crate) const NO_EQUIVALENT: &str = "has no equivalent";
+pub(crate) const UNTRANSLATED: &str = "is not translated, and may have restricted access";
+pub(crate) const USE_TOKEN: &str = "agents authenticate with a token of your own (`piko token new`)";
+pub(crate) const TCP_ONLY: &str = "is for TCP only here; an HTTP service reads `X-Forwarded-For`";
 
-pub(super) struct Section<'v> {
+pub(crate) struct Section<'v> {
     value: &'v Value,
     /// Precedes a key in messages.
     prefix: String,
@@ -27,13 +26,13 @@ pub(super) struct Section<'v> {
 }
 
 impl<'v> Section<'v> {
-    pub(super) fn new(value: &'v Value, prefix: impl Into<String>) -> Self {
+    pub(crate) fn new(value: &'v Value, prefix: impl Into<String>) -> Self {
         Section { value, prefix: prefix.into(), used: RefCell::default() }
     }
 
     /// An item of a list, named after its key `name_key`, or else its position.
-    pub(super) fn item(value: &'v Value, list: &str, index: usize, name_key: &'static str) -> Self {
-        let prefix = match value.get(name_key).and_then(yaml::scalar_text) {
+    pub(crate) fn item(value: &'v Value, list: &str, index: usize, name_key: &'static str) -> Self {
+        let prefix = match value.get(name_key).and_then(scalar_text) {
             Some(name) => format!("{list}.{}.", clip(&name)),
             None => format!("{list}[{index}]."),
         };
@@ -41,56 +40,56 @@ impl<'v> Section<'v> {
     }
 
     /// The section's own name in messages.
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.prefix.strip_suffix('.').unwrap_or(&self.prefix)
     }
 
-    pub(super) fn key(&self, key: &str) -> String {
+    pub(crate) fn key(&self, key: &str) -> String {
         format!("{}{}", self.prefix, clip(key))
     }
 
-    pub(super) fn has(&self, key: &str) -> bool {
+    pub(crate) fn has(&self, key: &str) -> bool {
         self.value.get(key).is_some_and(|value| !is_empty(value))
     }
 
     /// Reads a key. It counts as translated only if `read` accepts its value.
-    pub(super) fn take<R>(&self, key: &'static str, read: impl FnOnce(&'v Value) -> Option<R>) -> Option<R> {
+    pub(crate) fn take<R>(&self, key: &'static str, read: impl FnOnce(&'v Value) -> Option<R>) -> Option<R> {
         let found = read(self.value.get(key)?)?;
         self.used.borrow_mut().push(key);
         Some(found)
     }
 
     /// Drops keys without a message.
-    pub(super) fn ignore(&self, keys: &[&'static str]) {
+    pub(crate) fn ignore(&self, keys: &[&'static str]) {
         self.used.borrow_mut().extend(keys);
     }
 
-    pub(super) fn text(&self, key: &'static str) -> Option<String> {
-        self.take(key, yaml::scalar_text).filter(|text| !text.is_empty())
+    pub(crate) fn text(&self, key: &'static str) -> Option<String> {
+        self.take(key, scalar_text).filter(|text| !text.is_empty())
     }
 
-    pub(super) fn flag(&self, key: &'static str) -> Option<bool> {
-        self.take(key, |value| scalars::switch(&yaml::scalar_text(value)?))
+    pub(crate) fn flag(&self, key: &'static str) -> Option<bool> {
+        self.take(key, |value| switch(&scalar_text(value)?))
     }
 
     /// A list of scalars, or a single one.
-    pub(super) fn texts(&self, key: &'static str) -> Vec<String> {
+    pub(crate) fn texts(&self, key: &'static str) -> Vec<String> {
         let mut all = self.take(key, texts).unwrap_or_default();
         all.retain(|text| !text.is_empty());
         all
     }
 
-    pub(super) fn list(&self, key: &'static str) -> &'v [Value] {
+    pub(crate) fn list(&self, key: &'static str) -> &'v [Value] {
         self.take(key, Value::as_sequence).map_or(&[], Vec::as_slice)
     }
 
-    pub(super) fn section(&self, key: &'static str) -> Section<'v> {
+    pub(crate) fn section(&self, key: &'static str) -> Section<'v> {
         let value = self.take(key, |value| value.is_mapping().then_some(value));
         Section::new(value.unwrap_or(&Value::Null), format!("{}.", self.key(key)))
     }
 
     /// Reports every key that was not translated.
-    pub(super) fn finish(&self, agent: &mut Agent, harmless: &[Harmless]) {
+    pub(crate) fn finish(&self, agent: &mut Agent, harmless: &[Harmless]) {
         let used = self.used.borrow();
         for (key, value) in self.value.as_mapping().into_iter().flatten() {
             let key = key.as_str().unwrap_or_default();
@@ -108,10 +107,10 @@ impl<'v> Section<'v> {
     }
 }
 
-pub(super) fn texts(value: &Value) -> Option<Vec<String>> {
+pub(crate) fn texts(value: &Value) -> Option<Vec<String>> {
     match value {
-        Value::Sequence(items) => items.iter().map(yaml::scalar_text).collect(),
-        one => Some(vec![yaml::scalar_text(one)?]),
+        Value::Sequence(items) => items.iter().map(scalar_text).collect(),
+        one => Some(vec![scalar_text(one)?]),
     }
 }
 

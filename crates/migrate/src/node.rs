@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use serde_yaml::{Mapping, Value};
 
 /// Stands in where the provider's application belonged to the old service.
-pub(super) const CLIENT_ID: &str = "YOUR_CLIENT_ID";
+pub(crate) const CLIENT_ID: &str = "YOUR_CLIENT_ID";
 
 #[derive(Default)]
-pub(super) struct NodeSnippet {
+pub(crate) struct NodeSnippet {
     logins: Mapping,
     /// The name of the login for each issuer and client ID.
     login_names: HashMap<(String, String), String>,
@@ -18,7 +18,7 @@ pub(super) struct NodeSnippet {
 impl NodeSnippet {
     /// Defines a login, and returns its name. The name derives from the issuer, so that the snippets of several files
     /// do not use one name for different providers.
-    pub(super) fn login(&mut self, issuer: &str, client_id: &str) -> String {
+    pub(crate) fn login(&mut self, issuer: &str, client_id: &str) -> String {
         let key = (issuer.to_owned(), client_id.to_owned());
         if let Some(name) = self.login_names.get(&key) {
             return name.clone();
@@ -39,14 +39,14 @@ impl NodeSnippet {
         name
     }
 
-    pub(super) fn add_endpoint(&mut self, endpoint: &str, keys: &Mapping) {
+    pub(crate) fn add_endpoint(&mut self, endpoint: &str, keys: &Mapping) {
         if !keys.is_empty() {
             self.endpoints.insert(endpoint.into(), keys.clone().into());
         }
     }
 
     /// `None` if the nodes need nothing.
-    pub(super) fn into_yaml(self) -> Option<String> {
+    pub(crate) fn into_yaml(self) -> Option<String> {
         let parts = [("logins", self.logins), ("endpoints", self.endpoints)].into_iter();
         let proxy: Mapping = parts
             .filter(|(_, part)| !part.is_empty())

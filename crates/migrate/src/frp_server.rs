@@ -1,22 +1,10 @@
 //! `frps.toml` and `frps.ini`, translated to a node's configuration.
 
+use piko_config::scalar_text;
 use serde_yaml::{Mapping, Value};
 
-use super::agent::{Agent, host_port};
-use super::section::{Harmless, NO_EQUIVALENT, Section};
-use crate::input::yaml;
-
-/// Top-level keys that only frp's server has.
-pub(super) const KEYS: [&str; 8] = [
-    "bindPort",
-    "bind_port",
-    "vhostHTTPPort",
-    "vhost_http_port",
-    "vhostHTTPSPort",
-    "vhost_https_port",
-    "subDomainHost",
-    "subdomain_host",
-];
+use crate::agent::{Agent, host_port};
+use crate::section::{Harmless, NO_EQUIVALENT, Section};
 
 /// Settings that do not restrict access.
 const SERVER: [Harmless; 6] = [
@@ -35,7 +23,7 @@ const SERVER: [Harmless; 6] = [
 ];
 
 /// Returns the node's file. `report` collects what was not translated.
-pub(super) fn translate(root: &Value, report: &mut Agent) -> Value {
+pub(crate) fn translate(root: &Value, report: &mut Agent) -> Value {
     let file = Section::new(root, "");
     let mut node = Value::from(Mapping::new());
     addresses(&file, &mut node, report);
@@ -118,7 +106,7 @@ fn allowed_ports(file: &Section, node: &mut Value, report: &mut Agent) {
 
 /// `[{start: 2000, end: 3000}, {single: 3001}]`, or `2000-3000,3001` in INI files.
 fn ranges(value: &Value) -> Option<Vec<(u16, u16)>> {
-    let port = |value: &Value| yaml::scalar_text(value)?.parse::<u16>().ok();
+    let port = |value: &Value| scalar_text(value)?.parse::<u16>().ok();
     let item = |item: &Value| match item.get("single") {
         Some(single) => port(single).zip(port(single)),
         None => port(&item["start"]).zip(port(&item["end"])),
@@ -129,7 +117,7 @@ fn ranges(value: &Value) -> Option<Vec<(u16, u16)>> {
     };
     match value.as_sequence() {
         Some(items) => items.iter().map(item).collect(),
-        None => yaml::scalar_text(value)?.split(',').map(part).collect(),
+        None => scalar_text(value)?.split(',').map(part).collect(),
     }
 }
 

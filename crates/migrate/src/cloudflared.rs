@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use serde_yaml::{Mapping, Value};
 
-use super::agent::Agent;
-use super::paths::{self, NOT_FOUND, PathRule, ROOT, Sites, Target, WHOLE_SEGMENTS};
-use super::section::{Harmless, NO_EQUIVALENT, Section, USE_TOKEN};
-use super::service::Service;
+use crate::agent::Agent;
+use crate::paths::{self, NOT_FOUND, PathRule, ROOT, Sites, Target, WHOLE_SEGMENTS};
+use crate::section::{Harmless, NO_EQUIVALENT, Section, USE_TOKEN};
+use crate::service::Service;
 
 /// Settings of the connector. They concern its connection to Cloudflare, not who reaches a service.
 const CONNECTOR: [Harmless; 6] = [
@@ -108,7 +108,7 @@ impl Rules {
     }
 }
 
-pub(super) fn translate(root: &Value, agent: &mut Agent) {
+pub(crate) fn translate(root: &Value, agent: &mut Agent) {
     let file = Section::new(root, "");
     agent.note(
         "Access policies and firewall rules in Cloudflare's dashboard are not in this file; check them",

@@ -3,22 +3,20 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
 
+use piko_config::limits::MAX_BYTES;
+use piko_config::{escape, validated};
 use piko_units::ConfigSpec;
 use serde_yaml::{Mapping, Value};
 
-use super::frp_template;
-use super::node::{CLIENT_ID, NodeSnippet};
-use super::service::Service;
-use crate::input::limits::MAX_BYTES;
-use crate::messages;
-use crate::terminal::escape;
-use crate::typed::deserialize;
+use crate::frp_template;
+use crate::node::{CLIENT_ID, NodeSnippet};
+use crate::service::Service;
 
 /// An unknown key that lists the lost protections. No agent starts until someone removes it.
 const GUARDED: &str = "remove_once_guarded";
 
 /// The listeners that one agent may have.
-pub(super) const MAX_LISTENERS: usize = 10_000;
+pub(crate) const MAX_LISTENERS: usize = 10_000;
 
 /// The result of a translation. Messages are escaped and show no secrets.
 #[derive(Debug, Default)]
@@ -38,8 +36,8 @@ pub struct Translation {
 }
 
 #[derive(Default)]
-pub(super) struct Agent {
-    pub(super) url: Option<String>,
+pub(crate) struct Agent {
+    pub(crate) url: Option<String>,
     listeners: Vec<(String, Service)>,
     /// The index in `listeners` of each endpoint.
     endpoints: HashMap<String, usize>,
@@ -56,36 +54,36 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    pub(super) fn note(&mut self, message: impl Into<String>) {
+    pub(crate) fn note(&mut self, message: impl Into<String>) {
         self.notes.push(message.into());
     }
 
     /// Records a reason why the file cannot be used as it is.
-    pub(super) fn error(&mut self, message: &str) {
+    pub(crate) fn error(&mut self, message: &str) {
         self.errors.push(message.to_owned());
     }
 
     /// Records a lost protection, with a reason that says what replaces it.
-    pub(super) fn guard(&mut self, key: &str, reason: &str) {
+    pub(crate) fn guard(&mut self, key: &str, reason: &str) {
         self.protections.push((key.to_owned(), reason.to_owned()));
     }
 
     /// Records something that a published service loses and that may have protected it.
-    pub(super) fn protection(&mut self, key: impl Into<String>, reason: impl Into<String>) {
+    pub(crate) fn protection(&mut self, key: impl Into<String>, reason: impl Into<String>) {
         let reason: String = reason.into();
         self.protections
             .push((key.into(), format!("{reason}; see `proxy.endpoints` and plugins at the nodes")));
     }
 
     /// Records a protection that the nodes' snippet replaces. An agent cannot tell whether the nodes have it.
-    pub(super) fn node_protection(&mut self, key: &str, what: &str) {
+    pub(crate) fn node_protection(&mut self, key: &str, what: &str) {
         let reason = format!("{what}, which only the nodes can enforce; add the snippet to every node");
         self.protections.push((key.to_owned(), reason));
     }
 
     /// Defines a login of the nodes, and returns its name. It needs no guard: a node refuses a listener whose login it
     /// does not have.
-    pub(super) fn login(&mut self, issuer: &str, client_id: Option<String>) -> String {
+    pub(crate) fn login(&mut self, issuer: &str, client_id: Option<String>) -> String {
         let name = self.node.login(issuer, client_id.as_deref().unwrap_or(CLIENT_ID));
         let missing = if client_id.is_some() { "client secret" } else { "client ID and secret" };
         self.note(format!(
@@ -95,23 +93,23 @@ impl Agent {
     }
 
     /// Counts bytes against the output's limit. Returns whether there is room for them.
-    pub(super) fn reserve(&mut self, bytes: usize) -> bool {
+    pub(crate) fn reserve(&mut self, bytes: usize) -> bool {
         self.bytes = self.bytes.saturating_add(bytes);
         !self.is_full()
     }
 
     /// Records a dropped route of a host. If its endpoint is published, the route's requests reach that service.
-    pub(super) fn drop_route(&mut self, host: &str, route: &str) {
+    pub(crate) fn drop_route(&mut self, host: &str, route: &str) {
         self.dropped_routes.push((endpoint_id(&host_endpoint(host)), route.to_owned()));
     }
 
     /// Whether the output exceeds a limit. Nothing more is added then.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.listeners.len() > MAX_LISTENERS || self.bytes > MAX_BYTES
     }
 
     /// Publishes a service under the first label of a host. An HTTP service also gets the host as a custom domain.
-    pub(super) fn listen_on_host(&mut self, host: &str, service: &Service) {
+    pub(crate) fn listen_on_host(&mut self, host: &str, service: &Service) {
         let domain = host.split(':').next().unwrap_or_default().trim_end_matches('.');
         if service.has("protocol") || !domain.contains('.') || is_ip(domain) {
             return self.listen_on_label(host, service);
@@ -127,7 +125,7 @@ impl Agent {
     }
 
     /// Publishes a service under the first label of a host that does not move to the nodes.
-    pub(super) fn listen_on_label(&mut self, host: &str, service: &Service) {
+    pub(crate) fn listen_on_label(&mut self, host: &str, service: &Service) {
         let (label, shown) = (first_label(host), clip(host));
         if label.is_empty() || label.contains('*') {
             let hint = "an endpoint needs a name; `*.NAME` listens on every name below that one";
@@ -141,7 +139,7 @@ impl Agent {
     }
 
     /// Publishes a service under a name that is not a host, so its dots are kept.
-    pub(super) fn listen(&mut self, name: &str, service: &Service) {
+    pub(crate) fn listen(&mut self, name: &str, service: &Service) {
         self.add(name, name, service);
     }
 
@@ -194,7 +192,7 @@ impl Agent {
     }
 
     /// Writes the file and checks it as a configuration of type `T`.
-    pub(super) fn finish<T: ConfigSpec>(mut self) -> Translation {
+    pub(crate) fn finish<T: ConfigSpec>(mut self) -> Translation {
         for (endpoint, route) in std::mem::take(&mut self.dropped_routes) {
             if self.endpoints.contains_key(&endpoint) {
                 let reason =
@@ -233,14 +231,13 @@ impl Agent {
     }
 
     /// Checks `root` as a configuration of type `T`, and adds the lost protections to it.
-    pub(super) fn report<T: ConfigSpec>(self, mut root: Value) -> Translation {
+    pub(crate) fn report<T: ConfigSpec>(self, mut root: Value) -> Translation {
         let mut errors = self.errors;
         if frp_template::is_in(&serde_json::to_string(&root).unwrap_or_default()) {
             let hint = "check it with `piko config check --expand-env`, and start with --config.expand-env";
             errors.push(format!("the file refers to environment variables as ${{NAME}}; {hint}"));
         } else {
-            let config = deserialize::from_value::<T>(&root, None).map_err(|e| messages::invalid::<T>(&e));
-            let invalid = config.and_then(|config| config.validate()).err();
+            let invalid = validated::<T>(&root).err();
             errors.extend(invalid.map(|invalid| format!("{}: {}", invalid.key, invalid.message)));
         }
         let shown = |message: &String| escape(&frp_template::unmark(message));
@@ -274,7 +271,7 @@ fn host_endpoint(host: &str) -> String {
 }
 
 /// The name of a variable keeps its case.
-pub(super) fn lowercase(host: &str) -> String {
+pub(crate) fn lowercase(host: &str) -> String {
     if frp_template::is_in(host) { host.to_owned() } else { host.to_ascii_lowercase() }
 }
 
@@ -284,7 +281,7 @@ fn endpoint_id(name: &str) -> String {
 }
 
 /// Shortens a name for messages, which may repeat it for every key.
-pub(super) fn clip(name: &str) -> String {
+pub(crate) fn clip(name: &str) -> String {
     match name.char_indices().nth(128) {
         Some((end, _)) => format!("{}…", &name[..end]),
         None => name.to_owned(),
@@ -292,13 +289,13 @@ pub(super) fn clip(name: &str) -> String {
 }
 
 /// `host:port`, with brackets around an IPv6 address.
-pub(super) fn host_port(host: &str, port: &str) -> String {
+pub(crate) fn host_port(host: &str, port: &str) -> String {
     match host.parse::<Ipv6Addr>() {
         Ok(_) => format!("[{host}]:{port}"),
         Err(_) => format!("{host}:{port}"),
     }
 }
 
-pub(super) fn is_ip(host: &str) -> bool {
+pub(crate) fn is_ip(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok()
 }

@@ -2,11 +2,11 @@
 
 use serde_yaml::{Mapping, Value};
 
-use super::agent::Agent;
-use super::ngrok_expression as expression;
-use super::paths::{self, ROOT, WHOLE_SEGMENTS};
-use super::section::{self, Harmless, Section};
-use super::service::Service;
+use crate::agent::Agent;
+use crate::ngrok_expression as expression;
+use crate::paths::{self, ROOT, WHOLE_SEGMENTS};
+use crate::section::{self, Harmless, Section};
+use crate::service::Service;
 
 /// ngrok's OAuth providers that support OpenID Connect with a fixed issuer.
 const ISSUERS: [(&str, &str); 2] =
@@ -20,7 +20,7 @@ const LOGIN: [Harmless; 3] = [
 
 /// The rules of one endpoint. All of them apply to every request.
 #[derive(Default)]
-pub(super) struct Policy {
+pub(crate) struct Policy {
     allow_ips: Vec<String>,
     deny_ips: Vec<String>,
     /// The name of a login of the nodes.
@@ -32,7 +32,7 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    pub(super) fn of(endpoint: &Section, agent: &mut Agent) -> Policy {
+    pub(crate) fn of(endpoint: &Section, agent: &mut Agent) -> Policy {
         let mut policy = Policy::default();
         for key in ["ip_restriction", "ip_restrictions"] {
             let module = endpoint.section(key);
@@ -172,7 +172,7 @@ impl Policy {
     }
 
     /// Adds the rules to the service of the endpoint `name`.
-    pub(super) fn apply(mut self, name: &str, mut service: Service, agent: &mut Agent) -> Service {
+    pub(crate) fn apply(mut self, name: &str, mut service: Service, agent: &mut Agent) -> Service {
         if self.basic_auth.is_some() && service.has("basic_auth") {
             agent.protection(name, "has two basic-auth checks, and a listener has one");
         }
@@ -213,14 +213,14 @@ impl Policy {
 
 /// The endpoint for a host that ends in `.internal`. It keeps the suffix, since a public host often has the same first
 /// label.
-pub(super) fn internal_endpoint(host: &str) -> Option<String> {
+pub(crate) fn internal_endpoint(host: &str) -> Option<String> {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     (is_name && host.ends_with(".internal")).then(|| host.replace('.', "-"))
 }
 
 /// The value of a listener's `basic_auth`: one login, or a list of several.
-pub(super) fn basic_auth(logins: Vec<String>) -> Option<Value> {
+pub(crate) fn basic_auth(logins: Vec<String>) -> Option<Value> {
     if logins.len() > 1 { Some(logins.into()) } else { logins.into_iter().next().map(Value::from) }
 }
 

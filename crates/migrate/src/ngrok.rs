@@ -2,10 +2,10 @@
 
 use serde_yaml::{Mapping, Value};
 
-use super::agent::{Agent, clip};
-use super::ngrok_policy::{Policy, basic_auth, internal_endpoint};
-use super::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
-use super::service::Service;
+use crate::agent::{Agent, clip};
+use crate::ngrok_policy::{Policy, basic_auth, internal_endpoint};
+use crate::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
+use crate::service::Service;
 
 /// Settings of the agent. They concern its connection to ngrok, not who reaches a service.
 const AGENT: [Harmless; 8] = [
@@ -30,7 +30,7 @@ const ENDPOINT: [Harmless; 4] = [
     ("circuit_breaker compression websocket_tcp_converter", NO_EQUIVALENT),
 ];
 
-pub(super) fn translate(root: &Value, agent: &mut Agent) {
+pub(crate) fn translate(root: &Value, agent: &mut Agent) {
     let file = Section::new(root, "");
     file.ignore(&["version"]);
     file.section("agent").finish(agent, &AGENT);

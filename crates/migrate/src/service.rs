@@ -3,29 +3,29 @@
 use serde_yaml::{Mapping, Value};
 
 #[derive(Clone, PartialEq)]
-pub(super) struct Service {
+pub(crate) struct Service {
     /// Keys of its listener.
-    pub(super) listener: Mapping,
+    pub(crate) listener: Mapping,
     /// Keys of its entry in `proxy.endpoints` on the nodes.
-    pub(super) node: Mapping,
+    pub(crate) node: Mapping,
 }
 
 impl Service {
-    pub(super) fn http(addr: impl Into<String>) -> Service {
+    pub(crate) fn http(addr: impl Into<String>) -> Service {
         let addr: String = addr.into();
         Service { listener: Mapping::from_iter([("addr".into(), addr.into())]), node: Mapping::new() }
     }
 
-    pub(super) fn tcp(addr: impl Into<String>) -> Service {
+    pub(crate) fn tcp(addr: impl Into<String>) -> Service {
         Service::http(addr).with("protocol", Some("tcp"))
     }
 
-    pub(super) fn udp(addr: impl Into<String>) -> Service {
+    pub(crate) fn udp(addr: impl Into<String>) -> Service {
         Service::http(addr).with("protocol", Some("udp"))
     }
 
     /// Requests a public port. 0 is any port.
-    pub(super) fn with_remote_port(self, port: Option<&str>) -> Service {
+    pub(crate) fn with_remote_port(self, port: Option<&str>) -> Service {
         let value = |port: &str| match port.parse::<u16>() {
             Ok(0) => Value::from("auto"),
             Ok(number) => Value::from(number),
@@ -34,30 +34,30 @@ impl Service {
         self.with("remote_port", port.map(value))
     }
 
-    pub(super) fn with(mut self, key: &str, value: Option<impl Into<Value>>) -> Service {
+    pub(crate) fn with(mut self, key: &str, value: Option<impl Into<Value>>) -> Service {
         if let Some(value) = value {
             self.listener.insert(key.into(), value.into());
         }
         self
     }
 
-    pub(super) fn with_node_key(mut self, key: &str, value: Option<impl Into<Value>>) -> Service {
+    pub(crate) fn with_node_key(mut self, key: &str, value: Option<impl Into<Value>>) -> Service {
         if let Some(value) = value {
             self.node.insert(key.into(), value.into());
         }
         self
     }
 
-    pub(super) fn has(&self, key: &str) -> bool {
+    pub(crate) fn has(&self, key: &str) -> bool {
         self.listener.contains_key(key)
     }
 
-    pub(super) fn addr(&self) -> &str {
+    pub(crate) fn addr(&self) -> &str {
         self.listener.get("addr").and_then(Value::as_str).unwrap_or_default()
     }
 
     /// Whether the listeners differ in their address at most, so that one can be a route of the other.
-    pub(super) fn has_settings_of(&self, other: &Service) -> bool {
+    pub(crate) fn has_settings_of(&self, other: &Service) -> bool {
         self.listener.len() == other.listener.len()
             && self
                 .listener
@@ -66,7 +66,7 @@ impl Service {
     }
 
     /// Takes the node keys of `other` if it has none itself. Returns whether they differed.
-    pub(super) fn adopt_node_keys(&mut self, other: &Service) -> bool {
+    pub(crate) fn adopt_node_keys(&mut self, other: &Service) -> bool {
         let differs = self.node != other.node;
         if self.node.is_empty() {
             self.node.clone_from(&other.node);
@@ -75,7 +75,7 @@ impl Service {
     }
 
     /// An estimate of its size in the output.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let size = |keys: &Mapping| serde_json::to_string(keys).map_or(0, |json| json.len());
         size(&self.listener) + size(&self.node)
     }

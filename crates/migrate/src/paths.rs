@@ -4,27 +4,27 @@ use std::collections::HashMap;
 
 use serde_yaml::{Mapping, Value};
 
-use super::agent::{Agent, clip};
-use super::service::Service;
+use crate::agent::{Agent, clip};
+use crate::service::Service;
 
 /// The path of a rule that matches every request.
-pub(super) const ROOT: &str = "/";
-pub(super) const NOT_FOUND: u16 = 404;
+pub(crate) const ROOT: &str = "/";
+pub(crate) const NOT_FOUND: u16 = 404;
 /// The difference from a rule that matches by string prefix or regular expression.
-pub(super) const WHOLE_SEGMENTS: &str = "a route matches whole segments from the start of the path";
+pub(crate) const WHOLE_SEGMENTS: &str = "a route matches whole segments from the start of the path";
 
 /// Bounds the search for shadowed rules, which is quadratic.
 const MAX_RULES: usize = 256;
 
 #[derive(Clone, PartialEq)]
-pub(super) enum Target {
+pub(crate) enum Target {
     Service(Service),
     /// A fixed response.
     Status(u16),
 }
 
 impl Target {
-    pub(super) fn service(&self) -> Option<&Service> {
+    pub(crate) fn service(&self) -> Option<&Service> {
         match self {
             Target::Service(service) => Some(service),
             Target::Status(_) => None,
@@ -32,22 +32,22 @@ impl Target {
     }
 }
 
-pub(super) struct PathRule {
+pub(crate) struct PathRule {
     /// The rule's name in messages.
-    pub(super) source: String,
-    pub(super) path: String,
-    pub(super) target: Target,
+    pub(crate) source: String,
+    pub(crate) path: String,
+    pub(crate) target: Target,
 }
 
 /// Rules by host, in the order in which the hosts first appear.
 #[derive(Default)]
-pub(super) struct Sites {
+pub(crate) struct Sites {
     all: Vec<(String, Vec<PathRule>)>,
     indexes: HashMap<String, usize>,
 }
 
 impl Sites {
-    pub(super) fn add(&mut self, host: &str, rule: PathRule, agent: &mut Agent) {
+    pub(crate) fn add(&mut self, host: &str, rule: PathRule, agent: &mut Agent) {
         if !agent.reserve(rule.path.len() + rule.target.service().map_or(0, Service::size)) {
             return;
         }
@@ -58,17 +58,17 @@ impl Sites {
         self.all[index].1.push(rule);
     }
 
-    pub(super) fn contains(&self, host: &str) -> bool {
+    pub(crate) fn contains(&self, host: &str) -> bool {
         self.indexes.contains_key(&host.to_ascii_lowercase())
     }
 
-    pub(super) fn into_hosts(self) -> Vec<(String, Vec<PathRule>)> {
+    pub(crate) fn into_hosts(self) -> Vec<(String, Vec<PathRule>)> {
         self.all
     }
 }
 
 /// The route path for a literal prefix. `None` if it has anything but plain segments.
-pub(super) fn route_path(prefix: &str) -> Option<String> {
+pub(crate) fn route_path(prefix: &str) -> Option<String> {
     if prefix.is_empty() || prefix == ROOT {
         return Some(ROOT.to_owned());
     }
@@ -82,7 +82,7 @@ pub(super) fn route_path(prefix: &str) -> Option<String> {
 
 /// Combines rules, of which the first match wins, into one listener. Paths that no rule matches get 404. `None` if no
 /// rule has a service.
-pub(super) fn combine(rules: Vec<PathRule>, agent: &mut Agent) -> Option<Service> {
+pub(crate) fn combine(rules: Vec<PathRule>, agent: &mut Agent) -> Option<Service> {
     let mut rules = reachable(rules, agent);
     let last = rules.last()?;
     if last.path != ROOT {
@@ -167,6 +167,6 @@ fn node_routes(rules: &[PathRule]) -> Option<Vec<Value>> {
 }
 
 /// A route of a listener or a node.
-pub(super) fn route(path: &str, action: &str, value: Value) -> Value {
+pub(crate) fn route(path: &str, action: &str, value: Value) -> Value {
     Value::Mapping(Mapping::from_iter([("path".into(), path.into()), (action.into(), value)]))
 }

@@ -25,13 +25,9 @@ const NAMES: [(&str, &str); 10] = [
 /// Keys whose values are separated by commas.
 const LISTS: [&str; 3] = ["customDomains", "locations", "start"];
 
-pub(super) fn is_one(text: &str) -> bool {
-    text.lines().any(|line| line.split(['#', ';']).next().is_some_and(|code| code.trim() == "[common]"))
-}
-
 /// # Errors
 /// The position and cause of a syntax error.
-pub(super) fn read(text: &str) -> Result<Value, String> {
+pub(crate) fn read(text: &str) -> Result<Value, String> {
     // Unlike frp's parser, this one would read an indented comment as a key, and let a quote span lines.
     let text: String = text.lines().flat_map(|line| [line.trim_start(), "\n"]).collect();
     let options = ParseOption { enabled_quote: false, enabled_escape: false, ..ParseOption::default() };
@@ -78,7 +74,7 @@ fn unquote(value: &str) -> &str {
 }
 
 /// Each local port of a `range:` proxy with its remote port. `None` if a list is malformed, or their lengths differ.
-pub(super) fn port_pairs(local: &str, remote: Option<&str>) -> Option<Vec<(u16, Option<u16>)>> {
+pub(crate) fn port_pairs(local: &str, remote: Option<&str>) -> Option<Vec<(u16, Option<u16>)>> {
     let list = |text: &str| ports(text).map(|all| all.take(usize::from(u16::MAX)).collect::<Vec<_>>());
     let local = list(local)?;
     let remote: Vec<Option<u16>> = match remote {

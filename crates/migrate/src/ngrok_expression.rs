@@ -3,13 +3,13 @@
 const EMAIL: [&str; 2] = ["actions.ngrok.oauth.identity.email", "actions.ngrok.oidc.identity.email"];
 
 /// The prefix in `req.url.path.startsWith('/api')`.
-pub(super) fn path_prefix(expression: &str) -> Option<&str> {
+pub(crate) fn path_prefix(expression: &str) -> Option<&str> {
     argument(expression.trim().strip_prefix("req.url.path")?, "startsWith")
 }
 
 /// The email patterns for which a condition is false: `!EMAIL.endsWith('@example.com')`, `!(EMAIL in ['a@b.c'])` or
 /// `EMAIL != 'a@b.c'`.
-pub(super) fn emails_not_denied(expression: &str) -> Option<Vec<String>> {
+pub(crate) fn emails_not_denied(expression: &str) -> Option<Vec<String>> {
     let expression = expression.trim();
     let Some(negated) = expression.strip_prefix('!').map(str::trim) else {
         return Some(vec![string(after_email(expression)?.strip_prefix("!=")?)?.to_owned()]);
@@ -24,7 +24,7 @@ pub(super) fn emails_not_denied(expression: &str) -> Option<Vec<String>> {
 }
 
 /// Whether a text means the same as a glob and inside quotes.
-pub(super) fn is_literal(text: &str) -> bool {
+pub(crate) fn is_literal(text: &str) -> bool {
     !text.is_empty() && !text.contains(['*', '?', '\\', '\'', '"'])
 }
 

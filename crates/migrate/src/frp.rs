@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
+use piko_config::scalar_text;
 use piko_units::ByteSize;
 use serde_yaml::Value;
 
-use super::agent::{Agent, clip, host_port, is_ip, lowercase};
-use super::frp_ini;
-use super::paths::{self, PathRule, ROOT, Sites, Target, WHOLE_SEGMENTS};
-use super::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
-use super::service::Service;
-use crate::input::yaml;
+use crate::agent::{Agent, clip, host_port, is_ip, lowercase};
+use crate::frp_ini;
+use crate::paths::{self, PathRule, ROOT, Sites, Target, WHOLE_SEGMENTS};
+use crate::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
+use crate::service::Service;
 
 /// Below `transport`; in INI files beside the other keys.
 const PROXY_PROTOCOL: &str = "proxyProtocolVersion";
@@ -43,7 +43,7 @@ const PROXY: [Harmless; 5] = [
     ),
 ];
 
-pub(super) fn translate(root: &Value, agent: &mut Agent) {
+pub(crate) fn translate(root: &Value, agent: &mut Agent) {
     let client = Section::new(root, "");
     let server = client.text("serverAddr").unwrap_or_else(|| "localhost".into());
     let scheme = if asks_for_encryption(root) { "https" } else { "http" };
@@ -71,8 +71,7 @@ pub(super) fn translate(root: &Value, agent: &mut Agent) {
 
 /// Whether the file asks for an encrypted tunnel. The new one must not be in clear text then.
 fn asks_for_encryption(root: &Value) -> bool {
-    let is_on =
-        |value: &Value| yaml::scalar_text(value).is_some_and(|text| text.eq_ignore_ascii_case("true"));
+    let is_on = |value: &Value| scalar_text(value).is_some_and(|text| text.eq_ignore_ascii_case("true"));
     let encrypts =
         |proxy: &Value| is_on(&proxy["transport"]["useEncryption"]) || is_on(&proxy["use_encryption"]);
     let (transport, tls) = (&root["transport"], &root["transport"]["tls"]);
