@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use piko_tunnel::SessionError;
-use piko_tunnel::backoff::Backoff;
+use piko_units::Backoff;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -19,6 +19,7 @@ use crate::inspect::api;
 use crate::local_server::LocalServer;
 use crate::serve::health::UnhealthyEndpoints;
 use crate::threads::{ThreadSlot, Threads};
+use crate::tunnel::plan::RECONNECT_BACKOFF;
 use crate::tunnel::session::{DialResult, Tunnel};
 use crate::{maintenance, metrics, supervisor};
 
@@ -84,7 +85,7 @@ impl Agent {
         threads: &Arc<Threads>,
         on_event: &impl Fn(Event),
     ) -> Result<(Tunnel, ThreadSlot), AgentError> {
-        let mut backoff = Backoff::agent();
+        let mut backoff = RECONNECT_BACKOFF;
         let deadline = Instant::now() + self.first_connect;
         let mut last = None;
         for attempts in 1_u32.. {
@@ -144,7 +145,7 @@ mod tests {
     #[test]
     fn the_first_connection_is_retried_until_the_deadline() {
         for _ in 0..100 {
-            let (mut backoff, mut left) = (Backoff::agent(), Duration::from_secs(30));
+            let (mut backoff, mut left) = (RECONNECT_BACKOFF, Duration::from_secs(30));
             while let Some(pause) = next_pause(&mut backoff, left) {
                 left -= pause;
             }

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_tunnel::backoff::Backoff;
 use piko_tunnel::{SessionError, Settings};
+use piko_units::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

@@ -12,10 +12,13 @@
 
 use std::time::Duration;
 
-use piko_tunnel::backoff::Backoff;
+use piko_units::Backoff;
 use piko_wire::NodeId;
 use tokio::time::Instant;
 
+/// Delays between attempts to reach a node.
+pub(crate) const RECONNECT_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(15));
 /// Consecutive attempts that reach no new node before the agent settles for the tunnels it has. About three seconds.
 const MAX_ATTEMPTS: u32 = 5;
 /// Time before an agent with too few tunnels looks for another node again.
@@ -92,8 +95,8 @@ impl Plan {
             avoided: Vec::new(),
             dialing: false,
             dial_at: now,
-            backoff: Backoff::agent(),
-            flap_backoff: Backoff::agent(),
+            backoff: RECONNECT_BACKOFF,
+            flap_backoff: RECONNECT_BACKOFF,
             attempts: 0,
             degraded: false,
             reported: false,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use piko_tunnel::backoff::Backoff;
 use piko_tunnel::control::{HOST_UNAVAILABLE, INVALID_POLICY, Message, PORT_UNAVAILABLE};
+use piko_units::Backoff;
 use piko_wire::NodeId;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
+use piko_units::Backoff;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -181,7 +182,7 @@ impl Port {
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
             let next = async {
                 self.limiter.wait_for_evictions().await;
@@ -193,7 +194,7 @@ impl Port {
             };
             match accepted {
                 Ok((stream, from)) => {
-                    backoff = INITIAL_BACKOFF;
+                    backoff.reset();
                     self.admit(stream, from, &at, &serve);
                 }
                 // The client disconnected before it was accepted.
@@ -203,10 +204,9 @@ impl Port {
                     // The process is probably out of file descriptors, so free those of idle connections.
                     self.limiter.evict();
                     tokio::select! {
-                        () = tokio::time::sleep(backoff) => {}
+                        () = tokio::time::sleep(backoff.next_delay()) => {}
                         () = self.accepting.cancelled() => return,
                     }
-                    backoff = (2 * backoff).min(MAX_BACKOFF);
                 }
             }
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use piko_units::Backoff;
 use tokio::time::Instant;
 
 /// Consecutive failures that open the breaker.
@@ -11,8 +12,8 @@ const FAILURE_THRESHOLD: u32 = 5;
 const WINDOW: Duration = Duration::from_secs(10);
 /// Initial time that the breaker stays open. Doubles with each failed probe.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-/// Maximum time between half-open probes.
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// Time between half-open probes.
+const BACKOFF: Backoff = Backoff::new(INITIAL_BACKOFF, Duration::from_secs(60));
 
 /// The circuit breaker of one plugin version.
 #[derive(Default)]
@@ -24,7 +25,7 @@ pub(crate) struct Breaker {
 struct State {
     failures: u32,
     last: Option<Instant>,
-    backoff: Duration,
+    failed_probes: u32,
     until: Option<Instant>,
     is_probing: bool,
 }
@@ -38,7 +39,7 @@ impl Breaker {
             Some(until) if Instant::now() < until => false,
             Some(_) => {
                 // Half-open probe. Block other calls for another backoff period, in case it never reports back.
-                state.until = Some(Instant::now() + state.backoff);
+                state.until = Some(Instant::now() + BACKOFF.delay(state.failed_probes));
                 state.is_probing = true;
                 true
             }
@@ -64,8 +65,8 @@ impl Breaker {
         if state.until.is_some() {
             // Without a probe, this call started before the breaker opened, and says nothing new.
             if std::mem::take(&mut state.is_probing) {
-                state.backoff = (state.backoff * 2).min(MAX_BACKOFF);
-                state.until = Some(now + state.backoff);
+                state.failed_probes = state.failed_probes.saturating_add(1);
+                state.until = Some(now + BACKOFF.delay(state.failed_probes));
             }
             return false;
         }
@@ -77,8 +78,7 @@ impl Breaker {
         if state.failures < FAILURE_THRESHOLD {
             return false;
         }
-        state.backoff = INITIAL_BACKOFF;
-        state.until = Some(now + state.backoff);
+        state.until = Some(now + INITIAL_BACKOFF);
         true
     }
 }

@@ -16,7 +16,6 @@
 //!
 //! Routing, configuration loading and metrics are outside this crate.
 
-pub mod backoff;
 pub mod boxed;
 mod compat;
 mod config;

@@ -1,6 +1,7 @@
-//! Configuration value types. Loading from files lives in `piko-config`, so a program that embeds an agent can build a
-//! configuration without it.
+//! Configuration value types, and [`Backoff`]. Loading from files lives in `piko-config`, so a program that embeds an
+//! agent can build a configuration without it.
 
+mod backoff;
 mod duration;
 pub mod file;
 #[cfg(any(test, fuzzing))]
@@ -8,6 +9,7 @@ pub mod fuzz;
 mod spec;
 mod types;
 
+pub use backoff::Backoff;
 pub use duration::HumanDuration;
 pub use spec::{ConfigSpec, Invalid, InvalidValue};
 pub use types::{BindAddr, ByteSize, Secret, UnexpandedSecret, reference_in, text_or_number};

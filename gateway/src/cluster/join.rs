@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use piko_units::Backoff;
 use rand::Rng as _;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -21,10 +22,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_JOINS: usize = 16;
 /// Timeout for one DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Initial backoff between attempts of the first join. It doubles each time.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
-/// Maximum backoff between attempts of the first join.
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// Delays between attempts of the first join.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 /// Interval between attempts to rejoin missing nodes.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -65,7 +64,7 @@ impl Joiner {
     /// The initial join. It retries only if failure is fatal; otherwise the rejoin loop takes over.
     pub(super) async fn join_first(&self) -> Result<usize, ClusterError> {
         let deadline = Instant::now() + self.within;
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             let round = self.round().await;
             if round.joined > 0 || (round.others == 0 && round.failures.is_empty()) {
@@ -76,13 +75,13 @@ impl Joiner {
                 warn!(reason = last, "joined no node yet; serving alone and retrying");
                 return Ok(0);
             }
-            if Instant::now() + backoff > deadline {
+            let delay = backoff.next_delay();
+            if Instant::now() + delay > deadline {
                 let addresses = self.addresses.clone();
                 return Err(ClusterError::Join { addresses, within: self.within, last });
             }
             warn!(reason = last, "failed to join; retrying");
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            sleep(delay).await;
         }
     }
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
 use piko_net::http_client::{HttpClient, HttpError, Limits};
 use piko_net::tls::LiveClientTls;
+use piko_units::Backoff;
 use ring::hmac;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -143,7 +144,7 @@ impl Worker {
     }
 
     async fn deliver(&self, queued: &Queued, host: &str) -> Result<(), DeliveryError> {
-        let (mut backoff, mut rejections) = (MIN_BACKOFF, 0);
+        let (mut backoff, mut rejections) = (Backoff::new(MIN_BACKOFF, MAX_BACKOFF), 0);
         loop {
             let destination = self.destination.load_full();
             let Err(error) = destination.send(&queued.record).await else { return Ok(()) };
@@ -151,16 +152,15 @@ impl Worker {
             if rejections >= MAX_REJECTIONS || queued.since.elapsed() >= MAX_AGE {
                 return Err(error);
             }
-            if backoff == MIN_BACKOFF {
+            let delay = backoff.next_delay();
+            if delay == MIN_BACKOFF {
                 warn!(webhook = %host, event.id = %queued.record.id, %error, "webhook request failed; retrying");
             } else {
                 debug!(webhook = %host, event.id = %queued.record.id, %error, "webhook request failed again");
             }
             self.metrics.retries.with_label_values(&[host]).inc();
             // Jitter keeps the nodes from retrying in step.
-            let delay = backoff.mul_f64(0.5 + rand::random::<f64>() / 2.0).max(error.retry_after());
-            sleep(delay).await;
-            backoff = MAX_BACKOFF.min(backoff * 2);
+            sleep(delay.mul_f64(0.5 + rand::random::<f64>() / 2.0).max(error.retry_after())).await;
         }
     }
 }

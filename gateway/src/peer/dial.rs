@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use piko_tunnel::SessionError;
-use piko_tunnel::backoff::Backoff;
+use piko_units::Backoff;
 use piko_wire::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use piko_tunnel::stream::classify::FailureClass;
+use piko_units::Backoff;
 use tokio::time::Instant;
 
 use crate::config::HealthConfig;
@@ -199,9 +200,7 @@ impl Health {
     }
 
     fn eject(&mut self, fault: Fault, since: Instant, now: Instant, rules: &OutlierConfig) {
-        // After 16 doublings `max` applies anyway, and the shift must not overflow.
-        let doubled = rules.base.saturating_mul(1 << self.ejection_count.min(16));
-        let duration = doubled.min(rules.max);
+        let duration = Backoff::new(rules.base, rules.max).delay(self.ejection_count);
         self.ejection_count = self.ejection_count.saturating_add(1);
         self.streak = 0;
         self.recent.clear();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use piko_units::Backoff;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -247,9 +248,7 @@ impl Jwks {
 /// The delay until the next scheduled fetch.
 fn next_fetch_delay(state: FetchState, min_interval: Duration, ttl: Duration) -> Duration {
     match state {
-        FetchState::Failed { times } => {
-            min_interval.saturating_mul(1 << (times - 1).min(10)).min(MAX_BACKOFF)
-        }
+        FetchState::Failed { times } => Backoff::new(min_interval, MAX_BACKOFF).delay(times - 1),
         FetchState::Running | FetchState::Done => ttl,
     }
 }

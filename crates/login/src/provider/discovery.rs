@@ -9,7 +9,7 @@ use openidconnect::{
     ProviderMetadataWithLogout,
 };
 use piko_net::tls::LiveClientTls;
-use piko_units::Secret;
+use piko_units::{Backoff, Secret};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use url::Url;
@@ -20,8 +20,7 @@ use crate::error::LoginError;
 
 /// How long a withdrawn key or endpoint may stay in use.
 const MAX_AGE: Duration = Duration::from_secs(3600);
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(15);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
 type OidcClient = CoreClient<
     EndpointSet,
@@ -44,7 +43,7 @@ pub(crate) struct Metadata {
 struct Cache {
     metadata: Option<Arc<Metadata>>,
     retry_at: Option<Instant>,
-    backoff: Duration,
+    failures: u32,
     error: String,
 }
 
@@ -84,8 +83,8 @@ impl Provider {
                 Ok(metadata) => *cache = Cache { metadata: Some(Arc::new(metadata)), ..Cache::default() },
                 Err(error) => {
                     tracing::warn!(issuer = self.issuer.as_str(), %error, "OpenID Connect discovery failed");
-                    cache.backoff = (cache.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
-                    cache.retry_at = Some(Instant::now() + cache.backoff);
+                    cache.retry_at = Some(Instant::now() + BACKOFF.delay(cache.failures));
+                    cache.failures = cache.failures.saturating_add(1);
                     cache.error = error;
                 }
             }

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use piko_units::Backoff;
 use piko_units::file::Fingerprint;
 
 use crate::component::LoadError;
 use crate::config::PluginConfig;
 use crate::version::Version;
 
-/// Delay before a failed download is retried. Doubles up to [`MAX_BACKOFF`].
-const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// Delays before a failed download is retried.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// The fingerprints of a plugin's component, secrets and data files.
 pub(super) type Files = Vec<Fingerprint>;
@@ -32,7 +32,7 @@ pub(super) struct Slot {
 #[derive(Clone, Copy)]
 pub(super) struct Retry {
     at: Instant,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl Slot {
@@ -47,9 +47,9 @@ impl Slot {
 
     /// Records a failed load. The current version stays.
     pub(super) fn refuse(self, error: &LoadError, last_seen: Option<Files>) -> Slot {
-        let backoff = self.retry.map_or(INITIAL_BACKOFF, |retry| (2 * retry.backoff).min(MAX_BACKOFF));
-        let retry =
-            matches!(error, LoadError::Remote(_)).then(|| Retry { at: Instant::now() + backoff, backoff });
+        let mut backoff = self.retry.map_or(BACKOFF, |retry| retry.backoff);
+        let retry = matches!(error, LoadError::Remote(_))
+            .then(|| Retry { at: Instant::now() + backoff.next_delay(), backoff });
         Slot { last_seen, refused: Some(error.to_string()), retry, ..self }
     }
 }

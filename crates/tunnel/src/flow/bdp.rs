@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use piko_units::Backoff;
 use tokio::time::Instant;
 
 use crate::limits::MAX_FRAME;
@@ -42,7 +43,7 @@ pub(crate) struct BdpEstimator {
     rate: u64,
     /// Total bytes received at the end of the last sample.
     seen: u64,
-    backoff: Duration,
+    backoff: Backoff,
     next_sample_at: Instant,
     /// Start of the current throughput interval, and the total bytes received by then.
     interval: (Instant, u64),
@@ -56,7 +57,7 @@ impl BdpEstimator {
             max,
             rate: 0,
             seen: 0,
-            backoff: INITIAL_BACKOFF,
+            backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
             next_sample_at: now,
             interval: (now, 0),
         }
@@ -97,10 +98,9 @@ impl BdpEstimator {
         if bytes >= u64::from(self.window) / 3 * 2 && rate >= self.rate / 2 * 3 {
             self.window = self.window.saturating_mul(2).min(self.max);
             self.rate = rate;
-            self.backoff = INITIAL_BACKOFF;
+            self.backoff.reset();
         } else {
-            self.next_sample_at = now + self.backoff;
-            self.backoff = (self.backoff * 2).min(MAX_BACKOFF);
+            self.next_sample_at = now + self.backoff.next_delay();
         }
     }
 }
