@@ -6,12 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Method, Request, header};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use piko_agent::config::ServerUrl;
 use piko_config::ConfigError;
 use piko_net::tls::{ClientTls, ClientTlsConfig};
@@ -19,6 +16,7 @@ use serde_json::Value;
 use url::Url;
 
 use super::error::ClientError;
+use super::transport::{collect, send};
 use crate::commands::support::process::TOKEN_VARIABLE;
 
 /// Timeout for a whole request, including the response body.
@@ -134,7 +132,8 @@ impl Admin {
     }
 
     async fn bytes(&self, method: Method, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Bytes> {
-        self.with_timeout(async { collect(self.request(method, path, query).await?).await }).await
+        self.with_timeout(async { collect(self.request(method, path, query).await?, MAX_RESPONSE).await })
+            .await
     }
 
     async fn with_timeout<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -164,26 +163,15 @@ impl Admin {
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(Empty::<Bytes>::new()).with_context(invalid_url)?;
-        exchange(url, request, tls).await
+        let request = request.body(Full::default()).with_context(invalid_url)?;
+        let response = send(request, tls).await.map_err(|e| ClientError::unreachable(url, "the node", &e))?;
+        let status = response.status();
+        if !status.is_success() {
+            let body = collect(response.into_body(), MAX_RESPONSE).await;
+            let message = body.ok().and_then(|body| serde_json::from_slice::<Value>(&body).ok());
+            let message = message.as_ref().and_then(|message| message["error"].as_str());
+            return Err(ClientError::status(url, status, message).into());
+        }
+        Ok(response.into_body())
     }
-}
-
-async fn exchange(url: &str, request: Request<Empty<Bytes>>, tls: ClientTls) -> anyhow::Result<Incoming> {
-    let client = Client::builder(TokioExecutor::new()).build(tls.connector(HttpConnector::new(), false));
-    let response = client.request(request).await;
-    let response = response.map_err(|e| ClientError::unreachable(url, "the node", &e))?;
-    let status = response.status();
-    if !status.is_success() {
-        let body = collect(response.into_body()).await;
-        let message = body.ok().and_then(|body| serde_json::from_slice::<Value>(&body).ok());
-        let message = message.as_ref().and_then(|message| message["error"].as_str());
-        return Err(ClientError::status(url, status, message).into());
-    }
-    Ok(response.into_body())
-}
-
-async fn collect(body: Incoming) -> anyhow::Result<Bytes> {
-    let body = Limited::new(body, MAX_RESPONSE).collect().await;
-    Ok(body.map_err(|e| anyhow::anyhow!("read response: {e}"))?.to_bytes())
 }

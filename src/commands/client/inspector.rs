@@ -3,17 +3,15 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use hyper::{Method, Request};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use piko_net::tls::ClientTls;
 use serde_json::Value;
 use url::form_urlencoded;
 
 use super::admin::{Admin, AdminArgs};
 use super::error::ClientError;
+use super::transport::{collect, send};
 
 /// Timeout for a whole request. Longer than the inspector's long poll.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -70,13 +68,11 @@ impl Source {
 
 pub(crate) struct Inspector {
     url: String,
-    client: Client<HttpConnector, Full<Bytes>>,
 }
 
 impl Inspector {
     pub(crate) fn new(args: &InspectorArgs) -> Inspector {
-        let client = Client::builder(TokioExecutor::new()).build(HttpConnector::new());
-        Inspector { url: args.url.trim_end_matches('/').to_owned(), client }
+        Inspector { url: args.url.trim_end_matches('/').to_owned() }
     }
 
     pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
@@ -101,12 +97,11 @@ impl Inspector {
             format!("{url:?} is not a valid URL; expected a URL like http://127.0.0.1:4040")
         })?;
         let exchange = async {
-            let response = self.client.request(request).await;
+            let response = send(request, ClientTls::untrusting()?).await;
             let response =
                 response.map_err(|e| ClientError::unreachable(url, "an agent with an inspector", &e))?;
             let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_RESPONSE).collect().await;
-            let body = body.map_err(|e| anyhow::anyhow!("read response: {e}"))?.to_bytes();
+            let body = collect(response.into_body(), MAX_RESPONSE).await?;
             let json: Value =
                 serde_json::from_slice(&body).context("response is not JSON; is this an inspector?")?;
             match (status.is_success(), json["error"].as_str()) {

@@ -3,3 +3,4 @@
 pub(crate) mod admin;
 pub(crate) mod error;
 pub(crate) mod inspector;
+pub(crate) mod transport;

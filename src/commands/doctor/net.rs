@@ -7,9 +7,6 @@ use bytes::Bytes;
 use http::{Request, Response, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use piko_agent::checkup::ShownTls;
 use piko_net::tls::{ClientTls, ClientTlsConfig};
 use piko_wire::headers;
@@ -18,6 +15,7 @@ use tokio::time::timeout;
 use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate};
 
 use super::report::Report;
+use crate::commands::client::transport;
 
 /// Timeout of each check.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -143,8 +141,7 @@ pub(super) async fn send(
     limit: Duration,
 ) -> Result<Response<Incoming>, String> {
     let tls = ClientTls::load(tls).map_err(|e| e.to_string())?;
-    let client = Client::builder(TokioExecutor::new()).build(tls.connector(HttpConnector::new(), false));
-    match timeout(limit, client.request(request)).await {
+    match timeout(limit, transport::send(request, tls)).await {
         Ok(response) => response.map_err(|e| {
             let cause = std::error::Error::source(&e).map(ToString::to_string);
             cause.unwrap_or_else(|| e.to_string())
