@@ -9,7 +9,7 @@ use piko_config::{MigratedFile, escape, migrated};
 
 use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BAD_CONFIG;
-use crate::commands::support::gateway::Config;
+use crate::commands::support::gateway::{Config, port_conflicts};
 use crate::commands::support::{process, secrets};
 
 /// Convert a configuration file from Piko in Go, frp, ngrok or cloudflared, and report unsupported settings.
@@ -37,7 +37,8 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let path = Path::new(&args.file);
     let out = args.out.as_deref();
-    if let Some((tool, translation)) = piko_migrate::translated::<AgentConfig, Config>(path)? {
+    if let Some((tool, translation)) = piko_migrate::translated::<AgentConfig, Config>(path, port_conflicts)?
+    {
         if translation.is_node {
             Kind::Server.supported(path)?;
         }

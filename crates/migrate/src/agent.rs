@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use piko_config::limits::MAX_BYTES;
 use piko_config::{escape, validated};
-use piko_units::ConfigSpec;
+use piko_units::{ConfigSpec, Invalid};
 use serde_yaml::{Mapping, Value};
 
 use crate::frp_template;
@@ -227,18 +227,22 @@ impl Agent {
             ("connect".into(), Mapping::from_iter([("url".into(), url.into())]).into()),
             ("listeners".into(), listeners.into()),
         ]));
-        self.report::<T>(root)
+        self.report::<T>(root, |_| Vec::new())
     }
 
-    /// Checks `root` as a configuration of type `T`, and adds the lost protections to it.
-    pub(crate) fn report<T: ConfigSpec>(self, mut root: Value) -> Translation {
+    /// Checks `root` as a configuration of type `T`, also with `check`, and adds the lost protections to it.
+    pub(crate) fn report<T: ConfigSpec>(
+        self,
+        mut root: Value,
+        check: impl Fn(&T) -> Vec<Invalid>,
+    ) -> Translation {
         let mut errors = self.errors;
         if frp_template::is_in(&serde_json::to_string(&root).unwrap_or_default()) {
             let hint = "check it with `piko config check --expand-env`, and start with --config.expand-env";
             errors.push(format!("the file refers to environment variables as ${{NAME}}; {hint}"));
         } else {
-            let invalid = validated::<T>(&root).err();
-            errors.extend(invalid.map(|invalid| format!("{}: {}", invalid.key, invalid.message)));
+            let invalid = validated(&root).map_or_else(|invalid| vec![invalid], |config| check(&config));
+            errors.extend(invalid.iter().map(|invalid| format!("{}: {}", invalid.key, invalid.message)));
         }
         let shown = |message: &String| escape(&frp_template::unmark(message));
         if !self.protections.is_empty() {

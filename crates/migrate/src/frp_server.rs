@@ -38,25 +38,8 @@ pub(crate) fn translate(root: &Value, report: &mut Agent) -> Value {
     authentication(&file, report);
     tls(&file, &mut node, report);
     dashboard(&file, &mut node, report);
-    check_distinct_ports(&node, report);
     file.finish(report, &SERVER);
     node
-}
-
-/// frp's ports may collide with the defaults of ports that it does not have.
-fn check_distinct_ports(node: &Value, report: &mut Agent) {
-    // Gossip and peer links.
-    let mut taken = vec!["8003", "8004"];
-    for section in ["upstream", "proxy", "admin"] {
-        let Some((_, port)) = node[section]["bind_addr"].as_str().and_then(|addr| addr.rsplit_once(':'))
-        else {
-            continue;
-        };
-        if taken.contains(&port) {
-            report.error(&format!("{section}.bind_addr: the node already uses port {port}; choose another"));
-        }
-        taken.push(port);
-    }
 }
 
 /// A key by its current name, or by its name in INI files.

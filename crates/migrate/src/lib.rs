@@ -19,19 +19,20 @@ use std::path::Path;
 use piko_config::foreign::{Tool, has_frp_key, is_frp_ini, is_frp_server};
 use piko_config::limits::{self, Budget, MAX_BYTES};
 use piko_config::{ConfigError, Position, text};
-use piko_units::ConfigSpec;
+use piko_units::{ConfigSpec, Invalid};
 use serde_yaml::Value;
 
 pub use agent::Translation;
 use agent::{Agent, MAX_LISTENERS};
 
 /// Translates a file of another tool to an agent's configuration `T`, or that of frps to a node's configuration `N`.
-/// Returns `None` for any other YAML file.
+/// Returns `None` for any other YAML file. `port_conflicts` checks the node, whose other ports may collide with frp's.
 ///
 /// # Errors
 /// If it cannot be read or parsed, or exceeds a limit.
 pub fn translated<T: ConfigSpec, N: ConfigSpec>(
     path: &Path,
+    port_conflicts: impl Fn(&N) -> Vec<Invalid>,
 ) -> Result<Option<(Tool, Translation)>, ConfigError> {
     let file_error =
         |message: &str| ConfigError::File { path: path.to_owned(), at: None, message: message.into() };
@@ -40,7 +41,7 @@ pub fn translated<T: ConfigSpec, N: ConfigSpec>(
     let mut agent = Agent::default();
     if is_frp_server(&root) {
         let node = frp_server::translate(&root, &mut agent);
-        return Ok(Some((tool, Translation { is_node: true, ..agent.report::<N>(node) })));
+        return Ok(Some((tool, Translation { is_node: true, ..agent.report(node, port_conflicts) })));
     }
     match tool {
         Tool::Frp => frp::translate(&root, &mut agent),
