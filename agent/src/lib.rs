@@ -39,6 +39,8 @@ pub use local::body::Body;
 pub use local::client_addr::ClientAddr;
 pub use local::handler::BoxError;
 pub use public_url::Public;
+#[doc(hidden)] // For the Python and Node.js packages.
+pub use tunnel::registrations::MIN_RETRY_DELAY;
 
 // The types of other crates that appear in this one's signatures. See also `config`.
 pub use bytes::{self, Bytes};

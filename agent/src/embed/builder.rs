@@ -9,10 +9,9 @@ use std::time::Duration;
 use futures_util::TryFutureExt as _;
 use piko_net::tls::ClientTlsConfig;
 use piko_telemetry::traces::Traces;
-use piko_units::Invalid;
+use piko_units::{HumanDuration, Invalid};
 
 use super::handle::Handle;
-use super::options::human;
 use super::running::Running;
 use crate::agent::Agent;
 use crate::config::AgentConfig;
@@ -102,13 +101,13 @@ impl Builder {
 
     /// The time limit for the first connection, and for a node to confirm a new listener. The default is 30 seconds.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.config.connect.timeout = human(timeout);
+        self.config.connect.timeout = HumanDuration::saturating(timeout);
         self
     }
 
     /// The time to wait for requests in flight at shutdown. The default is 60 seconds.
     pub fn grace_period(mut self, grace_period: Duration) -> Self {
-        self.config.grace_period = human(grace_period);
+        self.config.grace_period = HumanDuration::saturating(grace_period);
         self
     }
 

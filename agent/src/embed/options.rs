@@ -60,7 +60,7 @@ impl ListenOptions {
 
     /// The time limit for response headers, or for TCP, to connect. The default is 60 seconds; zero disables it.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.config.timeout = Some(human(timeout));
+        self.config.timeout = Some(HumanDuration::saturating(timeout));
         self
     }
 
@@ -109,11 +109,4 @@ impl From<String> for ListenOptions {
     fn from(endpoint: String) -> Self {
         ListenOptions::http(endpoint)
     }
-}
-
-/// Rounds up to milliseconds, since zero would disable a limit. Saturates at 30 years, so that `Duration::MAX` can be
-/// added to the current time.
-pub(super) fn human(duration: Duration) -> HumanDuration {
-    const MAX: Duration = Duration::from_secs(30 * 365 * 86_400);
-    HumanDuration::millis(duration.min(MAX).as_nanos().div_ceil(1_000_000) as u64)
 }

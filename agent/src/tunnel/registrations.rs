@@ -18,7 +18,7 @@ use crate::registry::{Changes, Entry, Follower};
 use crate::service::Service;
 
 /// Minimum delay before a retry, since a node limits how often listeners change.
-const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+pub const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The listeners of one tunnel.
 pub(crate) struct Registrations {

@@ -22,6 +22,12 @@ impl HumanDuration {
         HumanDuration(Duration::from_millis(n))
     }
 
+    /// A duration of at most 30 years, so that it can be added to the current time. Programs pass their largest value for
+    /// no limit.
+    pub fn saturating(duration: Duration) -> Self {
+        HumanDuration(duration.min(Duration::from_secs(30 * 365 * 86_400)))
+    }
+
     /// The value, which may be zero.
     pub const fn get(self) -> Duration {
         self.0

@@ -1,11 +1,9 @@
 //! The events that a listener sends to the host, as JSON.
 
+use piko_agent::MIN_RETRY_DELAY;
 use serde::Serialize;
 
 use crate::error::Error;
-
-/// The minimum delay before the agent retries a refused listener.
-const REGISTRATION_RETRY_MS: u128 = 1000;
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
@@ -40,7 +38,9 @@ impl From<piko_agent::Event> for Event {
         match event {
             piko_agent::Event::Connected { node_id, public } => {
                 match public.into_values().find_map(|public| public.refused) {
-                    Some(reason) => Event::Failed { reason, attempts: 1, delay_ms: REGISTRATION_RETRY_MS },
+                    Some(reason) => {
+                        Event::Failed { reason, attempts: 1, delay_ms: MIN_RETRY_DELAY.as_millis() }
+                    }
                     None => Event::Connected { node_id: node_id.to_string() },
                 }
             }

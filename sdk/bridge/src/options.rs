@@ -4,15 +4,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use piko_agent::ListenOptions;
-use piko_agent::config::AgentConfig;
+use piko_agent::config::{AgentConfig, HumanDuration};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use crate::error::Error;
-
-/// Longer durations saturate, since programs pass their largest integer for no limit.
-const MAX_DURATION: Duration = Duration::from_secs(30 * 365 * 86_400);
 
 /// The host language's conventions for options.
 #[derive(Clone, Copy)]
@@ -187,7 +184,7 @@ impl Source {
                 let duration =
                     value.as_f64().and_then(|number| Duration::try_from_secs_f64(number * scale).ok());
                 let duration = duration.filter(|duration| !duration.is_zero()).ok_or(expected)?;
-                Ok(format!("{}ns", duration.min(MAX_DURATION).as_nanos()).into())
+                Ok(format!("{}ns", HumanDuration::saturating(duration).get().as_nanos()).into())
             }
             _ => Ok(value),
         }
