@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::{Duration, UNIX_EPOCH};
 
 use piko_gateway::config::{ProxyConfig, normal_domain};
 use serde_json::Value;
@@ -11,6 +10,7 @@ use url::{Host, Url};
 use super::net;
 use super::report::Report;
 use crate::commands::client::admin::Admin;
+use crate::commands::support::time::timestamp;
 
 /// Names to resolve, since each lookup may take until its timeout.
 const MAX_NAMES: usize = 20;
@@ -101,10 +101,8 @@ fn certificate(report: &mut Report, entry: &Value) {
         other => other.to_string(),
     };
     let (name, error) = (format!("certificate {}", field("name")), field("error"));
-    let seconds = entry["expires_at"].as_u64().unwrap_or_default().min(u32::MAX.into());
-    let expiry = UNIX_EPOCH + Duration::from_secs(seconds);
-    let valid =
-        format!("from {}, valid until {}", field("source"), humantime::format_rfc3339_seconds(expiry));
+    let expiry = timestamp(entry["expires_at"].as_u64().unwrap_or_default());
+    let valid = format!("from {}, valid until {expiry}", field("source"));
     let hint = "check the name's DNS record and the ports; see docs/guides/certificates.md";
     match field("state").as_str() {
         "valid" if error.is_empty() => report.good(&name, valid),

@@ -13,3 +13,5 @@ pub(crate) mod secrets;
 pub(crate) mod static_directory;
 pub(crate) mod suggest;
 pub(crate) mod table;
+#[cfg(feature = "server")]
+pub(crate) mod time;

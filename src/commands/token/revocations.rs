@@ -1,7 +1,6 @@
 //! The `piko token revocations` command.
 
 use std::process::ExitCode;
-use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use piko_auth::Revocation;
@@ -11,9 +10,7 @@ use serde_json::{Value, json};
 use crate::commands::client::admin::{Admin, AdminArgs};
 use crate::commands::support::process;
 use crate::commands::support::table::{Look, table};
-
-/// The end of the year 9999, the last time that RFC 3339 can express.
-const MAX_TIMESTAMP: u64 = 253_402_300_799;
+use crate::commands::support::time::timestamp;
 
 /// List the revocations that a node enforces.
 #[derive(clap::Args)]
@@ -49,9 +46,4 @@ fn format_list(response: Value) -> anyhow::Result<String> {
         })
     });
     Ok(table(&rows.collect::<Value>(), Look::of_stdout()))
-}
-
-fn timestamp(seconds: u64) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.min(MAX_TIMESTAMP)))
-        .to_string()
 }
