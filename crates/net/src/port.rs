@@ -89,8 +89,13 @@ pub struct Port {
 impl Port {
     /// Creates a port with no listeners yet.
     pub fn new(limits: LimiterConfig, counts: Arc<Counts>, rejections: Rejections) -> Port {
+        Port::with_limiter(Limiter::new(limits, counts), rejections)
+    }
+
+    /// Like [`Port::new`], for example with a [`Limiter::exact`].
+    pub fn with_limiter(limiter: Arc<Limiter>, rejections: Rejections) -> Port {
         Port {
-            limiter: Limiter::new(limits, counts),
+            limiter,
             rejections,
             rejecting: Arc::default(),
             accepting: CancellationToken::new(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_net::limiter::ConnState;
-use piko_net::{AcceptedConnection, Limiter, LimiterConfig, Port, Reason, Rejections};
+use piko_net::{AcceptedConnection, Limiter, LimiterConfig, Port, Rejections};
 use piko_units::BindAddr;
 use piko_wire::EndpointKey;
 use tokio::sync::{Notify, watch};
@@ -214,21 +214,17 @@ impl PublicPorts {
             return Ok(open);
         }
         let listener = piko_net::socket::listen(settings.addr(port))?;
-        let limits = settings.limits(settings.ports.max_connections);
-        let tcp = open.tcp.insert(Port::new(limits, self.metrics.ports.tcp.clone(), Rejections::default()));
+        let limiter =
+            Limiter::exact(settings.limits(settings.ports.max_connections), self.metrics.ports.tcp.clone());
+        let tcp = open.tcp.insert(Port::with_limiter(limiter, Rejections::default()));
         for (index, worker) in self.workers.all().enumerate() {
             let (loads, apps, owner) = (self.loads.clone(), self.apps.clone(), open.owner.subscribe());
-            let (port, max, grace) =
-                (tcp.clone(), settings.ports.max_connections as usize, self.endpoint_grace);
+            let grace = self.endpoint_grace;
             let serve = move |accepted: AcceptedConnection| {
-                // The limiter admits a few more, in place of idle connections. Here none is idle.
-                let is_full = port.open() > max;
                 accepted.permit.set(ConnState::Busy);
                 let (apps, owner) = (apps.clone(), owner.clone());
                 async move {
-                    if is_full {
-                        accepted.permit.counts().record(Reason::Full, &accepted.from.ip());
-                    } else if let Some(endpoint) = port_owner::endpoint(owner, grace).await
+                    if let Some(endpoint) = port_owner::endpoint(owner, grace).await
                         && let Some(app) = workers::current().and_then(|worker| apps.get(worker))
                     {
                         app.serve_tcp(accepted, &endpoint).await;
@@ -253,7 +249,7 @@ impl PublicPorts {
         let udp = UdpPort {
             app: self.apps[index].clone(),
             owner: open.owner.subscribe(),
-            limiter: Limiter::new(settings.limits(settings.ports.udp_max_flows), counts.udp.clone()),
+            limiter: Limiter::exact(settings.limits(settings.ports.udp_max_flows), counts.udp.clone()),
             max_flows: settings.ports.udp_max_flows as usize,
             idle_timeout: settings.ports.udp_idle_timeout.get(),
             dropped: counts.dropped_datagrams.clone(),

@@ -100,9 +100,7 @@ impl UdpPort {
         }
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         let record = |reason: &Reason| self.limiter.counts().record(*reason, &from.ip());
-        let is_full = self.limiter.open() >= self.max_flows;
-        let entered = if is_full { Err(Reason::Full) } else { self.limiter.enter(from) };
-        let permit = entered.inspect_err(record).ok()?;
+        let permit = self.limiter.enter(from).inspect_err(record).ok()?;
         permit.set(ConnState::Busy);
         Some(permit)
     }

@@ -47,6 +47,8 @@ pub struct LimiterConfig {
 /// Issues the connection permits of one port.
 pub struct Limiter {
     limits: LimiterConfig,
+    /// See [`Limiter::exact`].
+    is_exact: bool,
     counts: Arc<Counts>,
     started: Instant,
     open: AtomicUsize,
@@ -72,9 +74,20 @@ pub struct Permit {
 impl Limiter {
     /// Creates an empty limiter that records admissions and evictions in `counts`.
     pub fn new(limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
+        Limiter::build(limits, false, counts)
+    }
+
+    /// Like [`Limiter::new`], for connections that are never idle: it admits none beyond `max` and the reserve, and does not
+    /// evict to make room.
+    pub fn exact(limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
+        Limiter::build(limits, true, counts)
+    }
+
+    fn build(limits: LimiterConfig, is_exact: bool, counts: Arc<Counts>) -> Arc<Limiter> {
         Arc::new(Limiter {
             per_address: PerAddress::new(limits.max, limits.address_share),
             limits,
+            is_exact,
             counts,
             started: Instant::now(),
             open: AtomicUsize::new(0),
@@ -129,7 +142,8 @@ impl Limiter {
         if taken >= self.limits.max {
             // Evicted connections release their permits shortly afterward. Until then, the limit may be exceeded by a
             // few.
-            let freed = self.evict() > 0 || taken < self.limits.max + self.eviction_batch();
+            let freed =
+                !self.is_exact && (self.evict() > 0 || taken < self.limits.max + self.eviction_batch());
             reserve = !freed;
             if reserve && taken >= self.limits.max + self.limits.reserve {
                 self.open.fetch_sub(1, Relaxed);
@@ -303,6 +317,17 @@ mod tests {
         });
         watch.set_initial_task(task.abort_handle());
         task
+    }
+
+    #[tokio::test]
+    async fn exact_limiter_admits_nothing_beyond_max() {
+        let limits = LimiterConfig { max: 2, address_share: 1.0, reserve: 0 };
+        let limiter = Limiter::exact(limits, Arc::new(Counts::new("test")));
+        let _idle = served(&limiter, ConnState::Idle);
+        let second = limiter.enter(from("127.0.0.1")).unwrap();
+        assert_eq!(limiter.enter(from("127.0.0.1")).err(), Some(Reason::Full));
+        drop(second);
+        assert!(limiter.enter(from("127.0.0.1")).is_ok());
     }
 
     async fn was_aborted(task: tokio::task::JoinHandle<()>) -> bool {
