@@ -117,9 +117,19 @@ impl AgentError {
         }
     }
 
-    /// Copies an error that stopped the agent, for each handle that awaits it.
+    /// Copies an error that stopped the agent, for each handle that awaits it. `Clone` cannot be derived, because the
+    /// released variants hold errors without it.
     pub(crate) fn duplicate(&self) -> AgentError {
         match self {
+            AgentError::NoListeners => AgentError::NoListeners,
+            AgentError::NoPorts => AgentError::NoPorts,
+            AgentError::Config(invalid) => AgentError::Config(invalid.clone()),
+            AgentError::Service(addr) => AgentError::Service(addr.clone()),
+            AgentError::TokenFile(source) => AgentError::TokenFile(duplicate_io(source)),
+            AgentError::Tls(source) => AgentError::Tls(source.clone()),
+            AgentError::ServiceTls { endpoint, source } => {
+                AgentError::ServiceTls { endpoint: endpoint.clone(), source: source.clone() }
+            }
             AgentError::Bind { key, addr, source } => {
                 AgentError::Bind { key: key.clone(), addr: addr.clone(), source: duplicate_io(source) }
             }
@@ -131,8 +141,11 @@ impl AgentError {
             AgentError::ConnectTimeout { within, last } => {
                 AgentError::ConnectTimeout { within: *within, last: last.clone() }
             }
-            // The others are reported before the agent starts, or are retried.
-            _ => AgentError::Closed,
+            // Loses its cause, but never stops an agent: it is retried.
+            AgentError::Session(_) => SessionError::Closed.into(),
+            AgentError::TokenProvider(message) => AgentError::TokenProvider(message.clone()),
+            AgentError::DuplicateListener(endpoint) => AgentError::DuplicateListener(endpoint.clone()),
+            AgentError::Closed => AgentError::Closed,
         }
     }
 
@@ -178,6 +191,25 @@ impl AgentError {
             // The token file was readable at startup, so it is probably being replaced.
             AgentError::Session(_) | AgentError::TokenFile(_) | AgentError::TokenProvider(_) => true,
             _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicate_keeps_the_code_and_the_message() {
+        for error in [
+            AgentError::Config(Invalid::new("connect.url", "is invalid")),
+            AgentError::TokenFile(std::io::ErrorKind::NotFound.into()),
+            AgentError::Tls(TlsError::File { path: "ca.pem".into(), message: "is empty".into() }),
+            AgentError::TokenProvider("expired".into()),
+            AgentError::Session(SessionError::Closed),
+        ] {
+            let copy = error.duplicate();
+            assert_eq!((copy.code(), copy.to_string()), (error.code(), error.to_string()));
         }
     }
 }

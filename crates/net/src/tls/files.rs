@@ -27,7 +27,7 @@ pub(super) fn reject_empty_paths(section: &str, files: [(&str, &Option<PathBuf>)
 }
 
 /// An error in setting up TLS.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum TlsError {
     /// A file is missing or invalid.
     #[error("{}: {message}", path.display())]
