@@ -101,8 +101,8 @@ pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Res
 /// If the service is unreachable.
 pub async fn service(listener: &Listener) -> Result<(), Trouble> {
     let connected = match &listener.service {
-        ServiceAddr::Tcp(place) => {
-            let connecting = connect::raw(place, listener.proxy_protocol, None);
+        ServiceAddr::Tcp(address) => {
+            let connecting = connect::raw(address, listener.proxy_protocol, None);
             let limit = listener.timeout.limit().unwrap_or(piko_service::limits::CONNECT_TIMEOUT);
             let connecting = tokio::time::timeout(limit, connecting);
             connect::timed(async { connecting.await.unwrap_or_else(|_| Err(connect::timed_out())) })

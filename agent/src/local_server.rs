@@ -36,7 +36,7 @@ pub(crate) struct LocalServer(Port);
 impl Drop for LocalServer {
     fn drop(&mut self) {
         self.0.close();
-        self.0.cut();
+        self.0.abort();
     }
 }
 

@@ -13,7 +13,7 @@ use piko_telemetry::traces::Traces;
 use piko_tunnel::control::ListenerPolicy;
 use piko_wire::{EndpointId, Protocol};
 
-use crate::config::{Health, Place, ProxyProtocol};
+use crate::config::{Address, Health, ProxyProtocol};
 use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
 use crate::local::client_pools::ClientPools;
@@ -93,7 +93,7 @@ impl Service {
 
 pub(crate) enum Target {
     Http(Arc<Pool>),
-    Tcp(Place),
+    Tcp(Address),
     /// HTTP/1.1 connections that the embedding program accepts.
     HttpStreams(Arc<ClientPools>),
     /// Byte streams of a custom transport.

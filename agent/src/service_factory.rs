@@ -62,7 +62,7 @@ impl ServiceFactory {
     ) -> Result<Service, AgentError> {
         let addr = if target.is_some() { IN_PROCESS.into() } else { listener.service.to_string() };
         let (target, rewriter) = match &listener.service {
-            ServiceAddr::Tcp(place) => (target.unwrap_or_else(|| Target::Tcp(place.clone())), None),
+            ServiceAddr::Tcp(address) => (target.unwrap_or_else(|| Target::Tcp(address.clone())), None),
             ServiceAddr::Http(addr) => (
                 target.map_or_else(|| pools.get(listener, addr).map(Target::Http), Ok)?,
                 Some(rewriter(listener, addr, listener.host.clone())),

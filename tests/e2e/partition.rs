@@ -101,7 +101,7 @@ async fn healed_partition_merges_changes_from_both_sides() {
         wait_for_status(&lan, host, "before", "200").await;
     }
 
-    lan.cut(3);
+    lan.isolate(3);
     wait_for_statuses(&lan, 1, &["active", "active", "unreachable"]).await;
     wait_for_statuses(&lan, 3, &["active", "unreachable", "unreachable"]).await;
     wait_for_status(&lan, 1, "before", "502").await;

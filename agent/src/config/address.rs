@@ -3,7 +3,7 @@
 use std::fmt;
 
 use http::uri::Authority;
-use piko_service::{Place, bracketed};
+use piko_service::{Address, bracketed};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub enum ServiceAddr {
     /// An HTTP service.
     Http(HttpAddr),
     /// A raw TCP service.
-    Tcp(Place),
+    Tcp(Address),
 }
 
 /// The address of an HTTP service, with an optional path prefix.
@@ -38,7 +38,7 @@ pub struct HttpAddr {
     /// The protocol.
     pub scheme: HttpScheme,
     /// The socket address.
-    pub place: Place,
+    pub place: Address,
     /// A prefix for every path: empty, or such as `/a/b`.
     pub prefix: String,
 }
@@ -76,9 +76,11 @@ impl HttpAddr {
     /// The service's `Host` value, without a default port.
     pub fn authority(&self) -> Option<Authority> {
         match &self.place {
-            Place::Unix(_) => Some(Authority::from_static("localhost")),
-            Place::Tcp { host, port } if *port == self.scheme.default_port() => bracketed(host).parse().ok(),
-            place @ Place::Tcp { .. } => place.to_string().parse().ok(),
+            Address::Unix(_) => Some(Authority::from_static("localhost")),
+            Address::Tcp { host, port } if *port == self.scheme.default_port() => {
+                bracketed(host).parse().ok()
+            }
+            address @ Address::Tcp { .. } => address.to_string().parse().ok(),
         }
     }
 }
@@ -86,16 +88,16 @@ impl HttpAddr {
 impl fmt::Display for ServiceAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ServiceAddr::Http(HttpAddr { place: place @ Place::Unix(_), prefix, .. }) => {
-                write!(f, "{place}{}{prefix}", if prefix.is_empty() { "" } else { ":" })
+            ServiceAddr::Http(HttpAddr { place: address @ Address::Unix(_), prefix, .. }) => {
+                write!(f, "{address}{}{prefix}", if prefix.is_empty() { "" } else { ":" })
             }
             ServiceAddr::Http(http) => {
                 let authority = http.authority().map(|authority| authority.to_string());
                 let authority = authority.unwrap_or_else(|| http.place.to_string());
                 write!(f, "{}://{authority}{}", http.scheme.as_str(), http.prefix)
             }
-            ServiceAddr::Tcp(place @ Place::Unix(_)) => place.fmt(f),
-            ServiceAddr::Tcp(place) => write!(f, "tcp://{place}"),
+            ServiceAddr::Tcp(address @ Address::Unix(_)) => address.fmt(f),
+            ServiceAddr::Tcp(address) => write!(f, "tcp://{address}"),
         }
     }
 }
@@ -153,7 +155,7 @@ fn http(addr: &str) -> Result<HttpAddr, String> {
     // Parse as `http`; the other schemes have the same address syntax.
     let url: ServerUrl = format!("http://{rest}").parse().map_err(|_| invalid_address(addr))?;
     let port = number.and_then(port).unwrap_or(scheme.default_port());
-    let place = Place::Tcp { host: url.host().to_owned(), port };
+    let place = Address::Tcp { host: url.host().to_owned(), port };
     Ok(HttpAddr { scheme, place, prefix: prefix_of(addr, &rest, &url)? })
 }
 
@@ -167,7 +169,7 @@ fn prefix_of(addr: &str, text: &str, url: &ServerUrl) -> Result<String, String> 
     Err(format!("{addr:?}: a service address cannot have a {extra}"))
 }
 
-fn tcp(addr: &str) -> Result<Place, String> {
+fn tcp(addr: &str) -> Result<Address, String> {
     if let Some(path) = addr.strip_prefix("unix:") {
         return unix(addr, path);
     }
@@ -188,14 +190,14 @@ fn tcp(addr: &str) -> Result<Place, String> {
         return Err(format!("{addr:?}: a TCP address cannot have a path; use host:port"));
     }
     if let Some(port) = port(rest) {
-        return Ok(Place::Tcp { host: "localhost".into(), port });
+        return Ok(Address::Tcp { host: "localhost".into(), port });
     }
     let (host, number) = rest.rsplit_once(':').ok_or_else(|| invalid_address(addr))?;
     let port = port(number).ok_or_else(|| format!("{addr:?}: the port must be a number from 1 to 65535"))?;
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     match bare.unwrap_or(host) {
         host if host.is_empty() || bare.is_none() && host.contains(':') => Err(invalid_address(addr)),
-        host => Ok(Place::Tcp { host: host.to_owned(), port }),
+        host => Ok(Address::Tcp { host: host.to_owned(), port }),
     }
 }
 
@@ -205,7 +207,7 @@ fn with_host(authority: &str) -> String {
     if is_port { format!("localhost{authority}") } else { authority.to_owned() }
 }
 
-fn unix(addr: &str, path: &str) -> Result<Place, String> {
+fn unix(addr: &str, path: &str) -> Result<Address, String> {
     if cfg!(not(unix)) {
         return Err(format!("{addr:?}: Unix sockets are not supported on this platform; use host:port"));
     }
@@ -215,7 +217,7 @@ fn unix(addr: &str, path: &str) -> Result<Place, String> {
     if path.len() > MAX_SOCKET_PATH || path.contains('\0') {
         return Err(format!("{addr:?}: a Unix socket path is limited to {MAX_SOCKET_PATH} bytes"));
     }
-    Ok(Place::Unix(path.into()))
+    Ok(Address::Unix(path.into()))
 }
 
 fn port(text: &str) -> Option<u16> {

@@ -1,8 +1,9 @@
 //! Validation of a listener's `hosts`, `remote_port` and `udp`.
 
+use piko_service::Address;
 use piko_units::Invalid;
 
-use super::address::{Place, ServiceAddr};
+use super::address::ServiceAddr;
 use super::listener::ListenerConfig;
 
 /// Keeps a `listen` message within the size of a control line.
@@ -28,10 +29,10 @@ pub(super) fn resolve(
     if config.udp {
         match service {
             ServiceAddr::Http(_) => return Err(invalid("udp", "does not apply to HTTP; set protocol: udp")),
-            ServiceAddr::Tcp(Place::Unix(_)) => {
+            ServiceAddr::Tcp(Address::Unix(_)) => {
                 return Err(invalid("addr", "a UDP service needs a port or host:port, not a Unix socket"));
             }
-            ServiceAddr::Tcp(Place::Tcp { .. }) => {}
+            ServiceAddr::Tcp(Address::Tcp { .. }) => {}
         }
         let unsupported = [
             ("hosts", !config.hosts.is_empty()),

@@ -16,7 +16,9 @@ mod url;
 
 pub use piko_net::ProxyProtocol;
 pub use piko_net::tls::ClientTlsConfig;
-pub use piko_service::Place;
+pub use piko_service::Address;
+#[doc(hidden)] // The name up to release 0.3.0.
+pub use piko_service::Address as Place;
 use piko_telemetry::access_log::Side;
 pub use piko_telemetry::access_log::{AccessLogConfig, HeaderLists};
 pub use piko_telemetry::log::{LogConfig, LogFormat};

@@ -92,12 +92,12 @@ impl RecordedRequest {
 
     /// Records that the request's body was not read.
     pub(crate) fn body_unread(&self) {
-        self.exchange.up.cut.store(true, Relaxed);
+        self.exchange.up.truncated.store(true, Relaxed);
     }
 
     /// Boxed, because bodies are moved often and should grow by only a pointer when the inspector is disabled.
-    pub(crate) fn tap(&self, way: Direction) -> Box<Tap> {
-        Box::new(Tap { ring: self.ring.clone(), exchange: self.exchange.clone(), way })
+    pub(crate) fn tap(&self, direction: Direction) -> Box<Tap> {
+        Box::new(Tap { ring: self.ring.clone(), exchange: self.exchange.clone(), direction })
     }
 }
 
@@ -112,7 +112,7 @@ impl Drop for RecordedRequest {
 pub(crate) struct Tap {
     ring: Arc<Ring>,
     exchange: Arc<Exchange>,
-    way: Direction,
+    direction: Direction,
 }
 
 impl Tap {
@@ -149,13 +149,13 @@ impl Tap {
 
 impl BodyTap for Tap {
     fn on_data(&self, data: &[u8]) {
-        let recording = match self.way {
+        let recording = match self.direction {
             Direction::Up => &self.exchange.up,
             Direction::Down => &self.exchange.down,
         };
         recording.size.fetch_add(data.len() as u64, Relaxed);
         // Only a contiguous prefix is recorded, so stop after a gap.
-        if recording.cut.load(Relaxed) || self.exchange.is_evicted() {
+        if recording.truncated.load(Relaxed) || self.exchange.is_evicted() {
             return;
         }
         let whole = recording.kept.try_lock().is_some_and(|mut kept| {
@@ -167,7 +167,7 @@ impl BodyTap for Tap {
             wanted == data.len()
         });
         if !whole {
-            recording.cut.store(true, Relaxed);
+            recording.truncated.store(true, Relaxed);
         }
         self.ring.notify_change();
     }
@@ -176,7 +176,7 @@ impl BodyTap for Tap {
         if let Some(data) = frame.data_ref() {
             self.on_data(data);
         }
-        if let (Some(trailers), Direction::Down) = (frame.trailers_ref(), self.way) {
+        if let (Some(trailers), Direction::Down) = (frame.trailers_ref(), self.direction) {
             self.trailers(trailers);
         }
     }
@@ -192,12 +192,15 @@ impl<B: Body<Data = Bytes> + Unpin> Drop for TappedBody<B> {
     /// Records what has arrived but was not read, so that a request can be replayed once its service is back.
     fn drop(&mut self) {
         let Some(tap) = &self.tap else { return };
-        let cut = &tap.exchange.up.cut;
-        while !cut.load(Relaxed) && !self.inner.is_end_stream() && self.inner.size_hint().exact() != Some(0) {
+        let truncated = &tap.exchange.up.truncated;
+        while !truncated.load(Relaxed)
+            && !self.inner.is_end_stream()
+            && self.inner.size_hint().exact() != Some(0)
+        {
             match Pin::new(&mut self.inner).poll_frame(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(Some(Ok(frame))) if !tap.exchange.is_evicted() => tap.on_frame(&frame),
                 Poll::Ready(None) => return,
-                _ => cut.store(true, Relaxed),
+                _ => truncated.store(true, Relaxed),
             }
         }
     }

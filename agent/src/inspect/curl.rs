@@ -23,7 +23,7 @@ pub(super) fn command(exchange: &Exchange, secrets: &Secrets) -> String {
     let body = exchange.up.kept.lock().clone();
     let (kept, size) = (body.len(), exchange.up.size.load(Relaxed));
     let command = with_body(exchange, secrets, body);
-    match exchange.up.cut.load(Relaxed) {
+    match exchange.up.truncated.load(Relaxed) {
         true if exchange.up.is_incomplete() => {
             format!("echo 'body incomplete: sending {kept} bytes' >&2; {command}")
         }

@@ -50,9 +50,9 @@ impl Default for Messages {
 impl Messages {
     /// Decompresses the next message, which may be truncated. Returns `None` if it is corrupt or the total exceeds the
     /// limit.
-    pub(super) fn open(&mut self, compressed: &[u8], cut: bool) -> Option<Vec<u8>> {
+    pub(super) fn open(&mut self, compressed: &[u8], truncated: bool) -> Option<Vec<u8>> {
         // The sender strips these trailing bytes (section 7.2.1).
-        let end: &[u8] = if cut { &[] } else { &[0, 0, 0xff, 0xff] };
+        let end: &[u8] = if truncated { &[] } else { &[0, 0, 0xff, 0xff] };
         let compressed = [compressed, end].concat();
         let (mut rest, mut decompressed) = (&compressed[..], Vec::new());
         loop {

@@ -79,14 +79,14 @@ pub(super) struct Recording {
     /// Total bytes transferred.
     pub(super) size: AtomicU64,
     /// Whether the recording lacks a part of the body.
-    pub(super) cut: AtomicBool,
+    pub(super) truncated: AtomicBool,
 }
 
 impl Recording {
     /// Whether the request ended before its body did: all that was transferred is recorded, but more was due.
     pub(super) fn is_incomplete(&self) -> bool {
         let kept = self.kept.lock().len() as u64;
-        self.cut.load(Relaxed) && self.size.load(Relaxed) <= kept
+        self.truncated.load(Relaxed) && self.size.load(Relaxed) <= kept
     }
 }
 
@@ -151,7 +151,7 @@ impl Exchange {
         self.evicted.store(true, Relaxed);
         for recording in [&self.up, &self.down] {
             if let Some(mut kept) = recording.kept.try_lock() {
-                recording.cut.store(true, Relaxed);
+                recording.truncated.store(true, Relaxed);
                 self.used.release(std::mem::take(&mut *kept).capacity());
             }
         }

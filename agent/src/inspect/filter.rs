@@ -167,10 +167,10 @@ mod tests {
             let (path, host) = ("/pkg.Service/Get".parse().unwrap(), "shop".into());
             let headers = HeaderMap::new();
             let request_head = RequestHead { method: Method::POST, path, host, headers, upgrade: None };
-            let answer = HeaderMap::from_iter([("grpc-status".parse().unwrap(), status.parse().unwrap())]);
+            let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), status.parse().unwrap())]);
             RecordedRequest::begin(&ring, "web", request_head, None)
                 .unwrap()
-                .response_head(StatusCode::OK, &answer);
+                .response_head(StatusCode::OK, &trailers);
         }
         let errors = Filter::parse("status=error").unwrap();
         let found = [1, 2].map(|id| errors.matches(&ring.one(id).unwrap(), &ring.secrets));

@@ -55,7 +55,7 @@ fn entry(exchange: &Exchange, secrets: &Secrets, budget: &mut usize) -> Option<V
     {
         // `size` is that of the decoded content. For a truncated body, only a lower bound is known.
         let (decoded, received) = (decoded as u64, exchange.down.size.load(Relaxed));
-        let truncated = exchange.down.cut.load(Relaxed);
+        let truncated = exchange.down.truncated.load(Relaxed);
         content["size"] = if truncated { decoded.max(received) } else { decoded }.into();
         if !truncated && response_head.headers.contains_key(header::CONTENT_ENCODING) {
             content["compression"] = decoded.saturating_sub(received).into();
@@ -110,7 +110,7 @@ fn add_body(
             into["encoding"] = "base64".into();
         }
     }
-    if body.cut.load(Relaxed) {
+    if body.truncated.load(Relaxed) {
         let state = if body.is_incomplete() { "incomplete" } else { "truncated" };
         into["comment"] = format!("{state}: {} bytes captured", kept.len()).into();
     }

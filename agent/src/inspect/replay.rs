@@ -65,7 +65,7 @@ impl Replays {
         ring: &Arc<Ring>,
         service: Arc<Service>,
         (exchange, edit): (&Exchange, Edit),
-        place: ThreadSlot,
+        slot: ThreadSlot,
     ) -> Result<u64, Rejection> {
         let busy = || (StatusCode::SERVICE_UNAVAILABLE, "too many replays in progress; try again".to_owned());
         let permit = self.0.clone().try_acquire_owned().map_err(|_| busy())?;
@@ -74,7 +74,7 @@ impl Replays {
             RecordedRequest::again(ring, service.endpoint.as_str(), &service_request, Some(exchange.id))
                 .ok_or_else(busy)?;
         let id = recorded.id();
-        let on = place.handle().clone();
+        let on = slot.handle().clone();
         on.spawn(async move {
             if let Some(pool) = service.target.pool(&service_request.headers) {
                 let failure = match timeout(
@@ -91,7 +91,7 @@ impl Replays {
                     recorded.failed(failure.row().status, failure.row().code);
                 }
             }
-            drop((recorded, permit, place));
+            drop((recorded, permit, slot));
         });
         Ok(id)
     }
@@ -122,7 +122,7 @@ fn build_request(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Byt
         (Some(text), None) => Bytes::from(text),
         (None, Some(base64)) => STANDARD.decode(base64).map_err(|_| invalid("this base64 body"))?.into(),
         (Some(_), Some(_)) => return Err(invalid("both `text` and `base64`")),
-        (None, None) if exchange.up.cut.load(Relaxed) => {
+        (None, None) if exchange.up.truncated.load(Relaxed) => {
             let kept = exchange.up.kept.lock().len();
             let message = if exchange.up.is_incomplete() {
                 format!("the request ended after {kept} bytes of its body; provide a body")
@@ -278,9 +278,9 @@ mod tests {
         };
         let service = crate::tests::services(&config).remove(0);
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
-        let place = Threads::start(None).unwrap().first();
+        let slot = Threads::start(None).unwrap().first();
         let edit = (&*exchange(b""), Edit::default());
-        let id = Replays::new().begin(&ring, service, edit, place).unwrap();
+        let id = Replays::new().begin(&ring, service, edit, slot).unwrap();
         let replayed = ring.one(id).unwrap();
         while replayed.duration().is_none() {
             ring.wait_for_change(ring.version()).await;
@@ -305,7 +305,7 @@ mod tests {
         ] {
             assert_eq!(refused(edit), StatusCode::BAD_REQUEST, "{edit}");
         }
-        let cut = build_request(&exchange(b"more than eight"), Edit::default()).unwrap_err();
-        assert!(cut.0 == StatusCode::CONFLICT && cut.1.contains("inspect.max_body"), "{cut:?}");
+        let refused = build_request(&exchange(b"more than eight"), Edit::default()).unwrap_err();
+        assert!(refused.0 == StatusCode::CONFLICT && refused.1.contains("inspect.max_body"), "{refused:?}");
     }
 }

@@ -202,8 +202,8 @@ mod tests {
                     )),
                     3..8 if !open.is_empty() => {
                         let one = &open[rng.random_range(0..open.len())];
-                        let way = if rng.random_bool(0.5) { Direction::Up } else { Direction::Down };
-                        one.tap(way).on_data(&vec![7; rng.random_range(0..20_000)]);
+                        let direction = if rng.random_bool(0.5) { Direction::Up } else { Direction::Down };
+                        one.tap(direction).on_data(&vec![7; rng.random_range(0..20_000)]);
                     }
                     8 if !open.is_empty() => {
                         let one = &open[rng.random_range(0..open.len())];
@@ -246,7 +246,7 @@ mod tests {
         drop(reading);
         recorded.tap(Direction::Up).on_data(b" and on");
         assert_eq!(&*exchange.up.kept.lock(), b"goes on", "recording must stop at a gap");
-        assert!(exchange.up.cut.load(Relaxed));
+        assert!(exchange.up.truncated.load(Relaxed));
         assert_eq!(exchange.up.size.load(Relaxed), 21);
     }
 

@@ -65,7 +65,7 @@ fn message(exchange: &Exchange, headers: &HeaderMap, body: &Recording, secrets: 
     let kept = body.kept.lock().clone();
     shown.insert("size".into(), body.size.load(Relaxed).into());
     shown.insert("kept".into(), kept.len().into());
-    shown.insert("cut".into(), body.cut.load(Relaxed).into());
+    shown.insert("cut".into(), body.truncated.load(Relaxed).into());
     shown.insert("incomplete".into(), body.is_incomplete().into());
     let opened = open(exchange, headers, &kept);
     shown.insert("unpacked".into(), opened.is_some().into());

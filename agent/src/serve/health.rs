@@ -80,7 +80,7 @@ async fn check(service: &Service, question: &Question) -> Result<(), String> {
             if passed { Ok(()) } else { Err(format!("unexpected status {}", status.as_u16())) }
         }
         (Question::Tcp, Target::Http(pool)) => pool.probe_connect().await,
-        (_, Target::Tcp(place)) => connect::raw(place, service.proxy_protocol, None)
+        (_, Target::Tcp(address)) => connect::raw(address, service.proxy_protocol, None)
             .await
             .map(drop)
             .map_err(|failure| failure.row().message.to_owned()),

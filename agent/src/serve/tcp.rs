@@ -18,13 +18,13 @@ use piko_tunnel::stream::receive::Receiver;
 use piko_wire::headers;
 
 use super::http::CLIENT_GONE;
-use crate::config::Place;
+use crate::config::Address;
 use crate::service::Service;
 
 /// Where a TCP connection goes.
 #[derive(Clone, Copy)]
 pub(crate) enum Destination<'a> {
-    Socket(&'a Place),
+    Socket(&'a Address),
     Custom(&'a ConnectFor),
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn serve(
     let client = client(request.headers());
     let connecting = async {
         match destination {
-            Destination::Socket(place) => connect::raw(place, service.proxy_protocol, client).await,
+            Destination::Socket(address) => connect::raw(address, service.proxy_protocol, client).await,
             Destination::Custom(connect) => connect(client).await.map_err(|e| classify_connect(&e)),
         }
     };

@@ -22,7 +22,7 @@ use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
 use super::http::CLIENT_GONE;
-use crate::config::Place;
+use crate::config::Address;
 use crate::datagram;
 use crate::service::Service;
 
@@ -31,13 +31,13 @@ use crate::service::Service;
 pub(crate) async fn serve(
     request: Request<Receiver>,
     mut respond: SendResponse<Bytes>,
-    (service, place): (&Service, &Place),
+    (service, address): (&Service, &Address),
     stop: CancellationToken,
 ) {
     let started = Instant::now();
     let counted = service.count(request.method());
     let connected = tokio::select! {
-        connected = connect(place) => connected,
+        connected = connect(address) => connected,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return counted.done(CLIENT_GONE),
     };
     let (head, body) = request.into_parts();
@@ -76,8 +76,8 @@ pub(crate) async fn serve(
 }
 
 /// Opens a connected socket, which receives only from the service.
-async fn connect(place: &Place) -> Result<UdpSocket, Failure> {
-    let Place::Tcp { host, port } = place else { return Err(Failure::NoRoute) };
+async fn connect(address: &Address) -> Result<UdpSocket, Failure> {
+    let Address::Tcp { host, port } = address else { return Err(Failure::NoRoute) };
     let mut addrs = dns::lookup(host, *port).await.map_err(|_| Failure::Dns)?;
     // No handshake tells which address the service listens on, and IPv4 is the more likely.
     addrs.sort_by_key(SocketAddr::is_ipv6);

@@ -131,10 +131,10 @@ async fn serve_connect(
     end_flows: Option<CancellationToken>,
 ) {
     let destination = match (&service.target, end_flows, is_udp_flow(&request)) {
-        (Target::Tcp(place), None, false) => Destination::Socket(place),
+        (Target::Tcp(address), None, false) => Destination::Socket(address),
         (Target::TcpStreams(connect), None, false) => Destination::Custom(connect),
-        (Target::Tcp(place), Some(stop), true) => {
-            return Box::pin(serve::udp::serve(request, respond, (service, place), stop)).await;
+        (Target::Tcp(address), Some(stop), true) => {
+            return Box::pin(serve::udp::serve(request, respond, (service, address), stop)).await;
         }
         // Raw bytes to an HTTP service would bypass the request rules. The node rejects these mismatches too.
         _ => return refuse(&request, respond, service, Failure::NotTcp),

@@ -36,7 +36,7 @@ fn table() -> Vec<Message> {
     for number in 0..ENDPOINTS {
         owner.set_local(&route(number), Listing { upstreams: 1, ..Listing::default() }, Duration::ZERO);
     }
-    owner.answer(1, 0)
+    owner.changes_since(1, 0)
 }
 
 /// A node that knows the owner but not its table.

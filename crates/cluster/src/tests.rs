@@ -160,7 +160,7 @@ fn pulled(owner: &Node, follower: &Node, at: SocketAddr) -> Vec<Message> {
         let member = r.state().members.get(&at);
         member.map_or((0, 0), |member| (member.identity.epoch, member.version))
     });
-    owner.query(|r| r.answer(epoch, have))
+    owner.query(|r| r.changes_since(epoch, have))
 }
 
 fn texts(endpoints: BTreeMap<RouteKey, Listing>) -> BTreeMap<String, u32> {
@@ -471,7 +471,7 @@ fn endpoints_dropped_at_the_cap_return_once_there_is_room() {
     let pull = || {
         let (_, actions) = follower.step(|r, now| r.handle_message(addr(1), heartbeat(&owner), now));
         actions.into_iter().find_map(|action| match action {
-            Action::Pull { epoch, have, .. } => Some(owner.query(|r| r.answer(epoch, have))),
+            Action::Pull { epoch, have, .. } => Some(owner.query(|r| r.changes_since(epoch, have))),
             _ => None,
         })
     };

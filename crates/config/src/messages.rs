@@ -137,7 +137,7 @@ mod tests {
 
     #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(rename_all = "snake_case")]
-    enum Way {
+    enum Kind {
         #[default]
         Http,
         Tcp,
@@ -156,7 +156,7 @@ mod tests {
         number: u32,
         yes: bool,
         timeout: HumanDuration,
-        way: Way,
+        kind: Kind,
         #[schemars(example = ["example.com"])]
         domains: Vec<String>,
         items: Vec<Item>,
@@ -165,9 +165,9 @@ mod tests {
 
     impl Default for Root {
         fn default() -> Self {
-            let (timeout, way) = (HumanDuration::secs(1), Way::Http);
+            let (timeout, kind) = (HumanDuration::secs(1), Kind::Http);
             let (domains, items, named) = (Vec::new(), Vec::new(), BTreeMap::new());
-            Root { number: 64, yes: true, timeout, way, domains, items, named }
+            Root { number: 64, yes: true, timeout, kind, domains, items, named }
         }
     }
 
@@ -193,10 +193,13 @@ mod tests {
             ("items: [true]", "items[0]: expected keys and values, not true"),
             ("items: [{}]", "items[0].addr: is missing; set a value, such as \"localhost:4000\""),
             ("named: {x: {}}", "named.x.addr: is missing; set a value, such as \"localhost:4000\""),
-            ("way: htpp", "way: unknown value `htpp`; did you mean `http`?"),
-            ("way: udp", "way: unknown value `udp`; expected one of: http, tcp"),
+            ("kind: htpp", "kind: unknown value `htpp`; did you mean `http`?"),
+            ("kind: udp", "kind: unknown value `udp`; expected one of: http, tcp"),
             ("items: [{adr: 1}]", "items[0].adr: unknown key; did you mean `addr`?"),
-            ("zzz: 1", "zzz: unknown key; expected one of: number, yes, timeout, way, domains, items, named"),
+            (
+                "zzz: 1",
+                "zzz: unknown key; expected one of: number, yes, timeout, kind, domains, items, named",
+            ),
         ] {
             let root = serde_yaml::from_str(yaml).expect(yaml);
             let error = crate::typed::deserialize::from_value::<Root>(&root, None).expect_err(yaml);

@@ -166,7 +166,7 @@ impl Logins {
     async fn callback(&self, request: LoginRequest<'_>, origin: &str) -> Result<Response<Bytes>, LoginError> {
         let (login, flow) = self.open_state::<Flow>(request, Purpose::State)?;
         self.check_origin(login, &flow.origin)?;
-        // Logins may share a callback, so one provider must not answer for another (RFC 9207).
+        // Logins may share a callback, so one provider must not respond for another (RFC 9207).
         if request.param("iss").is_some_and(|issuer| issuer != login.config.issuer) {
             return Err(LoginError::invalid("the response comes from another provider"));
         }

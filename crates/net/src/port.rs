@@ -163,7 +163,7 @@ impl Port {
     }
 
     /// Aborts every connection and returns their number. Each closes when its thread next polls it.
-    pub fn cut(&self) -> usize {
+    pub fn abort(&self) -> usize {
         self.limiter.abort_all()
     }
 
@@ -177,7 +177,7 @@ impl Port {
         if tokio::time::timeout_at(deadline, self.tasks.wait()).await.is_ok() {
             return 0;
         }
-        let aborted = self.cut();
+        let aborted = self.abort();
         let _ = timeout(MAX_BACKOFF, self.tasks.wait()).await;
         aborted
     }

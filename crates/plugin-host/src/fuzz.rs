@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::bindings::api::types::Response;
-use crate::overlay::{Answer, HeaderOverlay};
+use crate::overlay::{HeaderOverlay, LocalResponse};
 
 /// Checks that reads reflect the edits made so far, and that neither edits nor responses contain reserved headers.
 ///
@@ -51,8 +51,12 @@ pub fn plugin_edits(input: &[u8]) {
         alone.keys().all(plugin_may_set)
     }));
     let status = u16::from(input.first().copied().unwrap_or_default()) * 4;
-    if let Ok(answer) = Answer::check(Response { status, headers: response_headers, body: Vec::new() }) {
-        assert!((200..600).contains(&answer.status.as_u16()) && answer.headers.keys().all(plugin_may_set));
+    if let Ok(response) =
+        LocalResponse::check(Response { status, headers: response_headers, body: Vec::new() })
+    {
+        assert!(
+            (200..600).contains(&response.status.as_u16()) && response.headers.keys().all(plugin_may_set)
+        );
     }
 }
 

@@ -68,7 +68,9 @@ pub use hooks::{Hook, Hooks};
 pub use host::status::PluginStatus;
 pub use host::{Host, HostError, HostOptions, ReloadCounts, When};
 pub use inspect::{ComponentInfo, default_cache, inspect};
-pub use overlay::{Answer, Edit};
+#[doc(hidden)] // The name up to release 0.3.0, in `piko_gateway::plugin_host`.
+pub use overlay::LocalResponse as Answer;
+pub use overlay::{Edit, LocalResponse};
 pub use remote::{Remote, RemoteError};
 pub use request_state::RequestState;
 pub use subject::Fallbacks;

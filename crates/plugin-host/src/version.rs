@@ -19,7 +19,7 @@ use crate::exports::{Export, Exports};
 use crate::failure::{Failed, PluginError};
 use crate::hooks::{Hook, Hooks};
 use crate::instance::Factory;
-use crate::overlay::Answer;
+use crate::overlay::LocalResponse;
 use crate::pool::Pool;
 use crate::shared::{Cause, Shared};
 use crate::source;
@@ -137,13 +137,13 @@ impl Version {
     }
 
     /// Validates a response that a hook returned.
-    pub(crate) fn answer(&self, response: Response) -> Result<Answer, Failed> {
+    pub(crate) fn check_response(&self, response: Response) -> Result<LocalResponse, Failed> {
         let invalid = |reason| Failed::new(Cause::Invalid, self.redact(&format!("responded with {reason}")));
-        let answer = Answer::check(response).map_err(invalid)?;
-        if answer.status.as_u16() >= 400 {
+        let reply = LocalResponse::check(response).map_err(invalid)?;
+        if reply.status.as_u16() >= 400 {
             self.shared.denials.inc();
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     /// Removes secrets from text that the plugin returned.

@@ -50,7 +50,7 @@ async fn config_of(host: &Host) -> String {
     headers.insert("x-chaos", "config".parse().unwrap());
     let head = RequestHead { headers: Arc::new(headers), ..RequestHead::default() };
     match host.current().on_request(head, &mut bytes::Bytes::new()).await.0 {
-        Outcome::Answer(answer) => String::from_utf8(answer.body.to_vec()).unwrap(),
+        Outcome::Answer(response) => String::from_utf8(response.body.to_vec()).unwrap(),
         _ => panic!("expected a plugin response"),
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// The socket address of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum Address {
     /// A host and a port.
     Tcp {
         /// A host name or an IP address, without brackets.
@@ -17,11 +17,11 @@ pub enum Place {
     Unix(PathBuf),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::Tcp { host, port } => write!(f, "{}:{port}", bracketed(host)),
-            Place::Unix(path) => write!(f, "unix:{}", path.display()),
+            Address::Tcp { host, port } => write!(f, "{}:{port}", bracketed(host)),
+            Address::Unix(path) => write!(f, "unix:{}", path.display()),
         }
     }
 }

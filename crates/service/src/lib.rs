@@ -13,4 +13,4 @@ pub mod limits;
 pub mod per_thread;
 pub mod relay;
 
-pub use address::{Place, bracketed};
+pub use address::{Address, bracketed};

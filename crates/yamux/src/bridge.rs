@@ -90,7 +90,7 @@ impl Bridge {
                     ended = Some(result.unwrap_or(Err(Error::Closed)));
                     let mut mux = session.mux.lock();
                     // The node retries requests whose tunnel is lost, but not those that the service failed.
-                    if mux.has_unanswered() {
+                    if mux.awaits_response() {
                         break;
                     }
                     // Responses that have arrived are still delivered.

@@ -21,7 +21,7 @@ pub(crate) struct Keepalive {
     pinged: Option<Instant>,
     next_ping: Instant,
     /// When data was first sent since the agent was last heard.
-    unanswered: Option<Instant>,
+    unacknowledged: Option<Instant>,
 }
 
 impl Keepalive {
@@ -34,7 +34,7 @@ impl Keepalive {
             id: 0,
             pinged: None,
             next_ping: now + settings.ping_interval,
-            unanswered: None,
+            unacknowledged: None,
         }
     }
 
@@ -42,11 +42,11 @@ impl Keepalive {
     pub(crate) fn record_activity(&mut self, now: Instant) {
         self.activity += 1;
         self.timeout.observe(self.activity, now);
-        self.unanswered = None;
+        self.unacknowledged = None;
     }
 
     pub(crate) fn record_sent(&mut self, now: Instant) {
-        self.unanswered.get_or_insert(now);
+        self.unacknowledged.get_or_insert(now);
     }
 
     pub(crate) fn record_ack(&mut self, id: u32, now: Instant) {
@@ -60,7 +60,7 @@ impl Keepalive {
 
     /// When [`Keepalive::step`] has to run next.
     pub(crate) fn deadline(&self) -> Instant {
-        match (self.pinged, self.unanswered) {
+        match (self.pinged, self.unacknowledged) {
             (Some(pinged), _) => self.timeout.deadline(pinged),
             (None, Some(sent)) => self.next_ping.min(sent + PING_AFTER),
             (None, None) => self.next_ping,

@@ -303,7 +303,7 @@ impl Mux {
     }
 
     /// Whether the agent has sent nothing on a stream that it has accepted or that has been written to.
-    pub(crate) fn has_unanswered(&self) -> bool {
+    pub(crate) fn awaits_response(&self) -> bool {
         self.streams.values().any(|stream| {
             (stream.backlog.is_none() || stream.send_window < WINDOW)
                 && !(stream.has_received_data || stream.has_received_fin || stream.is_reset)

@@ -174,7 +174,7 @@ async fn closing_resets_streams_and_makes_the_agent_reconnect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pings_are_answered_and_find_a_dead_agent() {
+async fn pings_are_acknowledged_and_find_a_dead_agent() {
     let mut agent = Agent::connect();
     agent.send(Header::ping(SYN, 7)).await;
     assert_eq!(agent.recv().await, Header::ping(ACK, 7));
@@ -186,7 +186,7 @@ async fn pings_are_answered_and_find_a_dead_agent() {
     let (start, limit) = (Instant::now(), PING_AFTER + agent.settings.ping_timeout);
     stream.write_all(b"request").await.unwrap();
     assert!(matches!(agent.error().await, Error::Dead(_)));
-    assert_eq!(start.elapsed().as_secs(), limit.as_secs(), "unanswered data causes an early ping");
+    assert_eq!(start.elapsed().as_secs(), limit.as_secs(), "unacknowledged data causes an early ping");
 }
 
 #[tokio::test(start_paused = true)]
@@ -240,10 +240,10 @@ async fn protocol_violations_end_the_connection() {
 
 /// A frozen agent accepts no stream. The node retries its requests only if the tunnel counts as lost.
 #[tokio::test(start_paused = true)]
-async fn a_request_on_a_stream_that_was_never_accepted_is_unanswered() {
+async fn a_request_on_a_stream_that_was_never_accepted_awaits_its_response() {
     let agent = Agent::connect();
     let mut stream = agent.session.clone().open().await.unwrap();
-    assert!(!agent.session.mux.lock().has_unanswered());
+    assert!(!agent.session.mux.lock().awaits_response());
     stream.write_all(b"GET / HTTP/1.1").await.unwrap();
-    assert!(agent.session.mux.lock().has_unanswered());
+    assert!(agent.session.mux.lock().awaits_response());
 }

@@ -220,7 +220,7 @@ impl Table {
 
     /// The updates to this node's table since version `have` of `epoch`.
     pub(super) fn updates_since(&self, epoch: u64, have: u64) -> Vec<Message> {
-        self.replicator.read().answer(epoch, have)
+        self.replicator.read().changes_since(epoch, have)
     }
 
     /// The goodbye message and its recipients.

@@ -72,7 +72,7 @@ async fn copy(
     let (mut from_client, mut to_client) = tokio::io::split(stream);
     let (mut from_host, mut to_host) = socket.split();
     let inbound = async {
-        match copy_one_way(&mut from_client, &mut to_host).await {
+        match copy_one_direction(&mut from_client, &mut to_host).await {
             Ok(()) => {
                 saw_eof.store(true, Ordering::Release);
                 to_host.shutdown().await.or(Ok(()))
@@ -82,7 +82,7 @@ async fn copy(
         }
     };
     let outbound = async {
-        match copy_one_way(&mut from_host, &mut to_client).await {
+        match copy_one_direction(&mut from_host, &mut to_client).await {
             Ok(()) | Err(Failed::Read(_)) => to_client.shutdown().await,
             Err(Failed::Write(error)) => Err(error),
         }
@@ -109,7 +109,7 @@ enum Failed {
 }
 
 /// Copies until EOF.
-async fn copy_one_way(
+async fn copy_one_direction(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), Failed> {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use piko_plugin_host::{Answer, Edit, Isolation};
+use piko_plugin_host::{Edit, Isolation, LocalResponse};
 
 use super::harness::scenario::{Forwarded, Report, Verdict, error_code};
 use super::harness::{Args, Harness};
@@ -93,7 +93,7 @@ fn print_edits(out: &mut impl Write, prefix: &str, edits: &[Edit]) -> io::Result
     Ok(())
 }
 
-fn print_response(out: &mut impl Write, title: &str, response: &Answer) -> io::Result<()> {
+fn print_response(out: &mut impl Write, title: &str, response: &LocalResponse) -> io::Result<()> {
     writeln!(out, "{title} {}", response.status)?;
     for (name, value) in &response.headers {
         writeln!(out, "{name}: {}", text(value.as_bytes()))?;

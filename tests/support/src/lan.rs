@@ -65,7 +65,7 @@ impl Lan {
     }
 
     /// Partitions a host: its packets are dropped, but no connection is closed.
-    pub fn cut(&self, host: usize) {
+    pub fn isolate(&self, host: usize) {
         ip(&["-n", &self.switch(), "link", "set", &format!("port{host}"), "nomaster"])
             .expect("detach the link");
     }

@@ -13,12 +13,12 @@ impl Replicator {
     /// The response to a poll over a link: the local links, and the changes after version `have` of `epoch`.
     pub fn news(&mut self, epoch: u64, have: u64) -> Vec<Message> {
         let mut news = vec![self.own_links()];
-        news.extend(self.answer(epoch, have));
+        news.extend(self.changes_since(epoch, have));
         news
     }
 
     /// The response to a pull from version `have` of `epoch`. Contains at least one message.
-    pub fn answer(&self, epoch: u64, have: u64) -> Vec<Message> {
+    pub fn changes_since(&self, epoch: u64, have: u64) -> Vec<Message> {
         let State { identity, local, .. } = &self.state;
         match local.missing(have) {
             Missing::Changes(changes) if epoch == identity.epoch => message::missed(identity, have, &changes),

@@ -403,7 +403,7 @@ impl World {
             Delivery::Request { epoch, have, requester, over_link: false }
                 if open && process.replicator.may_be_alive(addr(from)) =>
             {
-                let response = process.replicator.answer(epoch, have);
+                let response = process.replicator.changes_since(epoch, have);
                 self.respond(from, to, epoch, requester, response);
             }
             Delivery::Frame { message, requester } if lives(requester, process) => {

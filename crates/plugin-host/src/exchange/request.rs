@@ -18,7 +18,7 @@ use crate::failure::{Failed, PluginError};
 use crate::head::RequestHead;
 use crate::hooks::Hook;
 use crate::log_limit::truncate;
-use crate::overlay::{Answer, Edit};
+use crate::overlay::{Edit, LocalResponse};
 use crate::subject::{Fallbacks, Subject};
 use crate::version::Version;
 
@@ -34,7 +34,7 @@ pub enum Outcome {
         rewrite: Option<Box<Rewrite>>,
     },
     /// A plugin responded. The request reaches neither later plugins nor an upstream.
-    Answer(Answer),
+    Answer(LocalResponse),
     /// The request is rejected.
     Failed(PluginError),
 }
@@ -53,7 +53,7 @@ pub struct Rewrite {
 enum Step {
     Next,
     ReadBody,
-    Answer(Box<Answer>),
+    Respond(Box<LocalResponse>),
 }
 
 /// The request on its way through the chain.
@@ -120,7 +120,7 @@ impl Exchange {
             read_later |= plugin.contract == Contract::V2 && plugin.hooks.sees_response();
             stopped = match pass.run(plugin, body).await {
                 Ok(None) => continue,
-                Ok(Some(answer)) => Some(Outcome::Answer(*answer)),
+                Ok(Some(response)) => Some(Outcome::Answer(*response)),
                 Err(error) => Some(Outcome::Failed(error)),
             };
             break;
@@ -145,7 +145,7 @@ impl Pass<'_> {
         &mut self,
         plugin: &Version,
         body: &mut impl ReadBody,
-    ) -> Result<Option<Box<Answer>>, PluginError> {
+    ) -> Result<Option<Box<LocalResponse>>, PluginError> {
         let step = if self.head.connection.is_some() && plugin.hooks.has(Hook::Connect) {
             let called = Box::pin(on_connect(plugin, self.subject(Hook::Connect))).await;
             self.commit(plugin, called)?
@@ -167,7 +167,7 @@ impl Pass<'_> {
             Step::ReadBody => Box::pin(self.on_request_body(plugin, body)).await?,
             step => step,
         };
-        Ok(if let Step::Answer(answer) = step { Some(answer) } else { None })
+        Ok(if let Step::Respond(response) = step { Some(response) } else { None })
     }
 
     async fn on_request_body(
@@ -212,14 +212,16 @@ impl Pass<'_> {
         let checked = called.and_then(|(verdict, subject)| match verdict {
             Verdict::Next => Ok((Step::Next, subject)),
             Verdict::ReadBody => Ok((Step::ReadBody, subject)),
-            Verdict::Respond(response) => Ok((Step::Answer(Box::new(plugin.answer(response)?)), subject)),
+            Verdict::Respond(response) => {
+                Ok((Step::Respond(Box::new(plugin.check_response(response)?)), subject))
+            }
         });
         let Some((step, mut subject)) = plugin.settle(checked)? else { return Ok(Step::Next) };
         subject.commit_state(self.head);
         if let Some(changes) = &mut subject.changes {
             self.response_edits.append(&mut changes.response_headers.edits);
         }
-        if matches!(step, Step::Answer(_)) {
+        if matches!(step, Step::Respond(_)) {
             return Ok(step);
         }
         // Usually only one plugin makes edits, so its list can be moved.

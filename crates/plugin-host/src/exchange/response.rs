@@ -14,7 +14,7 @@ use crate::exports::handle;
 use crate::failure::{Failed, PluginError};
 use crate::head::ResponseHead;
 use crate::hooks::Hook;
-use crate::overlay::{Answer, is_bodiless};
+use crate::overlay::{LocalResponse, is_bodiless};
 use crate::shared::Cause;
 use crate::subject::Subject;
 use crate::version::Version;
@@ -119,13 +119,13 @@ impl Exchange {
             ResponseVerdict::Next => Ok((Step::Next, None, subject)),
             ResponseVerdict::ReadBody => Ok((needs(Hook::ResponseBody, Step::ReadBody)?, None, subject)),
             ResponseVerdict::ObserveBody => Ok((needs(Hook::ResponseChunk, Step::Observe)?, None, subject)),
-            ResponseVerdict::Respond(answer) => Ok((Step::Next, Some(plugin.answer(answer)?), subject)),
+            ResponseVerdict::Respond(reply) => Ok((Step::Next, Some(plugin.check_response(reply)?), subject)),
         });
-        let Some((step, answer, mut subject)) = plugin.settle(checked)? else { return Ok(Step::Next) };
+        let Some((step, reply, mut subject)) = plugin.settle(checked)? else { return Ok(Step::Next) };
         if let Some(head) = &mut self.head {
             subject.commit_state(head);
         }
-        if let Some(Answer { status, headers, body }) = answer {
+        if let Some(LocalResponse { status, headers, body }) = reply {
             (response.head.status, response.head.headers, response.body) =
                 (status, Arc::new(headers), Some(body));
             return Ok(step);

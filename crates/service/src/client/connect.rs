@@ -27,7 +27,7 @@ use tokio_rustls::TlsConnector;
 use tracing::debug;
 
 use super::error::{Failure, classify_connect, classify_tls};
-use crate::address::Place;
+use crate::address::Address;
 use crate::io::dns;
 use crate::io::tls::ServiceTls;
 use crate::limits::CONNECT_TIMEOUT;
@@ -125,18 +125,18 @@ impl Connector {
     /// `tls` is set for an `https` service, and `prior_knowledge` for an `h2c` one. Returns `None` if the host is not a
     /// valid TLS server name.
     pub fn new(
-        place: &Place,
+        address: &Address,
         tls: Option<LiveClientTls>,
         prior_knowledge: bool,
         keepalive: Option<Duration>,
     ) -> Option<Connector> {
-        let destination = match place {
-            Place::Unix(path) => Destination::Unix(path.clone()),
-            Place::Tcp { host, port } => Destination::Tcp { host: host.clone(), port: *port, keepalive },
+        let destination = match address {
+            Address::Unix(path) => Destination::Unix(path.clone()),
+            Address::Tcp { host, port } => Destination::Tcp { host: host.clone(), port: *port, keepalive },
         };
-        let tls = match (tls, place) {
-            (Some(tls), Place::Tcp { host, .. }) => Some(Tls::new(tls, host)?),
-            (Some(_), Place::Unix(_)) => return None,
+        let tls = match (tls, address) {
+            (Some(tls), Address::Tcp { host, .. }) => Some(Tls::new(tls, host)?),
+            (Some(_), Address::Unix(_)) => return None,
             (None, _) => None,
         };
         Some(Connector { destination, tls, prior_knowledge, http1_required: AtomicBool::new(false) })
@@ -248,19 +248,19 @@ async fn unix(_: &Path) -> io::Result<BoxIo> {
 /// Connects to a TCP listener's service and sends the PROXY protocol header, if configured. `client` is `None` for the
 /// agent's own connections.
 pub async fn raw(
-    place: &Place,
+    address: &Address,
     proxy_protocol: Option<ProxyProtocol>,
     client: Option<SocketAddr>,
 ) -> Result<BoxIo, Failure> {
     let _timer = ConnectTimer(Instant::now());
-    let mut io: BoxIo = match place {
-        Place::Unix(path) => unix(path).await.map_err(|e| classify_connect(&e))?,
-        Place::Tcp { host, port } => Box::new(dial(host, *port, Some(SILENCE)).await?),
+    let mut io: BoxIo = match address {
+        Address::Unix(path) => unix(path).await.map_err(|e| classify_connect(&e))?,
+        Address::Tcp { host, port } => Box::new(dial(host, *port, Some(SILENCE)).await?),
     };
     if let Some(version) = proxy_protocol {
-        let port = match place {
-            Place::Tcp { port, .. } => *port,
-            Place::Unix(_) => 0,
+        let port = match address {
+            Address::Tcp { port, .. } => *port,
+            Address::Unix(_) => 0,
         };
         io.write_all(&version.header(client, port)).await.map_err(|e| classify_connect(&e))?;
     }

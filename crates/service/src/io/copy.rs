@@ -37,8 +37,8 @@ pub async fn copy_bidirectional(
     // Borrows the streams, since dropping one resets it.
     let both = async {
         tokio::try_join!(
-            copy_one_way(&mut from_near, &mut to_far, &near_ended),
-            copy_one_way(&mut from_far, &mut to_near, &far_ended)
+            copy_one_direction(&mut from_near, &mut to_far, &near_ended),
+            copy_one_direction(&mut from_far, &mut to_near, &far_ended)
         )
     };
     let closing = async {
@@ -66,7 +66,7 @@ pub async fn copy_bidirectional(
 
 /// Copies one direction, including its EOF. Unlike `tokio::io::copy`, it writes everything it has read before it can
 /// hit a read error.
-async fn copy_one_way(
+async fn copy_one_direction(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     ended: &CancellationToken,

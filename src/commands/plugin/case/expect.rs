@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use anyhow::ensure;
 use http::HeaderMap;
-use piko_plugin_host::Answer;
+use piko_plugin_host::LocalResponse;
 use serde::Deserialize;
 
 use crate::commands::plugin::harness::input::Body;
@@ -123,21 +123,21 @@ impl Expect {
         match &report.verdict {
             Verdict::Forwarded(request) => {
                 self.compare_forwarded(request, &mut out);
-                if let Some(answer) = &request.response {
+                if let Some(reply) = &request.response {
                     if !request.sees_response {
                         out.0.push("the case has a response, but the plugin exports no on-response".into());
                     } else if let Some(expected) = response {
-                        expected.compare(answer, &mut out);
+                        expected.compare(reply, &mut out);
                     }
-                    response_headers = answer.headers.clone();
+                    response_headers = reply.headers.clone();
                 }
             }
-            Verdict::Responded(answer) => {
-                out.value("status", self.status, answer.status.as_u16());
-                out.body("body", self.body.as_ref(), &answer.body);
-                out.headers("header", &self.headers, &answer.headers);
-                out.value("reason", self.reason.as_deref(), text(&answer.body).as_str());
-                response_headers = answer.headers.clone();
+            Verdict::Responded(reply) => {
+                out.value("status", self.status, reply.status.as_u16());
+                out.body("body", self.body.as_ref(), &reply.body);
+                out.headers("header", &self.headers, &reply.headers);
+                out.value("reason", self.reason.as_deref(), text(&reply.body).as_str());
+                response_headers = reply.headers.clone();
             }
             Verdict::Denied(reason) => out.value("reason", self.reason.as_deref(), reason.as_str()),
             Verdict::Failed(error) => out.value("error", self.error.as_deref(), error_code(*error)),
@@ -173,9 +173,9 @@ impl Expect {
             Verdict::Allowed => (passes, "the plugin allowed it".to_owned()),
             Verdict::Ticked => (passes, "the tick succeeded".to_owned()),
             Verdict::Denied(reason) => (denies, format!("the plugin denied it: {reason:?}")),
-            Verdict::Responded(answer) => (
+            Verdict::Responded(reply) => (
                 self.status.is_some() || denies,
-                format!("the plugin responded with {}: {:?}", answer.status.as_u16(), text(&answer.body)),
+                format!("the plugin responded with {}: {:?}", reply.status.as_u16(), text(&reply.body)),
             ),
         };
         let expected = match (self.status, &self.error) {
@@ -200,7 +200,7 @@ impl Expect {
 }
 
 impl ExpectResponse {
-    fn compare(&self, response: &Answer, out: &mut Mismatches) {
+    fn compare(&self, response: &LocalResponse, out: &mut Mismatches) {
         out.value("response status", self.status, response.status.as_u16());
         out.headers("response header", &self.headers, &response.headers);
         out.body("response body", self.body.as_ref(), &response.body);

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use piko_plugin_host::{
-    Answer, Chain, Completion, Edit, Exchange, Hook, ListenOutcome, Listener, Outcome, PluginError,
+    Chain, Completion, Edit, Exchange, Hook, ListenOutcome, Listener, LocalResponse, Outcome, PluginError,
     RequestHead, RequestState, ResponseHead, Rewrite,
 };
 
@@ -44,7 +44,7 @@ pub(crate) struct Report {
 
 pub(crate) enum Verdict {
     Forwarded(Box<Forwarded>),
-    Responded(Answer),
+    Responded(LocalResponse),
     Allowed,
     Denied(String),
     Ticked,
@@ -64,7 +64,7 @@ pub(crate) struct Forwarded {
     pub(crate) edits: Vec<Edit>,
     pub(crate) rewrite: Rewrite,
     /// The service's response as the client receives it.
-    pub(crate) response: Option<Answer>,
+    pub(crate) response: Option<LocalResponse>,
     /// The plugin can read or change the service's response.
     pub(crate) sees_response: bool,
 }
@@ -121,17 +121,17 @@ impl Request {
                 let rewrite = rewrite.map(|rewrite| *rewrite).unwrap_or_default();
                 self.forward(&mut exchange, edits, endpoint.map(|name| name.to_string()), rewrite).await
             }
-            Outcome::Answer(mut answer) => {
-                apply(exchange.response_edits(), &mut answer.headers);
-                Verdict::Responded(answer)
+            Outcome::Answer(mut reply) => {
+                apply(exchange.response_edits(), &mut reply.headers);
+                Verdict::Responded(reply)
             }
             Outcome::Failed(error) => Verdict::Failed(error),
         };
-        let sent = |response: &Answer| (response.status.as_u16(), response.body.len() as u64);
+        let sent = |response: &LocalResponse| (response.status.as_u16(), response.body.len() as u64);
         let (status, bytes_out) = match &verdict {
             Verdict::Forwarded(_) if is_connection => (101, 0),
             Verdict::Forwarded(forwarded) => forwarded.response.as_ref().map_or((200, 0), sent),
-            Verdict::Responded(answer) => sent(answer),
+            Verdict::Responded(reply) => sent(reply),
             Verdict::Failed(PluginError::BodyTooLarge) => (413, 0),
             _ => (503, 0),
         };
@@ -158,7 +158,7 @@ impl Request {
         let mut response = None;
         if let Some(service) = self.response {
             match service.run(exchange, endpoint.as_deref().unwrap_or_default()).await {
-                Ok(answer) => response = Some(answer),
+                Ok(reply) => response = Some(reply),
                 Err(error) => return Verdict::Failed(error),
             }
         }
@@ -183,7 +183,7 @@ impl Request {
 }
 
 impl ServiceResponse {
-    async fn run(self, exchange: &mut Exchange, endpoint: &str) -> Result<Answer, PluginError> {
+    async fn run(self, exchange: &mut Exchange, endpoint: &str) -> Result<LocalResponse, PluginError> {
         let head =
             ResponseHead { status: self.status, endpoint: endpoint.into(), headers: Arc::new(self.headers) };
         let mut body =
@@ -198,6 +198,6 @@ impl ServiceResponse {
         exchange.observe(&[], true);
         let mut headers = HeaderMap::clone(&response.head.headers);
         apply(exchange.response_edits(), &mut headers);
-        Ok(Answer { status: response.head.status, headers, body: response.body.unwrap_or(body) })
+        Ok(LocalResponse { status: response.head.status, headers, body: response.body.unwrap_or(body) })
     }
 }

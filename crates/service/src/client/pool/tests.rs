@@ -5,13 +5,13 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
-use crate::address::Place;
+use crate::address::Address;
 use crate::client::response;
 use crate::limits::IDLE_CLOSE_WAIT;
 
 /// A pool for an unreachable service, so that requests succeed only on idle connections.
 fn pool() -> Pool {
-    let connector = Connector::new(&Place::Tcp { host: "127.0.0.1".into(), port: 1 }, None, false, None);
+    let connector = Connector::new(&Address::Tcp { host: "127.0.0.1".into(), port: 1 }, None, false, None);
     let origin = (Scheme::HTTP, Authority::from_static("127.0.0.1:1"));
     Pool::new(origin, connector.unwrap(), IdleLimits { timeout: None, max: 9 }, 1)
 }
