@@ -10,7 +10,6 @@ use piko_service::client::connect::Connect;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use piko_tunnel::io::BoxIo;
-use piko_units::ConfigSpec as _;
 use piko_wire::NodeId;
 use tokio::io::duplex;
 use tracing::{info, warn};
@@ -80,7 +79,11 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Validates the configuration without connecting. Traffic runs on the runtime that calls [`Agent::run`].
+    /// Creates an agent without connecting. Traffic runs on the runtime that calls [`Agent::run`].
+    ///
+    /// # Errors
+    /// If the configuration cannot work or is unsafe. Unlike a file, it may have a `grace_period` of 0, more than 8
+    /// tunnels, or a `token` beside `token_file`, which wins.
     pub fn new(config: AgentConfig) -> Result<Agent, AgentError> {
         Agent::build(&config, None, &Traces::default(), None)?.with_listeners()
     }
@@ -126,7 +129,7 @@ impl Agent {
         traces: &Traces,
         connect: Option<&Connect>,
     ) -> Result<Agent, AgentError> {
-        config.validate().map_err(AgentError::Config)?;
+        config.check_usable().map_err(AgentError::Config)?;
         let listeners = config.resolve().map_err(AgentError::Config)?;
         let metrics = Arc::new(Metrics::new());
         let inspector = inspector(&config.inspect)?;

@@ -130,20 +130,33 @@ impl ConnectConfig {
         if PROXY_SCHEMES.contains(&url.scheme()) { Ok(Some(url)) } else { Err(invalid()) }
     }
 
-    pub(crate) fn validate(&self) -> Result<(), Invalid> {
-        self.parsed_url()?;
-        if self.timeout.get().is_zero() {
-            return Err(Invalid::new("connect.timeout", "must be more than 0"));
-        }
-        if !(1..=MAX_TUNNELS).contains(&self.tunnels) {
-            return Err(Invalid::new("connect.tunnels", "must be from 1 to 8"));
+    pub(super) fn validate(&self) -> Result<(), Invalid> {
+        self.check_usable()?;
+        if self.tunnels > MAX_TUNNELS {
+            return Err(invalid_tunnels());
         }
         if !self.token.is_empty() && self.token_file.is_some() {
             return Err(Invalid::new("connect.token_file", "cannot be set together with connect.token"));
         }
-        self.parsed_proxy_url()?;
         self.tls.validate("connect.tls")
     }
+
+    /// The part of `validate` without which no connection can work.
+    pub(crate) fn check_usable(&self) -> Result<(), Invalid> {
+        let url = self.parsed_url()?;
+        if self.timeout.get().is_zero() {
+            return Err(Invalid::new("connect.timeout", "must be more than 0"));
+        }
+        if self.tunnels == 0 {
+            return Err(invalid_tunnels());
+        }
+        self.parsed_proxy_url()?;
+        if url.scheme() == "https" { self.tls.validate("connect.tls") } else { Ok(()) }
+    }
+}
+
+fn invalid_tunnels() -> Invalid {
+    Invalid::new("connect.tunnels", format!("must be from 1 to {MAX_TUNNELS}"))
 }
 
 #[cfg(test)]

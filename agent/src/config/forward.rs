@@ -39,6 +39,11 @@ pub struct PortConfig {
 }
 
 impl PortConfig {
+    /// Creates a TCP port.
+    pub fn new(addr: impl Into<String>, endpoint_id: impl Into<String>) -> Self {
+        PortConfig { addr: addr.into(), endpoint_id: endpoint_id.into(), udp: false }
+    }
+
     /// Whether the address stands for both loopback addresses.
     pub(crate) fn is_localhost(&self) -> bool {
         self.addr.strip_prefix("localhost:").unwrap_or(&self.addr).parse::<u16>().is_ok()

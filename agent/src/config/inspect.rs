@@ -57,6 +57,19 @@ impl InspectConfig {
     }
 
     pub(super) fn validate(&self) -> Result<(), Invalid> {
+        self.check_exposure()?;
+        if self.max_body.0 > MAX_BODY_LIMIT {
+            return Err(Invalid::new("inspect.max_body", "must be at most 16MiB"));
+        }
+        if self.memory.0 < 4 * self.max_body.0.max(64 << 10) {
+            let message = "must be at least 256KiB and at least four times `inspect.max_body`";
+            return Err(Invalid::new("inspect.memory", message));
+        }
+        Ok(())
+    }
+
+    /// Rejects settings that would reveal requests or their secrets.
+    pub(super) fn check_exposure(&self) -> Result<(), Invalid> {
         if let Some(addr) = &self.bind_addr
             && !addr.socket().ip().is_loopback()
         {
@@ -67,13 +80,6 @@ impl InspectConfig {
         if self.nodes && self.show_secrets {
             let message = "cannot be set together with `inspect.nodes`: secrets must stay on this machine";
             return Err(Invalid::new("inspect.show_secrets", message));
-        }
-        if self.max_body.0 > MAX_BODY_LIMIT {
-            return Err(Invalid::new("inspect.max_body", "must be at most 16MiB"));
-        }
-        if self.memory.0 < 4 * self.max_body.0.max(64 << 10) {
-            let message = "must be at least 256KiB and at least four times `inspect.max_body`";
-            return Err(Invalid::new("inspect.memory", message));
         }
         if let Some(invalid) = self.redact.iter().find(|name| name.parse::<HeaderName>().is_err()) {
             return Err(Invalid::new("inspect.redact", format!("{invalid:?} is not a valid header name")));

@@ -112,6 +112,17 @@ impl Default for ServerConfig {
     }
 }
 
+impl AgentConfig {
+    /// The part of `validate` without which an agent cannot work, or is unsafe. Released constructors accept the rest.
+    pub(crate) fn check_usable(&self) -> Result<(), Invalid> {
+        self.connect.check_usable()?;
+        if self.inspect.is_recording() {
+            self.inspect.check_exposure()?;
+        }
+        self.tunnel.validate()
+    }
+}
+
 impl ConfigSpec for AgentConfig {
     const ALIASES: &'static [(&'static str, &'static str)] = &[
         ("server.url", "connect.url"),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::TryFutureExt as _;
 use piko_net::tls::ClientTlsConfig;
 use piko_telemetry::traces::Traces;
-use piko_units::{HumanDuration, Invalid};
+use piko_units::{ConfigSpec as _, HumanDuration, Invalid};
 
 use super::handle::Handle;
 use super::running::Running;
@@ -139,6 +139,7 @@ impl Builder {
             return Err(AgentError::Config(Invalid::new("token_provider", message)));
         }
         let trusted = TrustedProxies::parse(&trusted_proxies).map_err(AgentError::Config)?;
+        config.validate().map_err(AgentError::Config)?;
         let agent = Agent::build(&config, threads, &Traces::default(), None)?;
         if let Some(provider) = provider {
             agent.cluster.tokens.set_provider(provider);

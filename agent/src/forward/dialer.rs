@@ -20,9 +20,9 @@ impl Dialer {
     /// Creates a dialer without connecting. `connect.url` is the proxy port, usually behind a load balancer.
     ///
     /// # Errors
-    /// If the configuration is invalid, or a file that it names cannot be read.
+    /// If the configuration cannot work, or a file that it names cannot be read. `token_file` wins over `token`.
     pub fn new(connect: &ConnectConfig) -> Result<Dialer, AgentError> {
-        connect.validate().map_err(AgentError::Config)?;
+        connect.check_usable().map_err(AgentError::Config)?;
         Ok(Dialer { cluster: Cluster::new(connect)?, timeout: connect.timeout.into() })
     }
 

@@ -12,6 +12,7 @@ mod macros;
 
 mod agent;
 mod config;
+mod constructors;
 mod handle;
 mod legacy;
 mod shared_types;
