@@ -15,11 +15,13 @@ from pathlib import Path
 import access_log
 import aliases
 import commands
+import data_dirs
 import error_codes
 import exit_codes
 import metrics
 import released_files
 import routes
+import rust_types
 import settings
 import snapshot
 import traffic
@@ -104,9 +106,12 @@ def main() -> int:
         guard.compare("variables", partial(settings.collect_variables, piko))
         guard.compare("error-codes", error_codes.collect)
         guard.check("former key names", partial(aliases.check, piko))
+        guard.check("public Rust types", rust_types.check)
+        guard.check("released files are unchanged", released_files.check_digests)
         guard.check("released configuration files", partial(released_files.check_configuration, piko))
         guard.check("released flags", partial(released_files.check_flags, piko))
         guard.check("released plugins", partial(released_files.check_plugins, piko))
+        guard.check("released data directories", partial(data_dirs.check, piko))
         guard.check("deployment", partial(check_deployment, guard, piko))
 
     if guard.has_additions and not args.record:

@@ -43,11 +43,16 @@ def _base64(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
 
-def admin_token() -> str:
-    """Return a JWT that the nodes' admin ports accept."""
-    parts = [{"alg": "HS256", "typ": "JWT"}, {"exp": 99999999999}]
+def sign(claims: Mapping[str, Any]) -> str:
+    """Return a JWT that is signed with the key of the nodes' admin ports."""
+    parts = [{"alg": "HS256", "typ": "JWT"}, claims]
     payload = ".".join(_base64(json.dumps(part).encode()) for part in parts)
     return f"{payload}.{_base64(hmac.digest(SECRET.encode(), payload.encode(), 'sha256'))}"
+
+
+def admin_token() -> str:
+    """Return a JWT that the nodes' admin ports accept."""
+    return sign({"exp": 99999999999})
 
 
 @dataclass(frozen=True)
@@ -141,6 +146,48 @@ class _Service(http.server.BaseHTTPRequestHandler):
         pass
 
 
+def reserve_addr(stack: ExitStack) -> str:
+    """Return a loopback address that nothing else will be given."""
+    # A bound socket that does not listen refuses connections and keeps the port from being
+    # allocated again, while a child that also sets SO_REUSEADDR can still listen on it.
+    reservation = stack.enter_context(socket.socket())
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind((LOOPBACK, 0))
+    return f"{LOOPBACK}:{reservation.getsockname()[1]}"
+
+
+def _spawn(piko: Program, stack: ExitStack, name: str, command: list[str], config: dict[str, Any]) -> Process:
+    file = piko.write(f"{name}.yaml", json.dumps({**config, "log": {"format": "json"}}))
+    log = piko.scratch / f"{name}.log"
+    with log.open("wb") as output:
+        child = subprocess.Popen(
+            [piko.binary, *command, f"--config.path={file}"],
+            cwd=piko.scratch,
+            env=piko.environment(),
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+        )
+    stack.callback(child.wait)
+    stack.callback(child.kill)
+    return Process(child, log)
+
+
+def start_node(piko: Program, stack: ExitStack, name: str, config: dict[str, Any]) -> Node:
+    """Start a node that ends when `stack` closes, and wait until it is ready."""
+    process = _spawn(piko, stack, name, ["server"], config)
+
+    def started() -> dict[str, Any] | None:
+        process.ensure_running()
+        return next((record for record in process.records() if "gossip.addr" in record), None)
+
+    record = wait_for(f"{name} to start", started)
+    addrs = (record[f"{port}.addr"] for port in ("proxy", "upstream", "admin", "gossip"))
+    node = Node(process, record["node.id"], *addrs)
+    wait_for(f"{name} to be ready", lambda: node.call("GET", "/ready").status == 200)
+    return node
+
+
 class Deployment:
     """The processes, which end when `stack` closes.
 
@@ -150,7 +197,7 @@ class Deployment:
     def __init__(self, piko: Program, stack: ExitStack) -> None:
         self.piko = piko
         self._stack = stack
-        self.closed_addr = self._reserve_addr()
+        self.closed_addr = reserve_addr(self._stack)
         service = self._start_service()
         piko.output("cert", "new", "node")
 
@@ -179,35 +226,11 @@ class Deployment:
         ]
         self.peer_agent = self._start_agent("peer-agent", self.peer, {}, listeners)
 
-    def _reserve_addr(self) -> str:
-        # A bound socket that does not listen refuses connections and keeps the port from being
-        # allocated again, while a child that also sets SO_REUSEADDR can still listen on it.
-        reservation = self._stack.enter_context(socket.socket())
-        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reservation.bind((LOOPBACK, 0))
-        return f"{LOOPBACK}:{reservation.getsockname()[1]}"
-
     def _start_service(self) -> str:
         server = self._stack.enter_context(http.server.ThreadingHTTPServer((LOOPBACK, 0), _Service))
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self._stack.callback(server.shutdown)
         return f"{LOOPBACK}:{server.server_port}"
-
-    def _spawn(self, name: str, command: list[str], config: dict[str, Any]) -> Process:
-        file = self.piko.write(f"{name}.yaml", json.dumps({**config, "log": {"format": "json"}}))
-        log = self.piko.scratch / f"{name}.log"
-        with log.open("wb") as output:
-            child = subprocess.Popen(
-                [self.piko.binary, *command, f"--config.path={file}"],
-                cwd=self.piko.scratch,
-                env=self.piko.environment(),
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-            )
-        self._stack.callback(child.wait)
-        self._stack.callback(child.kill)
-        return Process(child, log)
 
     def _start_node(
         self, name: str, access_log: dict[str, Any], join: list[str], plugins: list[dict[str, Any]]
@@ -228,20 +251,10 @@ class Deployment:
             "plugins": plugins,
             "tunnel": TUNNEL,
         }
-        process = self._spawn(name, ["server"], config)
-
-        def started() -> dict[str, Any] | None:
-            process.ensure_running()
-            return next((record for record in process.records() if "gossip.addr" in record), None)
-
-        record = wait_for(f"{name} to start", started)
-        addrs = (record[f"{port}.addr"] for port in ("proxy", "upstream", "admin", "gossip"))
-        node = Node(process, record["node.id"], *addrs)
-        wait_for(f"{name} to be ready", lambda: node.call("GET", "/ready").status == 200)
-        return node
+        return start_node(self.piko, self._stack, name, config)
 
     def _start_agent(self, name: str, node: Node, access_log: dict[str, Any], listeners: list[dict[str, str]]) -> Agent:
-        admin, inspector = self._reserve_addr(), self._reserve_addr()
+        admin, inspector = reserve_addr(self._stack), reserve_addr(self._stack)
         config = {
             "listeners": listeners,
             "connect": {"url": f"https://{node.upstream}", "tls": {"root_cas": "certs/ca.pem"}, "tunnels": 1},
@@ -250,7 +263,7 @@ class Deployment:
             "access_log": access_log,
             "tunnel": TUNNEL,
         }
-        process = self._spawn(name, ["agent", "start"], config)
+        process = _spawn(self.piko, self._stack, name, ["agent", "start"], config)
 
         def ready() -> bool:
             process.ensure_running()

@@ -1,5 +1,6 @@
 """The configuration files and plugins that each release shipped, stored under `releases/`."""
 
+import hashlib
 import hmac
 import json
 from collections.abc import Iterator
@@ -18,9 +19,14 @@ POD = {"POD_NAME": "piko-0", "POD_NAMESPACE": "default", "POD_IP": "10.0.0.1"}
 LINK_SECRET = "0123456789abcdef"
 LINK = "/file?expires=99999999999"
 SIGNED_LINK = f"{LINK}&signature={hmac.new(LINK_SECRET.encode(), LINK.encode(), 'sha256').hexdigest()}"
+HOOK_SIGNATURE = f"sha256={hmac.new(LINK_SECRET.encode(), b'{}', 'sha256').hexdigest()}"
 
 # Input for `piko plugin test`. A case without `status` expects the request to continue.
 PLUGIN_CASES: dict[str, dict[str, Any]] = {
+    "admission": {
+        "backends": {"policy": {"body": {"allow": False, "reason": "taken"}}},
+        "cases": [{"listen": {"endpoint": "shop"}, "expect": {"allow": False, "reason": "taken"}}],
+    },
     "api-key": {
         "config": {"keys": [{"key": "secret", "tenant": "acme"}]},
         "cases": [
@@ -33,12 +39,34 @@ PLUGIN_CASES: dict[str, dict[str, Any]] = {
             },
         ],
     },
+    "body-router": {
+        "config": {"field": "model", "routes": {"llama-*": "gpu"}, "strict": True},
+        "cases": [
+            {"request": "POST /", "body": '{"model": "llama-3"}', "expect": {"endpoint": "gpu"}},
+            {"request": "POST /", "body": '{"model": "other"}', "expect": {"status": 404}},
+        ],
+    },
     "canary": {
         "config": {"endpoint": "web", "to": [{"endpoint": "web-v2", "weight": 1}]},
         "cases": [
             {"request": "GET /", "endpoint": "web", "expect": {"endpoint": "web-v2"}},
             {"request": "GET /", "endpoint": "api", "expect": {"endpoint": "api"}},
         ],
+    },
+    "introspect": {
+        "backends": {"idp": {"body": {"active": True, "sub": "ada"}}},
+        "cases": [
+            {"request": "GET /", "expect": {"status": 401}},
+            {
+                "request": "GET /",
+                "headers": {"authorization": "Bearer token"},
+                "expect": {"headers": {"x-auth-subject": "ada"}},
+            },
+        ],
+    },
+    "lookup": {
+        "backends": {"api": {"body": {"endpoint": "acme-eu"}}},
+        "cases": [{"request": "GET /", "headers": {"host": "acme.example.com"}, "expect": {"endpoint": "acme-eu"}}],
     },
     "maintenance": {
         "config": "Back at noon.",
@@ -67,11 +95,29 @@ PLUGIN_CASES: dict[str, dict[str, Any]] = {
             {"request": f"GET {LINK}", "endpoint": "web", "expect": {"status": 403}},
         ],
     },
+    "webhook-signature": {
+        "config": {"provider": "github"},
+        "secrets": {"signing_key": LINK_SECRET},
+        "cases": [
+            {"request": "POST /", "endpoint": "web", "body": "{}", "headers": {"x-hub-signature-256": HOOK_SIGNATURE}},
+            {"request": "POST /", "endpoint": "web", "body": "{}", "expect": {"status": 401}},
+        ],
+    },
 }
 
 
 def _first_line(text: str) -> str:
     return text.partition("\n")[0]
+
+
+def check_digests() -> Iterator[str]:
+    """Yield a message for each file of a release that was edited, added or deleted."""
+    for release in sorted(RELEASES.iterdir()):
+        sums = release / "SHA256SUMS"
+        files = (path for path in release.glob("*/**/*") if path.is_file())
+        found = {f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.relative_to(release)}" for path in files}
+        for name in sorted({line.split()[1] for line in found ^ set(sums.read_text(encoding="utf-8").splitlines())}):
+            yield f"{release.name}/{name} differs from the release; restore it"
 
 
 def check_configuration(piko: Program) -> Iterator[str]:

@@ -15,6 +15,8 @@ mod config;
 mod constructors;
 mod handle;
 mod legacy;
+#[path = "../../../tests/compat/releases/d9f24c05/rust/agent.rs"]
+mod release_0_3_0;
 mod shared_types;
 
 use std::fmt::Debug;

@@ -13,6 +13,8 @@ mod macros;
 mod config;
 mod legacy;
 mod node;
+#[path = "../../../tests/compat/releases/d9f24c05/rust/gateway.rs"]
+mod release_0_3_0;
 mod shared_types;
 
 use std::fmt::Debug;

@@ -9,6 +9,8 @@
 #[macro_use]
 #[path = "../../../tests/compat/api_macros.rs"]
 mod macros;
+#[path = "../../../tests/compat/releases/d9f24c05/rust/plugin.rs"]
+mod release_0_3_0;
 
 use std::error::Error;
 use std::fmt::Debug;
