@@ -6,10 +6,13 @@ use std::process::ExitCode;
 
 use piko_agent::config::{AgentConfig, ForwardConfig};
 use piko_config::{MigratedFile, escape, migrated};
+use piko_units::Invalid;
 
 use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BAD_CONFIG;
-use crate::commands::support::gateway::{Config, port_conflicts};
+use crate::commands::support::gateway::Config;
+#[cfg(feature = "server")]
+use crate::commands::support::preflight::Preflight;
 use crate::commands::support::{process, secrets};
 
 /// Convert a configuration file from Piko in Go, frp, ngrok or cloudflared, and report unsupported settings.
@@ -65,6 +68,18 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Kind::Agent => write(&migrated::<AgentConfig>(path)?, &[], out),
         Kind::Forward => write(&migrated::<ForwardConfig>(path)?, &[], out),
     }
+}
+
+/// The addresses of a node that conflict with another of its addresses.
+#[cfg(feature = "server")]
+fn port_conflicts(config: &Config) -> Vec<Invalid> {
+    let findings = Preflight::for_server(config).findings(false).into_iter();
+    findings.filter(|found| found.anywhere).map(|found| Invalid::new(found.key, found.message)).collect()
+}
+
+#[cfg(not(feature = "server"))]
+fn port_conflicts(_: &Config) -> Vec<Invalid> {
+    Vec::new()
 }
 
 fn write(migrated: &MigratedFile, advice: &[String], out: Option<&str>) -> anyhow::Result<ExitCode> {

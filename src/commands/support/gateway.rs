@@ -5,10 +5,8 @@ use std::fmt::Display;
 
 use piko_gateway::StartError;
 pub(crate) use piko_gateway::config::Config;
-use piko_units::Invalid;
 
 use super::exit::BadConfig;
-use super::preflight::Preflight;
 
 /// Checks that this build has the server. The argument begins the error of the agent-only build.
 pub(crate) fn require(_: impl Display) -> Result<(), BadConfig> {
@@ -20,12 +18,6 @@ pub(crate) fn variables() -> Vec<String> {
     let mut variables = piko_config::variables::<Config>();
     variables.extend(piko_plugin_host::Remote::VARIABLES.map(str::to_owned));
     variables
-}
-
-/// The addresses of a node that conflict with another of its addresses.
-pub(crate) fn port_conflicts(config: &Config) -> Vec<Invalid> {
-    let findings = Preflight::for_server(config).findings(false).into_iter();
-    findings.filter(|found| found.anywhere).map(|found| Invalid::new(found.key, found.message)).collect()
 }
 
 /// Whether a node failed to start because of its configuration.

@@ -29,10 +29,6 @@ pub(crate) fn variables() -> Vec<String> {
     Vec::new()
 }
 
-pub(crate) fn port_conflicts(_: &Config) -> Vec<Invalid> {
-    Vec::new()
-}
-
 pub(crate) fn is_config_error(_: &(dyn Error + 'static)) -> bool {
     false
 }
