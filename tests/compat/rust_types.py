@@ -149,4 +149,4 @@ def check(root: Path = ROOT) -> Iterator[str]:
     released = snapshot.read("exhaustive-types")
     exhaustive, others = collect(root)
     yield from (f"{item}: a new public type must be #[non_exhaustive]" for item in sorted(exhaustive - released))
-    yield from (f"{item}: was released without #[non_exhaustive] or private fields" for item in sorted(others & released))
+    yield from (f"{item}: was released as exhaustive, and must stay so" for item in sorted(others & released))
