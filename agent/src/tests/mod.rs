@@ -31,15 +31,14 @@ use crate::service_factory::ServiceFactory;
 use crate::tunnel::accept::{self, Streams};
 use crate::tunnel::services::Services;
 
+/// A factory without traces or an inspector.
+pub(crate) fn factory() -> ServiceFactory {
+    ServiceFactory { metrics: Arc::new(Metrics::new()), traces: Traces::default(), ring: None, threads: 1 }
+}
+
 /// The services of a configuration.
 pub(crate) fn services(config: &AgentConfig) -> Vec<Arc<Service>> {
-    let factory = ServiceFactory {
-        metrics: Arc::new(Metrics::new()),
-        traces: Traces::default(),
-        ring: None,
-        threads: 1,
-    };
-    factory.all(&config.resolve().unwrap(), None).unwrap()
+    factory().all(&config.resolve().unwrap(), None).unwrap()
 }
 
 /// A tunnel to an in-process agent.

@@ -313,10 +313,13 @@ mod tests {
         const LISTENERS: u64 = 20_000;
         let settings = Settings::from(&piko_tunnel::TunnelConfig::default());
         let (agent, node) = tokio::io::duplex(1 << 20);
-        let listener = |i| ListenerConfig::new(format!("e{i}"), "1", Protocol::Tcp);
-        let config =
-            AgentConfig { listeners: (0..LISTENERS).map(listener).collect(), ..AgentConfig::default() };
-        let mut listeners = Registry::new(crate::tests::services(&config)).follow();
+        // More than one configuration may have.
+        let resolved = (0..LISTENERS).flat_map(|i| {
+            let listeners = vec![ListenerConfig::new(format!("e{i}"), "1", Protocol::Tcp)];
+            AgentConfig { listeners, ..AgentConfig::default() }.resolve().unwrap()
+        });
+        let services = crate::tests::factory().all(&resolved.collect::<Vec<_>>(), None).unwrap();
+        let mut listeners = Registry::new(services).follow();
         listeners.update();
         let drain = CancellationToken::new();
         let agent = Box::new(agent) as BoxIo;
