@@ -2,21 +2,18 @@
 //!
 #![doc = include_str!("../README.md")]
 
-#[doc(hidden)]
-pub mod adapter;
 mod agent;
 pub mod checkup;
-mod client;
 pub mod config;
+mod datagram;
 mod dial;
 mod embed;
 mod error;
+mod failure_log;
 mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod inspect;
-mod io;
-mod limits;
 mod local;
 mod local_server;
 mod maintenance;
@@ -42,6 +39,8 @@ pub use local::body::Body;
 pub use local::client_addr::ClientAddr;
 pub use local::handler::BoxError;
 pub use public_url::Public;
+#[doc(hidden)] // For the Python and Node.js packages.
+pub use tunnel::registrations::MIN_RETRY_DELAY;
 
 // The types of other crates that appear in this one's signatures. See also `config`.
 pub use bytes::{self, Bytes};

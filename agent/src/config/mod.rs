@@ -16,6 +16,9 @@ mod url;
 
 pub use piko_net::ProxyProtocol;
 pub use piko_net::tls::ClientTlsConfig;
+pub use piko_service::Address;
+#[doc(hidden)] // The name up to release 0.3.0.
+pub use piko_service::Address as Place;
 use piko_telemetry::access_log::Side;
 pub use piko_telemetry::access_log::{AccessLogConfig, HeaderLists};
 pub use piko_telemetry::log::{LogConfig, LogFormat};
@@ -27,7 +30,7 @@ pub use piko_units::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use address::{HttpAddr, HttpScheme, InvalidAddr, Place, Protocol, ServiceAddr, parse_addr};
+pub use address::{HttpAddr, HttpScheme, InvalidAddr, Protocol, ServiceAddr, parse_addr};
 pub use connect::{ConnectConfig, Transport};
 pub(crate) use connect::{PROXY_SCHEMES, PROXY_URL_FORMS};
 pub use forward::{ForwardConfig, ForwardConnectConfig, Port, PortConfig};
@@ -106,6 +109,17 @@ impl Default for AgentConfig {
 impl Default for ServerConfig {
     fn default() -> Self {
         ServerConfig { enabled: false, bind_addr: ":5000".parse().expect("a constant address is valid") }
+    }
+}
+
+impl AgentConfig {
+    /// The part of `validate` without which an agent cannot work, or is unsafe. Released constructors accept the rest.
+    pub(crate) fn check_usable(&self) -> Result<(), Invalid> {
+        self.connect.check_usable()?;
+        if self.inspect.is_recording() {
+            self.inspect.check_exposure()?;
+        }
+        self.tunnel.validate()
     }
 }
 

@@ -50,9 +50,9 @@ impl Default for Messages {
 impl Messages {
     /// Decompresses the next message, which may be truncated. Returns `None` if it is corrupt or the total exceeds the
     /// limit.
-    pub(super) fn open(&mut self, compressed: &[u8], cut: bool) -> Option<Vec<u8>> {
+    pub(super) fn open(&mut self, compressed: &[u8], truncated: bool) -> Option<Vec<u8>> {
         // The sender strips these trailing bytes (section 7.2.1).
-        let end: &[u8] = if cut { &[] } else { &[0, 0, 0xff, 0xff] };
+        let end: &[u8] = if truncated { &[] } else { &[0, 0, 0xff, 0xff] };
         let compressed = [compressed, end].concat();
         let (mut rest, mut decompressed) = (&compressed[..], Vec::new());
         loop {
@@ -106,10 +106,12 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
     use http::{Method, StatusCode};
+    use piko_service::client::body::BodyTap as _;
+    use piko_service::relay::Direction;
 
     use super::*;
     use crate::config::InspectConfig;
-    use crate::inspect::capture::{Direction, RecordedRequest};
+    use crate::inspect::capture::RecordedRequest;
     use crate::inspect::exchange::RequestHead;
     use crate::inspect::filter::Filter;
     use crate::inspect::ring::Ring;
@@ -153,7 +155,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_ENCODING, "gzip".parse().unwrap());
         recorded.response_head(StatusCode::OK, &headers);
-        recorded.tap(Direction::Down).take(&gzip(b"hello"));
+        recorded.tap(Direction::Down).on_data(&gzip(b"hello"));
         let one = ring.one(1).unwrap();
         assert!(Filter::parse("text=hello").unwrap().matches(&one, &ring.secrets));
         assert_eq!(view::whole(&one, &ring.secrets)["response"]["text"], "hello");

@@ -111,8 +111,10 @@ mod tests {
     use std::sync::Arc;
 
     use http::{HeaderMap, Method, StatusCode};
+    use piko_service::client::body::BodyTap as _;
+    use piko_service::relay::Direction;
 
-    use super::super::capture::{Direction, RecordedRequest};
+    use super::super::capture::RecordedRequest;
     use super::super::exchange::RequestHead;
     use super::super::ring::Ring;
     use super::*;
@@ -128,7 +130,7 @@ mod tests {
         let request_head =
             RequestHead { method: Method::POST, path, host: "shop".into(), headers, upgrade: None };
         let recorded = RecordedRequest::begin(&ring, "web", request_head, None).unwrap();
-        recorded.tap(Direction::Up).take(b"{\"Name\": 1}");
+        recorded.tap(Direction::Up).on_data(b"{\"Name\": 1}");
         recorded.response_head(StatusCode::NOT_FOUND, &HeaderMap::new());
         let matches =
             |query: &str| Filter::parse(query).unwrap().matches(&ring.one(1).unwrap(), &ring.secrets);
@@ -165,10 +167,10 @@ mod tests {
             let (path, host) = ("/pkg.Service/Get".parse().unwrap(), "shop".into());
             let headers = HeaderMap::new();
             let request_head = RequestHead { method: Method::POST, path, host, headers, upgrade: None };
-            let answer = HeaderMap::from_iter([("grpc-status".parse().unwrap(), status.parse().unwrap())]);
+            let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), status.parse().unwrap())]);
             RecordedRequest::begin(&ring, "web", request_head, None)
                 .unwrap()
-                .response_head(StatusCode::OK, &answer);
+                .response_head(StatusCode::OK, &trailers);
         }
         let errors = Filter::parse("status=error").unwrap();
         let found = [1, 2].map(|id| errors.matches(&ring.one(id).unwrap(), &ring.secrets));

@@ -55,7 +55,7 @@ fn entry(exchange: &Exchange, secrets: &Secrets, budget: &mut usize) -> Option<V
     {
         // `size` is that of the decoded content. For a truncated body, only a lower bound is known.
         let (decoded, received) = (decoded as u64, exchange.down.size.load(Relaxed));
-        let truncated = exchange.down.cut.load(Relaxed);
+        let truncated = exchange.down.truncated.load(Relaxed);
         content["size"] = if truncated { decoded.max(received) } else { decoded }.into();
         if !truncated && response_head.headers.contains_key(header::CONTENT_ENCODING) {
             content["compression"] = decoded.saturating_sub(received).into();
@@ -110,7 +110,7 @@ fn add_body(
             into["encoding"] = "base64".into();
         }
     }
-    if body.cut.load(Relaxed) {
+    if body.truncated.load(Relaxed) {
         let state = if body.is_incomplete() { "incomplete" } else { "truncated" };
         into["comment"] = format!("{state}: {} bytes captured", kept.len()).into();
     }
@@ -141,8 +141,10 @@ mod tests {
     use std::time::Duration;
 
     use http::{Method, StatusCode};
+    use piko_service::client::body::BodyTap as _;
+    use piko_service::relay::Direction;
 
-    use super::super::capture::{Direction, RecordedRequest};
+    use super::super::capture::RecordedRequest;
     use super::super::exchange::RequestHead;
     use super::super::ring::Ring;
     use super::*;
@@ -165,7 +167,7 @@ mod tests {
             let (path, headers) = ("/".parse().unwrap(), HeaderMap::new());
             let head = RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
             let recorded = RecordedRequest::begin(&ring, "a", head, None).unwrap();
-            recorded.tap(Direction::Up).take(body.as_bytes());
+            recorded.tap(Direction::Up).on_data(body.as_bytes());
             recorded.body_unread();
             recorded.response_head(StatusCode::BAD_GATEWAY, &HeaderMap::new());
             drop(recorded);
@@ -189,8 +191,8 @@ mod tests {
         let request_head =
             RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
         let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
-        recorded.tap(Direction::Up).take(b"text");
-        recorded.tap(Direction::Down).take(b"\xff");
+        recorded.tap(Direction::Up).on_data(b"text");
+        recorded.tap(Direction::Down).on_data(b"\xff");
         let all = ring.all();
         assert_eq!(archive(all.iter().map(|e| &**e), &ring.secrets)["log"]["entries"], json!([]));
         let mut headers = HeaderMap::new();
@@ -231,7 +233,7 @@ mod tests {
             &HeaderMap::from_iter([(header::CONTENT_ENCODING, "br".parse().unwrap())]),
         );
         // `printf hello | brotli`.
-        recorded.tap(Direction::Down).take(b"\x0b\x02\x80hello\x03");
+        recorded.tap(Direction::Down).on_data(b"\x0b\x02\x80hello\x03");
         drop(recorded);
         let one = ring.one(1).unwrap();
         let content =

@@ -10,22 +10,24 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use piko_service::client::body::BodyTap as _;
+use piko_service::client::connect;
+use piko_service::client::error::{Failure, NoResponse};
+use piko_service::client::head::ResponseHead;
+use piko_service::client::pool::Pool;
+use piko_service::client::request::ServiceRequest;
+use piko_service::client::response::{self, ResponseBody};
+use piko_service::relay::Direction;
 use piko_tunnel::stream::progress::Progress;
 use piko_units::Secret;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::capture::{Direction, RecordedRequest};
+use super::capture::RecordedRequest;
 use super::exchange::Exchange;
 use super::redact;
 use super::ring::Ring;
-use crate::client::connect;
-use crate::client::error::{Failure, NoResponse};
-use crate::client::head::ResponseHead;
-use crate::client::pool::Pool;
-use crate::client::request::ServiceRequest;
-use crate::client::response::{self, ResponseBody};
 use crate::service::Service;
 use crate::threads::ThreadSlot;
 
@@ -63,7 +65,7 @@ impl Replays {
         ring: &Arc<Ring>,
         service: Arc<Service>,
         (exchange, edit): (&Exchange, Edit),
-        place: ThreadSlot,
+        slot: ThreadSlot,
     ) -> Result<u64, Rejection> {
         let busy = || (StatusCode::SERVICE_UNAVAILABLE, "too many replays in progress; try again".to_owned());
         let permit = self.0.clone().try_acquire_owned().map_err(|_| busy())?;
@@ -72,7 +74,7 @@ impl Replays {
             RecordedRequest::again(ring, service.endpoint.as_str(), &service_request, Some(exchange.id))
                 .ok_or_else(busy)?;
         let id = recorded.id();
-        let on = place.handle().clone();
+        let on = slot.handle().clone();
         on.spawn(async move {
             if let Some(pool) = service.target.pool(&service_request.headers) {
                 let failure = match timeout(
@@ -89,7 +91,7 @@ impl Replays {
                     recorded.failed(failure.row().status, failure.row().code);
                 }
             }
-            drop((recorded, permit, place));
+            drop((recorded, permit, slot));
         });
         Ok(id)
     }
@@ -120,7 +122,7 @@ fn build_request(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Byt
         (Some(text), None) => Bytes::from(text),
         (None, Some(base64)) => STANDARD.decode(base64).map_err(|_| invalid("this base64 body"))?.into(),
         (Some(_), Some(_)) => return Err(invalid("both `text` and `base64`")),
-        (None, None) if exchange.up.cut.load(Relaxed) => {
+        (None, None) if exchange.up.truncated.load(Relaxed) => {
             let kept = exchange.up.kept.lock().len();
             let message = if exchange.up.is_incomplete() {
                 format!("the request ended after {kept} bytes of its body; provide a body")
@@ -164,7 +166,7 @@ async fn send_request(
     recorded: &RecordedRequest,
     (mut service_request, body): (ServiceRequest, Bytes),
 ) -> Result<(), NoResponse> {
-    recorded.tap(Direction::Up).take(&body);
+    recorded.tap(Direction::Up).on_data(&body);
     let route = service.route(service_request.path.path())?;
     let pool = route.map_or(pool, |route| &route.pool);
     let response_rewrite = match route.map(|route| &route.rewriter).or(service.rewriter.as_ref()) {
@@ -218,7 +220,7 @@ mod tests {
         let request_head =
             RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
         let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
-        recorded.tap(Direction::Up).take(body);
+        recorded.tap(Direction::Up).on_data(body);
         ring.one(1).unwrap()
     }
 
@@ -276,9 +278,9 @@ mod tests {
         };
         let service = crate::tests::services(&config).remove(0);
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
-        let place = Threads::start(None).unwrap().first();
+        let slot = Threads::start(None).unwrap().first();
         let edit = (&*exchange(b""), Edit::default());
-        let id = Replays::new().begin(&ring, service, edit, place).unwrap();
+        let id = Replays::new().begin(&ring, service, edit, slot).unwrap();
         let replayed = ring.one(id).unwrap();
         while replayed.duration().is_none() {
             ring.wait_for_change(ring.version()).await;
@@ -303,7 +305,7 @@ mod tests {
         ] {
             assert_eq!(refused(edit), StatusCode::BAD_REQUEST, "{edit}");
         }
-        let cut = build_request(&exchange(b"more than eight"), Edit::default()).unwrap_err();
-        assert!(cut.0 == StatusCode::CONFLICT && cut.1.contains("inspect.max_body"), "{cut:?}");
+        let refused = build_request(&exchange(b"more than eight"), Edit::default()).unwrap_err();
+        assert!(refused.0 == StatusCode::CONFLICT && refused.1.contains("inspect.max_body"), "{refused:?}");
     }
 }

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use piko_service::client::connect;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::client::connect;
 use crate::config::{Health, Question};
 use crate::service::{Service, Target};
 
@@ -80,7 +80,7 @@ async fn check(service: &Service, question: &Question) -> Result<(), String> {
             if passed { Ok(()) } else { Err(format!("unexpected status {}", status.as_u16())) }
         }
         (Question::Tcp, Target::Http(pool)) => pool.probe_connect().await,
-        (_, Target::Tcp(place)) => connect::raw(place, service.proxy_protocol, None)
+        (_, Target::Tcp(address)) => connect::raw(address, service.proxy_protocol, None)
             .await
             .map(drop)
             .map_err(|failure| failure.row().message.to_owned()),

@@ -9,6 +9,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{Request, Response, StatusCode};
+use piko_service::client::error::{Failure, classify_connect, reply};
+use piko_service::io::dns;
+use piko_service::relay::exchange::count;
 use piko_telemetry::access_line;
 use piko_telemetry::access_log::{Field, ms};
 use piko_tunnel::stream::byte_stream::TunnelStream;
@@ -18,29 +21,23 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
-use super::http::{CLIENT_GONE, count};
-use crate::client::error::{Failure, classify_connect, reply};
-use crate::config::Place;
-use crate::io::{datagram, dns};
+use super::http::CLIENT_GONE;
+use crate::config::Address;
+use crate::datagram;
 use crate::service::Service;
-
-/// Whether a CONNECT stream carries datagrams.
-pub(crate) fn is_flow(request: &Request<Receiver>) -> bool {
-    request.headers().get(headers::UPGRADE).is_some_and(|kind| kind == "udp")
-}
 
 /// Relays datagrams through a socket of the flow's own, until the stream ends or `stop` is canceled. Idle flows are
 /// ended by the side that faces the client.
 pub(crate) async fn serve(
     request: Request<Receiver>,
     mut respond: SendResponse<Bytes>,
-    (service, place): (&Service, &Place),
+    (service, address): (&Service, &Address),
     stop: CancellationToken,
 ) {
     let started = Instant::now();
     let counted = service.count(request.method());
     let connected = tokio::select! {
-        connected = connect(place) => connected,
+        connected = connect(address) => connected,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return counted.done(CLIENT_GONE),
     };
     let (head, body) = request.into_parts();
@@ -79,8 +76,8 @@ pub(crate) async fn serve(
 }
 
 /// Opens a connected socket, which receives only from the service.
-async fn connect(place: &Place) -> Result<UdpSocket, Failure> {
-    let Place::Tcp { host, port } = place else { return Err(Failure::NoRoute) };
+async fn connect(address: &Address) -> Result<UdpSocket, Failure> {
+    let Address::Tcp { host, port } = address else { return Err(Failure::NoRoute) };
     let mut addrs = dns::lookup(host, *port).await.map_err(|_| Failure::Dns)?;
     // No handshake tells which address the service listens on, and IPv4 is the more likely.
     addrs.sort_by_key(SocketAddr::is_ipv6);

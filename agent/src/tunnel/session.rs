@@ -305,8 +305,7 @@ mod tests {
     use tokio_util::task::AbortOnDropHandle;
 
     use super::*;
-    use crate::config::Place;
-    use crate::service::{Service, Target};
+    use crate::config::{AgentConfig, ListenerConfig, Protocol};
 
     /// The messages exceed the control stream's window, so sending them depends on window updates.
     #[tokio::test]
@@ -314,9 +313,13 @@ mod tests {
         const LISTENERS: u64 = 20_000;
         let settings = Settings::from(&piko_tunnel::TunnelConfig::default());
         let (agent, node) = tokio::io::duplex(1 << 20);
-        let service =
-            |i| Service::bare(format!("e{i}").parse().unwrap(), Target::Tcp(Place::Unix("/e".into())));
-        let mut listeners = Registry::new((0..LISTENERS).map(service).map(Arc::new).collect()).follow();
+        // More than one configuration may have.
+        let resolved = (0..LISTENERS).flat_map(|i| {
+            let listeners = vec![ListenerConfig::new(format!("e{i}"), "1", Protocol::Tcp)];
+            AgentConfig { listeners, ..AgentConfig::default() }.resolve().unwrap()
+        });
+        let services = crate::tests::factory().all(&resolved.collect::<Vec<_>>(), None).unwrap();
+        let mut listeners = Registry::new(services).follow();
         listeners.update();
         let drain = CancellationToken::new();
         let agent = Box::new(agent) as BoxIo;

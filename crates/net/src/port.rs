@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
+use piko_units::Backoff;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -88,8 +89,13 @@ pub struct Port {
 impl Port {
     /// Creates a port with no listeners yet.
     pub fn new(limits: LimiterConfig, counts: Arc<Counts>, rejections: Rejections) -> Port {
+        Port::with_limiter(Limiter::new(limits, counts), rejections)
+    }
+
+    /// Like [`Port::new`], for example with a [`Limiter::exact`].
+    pub fn with_limiter(limiter: Arc<Limiter>, rejections: Rejections) -> Port {
         Port {
-            limiter: Limiter::new(limits, counts),
+            limiter,
             rejections,
             rejecting: Arc::default(),
             accepting: CancellationToken::new(),
@@ -157,7 +163,7 @@ impl Port {
     }
 
     /// Aborts every connection and returns their number. Each closes when its thread next polls it.
-    pub fn cut(&self) -> usize {
+    pub fn abort(&self) -> usize {
         self.limiter.abort_all()
     }
 
@@ -171,7 +177,7 @@ impl Port {
         if tokio::time::timeout_at(deadline, self.tasks.wait()).await.is_ok() {
             return 0;
         }
-        let aborted = self.cut();
+        let aborted = self.abort();
         let _ = timeout(MAX_BACKOFF, self.tasks.wait()).await;
         aborted
     }
@@ -181,7 +187,7 @@ impl Port {
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
             let next = async {
                 self.limiter.wait_for_evictions().await;
@@ -193,7 +199,7 @@ impl Port {
             };
             match accepted {
                 Ok((stream, from)) => {
-                    backoff = INITIAL_BACKOFF;
+                    backoff.reset();
                     self.admit(stream, from, &at, &serve);
                 }
                 // The client disconnected before it was accepted.
@@ -203,10 +209,9 @@ impl Port {
                     // The process is probably out of file descriptors, so free those of idle connections.
                     self.limiter.evict();
                     tokio::select! {
-                        () = tokio::time::sleep(backoff) => {}
+                        () = tokio::time::sleep(backoff.next_delay()) => {}
                         () = self.accepting.cancelled() => return,
                     }
-                    backoff = (2 * backoff).min(MAX_BACKOFF);
                 }
             }
         }
