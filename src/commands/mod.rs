@@ -95,10 +95,14 @@ struct Piko {
 
 /// Parses the command line, runs the command and returns its exit code.
 pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    // Piko in Go accepts an explicit value for this switch.
-    let switch =
-        |arg: OsString| if arg == "--config.expand-env=true" { "--config.expand-env".into() } else { arg };
-    let args: Vec<OsString> = args.into_iter().map(switch).collect();
+    let switch = |arg: OsString| match arg.to_str() {
+        // Piko in Go accepts an explicit value for this switch.
+        Some("--config.expand-env=true") => vec!["--config.expand-env".into()],
+        // A released switch, so its scope is a positional argument.
+        Some(both @ ("--admin=read" | "--admin=write")) => both.split('=').map(OsString::from).collect(),
+        _ => vec![arg],
+    };
+    let args: Vec<OsString> = args.into_iter().flat_map(switch).collect();
     // The first SIGHUP may arrive while the arguments and configuration are still being read.
     #[cfg(unix)]
     if args.get(1).is_some_and(|command| command == "server") {

@@ -52,7 +52,7 @@ async fn cluster(flags: &[&str], token: &str) -> [Node; 2] {
 
 #[tokio::test]
 async fn read_token_changes_nothing_on_any_node() {
-    let (read, write, unscoped) = (token("--admin read"), token("--admin write"), token("--admin"));
+    let (read, write, unscoped) = (token("--admin read"), token("--admin=write"), token("--admin"));
     let [a, _b] = cluster(&[&format!("--admin.auth.hmac-secret-key={KEY}")], &read).await;
     for line in ["GET /metrics", "HEAD /health", "GET /status/overview", "GET /status/events"] {
         assert_eq!(request(&a, line, &read).await.status, 200, "{line}");
