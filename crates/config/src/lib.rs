@@ -34,6 +34,7 @@ mod references;
 mod terminal;
 pub mod text;
 mod typed;
+mod variables;
 mod warnings;
 
 pub use changes::FileKeys;
@@ -51,4 +52,5 @@ pub use print::{commented, schema};
 pub use terminal::escape;
 pub use typed::paths::PathSetting;
 pub use typed::scalars::switch;
-pub use warnings::{DUMPABLE, variables, warnings};
+pub use variables::{DUMPABLE, variables};
+pub use warnings::warnings;

@@ -6,7 +6,7 @@ use serde_yaml::Value;
 use crate::empty::open_port;
 use crate::error::ConfigError;
 use crate::keys;
-use crate::warnings::variables;
+use crate::variables::variables;
 
 /// Maximum edit distance of a typo.
 const MAX_TYPOS: usize = 2;

@@ -14,20 +14,8 @@ use crate::positions::Positions;
 use crate::terminal::escape;
 use crate::{effective, expand, references};
 
-/// Variables that every command accepts and that do not correspond to keys.
-const ALWAYS_KNOWN: [&str; 3] = ["PIKO_CONFIG_PATH", "PIKO_CONFIG_EXPAND_ENV", DUMPABLE];
-/// The variable that allows debuggers and core dumps (see the binary's `src/memory.rs`).
-pub const DUMPABLE: &str = "PIKO_DUMPABLE";
 /// Suffixes of keys that name a file containing a secret.
 const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.client.key"];
-
-/// Returns the environment variables that a command with configuration `T` recognizes.
-pub fn variables<T: ConfigSpec>() -> Vec<String> {
-    let keys = keys::of::<T>();
-    let names = keys.iter().flat_map(|key| key.env_names(T::ALIASES));
-    let removed = T::REMOVED.iter().map(|(key, _)| keys::env(key));
-    names.chain(removed).chain(ALWAYS_KNOWN.map(str::to_owned)).collect()
-}
 
 /// Returns the warnings about a loaded configuration. `known` lists the variables of all commands, since several may
 /// share one environment.
