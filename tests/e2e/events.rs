@@ -250,6 +250,29 @@ async fn webhook_is_retried_across_a_reload_and_flushed_at_shutdown() {
 }
 
 #[tokio::test]
+async fn rolling_restart_loses_no_event_while_the_receiver_is_down() {
+    let receiver = Receiver::start(503).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("piko.yaml");
+    let webhook = json!({ "url": format!("http://{}/", receiver.addr), "secret": SECRET });
+    let config = json!({ "events": { "webhooks": [webhook] }, "cluster": { "secret": SECRET } });
+    std::fs::write(&file, config.to_string()).unwrap();
+    let mut nodes = cluster(piko(), 2, &["--config.path", file.to_str().unwrap()]).await;
+    let _agent = listen(&nodes[0], "shop");
+    let is_connected = |one: &Delivery| one.event()["type"] == "agent.connected";
+    let failed =
+        eventually("a failed attempt", || async { receiver.all().into_iter().find(is_connected) }).await;
+
+    nodes[0].program.signal("TERM");
+    assert!(nodes[0].program.ended("the node stops").await.success());
+    receiver.status.store(204, Ordering::SeqCst);
+    let delivered = receiver.wait_for("agent.connected").await;
+    assert_eq!(delivered.body, failed.body);
+    assert!(delivered.is_signed_with(&key()));
+    receiver.wait_for("agent.disconnected").await;
+}
+
+#[tokio::test]
 async fn any_node_streams_the_events_of_the_cluster() {
     let nodes = cluster(piko(), 2, &[]).await;
     let url = format!("--server.url=http://{}", nodes[1].admin);

@@ -12,8 +12,10 @@ use piko_net::http_client::{HttpClient, HttpError, Limits};
 use piko_net::tls::LiveClientTls;
 use piko_units::Backoff;
 use ring::hmac;
+use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::record::{Record, unix_millis};
@@ -91,6 +93,11 @@ impl Destination {
         Ok(Destination { uri, host, types: config.types.clone(), key, client })
     }
 
+    /// Identifies the webhook between nodes without revealing its URL.
+    pub(super) fn id(&self) -> String {
+        hex::encode(Sha256::digest(self.uri.to_string()))
+    }
+
     /// Each attempt is signed anew, because receivers reject old timestamps.
     async fn send(&self, record: &Record) -> Result<(), DeliveryError> {
         let body = serde_json::to_string(record).map_err(|e| DeliveryError::Request(e.to_string()))?;
@@ -128,19 +135,30 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Runs until the queue is closed and empty.
-    pub(super) async fn run(self, mut queue: mpsc::Receiver<Queued>) {
+    /// Runs until the queue is closed and empty, or until `stop`. Returns the undelivered events in order.
+    pub(super) async fn run(
+        self,
+        mut queue: mpsc::Receiver<Queued>,
+        stop: CancellationToken,
+    ) -> Vec<Arc<Record>> {
         let host = self.destination.load().host.clone();
-        while let Some(queued) = queue.recv().await {
-            let result = match self.deliver(&queued, &host).await {
-                Ok(()) => "delivered",
-                Err(error) => {
+        let mut undelivered = Vec::new();
+        while let Some(queued) = stop.run_until_cancelled(queue.recv()).await.flatten() {
+            let result = match stop.run_until_cancelled(self.deliver(&queued, &host)).await {
+                Some(Ok(())) => "delivered",
+                Some(Err(error)) => {
                     warn!(webhook = %host, event.id = %queued.record.id, %error, "giving up on a webhook event");
                     "failed"
+                }
+                None => {
+                    undelivered.push(queued.record);
+                    break;
                 }
             };
             self.metrics.deliveries.with_label_values(&[host.as_str(), result]).inc();
         }
+        undelivered.extend(std::iter::from_fn(|| queue.try_recv().ok()).map(|queued| queued.record));
+        undelivered
     }
 
     async fn deliver(&self, queued: &Queued, host: &str) -> Result<(), DeliveryError> {

@@ -52,9 +52,8 @@ impl Events {
         self.0.log.lock().read(selection)
     }
 
-    /// Briefly waits for queued deliveries, then stops delivery.
-    pub(super) async fn flush(&self) {
-        self.0.webhooks.flush().await;
+    pub(super) fn webhooks(&self) -> &Webhooks {
+        &self.0.webhooks
     }
 
     fn append(&self, record: Record) {

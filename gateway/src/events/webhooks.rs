@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use super::delivery::{Destination, Queued, Worker};
@@ -23,6 +24,7 @@ const SHARDS: usize = 8;
 const SHARD_CAPACITY: usize = 16_384;
 /// How long shutdown waits for queued deliveries.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Webhooks whose files have been read, so that applying them cannot fail.
 pub(crate) struct PreparedWebhooks(Vec<Destination>);
@@ -41,7 +43,6 @@ impl PreparedWebhooks {
 pub(super) struct Webhooks {
     active: Mutex<Vec<Webhook>>,
     hasher: RandomState,
-    workers: TaskTracker,
     metrics: EventMetrics,
 }
 
@@ -50,17 +51,20 @@ struct Webhook {
     shards: Vec<mpsc::Sender<Queued>>,
     /// Whether the last event was dropped, so that a run of drops is logged once.
     is_overflowing: bool,
-    _stop: DropGuard,
+    workers: Vec<JoinHandle<Vec<Arc<Record>>>>,
+    stop: DropGuard,
+}
+
+/// The events that a webhook has not received, in order.
+pub(super) struct Undelivered {
+    /// The [`Destination::id`].
+    pub(super) webhook: String,
+    pub(super) records: Vec<Arc<Record>>,
 }
 
 impl Webhooks {
     pub(super) fn new(metrics: EventMetrics) -> Webhooks {
-        Webhooks {
-            active: Mutex::default(),
-            hasher: RandomState::new(),
-            workers: TaskTracker::new(),
-            metrics,
-        }
+        Webhooks { active: Mutex::default(), hasher: RandomState::new(), metrics }
     }
 
     /// Applies a configuration. The queues of removed webhooks are discarded.
@@ -75,57 +79,83 @@ impl Webhooks {
                     webhook.destination.store(Arc::new(destination));
                     webhook
                 }
-                None => self.start(destination),
+                None => self.start(Arc::new(ArcSwap::from_pointee(destination))),
             });
         }
     }
 
-    fn start(&self, destination: Destination) -> Webhook {
-        let destination = Arc::new(ArcSwap::from_pointee(destination));
+    fn start(&self, destination: Arc<ArcSwap<Destination>>) -> Webhook {
         let stop = CancellationToken::new();
-        let mut shards = Vec::new();
+        let (mut shards, mut workers) = (Vec::new(), Vec::new());
         for _ in 0..SHARDS {
             let (sender, queue) = mpsc::channel(SHARD_CAPACITY);
             let worker = Worker { destination: destination.clone(), metrics: self.metrics.clone() };
-            let stop = stop.clone();
-            self.workers.spawn(async move {
-                stop.run_until_cancelled(worker.run(queue)).await;
-            });
+            workers.push(tokio::spawn(worker.run(queue, stop.clone())));
             shards.push(sender);
         }
-        Webhook { destination, shards, is_overflowing: false, _stop: stop.drop_guard() }
+        Webhook { destination, shards, is_overflowing: false, workers, stop: stop.drop_guard() }
     }
 
-    /// Queues an event for each webhook that wants it. A full queue drops it.
+    /// Queues an event for each webhook that wants it.
     pub(super) fn enqueue(&self, record: &Arc<Record>) {
-        for webhook in self.active.lock().iter_mut() {
-            let destination = webhook.destination.load();
-            let index = self.hasher.hash_one(record.ordering_key()) as usize % SHARDS;
-            let Some(shard) = webhook.shards.get(index) else { continue };
-            if !EventType::selects(&destination.types, &record.kind) {
-                continue;
-            }
-            let guard = self.metrics.event_queued();
-            let queued = Queued { record: record.clone(), since: Instant::now(), _guard: guard };
-            let dropped = shard.try_send(queued).is_err();
-            if dropped {
-                self.metrics.deliveries.with_label_values(&[destination.host.as_str(), "dropped"]).inc();
-            }
-            if dropped && !webhook.is_overflowing {
-                warn!(webhook = %destination.host, "webhook queue is full: dropping events");
-            }
-            webhook.is_overflowing = dropped;
-        }
+        self.active.lock().iter_mut().for_each(|webhook| self.push(webhook, record));
     }
 
-    /// Closes the queues, gives the workers [`FLUSH_TIMEOUT`] to empty them, and stops the workers.
-    pub(super) async fn flush(&self) {
-        self.active.lock().iter_mut().for_each(|webhook| webhook.shards.clear());
-        self.workers.close();
-        if timeout(FLUSH_TIMEOUT, self.workers.wait()).await.is_err() {
-            warn!(events = self.metrics.queued.get(), "shutting down with undelivered webhook events");
+    /// Queues another node's events. Returns `false` if this node does not have that webhook.
+    pub(super) fn adopt(&self, undelivered: &Undelivered) -> bool {
+        let mut active = self.active.lock();
+        let same = active.iter_mut().find(|webhook| webhook.destination.load().id() == undelivered.webhook);
+        same.map(|webhook| undelivered.records.iter().for_each(|record| self.push(webhook, record))).is_some()
+    }
+
+    /// A full queue drops the event.
+    fn push(&self, webhook: &mut Webhook, record: &Arc<Record>) {
+        let destination = webhook.destination.load();
+        let index = self.hasher.hash_one(record.ordering_key()) as usize % SHARDS;
+        let Some(shard) = webhook.shards.get(index) else { return };
+        if !EventType::selects(&destination.types, &record.kind) {
+            return;
+        }
+        let guard = self.metrics.event_queued();
+        let queued = Queued { record: record.clone(), since: Instant::now(), _guard: guard };
+        let dropped = shard.try_send(queued).is_err();
+        if dropped {
+            self.metrics.deliveries.with_label_values(&[destination.host.as_str(), "dropped"]).inc();
+        }
+        if dropped && !webhook.is_overflowing {
+            warn!(webhook = %destination.host, "webhook queue is full: dropping events");
+        }
+        webhook.is_overflowing = dropped;
+    }
+
+    /// Gives the workers [`FLUSH_TIMEOUT`] to empty the queues, and removes what remains.
+    pub(super) async fn flush(&self) -> Vec<Undelivered> {
+        let emptied = async {
+            while self.metrics.queued.get() > 0 {
+                sleep(FLUSH_POLL_INTERVAL).await;
+            }
+        };
+        let _ = timeout(FLUSH_TIMEOUT, emptied).await;
+        let restart =
+            |webhook: &mut Webhook| std::mem::replace(webhook, self.start(webhook.destination.clone()));
+        let stopped: Vec<Webhook> = self.active.lock().iter_mut().map(restart).collect();
+        let mut all = Vec::new();
+        for Webhook { destination, workers, stop, .. } in stopped {
+            drop(stop);
+            let records: Vec<_> = join_all(workers).await.into_iter().flatten().flatten().collect();
+            if !records.is_empty() {
+                all.push(Undelivered { webhook: destination.load().id(), records });
+            }
+        }
+        all
+    }
+
+    /// Flushes the queues, and stops delivery.
+    pub(super) async fn close(&self) {
+        let events: usize = self.flush().await.iter().map(|undelivered| undelivered.records.len()).sum();
+        if events > 0 {
+            warn!(events, "shutting down with undelivered webhook events");
         }
         self.active.lock().clear();
-        self.workers.wait().await;
     }
 }

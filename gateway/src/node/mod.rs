@@ -26,7 +26,7 @@ use crate::admin::{self, Admin};
 use crate::cluster::Cluster;
 use crate::cluster::trust::{LinkAuth, Purpose};
 use crate::config::Config;
-use crate::events::{Events, PreparedWebhooks};
+use crate::events::{Events, Handover, PreparedWebhooks};
 use crate::metrics::Metrics;
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::replicated::certificates::{CertificateParts, PreparedCertificates};
@@ -182,7 +182,13 @@ impl Node {
         let ports = Ports::new(&config, &shared.metrics.ports, &tls);
         let admin =
             Admin::start(sockets.admin, ports.admin, Acceptor::new(tls.admin.as_ref())?, state.clone())?;
-        let peer = shared.peer(sockets.peer, ports.peer, state.clone())?;
+        let handover = Handover {
+            events: shared.events.clone(),
+            table: cluster.table(),
+            links: shared.routing.links.clone(),
+            links_authenticated: state.links_authenticated,
+        };
+        let peer = shared.peer(sockets.peer, ports.peer, state.clone(), handover.clone())?;
         let options = UpstreamOptions {
             node_id: cluster.table().local_id(),
             tunnel: Settings { moved: shared.metrics.targets.moved.clone(), ..shared.settings.clone() },
@@ -221,6 +227,7 @@ impl Node {
                 lifecycle,
                 background,
                 plugins: shared.plugins.clone(),
+                handover,
             },
             cluster,
         };

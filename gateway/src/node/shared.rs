@@ -13,7 +13,7 @@ use crate::admin::{self, Explainer};
 use crate::cluster::Table;
 use crate::cluster::trust::LinkAuth;
 use crate::config::Config;
-use crate::events::{EndpointWatcher, Events};
+use crate::events::{EndpointWatcher, Events, Handover};
 use crate::ingress::{Proxy, ProxyParts};
 use crate::metrics::Metrics;
 use crate::peer::{self, Connector, Dialer, LastHop, PeerParts, PeerPort};
@@ -120,6 +120,7 @@ impl Shared {
         listener: TcpListener,
         port: Port,
         state: Arc<admin::State>,
+        handover: Handover,
     ) -> std::io::Result<PeerPort> {
         let snapshot = self.snapshot.clone();
         let parts = PeerParts {
@@ -133,7 +134,7 @@ impl Shared {
             router: self.routing.router.clone(),
             traces: self.traces.clone(),
             query_handler: Arc::new(move |method, path, query| {
-                let state = state.clone();
+                let (state, handover) = (state.clone(), handover.clone());
                 Box::pin(async move {
                     let query = query.as_deref();
                     if let Some(response) = state.revocations.handle_peer_request(&method, &path, query).await
@@ -147,6 +148,7 @@ impl Shared {
                     }
                     let internal = peer::sync::respond(&method, &path, query, &state.table)
                         .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels))
+                        .or_else(|| handover.handle_peer_request(&method, &path, query))
                         .or_else(|| state.reservations.handle_peer_request(&method, &path, query));
                     match internal {
                         Some(response) => response,

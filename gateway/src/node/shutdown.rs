@@ -8,7 +8,7 @@
 //!    HTTP/2 clients and peers get GOAWAY. In-flight requests have until the end of `grace_period`. Half a second
 //!    before that, WebSockets get close frame 1001 and TCP connections are half-closed. Whatever remains gets
 //!    503 or a reset.
-//! 5. Leave the cluster.
+//! 5. Hand undelivered webhook events to another node, and leave the cluster.
 //! 6. Stop the admin port, last so that the shutdown can be observed.
 
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use tracing::{error, info, warn};
 
 use crate::admin::Admin;
 use crate::cluster::Cluster;
+use crate::events::Handover;
 use crate::ingress::Proxy;
 use crate::peer::PeerPort;
 use crate::plugins::Plugins;
@@ -49,6 +50,7 @@ pub(crate) struct Parts {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) background: Tasks,
     pub(crate) plugins: Arc<Plugins>,
+    pub(crate) handover: Handover,
 }
 
 /// Shuts the node down under an overall deadline. A task on a stalled worker cannot be aborted, and must not keep the
@@ -62,7 +64,7 @@ pub(crate) async fn within(parts: Parts, delay: Duration, grace: Duration) {
 
 /// Runs the sequence. `delay` is `shutdown_delay` and `grace` is `grace_period`.
 async fn run(parts: Parts, delay: Duration, grace: Duration) {
-    let Parts { proxy, upstream, peer, cluster, admin, lifecycle, background, plugins } = parts;
+    let Parts { proxy, upstream, peer, cluster, admin, lifecycle, background, plugins, handover } = parts;
     info!("shutting down: no longer ready");
     lifecycle.leave();
     sleep(delay).await;
@@ -84,6 +86,7 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
     }
     // Only now, because in-flight requests need the tunnels.
     upstream.stop().await;
+    handover.run().await;
 
     info!("shutting down: leaving the cluster");
     cluster.leave(LEAVE_TIMEOUT).await;
