@@ -23,7 +23,7 @@ use crate::limits::LINGER;
 /// which resets them.
 ///
 /// `gone` resolves when `near` disconnects, which reads cannot detect after its EOF. With `websocket`, the second
-/// direction gets [`LINGER`] to close after the first. Other protocols have no such limit, because a command's output
+/// direction gets `LINGER` to close after the first. Other protocols have no such limit, because a command's output
 /// may long outlive its input; the node closes idle connections.
 pub async fn copy_bidirectional(
     near: impl AsyncRead + AsyncWrite + Unpin + Send,
