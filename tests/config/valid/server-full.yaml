@@ -104,6 +104,7 @@ admin:
     cert: /piko/cert.pem
     key: /piko/key.pem
   connections: {max: 50, address_share: 0.5}
+  open_probes: true
   allowed_hosts: [admin.example.com, "*.piko.example.com"]
 cluster:
   node_id_prefix: my-node-

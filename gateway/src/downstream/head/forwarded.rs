@@ -292,7 +292,7 @@ mod tests {
         assert_eq!(client(&["198.51.100.1", "10.1.1.1"]), "198.51.100.1", "two lines are one list");
         assert_eq!(client(&["198.51.100.1:4000, [fd00::1]:80, 192.0.2.1"]), "198.51.100.1");
         assert_eq!(client(&["::ffff:10.2.2.2"]), "10.2.2.2");
-        assert_eq!(client(&["10.3.3.3, unknown, 10.1.1.1"]), "10.1.1.1", "stops at an invalid entry");
+        assert_eq!(client(&["10.3.3.3, unknown, 10.1.1.1"]), "10.0.0.9:5000", "unknown: logs name the peer");
         assert_eq!(client(&[&"10.1.1.1,".repeat(10_000)]), "10.0.0.9:5000");
     }
 
