@@ -24,13 +24,15 @@ struct Setup {
     _dir: tempfile::TempDir,
 }
 
-/// `shop` and `admin` use the shared callback, `wiki` its own, and `open` has no policy.
+/// `shop` and `admin` use the shared callback, `wiki` and `both` their own, and `open` has no policy.
 async fn setup(nodes: usize) -> Setup {
     let (provider, service) = (Provider::start().await, Service::start("app").await);
     let issuer = format!("http://{}", provider.addr);
     let own = json!({ "issuer": issuer, "client_id": "piko", "client_secret": CLIENT_SECRET });
     let mut shared = own.clone();
     shared["callback"] = json!("http://login.example.com/.piko/login/callback");
+    let mut secure = own.clone();
+    secure["callback"] = json!("https://login.example.com/.piko/login/callback");
     let access = |name: &str, group: &str| {
         let login = json!({ "name": name, "claims": { "groups": [group] } });
         json!({ "access": { "any_of": [{ "login": login }] } })
@@ -39,11 +41,12 @@ async fn setup(nodes: usize) -> Setup {
         "cluster": { "secret": "the-cluster-secret-of-32-bytes-0" },
         "proxy": {
             "domains": ["example.com"],
-            "logins": { "staff": shared, "own": own },
+            "logins": { "staff": shared, "own": own, "secure": secure },
             "endpoints": {
                 "shop": access("staff", "sales"),
                 "admin": access("staff", "admins"),
                 "wiki": access("own", "sales"),
+                "both": access("own", "sales"),
             },
         },
     });
@@ -116,6 +119,23 @@ impl<'a> Browser<'a> {
     }
 }
 
+/// Starts an agent at the first node, and waits until every node asks for a login.
+async fn listen(setup: &Setup, name: &str, flags: &str) -> Program {
+    let (service, upstream) = (setup._service.addr, setup.nodes[0].upstream);
+    let args =
+        format!("agent http {name} {service} {flags} --connect.url=http://{upstream} --inspect.disable");
+    let agent = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    for node in &setup.nodes {
+        eventually("the node knows the endpoint", || async {
+            let endpoints = get(node.admin, "/status/cluster/endpoints", &[]).await.unwrap();
+            endpoints.text().contains(&format!("\"{name}\"")).then_some(())
+        })
+        .await;
+        node.routes(name, 401).await;
+    }
+    agent
+}
+
 #[tokio::test]
 async fn a_login_works_across_nodes() {
     let setup = setup(3).await;
@@ -159,17 +179,7 @@ async fn a_login_works_across_nodes() {
 #[tokio::test]
 async fn a_session_opens_only_its_own_listener_through_every_node() {
     let setup = setup(2).await;
-    let _agents = ["notes", "payroll"].map(|name| {
-        let (service, upstream) = (setup._service.addr, setup.nodes[0].upstream);
-        let args = format!(
-            "agent http {name} {service} --login own --connect.url=http://{upstream} --inspect.disable"
-        );
-        Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>())
-    });
-    for node in &setup.nodes {
-        node.routes("notes", 401).await;
-        node.routes("payroll", 401).await;
-    }
+    let _agents = join_all(["notes", "payroll"].map(|name| listen(&setup, name, "--login own"))).await;
     let mut browser = Browser::new(&setup);
     let notes = browser.follow("http://notes.example.com/", 3).await;
     for _ in &setup.nodes {
@@ -245,4 +255,96 @@ async fn a_refresh_is_shared_and_renews_the_claims() {
         (revoked.clone().get(SHOP, &[]).await.status == 401).then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn tabs_reopened_callbacks_and_long_links_reach_their_page() {
+    let setup = setup(1).await;
+    let (mut browser, mut second_tab) = (Browser::new(&setup), Browser::new(&setup));
+    let first = browser.follow("http://wiki.example.com/one", 2).await;
+    let second = second_tab.follow("http://wiki.example.com/two", 2).await;
+    browser.cookies.extend(second_tab.cookies);
+    for (callback, page) in [(&first, "one"), (&second, "two"), (&first, "one")] {
+        assert_eq!(browser.follow(callback, 1).await, format!("http://wiki.example.com/{page}"));
+    }
+    assert_eq!(setup.provider.state.lock().refusals, 0, "a code was redeemed twice");
+
+    let link = format!("{SHOP};panes={}", "q".repeat(2400));
+    assert_eq!(browser.follow(&link, 5).await, link);
+    assert!(!browser.cookie("shop.example.com").contains("panes"));
+}
+
+#[tokio::test]
+async fn a_user_chooses_among_several_logins() {
+    let setup = setup(2).await;
+    let _agent = listen(&setup, "notes", "--login staff --login own").await;
+    for (name, redirects) in [("staff", 3), ("own", 2)] {
+        let mut browser = Browser::new(&setup);
+        browser.requests = redirects;
+        let page = browser.get("http://notes.example.com/a", &PAGE).await;
+        assert_eq!((page.status, page.header("content-type")), (401, "text/html; charset=utf-8"));
+        let text = page.text();
+        let link = text.lines().find(|line| line.contains(&format!("Continue with {name}"))).unwrap();
+        let url = browser.follow(&link.split('"').nth(1).unwrap().replace("&amp;", "&"), redirects).await;
+        assert_eq!(
+            (url.as_str(), browser.get(&url, &PAGE).await.status),
+            ("http://notes.example.com/a", 200)
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_login_that_cannot_start_is_logged_with_the_id_on_the_page() {
+    let setup = setup(1).await;
+    let _agent = listen(&setup, "notes", "--login secure").await;
+    let response = Browser::new(&setup).get("http://notes.example.com/", &PAGE).await;
+    assert_eq!((response.status, response.header("x-piko-error")), (400, "login_failed"));
+    let id = response.header("x-request-id");
+    assert!(!id.is_empty() && response.text().contains(id));
+    eventually("the cause is logged", || async {
+        let log = setup.nodes[0].program.log();
+        log.lines().any(|line| line.contains(id) && line.contains("X-Forwarded-Proto")).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_rotating_refresh_token_is_presented_once_by_the_whole_cluster() {
+    let setup = setup(3).await;
+    let _agent = listen(&setup, "both", "--login own").await;
+    let (state, mut browser) = (&setup.provider.state, Browser::new(&setup));
+    state.lock().expires_in = 1;
+    let url = browser.follow("http://both.example.com/", 3).await;
+    state.lock().expires_in = 3600;
+    eventually("the session is refreshed", || async {
+        let through = |requests| Browser { requests, ..browser.clone() };
+        let url = &url;
+        let responses =
+            join_all((0..6).map(through).map(|mut tab| async move { tab.get(url, &[]).await })).await;
+        assert!(responses.iter().all(|response| response.status == 200));
+        let cookies = |response: &HttpResponse| response.headers.get_all("set-cookie").iter().count();
+        responses.iter().all(|response| cookies(response) == 1).then_some(())
+    })
+    .await;
+    let state = state.lock();
+    assert_eq!((state.refreshes, state.refusals), (1, 0));
+}
+
+#[tokio::test]
+async fn a_userinfo_outage_denies_requests_and_keeps_the_rotated_token() {
+    let setup = setup(1).await;
+    let (state, mut browser) = (&setup.provider.state, Browser::new(&setup));
+    state.lock().expires_in = 1;
+    browser.follow(SHOP, 4).await;
+    state.lock().is_throttled = true;
+    state.lock().expires_in = 3600;
+    let browser = tokio::sync::Mutex::new(browser);
+    for expected in [503, 200] {
+        eventually("the status changes", || async {
+            (browser.lock().await.get(SHOP, &[]).await.status == expected).then_some(())
+        })
+        .await;
+        state.lock().is_throttled = false;
+    }
+    assert_eq!(state.lock().refusals, 0);
 }

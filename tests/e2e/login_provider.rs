@@ -1,5 +1,8 @@
 //! A mock OpenID Connect provider that logs in one user without a prompt. It enforces PKCE and the client secret, and
 //! accepts each code and refresh token once.
+//!
+//! It has the quirks of real providers: Auth0's `updated_at`, Cognito's `email_verified` and Entra's `expires_in` are
+//! strings, and it refuses a refresh token with Dex's `invalid_request`.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -36,7 +39,11 @@ pub(crate) struct State {
     pub(crate) key_id: u32,
     pub(crate) is_down: bool,
     pub(crate) has_wrong_nonce: bool,
+    /// UserInfo responds with 429.
+    pub(crate) is_throttled: bool,
     pub(crate) refreshes: usize,
+    /// Requests with a code or refresh token that is not valid.
+    pub(crate) refusals: usize,
     /// The authorization request of each unused code and refresh token.
     pub(crate) grants: HashMap<String, Params>,
     issuer: String,
@@ -116,8 +123,13 @@ async fn respond(
         "/token" if !is_client => (401, json!({ "error": "invalid_client" })),
         "/token" => match state.tokens(&params) {
             Some(tokens) => (200, tokens),
-            None => (400, json!({ "error": "invalid_grant" })),
+            None => {
+                state.refusals += 1;
+                let error = if params.contains_key("code") { "invalid_grant" } else { "invalid_request" };
+                (400, json!({ "error": error }))
+            }
         },
+        "/userinfo" if state.is_throttled => (429, json!({})),
         "/userinfo" => (200, json!({ "sub": "user-1", "groups": state.groups })),
         _ => (404, json!({})),
     };
@@ -139,7 +151,7 @@ impl State {
         let nonce = if self.has_wrong_nonce { "wrong" } else { grant["nonce"].as_str() };
         let claims = json!({
             "iss": self.issuer, "aud": "piko", "sub": "user-1", "iat": now, "exp": now + 3600, "nonce": nonce,
-            "email": "user@example.com", "email_verified": true,
+            "email": "user@example.com", "email_verified": "true", "updated_at": "2026-01-01T00:00:00.000Z",
         });
         let mut header = Header::new(Algorithm::RS256);
         header.kid = Some(self.key_id.to_string());
@@ -148,7 +160,7 @@ impl State {
         let refresh_token = rand::random::<u64>().to_string();
         self.grants.insert(refresh_token.clone(), grant);
         Some(json!({
-            "access_token": "opaque", "token_type": "Bearer", "expires_in": self.expires_in,
+            "access_token": "opaque", "token_type": "Bearer", "expires_in": self.expires_in.to_string(),
             "id_token": id_token, "refresh_token": refresh_token,
         }))
     }

@@ -1,7 +1,9 @@
 //! Failures of a login.
 
+use serde::{Deserialize, Serialize};
+
 /// A failed step of a login. The message contains no secret.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum LoginError {
     /// The request is malformed, expired or forged, or the provider refused the user.
     #[error("{0}")]

@@ -25,8 +25,11 @@ use crate::session::data::Session;
 const FLOW_LIFETIME: u64 = 15 * 60;
 /// Seconds for one redirect, including clock skew between nodes.
 const HANDOVER_LIFETIME: u64 = 60;
-/// The target travels in `state`, and providers limit the length of URLs. A longer one returns to `/`.
+/// The target travels in `state`, and providers limit the length of URLs.
 const MAX_TARGET_LEN: usize = 1500;
+/// A longer one waits in a cookie, in a response head that must fit the 4 KiB that NGINX buffers by default. Beyond
+/// this, the browser returns to `/`.
+const MAX_COOKIE_TARGET_LEN: usize = 2500;
 /// 32 random bytes in Base64.
 const FLOW_COOKIE_LEN: usize = 43;
 
@@ -42,6 +45,12 @@ pub(crate) struct Flow {
     browser: String,
     nonce: String,
     verifier: String,
+    /// Hash of the target, if that is in a cookie.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    long_target: Option<String>,
+    /// The creation time of the ended session that the browser had at the start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replaces: Option<u64>,
 }
 
 impl Login {
@@ -50,19 +59,26 @@ impl Login {
         &self,
         request: LoginRequest<'_>,
         origin: &str,
+        replaces: Option<u64>,
     ) -> Result<Response<Bytes>, LoginError> {
         let metadata = self.provider.metadata(None).await?;
         let cookies = Cookies::of(request);
         // Reused, so that logins in several tabs do not invalidate each other.
-        let cookie = cookies.flow().filter(|value| is_token(value)).map_or_else(random_token, str::to_owned);
+        let cookie = cookies.flows().find(|value| is_token(value)).map_or_else(random_token, str::to_owned);
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
-        let is_usable = request.target.starts_with('/') && request.target.len() <= MAX_TARGET_LEN;
+        let (target, long_target) = match request.target.len() {
+            _ if !request.target.starts_with('/') => ("/", None),
+            len if len <= MAX_TARGET_LEN => (request.target, None),
+            len => ("/", (len <= MAX_COOKIE_TARGET_LEN).then_some(request.target)),
+        };
         let flow = Flow {
             origin: origin.to_owned(),
-            target: if is_usable { request.target } else { "/" }.to_owned(),
+            target: target.to_owned(),
             browser: hash(&cookie),
             nonce: random_token(),
             verifier: verifier.secret().clone(),
+            long_target: long_target.map(hash),
+            replaces,
         };
         let sealed = self.sealer.seal(Purpose::State, now() + FLOW_LIFETIME, &flow)?;
         let (state, nonce) = (CsrfToken::new(format!("{}.{sealed}", self.name)), Nonce::new(flow.nonce));
@@ -75,7 +91,9 @@ impl Login {
             .set_redirect_uri(Cow::Owned(self.redirect_uri(origin)?))
             .url();
         url.query_pairs_mut().extend_pairs(&self.config.auth_params);
-        redirect(url.as_str(), cookies.set_flow(&cookie, FLOW_LIFETIME))
+        let mut set_cookies = cookies.set_flow(&cookie, FLOW_LIFETIME);
+        set_cookies.extend(long_target.and_then(|target| cookies.set_target(target, FLOW_LIFETIME)));
+        redirect(url.as_str(), set_cookies)
     }
 
     /// Passes the code from the shared callback to the origin of the flow.
@@ -93,13 +111,18 @@ impl Login {
         code: &str,
     ) -> Result<Response<Bytes>, LoginError> {
         let cookies = Cookies::of(request);
+        let long_target = cookies.target().filter(|target| flow.long_target == Some(hash(target)));
         // Absolute, because a browser would read a target such as `//example.com` as another host.
-        let location = format!("{}{}", flow.origin, flow.target);
-        if cookies.flow().is_none_or(|cookie| hash(cookie) != flow.browser) {
-            // Tabs that open together overwrite each other's first flow cookie.
-            if self.open(cookies, &flow.origin, now()).is_some() {
-                return redirect(&location, Vec::new());
-            }
+        let location = format!("{}{}", flow.origin, long_target.as_ref().unwrap_or(&flow.target));
+        // Another tab has logged in, or this URL is opened again. A provider revokes the tokens of a code that it sees twice.
+        let current = self.open(cookies, &flow.origin, now());
+        if current.is_some_and(|entry| Some(entry.session.created) != flow.replaces) {
+            return redirect(
+                &location,
+                long_target.and_then(|_| cookies.set_target("", 0)).into_iter().collect(),
+            );
+        }
+        if !cookies.flows().any(|cookie| hash(cookie) == flow.browser) {
             return Err(LoginError::invalid(
                 "this login was started in another browser, or cookies are blocked; open the page again",
             ));
@@ -108,6 +131,9 @@ impl Login {
         let grant = Grant { code, verifier: &flow.verifier, nonce: &flow.nonce, redirect_uri };
         let session = self.provider.redeem(grant).await?;
         let entry = self.seal(session, &flow.origin)?;
+        // The session and a long target do not fit one response head, so the browser comes here once more.
+        let location =
+            if long_target.is_some() { format!("{}{}", flow.origin, request.target) } else { location };
         redirect(&location, self.set_cookies(cookies, &entry))
     }
 

@@ -17,14 +17,17 @@ mod flow;
 mod login;
 mod logins;
 mod provider;
+mod refresh;
 mod seal;
 mod session;
 #[cfg(test)]
 mod tests;
 
-pub use browser::cookies::{is_login_cookie, strip_cookies};
+pub use browser::chooser::chooser;
+pub use browser::cookies::{apply_cookie, is_login_cookie, strip_cookies};
 pub use browser::request::{LoginRequest, REQUEST_HEADERS};
 pub use config::{LoginConfig, PATH_PREFIX};
 pub use error::LoginError;
 pub use logins::{Authentication, Logins};
+pub use refresh::RefreshOwners;
 pub use session::claims::has_unverified_email;

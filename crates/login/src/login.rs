@@ -1,7 +1,6 @@
 //! One configured login, and the life cycle of its sessions.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use http::HeaderValue;
@@ -14,14 +13,10 @@ use crate::provider::discovery::Provider;
 use crate::seal::{Purpose, Sealer, now};
 use crate::session::cache::SessionCache;
 use crate::session::data::{SealedSession, Session};
-use crate::session::refreshes::{RefreshResult, Refreshes};
+use crate::session::refreshes::{RefreshResult, Refreshes, SharedRefresh};
 
 /// Keeps the response head within the 4 KiB that NGINX buffers by default.
 const PREFERRED_SESSION_LEN: usize = 3000;
-/// How long a request waits for a refresh that it does not need yet.
-const EARLY_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How many refreshes a cookie may lag behind.
-const MAX_REFRESH_CHAIN: usize = 4;
 
 pub(crate) struct Login {
     pub(crate) name: String,
@@ -29,7 +24,10 @@ pub(crate) struct Login {
     pub(crate) provider: Provider,
     pub(crate) sealer: Sealer,
     cache: SessionCache,
+    /// The refreshes that this node performs as their owner.
     refreshes: Refreshes,
+    /// Those that its requests wait for. They are apart, so that nodes that disagree on the owner cannot deadlock.
+    pub(crate) awaited: Refreshes,
     /// The share of a token's validity that remains when this node refreshes it. It differs among nodes, so that
     /// parallel requests rarely present the same rotating refresh token twice.
     refresh_percent: u64,
@@ -51,22 +49,23 @@ impl Login {
             sealer: Sealer::new(key, &[name, config.issuer.as_str(), config.client_id.as_str()]),
             cache: SessionCache::new(),
             refreshes: Refreshes::default(),
+            awaited: Refreshes::default(),
             refresh_percent: rand::random_range(10..=40),
         })
     }
 
     /// The request's session, if it is authentic, for this origin and within its lifetime.
     pub(crate) fn open(&self, cookies: Cookies<'_>, origin: &str, now: u64) -> Option<Arc<SealedSession>> {
-        let sealed = cookies.session(&self.name)?;
-        let entry = match self.cache.get(origin, &sealed) {
+        self.unseal(&cookies.session(&self.name)?, origin, now)
+    }
+
+    pub(crate) fn unseal(&self, sealed: &str, origin: &str, now: u64) -> Option<Arc<SealedSession>> {
+        let entry = match self.cache.get(origin, sealed) {
             Some(entry) => entry,
             None => {
-                let session: Session = self.sealer.open(Purpose::Session(origin), &sealed, now)?;
-                let entry = Arc::new(SealedSession {
-                    session,
-                    origin: origin.to_owned(),
-                    sealed: sealed.into_owned(),
-                });
+                let session: Session = self.sealer.open(Purpose::Session(origin), sealed, now)?;
+                let entry =
+                    Arc::new(SealedSession { session, origin: origin.to_owned(), sealed: sealed.to_owned() });
                 self.cache.insert(entry.clone());
                 entry
             }
@@ -98,28 +97,18 @@ impl Login {
         session.refresh.as_ref().is_some_and(|refresh| refresh.is_due(now, self.refresh_percent))
     }
 
-    /// Returns the renewed session, or `entry` if the refresh fails while its access token is still valid.
-    pub(crate) async fn refresh(self: Arc<Self>, entry: Arc<SealedSession>, now: u64) -> RefreshResult {
-        let mut current = entry;
-        // A retained result may itself have expired. Its token is then the one to present.
-        for _ in 0..MAX_REFRESH_CHAIN {
-            let Some(refresh) = current.session.refresh.clone() else { break };
-            let renewal = self.clone().renew(current.clone(), refresh.token).boxed();
-            let shared = self.refreshes.join(&current.sealed, renewal);
-            if now < refresh.expires {
-                let early = tokio::time::timeout(EARLY_REFRESH_TIMEOUT, shared).await;
-                return Ok(early.ok().and_then(Result::ok).unwrap_or(current));
-            }
-            current = shared.await?;
-            if current.session.refresh.as_ref().is_none_or(|refresh| now < refresh.expires) {
-                return Ok(current);
-            }
-        }
-        Err(LoginError::invalid("the session has expired"))
+    /// Joins this node's refresh of a session at the provider, or starts it.
+    pub(crate) fn renew_here(self: Arc<Self>, entry: Arc<SealedSession>) -> SharedRefresh {
+        self.refreshes.join(&entry.sealed, self.clone().renew(entry.clone()).boxed())
     }
 
-    async fn renew(self: Arc<Self>, entry: Arc<SealedSession>, token: String) -> RefreshResult {
-        let session = self.provider.refresh(&entry.session, &token).await?;
+    async fn renew(self: Arc<Self>, entry: Arc<SealedSession>) -> RefreshResult {
+        let Some(refresh) = &entry.session.refresh else { return Ok(entry) };
+        let session = self.provider.refresh(&entry.session, &refresh.token).await.inspect_err(|error| {
+            if let LoginError::ProviderUnavailable(_) = error {
+                tracing::warn!(login = self.name, %error, "cannot refresh a login session");
+            }
+        })?;
         self.seal(session, &entry.origin).map(Arc::new)
     }
 

@@ -17,6 +17,7 @@ use crate::config::{CALLBACK_PATH, HANDOVER_PATH, LOGOUT_PATH, LoginConfig};
 use crate::error::{LoginError, error_code};
 use crate::flow::{Flow, LOGGED_OUT};
 use crate::login::Login;
+use crate::refresh::{RefreshOwners, parse_query};
 use crate::seal::{Purpose, now};
 
 /// The name is part of cookie names.
@@ -33,6 +34,11 @@ pub enum Authentication {
         /// Set-Cookie values of a refreshed session. Send them with any response, or a rotated token is lost.
         set_cookies: Vec<HeaderValue>,
     },
+    /// A session whose claims the provider cannot renew at the moment.
+    Stale {
+        /// Set-Cookie values with the rotated refresh token.
+        set_cookies: Vec<HeaderValue>,
+    },
     /// A browser navigation without a session. The response starts a login.
     Redirect(Response<Bytes>),
     /// Any other request without a session.
@@ -44,6 +50,7 @@ pub struct Logins {
     logins: BTreeMap<String, Arc<Login>>,
     key: [u8; 32],
     hosts: Option<HostFilter>,
+    owners: Option<Arc<dyn RefreshOwners>>,
 }
 
 impl fmt::Debug for Logins {
@@ -83,7 +90,7 @@ impl Logins {
             };
             logins.insert(name.clone(), login);
         }
-        Ok(Logins { logins, key, hosts: None })
+        Ok(Logins { logins, key, hosts: None, owners: None })
     }
 
     /// Restricts logins to the hosts that `allowed` accepts. It receives them in lowercase, without a port.
@@ -94,6 +101,12 @@ impl Logins {
     #[must_use]
     pub fn with_hosts(self, allowed: Arc<dyn Fn(&str) -> bool + Send + Sync>) -> Logins {
         Logins { hosts: Some(allowed), ..self }
+    }
+
+    /// Leaves the refresh of each session to the node that owns it.
+    #[must_use]
+    pub fn with_owners(self, owners: Option<Arc<dyn RefreshOwners>>) -> Logins {
+        Logins { owners, ..self }
     }
 
     /// Whether a login has this name.
@@ -118,16 +131,20 @@ impl Logins {
             return Ok(Authentication::Anonymous);
         }
         let (cookies, now) = (Cookies::of(request), now());
-        if let Some(entry) = login.open(cookies, &origin, now) {
-            if !login.needs_refresh(&entry.session, now) {
-                let claims = entry.session.profile.claims.clone();
-                return Ok(Authentication::Session { claims, set_cookies: Vec::new() });
-            }
+        let entry = login.open(cookies, &origin, now);
+        if let Some(entry) = &entry {
             // The slow paths are boxed to keep this future small.
-            match login.clone().refresh(entry.clone(), now).boxed().await {
+            let current = match login.needs_refresh(&entry.session, now) {
+                true => login.clone().refresh(entry.clone(), self.owners.clone(), now).boxed().await,
+                false => Ok(entry.clone()),
+            };
+            match current {
                 Ok(current) => {
-                    let is_same = Arc::ptr_eq(&current, &entry);
+                    let is_same = Arc::ptr_eq(&current, entry);
                     let set_cookies = if is_same { Vec::new() } else { login.set_cookies(cookies, &current) };
+                    if current.session.is_stale(now) {
+                        return Ok(Authentication::Stale { set_cookies });
+                    }
                     let claims = current.session.profile.claims.clone();
                     return Ok(Authentication::Session { claims, set_cookies });
                 }
@@ -140,7 +157,16 @@ impl Logins {
             return Ok(Authentication::Anonymous);
         }
         self.check_origin(login, &origin)?;
-        login.start(request, &origin).boxed().await.map(Authentication::Redirect)
+        let replaces = entry.map(|entry| entry.session.created);
+        login.start(request, &origin, replaces).boxed().await.map(Authentication::Redirect)
+    }
+
+    /// Responds to another node's [`RefreshOwners::query`]. Returns `None` unless it names a valid session.
+    pub fn refresh_for_peer(&self, query: &str) -> Option<Bytes> {
+        let [name, origin, sealed] = parse_query(query)?;
+        let login = self.logins.get(&name)?;
+        let progress = login.clone().progress(login.unseal(&sealed, &origin, now())?);
+        serde_json::to_vec(&progress).ok().map(Bytes::from)
     }
 
     /// Responds to a request under [`PATH_PREFIX`](crate::PATH_PREFIX): the callback, the handover or the logout.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use piko_auth::KeyScope;
-use piko_login::{LoginConfig, Logins};
+use piko_login::{LoginConfig, Logins, RefreshOwners};
 use piko_store::StoreHandle;
 use piko_telemetry::metrics::counters;
 use piko_units::{Invalid, fold_name};
@@ -61,6 +61,7 @@ pub struct PolicySet {
 pub struct PolicyLoader {
     /// Seals login sessions.
     session_key: [u8; 32],
+    refresh_owners: Option<Arc<dyn RefreshOwners>>,
     store: Arc<StoreHandle>,
     decisions: IntCounterVec,
 }
@@ -74,7 +75,13 @@ impl PolicyLoader {
             "Decisions of policy rules by result: allowed, denied, not_enforced",
             &["rule", "result"],
         );
-        PolicyLoader { session_key, store, decisions }
+        PolicyLoader { session_key, refresh_owners: None, store, decisions }
+    }
+
+    /// Leaves the refresh of each login session to the node that owns it.
+    #[must_use]
+    pub fn with_refresh_owners(self, owners: Arc<dyn RefreshOwners>) -> PolicyLoader {
+        PolicyLoader { refresh_owners: Some(owners), ..self }
     }
 
     /// A loader for checks outside a node.
@@ -95,6 +102,7 @@ impl PolicyLoader {
             let Settings { logins, domains, hosts, .. } = settings;
             let logins = Logins::new(logins, self.session_key, previous.and_then(|set| set.logins.as_ref()));
             let logins = logins.map_err(|message| Invalid::new("proxy.logins", message))?;
+            let logins = logins.with_owners(self.refresh_owners.clone());
             // Not the hosts that agents claim: their DNS records could lead a handover elsewhere. Without domains, any
             // host would pass. Logins with a `callback` need them.
             set.logins = Some(match domains.is_restricted() {
@@ -147,6 +155,11 @@ impl PolicySet {
     /// Whether any request may have a rule or a login to pass. If not, the token alone decides.
     pub fn has_policies(&self) -> bool {
         self.has_rules || self.has_logins
+    }
+
+    /// `proxy.logins`, unless it is empty or the set is for simulations.
+    pub fn logins(&self) -> Option<&Logins> {
+        self.logins.as_ref()
     }
 
     /// Whether `proxy.logins` has an entry.

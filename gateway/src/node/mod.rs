@@ -28,6 +28,7 @@ use crate::cluster::trust::{LinkAuth, Purpose};
 use crate::config::Config;
 use crate::events::{Events, Handover, PreparedWebhooks};
 use crate::metrics::Metrics;
+use crate::peer::refresh::SessionOwners;
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::replicated::certificates::{CertificateParts, PreparedCertificates};
 use crate::replicated::reservations::Reservations;
@@ -93,8 +94,10 @@ impl Node {
         let reservations = Reservations::new(&config.proxy);
         // Without a cluster key, login sessions are valid only on this node and until it restarts.
         let session_key = key.as_ref().map_or_else(rand::random, |key| key.key("login sessions", &[]));
+        let session_owners = Arc::new(SessionOwners::default());
         let compiler = Compiler {
-            policies: PolicyLoader::new(session_key, store.clone(), &metrics.registry()),
+            policies: PolicyLoader::new(session_key, store.clone(), &metrics.registry())
+                .with_refresh_owners(session_owners.clone()),
             plugins: plugins.clone(),
             reservations: reservations.clone(),
             metrics: metrics.clone(),
@@ -111,6 +114,9 @@ impl Node {
 
         let routing = Routing::new(&config, cluster.table(), &metrics);
         directory.set(cluster.table(), &routing.router);
+        if key.is_some() {
+            session_owners.connect(&cluster.table(), &routing.links);
+        }
         let link_auth = LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?;
         let stalled = metrics.targets.stalled.clone();
         let settings = Settings { stalled, ..Settings::from(&config.tunnel) };

@@ -148,6 +148,9 @@ impl Shared {
                     }
                     let internal = peer::sync::respond(&method, &path, query, &state.table)
                         .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels))
+                        .or_else(|| {
+                            peer::refresh::respond(&method, &path, query, &state.snapshot.load().policies)
+                        })
                         .or_else(|| handover.handle_peer_request(&method, &path, query))
                         .or_else(|| state.reservations.handle_peer_request(&method, &path, query));
                     match internal {

@@ -11,6 +11,7 @@ mod lanes;
 mod last_hop;
 mod pump;
 pub(crate) mod query;
+pub(crate) mod refresh;
 mod relay;
 mod serve;
 pub(crate) mod sync;

@@ -1,4 +1,4 @@
-//! The cookies of a login: `piko_login_flow`, and the session in `piko_login.NAME.0` and up.
+//! The cookies of a login: `piko_login_flow*`, and the session in `piko_login.NAME.0` and up.
 //!
 //! On HTTPS their names start with `__Host-`, so that a sibling host cannot set them.
 
@@ -11,6 +11,9 @@ use super::request::LoginRequest;
 
 const HOST_PREFIX: &str = "__Host-";
 const FLOW: &str = "piko_login_flow";
+/// How much of its value goes into the name of a flow's own cookie.
+const FLOW_NAME_CHARS: usize = 6;
+const TARGET: &str = "piko_login_flow_target";
 const SESSION_PREFIX: &str = "piko_login.";
 /// Browsers store at most 4096 bytes of name and value (RFC 6265, section 6.1).
 const CHUNK_LEN: usize = 3800;
@@ -31,6 +34,17 @@ pub fn strip_cookies(headers: &mut HeaderMap) {
         Ok(value) if !kept.is_empty() => headers.insert(COOKIE, value),
         _ => headers.remove(COOKIE),
     };
+}
+
+/// Updates the Cookie headers as a browser would for a `Set-Cookie` of this crate. Ignores any other.
+pub fn apply_cookie(headers: &mut HeaderMap, set_cookie: &HeaderValue) {
+    let Some(new) = pairs(set_cookie).next().filter(|pair| is_login_cookie(pair)) else { return };
+    let name = new.split_inclusive(|byte| *byte == b'=').next().unwrap_or(new);
+    let others = headers.get_all(COOKIE).iter().flat_map(pairs).filter(|pair| !pair.starts_with(name));
+    let joined = others.chain([new]).collect::<Vec<_>>().join(b"; ".as_slice());
+    if let Ok(value) = HeaderValue::from_bytes(&joined) {
+        headers.insert(COOKIE, value);
+    }
 }
 
 /// Bytes rather than text, because a service's own cookies need not be UTF-8.
@@ -63,13 +77,31 @@ impl<'a> Cookies<'a> {
         Cookies { headers: request.headers, is_secure: request.is_secure }
     }
 
-    /// The random value that ties flows to this browser.
-    pub(crate) fn flow(self) -> Option<&'a str> {
-        self.get(&[FLOW])
+    /// The random values that tie flows to this browser.
+    pub(crate) fn flows(self) -> impl Iterator<Item = &'a str> {
+        self.all().filter_map(|pair| {
+            let (name, value) =
+                std::str::from_utf8(pair.strip_prefix(FLOW.as_bytes())?).ok()?.split_once('=')?;
+            (name.is_empty() || name.starts_with('.')).then_some(value)
+        })
     }
 
+    /// Tabs that open together each make up a value and overwrite the shared cookie, so a new value also gets a cookie of
+    /// its own.
     pub(crate) fn set_flow(self, value: &str, max_age: u64) -> Vec<HeaderValue> {
-        self.set(FLOW, value, max_age).into_iter().collect()
+        let own = format!("{FLOW}.{}", value.get(..FLOW_NAME_CHARS).unwrap_or_default());
+        let own = self.set(&own, value, max_age).filter(|_| self.flows().all(|known| known != value));
+        self.set(FLOW, value, max_age).into_iter().chain(own).collect()
+    }
+
+    /// A request target that is too long for `state`.
+    pub(crate) fn target(self) -> Option<String> {
+        self.get(&[TARGET]).map(|target| target.replace('#', ";"))
+    }
+
+    /// `#`, which no request target has, stands for the `;` that would end the value.
+    pub(crate) fn set_target(self, target: &str, max_age: u64) -> Option<HeaderValue> {
+        self.set(TARGET, &target.replace(';', "#"), max_age)
     }
 
     /// The sealed session. The first chunk starts with the number of chunks, so leftovers of a longer one do no harm.
@@ -99,11 +131,16 @@ impl<'a> Cookies<'a> {
         cookies
     }
 
+    /// The `NAME=VALUE` pairs, without the prefix that they must have on HTTPS.
+    fn all(self) -> impl Iterator<Item = &'a [u8]> {
+        let prefix = if self.is_secure { HOST_PREFIX } else { "" };
+        let all = self.headers.get_all(COOKIE).into_iter().flat_map(pairs);
+        all.filter_map(move |pair| pair.strip_prefix(prefix.as_bytes()))
+    }
+
     /// The value of the cookie whose name is the concatenation of `name`.
     fn get(self, name: &[&str]) -> Option<&'a str> {
-        let prefix = if self.is_secure { HOST_PREFIX } else { "" };
-        self.headers.get_all(COOKIE).into_iter().flat_map(pairs).find_map(|pair| {
-            let mut rest = pair.strip_prefix(prefix.as_bytes())?;
+        self.all().find_map(|mut rest| {
             for part in name {
                 rest = rest.strip_prefix(part.as_bytes())?;
             }

@@ -1,5 +1,6 @@
 //! The HTTP exchange with the browser.
 
+pub(crate) mod chooser;
 pub(crate) mod cookies;
 pub(crate) mod request;
 pub(crate) mod response;

@@ -22,7 +22,7 @@ pub(crate) fn text(body: &'static str, cookies: Vec<HeaderValue>) -> Response<By
     response
 }
 
-fn private(body: Bytes, cookies: Vec<HeaderValue>) -> Response<Bytes> {
+pub(super) fn private(body: Bytes, cookies: Vec<HeaderValue>) -> Response<Bytes> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

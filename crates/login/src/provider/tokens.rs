@@ -12,11 +12,10 @@ use openidconnect::{
     AuthorizationCode, ClaimsVerificationError, Nonce, OAuth2TokenResponse as _, PkceCodeVerifier,
     RedirectUrl, RefreshToken, RequestTokenError, StandardErrorResponse,
 };
-use piko_net::http_client::HttpError;
 use serde_json::Value;
 
 use super::discovery::{Metadata, Provider};
-use super::transport::describe;
+use super::transport::{Outage, describe};
 use crate::error::{LoginError, error_code};
 use crate::seal::now;
 use crate::session::claims::{Claims, Profile};
@@ -24,6 +23,8 @@ use crate::session::data::{Refresh, Session};
 
 /// In seconds, for a token response without `expires_in`.
 const DEFAULT_VALIDITY: u64 = 3600;
+/// Seconds until a refresh whose claims were unavailable is repeated.
+const RETRY_DELAY: u64 = 5;
 
 /// What it takes to redeem an authorization code.
 pub(crate) struct Grant<'a> {
@@ -58,7 +59,7 @@ impl Provider {
         })
     }
 
-    /// Renews the claims of a session. Fails with [`LoginError::Invalid`] if the provider has ended it.
+    /// Renews the claims of a session. Fails with [`LoginError::Invalid`] if the provider refuses, for any reason.
     pub(crate) async fn refresh(&self, session: &Session, token: &str) -> Result<Session, LoginError> {
         let metadata = self.metadata(None).await?;
         let refresh_token = RefreshToken::new(token.to_owned());
@@ -66,26 +67,39 @@ impl Provider {
             .client
             .exchange_refresh_token(&refresh_token)
             .map_err(|error| LoginError::unavailable(error.to_string()))?;
-        let tokens = request.request_async(&self.transport).await.map_err(token_error)?;
-        let subject = session.profile.claims.get("sub");
-        let userinfo = self.userinfo(&metadata, &tokens, subject).await?;
-        // The ID token is optional, and must be for the same user (OpenID Connect Core, section 12.2).
-        let (profile, id_token) = match tokens.extra_fields().id_token() {
-            Some(id_token) => {
-                let claims = self.verify(&metadata, id_token, None).await?;
-                if claims.get("sub") != subject {
-                    return Err(LoginError::invalid("the refreshed ID token is for another user"));
-                }
-                (Profile::new(claims, userinfo), Some(id_token.to_string()))
+        let tokens = request.request_async(&self.transport).await.map_err(refresh_error)?;
+        let refresh = next_refresh(&tokens, Some(token));
+        match self.renew_profile(&metadata, session, &tokens).await {
+            Ok((profile, id_token)) => Ok(Session { created: session.created, profile, id_token, refresh }),
+            // The provider may have rotated the token, so the session takes the new one. The old claims keep their expiry.
+            Err(LoginError::ProviderUnavailable(error)) => {
+                tracing::warn!(%error, "cannot renew the claims of a login session");
+                let (tokens, retry_at) = (refresh.zip(session.refresh.as_ref()), now() + RETRY_DELAY);
+                let refresh = tokens.map(|(new, old)| Refresh { token: new.token, retry_at, ..*old });
+                Ok(Session { refresh, ..session.clone() })
             }
-            None => (session.profile.updated(userinfo), session.id_token.clone()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The profile and the ID token after a refresh.
+    async fn renew_profile(
+        &self,
+        metadata: &Arc<Metadata>,
+        session: &Session,
+        tokens: &CoreTokenResponse,
+    ) -> Result<(Profile, Option<String>), LoginError> {
+        let subject = session.profile.claims.get("sub");
+        let userinfo = self.userinfo(metadata, tokens, subject).await?;
+        // The ID token is optional, and must be for the same user (OpenID Connect Core, section 12.2).
+        let Some(id_token) = tokens.extra_fields().id_token() else {
+            return Ok((session.profile.updated(userinfo), session.id_token.clone()));
         };
-        Ok(Session {
-            created: session.created,
-            profile,
-            id_token,
-            refresh: next_refresh(&tokens, Some(token)),
-        })
+        let claims = self.verify(metadata, id_token, None).await?;
+        if claims.get("sub") != subject {
+            return Err(LoginError::invalid("the refreshed ID token is for another user"));
+        }
+        Ok((Profile::new(claims, userinfo), Some(id_token.to_string())))
     }
 
     /// Returns all claims of a valid ID token.
@@ -126,11 +140,8 @@ impl Provider {
             .header(AUTHORIZATION, format!("Bearer {}", tokens.access_token().secret()))
             .body(Bytes::new())
             .map_err(|error| failed(error.to_string()))?;
-        let response = self.transport.0.send(request).await.map_err(|error| failed(error.to_string()))?;
+        let response = self.transport.send(request).await.map_err(|error| failed(error.to_string()))?;
         let status = response.status();
-        if status.is_server_error() || status == http::StatusCode::TOO_MANY_REQUESTS {
-            return Err(failed(format!("status {status}")));
-        }
         let claims = serde_json::from_slice::<Claims>(response.body()).ok().filter(|_| status.is_success());
         match &claims {
             // OpenID Connect Core, section 5.3.2.
@@ -171,12 +182,25 @@ fn next_refresh(tokens: &CoreTokenResponse, current: Option<&str>) -> Option<Ref
     let token = tokens.refresh_token().map(|token| token.secret().as_str()).or(current)?;
     let validity = tokens.expires_in().map_or(DEFAULT_VALIDITY, |validity| validity.as_secs().max(1));
     let issued = now();
-    Some(Refresh { token: token.to_owned(), issued, expires: issued.saturating_add(validity) })
+    Some(Refresh { token: token.to_owned(), issued, expires: issued.saturating_add(validity), retry_at: 0 })
 }
 
-fn token_error(
-    error: RequestTokenError<HttpError, StandardErrorResponse<CoreErrorResponseType>>,
-) -> LoginError {
+type TokenError = RequestTokenError<Outage, StandardErrorResponse<CoreErrorResponseType>>;
+
+/// Providers disagree on the code for a refresh token that is no longer valid: Dex sends `invalid_request`.
+fn refresh_error(error: TokenError) -> LoginError {
+    let is_outage = match &error {
+        RequestTokenError::Request(_) => true,
+        RequestTokenError::ServerResponse(response) => {
+            matches!(response.error().as_ref(), "server_error" | "temporarily_unavailable")
+        }
+        RequestTokenError::Parse(..) | RequestTokenError::Other(_) => false,
+    };
+    let error = token_error(error);
+    if is_outage { error } else { LoginError::invalid(error.to_string()) }
+}
+
+fn token_error(error: TokenError) -> LoginError {
     let cause = match error {
         RequestTokenError::ServerResponse(response) => match error_code(response.error().as_ref()).as_str() {
             "invalid_grant" => {
@@ -190,6 +214,5 @@ fn token_error(
         RequestTokenError::Parse(error, _) => format!("malformed response at {}", error.path()),
         RequestTokenError::Other(message) => message,
     };
-    tracing::warn!(error = %cause, "OpenID Connect token request failed");
     LoginError::unavailable(format!("token request failed: {cause}"))
 }

@@ -14,19 +14,29 @@ pub(crate) struct Session {
     pub(crate) refresh: Option<Refresh>,
 }
 
+impl Session {
+    /// Whether the claims have outlived their access token, and so admit no request.
+    pub(crate) fn is_stale(&self, now: u64) -> bool {
+        self.refresh.as_ref().is_some_and(|refresh| now >= refresh.expires)
+    }
+}
+
 /// A refresh token, and the validity of the access token that came with it.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Refresh {
     pub(crate) token: String,
     pub(crate) issued: u64,
     pub(crate) expires: u64,
+    /// No refresh is due before this time.
+    #[serde(default)]
+    pub(crate) retry_at: u64,
 }
 
 impl Refresh {
     /// Whether at most `percent` of the validity remains.
     pub(crate) fn is_due(&self, now: u64, percent: u64) -> bool {
         let validity = self.expires.saturating_sub(self.issued);
-        self.expires.saturating_sub(now) <= validity.saturating_mul(percent) / 100
+        now >= self.retry_at && self.expires.saturating_sub(now) <= validity.saturating_mul(percent) / 100
     }
 }
 

@@ -24,7 +24,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_ENTRIES: usize = 4096;
 
 pub(crate) type RefreshResult = Result<Arc<SealedSession>, LoginError>;
-type SharedRefresh = Shared<BoxFuture<'static, RefreshResult>>;
+pub(crate) type SharedRefresh = Shared<BoxFuture<'static, RefreshResult>>;
+
+/// Identifies a cookie by its random prefix.
+pub(crate) fn key_of(sealed: &str) -> &str {
+    sealed.get(..SALT_CHARS).unwrap_or(sealed)
+}
 
 struct Entry {
     started: Instant,
@@ -40,14 +45,14 @@ impl Entry {
 
 #[derive(Default)]
 pub(crate) struct Refreshes {
-    /// By the random prefix of the cookie that is being replaced.
+    /// By the key of the cookie that is being replaced.
     entries: Mutex<HashMap<String, Entry>>,
 }
 
 impl Refreshes {
     /// Joins the refresh of the verified cookie `sealed`, or starts `refresh`.
     pub(crate) fn join(&self, sealed: &str, refresh: BoxFuture<'static, RefreshResult>) -> SharedRefresh {
-        let key = sealed.get(..SALT_CHARS).unwrap_or(sealed);
+        let key = key_of(sealed);
         let mut entries = self.entries.lock();
         if let Some(entry) = entries.get(key).filter(|entry| entry.is_current()) {
             return entry.result.clone();

@@ -1,6 +1,7 @@
 //! The response to a request that no authentication method admits.
 
-use http::{HeaderName, HeaderValue};
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Response};
 
 use super::request::{AuthResult, Identity};
 use crate::failure::Failure;
@@ -12,6 +13,10 @@ pub(crate) struct Denial {
     unavailable: Option<Failure>,
     forbidden: bool,
     response: Option<Stop>,
+    /// The redirects of the logins, by name.
+    logins: Vec<(String, Response<Bytes>)>,
+    has_login_failed: bool,
+    has_challenge: bool,
     pub(crate) unauthenticated: Option<Failure>,
     pub(crate) challenges: Vec<HeaderValue>,
     /// Appended to the response, whatever the outcome.
@@ -33,13 +38,21 @@ impl Denial {
             }
             AuthResult::Unauthenticated(challenge) => {
                 self.unauthenticated.get_or_insert(Failure::Unauthenticated);
+                self.has_challenge |= challenge.is_some();
                 self.challenges.extend(challenge);
             }
-            AuthResult::Respond(response) => drop(self.response.get_or_insert(Stop::Respond(response))),
+            AuthResult::Respond(response) if self.logins.is_empty() => {
+                self.response.get_or_insert(Stop::Respond(response));
+            }
+            AuthResult::Login(name, redirect) if self.logins.iter().all(|(known, _)| *known != name) => {
+                self.logins.push((name, *redirect));
+            }
+            AuthResult::Respond(_) | AuthResult::Login(..) => {}
+            AuthResult::LoginFailed => self.has_login_failed = true,
             AuthResult::Forbidden => self.forbidden = true,
-            AuthResult::SessionForbidden(mut cookies) => {
-                self.forbidden = true;
+            AuthResult::Renewed(result, mut cookies) => {
                 self.response_headers.append(&mut cookies);
+                return self.add(*result);
             }
             AuthResult::Unavailable(failure) => self.unavailable = Some(failure),
         }
@@ -47,9 +60,19 @@ impl Denial {
     }
 
     /// An outage comes first, since the method that is down might have allowed the request.
-    pub(crate) fn into_stop(self) -> Stop {
+    pub(crate) fn into_stop(mut self) -> Stop {
         let failure = self.unavailable.or(self.forbidden.then_some(Failure::AccessDenied));
-        let stop = failure.map(Stop::Fail).or(self.response);
+        let stop = failure.map(Stop::Fail).or(self.response).or_else(|| {
+            let response = match self.logins.len() {
+                0 | 1 => self.logins.pop()?.1,
+                _ => piko_login::chooser(&self.logins),
+            };
+            Some(Stop::Respond(Box::new(response)))
+        });
+        // A challenge still offers the client another way in.
+        if self.has_login_failed && !self.has_challenge {
+            self.unauthenticated = Some(Failure::LoginFailed);
+        }
         stop.unwrap_or(Stop::Fail(self.unauthenticated.unwrap_or(Failure::AccessDenied)))
     }
 }

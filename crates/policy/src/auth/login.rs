@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use http::{Response, header};
+use http::{HeaderValue, Response, header};
 use piko_login::{Authentication, LoginError, LoginRequest, Logins};
-use tracing::debug;
+use piko_wire::headers::REQUEST_ID;
+use tracing::warn;
 
 use super::request::{AuthRequest, AuthResult, Identity};
 use crate::failure::Failure;
@@ -25,25 +26,34 @@ pub(crate) async fn check(
     } else {
         format!("{stripped}{}", request.target).into()
     };
-    match logins.authenticate(name, LoginRequest { target: &target, ..request }).await {
-        Ok(Authentication::Session { claims, set_cookies }) => {
-            let response_headers =
-                set_cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect();
-            if rules.allows(&claims) {
-                AuthResult::Allowed(Identity { response_headers, ..Identity::of_claims(&claims) })
-            } else {
-                AuthResult::SessionForbidden(response_headers)
-            }
+    let renewed = |result: AuthResult, cookies: Vec<HeaderValue>| match cookies.is_empty() {
+        true => result,
+        false => {
+            let cookies = cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie));
+            AuthResult::Renewed(Box::new(result), cookies.collect())
         }
-        Ok(Authentication::Redirect(response)) => AuthResult::Respond(Box::new(response)),
-        Ok(Authentication::Anonymous) | Err(LoginError::Invalid(_)) => AuthResult::Unauthenticated(None),
-        Err(error) => AuthResult::Unavailable(failure(&error)),
+    };
+    match logins.authenticate(name, LoginRequest { target: &target, ..request }).await {
+        Ok(Authentication::Session { claims, set_cookies }) if rules.allows(&claims) => {
+            renewed(AuthResult::Allowed(Identity::of_claims(&claims)), set_cookies)
+        }
+        Ok(Authentication::Session { set_cookies, .. }) => renewed(AuthResult::Forbidden, set_cookies),
+        Ok(Authentication::Stale { set_cookies }) => {
+            renewed(AuthResult::Unavailable(Failure::IdentityProviderUnavailable), set_cookies)
+        }
+        Ok(Authentication::Redirect(response)) => AuthResult::Login(name.to_owned(), Box::new(response)),
+        Ok(Authentication::Anonymous) => AuthResult::Unauthenticated(None),
+        Err(error) => match failure(&error, request) {
+            Failure::LoginFailed => AuthResult::LoginFailed,
+            failure => AuthResult::Unavailable(failure),
+        },
     }
 }
 
 /// Handles a request below [`piko_login::PATH_PREFIX`].
 pub(crate) async fn serve(logins: &Logins, request: &AuthRequest<'_>) -> Result<Response<Bytes>, Failure> {
-    logins.serve(login_request(request)).await.map_err(|error| failure(&error))
+    let request = login_request(request);
+    logins.serve(request).await.map_err(|error| failure(&error, request))
 }
 
 fn login_request<'a>(request: &AuthRequest<'a>) -> LoginRequest<'a> {
@@ -52,8 +62,10 @@ fn login_request<'a>(request: &AuthRequest<'a>) -> LoginRequest<'a> {
     LoginRequest { method: &head.method, target, headers: &head.headers, host, is_secure }
 }
 
-fn failure(error: &LoginError) -> Failure {
-    debug!(%error, "login failed");
+/// Logs the cause with the request ID, which the user's error page shows.
+fn failure(error: &LoginError, request: LoginRequest<'_>) -> Failure {
+    let request_id = request.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok());
+    warn!(host = request.host, request_id, %error, "login failed");
     match error {
         LoginError::Invalid(_) => Failure::LoginFailed,
         LoginError::ProviderUnavailable(_) => Failure::IdentityProviderUnavailable,

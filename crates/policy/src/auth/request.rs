@@ -56,9 +56,13 @@ pub(crate) enum AuthResult {
     Respond(Box<Response<Bytes>>),
     /// The credential is valid, but not sufficient.
     Forbidden,
-    /// The same for a login session. Holds its renewed cookies, without which a rotated refresh token is lost.
-    SessionForbidden(Vec<(HeaderName, HeaderValue)>),
     Unavailable(Failure),
+    /// The redirect that starts the login of this name.
+    Login(String, Box<Response<Bytes>>),
+    /// A login cannot start for this request.
+    LoginFailed,
+    /// A result for a login session and its renewed cookies, without which a rotated refresh token is lost.
+    Renewed(Box<AuthResult>, Vec<(HeaderName, HeaderValue)>),
 }
 
 impl Identity {

@@ -7,10 +7,12 @@
 use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, request};
-use piko_wire::headers::FORWARD;
+use piko_wire::headers::{FORWARD, REQUEST_ID};
 use pingora_http::RequestHeader;
 
 use crate::auth::request::FORWARDED_PREFIX;
+use crate::head::edit_headers;
+use crate::state::PolicyState;
 
 const METHOD: &str = ":method";
 const TARGET: &str = ":path";
@@ -25,7 +27,7 @@ pub struct AsSent {
 }
 
 fn login_headers() -> impl Iterator<Item = HeaderName> {
-    piko_login::REQUEST_HEADERS.into_iter().map(HeaderName::from_static).chain([FORWARDED_PREFIX])
+    piko_login::REQUEST_HEADERS.into_iter().map(HeaderName::from_static).chain([FORWARDED_PREFIX, REQUEST_ID])
 }
 
 fn login_head(head: &request::Parts) -> request::Parts {
@@ -50,6 +52,16 @@ impl AsSent {
     /// Whether the client used TLS, to the node or to a trusted proxy.
     pub fn is_secure(&self) -> bool {
         self.is_secure
+    }
+
+    /// Takes the sessions that the node's policies have refreshed, so that the listener's does not refresh them again.
+    pub fn renew_sessions(&mut self, state: &PolicyState) {
+        let Some(head) = self.head.as_deref_mut() else { return };
+        for (_, cookie) in
+            state.effects.response_headers.iter().filter(|(name, _)| name == http::header::SET_COOKIE)
+        {
+            edit_headers(head, |headers| piko_login::apply_cookie(headers, cookie));
+        }
     }
 
     /// Adds itself to a request for another node.

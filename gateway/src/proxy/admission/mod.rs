@@ -103,7 +103,8 @@ impl<'a> Admission<'a> {
         {
             return Err(Failure::NotTcp);
         }
-        let Admission { gateway, session, ctx, pending, as_sent, .. } = self;
+        let Admission { gateway, session, ctx, pending, mut as_sent, .. } = self;
+        ctx.policy.iter().for_each(|state| as_sent.renew_sessions(state));
         let (policies, listener) = (&gateway.snapshot.policies, destination.listener());
         let policy = policies.policy(&destination.endpoint);
         if let Some(by) = policy.affinity() {

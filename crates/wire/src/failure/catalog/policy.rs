@@ -26,7 +26,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         meaning: "A step of a login has expired, was tampered with, came from another browser or was refused by \
             the provider.",
         hint: "Open the original URL again. If it persists, check that all nodes have the same \
-            `cluster.secret`, and read the node's debug log.",
+            `cluster.secret`, and search their logs for the request ID.",
     },
     Entry {
         code: "identity_provider_unavailable",

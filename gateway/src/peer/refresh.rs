@@ -1,0 +1,55 @@
+//! Queries to the node that owns the refresh of a login session.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Method, Response};
+use http_body_util::Full;
+use piko_login::RefreshOwners;
+use piko_policy::PolicySet;
+use piko_wire::NodeId;
+use sha2::{Digest as _, Sha256};
+
+use super::query::query;
+use crate::cluster::Table;
+use crate::route::Links;
+
+const PATH: &str = "/login/refresh";
+
+/// Assigns sessions to the active nodes by rendezvous hashing. Until it is connected, this node owns all of them.
+#[derive(Default)]
+pub(crate) struct SessionOwners(OnceLock<(Weak<Table>, Weak<Links>)>);
+
+impl SessionOwners {
+    /// Policies are compiled before the cluster starts.
+    pub(crate) fn connect(&self, table: &Arc<Table>, links: &Arc<Links>) {
+        self.0.get_or_init(|| (Arc::downgrade(table), Arc::downgrade(links)));
+    }
+}
+
+impl RefreshOwners for SessionOwners {
+    fn query<'a>(&'a self, key: &'a str, session: &'a str) -> BoxFuture<'a, Option<Bytes>> {
+        Box::pin(async move {
+            let (table, links) = self.0.get()?;
+            let (table, links) = (table.upgrade()?, links.upgrade()?);
+            let weight = |node: &NodeId| Sha256::digest(format!("{node} {key}"));
+            let remote = table.active_remotes().into_iter().max_by_key(|node| weight(&node.id));
+            let owner = remote.filter(|node| weight(&node.id) > weight(&table.local_id()))?;
+            let response =
+                query(&links, &owner.id, &Method::POST, &format!("{PATH}?{session}")).await.ok()?;
+            response.status.is_success().then_some(response.body)
+        })
+    }
+}
+
+/// Responds to another node. Returns `None` for any other query, and for a session that is not valid here.
+pub(crate) fn respond(
+    method: &Method,
+    path: &str,
+    query: Option<&str>,
+    policies: &PolicySet,
+) -> Option<Response<Full<Bytes>>> {
+    let session = query.filter(|_| method == Method::POST && path == PATH)?;
+    policies.logins()?.refresh_for_peer(session).map(|body| Response::new(body.into()))
+}
