@@ -17,7 +17,7 @@ use crate::browser::response::{redirect, text};
 use crate::config::{CALLBACK_PATH, HANDOVER_PATH};
 use crate::error::LoginError;
 use crate::login::Login;
-use crate::provider::tokens::Grant;
+use crate::provider::oidc::Grant;
 use crate::seal::{Purpose, now};
 use crate::session::data::Session;
 

@@ -1,5 +1,5 @@
 //! The exchange with the OpenID Connect provider.
 
 pub(crate) mod discovery;
-pub(crate) mod tokens;
+pub(crate) mod oidc;
 mod transport;
