@@ -44,7 +44,7 @@ server:
     proxyPort: 8000
     # The Service's port for config.proxy.redirect_bind_addr. ACME's HTTP-01 challenge needs 80.
     redirectPort: 80
-    # Protocols of config.proxy.ports.range: TCP, UDP or both. Some load balancers cannot mix them.
+    # Protocols of config.proxy.ports.range: TCP, UDP or both. With both, UDP gets a second Service, RELEASE-public-udp.
     rangeProtocols: [TCP]
     annotations: {}
     # For LoadBalancer and NodePort. Local preserves the client's address; Cluster (Kubernetes' default) replaces it with that

@@ -46,6 +46,16 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $proxy := $config.proxy | default dict }}
 {{- $env := dict }}
 {{- range .Values.server.env }}{{ $_ := set $env .name (.value | default "") }}{{ end }}
+{{- /* Redirects and the URLs that agents print need the Service's port, which a node cannot see. */}}
+{{- $servicePort := int (.Values.server.service.proxyPort | default 8000) }}
+{{- $isMapped := ne $servicePort (int (include "piko.ports" . | fromYaml).proxy) }}
+{{- if and $proxy.redirect_bind_addr $isMapped (not $proxy.public_url) (not (hasKey $env "PIKO_PROXY_PUBLIC_URL")) }}
+{{- if not $proxy.domains }}
+{{- fail "server.config.proxy.redirect_bind_addr: set proxy.public_url or proxy.domains, so that redirects lead to server.service.proxyPort" }}
+{{- end }}
+{{- $domain := ternary $proxy.domains (list $proxy.domains) (kindIs "slice" $proxy.domains) | first | trimPrefix "*" | trimPrefix "." }}
+{{- $_ := set $proxy "public_url" (printf "https://*.%s:%d" $domain $servicePort | trimSuffix ":443") }}
+{{- end }}
 {{- if .Values.server.proxyProtocol }}
 {{- if not (or $proxy.trusted_proxies (hasKey $env "PIKO_PROXY_TRUSTED_PROXIES")) }}
 {{- fail "server.proxyProtocol: set server.config.proxy.trusted_proxies to the addresses that the load balancer connects from" }}

@@ -1,5 +1,23 @@
+{{/* The ports of the container, as YAML. The first three follow server.config. */}}
+{{- define "piko.ports" -}}
+{{- $config := .Values.server.config }}
+{{- $cluster := $config.cluster | default dict }}
+{{- $sections := dict "proxy" $config.proxy "upstream" $config.upstream "admin" $config.admin "gossip" $cluster.gossip "peer" $cluster.peer }}
+{{- range $name, $port := dict "proxy" 8000 "upstream" 8001 "admin" 8002 "gossip" 8003 "peer" 8004 }}
+{{- $addr := toString ((get $sections $name | default dict).bind_addr | default (printf ":%d" $port)) }}
+{{- $found := atoi (last (splitList ":" $addr)) }}
+{{- if and (ge $port 8003) (ne $found $port) }}
+{{- fail (printf "server.config.cluster.%s.bind_addr: the chart needs port %d; remove the key" $name $port) }}
+{{- else if or (lt $found 1) (regexMatch "^(127\\.|localhost:|\\[::1\\])" $addr) }}
+{{- fail (printf "server.config.%s.bind_addr: Kubernetes cannot reach %s; write it like :%d, or remove the key" $name $addr $port) }}
+{{- end }}
+{{ $name }}: {{ $found }}
+{{- end }}
+{{- end }}
+
 {{/*
-The redirect port and the public ports of server.config, as YAML: `ports` lists {name, port, servicePort, protocol}.
+The redirect port and the public ports of server.config, as YAML: `ports` lists {name, port, servicePort, protocol}, and
+`isShared` for a UDP port whose number the Service also has for TCP.
 Agents may request either protocol, so each port of proxy.ports.range appears once for each of service.rangeProtocols.
 */}}
 {{- define "piko.publicPorts" -}}
@@ -31,7 +49,8 @@ Agents may request either protocol, so each port of proxy.ports.range appears on
 {{- end }}
 {{- $ports := list }}
 {{- /* Ports of the container and of the Service that a public port must not expose or repeat. */}}
-{{- $taken := list "tcp-8000" "tcp-8001" "tcp-8002" "tcp-8003" "udp-8003" "tcp-8004" (printf "tcp-%d" (int ($service.proxyPort | default 8000))) }}
+{{- $taken := list "tcp-8001" "udp-8003" (printf "tcp-%d" (int ($service.proxyPort | default 8000))) }}
+{{- range include "piko.ports" . | fromYaml }}{{ $taken = append $taken (printf "tcp-%d" (int .)) }}{{ end }}
 {{- with $proxy.redirect_bind_addr }}
 {{- $port := atoi (last (splitList ":" (toString .))) }}
 {{- if or (lt $port 1) (has (printf "tcp-%d" $port) $taken) }}
@@ -43,7 +62,9 @@ Agents may request either protocol, so each port of proxy.ports.range appears on
 {{- end }}
 {{- range $name, $one := $found }}
 {{- if has $name $taken }}{{ fail (printf "server.config.proxy: the public port %s is one of the node's own ports; choose another" $name) }}{{ end }}
-{{- $ports = append $ports (merge (dict "name" $name "servicePort" $one.port) $one) }}
+{{- $tcp := printf "tcp-%d" $one.port }}
+{{- $isShared := and (eq $one.protocol "UDP") (or (hasKey $found $tcp) (has $tcp $taken)) }}
+{{- $ports = append $ports (merge (dict "name" $name "servicePort" $one.port "isShared" $isShared) $one) }}
 {{- end }}
 {{- toYaml (dict "ports" $ports) }}
 {{- end }}

@@ -17,21 +17,30 @@ spec:
     - {name: gossip-udp, port: 8003, targetPort: gossip-udp, protocol: UDP}
     - {name: peer, port: 8004, targetPort: peer, protocol: TCP}
 ---
+{{- $public := (include "piko.publicPorts" . | fromYaml).ports }}
+{{- range $isShared := list false true }}
+{{- $ports := list }}
+{{- range $public }}{{ if eq (.isShared | default false) $isShared }}{{ $ports = append $ports . }}{{ end }}{{ end }}
+{{- if or $ports (not $isShared) }}
+{{- if $isShared }}
+# UDP ports whose numbers the public Service has for TCP. Client-side apply merges a list of ports by number alone.
+{{- else }}
 # For clients and agents: the backend of an Ingress, a Gateway or a load balancer.
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "piko.name" . }}-public
+  name: {{ include "piko.name" $ }}-public{{ if $isShared }}-udp{{ end }}
   labels:
-    {{- include "piko.selector" . | nindent 4 }}
-    {{- include "piko.common" . | nindent 4 }}
-  {{- with .Values.server.service.annotations }}
+    {{- include "piko.selector" $ | nindent 4 }}
+    {{- include "piko.common" $ | nindent 4 }}
+  {{- with $.Values.server.service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ .Values.server.service.type }}
-  {{- with .Values.server.service.externalTrafficPolicy }}
+  type: {{ $.Values.server.service.type }}
+  {{- with $.Values.server.service.externalTrafficPolicy }}
   {{- if not (has $.Values.server.service.type (list "LoadBalancer" "NodePort")) }}
   {{- fail "server.service.externalTrafficPolicy requires server.service.type LoadBalancer or NodePort" }}
   {{- end }}
@@ -39,14 +48,18 @@ spec:
   externalTrafficPolicy: {{ . }}
   {{- end }}
   selector:
-    {{- include "piko.selector" . | nindent 4 }}
+    {{- include "piko.selector" $ | nindent 4 }}
   ports:
-    - {name: proxy, port: {{ .Values.server.service.proxyPort | default 8000 }}, targetPort: proxy, protocol: TCP}
+    {{- if not $isShared }}
+    - {name: proxy, port: {{ $.Values.server.service.proxyPort | default 8000 }}, targetPort: proxy, protocol: TCP}
     - {name: upstream, port: 8001, targetPort: upstream, protocol: TCP}
-    {{- range (include "piko.publicPorts" . | fromYaml).ports }}
-    - {name: {{ .name }}, port: {{ .servicePort }}, targetPort: {{ .name }}, protocol: {{ .protocol }}}
+    {{- end }}
+    {{- range $ports }}
+    - {name: {{ .name }}, port: {{ .servicePort }}, targetPort: {{ .port }}, protocol: {{ .protocol }}}
     {{- end }}
 ---
+{{- end }}
+{{- end }}
 # For operators, and for Prometheus, which scrapes each pod behind it.
 apiVersion: v1
 kind: Service

@@ -6,7 +6,9 @@
 {{- fail "server.config.proxy.acme requires server.persistence.enabled, or new pods would order certificates again and hit rate limits" }}
 {{- end }}
 {{- $publicPorts := (include "piko.publicPorts" . | fromYaml).ports }}
+{{- $ports := include "piko.ports" . | fromYaml }}
 {{- $hasLowPort := false }}
+{{- range $ports }}{{ if lt (int .) 1024 }}{{ $hasLowPort = true }}{{ end }}{{ end }}
 {{- range $publicPorts }}{{ if lt (int .port) 1024 }}{{ $hasLowPort = true }}{{ end }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -84,15 +86,12 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
-            - {name: proxy, containerPort: 8000, protocol: TCP}
-            - {name: upstream, containerPort: 8001, protocol: TCP}
-            - {name: admin, containerPort: 8002, protocol: TCP}
+            - {name: proxy, containerPort: {{ $ports.proxy }}, protocol: TCP}
+            - {name: upstream, containerPort: {{ $ports.upstream }}, protocol: TCP}
+            - {name: admin, containerPort: {{ $ports.admin }}, protocol: TCP}
             - {name: gossip-tcp, containerPort: 8003, protocol: TCP}
             - {name: gossip-udp, containerPort: 8003, protocol: UDP}
             - {name: peer, containerPort: 8004, protocol: TCP}
-            {{- range $publicPorts }}
-            - {name: {{ .name }}, containerPort: {{ .port }}, protocol: {{ .protocol }}}
-            {{- end }}
           {{- $more := dict }}
           {{- if ne $server.probes.scheme "HTTP" }}{{ $_ := set $more "scheme" $server.probes.scheme }}{{ end }}
           {{- with $server.probes.httpHeaders }}{{ $_ := set $more "httpHeaders" . }}{{ end }}
