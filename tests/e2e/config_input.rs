@@ -286,3 +286,30 @@ fn service_install_names_paths_that_the_service_would_not_find() {
         assert!(dir.path().join("etc/piko-agent.service").exists());
     }
 }
+
+#[test]
+fn no_message_quotes_the_part_of_a_password_after_a_dollar() {
+    for password in ["ab$Hunter2", "ab${Hunter2}", "ab$HUNTER2", "${PASSWORD:Hunter2}"] {
+        let dir = WorkDir::with(&[(
+            "a.yaml",
+            &format!("store: {{url: 'redis://:{password}@host', prefix: '{password}'}}"),
+        )]);
+        for flags in ["", " --expand-env"] {
+            let outcome = dir.run(&format!("config check a.yaml{flags}"), &[]);
+            assert!(!format!("{outcome:?}").to_lowercase().contains("hunter2"), "{outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn no_error_quotes_a_password_in_a_url_or_after_a_comma() {
+    for text in [
+        "cluster: {secret: ab,Hunter2}",
+        "traces: {endpoint: 'htp://u:Hunter2@localhost'}",
+        "proxy: {public_url: 'https://u:Hunter2@localhost'}",
+        "listeners: [{endpoint_id: a, addr: 'https://u:Hunter2/x@localhost'}]",
+    ] {
+        let outcome = WorkDir::with(&[("a.yaml", text)]).run("config check a.yaml", &[]);
+        assert!(outcome.code == Some(78) && !outcome.stderr.contains("Hunter2"), "{outcome:?}");
+    }
+}

@@ -62,6 +62,7 @@ impl Document {
     pub(crate) fn positions(&self) -> Positions {
         let source = |file: &File| Source {
             path: file.path.clone(),
+            text: file.text.clone(),
             lines: file.lines.clone(),
             renamed: file.renamed.clone(),
             root: file.root.clone(),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use piko_units::Invalid;
 
 use crate::line_index::Position;
-use crate::terminal::escape;
+use crate::terminal::{escape, shown};
 
 /// The reason a configuration was rejected.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +19,7 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// The file has invalid content.
-    #[error("config: {}{}: {}", escape(&path.to_string_lossy()), position_suffix(at.as_ref()), escape(message))]
+    #[error("config: {}{}: {}", escape(&path.to_string_lossy()), position_suffix(at.as_ref()), shown(message))]
     File {
         /// The path of the file.
         path: PathBuf,
@@ -29,7 +29,7 @@ pub enum ConfigError {
         message: String,
     },
     /// A flag or an environment variable is invalid.
-    #[error("config: {}: {}", escape(origin), escape(message))]
+    #[error("config: {}: {}", escape(origin), shown(message))]
     Value {
         /// Its name as it was typed: `--proxy.timeout` or `PIKO_PROXY_TIMEOUT`.
         origin: String,
@@ -37,7 +37,7 @@ pub enum ConfigError {
         message: String,
     },
     /// Validation failed, and the error cannot be attributed to a file.
-    #[error("config: {}: {}", escape(&.0.key), escape(&.0.message))]
+    #[error("config: {}: {}", escape(&.0.key), shown(&.0.message))]
     Invalid(Invalid),
 }
 

@@ -61,6 +61,17 @@ pub(crate) fn mark(text: &str, lookup: impl Fn(&str) -> Option<String>) -> (Stri
     (out, references)
 }
 
+/// The name in a reference of the usual form, `${UPPER_CASE}`. Any other may be part of a password that has a `$`.
+pub(crate) fn quotable(reference: &str) -> Option<&str> {
+    let name = reference.strip_prefix("${")?.split([':', '}']).next()?;
+    name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_').then_some(name)
+}
+
+/// A reference for a message, without its default, which may be a secret.
+pub(crate) fn shown(reference: &str) -> String {
+    format!("${{{}}}", quotable(reference).unwrap_or("…"))
+}
+
 /// Whether a value that was read without expansion contains a reference.
 pub(crate) fn is_in(value: &Value) -> bool {
     match value {

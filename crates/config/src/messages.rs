@@ -9,6 +9,20 @@ use crate::typed::deserialize::TypeError;
 /// The start of the message for an unknown key.
 pub(crate) const UNKNOWN: &str = "unknown key; ";
 
+/// Replaces the message about an unknown key that `text` does not write as one. In `{secret: a,b}`, the key `b` is the
+/// rest of the secret.
+pub(crate) fn without_fragment(message: String, text: &str) -> String {
+    let Some((key, _)) = message.split_once(&format!(": {UNKNOWN}")) else { return message };
+    let (section, name) = key.rsplit_once('.').unwrap_or(("", key));
+    let is_bare = |(at, _): (usize, &str)| {
+        text[..at].trim_end().ends_with(',') && text[at + name.len()..].trim_start().starts_with([',', '}'])
+    };
+    if section.is_empty() || !text.match_indices(name).any(is_bare) {
+        return message;
+    }
+    format!("{section}: has a key without a value; inside {{…}}, a value with a comma needs quotes")
+}
+
 /// Strips the position that serde_yaml appends, since it is printed before the message instead.
 pub(crate) fn without_location(error: &serde_yaml::Error) -> String {
     let message = error.to_string();

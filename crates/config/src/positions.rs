@@ -22,6 +22,7 @@ pub struct Positions {
 /// A file as it was read.
 pub(crate) struct Source {
     pub(crate) path: PathBuf,
+    pub(crate) text: String,
     pub(crate) lines: LineIndex,
     pub(crate) renamed: Vec<Alias>,
     /// The content, in current spellings.
@@ -74,9 +75,11 @@ impl Positions {
         let value = keys::lookup(&resolved.source.root, &resolved.key).and_then(Value::as_str);
         // Errors about secrets already include this hint.
         let has_hint = message.contains("--config.expand-env");
-        if let Some(reference) = value.and_then(reference_in).filter(|_| !has_hint) {
+        if let Some(reference) = value.and_then(reference_in).map(crate::expand::shown).filter(|_| !has_hint)
+        {
             message += &format!(" ({reference} is not expanded without --config.expand-env)");
         }
+        let message = crate::messages::without_fragment(message, &resolved.source.text);
         ConfigError::File { path: resolved.source.path.clone(), at: self.position(&resolved), message }
     }
 
@@ -152,6 +155,7 @@ mod tests {
     #[test]
     fn a_key_is_found_in_the_file_that_has_it() {
         let file = |path: &str, text: &str| Source {
+            text: String::new(),
             path: path.into(),
             lines: LineIndex::of(text),
             renamed: vec![("old.b", "new.b")],

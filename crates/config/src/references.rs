@@ -54,13 +54,16 @@ pub(crate) fn unset(file: &File) -> Vec<Unset> {
     let named = scalars.iter().flat_map(|(key, text)| expand::numbers(text).map(move |number| (key, number)));
     let references = named.filter_map(|(key, number)| Some((key, file.references.get(number)?)));
     let describe = |(key, reference): (&String, &Reference)| {
-        let (name, text) = (&reference.name, reference.text());
         let affects_access = is_guard(key);
+        let (what, name) = match expand::quotable(reference.text()) {
+            Some(name) => (format!("${{{name}}}: {name} is not set"), name),
+            None => ("refers to a variable that is not set (write $$ for a literal $)".to_owned(), "NAME"),
+        };
         let why = match affects_access {
             true => format!("and this key controls access; write ${{{name}:}} to allow an empty value"),
             false => "so it expands to an empty string".to_owned(),
         };
-        let message = format!("{key}: {text}: {name} is not set, {why}");
+        let message = format!("{key}: {what}, {why}");
         Unset { path: file.path.clone(), at: file.position(key), message, affects_access }
     };
     let mut unset: Vec<_> = references.filter(|(_, reference)| reference.is_unset()).collect();
@@ -72,7 +75,7 @@ pub(crate) fn unset(file: &File) -> Vec<Unset> {
 /// Warns about references in a file that is read without `--config.expand-env`.
 fn unexpanded(file: &File) -> Vec<String> {
     let describe = |(key, text): (String, String)| {
-        let reference = reference_in(&text)?;
+        let reference = expand::shown(reference_in(&text)?);
         let at = position_suffix(file.position(&key).as_ref());
         let path = file.path.display();
         Some(format!(

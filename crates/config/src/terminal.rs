@@ -1,4 +1,6 @@
-//! Escaping of file contents in messages.
+//! File contents in messages: escaped, and without passwords.
+
+use piko_units::Secret;
 
 /// Escapes control characters and invisible ones, so that text from a file stays on one line of a terminal.
 pub fn escape(text: &str) -> String {
@@ -15,4 +17,18 @@ pub fn escape(text: &str) -> String {
         }
     }
     escaped
+}
+
+/// Escapes a message, and redacts the user and password of the URLs that it quotes.
+pub(crate) fn shown(message: &str) -> String {
+    let redact = |part: &str| {
+        let (scheme, rest) = part.split_once("://")?;
+        let (credentials, host) = rest.rsplit_once('@')?;
+        // An OCI reference has its digest there.
+        let is_value = !scheme.contains(' ') && credentials.contains(':') && !host.starts_with("sha256:");
+        is_value.then(|| format!("{scheme}://{}@{host}", Secret::SHOWN))
+    };
+    let parts: Vec<_> =
+        message.split('"').map(|part| redact(part).unwrap_or_else(|| part.to_owned())).collect();
+    escape(&parts.join("\""))
 }

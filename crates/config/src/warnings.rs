@@ -11,7 +11,7 @@ use crate::empty::AUTH_KEYS;
 use crate::flags::Flags;
 use crate::keys::{self, Key};
 use crate::positions::Positions;
-use crate::terminal::escape;
+use crate::terminal::shown;
 use crate::{effective, expand, references};
 
 /// Suffixes of keys that name a file containing a secret.
@@ -44,7 +44,7 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     all.extend(unknown_variables(&variables, known, &named));
     all.extend(files().flat_map(|file| file.warnings.clone()));
     all.extend(removed_overrides(flags));
-    all.iter().map(|warning| escape(warning)).collect()
+    all.iter().map(|warning| shown(warning)).collect()
 }
 
 /// Flags and variables that set a removed key.

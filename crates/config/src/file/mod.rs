@@ -99,7 +99,7 @@ impl File {
     pub(crate) fn first_type_error<T: ConfigSpec>(&self) -> Option<ConfigError> {
         let e = deserialize::from_value::<T>(&self.root, None).err()?;
         let key = messages::key_of(&e);
-        let message = messages::explain::<T>(&e);
+        let message = messages::without_fragment(messages::explain::<T>(&e), &self.text);
         Some(ConfigError::File {
             path: self.path.clone(),
             at: self.position_of_type_error::<T>(&key),
