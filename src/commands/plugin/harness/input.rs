@@ -76,6 +76,8 @@ impl TryFrom<String> for Time {
 
 /// Adds numeric offsets to `humantime`, which parses only UTC.
 fn rfc3339(text: &str) -> Option<SystemTime> {
+    // RFC 3339, section 5.6, allows a space, and YAML libraries write one.
+    let text = &text.replacen(' ', "T", 1);
     if text.ends_with('Z') {
         return humantime::parse_rfc3339(text).ok();
     }

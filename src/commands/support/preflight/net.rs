@@ -1,6 +1,7 @@
 //! Checks of the ports and host names that a configuration refers to.
 
-use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 
 use piko_units::BindAddr;
 
@@ -8,22 +9,21 @@ use super::finding::Finding;
 
 /// Finds conflicting bind addresses.
 pub(super) fn conflicts(ports: &[(String, BindAddr, bool)]) -> Vec<Finding> {
+    // The first entry for each address, and for each port on any address (`None`).
+    let mut first: HashMap<(u16, Option<IpAddr>), usize> = HashMap::new();
     let mut all = Vec::new();
-    for (i, (key, addr, _)) in ports.iter().enumerate() {
-        let own = addr.socket();
-        let same = ports[..i].iter().find(|(_, other, _)| {
-            let other = other.socket();
-            let overlap = own.ip() == other.ip() || own.ip().is_unspecified() || other.ip().is_unspecified();
-            own.port() != 0 && own.port() == other.port() && overlap
-        });
-        if let Some((other, other_addr, _)) = same {
-            all.push(
-                Finding::new(
-                    key,
-                    format!("{addr} conflicts with {other} ({other_addr}): use a different port"),
-                )
-                .anywhere(),
-            );
+    for (i, (key, addr, _)) in ports.iter().enumerate().filter(|(_, (_, addr, _))| addr.socket().port() != 0)
+    {
+        let (ip, port) = (addr.socket().ip(), addr.socket().port());
+        let wildcards = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+        let overlapping = wildcards.map(Some).into_iter().chain([Some(ip).filter(|ip| !ip.is_unspecified())]);
+        if let Some(earlier) = overlapping.filter_map(|ip| first.get(&(port, ip))).min() {
+            let (other, other_addr, _) = &ports[*earlier];
+            let message = format!("{addr} conflicts with {other} ({other_addr}): use a different port");
+            all.push(Finding::new(key, message).anywhere());
+        }
+        for ip in [Some(ip), None] {
+            first.entry((port, ip)).or_insert(i);
         }
     }
     all
