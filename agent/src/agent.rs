@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::NonZero;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_service::client::connect::Connect;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
-use piko_tunnel::io::BoxIo;
 use piko_wire::NodeId;
-use tokio::io::duplex;
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::config::{AgentConfig, InspectConfig, Listener, ServerConfig};
@@ -19,7 +19,6 @@ use crate::dial::cluster::Cluster;
 use crate::error::AgentError;
 use crate::inspect::api;
 use crate::inspect::ring::Ring;
-use crate::local::IN_PROCESS_BUFFER;
 use crate::metrics::Metrics;
 use crate::public_url::Public;
 use crate::registry::Registry;
@@ -98,24 +97,16 @@ impl Agent {
         Agent::build(&config, Some(threads), traces, None)?.with_listeners()
     }
 
-    /// Like [`Agent::with_threads`], but HTTP listeners connect to an HTTP/1.1 server in this process, which accepts its
-    /// connections from `server`. For `piko agent http --serve`; not part of the stable API.
+    /// Like [`Agent::with_threads`], but listeners of a directory connect to an HTTP/1.1 server in this process, which
+    /// accepts its connections from `server`. For `piko agent`; not part of the stable API.
     #[doc(hidden)]
-    pub fn in_process(
+    pub fn with_file_server(
         config: AgentConfig,
         threads: NonZero<usize>,
         traces: &Traces,
-        server: tokio::sync::mpsc::Sender<tokio::io::DuplexStream>,
+        server: mpsc::Sender<(PathBuf, DuplexStream)>,
     ) -> Result<Agent, AgentError> {
-        let connect: Connect = Arc::new(move || {
-            let server = server.clone();
-            Box::pin(async move {
-                let (near, far) = duplex(IN_PROCESS_BUFFER);
-                server.send(far).await.map_err(|_| std::io::ErrorKind::ConnectionRefused)?;
-                Ok(Box::new(near) as BoxIo)
-            })
-        });
-        Agent::build(&config, Some(threads), traces, Some(&connect))?.with_listeners()
+        Agent::build(&config, Some(threads), traces, Some(server))?.with_listeners()
     }
 
     /// Without a handle, an agent cannot get listeners later.
@@ -127,7 +118,7 @@ impl Agent {
         config: &AgentConfig,
         threads: Option<NonZero<usize>>,
         traces: &Traces,
-        connect: Option<&Connect>,
+        file_server: Option<mpsc::Sender<(PathBuf, DuplexStream)>>,
     ) -> Result<Agent, AgentError> {
         config.check_usable().map_err(AgentError::Config)?;
         let listeners = config.resolve().map_err(AgentError::Config)?;
@@ -139,9 +130,10 @@ impl Agent {
             traces: traces.clone(),
             ring: ring.clone(),
             threads: threads.map_or(1, NonZero::get),
+            file_server,
         };
         Ok(Agent {
-            registry: Registry::new(factory.all(&listeners, connect)?),
+            registry: Registry::new(factory.all(&listeners)?),
             factory,
             listeners,
             cluster: Arc::new(Cluster::new(&config.connect)?),

@@ -1,5 +1,6 @@
 //! Construction of services from validated listeners.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16};
 
@@ -9,11 +10,16 @@ use piko_service::client::connect::Connect;
 use piko_service::client::pool::Pool;
 use piko_telemetry::access_log::{AccessLog, Side};
 use piko_telemetry::traces::Traces;
+use piko_tunnel::io::BoxIo;
+use piko_units::Invalid;
+use tokio::io::{DuplexStream, duplex};
+use tokio::sync::mpsc;
 
 use crate::config::{HttpAddr, HttpClientConfig, HttpScheme, Listener, Route, ServiceAddr, policy_for_nodes};
 use crate::error::AgentError;
 use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
+use crate::local::IN_PROCESS_BUFFER;
 use crate::metrics::Metrics;
 use crate::serve::basic_auth::BasicAuth;
 use crate::serve::rewrite::RequestRewriter;
@@ -28,25 +34,37 @@ pub(crate) struct ServiceFactory {
     pub(crate) ring: Option<Arc<Ring>>,
     /// The number of worker threads.
     pub(crate) threads: usize,
+    /// Accepts connections for the listeners of a directory, each with that directory.
+    pub(crate) file_server: Option<mpsc::Sender<(PathBuf, DuplexStream)>>,
 }
 
 impl ServiceFactory {
     /// Builds the services of all listeners. Those with the same address and connection settings share a pool.
-    /// `connect` replaces the address of every HTTP listener, but not those of its routes.
-    pub(crate) fn all(
-        &self,
-        listeners: &[Listener],
-        connect: Option<&Connect>,
-    ) -> Result<Vec<Arc<Service>>, AgentError> {
+    pub(crate) fn all(&self, listeners: &[Listener]) -> Result<Vec<Arc<Service>>, AgentError> {
         let mut pools = Pools { threads: self.threads, pools: Vec::new() };
-        let build = |listener: &Listener| {
-            let connect = connect.filter(|_| matches!(listener.service, ServiceAddr::Http(_)));
-            let pool = connect.map(|connect| {
-                Pool::custom(connect.clone(), listener.http_client.idle_limits(), self.threads)
-            });
-            self.build(listener, pool.map(|pool| Target::Http(Arc::new(pool))), &mut pools).map(Arc::new)
-        };
-        listeners.iter().map(build).collect()
+        listeners.iter().map(|listener| self.build(listener, None, &mut pools).map(Arc::new)).collect()
+    }
+
+    /// The connections to the file server, for a listener of a directory.
+    fn directory(&self, listener: &Listener) -> Result<Option<Target>, AgentError> {
+        let Some(root) = listener.directory().map(Path::to_owned) else { return Ok(None) };
+        let server = self.file_server.clone().ok_or_else(|| {
+            let message = format!("{}: only `piko agent` serves a directory", listener.endpoint);
+            AgentError::Config(Invalid::new("listeners", message))
+        })?;
+        let connect: Connect = Arc::new(move || {
+            let (server, root) = (server.clone(), root.clone());
+            Box::pin(async move {
+                let (near, far) = duplex(IN_PROCESS_BUFFER);
+                server.send((root, far)).await.map_err(|_| std::io::ErrorKind::ConnectionRefused)?;
+                Ok(Box::new(near) as BoxIo)
+            })
+        });
+        Ok(Some(Target::Http(Arc::new(Pool::custom(
+            connect,
+            listener.http_client.idle_limits(),
+            self.threads,
+        )))))
     }
 
     /// Builds the service of one listener. `target` replaces its address.
@@ -60,6 +78,7 @@ impl ServiceFactory {
         target: Option<Target>,
         pools: &mut Pools,
     ) -> Result<Service, AgentError> {
+        let target = if target.is_some() { target } else { self.directory(listener)? };
         let addr = if target.is_some() { IN_PROCESS.into() } else { listener.service.to_string() };
         let (target, rewriter) = match &listener.service {
             ServiceAddr::Tcp(address) => (target.unwrap_or_else(|| Target::Tcp(address.clone())), None),

@@ -207,6 +207,17 @@ fn with_host(authority: &str) -> String {
     if is_port { format!("localhost{authority}") } else { authority.to_owned() }
 }
 
+/// The address for `file:DIRECTORY`. It is never dialed: it ends in a slash, which no socket's path does.
+pub(super) fn directory(addr: &str, protocol: Protocol) -> Option<Result<ServiceAddr, String>> {
+    let path = addr.strip_prefix("file://").or_else(|| addr.strip_prefix("file:"))?;
+    if protocol != Protocol::Http || path.is_empty() {
+        return Some(Err("a directory needs protocol: http and a path, such as file:///srv/www".into()));
+    }
+    let place = Address::Unix(format!("{}/", path.trim_end_matches('/')).into());
+    let plain = |addr| HttpAddr { place, ..addr };
+    Some(http("http://localhost").map(plain).map(ServiceAddr::Http))
+}
+
 fn unix(addr: &str, path: &str) -> Result<Address, String> {
     if cfg!(not(unix)) {
         return Err(format!("{addr:?}: Unix sockets are not supported on this platform; use host:port"));

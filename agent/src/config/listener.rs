@@ -1,8 +1,11 @@
 //! The `listeners` and `endpoints` sections: endpoints and the services behind them.
 
+use std::path::Path;
+
 use http::uri::Authority;
 use piko_net::ProxyProtocol;
 use piko_net::tls::{ClientTlsConfig, LiveClientTls};
+use piko_service::Address;
 use piko_service::client::connect::Connector;
 use piko_service::client::pool::IdleLimits;
 use piko_service::limits::{IDLE_TIMEOUT, MAX_IDLE};
@@ -27,7 +30,7 @@ pub struct ListenerConfig {
     pub endpoint_id: String,
     /// Service address: `4000`, `host:port`, `unix:/run/app.sock`, or for HTTP a URL: `http://…`, `https://…`, or
     /// `h2c://host:port` for HTTP/2 without TLS, as gRPC services use. Append a path to prefix every request with it:
-    /// `http://localhost:8080/app`, `unix:/run/app.sock:/app`.
+    /// `http://localhost:8080/app`, `unix:/run/app.sock:/app`. With `file:///srv/www`, `piko agent` serves a directory.
     #[serde(deserialize_with = "text_or_number")]
     #[schemars(example = "localhost:4000", extend("type" = ["string", "integer"]))]
     pub addr: String,
@@ -283,4 +286,14 @@ pub struct Listener {
     pub priority: u8,
     /// See [`ListenerConfig::health`].
     pub health: Option<Health>,
+}
+
+impl Listener {
+    /// The directory that the listener serves, if its address is `file:DIRECTORY`.
+    pub fn directory(&self) -> Option<&Path> {
+        let ServiceAddr::Http(HttpAddr { place: Address::Unix(path), .. }) = &self.service else {
+            return None;
+        };
+        path.as_os_str().as_encoded_bytes().ends_with(b"/").then_some(path)
+    }
 }

@@ -7,7 +7,7 @@ use piko_tunnel::limits::MAX_LISTENERS;
 use piko_units::Invalid;
 use piko_wire::EndpointId;
 
-use super::address::{Protocol, ServiceAddr, parse_addr};
+use super::address::{Protocol, ServiceAddr, directory, parse_addr};
 use super::listener::{HostHeader, Listener, ListenerConfig};
 use super::policy::{self, check_basic_auth};
 use super::{AgentConfig, exposure, route};
@@ -56,8 +56,9 @@ impl AgentConfig {
         let endpoint: EndpointId = config.endpoint_id.parse().map_err(|e| {
             Invalid::new(format!("{key}.endpoint_id"), format!("{:?}: {e}", config.endpoint_id))
         })?;
-        let service = parse_addr(&config.addr, config.protocol)
-            .map_err(|e| Invalid::new(format!("{key}.addr"), e.to_string()))?;
+        let service = directory(&config.addr, config.protocol)
+            .unwrap_or_else(|| parse_addr(&config.addr, config.protocol).map_err(|e| e.to_string()))
+            .map_err(|message| Invalid::new(format!("{key}.addr"), message))?;
         let remote_port = exposure::resolve(key, &config, &service)?;
         let access_log = config.access_log.unwrap_or_else(|| self.access_log.clone());
         access_log.validate(&format!("{key}.access_log"), Side::Agent)?;

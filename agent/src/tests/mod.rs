@@ -33,12 +33,18 @@ use crate::tunnel::services::Services;
 
 /// A factory without traces or an inspector.
 pub(crate) fn factory() -> ServiceFactory {
-    ServiceFactory { metrics: Arc::new(Metrics::new()), traces: Traces::default(), ring: None, threads: 1 }
+    ServiceFactory {
+        metrics: Arc::new(Metrics::new()),
+        traces: Traces::default(),
+        ring: None,
+        threads: 1,
+        file_server: None,
+    }
 }
 
 /// The services of a configuration.
 pub(crate) fn services(config: &AgentConfig) -> Vec<Arc<Service>> {
-    factory().all(&config.resolve().unwrap(), None).unwrap()
+    factory().all(&config.resolve().unwrap()).unwrap()
 }
 
 /// A tunnel to an in-process agent.

@@ -318,7 +318,7 @@ mod tests {
             let listeners = vec![ListenerConfig::new(format!("e{i}"), "1", Protocol::Tcp)];
             AgentConfig { listeners, ..AgentConfig::default() }.resolve().unwrap()
         });
-        let services = crate::tests::factory().all(&resolved.collect::<Vec<_>>(), None).unwrap();
+        let services = crate::tests::factory().all(&resolved.collect::<Vec<_>>()).unwrap();
         let mut listeners = Registry::new(services).follow();
         listeners.update();
         let drain = CancellationToken::new();

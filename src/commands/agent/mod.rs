@@ -31,14 +31,10 @@ use tracing::warn;
 use crate::commands::support::process::BASIC_AUTH_VARIABLE;
 use crate::commands::support::{process, secrets};
 use crate::{signal, traces};
-use directory::Directory;
 use screen::{Line, Screen};
 
 /// Default inspector address for `agent http`.
 const DEFAULT_INSPECTOR_ADDR: &str = "127.0.0.1:4040";
-
-/// The listener's `addr` with `--serve`. Never dialed: the directory is served in this process.
-const DIRECTORY_ADDR: &str = "http://localhost";
 
 /// Help for the positional arguments of `agent http` and `agent tcp`.
 const TARGET_HELP: &str = "Endpoint name (generated if omitted) and service address: 4000, host:port, \
@@ -172,7 +168,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         ) => flags.with_parent(&args.flags),
     };
     let mut config = process::load(&flags)?;
-    let mut directory = None;
     let listener = match &args.command {
         None | Some(Command::Start(_)) => None,
         Some(Command::Tcp { what, proxy_protocol, remote_port, host, listener, .. }) => {
@@ -191,12 +186,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             })
         }
         Some(Command::Http(http)) => {
-            directory = http.serve.as_deref().map(Directory::new).transpose()?;
+            http.serve.iter().try_for_each(|path| directory::check("--serve", path.as_ref()))?;
             config
                 .inspect
                 .bind_addr
                 .get_or_insert(DEFAULT_INSPECTOR_ADDR.parse().expect("a constant address is valid"));
-            Some(http.listener(directory.as_ref())?)
+            Some(http.listener()?)
         }
     };
     if let Some(listener) = listener {
@@ -209,17 +204,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     process::init(&config.log, &flags, &config);
     let qr = matches!(&args.command, Some(Command::Http(http)) if http.qr);
-    process::block_on_current_thread(serve(config, directory, qr, process::threads()?))?
+    process::block_on_current_thread(serve(config, qr, process::threads()?))?
 }
 
 /// Resolves the positional arguments. The endpoint name is generated if omitted, and `--serve` replaces the address.
-fn endpoint_and_addr(what: &[String], directory: Option<&Directory>) -> anyhow::Result<(String, String)> {
+fn endpoint_and_addr(what: &[String], directory: Option<&str>) -> anyhow::Result<(String, String)> {
     Ok(match (what, directory) {
         ([endpoint, _, ..], Some(_)) => {
             bail!("--serve cannot be used with ADDR: specify only the endpoint, {endpoint}")
         }
-        ([endpoint], Some(_)) => (endpoint.clone(), DIRECTORY_ADDR.into()),
-        ([], Some(_)) => (name::generate(), DIRECTORY_ADDR.into()),
+        ([endpoint], Some(path)) => (endpoint.clone(), format!("file://{path}")),
+        ([], Some(path)) => (name::generate(), format!("file://{path}")),
         ([addr], None) => (name::generate(), addr.clone()),
         ([endpoint, addr, ..], None) => (endpoint.clone(), addr.clone()),
         ([], None) => unreachable!("clap requires one"),
@@ -255,8 +250,8 @@ fn parse_route(text: &str) -> Result<RouteConfig, ConfigError> {
 }
 
 impl HttpArgs {
-    fn listener(&self, directory: Option<&Directory>) -> anyhow::Result<ListenerConfig> {
-        let (endpoint, addr) = endpoint_and_addr(&self.what, directory)?;
+    fn listener(&self) -> anyhow::Result<ListenerConfig> {
+        let (endpoint, addr) = endpoint_and_addr(&self.what, self.serve.as_deref())?;
         let mut listener = self.listener.config(endpoint, addr, Protocol::Http);
         let login =
             |name: &String| LoginConfig { name: name.clone(), allow_emails: self.allow_email.clone() };
@@ -289,26 +284,21 @@ impl HttpArgs {
     }
 }
 
-async fn serve(
-    config: AgentConfig,
-    directory: Option<Directory>,
-    qr: bool,
-    threads: NonZero<usize>,
-) -> anyhow::Result<ExitCode> {
+async fn serve(config: AgentConfig, qr: bool, threads: NonZero<usize>) -> anyhow::Result<ExitCode> {
     let signals = signal::shutdown().or_hangup();
     let url = config.connect.shown_url();
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
     let (to_directory, incoming) = mpsc::channel(1);
-    let agent = match directory {
-        Some(_) => Agent::in_process(config, threads, &traces, to_directory),
-        None => Agent::with_threads(config, threads, &traces),
-    };
-    let agent = agent.context("failed to run agent")?;
+    let agent =
+        Agent::with_file_server(config, threads, &traces, to_directory).context("failed to run agent")?;
+    for listener in agent.listeners() {
+        let origin = format!("{}: the directory", listener.endpoint);
+        listener.directory().into_iter().try_for_each(|path| directory::check(&origin, path))?;
+    }
     let instance = format!("{:016x}", rand::random::<u64>());
     let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-agent", &instance));
-    let shown = directory.as_ref().map(|directory| directory.path().display().to_string());
-    let lines = agent.listeners().iter().map(|listener| Line::new(listener, shown.as_deref())).collect();
+    let lines = agent.listeners().iter().map(Line::new).collect();
     let screen = Screen::new(lines, url, agent.inspector(), qr);
     let announced = RefCell::new(None);
     let on_event = move |event: Event| {
@@ -324,12 +314,6 @@ async fn serve(
             let _ = std::io::stderr().write_all(screen.render(&event, is_repeat).as_bytes());
         }
     };
-    let serving = async {
-        match &directory {
-            Some(directory) => directory.serve(incoming).await,
-            None => std::future::pending().await,
-        }
-    };
     let shutdown_notice = async {
         signals.first.cancelled().await;
         if process::on_terminal() {
@@ -340,7 +324,7 @@ async fn serve(
     tokio::select! {
         result = agent.run(signals.first.clone(), on_event) => result.context("failed to run agent")?,
         () = shutdown_notice => {}
-        never = serving => match never {},
+        never = directory::serve(incoming) => match never {},
         () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
     }
     if let Some(export) = export {

@@ -1,27 +1,16 @@
 //! A stand-in for `--serve DIR` outside Unix, whose path rules and file metadata the file server relies on.
 
 use std::convert::Infallible;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 
-/// Cannot be constructed.
-pub(super) enum Directory {}
+pub(super) fn check(origin: &str, _: &Path) -> anyhow::Result<()> {
+    bail!("{origin} is not available on this system: run a web server for the directory and pass its address")
+}
 
-impl Directory {
-    pub(super) fn new(_: &str) -> anyhow::Result<Directory> {
-        bail!(
-            "--serve is not available on this system: run a web server for the directory and pass its address"
-        )
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        match *self {}
-    }
-
-    pub(super) async fn serve(&self, _: mpsc::Receiver<DuplexStream>) -> Infallible {
-        match *self {}
-    }
+pub(super) async fn serve(_: mpsc::Receiver<(PathBuf, DuplexStream)>) -> Infallible {
+    std::future::pending().await
 }

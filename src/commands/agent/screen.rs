@@ -34,9 +34,12 @@ pub(super) struct Line {
 }
 
 impl Line {
-    pub(super) fn new(listener: &Listener, shown: Option<&str>) -> Line {
+    pub(super) fn new(listener: &Listener) -> Line {
         let tcp = matches!(listener.service, ServiceAddr::Tcp(_));
-        let service = shown.map_or_else(|| listener.service.to_string(), str::to_owned);
+        let service = match listener.directory() {
+            Some(directory) => directory.components().as_path().display().to_string(),
+            None => listener.service.to_string(),
+        };
         Line { endpoint: listener.endpoint.to_string(), service, tcp, udp: listener.udp }
     }
 }

@@ -125,7 +125,13 @@ async fn services(report: &mut Report, config: &AgentConfig) {
             report.skip(&name, "a UDP service cannot be checked without sending it data".to_owned());
             continue;
         }
-        service(report, &name, listener).await;
+        match listener.directory().map(|path| (path.display(), path.is_dir())) {
+            Some((path, true)) => report.good(&name, format!("{path} is a directory")),
+            Some((path, false)) => {
+                report.problem(&name, format!("{path} is not a directory"), "correct `addr`")
+            }
+            None => service(report, &name, listener).await,
+        }
         for route in &listener.routes {
             let path = if route.path.is_empty() { "/" } else { &route.path };
             let routed = Listener { service: ServiceAddr::Http(route.service.clone()), ..listener.clone() };
