@@ -1,4 +1,4 @@
-.PHONY: piko agent agent-image test-agent test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
+.PHONY: piko agent agent-image test-agent test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-openapi test-ports bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -128,12 +128,20 @@ pages:
 	test -f $(AXE) || { mkdir -p target/axe && cd target/axe && npm pack --silent axe-core@4.14.1 && tar xzf axe-core-4.14.1.tgz; }
 	AXE=$(AXE) tests/pages/run
 
-# Follows the login guide in Chromium, with a real OpenID Connect provider and three nodes behind NGINX.
+# Follows the login guide in Chromium, with real providers and two nodes behind NGINX and Traefik. DEX and KEYCLOAK
+# add those providers; see tests/login/run.
 test-login:
 	tools/setup login
 	cargo build --bin piko
 	npm ci --silent --prefix tests/login
 	tests/login/run
+
+# Calls every operation of the admin API with a generated client. Needs PyPI once.
+test-openapi:
+	cargo build --workspace --bin piko
+	python3 -m venv .cache/openapi
+	.cache/openapi/bin/pip install --quiet openapi-python-client==0.29.1
+	.cache/openapi/bin/python tests/openapi/run
 
 # Simulates cluster replication and links under faults, for CLUSTER_SEEDS (10000) seeds.
 simulation:

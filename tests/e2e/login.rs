@@ -1,6 +1,7 @@
 //! OpenID Connect login against a mock provider. `make test-login` uses a real browser and provider.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use futures_util::future::join_all;
 use piko_test_support::client::{HttpResponse, get};
@@ -13,19 +14,20 @@ use url::{Position, Url};
 use crate::login_provider::{CLIENT_SECRET, Provider};
 use crate::piko;
 
-const SHOP: &str = "http://shop.example.com/cart?item=1";
-const PAGE: [(&str, &str); 1] = [("accept", "text/html")];
+pub(crate) const SHOP: &str = "http://shop.example.com/cart?item=1";
+pub(crate) const PAGE: [(&str, &str); 1] = [("accept", "text/html")];
 
-struct Setup {
-    nodes: Vec<Node>,
-    provider: Provider,
+pub(crate) struct Setup {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) provider: Provider,
     _agent: Program,
     _service: Service,
+    pub(crate) file: PathBuf,
     _dir: tempfile::TempDir,
 }
 
 /// `shop` and `admin` use the shared callback, `wiki` and `both` their own, and `open` has no policy.
-async fn setup(nodes: usize) -> Setup {
+pub(crate) async fn setup(nodes: usize) -> Setup {
     let (provider, service) = (Provider::start().await, Service::start("app").await);
     let issuer = format!("http://{}", provider.addr);
     let own = json!({ "issuer": issuer, "client_id": "piko", "client_secret": CLIENT_SECRET });
@@ -60,19 +62,19 @@ async fn setup(nodes: usize) -> Setup {
     for node in &nodes {
         node.routes("open", 200).await;
     }
-    Setup { nodes, provider, _agent: agent, _service: service, _dir: dir }
+    Setup { nodes, provider, _agent: agent, _service: service, file, _dir: dir }
 }
 
 /// A cookie jar that sends each request to the next node.
 #[derive(Clone)]
-struct Browser<'a> {
+pub(crate) struct Browser<'a> {
     setup: &'a Setup,
     cookies: BTreeMap<(String, String), String>,
     requests: usize,
 }
 
 impl<'a> Browser<'a> {
-    fn new(setup: &'a Setup) -> Browser<'a> {
+    pub(crate) fn new(setup: &'a Setup) -> Browser<'a> {
         Browser { setup, cookies: BTreeMap::new(), requests: 0 }
     }
 
@@ -81,7 +83,7 @@ impl<'a> Browser<'a> {
         own.fold("theme=dark".to_owned(), |all, ((_, name), value)| format!("{all}; {name}={value}"))
     }
 
-    async fn get(&mut self, url: &str, headers: &[(&str, &str)]) -> HttpResponse {
+    pub(crate) async fn get(&mut self, url: &str, headers: &[(&str, &str)]) -> HttpResponse {
         let url = Url::parse(url).unwrap();
         let (host, target) = (url.host_str().unwrap(), &url[Position::BeforePath..]);
         if host == "127.0.0.1" {
@@ -103,7 +105,7 @@ impl<'a> Browser<'a> {
     }
 
     /// Returns the URL that a navigation has reached after `redirects` redirects.
-    async fn follow(&mut self, url: &str, redirects: usize) -> String {
+    pub(crate) async fn follow(&mut self, url: &str, redirects: usize) -> String {
         let mut url = url.to_owned();
         for _ in 0..redirects {
             let response = self.get(&url, &PAGE).await;
@@ -113,7 +115,7 @@ impl<'a> Browser<'a> {
         url
     }
 
-    async fn error(&mut self, url: &str, headers: &[(&str, &str)]) -> String {
+    pub(crate) async fn error(&mut self, url: &str, headers: &[(&str, &str)]) -> String {
         let response = self.get(url, headers).await;
         format!("{} {}", response.status, response.header("x-piko-error"))
     }

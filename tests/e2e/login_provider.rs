@@ -25,6 +25,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::login_github::GitHub;
+
 pub(crate) const CLIENT_SECRET: &str = "the-client-secret";
 const PRIVATE_KEY: &[u8] = include_bytes!("../../crates/auth/src/testdata/rsa-private.pem");
 const PUBLIC_KEYS: &str = include_str!("../../crates/auth/src/testdata/keys.json");
@@ -34,7 +36,9 @@ type Params = HashMap<String, String>;
 #[derive(Default)]
 pub(crate) struct State {
     /// Sent only by UserInfo.
-    pub(crate) groups: Vec<&'static str>,
+    pub(crate) groups: Vec<String>,
+    /// Further claims of the ID token.
+    pub(crate) claims: serde_json::Map<String, Value>,
     pub(crate) expires_in: u64,
     pub(crate) key_id: u32,
     pub(crate) is_down: bool,
@@ -46,6 +50,7 @@ pub(crate) struct State {
     pub(crate) refusals: usize,
     /// The authorization request of each unused code and refresh token.
     pub(crate) grants: HashMap<String, Params>,
+    pub(crate) github: GitHub,
     issuer: String,
 }
 
@@ -60,7 +65,7 @@ impl Provider {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let issuer = format!("http://{addr}");
-        let state = State { groups: vec!["sales"], expires_in: 3600, issuer, ..State::default() };
+        let state = State { groups: vec!["sales".into()], expires_in: 3600, issuer, ..State::default() };
         let state = Arc::new(Mutex::new(state));
         let shared = state.clone();
         let task = tokio::spawn(async move {
@@ -131,6 +136,9 @@ async fn respond(
         },
         "/userinfo" if state.is_throttled => (429, json!({})),
         "/userinfo" => (200, json!({ "sub": "user-1", "groups": state.groups })),
+        path if path.starts_with("/login/oauth/") || path.starts_with("/api/v3/") => {
+            return Ok(state.github.respond(&head, &params));
+        }
         _ => (404, json!({})),
     };
     Ok(response.status(status).body(Full::new(Bytes::from(body.to_string()))).unwrap())
@@ -149,10 +157,11 @@ impl State {
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let nonce = if self.has_wrong_nonce { "wrong" } else { grant["nonce"].as_str() };
-        let claims = json!({
+        let mut claims = json!({
             "iss": self.issuer, "aud": "piko", "sub": "user-1", "iat": now, "exp": now + 3600, "nonce": nonce,
             "email": "user@example.com", "email_verified": "true", "updated_at": "2026-01-01T00:00:00.000Z",
         });
+        claims.as_object_mut().unwrap().extend(self.claims.clone());
         let mut header = Header::new(Algorithm::RS256);
         header.kid = Some(self.key_id.to_string());
         let key = EncodingKey::from_rsa_pem(PRIVATE_KEY).unwrap();

@@ -1,14 +1,14 @@
-// An OpenID Connect provider for tests: node provider.mjs PORT CALLBACK SECRET
+// An OpenID Connect provider for tests: node provider.mjs PORT "CALLBACK..." SECRET
 // Any password is accepted. The user NAME has the address NAME@example.com, and only `seller` is in the group `sales`.
 import Provider from "oidc-provider";
 
-const [port, callback, secret] = process.argv.slice(2);
+const [port, callbacks, secret] = process.argv.slice(2);
 
 const provider = new Provider(`http://127.0.0.1:${port}`, {
   clients: [{
     client_id: "piko",
     client_secret: secret,
-    redirect_uris: [callback],
+    redirect_uris: callbacks.split(" "),
     grant_types: ["authorization_code", "refresh_token"],
   }],
   claims: { email: ["email", "email_verified"], profile: ["groups"] },
@@ -27,5 +27,4 @@ provider.use(async (context, next) => {
   await next();
   context.set("content-security-policy", "style-src 'unsafe-inline'");
 });
-provider.on("grant.success", (context) => console.log(`grant ${context.oidc.params.grant_type}`));
 provider.listen(Number(port), "127.0.0.1");

@@ -10,6 +10,7 @@ mod denied;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod guard;
+mod id_token;
 mod jwks;
 mod ports;
 mod revocation;
@@ -23,6 +24,7 @@ pub use claims::Claims;
 pub use config::{AuthConfig, JwksConfig, KeyError};
 pub use denied::Denied;
 pub use guard::Guard;
+pub use id_token::{IdTokenError, IdTokenVerifier};
 pub use jwks::Jwks;
 pub use jwks::key_set::KeySetError;
 pub use ports::PortGrant;

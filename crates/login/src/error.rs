@@ -23,6 +23,11 @@ impl LoginError {
     }
 }
 
+/// Text from an untrusted source, shortened for a message.
+pub(crate) fn excerpt(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(300).collect()
+}
+
 /// An OAuth error code from an untrusted source, reduced to what is safe in a message.
 pub(crate) fn error_code(code: &str) -> String {
     code.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '_').take(64).collect()

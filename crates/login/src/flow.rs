@@ -1,25 +1,20 @@
-//! The steps of a login and a logout.
-
-use std::borrow::Cow;
+//! The steps of a login.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use http::{HeaderValue, Response};
-use openidconnect::core::CoreAuthenticationFlow;
-use openidconnect::{CsrfToken, Nonce, PkceCodeChallenge, RedirectUrl, Scope};
-use ring::digest::{SHA256, digest};
+use http::Response;
 use serde::{Deserialize, Serialize};
 
 use crate::browser::cookies::Cookies;
 use crate::browser::request::LoginRequest;
-use crate::browser::response::{redirect, text};
-use crate::config::{CALLBACK_PATH, HANDOVER_PATH};
+use crate::browser::response::redirect;
+use crate::config::{HANDOVER_PATH, ProviderKind};
 use crate::error::LoginError;
 use crate::login::Login;
-use crate::provider::oidc::Grant;
-use crate::seal::{Purpose, now};
-use crate::session::data::Session;
+use crate::provider::oauth::Grant;
+use crate::seal::{Purpose, hash, now};
+use crate::session::claims::has_unverified_email;
 
 /// Seconds for the user to log in at the provider.
 const FLOW_LIFETIME: u64 = 15 * 60;
@@ -32,8 +27,6 @@ const MAX_TARGET_LEN: usize = 1500;
 const MAX_COOKIE_TARGET_LEN: usize = 2500;
 /// 32 random bytes in Base64.
 const FLOW_COOKIE_LEN: usize = 43;
-
-pub(crate) const LOGGED_OUT: &str = "You are logged out.\n";
 
 /// A login in progress.
 #[derive(Serialize, Deserialize)]
@@ -61,11 +54,10 @@ impl Login {
         origin: &str,
         replaces: Option<u64>,
     ) -> Result<Response<Bytes>, LoginError> {
-        let metadata = self.provider.metadata(None).await?;
+        let mut url = self.provider.authorization_url().await?;
         let cookies = Cookies::of(request);
         // Reused, so that logins in several tabs do not invalidate each other.
         let cookie = cookies.flows().find(|value| is_token(value)).map_or_else(random_token, str::to_owned);
-        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let (target, long_target) = match request.target.len() {
             _ if !request.target.starts_with('/') => ("/", None),
             len if len <= MAX_TARGET_LEN => (request.target, None),
@@ -76,21 +68,22 @@ impl Login {
             target: target.to_owned(),
             browser: hash(&cookie),
             nonce: random_token(),
-            verifier: verifier.secret().clone(),
+            verifier: random_token(),
             long_target: long_target.map(hash),
             replaces,
         };
         let sealed = self.sealer.seal(Purpose::State, now() + FLOW_LIFETIME, &flow)?;
-        let (state, nonce) = (CsrfToken::new(format!("{}.{sealed}", self.name)), Nonce::new(flow.nonce));
-        let scopes = self.config.scopes.iter().filter(|scope| scope.as_str() != "openid");
-        let (mut url, _, _) = metadata
-            .client
-            .authorize_url(CoreAuthenticationFlow::AuthorizationCode, move || state, move || nonce)
-            .add_scopes(scopes.cloned().map(Scope::new))
-            .set_pkce_challenge(challenge)
-            .set_redirect_uri(Cow::Owned(self.redirect_uri(origin)?))
-            .url();
-        url.query_pairs_mut().extend_pairs(&self.config.auth_params);
+        url.query_pairs_mut()
+            .append_pair("response_type", "code")
+            .append_pair("client_id", &self.config.client_id)
+            .append_pair("state", &format!("{}.{sealed}", self.name))
+            // RFC 7636, section 4.2.
+            .append_pair("code_challenge", &hash(&flow.verifier))
+            .append_pair("code_challenge_method", "S256")
+            .append_pair("redirect_uri", &self.config.redirect_uri(origin))
+            .append_pair("scope", &self.config.scope())
+            .extend_pairs((self.config.provider == ProviderKind::Oidc).then_some(("nonce", &flow.nonce)))
+            .extend_pairs(&self.config.auth_params);
         let mut set_cookies = cookies.set_flow(&cookie, FLOW_LIFETIME);
         set_cookies.extend(long_target.and_then(|target| cookies.set_target(target, FLOW_LIFETIME)));
         redirect(url.as_str(), set_cookies)
@@ -127,40 +120,22 @@ impl Login {
                 "this login was started in another browser, or cookies are blocked; open the page again",
             ));
         }
-        let redirect_uri = self.redirect_uri(&flow.origin)?;
+        let redirect_uri = &self.config.redirect_uri(&flow.origin);
         let grant = Grant { code, verifier: &flow.verifier, nonce: &flow.nonce, redirect_uri };
         let session = self.provider.redeem(grant).await?;
+        if has_unverified_email(&session.profile.claims) {
+            let subject = session.profile.claims.get("sub").and_then(|subject| subject.as_str());
+            tracing::warn!(
+                login = self.name,
+                subject,
+                "the user's email address is not verified, so no rule accepts it"
+            );
+        }
         let entry = self.seal(session, &flow.origin)?;
         // The session and a long target do not fit one response head, so the browser comes here once more.
         let location =
             if long_target.is_some() { format!("{}{}", flow.origin, request.target) } else { location };
         redirect(&location, self.set_cookies(cookies, &entry))
-    }
-
-    /// Continues a logout at the provider (OpenID Connect RP-Initiated Logout), if it supports that and is known.
-    pub(crate) async fn log_out(
-        &self,
-        session: &Session,
-        deletions: Vec<HeaderValue>,
-    ) -> Result<Response<Bytes>, LoginError> {
-        let metadata = self.provider.metadata(None).await.ok();
-        let destination = self.config.logout_redirect.as_deref();
-        let Some(mut url) = metadata.and_then(|metadata| metadata.end_session_url.clone()) else {
-            return match destination {
-                Some(destination) => redirect(destination, deletions),
-                None => Ok(text(LOGGED_OUT, deletions)),
-            };
-        };
-        url.query_pairs_mut()
-            .append_pair("client_id", &self.config.client_id)
-            .extend_pairs(session.id_token.as_deref().map(|token| ("id_token_hint", token)))
-            .extend_pairs(destination.map(|destination| ("post_logout_redirect_uri", destination)));
-        redirect(url.as_str(), deletions)
-    }
-
-    fn redirect_uri(&self, origin: &str) -> Result<RedirectUrl, LoginError> {
-        let uri = self.config.callback.clone().unwrap_or_else(|| format!("{origin}{CALLBACK_PATH}"));
-        RedirectUrl::new(uri).map_err(|_| LoginError::invalid("the request has an invalid host"))
     }
 }
 
@@ -170,8 +145,4 @@ fn random_token() -> String {
 
 fn is_token(text: &str) -> bool {
     text.len() == FLOW_COOKIE_LEN && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-}
-
-fn hash(text: &str) -> String {
-    URL_SAFE_NO_PAD.encode(digest(&SHA256, text.as_bytes()))
 }

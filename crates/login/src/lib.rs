@@ -1,4 +1,4 @@
-//! OpenID Connect login: the authorization code flow with PKCE, and sessions in encrypted cookies.
+//! Login at an OpenID Connect provider or GitHub: the authorization code flow with PKCE, and sessions in encrypted cookies.
 //!
 //! No node stores a flow or a session, so each step may reach a different node:
 //!
@@ -16,6 +16,7 @@ mod error;
 mod flow;
 mod login;
 mod logins;
+mod logout;
 mod provider;
 mod refresh;
 mod seal;
@@ -26,8 +27,8 @@ mod tests;
 pub use browser::chooser::chooser;
 pub use browser::cookies::{apply_cookie, is_login_cookie, strip_cookies};
 pub use browser::request::{LoginRequest, REQUEST_HEADERS};
-pub use config::{LoginConfig, PATH_PREFIX};
+pub use config::{LoginConfig, LogoutMode, PATH_PREFIX, ProviderKind};
 pub use error::LoginError;
 pub use logins::{Authentication, Logins};
 pub use refresh::RefreshOwners;
-pub use session::claims::has_unverified_email;
+pub use session::claims::{ClaimFilter, has_unverified_email};

@@ -4,54 +4,67 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use http::HeaderValue;
-use piko_units::Secret;
 
 use crate::browser::cookies::{Cookies, MAX_SESSION_LEN};
 use crate::config::LoginConfig;
 use crate::error::LoginError;
-use crate::provider::discovery::Provider;
-use crate::seal::{Purpose, Sealer, now};
+use crate::provider::Provider;
+use crate::seal::{Purpose, Sealer, hash, now};
 use crate::session::cache::SessionCache;
+use crate::session::claims::ClaimFilter;
 use crate::session::data::{SealedSession, Session};
 use crate::session::refreshes::{RefreshResult, Refreshes, SharedRefresh};
 
 /// Keeps the response head within the 4 KiB that NGINX buffers by default.
 const PREFERRED_SESSION_LEN: usize = 3000;
 
+/// Characters of the hash that identifies a filter.
+const FILTER_ID_LEN: usize = 11;
+
+/// Clones share their caches, so that a reload can replace the filter.
+#[derive(Clone)]
 pub(crate) struct Login {
     pub(crate) name: String,
     pub(crate) config: LoginConfig,
-    pub(crate) provider: Provider,
+    pub(crate) provider: Arc<Provider>,
     pub(crate) sealer: Sealer,
-    cache: SessionCache,
+    filter: Arc<dyn ClaimFilter>,
+    pub(crate) filter_id: String,
+    cache: Arc<SessionCache>,
     /// The refreshes that this node performs as their owner.
-    refreshes: Refreshes,
+    refreshes: Arc<Refreshes>,
     /// Those that its requests wait for. They are apart, so that nodes that disagree on the owner cannot deadlock.
-    pub(crate) awaited: Refreshes,
-    /// The share of a token's validity that remains when this node refreshes it. It differs among nodes, so that
-    /// parallel requests rarely present the same rotating refresh token twice.
+    pub(crate) awaited: Arc<Refreshes>,
+    /// The share of a token's validity that remains when this node refreshes it. It differs among nodes, so that they
+    /// rarely refresh together while the owner of a cookie is unreachable.
     refresh_percent: u64,
 }
 
 impl Login {
     pub(crate) fn new(
         name: &str,
-        config_key: &str,
         config: &LoginConfig,
-        secret: Secret,
+        provider: Provider,
+        filter: Arc<dyn ClaimFilter>,
         key: &[u8; 32],
-    ) -> Result<Login, String> {
-        Ok(Login {
+    ) -> Login {
+        Login {
             name: name.to_owned(),
             config: config.clone(),
-            provider: Provider::new(config_key, config, secret)?,
+            provider: Arc::new(provider),
             // Sessions do not survive a change of provider or client.
-            sealer: Sealer::new(key, &[name, config.issuer.as_str(), config.client_id.as_str()]),
-            cache: SessionCache::new(),
-            refreshes: Refreshes::default(),
-            awaited: Refreshes::default(),
+            sealer: Sealer::new(key, &[name, config.provider_url(), config.client_id.as_str()]),
+            filter_id: filter_id(&*filter),
+            filter,
+            cache: Arc::new(SessionCache::new()),
+            refreshes: Arc::default(),
+            awaited: Arc::default(),
             refresh_percent: rand::random_range(10..=40),
-        })
+        }
+    }
+
+    pub(crate) fn with_filter(&self, filter: Arc<dyn ClaimFilter>) -> Login {
+        Login { filter_id: filter_id(&*filter), filter, ..self.clone() }
     }
 
     /// The request's session, if it is authentic, for this origin and within its lifetime.
@@ -75,14 +88,19 @@ impl Login {
 
     pub(crate) fn seal(&self, mut session: Session, origin: &str) -> Result<SealedSession, LoginError> {
         let (purpose, expires) = (Purpose::Session(origin), self.expiry(&session));
-        let mut sealed = self.sealer.seal(purpose, expires, &session)?;
+        session.profile = session.profile.filtered(&*self.filter, &self.filter_id);
+        let seal = |session: &Session| match self.sealer.seal(purpose, expires, session)? {
+            sealed if sealed.len() <= PREFERRED_SESSION_LEN => Ok(sealed),
+            _ => self.sealer.seal_compressed(purpose, expires, session),
+        };
+        let mut sealed = seal(&session)?;
         if sealed.len() > PREFERRED_SESSION_LEN && session.id_token.take().is_some() {
-            sealed = self.sealer.seal(purpose, expires, &session)?;
+            sealed = seal(&session)?;
         }
         if sealed.len() > MAX_SESSION_LEN {
             return Err(LoginError::invalid(format!(
-                "the session needs {} bytes of cookies and the limit is {MAX_SESSION_LEN}; request fewer scopes, or \
-                 have the provider send fewer groups",
+                "the session needs {} bytes of cookies and the limit is {MAX_SESSION_LEN}; use fewer claim rules, or \
+                 have the provider send shorter claims",
                 sealed.len()
             )));
         }
@@ -116,4 +134,8 @@ impl Login {
     fn expiry(&self, session: &Session) -> u64 {
         session.created.saturating_add(self.config.session_lifetime.get().as_secs())
     }
+}
+
+fn filter_id(filter: &dyn ClaimFilter) -> String {
+    hash(&filter.rules()).chars().take(FILTER_ID_LEN).collect()
 }

@@ -14,11 +14,14 @@ use crate::browser::cookies::Cookies;
 use crate::browser::request::{LoginRequest, host_of};
 use crate::browser::response::text;
 use crate::config::{CALLBACK_PATH, HANDOVER_PATH, LOGOUT_PATH, LoginConfig};
-use crate::error::{LoginError, error_code};
-use crate::flow::{Flow, LOGGED_OUT};
+use crate::error::{LoginError, error_code, excerpt};
+use crate::flow::Flow;
 use crate::login::Login;
+use crate::logout::LOGGED_OUT;
+use crate::provider::Provider;
 use crate::refresh::{RefreshOwners, parse_query};
 use crate::seal::{Purpose, now};
+use crate::session::claims::ClaimFilter;
 
 /// The name is part of cookie names.
 const MAX_NAME_LEN: usize = 64;
@@ -27,11 +30,16 @@ type HostFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The result of checking a request for a session.
 pub enum Authentication {
-    /// A logged-in user.
+    /// A logged-in user whom the rules allow.
     Session {
         /// From the ID token and UserInfo. `email` is absent if `email_verified` is false.
         claims: Arc<Map<String, Value>>,
         /// Set-Cookie values of a refreshed session. Send them with any response, or a rotated token is lost.
+        set_cookies: Vec<HeaderValue>,
+    },
+    /// A logged-in user whom the rules do not allow.
+    Denied {
+        /// As for an allowed user.
         set_cookies: Vec<HeaderValue>,
     },
     /// A session whose claims the provider cannot renew at the moment.
@@ -61,13 +69,14 @@ impl fmt::Debug for Logins {
 
 impl Logins {
     /// Reads the secret and TLS files, and contacts no provider. All nodes need the same `key`. Unchanged logins keep
-    /// their caches from `previous`.
+    /// their caches from `previous`. `filter` returns the filter for the sessions of a login.
     ///
     /// # Errors
     /// If a setting is invalid or a file is unreadable. The message names the configuration key.
     pub fn new(
         configs: &BTreeMap<String, LoginConfig>,
         key: [u8; 32],
+        filter: impl Fn(&str) -> Arc<dyn ClaimFilter>,
         previous: Option<&Logins>,
     ) -> Result<Logins, String> {
         let previous = previous.filter(|previous| previous.key == key);
@@ -85,10 +94,14 @@ impl Logins {
                 .map_err(|invalid| format!("{}: {}", invalid.key, invalid.message))?;
             let secret = config.load_secret(&config_key)?;
             let login = match previous.and_then(|previous| previous.logins.get(name)) {
-                Some(old) if old.config == *config && old.provider.has_secret(&secret) => old.clone(),
-                _ => Arc::new(Login::new(name, &config_key, config, secret, &key)?),
+                Some(old) if old.config == *config && old.provider.has_secret(&secret) => {
+                    old.with_filter(filter(name))
+                }
+                _ => {
+                    Login::new(name, config, Provider::new(&config_key, config, secret)?, filter(name), &key)
+                }
             };
-            logins.insert(name.clone(), login);
+            logins.insert(name.clone(), Arc::new(login));
         }
         Ok(Logins { logins, key, hosts: None, owners: None })
     }
@@ -114,7 +127,7 @@ impl Logins {
         self.logins.contains_key(name)
     }
 
-    /// Checks a request for a session of the login `name`, and refreshes the session if it is due.
+    /// Checks a request for a session of the login `name` whose claims `allows` accepts. Refreshes it if that is due.
     ///
     /// # Errors
     /// If the provider is needed and unavailable, or a login cannot start on this host.
@@ -122,6 +135,7 @@ impl Logins {
         &self,
         name: &str,
         request: LoginRequest<'_>,
+        allows: impl Fn(&Map<String, Value>) -> bool,
     ) -> Result<Authentication, LoginError> {
         let login =
             self.logins.get(name).ok_or_else(|| LoginError::invalid(format!("unknown login {name:?}")))?;
@@ -145,8 +159,14 @@ impl Logins {
                     if current.session.is_stale(now) {
                         return Ok(Authentication::Stale { set_cookies });
                     }
-                    let claims = current.session.profile.claims.clone();
-                    return Ok(Authentication::Session { claims, set_cookies });
+                    let profile = &current.session.profile;
+                    if allows(&profile.claims) {
+                        return Ok(Authentication::Session { claims: profile.claims.clone(), set_cookies });
+                    }
+                    // Otherwise the rules have changed, and a new login fetches the claims that they need.
+                    if profile.is_complete_for(&login.filter_id) {
+                        return Ok(Authentication::Denied { set_cookies });
+                    }
                 }
                 // The cookie is not deleted: another node may just have replaced it.
                 Err(LoginError::Invalid(reason)) => tracing::debug!(login = name, %reason, "session ended"),
@@ -193,14 +213,13 @@ impl Logins {
         let (login, flow) = self.open_state::<Flow>(request, Purpose::State)?;
         self.check_origin(login, &flow.origin)?;
         // Logins may share a callback, so one provider must not respond for another (RFC 9207).
-        if request.param("iss").is_some_and(|issuer| issuer != login.config.issuer) {
+        if request.param("iss").is_some_and(|issuer| !login.provider.is_issuer(&issuer)) {
             return Err(LoginError::invalid("the response comes from another provider"));
         }
         if let Some(error) = request.param("error") {
-            return Err(LoginError::invalid(format!(
-                "the provider refused the login: {}",
-                error_code(&error)
-            )));
+            let description = excerpt(&request.param("error_description").unwrap_or_default());
+            let message = format!("the provider refused the login: {} {description:?}", error_code(&error));
+            return Err(LoginError::invalid(message));
         }
         let code = request.param("code").ok_or_else(|| LoginError::invalid("the provider sent no code"))?;
         if flow.origin == origin {

@@ -1,10 +1,15 @@
 //! Authenticated encryption of the values that browsers carry between nodes.
 
+use std::io::{Read as _, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use flate2::Compression;
+use flate2::read::DeflateDecoder;
+use flate2::write::DeflateEncoder;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::digest::{SHA256, digest};
 use ring::hmac;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,9 +20,17 @@ const SALT_LEN: usize = 24;
 /// Length of the random prefix of a sealed value, in characters.
 pub(crate) const SALT_CHARS: usize = SALT_LEN / 3 * 4;
 
+/// Precedes compressed JSON.
+const COMPRESSED: u8 = 0;
+
 /// Seconds since the Unix epoch.
 pub(crate) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_secs())
+}
+
+/// SHA-256, as URL-safe text.
+pub(crate) fn hash(text: &str) -> String {
+    URL_SAFE_NO_PAD.encode(digest(&SHA256, text.as_bytes()))
 }
 
 /// What a value is for. It opens only for the same purpose and origin.
@@ -40,6 +53,7 @@ impl Purpose<'_> {
 }
 
 /// Seals and opens the values of one login.
+#[derive(Clone)]
 pub(crate) struct Sealer(hmac::Key);
 
 impl Sealer {
@@ -61,14 +75,32 @@ impl Sealer {
         expires: u64,
         value: &T,
     ) -> Result<String, LoginError> {
+        self.encrypt(purpose, serde_json::to_vec(&(expires, value)).ok())
+    }
+
+    /// Like [`Sealer::seal`], for a large value that clients cannot choose a part of.
+    pub(crate) fn seal_compressed<T: Serialize>(
+        &self,
+        purpose: Purpose<'_>,
+        expires: u64,
+        value: &T,
+    ) -> Result<String, LoginError> {
+        let compress = || {
+            let mut encoder = DeflateEncoder::new(vec![COMPRESSED], Compression::best());
+            encoder.write_all(&serde_json::to_vec(&(expires, value)).ok()?).ok()?;
+            encoder.finish().ok()
+        };
+        self.encrypt(purpose, compress())
+    }
+
+    fn encrypt(&self, purpose: Purpose<'_>, data: Option<Vec<u8>>) -> Result<String, LoginError> {
         let salt: [u8; SALT_LEN] = rand::random();
-        let encrypt = || {
-            let mut data = serde_json::to_vec(&(expires, value)).ok()?;
+        let sealed = data.and_then(|mut data| {
             let (key, nonce) = self.message_key(&salt)?;
             key.seal_in_place_append_tag(nonce, purpose.aad(), &mut data).ok()?;
             Some(URL_SAFE_NO_PAD.encode([salt.as_slice(), data.as_slice()].concat()))
-        };
-        encrypt().ok_or_else(|| LoginError::invalid("cannot encrypt the login state"))
+        });
+        sealed.ok_or_else(|| LoginError::invalid("cannot encrypt the login state"))
     }
 
     /// Returns `None` if the value is forged, expired, or sealed for something else.
@@ -77,7 +109,15 @@ impl Sealer {
         let (salt, data) = bytes.split_at_mut_checked(SALT_LEN)?;
         let (key, nonce) = self.message_key(salt)?;
         let plain = key.open_in_place(nonce, purpose.aad(), data).ok()?;
-        let (expires, value): (u64, T) = serde_json::from_slice(plain).ok()?;
+        let mut inflated = Vec::new();
+        let json = match &*plain {
+            [COMPRESSED, compressed @ ..] => {
+                DeflateDecoder::new(compressed).read_to_end(&mut inflated).ok()?;
+                &inflated
+            }
+            json => json,
+        };
+        let (expires, value): (u64, T) = serde_json::from_slice(json).ok()?;
         (now < expires).then_some(value)
     }
 

@@ -13,11 +13,14 @@ use serde_json::{Value, json};
 
 use crate::browser::cookies::Cookies;
 use crate::login::Login;
-use crate::seal::{Purpose, Sealer, now};
-use crate::session::claims::{Claims, Profile};
+use crate::provider::Provider;
+use crate::seal::{Purpose, Sealer, hash, now};
+use crate::session::claims::{ClaimFilter, Claims, Profile};
 use crate::session::data::Session;
 use crate::session::refreshes::Refreshes;
-use crate::{Authentication, LoginConfig, LoginError, LoginRequest, Logins, strip_cookies};
+use crate::{
+    Authentication, LoginConfig, LoginError, LoginRequest, Logins, LogoutMode, ProviderKind, strip_cookies,
+};
 
 const KEY: [u8; 32] = [7; 32];
 const HOST: &str = "app.example.com";
@@ -28,12 +31,31 @@ fn config() -> LoginConfig {
     LoginConfig { issuer: "http://127.0.0.1:1".into(), client_id: "piko".into(), ..LoginConfig::default() }
 }
 
+struct KeepAll(&'static str);
+
+impl ClaimFilter for KeepAll {
+    fn rules(&self) -> String {
+        self.0.to_owned()
+    }
+
+    fn apply(&self, claims: &Claims) -> Claims {
+        claims.clone()
+    }
+}
+
+/// Text that does not compress.
+fn random_text(len: usize) -> String {
+    (0..len.div_ceil(43)).map(|i| hash(&i.to_string())).collect::<String>()[..len].to_owned()
+}
+
 fn login() -> Login {
-    Login::new("staff", "staff", &config(), Secret::default(), &KEY).unwrap()
+    let provider = Provider::new("staff", &config(), Secret::default()).unwrap();
+    Login::new("staff", &config(), provider, Arc::new(KeepAll("")), &KEY)
 }
 
 fn logins(config: LoginConfig) -> Logins {
-    Logins::new(&BTreeMap::from([("staff".to_owned(), config)]), KEY, None).unwrap()
+    Logins::new(&BTreeMap::from([("staff".to_owned(), config)]), KEY, |_| Arc::new(KeepAll("")), None)
+        .unwrap()
 }
 
 fn claims(value: Value) -> Claims {
@@ -99,7 +121,7 @@ fn an_origin_names_exactly_one_host() {
 
 #[test]
 fn large_sessions_are_split_and_bounded() {
-    let cookies = set_cookies(session(json!({ "groups": "g".repeat(7000) })));
+    let cookies = set_cookies(session(json!({ "groups": random_text(8000) })));
     assert_eq!(cookies.len(), 3);
     for cookie in &cookies {
         let cookie = cookie.to_str().unwrap();
@@ -109,10 +131,10 @@ fn large_sessions_are_split_and_bounded() {
     let (login, sent) = (login(), headers(&[("cookie", cookie_header(&cookies).as_str())]));
     let cookies = Cookies::of(request(HOST, &sent));
     let entry = login.open(cookies, ORIGIN, now()).unwrap();
-    assert_eq!(entry.session.profile.claims["groups"].as_str().unwrap().len(), 7000);
+    assert_eq!(entry.session.profile.claims["groups"].as_str().unwrap().len(), 8000);
     assert!(login.open(cookies, ORIGIN, now() + 13 * 3600).is_none(), "a cached session still expires");
     assert_eq!(cookies.set_session("staff", "", 0).len(), 3);
-    assert!(login.seal(session(json!({ "groups": "g".repeat(12_000) })), ORIGIN).is_err());
+    assert!(login.seal(session(json!({ "groups": random_text(16_000) })), ORIGIN).is_err());
 }
 
 #[test]
@@ -128,10 +150,10 @@ fn only_login_cookies_are_stripped() {
 
 #[test]
 fn profiles_drop_unverified_emails_and_withdrawn_claims() {
-    let id_token = claims(json!({ "sub": "1", "nonce": "n", "email": "user@example.com" }));
+    let id_token = claims(json!({ "sub": "1", "email": "user@example.com" }));
     let userinfo = claims(json!({ "sub": "1", "email_verified": "false", "groups": ["a"] }));
     let profile = Profile::new(id_token, Some(userinfo));
-    assert_eq!(*profile.claims, claims(json!({ "sub": "1", "email_verified": "false", "groups": ["a"] })));
+    assert_eq!(*profile.claims, claims(json!({ "sub": "1", "email_verified": false, "groups": ["a"] })));
     assert_eq!(*profile.updated(Some(claims(json!({ "sub": "1" })))).claims, claims(json!({ "sub": "1" })));
 }
 
@@ -149,7 +171,7 @@ async fn a_session_works_only_on_its_own_host() {
         (HOST, vec![("accept", "text/html"), ("sec-fetch-mode", "cors")], false),
     ] {
         let sent = headers(&sent);
-        let result = logins.authenticate("staff", request(host, &sent)).await.unwrap();
+        let result = logins.authenticate("staff", request(host, &sent), |_| true).await.unwrap();
         assert_eq!(matches!(result, Authentication::Session { .. }), expected, "{host} {sent:?}");
         assert_eq!(matches!(result, Authentication::Anonymous), !expected, "{host} {sent:?}");
     }
@@ -166,7 +188,7 @@ async fn a_shared_callback_serves_only_allowed_hosts() {
         (&restricted, request("app.example.org", &sent)),
         (&restricted, LoginRequest { is_secure: false, ..request(HOST, &sent) }),
     ] {
-        assert!(matches!(logins.authenticate("staff", request).await, Err(LoginError::Invalid(_))));
+        assert!(matches!(logins.authenticate("staff", request, |_| true).await, Err(LoginError::Invalid(_))));
     }
 }
 
@@ -192,6 +214,10 @@ fn invalid_settings_name_their_key() {
     let auth_params = BTreeMap::from([("state".to_owned(), "x".to_owned())]);
     for (key, config) in [
         ("staff.issuer", LoginConfig { issuer: "id.example.com".into(), ..config() }),
+        ("staff.issuer", LoginConfig { issuer: "https://github.com".into(), ..config() }),
+        ("staff.issuer", LoginConfig { provider: ProviderKind::Github, ..config() }),
+        ("staff.base_url", LoginConfig { base_url: Some("https://github.example.com".into()), ..config() }),
+        ("staff.logout", LoginConfig { logout: LogoutMode::Cognito, ..config() }),
         ("staff.client_id", LoginConfig { client_id: String::new(), ..config() }),
         ("staff.scopes", LoginConfig { scopes: vec!["openid email".into()], ..config() }),
         ("staff.callback", LoginConfig { callback: Some("https://example.com/cb".into()), ..config() }),
@@ -199,4 +225,23 @@ fn invalid_settings_name_their_key() {
     ] {
         assert_eq!(config.validate("staff").unwrap_err().key, key);
     }
+}
+
+#[test]
+fn a_nested_claim_of_userinfo_is_withdrawn_under_its_path() {
+    struct Flatten;
+    impl ClaimFilter for Flatten {
+        fn rules(&self) -> String {
+            String::new()
+        }
+
+        fn apply(&self, all: &Claims) -> Claims {
+            claims(json!({ "realm.roles": all["realm"]["roles"] }))
+        }
+    }
+    let userinfo = claims(json!({ "realm": { "roles": ["admin"] } }));
+    let profile = Profile::new(Claims::new(), Some(userinfo)).filtered(&Flatten, "a");
+    assert_eq!(profile.claims["realm.roles"], json!(["admin"]));
+    assert!(profile.updated(None).claims.is_empty());
+    assert!(!profile.updated(None).filtered(&KeepAll(""), "b").is_complete_for("b"));
 }

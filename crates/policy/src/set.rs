@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use piko_auth::KeyScope;
-use piko_login::{LoginConfig, Logins, RefreshOwners};
+use piko_login::{ClaimFilter, LoginConfig, Logins, RefreshOwners};
 use piko_store::StoreHandle;
 use piko_telemetry::metrics::counters;
 use piko_units::{Invalid, fold_name};
@@ -13,6 +13,7 @@ use prometheus::{IntCounterVec, Registry};
 use smol_str::ToSmolStr as _;
 
 use crate::auth::method::Loaded;
+use crate::auth::session_claims::SessionClaims;
 use crate::config::{EndpointConfig, target_patterns};
 use crate::endpoint::{EndpointPolicy, Matched};
 use crate::entry::Entry;
@@ -99,8 +100,11 @@ impl PolicyLoader {
         let mut set = self.build(&settings, Some(&mut loaded))?;
         set.wants_client_certs = loaded.has_client_certs();
         if set.has_logins {
-            let Settings { logins, domains, hosts, .. } = settings;
-            let logins = Logins::new(logins, self.session_key, previous.and_then(|set| set.logins.as_ref()));
+            let Settings { endpoints, logins, domains, hosts, .. } = settings;
+            let filter =
+                |login: &str| -> Arc<dyn ClaimFilter> { Arc::new(SessionClaims::new(login, endpoints)) };
+            let logins =
+                Logins::new(logins, self.session_key, filter, previous.and_then(|set| set.logins.as_ref()));
             let logins = logins.map_err(|message| Invalid::new("proxy.logins", message))?;
             let logins = logins.with_owners(self.refresh_owners.clone());
             // Not the hosts that agents claim: their DNS records could lead a handover elsewhere. Without domains, any

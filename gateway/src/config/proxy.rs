@@ -47,7 +47,7 @@ pub struct ProxyConfig {
     /// Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 10m}` or `"acme/*": {…}`.
     /// Configuration file only. See docs/reference/policies/README.md.
     pub endpoints: BTreeMap<String, EndpointConfig>,
-    /// OpenID Connect providers by name, for `access.any_of` and agents' listeners. Configuration file only. See
+    /// OpenID Connect and GitHub providers by name, for `access.any_of` and agents' listeners. Configuration file only. See
     /// docs/guides/login.md.
     pub logins: BTreeMap<String, LoginConfig>,
     /// Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are

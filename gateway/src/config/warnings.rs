@@ -28,6 +28,7 @@ pub(super) fn of_policies(proxy: &ProxyConfig, plugins: &[PluginConfig]) -> Vec<
                 .push(format!("{key}.max_body: 0 refuses every request body; remove the key for no limit"));
         }
         warnings.extend(endpoint.access.iter().flat_map(|access| of_access(&key, access)));
+        warnings.extend(open_logins(proxy, &key, endpoint));
     }
     for (i, plugin) in plugins.iter().enumerate() {
         let misnamed = plugin.endpoints.iter().filter_map(|pattern| subdomain(pattern, &domains));
@@ -127,6 +128,20 @@ fn of_access(key: &str, access: &AccessConfig) -> Vec<String> {
     warnings
 }
 
+/// Logins without a rule at a provider where anyone can create an account.
+fn open_logins(proxy: &ProxyConfig, key: &str, endpoint: &EndpointConfig) -> Vec<String> {
+    let methods = endpoint.access.iter().flat_map(|access| access.any_of.iter().flatten()).enumerate();
+    let rules = methods.filter_map(|(i, method)| Some((i, method.login.as_ref()?)));
+    let open = rules.filter(|(_, rule)| rule.claims.is_empty()).filter_map(|(i, rule)| {
+        let url = proxy.logins.get(&rule.name).filter(|login| login.is_public())?.provider_url();
+        Some(format!(
+            "{key}.access.any_of[{i}].login: admits anyone with an account at {url}; add claims, or \
+             `claims: {{sub: [\"*\"]}}` if that is intended"
+        ))
+    });
+    open.collect()
+}
+
 fn emails(claims: &ClaimsConfig) -> impl Iterator<Item = String> {
     claims.get("email").into_iter().flatten().filter_map(|value| {
         let ClaimValue::Text(text) = value else { return None };
@@ -178,7 +193,7 @@ mod tests {
         };
         let check = |entry: &str| {
             warnings(&format!(
-                "domains: ['*.example.test']\ntenants: {{acme: {{domains: [acme.test]}}}}\nendpoints: {{{entry}}}"
+                "domains: ['*.example.test']\ntenants: {{acme: {{domains: [acme.test]}}}}\nlogins: {{hub: {{provider: github}}}}\nendpoints: {{{entry}}}"
             ))
         };
         for (entry, fix) in [
@@ -188,6 +203,7 @@ mod tests {
             ("acme/a.acme.test: {internal: true}", "write \"acme/a\""),
             ("a: {max_body: 0}", "remove the key"),
             ("a: {access: {}}", "add allow_ips"),
+            ("a: {access: {any_of: [{login: {name: hub}}]}}", "add claims"),
             (&email("@example.com"), "\"*@example.com\""),
             (&email("example.com"), "\"*@example.com\""),
             (&email("*example.com"), "\"*@example.com\""),

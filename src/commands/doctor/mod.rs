@@ -10,6 +10,8 @@ mod hosts;
 #[cfg(feature = "server")]
 mod idle;
 #[cfg(feature = "server")]
+mod logins;
+#[cfg(feature = "server")]
 mod public;
 #[cfg(feature = "server")]
 mod server;

@@ -2,5 +2,6 @@
 
 pub(crate) mod chooser;
 pub(crate) mod cookies;
+pub(crate) mod page;
 pub(crate) mod request;
 pub(crate) mod response;

@@ -7,9 +7,14 @@ use serde_json::{Map, Value};
 
 pub(crate) type Claims = Map<String, Value>;
 
-/// Claims about the token rather than the user. They would only enlarge the cookie.
-const TOKEN_CLAIMS: [&str; 11] =
-    ["at_hash", "aud", "azp", "c_hash", "exp", "iat", "jti", "nbf", "nonce", "s_hash", "sid"];
+/// Selects the claims that a session keeps, so that it fits a cookie however many the provider sends.
+pub trait ClaimFilter: Send + Sync {
+    /// Text that differs between filters with different results, and is the same on all nodes.
+    fn rules(&self) -> String;
+
+    /// The claims to keep. A nested one may be returned under its dotted path.
+    fn apply(&self, claims: &Claims) -> Claims;
+}
 
 /// What the provider asserts about a user.
 #[derive(Clone, Serialize, Deserialize)]
@@ -17,6 +22,9 @@ pub(crate) struct Profile {
     pub(crate) claims: Arc<Claims>,
     /// The claims that only UserInfo supplied.
     userinfo: Vec<String>,
+    /// Identifies the filter that the claims have passed. Empty if there were several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    filter: Option<String>,
 }
 
 impl Profile {
@@ -31,18 +39,42 @@ impl Profile {
                 claims.insert(name, value);
             }
         }
-        claims
-            .retain(|name, _| !(TOKEN_CLAIMS.contains(&name.as_str()) || (is_unverified && name == "email")));
-        Profile { claims: Arc::new(claims), userinfo: added }
+        if is_unverified {
+            claims.shift_remove("email");
+            claims.insert("email_verified".to_owned(), false.into());
+        }
+        Profile { claims: Arc::new(claims), userinfo: added, filter: None }
     }
 
     /// The profile after a refresh without a new ID token. Claims that UserInfo no longer has are dropped.
     pub(crate) fn updated(&self, userinfo: Option<Claims>) -> Profile {
         let mut kept = Claims::clone(&self.claims);
-        let is_replaced = |name: &String| userinfo.as_ref().is_some_and(|new| new.contains_key(name));
-        kept.retain(|name, _| !self.userinfo.contains(name) && !is_replaced(name));
-        Profile::new(kept, userinfo)
+        let replaced = || self.userinfo.iter().chain(userinfo.iter().flat_map(Claims::keys));
+        kept.retain(|path, _| !replaced().any(|name| is_within(path, name)));
+        Profile { filter: self.filter.clone(), ..Profile::new(kept, userinfo) }
     }
+
+    /// The profile with the claims that `filter` keeps.
+    pub(crate) fn filtered(&self, filter: &dyn ClaimFilter, id: &str) -> Profile {
+        let claims = filter.apply(&self.claims);
+        let userinfo = claims.keys().filter(|path| self.userinfo.iter().any(|name| is_within(path, name)));
+        let id = if self.is_complete_for(id) { id } else { "" };
+        Profile {
+            userinfo: userinfo.cloned().collect(),
+            filter: Some(id.to_owned()),
+            claims: Arc::new(claims),
+        }
+    }
+
+    /// Whether it has every claim that the filter `id` would keep.
+    pub(crate) fn is_complete_for(&self, id: &str) -> bool {
+        self.filter.as_deref().is_none_or(|filter| filter == id)
+    }
+}
+
+/// Whether a dotted path names the claim `name` or a part of it.
+fn is_within(path: &str, name: &str) -> bool {
+    path.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 /// Whether the provider marks the email address as unverified, which makes it no address. Some send the flag as a

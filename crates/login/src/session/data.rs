@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::claims::Profile;
+use crate::seal::now;
 
 /// A logged-in user. Times are Unix seconds.
 #[derive(Clone, Serialize, Deserialize)]
@@ -33,6 +34,12 @@ pub(crate) struct Refresh {
 }
 
 impl Refresh {
+    /// For an access token that was just issued, and is valid for `validity` seconds.
+    pub(crate) fn new(token: &str, validity: u64) -> Refresh {
+        let issued = now();
+        Refresh { token: token.to_owned(), issued, expires: issued.saturating_add(validity), retry_at: 0 }
+    }
+
     /// Whether at most `percent` of the validity remains.
     pub(crate) fn is_due(&self, now: u64, percent: u64) -> bool {
         let validity = self.expires.saturating_sub(self.issued);

@@ -33,11 +33,14 @@ pub(crate) async fn check(
             AuthResult::Renewed(Box::new(result), cookies.collect())
         }
     };
-    match logins.authenticate(name, LoginRequest { target: &target, ..request }).await {
-        Ok(Authentication::Session { claims, set_cookies }) if rules.allows(&claims) => {
+    match logins
+        .authenticate(name, LoginRequest { target: &target, ..request }, |claims| rules.allows(claims))
+        .await
+    {
+        Ok(Authentication::Session { claims, set_cookies }) => {
             renewed(AuthResult::Allowed(Identity::of_claims(&claims)), set_cookies)
         }
-        Ok(Authentication::Session { set_cookies, .. }) => renewed(AuthResult::Forbidden, set_cookies),
+        Ok(Authentication::Denied { set_cookies }) => renewed(AuthResult::Forbidden, set_cookies),
         Ok(Authentication::Stale { set_cookies }) => {
             renewed(AuthResult::Unavailable(Failure::IdentityProviderUnavailable), set_cookies)
         }

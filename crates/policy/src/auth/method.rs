@@ -50,7 +50,8 @@ impl Method {
             }
             (AuthMethodConfig { token: Some(token), .. }, _) => Method::Token(ClaimRules::new(&token.claims)),
             (AuthMethodConfig { basic_auth: Some(config), .. }, Some(loaded)) => {
-                Method::Basic(share(&mut loaded.basic, config, BasicAuth::load)?)
+                let users = share(&mut loaded.basic, &config.file, |_| BasicAuth::load(config))?;
+                Method::Basic(Arc::new(users.with_realm_of(config)?))
             }
             (AuthMethodConfig { client_cert: Some(config), .. }, Some(loaded)) => {
                 Method::ClientCert(share(&mut loaded.client_cert, config, ClientCert::load)?)
@@ -103,7 +104,7 @@ impl Method {
 fn share<C: Debug, T>(
     loaded: &mut HashMap<String, Arc<T>>,
     config: &C,
-    load: fn(&C) -> Result<T, String>,
+    load: impl FnOnce(&C) -> Result<T, String>,
 ) -> Result<Arc<T>, String> {
     let key = format!("{config:?}");
     if let Some(method) = loaded.get(&key) {

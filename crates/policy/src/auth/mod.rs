@@ -7,3 +7,4 @@ pub(crate) mod forward;
 pub(crate) mod login;
 pub(crate) mod method;
 pub(crate) mod request;
+pub(crate) mod session_claims;

@@ -19,7 +19,9 @@ const EMAIL: HeaderName = HeaderName::from_static("x-piko-auth-email");
 const GROUPS: HeaderName = HeaderName::from_static("x-piko-auth-groups");
 pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 /// Maximum length of `x-piko-auth-groups`. NGINX, Apache and Tomcat reject a header line, or all of them, above 8 KiB.
-const MAX_GROUPS_LEN: usize = 4 << 10;
+pub(super) const MAX_GROUPS_LEN: usize = 4 << 10;
+/// Maximum length of the user and the email address. A longer one is left out, since a part would name someone else.
+const MAX_NAME_LEN: usize = 1 << 10;
 /// Present if some groups did not fit.
 const GROUPS_TRUNCATED: HeaderName = HeaderName::from_static("x-piko-auth-groups-truncated");
 
@@ -83,10 +85,12 @@ impl Identity {
         let (groups, is_truncated) = self.joined_groups();
         let (groups, truncated) =
             (Some(groups).filter(|groups| !groups.is_empty()), is_truncated.then(|| "true".into()));
+        let [user, email] =
+            [&self.user, &self.email].map(|name| name.as_ref().filter(|name| name.len() <= MAX_NAME_LEN));
         for (name, text) in
-            [(USER, &self.user), (EMAIL, &self.email), (GROUPS, &groups), (GROUPS_TRUNCATED, &truncated)]
+            [(USER, user), (EMAIL, email), (GROUPS, groups.as_ref()), (GROUPS_TRUNCATED, truncated.as_ref())]
         {
-            match text.as_ref().and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok()) {
+            match text.and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok()) {
                 Some(value) => headers.insert(name, value),
                 None => headers.remove(name),
             };

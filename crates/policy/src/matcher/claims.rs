@@ -1,6 +1,6 @@
 //! Rules on the claims of a token or login session.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -29,16 +29,20 @@ pub(crate) struct ClaimRules(Vec<(String, Vec<WildMatch>)>);
 
 impl ClaimRules {
     pub(crate) fn new(config: &ClaimsConfig) -> ClaimRules {
-        let compile = |name: &str, value: &ClaimValue| match value {
-            ClaimValue::Text(text) if name == "email" => WildMatch::new(&text.to_ascii_lowercase()),
-            ClaimValue::Text(text) => WildMatch::new(text),
-            ClaimValue::Integer(number) => WildMatch::new(&number.to_string()),
-            ClaimValue::Boolean(flag) => WildMatch::new(&flag.to_string()),
-        };
-        let rules = config
-            .iter()
-            .map(|(name, values)| (name.clone(), values.iter().map(|value| compile(name, value)).collect()));
-        ClaimRules(rules.collect())
+        ClaimRules::union([config])
+    }
+
+    /// The rules with the accepted values of all `configs`.
+    pub(crate) fn union<'c>(configs: impl IntoIterator<Item = &'c ClaimsConfig>) -> ClaimRules {
+        let (mut rules, mut seen) = (BTreeMap::<&str, Vec<WildMatch>>::new(), HashSet::new());
+        for (name, values) in configs.into_iter().flatten() {
+            let patterns = values.iter().map(ClaimValue::pattern);
+            let patterns =
+                patterns.map(|text| if name == "email" { text.to_ascii_lowercase() } else { text });
+            let new = patterns.filter(|text| seen.insert((name, text.clone())));
+            rules.entry(name).or_default().extend(new.map(|text| WildMatch::new(&text)));
+        }
+        ClaimRules(rules.into_iter().map(|(name, accepted)| (name.to_owned(), accepted)).collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -47,19 +51,45 @@ impl ClaimRules {
 
     pub(crate) fn allows(&self, claims: &Claims) -> bool {
         self.0.iter().all(|(name, accepted)| {
-            let accepts = |text: &str| accepted.iter().any(|pattern| pattern.matches(text));
             let values = claim(claims, name).map_or(&[][..], as_list);
-            values.iter().any(|value| match value {
-                // RFC 8693, section 4.2.
-                Value::String(text) if matches!(name.as_str(), "scope" | "scp") => {
-                    text.split(' ').any(accepts)
-                }
-                Value::String(text) if name == "email" => accepts(&text.to_ascii_lowercase()),
-                Value::String(text) => accepts(text),
-                Value::Bool(_) | Value::Number(_) => accepts(&value.to_string()),
-                _ => false,
-            })
+            values.iter().any(|value| accepted.iter().any(|pattern| accepts(name, pattern, value)))
         })
+    }
+
+    /// The first value that each pattern accepts, by the name in its rule. They decide any subset of these rules as all
+    /// of `claims` would.
+    pub(crate) fn accepted_values(&self, claims: &Claims) -> Claims {
+        let of_rule = |(name, accepted): &(String, Vec<WildMatch>)| {
+            let values = as_list(claim(claims, name)?);
+            let first = |pattern| values.iter().position(|value| accepts(name, pattern, value));
+            let found: BTreeSet<_> = accepted.iter().filter_map(first).collect();
+            (!found.is_empty())
+                .then(|| (name.clone(), found.into_iter().map(|at| values[at].clone()).collect()))
+        };
+        self.0.iter().filter_map(of_rule).collect()
+    }
+}
+
+fn accepts(name: &str, pattern: &WildMatch, value: &Value) -> bool {
+    match value {
+        // RFC 8693, section 4.2.
+        Value::String(text) if matches!(name, "scope" | "scp") => {
+            text.split(' ').any(|scope| pattern.matches(scope))
+        }
+        Value::String(text) if name == "email" => pattern.matches(&text.to_ascii_lowercase()),
+        Value::String(text) => pattern.matches(text),
+        Value::Bool(_) | Value::Number(_) => pattern.matches(&value.to_string()),
+        _ => false,
+    }
+}
+
+impl ClaimValue {
+    fn pattern(&self) -> String {
+        match self {
+            ClaimValue::Text(text) => text.clone(),
+            ClaimValue::Integer(number) => number.to_string(),
+            ClaimValue::Boolean(flag) => flag.to_string(),
+        }
     }
 }
 

@@ -27,6 +27,11 @@ pub(crate) struct BasicAuth {
 }
 
 impl BasicAuth {
+    /// The same users under another realm.
+    pub(crate) fn with_realm_of(&self, config: &BasicAuthConfig) -> Result<BasicAuth, String> {
+        Ok(BasicAuth { verifier: self.verifier.clone(), challenge: config.challenge()? })
+    }
+
     pub(crate) fn load(config: &BasicAuthConfig) -> Result<BasicAuth, String> {
         let file = config.file.display();
         let text = piko_units::file::read_text_limited(&config.file, MAX_FILE_SIZE);

@@ -1,0 +1,155 @@
+//! Sessions from GitHub, which has OAuth 2 but no OpenID Connect. The claims come from its REST API.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use http::header::{LINK, RETRY_AFTER};
+use serde_json::Value;
+use url::Url;
+
+use super::oauth::{Client, Grant, TokenEndpoint};
+use crate::error::LoginError;
+use crate::seal::now;
+use crate::session::claims::{Claims, Profile};
+use crate::session::data::{Refresh, Session};
+
+/// Seconds until the claims are fetched again. The token itself does not expire.
+const VALIDITY: u64 = 600;
+/// Pages of 100 items. Memberships beyond them grant nothing.
+const MAX_PAGES: usize = 30;
+/// For all requests about one user. Other nodes wait a little longer for a refresh.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct GitHub {
+    pub(super) client: Client,
+    pub(super) authorization_url: Url,
+    token_endpoint: TokenEndpoint,
+    /// Without a trailing slash, like `api`.
+    base: String,
+    api: String,
+}
+
+impl GitHub {
+    pub(super) fn new(client: Client, base: &str) -> Result<GitHub, url::ParseError> {
+        let base = base.trim_end_matches('/').to_owned();
+        let authorization_url = Url::parse(&format!("{base}/login/oauth/authorize"))?;
+        let url = Url::parse(&format!("{base}/login/oauth/access_token"))?;
+        let api = match url.host_str().unwrap_or_default() {
+            host if host == "github.com" || host.ends_with(".ghe.com") => format!("https://api.{host}"),
+            _ => format!("{base}/api/v3"),
+        };
+        let token_endpoint = TokenEndpoint { url, takes_secret_in_body: true };
+        Ok(GitHub { client, authorization_url, token_endpoint, base, api })
+    }
+
+    pub(super) fn is_issuer(&self, issuer: &str) -> bool {
+        issuer.strip_prefix(&self.base).is_some_and(|path| path.is_empty() || path.starts_with('/'))
+    }
+
+    /// Checks that the API is there: it refuses a request for the user that has no token.
+    pub(super) async fn check(&self) -> Result<(), String> {
+        let url = format!("{}/user", self.api);
+        match self.client.transport.get(&url, None).await.map(|response| response.status()) {
+            Ok(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => Ok(()),
+            Ok(status) => {
+                Err(format!("{url}: status {status}; base_url must be the address of GitHub's web pages"))
+            }
+            Err(outage) => Err(format!("{url}: {outage}")),
+        }
+    }
+
+    pub(super) async fn redeem(&self, grant: Grant<'_>) -> Result<Session, LoginError> {
+        let tokens = self.client.redeem(&self.token_endpoint, &grant).await?;
+        self.session(now(), &tokens.access_token).await
+    }
+
+    /// The session of the user of an access token, which takes the place of a refresh token.
+    pub(super) async fn session(&self, created: u64, token: &str) -> Result<Session, LoginError> {
+        let list = |path| self.list(path, token);
+        let responses = async {
+            tokio::try_join!(
+                self.get("user", token),
+                list("user/emails"),
+                list("user/orgs"),
+                list("user/teams")
+            )
+        };
+        let responses = tokio::time::timeout(TIMEOUT, responses).await;
+        let ((user, _), emails, orgs, teams) = responses.map_err(|_| unavailable("it timed out"))??;
+        let claims = claims(&user, &emails, &orgs, &teams)
+            .ok_or_else(|| LoginError::invalid("GitHub's response names no user"))?;
+        let refresh = Some(Refresh::new(token, VALIDITY));
+        Ok(Session { created, profile: Profile::new(claims, None), id_token: None, refresh })
+    }
+
+    async fn list(&self, path: &str, token: &str) -> Result<Vec<Value>, LoginError> {
+        let mut all = Vec::new();
+        for page in 1..=MAX_PAGES {
+            let (items, has_next) = self.get(&format!("{path}?per_page=100&page={page}"), token).await?;
+            let Value::Array(items) = items else { break };
+            all.extend(items);
+            if !has_next {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
+    /// The resource, or null if the token may not read it, and whether it has another page.
+    async fn get(&self, path: &str, token: &str) -> Result<(Value, bool), LoginError> {
+        let url = format!("{}/{path}", self.api);
+        let response = self.client.transport.get(&url, Some(token)).await.map_err(unavailable)?;
+        let headers = response.headers();
+        let is_throttled = headers.contains_key(RETRY_AFTER)
+            || headers.get("x-ratelimit-remaining").is_some_and(|remaining| remaining == "0");
+        match response.status() {
+            status if status.is_success() => {
+                let links = headers.get(LINK).and_then(|links| links.to_str().ok()).unwrap_or_default();
+                let body =
+                    serde_json::from_slice(response.body()).map_err(|_| unavailable("it is not JSON"))?;
+                Ok((body, links.contains("rel=\"next\"")))
+            }
+            StatusCode::UNAUTHORIZED => Err(LoginError::invalid("GitHub has revoked the user's token")),
+            _ if is_throttled => Err(unavailable("the rate limit is exceeded")),
+            status => {
+                tracing::warn!(path, %status, "GitHub withholds claims; check the login's scopes");
+                Ok((Value::Null, false))
+            }
+        }
+    }
+}
+
+fn unavailable(cause: impl std::fmt::Display) -> LoginError {
+    LoginError::unavailable(format!("request to GitHub's API failed: {cause}"))
+}
+
+/// The subject is the user's ID, because a name can pass to another account.
+fn claims(user: &Value, emails: &[Value], orgs: &[Value], teams: &[Value]) -> Option<Claims> {
+    let text = |item: &Value| item.as_str().map(str::to_owned);
+    let verified = || emails.iter().filter(|email| email["verified"] == true);
+    let orgs: Vec<_> = orgs.iter().filter_map(|org| text(&org["login"])).collect();
+    let team = |team: &Value| {
+        Some(format!("{}/{}", team["organization"]["login"].as_str()?, team["slug"].as_str()?))
+    };
+    let teams: Vec<_> = teams.iter().filter_map(team).collect();
+    // GitHub's names are case-insensitive, and rules are not.
+    let spellings =
+        |names: &[String]| names.iter().flat_map(|name| [name.clone(), name.to_lowercase()]).collect();
+    let mut claims = Claims::from_iter([
+        ("sub".to_owned(), user["id"].as_u64()?.to_string().into()),
+        ("login".to_owned(), spellings(&[text(&user["login"])?])),
+        (
+            "emails".to_owned(),
+            spellings(&verified().filter_map(|email| text(&email["email"])).collect::<Vec<_>>()),
+        ),
+        ("orgs".to_owned(), spellings(&orgs)),
+        ("teams".to_owned(), spellings(&teams)),
+        ("groups".to_owned(), [orgs, teams].concat().into()),
+    ]);
+    match verified().find(|email| email["primary"] == true) {
+        Some(primary) => drop(claims.insert("email".to_owned(), primary["email"].clone())),
+        None if emails.is_empty() => {}
+        None => drop(claims.insert("email_verified".to_owned(), false.into())),
+    }
+    Some(claims)
+}

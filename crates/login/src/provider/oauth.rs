@@ -1,0 +1,131 @@
+//! Requests to an OAuth 2 token endpoint (RFC 6749).
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::Request;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use piko_net::tls::LiveClientTls;
+use piko_units::Secret;
+use serde_json::Value;
+use url::{Url, form_urlencoded};
+
+use super::transport::Transport;
+use crate::error::{LoginError, error_code};
+
+/// What it takes to redeem an authorization code.
+pub(crate) struct Grant<'a> {
+    pub(crate) code: &'a str,
+    pub(crate) verifier: &'a str,
+    pub(crate) nonce: &'a str,
+    pub(crate) redirect_uri: &'a str,
+}
+
+pub(super) struct TokenEndpoint {
+    pub(super) url: Url,
+    /// Whether the client secret goes into the form, and not into `Authorization`.
+    pub(super) takes_secret_in_body: bool,
+}
+
+/// A successful token response.
+pub(super) struct Tokens {
+    pub(super) access_token: String,
+    pub(super) refresh_token: Option<String>,
+    pub(super) id_token: Option<String>,
+    pub(super) expires_in: Option<u64>,
+}
+
+enum TokenError {
+    Outage(String),
+    /// The error code, or else a description.
+    Refused(String),
+}
+
+/// A client that is registered at a provider.
+pub(super) struct Client {
+    pub(super) id: String,
+    pub(super) secret: Secret,
+    pub(super) transport: Transport,
+}
+
+impl Client {
+    pub(super) fn new(id: String, secret: Secret, tls: LiveClientTls) -> Client {
+        Client { id, secret, transport: Transport::new(tls) }
+    }
+
+    pub(super) async fn redeem(
+        &self,
+        endpoint: &TokenEndpoint,
+        grant: &Grant<'_>,
+    ) -> Result<Tokens, LoginError> {
+        let params = [
+            ("grant_type", "authorization_code"),
+            ("code", grant.code),
+            ("code_verifier", grant.verifier),
+            ("redirect_uri", grant.redirect_uri),
+        ];
+        self.request(endpoint, &params).await.map_err(|error| match error {
+            TokenError::Refused(code) if matches!(&*code, "invalid_grant" | "bad_verification_code") => {
+                LoginError::invalid("the provider rejected the login as expired or already used")
+            }
+            TokenError::Refused(code) if code == "unverified_user_email" => {
+                LoginError::invalid("the user has not verified their primary email address at the provider")
+            }
+            TokenError::Refused(cause) | TokenError::Outage(cause) => LoginError::unavailable(failed(&cause)),
+        })
+    }
+
+    /// Any refusal ends the session. Providers disagree on its code: Dex sends `invalid_request`.
+    pub(super) async fn refresh(&self, endpoint: &TokenEndpoint, token: &str) -> Result<Tokens, LoginError> {
+        let params = [("grant_type", "refresh_token"), ("refresh_token", token)];
+        self.request(endpoint, &params).await.map_err(|error| match error {
+            TokenError::Refused(code) => LoginError::invalid(failed(&code)),
+            TokenError::Outage(cause) => LoginError::unavailable(failed(&cause)),
+        })
+    }
+
+    async fn request(&self, endpoint: &TokenEndpoint, params: &[(&str, &str)]) -> Result<Tokens, TokenError> {
+        let mut head =
+            Request::post(endpoint.url.as_str()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        let (mut params, secret) = (params.to_vec(), self.secret.expose());
+        if secret.is_empty() || endpoint.takes_secret_in_body {
+            params.push(("client_id", &self.id));
+            params.extend((!secret.is_empty()).then_some(("client_secret", secret)));
+        } else {
+            // RFC 6749, section 2.3.1.
+            let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+            let credentials = STANDARD.encode([encode(&self.id), encode(secret)].join(":"));
+            head = head.header(AUTHORIZATION, format!("Basic {credentials}"));
+        }
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(params).finish();
+        let response = self.transport.send(head, form.into()).await;
+        let response = response.map_err(|outage| TokenError::Outage(outage.to_string()))?;
+        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let text = |name: &str| body[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+        // GitHub sends errors with status 200. `error_description` may quote a token, so it is left out.
+        match (text("error").map(|code| error_code(&code)), text("access_token")) {
+            (Some(code), _) if matches!(&*code, "server_error" | "temporarily_unavailable") => {
+                Err(TokenError::Outage(code))
+            }
+            (Some(code), _) => Err(TokenError::Refused(code)),
+            (None, Some(access_token)) if response.status().is_success() => Ok(Tokens {
+                access_token,
+                refresh_token: text("refresh_token"),
+                id_token: text("id_token"),
+                // A string at Entra's v1 endpoints.
+                expires_in: (body["expires_in"].as_f64().or_else(|| text("expires_in")?.parse().ok()))
+                    .map(|seconds| seconds as u64),
+            }),
+            (None, _) => Err(TokenError::Refused(format!("status {} without tokens", response.status()))),
+        }
+    }
+}
+
+fn failed(cause: &str) -> String {
+    let hint = match cause {
+        "invalid_client" | "unauthorized_client" | "incorrect_client_credentials" => {
+            "; check client_id and the client secret"
+        }
+        _ => "",
+    };
+    format!("token request failed: {cause}{hint}")
+}

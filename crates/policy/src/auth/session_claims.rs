@@ -1,0 +1,92 @@
+//! The claims that a login session keeps: those of the identity headers, and the values that rules accept.
+
+use std::collections::BTreeMap;
+
+use piko_login::ClaimFilter;
+use serde_json::Value;
+
+use super::request::MAX_GROUPS_LEN;
+use crate::config::EndpointConfig;
+use crate::matcher::claims::{ClaimRules, Claims, as_list};
+
+/// Kept whole. Listeners' rules, which the configuration does not show, use only `email`.
+const IDENTITY: [&str; 3] = ["sub", "email", "email_verified"];
+
+pub(crate) struct SessionClaims(ClaimRules);
+
+impl SessionClaims {
+    /// For all rules that name `login`.
+    pub(crate) fn new(login: &str, endpoints: &BTreeMap<String, EndpointConfig>) -> SessionClaims {
+        let methods =
+            endpoints.values().filter_map(|endpoint| endpoint.access.as_ref()?.any_of.as_ref()).flatten();
+        let rules = methods.filter_map(|method| method.login.as_ref()).filter(|rule| rule.name == login);
+        SessionClaims(ClaimRules::union(rules.map(|rule| &rule.claims)))
+    }
+}
+
+impl ClaimFilter for SessionClaims {
+    fn rules(&self) -> String {
+        self.0.to_string()
+    }
+
+    fn apply(&self, claims: &Claims) -> Claims {
+        let mut kept = self.0.accepted_values(claims);
+        kept.extend(
+            IDENTITY.into_iter().filter_map(|name| Some((name.to_owned(), claims.get(name)?.clone()))),
+        );
+        if let Some(groups) = claims.get("groups") {
+            let groups = for_header(as_list(groups), kept.get("groups").map_or(&[][..], as_list));
+            kept.insert("groups".to_owned(), groups);
+        }
+        kept
+    }
+}
+
+/// All groups if they fit in their header. Otherwise the `accepted` ones, and then others until the header overflows,
+/// which marks it as truncated.
+fn for_header(groups: &[Value], accepted: &[Value]) -> Value {
+    let len = |group: &Value| group.as_str().map_or(0, str::len) + ",".len();
+    if groups.iter().map(len).sum::<usize>() <= MAX_GROUPS_LEN {
+        return groups.into();
+    }
+    let mut total: usize = accepted.iter().map(len).sum();
+    let has_room = |group: &&Value| {
+        let before = total;
+        total += len(group);
+        before <= MAX_GROUPS_LEN + ",".len()
+    };
+    let others = groups.iter().filter(|group| !accepted.contains(group)).take_while(has_room);
+    accepted.iter().chain(others).cloned().collect()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn kept_claims_decide_every_rule_as_all_claims_do() {
+        let groups: Vec<_> = (0..2000).map(|i| format!("team-{i}")).collect();
+        let claims = json!({
+            "sub": "1", "email": "A@example.com", "picture": "unused", "scope": "read shop", "groups": groups,
+            "realm": { "roles": ["user", "admin"] }, "level": 3,
+        });
+        let claims = claims.as_object().unwrap();
+        let configs = [
+            "{groups: [team-1999], scope: [shop]}",
+            "{groups: ['*'], email: ['a@*']}",
+            "{groups: [other]}",
+            "{realm.roles: [admin], level: [3]}",
+            "{realm.roles: [root]}",
+        ]
+        .map(|rules| serde_yaml::from_str(rules).unwrap());
+        let filter = SessionClaims(ClaimRules::union(&configs));
+        let kept = filter.apply(claims);
+        let decisions = |claims| configs.each_ref().map(|config| ClaimRules::new(config).allows(claims));
+        assert_eq!([decisions(&kept), decisions(claims)], [[true, true, false, true, false]; 2]);
+        assert!(!kept.contains_key("picture") && kept["groups"].as_array().unwrap().len() < 500);
+        assert_eq!(filter.apply(&kept), kept);
+    }
+}
