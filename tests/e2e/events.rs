@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -78,13 +78,16 @@ async fn record(
     request: Request<Incoming>,
     status: u16,
     log: Arc<Mutex<Vec<Delivery>>>,
-) -> Result<Response<Empty<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, body) = request.into_parts();
     if let Ok(body) = body.collect().await {
         let body = String::from_utf8(body.to_bytes().to_vec()).unwrap();
         log.lock().push(Delivery { headers: head.headers, body, status });
     }
-    Ok(Response::builder().status(status).body(Empty::new()).unwrap())
+    Ok(Response::builder()
+        .status(status)
+        .body(Full::new(vec![0; if status == 200 { 2 << 20 } else { 0 }].into()))
+        .unwrap())
 }
 
 impl Receiver {
@@ -244,6 +247,9 @@ async fn webhook_is_retried_across_a_reload_and_flushed_at_shutdown() {
     receiver.wait_for("endpoint.offline shop").await;
     let disconnected = receiver.wait_for("agent.disconnected").await.event();
     assert_eq!(disconnected["data"]["agent_id"], connected["data"]["agent_id"]);
+    let delivered: Vec<_> =
+        receiver.all().into_iter().filter(|one| one.status == 200).map(|one| one.body).collect();
+    assert_eq!(delivered.iter().collect::<HashSet<_>>().len(), delivered.len(), "a large response counts");
     let log = node.program.log();
     assert!(log.contains("webhook request failed"), "{log}");
     assert!([SECRET, raw, "hunter2", "hidden-path"].iter().all(|secret| !log.contains(secret)), "{log}");
@@ -270,6 +276,39 @@ async fn rolling_restart_loses_no_event_while_the_receiver_is_down() {
     assert_eq!(delivered.body, failed.body);
     assert!(delivered.is_signed_with(&key()));
     receiver.wait_for("agent.disconnected").await;
+}
+
+#[tokio::test]
+async fn the_last_node_keeps_its_events_for_the_next_start_and_obeys_410() {
+    let (receiver, dir) = (Receiver::start(503).await, tempfile::tempdir().unwrap());
+    let (file, secret) = (dir.path().join("piko.yaml"), dir.path().join("secret"));
+    std::fs::write(&secret, format!("\u{feff}{SECRET}\r\n")).unwrap();
+    let webhook = json!({ "url": format!("http://{}/", receiver.addr), "secret_file": secret, "types": ["agent.connected"] });
+    let config = json!({ "events": { "webhooks": [webhook] }, "data_dir": dir.path().join("data") });
+    std::fs::write(&file, config.to_string()).unwrap();
+    let mut node = Node::start(piko(), &[], &["--config.path", file.to_str().unwrap()]);
+    node.ready().await;
+    let agent = listen(&node, "shop");
+    let failed = eventually("a failed attempt", || async { receiver.all().into_iter().next() }).await;
+    drop(agent);
+    node.program.signal("TERM");
+    assert!(node.program.ended("the node stops").await.success());
+    receiver.status.store(204, Ordering::SeqCst);
+    node.restart();
+    node.ready().await;
+    let delivered = receiver.wait_for("agent.connected").await;
+    assert!(delivered.body == failed.body && delivered.is_signed_with(&key()));
+
+    receiver.status.store(410, Ordering::SeqCst);
+    let mut agents = Vec::new();
+    for dropped in [1.0, 2.0] {
+        agents.push(listen(&node, "shop"));
+        let name =
+            format!("piko_events_webhook_deliveries_total{{host=\"{}\",result=\"dropped\"}}", receiver.addr);
+        eventually("the event is dropped", || async { (node.metric(&name).await >= dropped).then_some(()) })
+            .await;
+    }
+    assert_eq!(receiver.all().iter().filter(|one| one.status == 410).count(), 1);
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! The shared store, against a real `redis-server`.
 
-use piko_test_support::eventually;
 use piko_test_support::program::{Node, cluster};
-use piko_test_support::redis::Redis;
+use piko_test_support::redis::{self, Redis};
+use piko_test_support::{eventually, free_addr};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -98,5 +98,76 @@ async fn outage_with_allow_counts_on_each_node() {
     wait_until_shared(&nodes, "return").await;
     assert_eq!(eval(nodes[0].proxy, "counter-add fresh").await, "1");
     assert_eq!(eval(nodes[1].proxy, "counter-add fresh").await, "2");
+    nodes.iter().for_each(assert_password_is_hidden);
+}
+
+#[tokio::test]
+async fn a_store_with_a_private_ca_requires_the_client_certificate() {
+    let (dir, addr) = (tempfile::tempdir().unwrap(), free_addr());
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.distinguished_name.push(rcgen::DnType::CommonName, "Store CA");
+    let authority = rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap();
+    let pair = rcgen::KeyPair::generate().unwrap();
+    let leaf =
+        rcgen::CertificateParams::new(["store.test".into()]).unwrap().signed_by(&pair, &authority).unwrap();
+    let [ca, cert, key] =
+        [("ca", authority.pem()), ("cert", leaf.pem()), ("key", pair.serialize_pem())].map(|(name, pem)| {
+            std::fs::write(dir.path().join(name), pem).unwrap();
+            dir.path().join(name)
+        });
+    let config = format!(
+        "port 0\ntls-port {}\ntls-cert-file {cert:?}\ntls-key-file {key:?}\ntls-ca-cert-file {ca:?}",
+        addr.port()
+    );
+    let _server = redis::run(addr, dir.path(), &config, &[]).await;
+    for (tls, expected) in [
+        (json!({ "root_cas": ca, "server_name": "store.test", "cert": cert, "key": key }), "1"),
+        (json!({ "root_cas": ca, "server_name": "store.test" }), "unavailable"),
+        (json!({ "root_cas": ca, "cert": cert, "key": key }), "unavailable"),
+    ] {
+        let store = json!({ "store": { "url": format!("rediss://{addr}/1"), "timeout": "10s", "tls": tls } });
+        let nodes = cluster(piko(), 1, &[&configure(&dir, json!({}), store)]).await;
+        assert_eq!(eval(nodes[0].proxy, "kv-increment hits").await, expected, "{tls}");
+    }
+}
+
+#[tokio::test]
+async fn nodes_follow_a_sentinel_failover() {
+    let (mut primary, dir) = (Redis::start().await, tempfile::tempdir().unwrap());
+    let (first, second, sentinel) = (primary.addr, free_addr(), free_addr());
+    let (password, of_primary) = (Redis::PASSWORD, format!("{} {}", first.ip(), first.port()));
+    let config = format!(
+        "port {}\nreplicaof {of_primary}\nmasterauth {password}\nrequirepass {password}",
+        second.port()
+    );
+    let _replica = redis::run(second, dir.path(), &config, &[]).await;
+    let command = async |addr, line: &str| {
+        let text = format!("AUTH {password}\r\n{line}\r\nQUIT\r\n");
+        piko_test_support::client::raw(addr, text.as_bytes()).await.unwrap()
+    };
+    eventually("the replica is online", || async {
+        command(first, "INFO replication").await.contains("state=online").then_some(())
+    })
+    .await;
+    let config = format!(
+        "port {}\nrequirepass {password}\nsentinel monitor Main {of_primary} 1\nsentinel auth-pass Main {password}\n\
+         sentinel down-after-milliseconds Main 2000\nsentinel failover-timeout Main 2000",
+        sentinel.port()
+    );
+    let _sentinel = redis::run(sentinel, dir.path(), &config, &["--sentinel"]).await;
+    let sentinels = [free_addr(), sentinel].map(|addr| format!("redis://:{password}@{addr}"));
+    let store = json!({ "store": { "url": format!("redis://:{password}@Main"), "sentinels": sentinels } });
+    let nodes = cluster(piko(), 2, &[&configure(&dir, json!({}), store)]).await;
+    wait_until_shared(&nodes, "before").await;
+    eventually("the replica has the key, and the Sentinel knows it", || async {
+        let is_known = command(sentinel, "SENTINEL replicas Main").await.contains("\r\nok\r\n");
+        (is_known && command(second, "KEYS *").await.contains("before")).then_some(())
+    })
+    .await;
+
+    primary.stop();
+    wait_until_shared(&nodes, "after").await;
+    assert_eq!(eval(nodes[0].proxy, "kv-get before").await, "shared");
     nodes.iter().for_each(assert_password_is_hidden);
 }

@@ -8,10 +8,11 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
-use http::{Request, Response};
+use http::header::RETRY_AFTER;
+use http::{HeaderMap, Request, Response};
 use parking_lot::Mutex;
 use reqwest::redirect::{Action, Attempt, Policy};
 use reqwest::{Client, Url};
@@ -21,6 +22,8 @@ use crate::tls::{LiveClientTls, describe};
 
 const USER_AGENT: &str = concat!("piko/", env!("CARGO_PKG_VERSION"));
 const MAX_REDIRECTS: usize = 5;
+/// How long a body that nobody needs is read.
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Bounds on one request.
 #[derive(Debug, Clone, Copy)]
@@ -82,19 +85,38 @@ impl HttpClient {
     /// If no complete response arrives within the limits.
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let timeout = self.limits.timeout;
-        tokio::time::timeout(timeout, self.exchange(request))
-            .await
-            .map_err(|_| HttpError::Timeout(timeout))?
+        let exchange = async {
+            let mut received = self.start(request).await?;
+            let body = self.read_body(&mut received).await?;
+            Ok(head_of(&mut received).map(|()| body))
+        };
+        tokio::time::timeout(timeout, exchange).await.map_err(|_| HttpError::Timeout(timeout))?
     }
 
-    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+    /// Sends a request and discards the response's body, whatever its size.
+    ///
+    /// # Errors
+    /// If no response head arrives within the timeout.
+    pub async fn send_for_head(&self, request: Request<Bytes>) -> Result<Response<()>, HttpError> {
+        let timeout = self.limits.timeout;
+        let received = tokio::time::timeout(timeout, self.start(request)).await;
+        let mut received = received.map_err(|_| HttpError::Timeout(timeout))??;
+        // Only so that the connection can be reused.
+        let _ = tokio::time::timeout(DISCARD_TIMEOUT, self.read_body(&mut received)).await;
+        Ok(head_of(&mut received))
+    }
+
+    async fn start(&self, request: Request<Bytes>) -> Result<reqwest::Response, HttpError> {
         let (head, body) = request.into_parts();
         let url = Url::parse(&head.uri.to_string())
             .map_err(|e| HttpError::Transport(format!("invalid URL: {e}")))?;
         let pools = self.pools()?;
         let client = if is_loopback(&url) { pools.direct } else { pools.proxied };
         let request = client.request(head.method, url).headers(head.headers);
-        let mut received = if body.is_empty() { request } else { request.body(body) }.send().await?;
+        Ok(if body.is_empty() { request } else { request.body(body) }.send().await?)
+    }
+
+    async fn read_body(&self, received: &mut reqwest::Response) -> Result<Bytes, HttpError> {
         let mut body = BytesMut::new();
         while let Some(chunk) = received.chunk().await? {
             if body.len() + chunk.len() > self.limits.max_body {
@@ -102,10 +124,7 @@ impl HttpClient {
             }
             body.extend_from_slice(&chunk);
         }
-        let mut response = Response::new(body.freeze());
-        *response.status_mut() = received.status();
-        *response.headers_mut() = std::mem::take(received.headers_mut());
-        Ok(response)
+        Ok(body.freeze())
     }
 
     fn pools(&self) -> Result<Pools, HttpError> {
@@ -130,6 +149,21 @@ impl From<reqwest::Error> for HttpError {
     }
 }
 
+fn head_of(received: &mut reqwest::Response) -> Response<()> {
+    let mut response = Response::new(());
+    *response.status_mut() = received.status();
+    *response.headers_mut() = std::mem::take(received.headers_mut());
+    response
+}
+
+/// The delay that `Retry-After` asks for, in seconds or as a date (RFC 9110, section 10.2.3).
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let value = headers.get(RETRY_AFTER)?.to_str().ok()?;
+    let until_date =
+        || Some(httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).unwrap_or_default());
+    value.parse().ok().map(Duration::from_secs).or_else(until_date)
+}
+
 fn redirect(attempt: Attempt<'_>) -> Action {
     let was_https = attempt.previous().iter().any(|url| url.scheme() == "https");
     if was_https && attempt.url().scheme() != "https" {
@@ -144,4 +178,19 @@ fn redirect(attempt: Attempt<'_>) -> Action {
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let delay = |value: &str| retry_after(&HeaderMap::from_iter([(RETRY_AFTER, value.parse().unwrap())]));
+        assert_eq!(delay("120"), Some(Duration::from_secs(120)));
+        assert_eq!(delay("Sun, 06 Nov 1994 08:49:37 GMT"), Some(Duration::ZERO));
+        assert!(delay("Fri, 01 Jan 2100 00:00:00 GMT").unwrap() > Duration::from_secs(86_400));
+        assert_eq!(delay("soon"), None);
+    }
 }

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, RedisError};
+use redis::{Cmd, FromRedisValue, RedisError};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
+
+use crate::connector::Connector;
+use crate::server::Link;
 
 /// After a failure, operations fail at once for this long, so that an outage adds little latency.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
@@ -31,10 +33,10 @@ pub enum StoreError {
 }
 
 /// One connection attempt and its result, shared by the operations that use it.
-type Attempt = Arc<OnceCell<Result<MultiplexedConnection, String>>>;
+type Attempt = Arc<OnceCell<Result<Link, String>>>;
 
 pub(crate) struct Connection {
-    client: Client,
+    connector: Connector,
     timeout: Duration,
     /// The current attempt, and the earliest time to make it.
     current: Mutex<(Attempt, Instant)>,
@@ -44,10 +46,10 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(client: Client, timeout: Duration, operations: IntCounterVec) -> Connection {
+    pub(crate) fn new(connector: Connector, timeout: Duration, operations: IntCounterVec) -> Connection {
         let current = Mutex::new((Attempt::default(), Instant::now()));
         let last_success = Mutex::new(Instant::now());
-        Connection { client, timeout, current, last_success, is_down: AtomicBool::new(false), operations }
+        Connection { connector, timeout, current, last_success, is_down: AtomicBool::new(false), operations }
     }
 
     pub(crate) async fn query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, StoreError> {
@@ -73,8 +75,8 @@ impl Connection {
                 }
                 attempt = current.0.clone();
             }
-            let mut connection = attempt.get_or_init(|| self.connect()).await.clone()?;
-            Ok::<Result<T, RedisError>, String>(command.query_async(&mut connection).await)
+            let link = attempt.get_or_init(|| Box::pin(self.connector.connect())).await.as_ref()?;
+            Ok::<Result<T, RedisError>, String>(command.query_async(&mut link.connection.clone()).await)
         };
         let reason = match timeout(self.timeout, query).await {
             Ok(Ok(Ok(value))) => {
@@ -99,15 +101,9 @@ impl Connection {
 
     async fn was_closed_while_idle(&self, attempt: &Attempt) -> bool {
         let is_idle = self.last_success.lock().elapsed() >= CHECK_AFTER;
-        let Some(Ok(connection)) = attempt.get().filter(|_| is_idle) else { return false };
+        let Some(Ok(link)) = attempt.get().filter(|_| is_idle) else { return false };
         // Any reply will do, including that of an ACL without PING.
-        redis::cmd("PING").exec_async(&mut connection.clone()).await.is_err_and(|e| e.is_io_error())
-    }
-
-    async fn connect(&self) -> Result<MultiplexedConnection, String> {
-        // `try_query` applies one timeout to both.
-        let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-        self.client.get_multiplexed_async_connection_with_config(&config).await.map_err(|e| e.to_string())
+        redis::cmd("PING").exec_async(&mut link.connection.clone()).await.is_err_and(|e| e.is_io_error())
     }
 }
 

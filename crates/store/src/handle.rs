@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use piko_telemetry::metrics::counters;
+use piko_units::Invalid;
 use prometheus::{IntCounterVec, Registry};
 
 use crate::config::StoreConfig;
 use crate::connection::Connection;
+use crate::connector::Connector;
 use crate::store::Store;
 
 /// The store of the current configuration, if it has one.
@@ -28,16 +30,24 @@ impl StoreHandle {
         StoreHandle { current: ArcSwapOption::empty(), operations }
     }
 
-    /// Applies a validated configuration. The connection is kept if nothing changed, and otherwise opened on first use.
-    pub fn configure(&self, config: &StoreConfig) {
-        if self.current().is_some_and(|store| store.config == *config) {
-            return;
+    /// Reads the files of a configuration, for [`StoreHandle::replace`]. The connection is kept if nothing changed, and
+    /// otherwise opened on first use.
+    ///
+    /// # Errors
+    /// If a setting is invalid, or a TLS file cannot be used.
+    pub fn load(&self, config: &StoreConfig) -> Result<Option<Arc<Store>>, Invalid> {
+        if let Some(same) = self.current().filter(|store| store.config == *config) {
+            return Ok(Some(same));
         }
-        let store = config.client().ok().flatten().map(|client| Store {
-            config: config.clone(),
-            connection: Connection::new(client, config.timeout.into(), self.operations.clone()),
-        });
-        self.current.store(store.map(Arc::new));
+        Ok(Connector::load(config)?.map(|connector| {
+            let connection = Connection::new(connector, config.timeout.into(), self.operations.clone());
+            Arc::new(Store { config: config.clone(), connection })
+        }))
+    }
+
+    /// Makes `store` the current store.
+    pub fn replace(&self, store: Option<Arc<Store>>) {
+        self.current.store(store);
     }
 
     /// The current store.

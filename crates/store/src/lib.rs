@@ -4,7 +4,9 @@
 
 mod config;
 mod connection;
+mod connector;
 mod handle;
+mod server;
 mod store;
 
 pub use config::{OnError, StoreConfig};

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use http::Uri;
 use piko_net::tls::ClientTlsConfig;
+use piko_units::file::read_secret;
 use piko_units::{HumanDuration, Invalid, Secret};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,7 @@ use url::Url;
 
 /// The shortest signing key in bytes. A shorter one could be guessed offline from a single delivery.
 const MIN_KEY_LEN: usize = 16;
+const PREFIX: &str = "whsec_";
 
 /// Event delivery.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -120,6 +122,18 @@ impl EventsConfig {
         }
         Ok(())
     }
+
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let is_text = |webhook: &WebhookConfig| {
+            webhook.load_secret().is_ok_and(|secret| !secret.expose().starts_with(PREFIX))
+        };
+        self.webhooks.iter().enumerate().filter(move |(_, webhook)| is_text(webhook)).map(|(i, _)| {
+            format!(
+                "events.webhooks[{i}]: the secret lacks {PREFIX}, so its text is the key, but Standard Webhooks \
+                 libraries decode it as base64 and would reject every event; put {PREFIX} before a base64 secret"
+            )
+        })
+    }
 }
 
 impl WebhookConfig {
@@ -147,18 +161,24 @@ impl WebhookConfig {
 
     /// Returns the signing key, reading `secret_file` if it is set.
     pub(crate) fn load_key(&self) -> Result<Vec<u8>, String> {
-        let Some(path) = &self.secret_file else {
-            return signing_key(self.secret.expose()).map_err(|message| format!("secret: {message}"));
-        };
-        let failed = |message: &str| format!("secret_file: {}: {message}", path.display());
-        let text = std::fs::read_to_string(path).map_err(|error| failed(&error.to_string()))?;
-        signing_key(text.trim()).map_err(failed)
+        let key = self
+            .secret_file
+            .as_ref()
+            .map_or("secret".into(), |path| format!("secret_file: {}", path.display()));
+        let secret = self.load_secret().map_err(|error| format!("{key}: {error}"))?;
+        signing_key(secret.expose()).map_err(|message| format!("{key}: {message}"))
+    }
+
+    fn load_secret(&self) -> std::io::Result<Secret> {
+        self.secret_file.as_ref().map_or(Ok(self.secret.clone()), |path| read_secret(path).map(Secret::from))
     }
 }
 
 fn signing_key(secret: &str) -> Result<Vec<u8>, &'static str> {
-    let key = match secret.strip_prefix("whsec_") {
-        Some(encoded) => STANDARD.decode(encoded).map_err(|_| "whsec_ must be followed by base64")?,
+    let key = match secret.strip_prefix(PREFIX) {
+        Some(encoded) => STANDARD_NO_PAD
+            .decode(encoded.trim_end_matches('='))
+            .map_err(|_| "whsec_ must be followed by base64")?,
         None => secret.as_bytes().to_vec(),
     };
     if key.len() < MIN_KEY_LEN {

@@ -46,7 +46,7 @@ pub(crate) use hosts::parent_domains;
 pub use hosts::parse_host;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;
-pub use piko_login::LoginConfig;
+pub use piko_login::{LoginConfig, LogoutMode, ProviderKind};
 pub use piko_policy::config::{
     AccessConfig, Affinity, AffinityConfig, AuthMethodConfig, BasicAuthConfig, ClaimValue, ClaimsConfig,
     ClientCertConfig, CorsConfig, EndpointConfig, EndpointProtocol, ForwardAuthConfig, HeaderEditsConfig,
@@ -231,7 +231,10 @@ impl ConfigSpec for Config {
 
     fn warnings(&self) -> Vec<String> {
         let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning());
-        warnings.chain(warnings::of_policies(&self.proxy, &self.plugins)).collect()
+        warnings
+            .chain(self.events.warnings())
+            .chain(warnings::of_policies(&self.proxy, &self.plugins))
+            .collect()
     }
 }
 

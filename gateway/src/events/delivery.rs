@@ -1,6 +1,7 @@
 //! Delivery of events to a webhook, as specified by Standard Webhooks (<https://www.standardwebhooks.com>).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -8,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
-use piko_net::http_client::{HttpClient, HttpError, Limits};
+use piko_net::http_client::{HttpClient, HttpError, Limits, retry_after};
 use piko_net::tls::LiveClientTls;
 use piko_units::Backoff;
 use ring::hmac;
@@ -29,8 +30,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_AGE: Duration = Duration::from_secs(3600);
 /// Attempts for an event that the receiver rejects. Few, because it blocks the events behind it.
 const MAX_REJECTIONS: u32 = 3;
-/// Maximum response size in bytes. The body is ignored.
-const MAX_RESPONSE: usize = 1 << 20;
+/// Bytes of a response body that are read, so that the connection can be reused.
+const MAX_RESPONSE: usize = 64 << 10;
 
 /// A loaded webhook configuration.
 pub(super) struct Destination {
@@ -40,6 +41,8 @@ pub(super) struct Destination {
     pub(super) types: Vec<EventType>,
     key: hmac::Key,
     client: HttpClient,
+    /// The receiver has responded with 410, and gets no more events until a reload.
+    is_gone: AtomicBool,
 }
 
 /// An event that waits for delivery.
@@ -58,13 +61,15 @@ enum DeliveryError {
     Status { status: StatusCode, retry_after: Option<Duration> },
     #[error("cannot build the request: {0}")]
     Request(String),
+    #[error("status 410")]
+    Gone,
 }
 
 impl DeliveryError {
     /// Whether the receiver is unavailable, as opposed to rejecting this event.
     fn is_transient(&self) -> bool {
         match self {
-            DeliveryError::Http(HttpError::TooLarge(_)) | DeliveryError::Request(_) => false,
+            DeliveryError::Gone | DeliveryError::Request(_) => false,
             DeliveryError::Http(_) => true,
             DeliveryError::Status { status, .. } => {
                 status.is_server_error() || matches!(status.as_u16(), 408 | 429)
@@ -74,7 +79,7 @@ impl DeliveryError {
 
     fn retry_after(&self) -> Duration {
         match self {
-            DeliveryError::Status { retry_after: Some(delay), .. } => MAX_BACKOFF.min(*delay),
+            DeliveryError::Status { retry_after: Some(delay), .. } => MAX_AGE.min(*delay),
             _ => Duration::ZERO,
         }
     }
@@ -90,7 +95,14 @@ impl Destination {
         let tls = LiveClientTls::load(&config.tls).map_err(|error| format!("tls: {error}"))?;
         let limits = Limits { timeout: config.timeout.get(), max_body: MAX_RESPONSE };
         let client = HttpClient::new(tls, limits).without_redirects();
-        Ok(Destination { uri, host, types: config.types.clone(), key, client })
+        Ok(Destination {
+            uri,
+            host,
+            types: config.types.clone(),
+            key,
+            client,
+            is_gone: AtomicBool::new(false),
+        })
     }
 
     /// Identifies the webhook between nodes without revealing its URL.
@@ -100,6 +112,9 @@ impl Destination {
 
     /// Each attempt is signed anew, because receivers reject old timestamps.
     async fn send(&self, record: &Record) -> Result<(), DeliveryError> {
+        if self.is_gone.load(Relaxed) {
+            return Err(DeliveryError::Gone);
+        }
         let body = serde_json::to_string(record).map_err(|e| DeliveryError::Request(e.to_string()))?;
         let timestamp = unix_millis() / 1000;
         let request = Request::post(self.uri.clone())
@@ -109,16 +124,17 @@ impl Destination {
             .header("webhook-signature", signature(&self.key, &record.id, timestamp, &body))
             .body(Bytes::from(body))
             .map_err(|e| DeliveryError::Request(e.to_string()))?;
-        let response = self.client.send(request).await?;
-        if response.status().is_success() {
-            return Ok(());
+        let response = self.client.send_for_head(request).await?;
+        match response.status() {
+            status if status.is_success() => Ok(()),
+            StatusCode::GONE => {
+                if !self.is_gone.swap(true, Relaxed) {
+                    warn!(webhook = %self.host, "webhook responded with 410: disabled until the next reload");
+                }
+                Err(DeliveryError::Gone)
+            }
+            status => Err(DeliveryError::Status { status, retry_after: retry_after(response.headers()) }),
         }
-        let retry_after = response.headers().get(header::RETRY_AFTER);
-        let retry_after = retry_after.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-        Err(DeliveryError::Status {
-            status: response.status(),
-            retry_after: retry_after.map(Duration::from_secs),
-        })
     }
 }
 
@@ -146,6 +162,7 @@ impl Worker {
         while let Some(queued) = stop.run_until_cancelled(queue.recv()).await.flatten() {
             let result = match stop.run_until_cancelled(self.deliver(&queued, &host)).await {
                 Some(Ok(())) => "delivered",
+                Some(Err(DeliveryError::Gone)) => "dropped",
                 Some(Err(error)) => {
                     warn!(webhook = %host, event.id = %queued.record.id, %error, "giving up on a webhook event");
                     "failed"
@@ -167,7 +184,10 @@ impl Worker {
             let destination = self.destination.load_full();
             let Err(error) = destination.send(&queued.record).await else { return Ok(()) };
             rejections += u32::from(!error.is_transient());
-            if rejections >= MAX_REJECTIONS || queued.since.elapsed() >= MAX_AGE {
+            if matches!(error, DeliveryError::Gone)
+                || rejections >= MAX_REJECTIONS
+                || queued.since.elapsed() >= MAX_AGE
+            {
                 return Err(error);
             }
             let delay = backoff.next_delay();

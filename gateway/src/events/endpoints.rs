@@ -65,7 +65,7 @@ impl EndpointWatcher {
         if self.table.active_remotes().is_empty() {
             self.process(true, OFFLINE_DELAY).await;
         }
-        self.events.webhooks().close().await;
+        self.events.close().await;
     }
 
     /// The leader, or `None` if it is this node.

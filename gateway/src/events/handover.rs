@@ -10,7 +10,7 @@ use http::{Method, Response, StatusCode};
 use http_body_util::Full;
 use piko_wire::NodeId;
 use tokio::time::timeout;
-use tracing::{info, warn};
+use tracing::info;
 use url::form_urlencoded;
 
 use super::publisher::Events;
@@ -51,10 +51,7 @@ impl Handover {
             }
         };
         let _ = timeout(TIMEOUT, send_all).await;
-        let events: usize = all.iter().map(|undelivered| undelivered.records.len()).sum();
-        if events > 0 {
-            warn!(events, "shutting down with undelivered webhook events: no other node accepted them");
-        }
+        self.events.webhooks().keep(all);
     }
 
     /// Removes the events that `node` accepts.

@@ -2,7 +2,7 @@
 //!
 //! Exactly one node publishes each event. It appends the event to its `log`, which the admin API reads across the
 //! cluster, and queues it for its `webhooks`. `endpoints` decides which node publishes an endpoint's transitions,
-//! and `handover` moves undelivered events to another node at shutdown.
+//! and `handover` moves undelivered events to another node at shutdown. `spool` keeps the rest for the next start.
 
 mod cursor;
 mod debounce;
@@ -12,6 +12,7 @@ mod handover;
 mod log;
 mod publisher;
 mod record;
+mod spool;
 mod webhooks;
 
 pub(crate) use cursor::Cursor;
@@ -20,4 +21,5 @@ pub(crate) use handover::Handover;
 pub(crate) use log::{CAPACITY, LOCAL_PATH, Page, Selection};
 pub(crate) use publisher::Events;
 pub(crate) use record::{Event, Record};
+pub(crate) use spool::Spool;
 pub(crate) use webhooks::PreparedWebhooks;

@@ -9,6 +9,7 @@ use prometheus::Registry;
 
 use super::log::{Log, Page, Selection};
 use super::record::{Event, Record};
+use super::spool::Spool;
 use super::webhooks::{PreparedWebhooks, Webhooks};
 use crate::metrics::EventMetrics;
 
@@ -20,17 +21,29 @@ struct Inner {
     node: NodeId,
     log: Mutex<Log>,
     webhooks: Webhooks,
+    spool: Spool,
     metrics: EventMetrics,
 }
 
 impl Events {
     /// Starts delivery on the current runtime.
-    pub(crate) fn new(node: NodeId, webhooks: PreparedWebhooks, registry: &Registry) -> Events {
+    pub(crate) fn new(node: NodeId, webhooks: PreparedWebhooks, spool: Spool, registry: &Registry) -> Events {
         let metrics = EventMetrics::new(registry);
         let log = Mutex::new(Log::new());
-        let events = Events(Arc::new(Inner { node, log, webhooks: Webhooks::new(metrics.clone()), metrics }));
+        let events =
+            Events(Arc::new(Inner { node, log, webhooks: Webhooks::new(metrics.clone()), spool, metrics }));
         events.reload(webhooks);
         events
+    }
+
+    /// Resumes the deliveries of the last run. Call it once the node's start cannot fail.
+    pub(crate) fn resume(&self) {
+        self.0.spool.restore(&self.0.webhooks);
+    }
+
+    /// Stops delivery, and saves what is undelivered.
+    pub(super) async fn close(&self) {
+        self.0.spool.save(self.0.webhooks.close().await).await;
     }
 
     /// Replaces the webhooks. One whose URL is unchanged keeps its queue.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,6 +43,7 @@ impl PreparedWebhooks {
 
 pub(super) struct Webhooks {
     active: Mutex<Vec<Webhook>>,
+    kept: Mutex<Vec<Undelivered>>,
     hasher: RandomState,
     metrics: EventMetrics,
 }
@@ -56,6 +58,7 @@ struct Webhook {
 }
 
 /// The events that a webhook has not received, in order.
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Undelivered {
     /// The [`Destination::id`].
     pub(super) webhook: String,
@@ -64,7 +67,7 @@ pub(super) struct Undelivered {
 
 impl Webhooks {
     pub(super) fn new(metrics: EventMetrics) -> Webhooks {
-        Webhooks { active: Mutex::default(), hasher: RandomState::new(), metrics }
+        Webhooks { active: Mutex::default(), kept: Mutex::default(), hasher: RandomState::new(), metrics }
     }
 
     /// Applies a configuration. The queues of removed webhooks are discarded.
@@ -101,7 +104,7 @@ impl Webhooks {
         self.active.lock().iter_mut().for_each(|webhook| self.push(webhook, record));
     }
 
-    /// Queues another node's events. Returns `false` if this node does not have that webhook.
+    /// Queues the events of another node or an earlier run. Returns `false` if this node does not have that webhook.
     pub(super) fn adopt(&self, undelivered: &Undelivered) -> bool {
         let mut active = self.active.lock();
         let same = active.iter_mut().find(|webhook| webhook.destination.load().id() == undelivered.webhook);
@@ -150,12 +153,15 @@ impl Webhooks {
         all
     }
 
-    /// Flushes the queues, and stops delivery.
-    pub(super) async fn close(&self) {
-        let events: usize = self.flush().await.iter().map(|undelivered| undelivered.records.len()).sum();
-        if events > 0 {
-            warn!(events, "shutting down with undelivered webhook events");
-        }
+    /// Takes back flushed events that no other node has accepted.
+    pub(super) fn keep(&self, all: Vec<Undelivered>) {
+        self.kept.lock().extend(all);
+    }
+
+    /// Flushes the queues, stops delivery, and returns the events that remain.
+    pub(super) async fn close(&self) -> Vec<Undelivered> {
+        let flushed = self.flush().await;
         self.active.lock().clear();
+        std::mem::take(&mut *self.kept.lock()).into_iter().chain(flushed).collect()
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use piko_plugin_host::{ReloadCounts, When};
 use piko_policy::PolicyLoader;
 
-use super::error::StartError;
+use super::error::{StartError, setting};
 use crate::config::{Addresses, Config, ListenerTrustWarning, ProxyConfig, TrustedProxies};
 use crate::downstream::pages::Pages;
 use crate::metrics::Metrics;
@@ -32,14 +32,11 @@ impl Compiler {
         previous: Option<&Snapshot>,
     ) -> Result<(Snapshot, ReloadCounts), StartError> {
         let proxy = &config.proxy;
-        let invalid = |invalid: piko_units::Invalid| {
-            StartError::Setting(format!("{}: {}", invalid.key, invalid.message))
-        };
         let policies =
             self.policies.load(policy_settings(proxy), previous.map(|previous| &*previous.policies));
-        let policies = Arc::new(policies.map_err(invalid)?);
+        let policies = Arc::new(policies.map_err(setting)?);
         let pages = Arc::new(Pages::load(proxy.error_pages.dir.as_deref())?);
-        let trusted_proxies = TrustedProxies::parse(&proxy.trusted_proxies).map_err(invalid)?;
+        let trusted_proxies = TrustedProxies::parse(&proxy.trusted_proxies).map_err(setting)?;
         let counts =
             self.plugins.load(&config.plugins, previous.map_or(When::Start, |_| When::Reload)).await?;
         self.reservations.reload(proxy);

@@ -98,3 +98,7 @@ fn advice(error: &std::io::Error) -> &'static str {
         _ => "",
     }
 }
+
+pub(super) fn setting(invalid: piko_units::Invalid) -> StartError {
+    StartError::Setting(format!("{}: {}", invalid.key, invalid.message))
+}

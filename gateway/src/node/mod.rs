@@ -26,7 +26,7 @@ use crate::admin::{self, Admin};
 use crate::cluster::Cluster;
 use crate::cluster::trust::{LinkAuth, Purpose};
 use crate::config::Config;
-use crate::events::{Events, Handover, PreparedWebhooks};
+use crate::events::{Events, Handover, PreparedWebhooks, Spool};
 use crate::metrics::Metrics;
 use crate::peer::refresh::SessionOwners;
 use crate::plugins::{ClusterDirectory, Plugins};
@@ -89,7 +89,7 @@ impl Node {
         let directory = Arc::new(ClusterDirectory::default());
         let cache = config.plugin_cache_dir.clone();
         let store = Arc::new(StoreHandle::new(&metrics.registry()));
-        store.configure(&config.store);
+        store.replace(store.load(&config.store).map_err(error::setting)?);
         let plugins = Arc::new(Plugins::new(directory.clone(), metrics.registry(), cache, store.clone()));
         let reservations = Reservations::new(&config.proxy);
         // Without a cluster key, login sessions are valid only on this node and until it restarts.
@@ -120,7 +120,12 @@ impl Node {
         let link_auth = LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?;
         let stalled = metrics.targets.stalled.clone();
         let settings = Settings { stalled, ..Settings::from(&config.tunnel) };
-        let events = Events::new(cluster.table().local_id(), webhooks, &metrics.registry());
+        let events = Events::new(
+            cluster.table().local_id(),
+            webhooks,
+            Spool::new(data_dir.as_ref()),
+            &metrics.registry(),
+        );
         let shared = Shared {
             routing,
             plugins,
@@ -212,6 +217,7 @@ impl Node {
         let proxy =
             shared.proxy(sockets.proxy, ports.proxy, revocations, &tls, &upstream, lifecycle.watch())?;
 
+        shared.events.resume();
         let node = Node {
             id: cluster.table().local_id(),
             local: LocalAddrs { gossip: cluster.gossip_addr(), ..bound },
@@ -293,9 +299,11 @@ impl Node {
         let guards = Guards::new(&config, &known, &self.admin.revocations.local)?;
         guards.check_auth_not_disabled(&running.guards).map_err(StartError::Opens)?;
         let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
+        let store = self.store.load(&config.store).map_err(error::setting)?;
         guards.fetch_new_keys(&known, &self.parts.background).await?;
         let (snapshot, counts) = compiler.compile(config, guards, Some(&running)).await?;
         let config = snapshot.config.clone();
+        self.store.replace(store);
         self.publish(snapshot);
         admin::log_weakened_guards(&running.config, &config);
         self.admin.events.reload(webhooks);
@@ -307,7 +315,6 @@ impl Node {
         let snapshot = Arc::new(snapshot);
         self.snapshot.store(snapshot.clone());
         let config = &snapshot.config;
-        self.store.configure(&config.store);
         self.router.set_rules((&config.health).into());
         self.proxy_tls.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
         self.parts.upstream.reload();

@@ -8,7 +8,7 @@ use piko_auth::{Guard, Jwks, KeyError};
 use piko_units::ConfigSpec as _;
 use tokio::time::timeout;
 
-use super::error::StartError;
+use super::error::{StartError, setting};
 use crate::config::Config;
 use crate::replicated::revocation::Revocations;
 use crate::runtime::tasks::Tasks;
@@ -71,7 +71,7 @@ impl Guards {
         revocations: &Revocations,
     ) -> Result<Guards, StartError> {
         // A program that embeds a node may not have validated its configuration.
-        config.validate_complete().map_err(|e| StartError::Setting(format!("{}: {}", e.key, e.message)))?;
+        config.validate_complete().map_err(setting)?;
         let ready = |mut guard: Guard| {
             guard.reuse_key_sets(known);
             guard.set_revocations(revocations.shared());

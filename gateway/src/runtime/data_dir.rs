@@ -34,6 +34,7 @@ pub(crate) enum DataDirError {
 pub(crate) struct DataDir(PathBuf);
 
 /// One file of the directory, which holds a `T`. The caller serializes writes.
+#[derive(Clone)]
 pub(crate) struct DataFile<T> {
     path: PathBuf,
     format: u32,

@@ -131,7 +131,7 @@ tunnel:
   ping_timeout: 3s
 plugin_cache_dir: /var/cache/piko
 data_dir: /var/lib/piko
-store: {url: "redis://store.internal:6379", timeout: 500ms, on_error: allow, prefix: gateway}
+store: {url: "rediss://primary", sentinels: ["redis://sentinel.internal:26379"], tls: {root_cas: ca.pem, cert: store.pem, key: store.key, server_name: store.internal}, timeout: 500ms, on_error: allow, prefix: gateway}
 events:
   webhooks: [{url: "https://hooks.internal/piko", secret: a secret of sufficient length}]
 metrics: {max_endpoints: 20}

@@ -43,10 +43,23 @@ impl Redis {
 }
 
 async fn launch(addr: SocketAddr, dir: &Path) -> Program {
-    let (ip, port, dir) = (addr.ip().to_string(), addr.port().to_string(), dir.display().to_string());
-    let args: [&str; 10] =
-        ["--bind", &ip, "--port", &port, "--dir", &dir, "--save", "", "--requirepass", Redis::PASSWORD];
-    let program = Program::start(Path::new("redis-server"), &args.map(str::to_owned));
+    run(addr, dir, &format!("port {}\nrequirepass {}", addr.port(), Redis::PASSWORD), &[]).await
+}
+
+/// Starts a server with the lines of `config`, and waits until it accepts connections on `addr`. `REDIS_SERVER` may
+/// name another program, such as `valkey-server`.
+pub async fn run(addr: SocketAddr, dir: &Path, config: &str, args: &[&str]) -> Program {
+    let file = dir.join(format!("{}.conf", addr.port()));
+    let config = format!(
+        "bind {}\ndir {dir:?}\ndbfilename {}.rdb\nsave \"\"\nrepl-diskless-sync no\n{config}\n",
+        addr.ip(),
+        addr.port()
+    );
+    std::fs::write(&file, config).expect("write the configuration");
+    let args: Vec<_> =
+        [file.display().to_string()].into_iter().chain(args.iter().map(|arg| (*arg).to_owned())).collect();
+    let binary = std::env::var_os("REDIS_SERVER").unwrap_or_else(|| "redis-server".into());
+    let program = Program::start(Path::new(&binary), &args);
     eventually("redis-server listens", || async { tokio::net::TcpStream::connect(addr).await.ok() }).await;
     program
 }

@@ -27,6 +27,10 @@ impl Preflight {
             ("cluster.peer.tls".into(), cluster.peer.tls.server()),
         ];
         preflight.client_tls = vec![("cluster.peer.tls.client".into(), cluster.peer.tls.client.clone())];
+        preflight.client_tls.push(("store.tls".into(), config.store.tls.clone()));
+        for (i, webhook) in config.events.webhooks.iter().enumerate() {
+            preflight.file(format!("events.webhooks[{i}].secret_file"), webhook.secret_file.clone());
+        }
         preflight.certificates(&config.proxy);
         preflight.public_ports(&config.proxy);
         preflight.file("cluster.secret_file", cluster.secret_file.clone());
