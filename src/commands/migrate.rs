@@ -52,7 +52,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         report.add_errors("must be fixed, affects access control", &translation.kept);
         report.add_errors("must be fixed", &translation.errors);
         if let Some(snippet) = &translation.node_yaml {
-            report.add_node_snippet(snippet, args.node_out.as_deref())?;
+            let redacted = translation.redacted_node_yaml.as_ref().filter(|_| args.node_out.is_none());
+            report.add(
+                "withheld",
+                redacted.map(|_| "header values that look like credentials; use --node-out"),
+            );
+            report.add_node_snippet(redacted.unwrap_or(snippet), args.node_out.as_deref())?;
         }
         // A leftover snippet would block the next attempt.
         let snippet_file = args.node_out.as_ref().filter(|_| translation.node_yaml.is_some());

@@ -5,7 +5,7 @@ use serde_yaml::Value;
 use crate::config_input::{Outcome, WorkDir};
 
 /// Migrates a file. Also returns the exit code of `config check` for the result.
-fn migrate(name: &str, text: &str) -> (Outcome, Option<i32>) {
+pub(crate) fn migrate(name: &str, text: &str) -> (Outcome, Option<i32>) {
     let dir = WorkDir::with(&[(name, text)]);
     let outcome = dir.run(&format!("migrate {name}"), &[]);
     dir.write("new.yaml", &outcome.stdout);
@@ -15,7 +15,7 @@ fn migrate(name: &str, text: &str) -> (Outcome, Option<i32>) {
 
 /// Asserts a usable result with these listeners.
 #[track_caller]
-fn assert_listeners(name: &str, text: &str, expected: &str) -> Outcome {
+pub(crate) fn assert_listeners(name: &str, text: &str, expected: &str) -> Outcome {
     let (outcome, checked) = migrate(name, text);
     assert_eq!((outcome.code, checked), (Some(0), Some(0)), "{outcome:?}");
     assert_eq!(yaml(&outcome.stdout)["listeners"], yaml(expected), "{outcome:?}");
@@ -32,7 +32,7 @@ fn assert_guarded(name: &str, text: &str, protection: &str) {
     assert!(outcome.stderr.contains(protection) && !outcome.stderr.contains("hunter2"), "{outcome:?}");
 }
 
-fn yaml(text: &str) -> Value {
+pub(crate) fn yaml(text: &str) -> Value {
     serde_yaml::from_str(text).unwrap()
 }
 
@@ -224,7 +224,7 @@ fn whatever_a_published_service_loses_counts_as_a_protection() {
         ("endpoints: [{name: a, bindings: [kubernetes], upstream: {url: 1}}]", "endpoints.a.bindings"),
         ("tunnels: {a: {addr: 1, domain: a.internal}}", "tunnels.a"),
         ("tunnels: {a: {addr: 1, labels: [edge=e]}}", "tunnels.a.labels"),
-        ("tunnels: {a: {addr: 1, oauth: {provider: github}}}", "tunnels.a.oauth"),
+        ("tunnels: {a: {addr: 1, oauth: {provider: twitch}}}", "tunnels.a.oauth"),
     ] {
         assert_guarded("ngrok.yml", file, protection);
     }

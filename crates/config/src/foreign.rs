@@ -37,7 +37,7 @@ impl Tool {
         let has_endpoints = ["upstream", "url"].iter().any(|key| root["endpoints"][0].get(key).is_some());
         if ["connect", "listeners", "proxy"].iter().any(|key| has(key)) {
             None
-        } else if FRP_KEYS.iter().chain(&FRP_SERVER_KEYS).any(|key| has(key)) {
+        } else if keys(root).any(is_frp_key) {
             Some(Tool::Frp)
         } else if has("ingress") || names_tunnel || has("url") {
             Some(Tool::Cloudflared)
@@ -63,10 +63,18 @@ impl Tool {
     }
 }
 
+fn keys(root: &Value) -> impl Iterator<Item = &str> {
+    root.as_mapping().into_iter().flatten().filter_map(|(key, _)| key.as_str())
+}
+
+/// frp reads keys in any letter case.
+fn is_frp_key(key: &str) -> bool {
+    FRP_KEYS.iter().chain(&FRP_SERVER_KEYS).any(|known| known.eq_ignore_ascii_case(key))
+}
+
 /// Whether a line sets a top-level key of frp. This works on templates, which no parser accepts.
 pub fn has_frp_key(text: &str, separator: char) -> bool {
-    let is_frp = |key: &str| FRP_KEYS.contains(&key) || FRP_SERVER_KEYS.contains(&key);
-    let sets = |line: &str| line.split_once(separator).is_some_and(|(key, _)| is_frp(key.trim_end()));
+    let sets = |line: &str| line.split_once(separator).is_some_and(|(key, _)| is_frp_key(key.trim_end()));
     text.lines().any(|line| sets(line) || separator == '=' && line.trim() == "[[proxies]]")
 }
 

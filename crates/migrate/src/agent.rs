@@ -25,8 +25,10 @@ pub struct Translation {
     pub yaml: String,
     /// `yaml` is a node's file instead.
     pub is_node: bool,
-    /// Keys for the nodes' file, if they need any. It has no secrets.
+    /// Keys for the nodes' file, if they need any.
     pub node_yaml: Option<String>,
+    /// `node_yaml` for display, if that has header values that look like credentials.
+    pub redacted_node_yaml: Option<String>,
     /// Harmless differences, and services that are not published.
     pub omitted: Vec<String>,
     /// Lost protections. The file names them too, and no agent starts with it.
@@ -47,7 +49,7 @@ pub(crate) struct Agent {
     bytes: usize,
     /// Endpoints of hosts whose route was dropped, each with the name of that route.
     dropped_routes: Vec<(String, String)>,
-    node: NodeSnippet,
+    pub(crate) node: NodeSnippet,
     notes: Vec<String>,
     protections: Vec<(String, String)>,
     errors: Vec<String>,
@@ -90,6 +92,21 @@ impl Agent {
             "proxy.logins.{name}: register the nodes' callback URL with the provider, and fill in the {missing}"
         ));
         name
+    }
+
+    /// The TLS settings for a service whose certificate `tool` does not verify. That carries over only where no network
+    /// is in between.
+    pub(crate) fn unverified_tls(&mut self, source: &str, tool: &str, authority: &str) -> Option<Mapping> {
+        let is_host = |host| {
+            authority.strip_prefix(host).is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '/']))
+        };
+        let is_loopback = ["localhost", "127.0.0.1", "[::1]"].into_iter().any(is_host);
+        let hint = match is_loopback {
+            true => "so tls.insecure_skip_verify is set; tls.root_cas would verify it",
+            false => "an agent does not; set tls.root_cas, or tls.insecure_skip_verify, if it is self-signed",
+        };
+        self.note(format!("{source}: {tool} accepts any certificate of the service, {hint}"));
+        is_loopback.then(|| Mapping::from_iter([("insecure_skip_verify".into(), true.into())]))
     }
 
     /// Counts bytes against the output's limit. Returns whether there is room for them.
@@ -185,6 +202,12 @@ impl Agent {
                 clip(&endpoint)
             ));
         }
+        if service.node.contains_key("headers") {
+            self.note(format!(
+                "{}: its headers are not edited until the nodes have the snippet",
+                clip(&endpoint)
+            ));
+        }
         self.node.add_endpoint(&endpoint, &service.node);
         self.endpoints.insert(endpoint.clone(), self.listeners.len());
         self.listeners.push((endpoint, service.clone()));
@@ -254,6 +277,11 @@ impl Agent {
         Translation {
             yaml: frp_template::to_references(serde_yaml::to_string(&root).unwrap_or_default()),
             is_node: false,
+            redacted_node_yaml: self
+                .node
+                .without_credentials()
+                .and_then(NodeSnippet::into_yaml)
+                .map(frp_template::to_references),
             node_yaml: self.node.into_yaml().map(frp_template::to_references),
             omitted: self.notes.iter().map(shown).collect(),
             kept: self.protections.iter().map(|(key, why)| shown(&format!("{key} {why}, {hint}"))).collect(),
@@ -281,7 +309,10 @@ pub(crate) fn lowercase(host: &str) -> String {
 
 fn endpoint_id(name: &str) -> String {
     let fits = |c: char| c.is_ascii_alphanumeric() || "-_.~".contains(c) || frp_template::is_mark(c);
-    name.replace(|c| !fits(c), "-")
+    // Punycode keeps such names distinct, and browsers turn a host name into it.
+    let encoded =
+        (!name.is_ascii() && !frp_template::is_in(name)).then(|| idna::domain_to_ascii(name).ok()).flatten();
+    encoded.as_deref().unwrap_or(name).replace(|c| !fits(c), "-")
 }
 
 /// Shortens a name for messages, which may repeat it for every key.

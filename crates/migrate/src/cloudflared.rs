@@ -12,15 +12,16 @@ use crate::service::Service;
 /// Settings of the connector. They concern its connection to Cloudflare, not who reaches a service.
 const CONNECTOR: [Harmless; 6] = [
     ("credentials-file credentials-contents cred-file origincert token token-file", USE_TOKEN),
-    ("loglevel logfile log-directory transport-loglevel proto-loglevel output", "see `log`"),
+    ("loglevel log-level logfile log-directory transport-loglevel proto-loglevel output", "see `log`"),
     ("metrics metrics-update-freq", "see `server`"),
     ("grace-period", "is `grace_period` here"),
     ("warp-routing", "private networks are not routed; publish each service as a listener"),
     (
-        "autoupdate-freq compression-quality edge* features ha-connections heartbeat-* label management-diagnostics \
-         no-autoupdate no-chunked-encoding pidfile post-quantum protocol proxy-connect-timeout proxy-dns* \
-         proxy-keepalive-* proxy-no-happy-eyeballs proxy-tcp-keepalive proxy-tls-timeout quic-* region retries tag \
-         trace-output",
+        "api-url autoupdate-freq cacert compression-quality dns-resolver-addrs edge* features ha-connections \
+         heartbeat-* icmpv4-src icmpv6-src label lb-pool management-* max-active-flows max-edge-addr-retries \
+         no-autoupdate no-chunked-encoding no-prechecks pidfile post-quantum protocol proxy-connect* proxy-dns* \
+         proxy-expect-continue-timeout proxy-keepalive-* proxy-no-happy-eyeballs proxy-tcp-keepalive \
+         proxy-tls-timeout quic-* region retries rpc-timeout tag trace-output ui write-stream-timeout",
         NO_EQUIVALENT,
     ),
 ];
@@ -30,6 +31,10 @@ const ORIGIN: [Harmless; 3] = [
     ("keepAliveConnections keepAliveTimeout tcpKeepAlive", "see `http_client`"),
     ("disableChunkedEncoding matchSNItoHost noHappyEyeballs", NO_EQUIVALENT),
 ];
+
+/// The translated settings of an origin: in `originRequest`, and as flags.
+const REQUEST_KEYS: [&str; 4] = ["httpHostHeader", "noTLSVerify", "caPool", "originServerName"];
+const FLAGS: [&str; 4] = ["http-host-header", "no-tls-verify", "origin-ca-pool", "origin-server-name"];
 
 /// Schemes of TCP services and their default ports.
 const TCP: [(&str, u16); 4] = [("tcp", 7864), ("ssh", 22), ("rdp", 3389), ("smb", 445)];
@@ -61,7 +66,7 @@ impl Origin {
     }
 
     fn of_request(section: &Section) -> Origin {
-        Origin::of(section, ["httpHostHeader", "noTLSVerify", "caPool", "originServerName"])
+        Origin::of(section, REQUEST_KEYS)
     }
 
     fn or(self, defaults: &Origin) -> Origin {
@@ -114,10 +119,20 @@ pub(crate) fn translate(root: &Value, agent: &mut Agent) {
         "Access policies and firewall rules in Cloudflare's dashboard are not in this file; check them",
     );
     let tunnel = file.text("tunnel").or_else(|| file.text("name")).unwrap_or_else(|| "default".into());
+    // cloudflared applies `originRequest` only to `ingress`, and its flags only to `url`.
+    let has_rules = file.has("ingress");
     let request = file.section("originRequest");
-    let flags =
-        Origin::of(&file, ["http-host-header", "no-tls-verify", "origin-ca-pool", "origin-server-name"]);
-    let defaults = Origin::of_request(&request).or(&flags);
+    let (of_rules, of_url) = (Origin::of_request(&request), Origin::of(&file, FLAGS));
+    let (defaults, ignored) = match has_rules {
+        true => (of_rules, FLAGS.map(|key| file.has(key).then(|| file.key(key)))),
+        false => (of_url, REQUEST_KEYS.map(|key| request.has(key).then(|| request.key(key)))),
+    };
+    for key in ignored.into_iter().flatten() {
+        agent.note(format!(
+            "{key}: cloudflared ignores it in a file {} `ingress`",
+            if has_rules { "with" } else { "without" }
+        ));
+    }
     let (url, host) = (file.text("url"), file.text("hostname"));
     let url = url.map(|url| if url.contains("://") { url } else { format!("http://{url}") });
     let url = url.or_else(|| Some(format!("unix:{}", file.text("unix-socket")?)));

@@ -3,12 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
-use piko_config::scalar_text;
+use piko_config::{scalar_text, switch};
 use piko_units::ByteSize;
 use serde_yaml::Value;
 
 use crate::agent::{Agent, clip, host_port, is_ip, lowercase};
 use crate::frp_ini;
+use crate::frp_plugin::{self, Backend};
+use crate::headers::Headers;
 use crate::paths::{self, PathRule, ROOT, Sites, Target, WHOLE_SEGMENTS};
 use crate::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
 use crate::service::Service;
@@ -17,8 +19,9 @@ use crate::service::Service;
 const PROXY_PROTOCOL: &str = "proxyProtocolVersion";
 
 /// Settings of the client. They concern its connection to frps, not who reaches a service.
-const CLIENT: [Harmless; 7] = [
-    ("auth user token auth_token privilege_* authenticat* oidc_*", USE_TOKEN),
+const CLIENT: [Harmless; 8] = [
+    ("user", "does not prefix names here, so agents with the same endpoint share its requests; use tenants"),
+    ("auth token auth_token privilege_* authenticat* oidc_*", USE_TOKEN),
     ("log log_* disable_log_color", "is `log` here"),
     ("visitors", "are `piko forward tcp PORT NAME` here"),
     ("includes", "these files are not translated; migrate each of them, and list the results in `include`"),
@@ -46,7 +49,12 @@ const PROXY: [Harmless; 5] = [
 pub(crate) fn translate(root: &Value, agent: &mut Agent) {
     let client = Section::new(root, "");
     let server = client.text("serverAddr").unwrap_or_else(|| "localhost".into());
-    let scheme = if asks_for_encryption(root) { "https" } else { "http" };
+    let scheme = if is_encrypted(root) { "https" } else { "http" };
+    if scheme == "https" {
+        agent.note(
+            "transport.tls: the tunnel stays encrypted, so the nodes need a certificate; see `upstream.tls`",
+        );
+    }
     agent.url = Some(format!("{scheme}://{}", host_port(&server, "8001")));
     client.ignore(&["serverPort"]);
     let started: HashSet<String> = client.texts("start").into_iter().collect();
@@ -69,16 +77,16 @@ pub(crate) fn translate(root: &Value, agent: &mut Agent) {
     client.finish(agent, &CLIENT);
 }
 
-/// Whether the file asks for an encrypted tunnel. The new one must not be in clear text then.
-fn asks_for_encryption(root: &Value) -> bool {
-    let is_on = |value: &Value| scalar_text(value).is_some_and(|text| text.eq_ignore_ascii_case("true"));
+/// Whether frp encrypts the tunnel, as it does by default since 0.50. The new one must not be in clear text then.
+fn is_encrypted(root: &Value) -> bool {
+    let flag = |value: &Value| switch(&scalar_text(value)?);
+    let is_on = |value: &Value| flag(value) == Some(true);
     let encrypts =
         |proxy: &Value| is_on(&proxy["transport"]["useEncryption"]) || is_on(&proxy["use_encryption"]);
     let (transport, tls) = (&root["transport"], &root["transport"]["tls"]);
     let files =
         [&tls["certFile"], &tls["trustedCaFile"], &root["tls_cert_file"], &root["tls_trusted_ca_file"]];
-    is_on(&tls["enable"])
-        || is_on(&root["tls_enable"])
+    flag(&tls["enable"]).or(flag(&root["tls_enable"])) != Some(false)
         || files.iter().any(|file| file.is_string())
         || [&transport["protocol"], &root["protocol"]].iter().any(|name| *name == "wss" || *name == "quic")
         || root["proxies"].as_sequence().into_iter().flatten().any(encrypts)
@@ -106,27 +114,38 @@ fn translate_proxy(
         return skip(agent, "a visitor is `piko forward tcp PORT NAME` here");
     }
     let kind = proxy.text("type").unwrap_or_else(|| "tcp".into());
-    let mut hosts = Vec::new();
-    if kind == "http" {
-        hosts = proxy.texts("customDomains");
-        hosts.extend(proxy.text("subdomain"));
-    }
-    // frp ignores the port of a proxy that has a plugin.
-    let Some(port) = proxy.text("localPort").filter(|_| !proxy.has("plugin")) else {
-        hosts.iter().for_each(|host| agent.drop_route(host, proxy.name()));
-        return skip(agent, "only a proxy with a localPort and without a plugin has an equivalent");
+    let is_site = matches!(kind.as_str(), "http" | "https");
+    let domains = if is_site { proxy.texts("customDomains") } else { Vec::new() };
+    let subdomain = proxy.text("subdomain").filter(|_| is_site);
+    let hosts: Vec<String> = domains.iter().chain(&subdomain).cloned().collect();
+    let mut headers = Headers::default();
+    let backend = match frp_plugin::backend(proxy, &mut headers, agent) {
+        Ok(backend) => backend,
+        Err(why) => {
+            hosts.iter().filter(|_| kind == "http").for_each(|host| agent.drop_route(host, proxy.name()));
+            return skip(agent, &why);
+        }
     };
-    let ip = proxy.text("localIP").unwrap_or_else(|| "127.0.0.1".into());
     let transport = proxy.section("transport");
     let limit =
         transport.take("bandwidthLimit", bandwidth).or_else(|| proxy.take("bandwidth_limit", bandwidth));
     let proxy_protocol = || transport.text(PROXY_PROTOCOL).or_else(|| proxy.text(PROXY_PROTOCOL));
-    match kind.as_str() {
-        "tcp" | "udp" => {
+    let http = |service: Service, agent: &mut Agent| {
+        let (login, host) = (frp_plugin::basic_auth(proxy), proxy.text("hostHeaderRewrite"));
+        if login.is_some() && service.has("basic_auth") {
+            agent.protection(proxy.name(), "has two basic-auth checks, and a listener has one");
+        }
+        frp_plugin::header_rules(proxy, &mut headers);
+        let host = host.filter(|_| !service.has("host_header"));
+        let service = service.with("host_header", host).with("basic_auth", login);
+        let service = headers.apply(service, agent).with_node_key("bandwidth", limit.clone());
+        publish_http(proxy, &name, &hosts, &service, sites, agent);
+    };
+    match (kind.as_str(), backend) {
+        ("tcp" | "udp", Backend::Stream(addr)) => {
             let remote = proxy.text("remotePort");
             let version = (kind == "tcp").then(proxy_protocol).flatten();
-            let service = |port: &str, remote: Option<&str>| {
-                let addr = host_port(&ip, port);
+            let service = |addr: String, remote: Option<&str>| {
                 let service = if kind == "tcp" { Service::tcp(addr) } else { Service::udp(addr) };
                 service
                     .with_remote_port(remote)
@@ -137,9 +156,10 @@ fn translate_proxy(
                 _ if kind == "udp" && remote.is_none() => {
                     return skip(agent, "it has no remotePort; set one, or 0 for any port");
                 }
-                None => agent.listen(&name, &service(&port, remote.as_deref())),
+                None => agent.listen(&name, &service(addr, remote.as_deref())),
                 Some(name) => {
-                    let Some(pairs) = frp_ini::port_pairs(&port, remote.as_deref()) else {
+                    let (host, ports) = addr.rsplit_once(':').unwrap_or_default();
+                    let Some(pairs) = frp_ini::port_pairs(ports, remote.as_deref()) else {
                         return skip(agent, "its ports are not lists of equal length, like 6000-6002,6010");
                     };
                     let mut is_left_out = false;
@@ -149,7 +169,9 @@ fn translate_proxy(
                         let remote = remote.map(|port| port.to_string());
                         match is_started(&name) {
                             _ if agent.is_full() => break,
-                            true => agent.listen(&name, &service(&port.to_string(), remote.as_deref())),
+                            true => {
+                                agent.listen(&name, &service(format!("{host}:{port}"), remote.as_deref()))
+                            }
                             false => is_left_out = true,
                         }
                     }
@@ -162,42 +184,47 @@ fn translate_proxy(
                 }
             }
         }
-        // frp routes by SNI, and leaves TLS to the service.
-        "https" => {
-            let hosts: Vec<String> =
-                proxy.texts("customDomains").iter().map(|host| lowercase(host)).collect();
+        // frp routes by SNI, and leaves TLS to the service or the plugin.
+        ("https", ref backend @ (Backend::Stream(ref addr) | Backend::Decrypted(ref addr))) => {
+            let mode = if matches!(backend, Backend::Stream(_)) { "passthrough" } else { "terminate" };
+            let hosts: Vec<String> = domains.iter().map(|host| lowercase(host)).collect();
             if hosts.is_empty() {
                 return skip(agent, "TLS passthrough needs whole host names; list them in customDomains");
             }
-            if proxy.text("subdomain").is_some() {
+            if subdomain.is_some() {
                 agent.note(format!(
                     "{}: add the whole name to `hosts` in the snippet",
                     proxy.key("subdomain")
                 ));
             }
             tls_hosts.extend(hosts.iter().cloned());
-            let service = Service::tcp(host_port(&ip, &port))
+            let service = Service::tcp(addr)
                 .with("proxy_protocol", proxy_protocol())
                 .with_node_key("hosts", Some(hosts))
-                .with_node_key("tls", Some("passthrough"))
-                .with_node_key("bandwidth", limit);
+                .with_node_key("tls", Some(mode))
+                .with_node_key("bandwidth", limit.clone());
             agent.listen(&name, &service);
         }
-        "http" => {
-            // frp asks for a login if either half is set. Here half a login is an error, which keeps the service closed.
-            let login = ["httpUser", "httpPassword"].map(|key| proxy.text(key).unwrap_or_default()).join(":");
-            let service = Service::http(host_port(&ip, &port))
-                .with("host_header", proxy.text("hostHeaderRewrite"))
-                .with("basic_auth", (login != ":").then_some(login))
-                .with_node_key("bandwidth", limit);
-            publish_http(proxy, &name, &hosts, &service, sites, agent);
+        ("http", Backend::Stream(addr)) => http(Service::http(addr), agent),
+        ("http" | "https" | "tcp", Backend::Http(service)) => {
+            if kind == "tcp" {
+                agent.note(format!(
+                    "{}: is an HTTP endpoint here, which has a host name and no port",
+                    proxy.name()
+                ));
+            }
+            http(service, agent);
         }
-        "stcp" | "xtcp" | "sudp" => {
+        ("stcp" | "xtcp" | "sudp", _) => {
             let hint = "write a listener of protocol tcp or udp, and `piko forward` for its visitors; \
                         tokens (`proxy.auth`) replace secretKey";
             return skip(agent, hint);
         }
-        other => {
+        ("http" | "tcp" | "udp", _) => {
+            hosts.iter().for_each(|host| agent.drop_route(host, proxy.name()));
+            return skip(agent, "its plugin has no equivalent for this type");
+        }
+        (other, _) => {
             return skip(agent, &format!("type {other:?} has no equivalent; use http, https, tcp or udp"));
         }
     }

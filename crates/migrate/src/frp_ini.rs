@@ -22,6 +22,20 @@ const NAMES: [(&str, &str); 10] = [
     ("http_pwd", "httpPassword"),
 ];
 
+/// The same for what follows `plugin`.
+const PLUGIN_NAMES: [(&str, &str); 10] = [
+    ("", "type"),
+    ("_local_addr", "localAddr"),
+    ("_local_path", "localPath"),
+    ("_unix_path", "unixPath"),
+    ("_strip_prefix", "stripPrefix"),
+    ("_host_header_rewrite", "hostHeaderRewrite"),
+    ("_http_user", "httpUser"),
+    ("_http_passwd", "httpPassword"),
+    ("_crt_path", "crtPath"),
+    ("_key_path", "keyPath"),
+];
+
 /// Keys whose values are separated by commas.
 const LISTS: [&str; 3] = ["customDomains", "locations", "start"];
 
@@ -54,6 +68,14 @@ pub(crate) fn read(text: &str) -> Result<Value, String> {
         };
         let keys = keys.iter().map(|(name, value)| (name, unquote(value)));
         for (name, value) in keys.filter(|(_, value)| !value.is_empty()) {
+            if let Some([section, path @ ..]) = nested(name).as_deref() {
+                let section = fields.entry((*section).into()).or_insert(Value::Null);
+                // Another key may have put text there, which is then reported as unknown.
+                if section.is_null() || section.is_mapping() {
+                    *path.iter().fold(section, |at, key| &mut at[*key]) = value.into();
+                }
+                continue;
+            }
             let name = NAMES.iter().find(|(old, _)| *old == name).map_or(name, |(_, current)| current);
             let value = match LISTS.contains(&name) {
                 true => value.split(',').map(str::trim).collect(),
@@ -64,6 +86,21 @@ pub(crate) fn read(text: &str) -> Result<Value, String> {
     }
     root.insert("proxies".into(), proxies.into());
     Ok(root.into())
+}
+
+/// The path in newer files of a header or of a plugin's key.
+fn nested(name: &str) -> Option<Vec<&str>> {
+    if let Some(header) = name.strip_prefix("header_") {
+        return Some(vec!["requestHeaders", "set", header]);
+    }
+    let key = name.strip_prefix("plugin")?;
+    Some(match key.strip_prefix("_header_") {
+        Some(header) => vec!["plugin", "requestHeaders", "set", header],
+        None => vec![
+            "plugin",
+            PLUGIN_NAMES.iter().find(|(old, _)| *old == key).map_or(name, |(_, current)| current),
+        ],
+    })
 }
 
 /// Removes a pair of quotes around the whole value. Any other quote is part of it.

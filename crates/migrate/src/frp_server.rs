@@ -15,7 +15,7 @@ const SERVER: [Harmless; 6] = [
     ("authenticate_*", "a token authenticates the whole tunnel"),
     (
         "assetsDir assets_dir detailedErrorsToClient detailed_errors_to_client heartbeat* kcpBindPort kcp_bind_port \
-         bind_udp_port maxPoolCount max_pool_count nathole* pprofEnable pprof_enable quic* sshTunnelGateway \
+         bind_udp_port maxPoolCount max_pool_count nathole* nat_hole_* pprofEnable pprof_enable quic* sshTunnelGateway \
          tcpKeepalive tcp_keepalive tcpMux* tcp_mux* tcpmux* udpPacketSize udp_packet_size userConnTimeout \
          user_conn_timeout version",
         NO_EQUIVALENT,
@@ -60,14 +60,33 @@ fn addresses(file: &Section, node: &mut Value, report: &mut Agent) {
     }
     report.note(format!("bindPort: use port {upstream} in `connect.url` of the agents"));
     node["upstream"]["bind_addr"] = host_port(&ip, &upstream).into();
-    let proxy = https.as_deref().or(http.as_deref()).unwrap_or("8000");
-    node["proxy"]["bind_addr"] = host_port(&proxy_ip, proxy).into();
-    if https.is_some() {
-        report.error("vhostHTTPSPort: the port needs certificates; set `proxy.acme.email` or `proxy.tls`");
-        if let Some(http) = http.as_deref().filter(|http| *http != proxy) {
-            report.note("vhostHTTPPort: redirects to HTTPS, where the nodes serve HTTP endpoints too");
-            node["proxy"]["redirect_bind_addr"] = host_port(&proxy_ip, http).into();
+    match (http, https) {
+        (None, None) => {
+            report.note(
+                "vhostHTTPPort: is not set, so the proxy port listens on loopback; see `proxy.bind_addr`",
+            );
+            node["proxy"]["bind_addr"] = "127.0.0.1:8000".into();
+            node["proxy"]["ports"]["bind_ip"] =
+                if proxy_ip.is_empty() { "0.0.0.0" } else { &proxy_ip }.into();
         }
+        (Some(http), Some(https)) if http != https => {
+            report.error(
+                "vhostHTTPPort: a node has one proxy port, so HTTP is redirected to vhostHTTPSPort, which then needs \
+                 certificates; set `proxy.acme.email` or `proxy.tls`",
+            );
+            node["proxy"]["bind_addr"] = host_port(&proxy_ip, &https).into();
+            node["proxy"]["redirect_bind_addr"] = host_port(&proxy_ip, &http).into();
+        }
+        // TLS passthrough needs no certificate.
+        (http, Some(https)) => {
+            if http.is_none() {
+                report.note(
+                    "vhostHTTPSPort: passes TLS through by server name, and also serves HTTP endpoints",
+                );
+            }
+            node["proxy"]["bind_addr"] = host_port(&proxy_ip, &https).into();
+        }
+        (Some(http), None) => node["proxy"]["bind_addr"] = host_port(&proxy_ip, &http).into(),
     }
 }
 
@@ -123,6 +142,8 @@ fn tls(file: &Section, node: &mut Value, report: &mut Agent) {
     let key = tls.text("keyFile").or_else(|| file.text("tls_key_file"));
     if tls.flag("force").or_else(|| file.flag("tls_only")) == Some(true) && cert.is_none() {
         report.guard("transport.tls.force", "needs a certificate here; set `upstream.tls`");
+    } else if cert.is_none() {
+        report.note("transport.tls: frps makes up a certificate, a node does not; set `upstream.tls` to encrypt tunnels");
     }
     for (name, path) in [("cert", cert), ("key", key)] {
         if let Some(path) = path {

@@ -4,8 +4,11 @@ mod agent;
 mod cloudflared;
 mod frp;
 mod frp_ini;
+mod frp_keys;
+mod frp_plugin;
 mod frp_server;
 mod frp_template;
+mod headers;
 mod ngrok;
 mod ngrok_expression;
 mod ngrok_policy;
@@ -36,8 +39,11 @@ pub fn translated<T: ConfigSpec, N: ConfigSpec>(
 ) -> Result<Option<(Tool, Translation)>, ConfigError> {
     let file_error =
         |message: &str| ConfigError::File { path: path.to_owned(), at: None, message: message.into() };
-    let root = parse(path)?;
+    let mut root = parse(path)?;
     let Some(tool) = Tool::of(&root) else { return Ok(None) };
+    if tool == Tool::Frp {
+        frp_keys::normalize(&mut root);
+    }
     let mut agent = Agent::default();
     if is_frp_server(&root) {
         let node = frp_server::translate(&root, &mut agent);

@@ -88,18 +88,12 @@ fn translate_endpoint(endpoint: &Section, agent: &mut Agent) {
     endpoint.finish(agent, &ENDPOINT);
 }
 
-/// The address of a service, if a listener can forward to it.
 fn address(section: &Section, key: &'static str, agent: &mut Agent) -> Option<String> {
     let addr = section.text(key);
-    let why = match addr.as_deref() {
-        None => "it has no address",
-        Some(addr) if addr.starts_with("file:") => {
-            "files are served by `piko agent http NAME --serve FOLDER`"
-        }
-        Some(_) => return addr,
-    };
-    agent.note(format!("{}: is not published: {why}", section.name()));
-    None
+    if addr.is_none() {
+        agent.note(format!("{}: is not published: it has no address", section.name()));
+    }
+    addr
 }
 
 fn unsupported(section: &Section, protocol: &str, agent: &mut Agent) {
@@ -173,7 +167,6 @@ fn http_service(addr: String, section: &Section, protocol_key: &'static str, age
     }
 }
 
-/// By default ngrok accepts any certificate of a service. That carries over only where no network is in between.
 fn tls(authority: &str, section: &Section, agent: &mut Agent) -> Option<Mapping> {
     let verifies = section.flag("upstream_tls_verify") == Some(true);
     if let Some(roots) = section.text("upstream_tls_verify_cas") {
@@ -182,16 +175,7 @@ fn tls(authority: &str, section: &Section, agent: &mut Agent) -> Option<Mapping>
     if verifies {
         return None;
     }
-    let is_host = |host| {
-        authority.strip_prefix(host).is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '/']))
-    };
-    let is_loopback = ["localhost", "127.0.0.1", "[::1]"].into_iter().any(is_host);
-    let hint = match is_loopback {
-        true => "so tls.insecure_skip_verify is set; tls.root_cas would verify it",
-        false => "an agent does not; set tls.root_cas, or tls.insecure_skip_verify, if it is self-signed",
-    };
-    agent.note(format!("{}: ngrok accepts any certificate of the service, {hint}", section.name()));
-    is_loopback.then(|| Mapping::from_iter([("insecure_skip_verify".into(), true.into())]))
+    agent.unverified_tls(section.name(), "ngrok", authority)
 }
 
 fn tcp_service(addr: &str, section: &Section, proxy_protocol_key: &'static str) -> Service {

@@ -3,14 +3,16 @@
 use serde_yaml::{Mapping, Value};
 
 use crate::agent::Agent;
+use crate::headers::{Headers, Side};
 use crate::ngrok_expression as expression;
+use crate::node::GITHUB;
 use crate::paths::{self, ROOT, WHOLE_SEGMENTS};
 use crate::section::{self, Harmless, Section};
 use crate::service::Service;
 
-/// ngrok's OAuth providers that support OpenID Connect with a fixed issuer.
-const ISSUERS: [(&str, &str); 2] =
-    [("google", "https://accounts.google.com"), ("gitlab", "https://gitlab.com")];
+/// ngrok's OAuth providers that have a fixed issuer, and GitHub.
+const ISSUERS: [(&str, &str); 3] =
+    [("google", "https://accounts.google.com"), ("gitlab", "https://gitlab.com"), ("github", GITHUB)];
 
 const LOGIN: [Harmless; 3] = [
     ("client_secret", "is not copied; put it in the login's `client_secret_file` on the nodes"),
@@ -27,6 +29,7 @@ pub(crate) struct Policy {
     login: Option<String>,
     allow_emails: Vec<String>,
     basic_auth: Option<Value>,
+    headers: Headers,
     /// Routes of the nodes, each with the name of its action.
     forwards: Vec<(String, Value)>,
 }
@@ -46,11 +49,24 @@ impl Policy {
                 module.finish(agent, &LOGIN);
             }
         }
+        for (key, side) in [("request_header", Side::Request), ("response_header", Side::Response)] {
+            let module = endpoint.section(key);
+            policy.headers.remove(&module.key("remove"), side, module.texts("remove"));
+            module.take("add", |lines| {
+                policy.headers.write(&module.key("add"), side, "add", &fields(lines)?).then_some(())
+            });
+            module.finish(agent, &[]);
+        }
         for key in ["traffic_policy", "policy"] {
             let phases = endpoint.section(key);
-            for phase in ["on_tcp_connect", "on_http_request", "inbound"] {
+            for phase in ["on_tcp_connect", "on_http_request", "inbound", "on_http_response", "outbound"] {
+                let side = if matches!(phase, "on_http_response" | "outbound") {
+                    Side::Response
+                } else {
+                    Side::Request
+                };
                 for (index, rule) in phases.list(phase).iter().enumerate() {
-                    policy.add_rule(rule, &format!("{}[{index}]", phases.key(phase)), agent);
+                    policy.add_rule(rule, side, &format!("{}[{index}]", phases.key(phase)), agent);
                 }
             }
             phases.finish(agent, &[]);
@@ -58,7 +74,7 @@ impl Policy {
         policy
     }
 
-    fn add_rule(&mut self, value: &Value, name: &str, agent: &mut Agent) {
+    fn add_rule(&mut self, value: &Value, side: Side, name: &str, agent: &mut Agent) {
         let rule = Section::new(value, format!("{name}."));
         rule.ignore(&["name"]);
         let (conditions, actions) = (rule.texts("expressions"), rule.list("actions"));
@@ -71,6 +87,14 @@ impl Policy {
             let kind = action.text("type").unwrap_or_default();
             let mut harmless: &[Harmless] = &[];
             let is_translated = match (kind.as_str(), conditions.as_slice()) {
+                ("add-headers", []) => config
+                    .take("headers", Value::as_mapping)
+                    .is_some_and(|fields| self.headers.write(action.name(), side, "add", fields)),
+                ("remove-headers", []) => {
+                    self.headers.remove(action.name(), side, config.texts("headers"));
+                    true
+                }
+                _ if side == Side::Response => false,
                 ("restrict-ips", []) if config.flag("enforce") != Some(false) => {
                     self.restrict_ips(&config, ["allow", "deny"], agent);
                     true
@@ -176,7 +200,9 @@ impl Policy {
         if self.basic_auth.is_some() && service.has("basic_auth") {
             agent.protection(name, "has two basic-auth checks, and a listener has one");
         }
-        service = service.with("basic_auth", self.basic_auth.take());
+        service = std::mem::take(&mut self.headers)
+            .apply(service, agent)
+            .with("basic_auth", self.basic_auth.take());
         let mut routes = Vec::new();
         for (action, route) in std::mem::take(&mut self.forwards) {
             if service.has("basic_auth") || service.has("protocol") {
@@ -234,6 +260,13 @@ fn emails(module: &Section) -> Vec<String> {
     };
     let domains = literals("allow_domains").into_iter().map(|domain| format!("*@{domain}"));
     literals("allow_emails").into_iter().chain(domains).collect()
+}
+
+/// Lines of the form `NAME: VALUE`, each with another name.
+fn fields(lines: &Value) -> Option<Mapping> {
+    let lines = section::texts(lines)?;
+    let field = |line: &String| line.split_once(':').map(|(name, value)| (name.trim().into(), value.into()));
+    lines.iter().map(field).collect::<Option<Mapping>>().filter(|fields| fields.len() == lines.len())
 }
 
 fn list(items: &[String]) -> Option<Value> {

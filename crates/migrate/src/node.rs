@@ -4,15 +4,21 @@ use std::collections::HashMap;
 
 use serde_yaml::{Mapping, Value};
 
+use crate::headers;
+
+/// Takes the place of an issuer for GitHub, which has none.
+pub(crate) const GITHUB: &str = "github";
+
 /// Stands in where the provider's application belonged to the old service.
 pub(crate) const CLIENT_ID: &str = "YOUR_CLIENT_ID";
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct NodeSnippet {
     logins: Mapping,
     /// The name of the login for each issuer and client ID.
     login_names: HashMap<(String, String), String>,
     endpoints: Mapping,
+    certificates: Vec<Value>,
 }
 
 impl NodeSnippet {
@@ -30,7 +36,7 @@ impl NodeSnippet {
             name = format!("{name}-{}", self.logins.len() + 1);
         }
         let login = Mapping::from_iter([
-            ("issuer".into(), issuer.into()),
+            (if issuer == GITHUB { "provider" } else { "issuer" }.into(), issuer.into()),
             ("client_id".into(), client_id.into()),
             ("client_secret_file".into(), format!("{name}.secret").into()),
         ]);
@@ -45,13 +51,31 @@ impl NodeSnippet {
         }
     }
 
+    pub(crate) fn add_certificate(&mut self, cert: String, key: String) {
+        let files = Mapping::from_iter([("cert".into(), cert.into()), ("key".into(), key.into())]).into();
+        if !self.certificates.contains(&files) {
+            self.certificates.push(files);
+        }
+    }
+
+    /// The snippet without the header values that look like credentials. `None` if it has none.
+    pub(crate) fn without_credentials(&self) -> Option<NodeSnippet> {
+        let mut shown = self.clone();
+        let found =
+            shown.endpoints.values_mut().map(headers::withhold_credentials).filter(|found| *found).count();
+        (found > 0).then_some(shown)
+    }
+
     /// `None` if the nodes need nothing.
     pub(crate) fn into_yaml(self) -> Option<String> {
         let parts = [("logins", self.logins), ("endpoints", self.endpoints)].into_iter();
-        let proxy: Mapping = parts
+        let mut proxy: Mapping = parts
             .filter(|(_, part)| !part.is_empty())
             .map(|(key, part)| (Value::from(key), Value::from(part)))
             .collect();
+        if !self.certificates.is_empty() {
+            proxy.insert("certificates".into(), self.certificates.into());
+        }
         if proxy.is_empty() {
             return None;
         }

@@ -90,6 +90,11 @@ pub(crate) fn combine(rules: Vec<PathRule>, agent: &mut Agent) -> Option<Service
         rules.push(PathRule { source, path: ROOT.into(), target: Target::Status(NOT_FOUND) });
     }
     let mut main = rules.iter().rev().find_map(|rule| rule.target.service())?.clone();
+    // The listener's TLS settings apply to all of its HTTPS routes.
+    if let Some(https) = rules.iter().rev().filter_map(|rule| rule.target.service()).find(|to| to.is_https())
+    {
+        main = main.with("tls", https.listener.get("tls").cloned());
+    }
     for rule in &mut rules {
         match &rule.target {
             Target::Service(service) if service.has_settings_of(&main) => {
@@ -100,7 +105,7 @@ pub(crate) fn combine(rules: Vec<PathRule>, agent: &mut Agent) -> Option<Service
             }
             Target::Service(_) => {
                 let reason = format!(
-                    "has another login, Host header or TLS setting than the rest of its host, so it needs its own \
+                    "has another login, header rule or TLS setting than the rest of its host, so it needs its own \
                      endpoint; the nodes' snippet blocks {} ({WHOLE_SEGMENTS})",
                     clip(&rule.path)
                 );

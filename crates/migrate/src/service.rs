@@ -58,18 +58,23 @@ impl Service {
 
     /// Whether the listeners differ in their address at most, so that one can be a route of the other.
     pub(crate) fn has_settings_of(&self, other: &Service) -> bool {
-        self.listener.len() == other.listener.len()
-            && self
-                .listener
-                .iter()
-                .all(|(key, value)| key.as_str() == Some("addr") || other.listener.get(key) == Some(value))
+        let is_relevant = |key: &&Value| *key != "addr" && (*key != "tls" || self.is_https());
+        let mut keys = self.listener.keys().chain(other.listener.keys()).filter(is_relevant);
+        let is_routable = self.addr() == other.addr() || !self.addr().starts_with("file:");
+        is_routable
+            && keys.all(|key| self.listener.get(key) == other.listener.get(key))
+            && self.node.get("headers") == other.node.get("headers")
     }
 
-    /// Takes the node keys of `other` if it has none itself. Returns whether they differed.
+    pub(crate) fn is_https(&self) -> bool {
+        self.addr().starts_with("https:")
+    }
+
+    /// Takes the node keys of `other` that it lacks. Returns whether they differed.
     pub(crate) fn adopt_node_keys(&mut self, other: &Service) -> bool {
         let differs = self.node != other.node;
-        if self.node.is_empty() {
-            self.node.clone_from(&other.node);
+        for (key, value) in &other.node {
+            self.node.entry(key.clone()).or_insert_with(|| value.clone());
         }
         differs
     }
