@@ -11,18 +11,21 @@ use crate::piko;
 const LOGOUT: &str = "http://shop.example.com/.piko/login/logout";
 
 /// Edits the `proxy` section, and reloads every node.
-fn reload(setup: &Setup, edit: impl FnOnce(&mut Value)) {
+async fn reload(setup: &Setup, edit: impl FnOnce(&mut Value)) {
     let mut config: Value = serde_json::from_slice(&std::fs::read(&setup.file).unwrap()).unwrap();
     edit(&mut config["proxy"]);
     std::fs::write(&setup.file, config.to_string()).unwrap();
     for node in &setup.nodes {
-        let output = run(piko(), &["reload", &format!("--server.url=http://{}", node.admin)]);
-        assert!(output.status.success(), "{output:?}");
+        let reloads = || node.program.log().matches("\"reloaded\"").count();
+        let before = reloads();
+        node.program.signal("HUP");
+        eventually("the node reloads", || async { (reloads() > before).then_some(()) }).await;
     }
 }
 
-fn require(setup: &Setup, claims: Value) {
-    reload(setup, |proxy| proxy["endpoints"]["shop"]["access"]["any_of"][0]["login"]["claims"] = claims);
+async fn require(setup: &Setup, claims: Value) {
+    reload(setup, |proxy| proxy["endpoints"]["shop"]["access"]["any_of"][0]["login"]["claims"] = claims)
+        .await;
 }
 
 /// The headers that the service receives.
@@ -50,10 +53,10 @@ async fn hundreds_of_groups_fit_a_default_nginx_buffer_and_follow_new_rules() {
     assert_eq!(seen["x-piko-auth-groups-truncated"], json!(["true"]));
 
     // The session has dropped this group, so the user logs in again instead of being denied.
-    require(&setup, json!({ "groups": [groups[399]] }));
+    require(&setup, json!({ "groups": [groups[399]] })).await;
     assert_eq!(browser.follow(SHOP, 4).await, SHOP);
     headers(&mut browser).await;
-    require(&setup, json!({ "groups": ["admins"] }));
+    require(&setup, json!({ "groups": ["admins"] })).await;
     assert_eq!(browser.follow(SHOP, 4).await, SHOP);
     assert_eq!(browser.error(SHOP, &PAGE).await, "403 access_denied");
 }
@@ -84,7 +87,8 @@ async fn logout_continues_as_the_provider_needs() {
         reload(&setup, |proxy| {
             proxy["logins"]["staff"]["logout"] = mode.into();
             proxy["logins"]["staff"]["logout_redirect"] = bye.into();
-        });
+        })
+        .await;
         assert_eq!(log_out(json!({})).await.header("location"), expected);
     }
 }
@@ -94,9 +98,9 @@ async fn github_admits_by_email_organization_and_team() {
     let setup = setup(2).await;
     let (state, base_url) = (&setup.provider.state, format!("http://{}", setup.provider.addr));
     let login = json!({ "provider": "github", "base_url": base_url, "client_id": "piko", "client_secret": CLIENT_SECRET });
-    reload(&setup, |proxy| proxy["logins"]["staff"] = login);
+    reload(&setup, |proxy| proxy["logins"]["staff"] = login).await;
     let status = async |claims: Value| {
-        require(&setup, claims);
+        require(&setup, claims).await;
         let mut browser = Browser::new(&setup);
         browser.follow(SHOP, 3).await;
         browser.get(SHOP, &[]).await.status
@@ -139,7 +143,8 @@ async fn doctor_checks_discovery_and_prints_the_callback() {
     reload(&setup, |proxy| {
         proxy["logins"]["own"]["issuer"] = format!("http://{}/", setup.provider.addr).into();
         proxy["domains"] = json!(["localhost"]);
-    });
+    })
+    .await;
     let (config, admin) =
         (setup.file.display().to_string(), format!("--admin.bind-addr={}", setup.nodes[0].admin));
     let doctor = move || run(piko(), &["doctor", "server", "--config.path", &config, &admin]);

@@ -2,6 +2,7 @@
 
 mod agent;
 mod cloudflared;
+mod credentials;
 mod frp;
 mod frp_ini;
 mod frp_keys;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_yaml::{Mapping, Value};
 
-use crate::headers;
+use crate::credentials;
 
 /// Takes the place of an issuer for GitHub, which has none.
 pub(crate) const GITHUB: &str = "github";
@@ -61,8 +61,7 @@ impl NodeSnippet {
     /// The snippet without the header values that look like credentials. `None` if it has none.
     pub(crate) fn without_credentials(&self) -> Option<NodeSnippet> {
         let mut shown = self.clone();
-        let found =
-            shown.endpoints.values_mut().map(headers::withhold_credentials).filter(|found| *found).count();
+        let found = shown.endpoints.values_mut().map(credentials::withhold).filter(|found| *found).count();
         (found > 0).then_some(shown)
     }
 

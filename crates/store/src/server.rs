@@ -12,8 +12,8 @@ use tokio_util::task::AbortOnDropHandle;
 use url::Url;
 
 // These messages quote nothing: any part of a malformed URL may be part of its password.
-const INVALID: &str = "invalid URL; write it like redis://:PASSWORD@host:6379/0, with %2F, %3F and %23 for /, ? and # \
-                       in a password";
+const INVALID: &str =
+    "invalid URL; write it like redis://host:6379, and in a password write /, ? and # as %2F, %3F and %23";
 const UNKNOWN_OPTION: &str = "has an option that is not supported; for TLS, use rediss:// and store.tls";
 
 /// A Redis or Valkey server, with the credentials and the database to use.
