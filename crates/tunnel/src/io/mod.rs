@@ -1,6 +1,7 @@
 //! The byte stream below a session: TCP, TLS, or WebSocket messages.
 
 pub(crate) mod coalesce;
+mod fragments;
 mod poll_budget;
 mod read_ahead;
 pub mod websocket;

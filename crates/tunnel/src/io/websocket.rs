@@ -1,7 +1,8 @@
 //! A byte stream over binary WebSocket messages, for load balancers that pass no other upgrade.
 //!
 //! Message boundaries carry no meaning. A close frame ends both directions (RFC 6455, section 5.5.1). If both ends
-//! negotiated [`WS_TCP_PROTOCOL`], a text message closes only the sender's direction.
+//! negotiated [`WS_TCP_PROTOCOL`], a text message closes only the sender's direction. If not, a client may also
+//! end the connection between two messages without a close frame, as Piko in Go does.
 
 use std::io;
 use std::pin::Pin;
@@ -21,9 +22,10 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::Io;
+use super::fragments::Fragments;
 use crate::handshake::{WS_TCP_PROTOCOL, lists};
 
-/// Maximum size of a sent or received message, in bytes.
+/// Maximum size of a sent message or a received frame, in bytes.
 const MAX_MESSAGE: usize = 1 << 20;
 /// Read buffer size, in bytes: one TLS record. tungstenite zeroes it before each read, and its default is 128 KiB.
 const READ_BUFFER: usize = 16 << 10;
@@ -38,7 +40,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A WebSocket as a byte stream.
 pub struct WebSocketIo<S> {
-    messages: WebSocketStream<S>,
+    messages: WebSocketStream<Fragments<S>>,
+    role: Role,
     unread: Bytes,
     /// Whether half-close was negotiated.
     half_close: bool,
@@ -46,6 +49,8 @@ pub struct WebSocketIo<S> {
     sent_end: bool,
     /// The peer has closed its direction.
     received_end: bool,
+    /// The peer has ended the connection without a close frame, and expects none.
+    is_peer_gone: bool,
     /// See [`WebSocketIo::keep_alive`].
     pings: Option<Interval>,
     /// A write or flush returned `Pending`. Sending a ping now would replace the writer's waker with the reader's.
@@ -69,13 +74,15 @@ async fn wrap<S: Io>(io: S, role: Role) -> WebSocketIo<S> {
         .max_write_buffer_size(MAX_WRITE_BUFFER)
         .max_message_size(Some(MAX_MESSAGE))
         .max_frame_size(Some(MAX_MESSAGE));
-    let messages = WebSocketStream::from_raw_socket(io, role, Some(config)).await;
+    let messages = WebSocketStream::from_raw_socket(Fragments::new(io), role, Some(config)).await;
     WebSocketIo {
         messages,
+        role,
         unread: Bytes::new(),
         half_close: false,
         sent_end: false,
         received_end: false,
+        is_peer_gone: false,
         pings: None,
         write_pending: false,
     }
@@ -118,8 +125,14 @@ impl<S: Io> WebSocketIo<S> {
     /// Closes the connection. Call it only after both directions have ended: a load balancer may treat a half-close as
     /// a full close.
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.messages).poll_close(cx)).map_err(to_io)?;
+        if !self.is_peer_gone {
+            ready!(Pin::new(&mut self.messages).poll_close(cx)).map_err(to_io)?;
+        }
         Pin::new(self.messages.get_mut()).poll_shutdown(cx)
+    }
+
+    fn may_end_without_close(&self) -> bool {
+        self.role == Role::Server && !self.half_close && self.messages.get_ref().is_between_messages()
     }
 }
 
@@ -156,6 +169,11 @@ impl<S: Io> AsyncRead for WebSocketIo<S> {
                         io::ErrorKind::InvalidData,
                         "unexpected text message; a tunnel uses binary messages",
                     )));
+                }
+                Some(Err(Error::Protocol(ProtocolError::ResetWithoutClosingHandshake)))
+                    if self.may_end_without_close() =>
+                {
+                    (self.received_end, self.is_peer_gone) = (true, true);
                 }
                 Some(Err(e)) => return Poll::Ready(Err(to_io(e))),
             }
@@ -240,6 +258,29 @@ mod tests {
         };
         let ((), received) = tokio::join!(response, request);
         assert_eq!(received, "response to request");
+    }
+
+    /// The frames are masked with zeros.
+    #[tokio::test]
+    async fn a_go_client_sends_a_message_of_any_size_and_no_close_frame() {
+        let fragment = |first: u8| [&[first, 0xFE, 0x10, 0, 0, 0, 0, 0][..], &[7; 0x1000]].concat();
+        let ping = [0x89, 0x80, 0, 0, 0, 0].to_vec();
+        let sent = [fragment(2), ping, fragment(0).repeat(598), fragment(0x80)].concat();
+        for (missing, half_close) in [(0, false), (1, false), (fragment(0).len(), false), (0, true)] {
+            let (near, mut far) = tokio::io::duplex(1021);
+            let (mut near, mut read) = (WebSocketIo { half_close, ..server(near).await }, Vec::new());
+            let write = async {
+                far.write_all(&sent[..sent.len() - missing]).await.unwrap();
+                far.shutdown().await.unwrap();
+            };
+            let ((), result) = tokio::join!(write, near.read_to_end(&mut read));
+            assert_eq!(
+                result.ok(),
+                (missing == 0 && !half_close).then_some(600 * 0x1000),
+                "{missing} {half_close}"
+            );
+            assert!(read.len() >= 599 * 0x1000 && read.iter().all(|byte| *byte == 7));
+        }
     }
 
     #[tokio::test]
