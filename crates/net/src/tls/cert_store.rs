@@ -9,8 +9,11 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
+use rustls::pki_types::UnixTime;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+
+use super::x509::Fields;
 
 /// The ALPN protocol of ACME's `tls-alpn-01` challenge (RFC 8737).
 pub const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
@@ -38,11 +41,18 @@ impl CertStore {
         self.files.store(Arc::new(certs));
     }
 
-    /// Selects a file for the name, then a managed certificate, then the default. `server_name` is lowercase, as rustls
-    /// provides it.
+    /// Selects a file for the name, then a managed certificate, then the default. An expired certificate gives way to
+    /// any valid one for the name. `server_name` is lowercase, as rustls provides it.
     pub(super) fn select(&self, server_name: Option<&str>) -> Option<Arc<CertifiedKey>> {
         let files = self.files.load();
-        let by_name = |name: &str| files.index.find(name).or_else(|| self.managed.read().find(name));
+        let by_name = |name: &str| {
+            let managed = self.managed.read();
+            let mut all = files.index.matching(name).chain(managed.matching(name));
+            let first = all.next()?;
+            // Most names have one certificate, which then needs no parsing.
+            let valid = all.find(|other| is_expired(first) && !is_expired(other));
+            Some(valid.unwrap_or(first).clone())
+        };
         server_name.and_then(by_name).or_else(|| files.all.first().cloned())
     }
 }
@@ -81,9 +91,19 @@ impl CertIndex {
 
     /// Finds the exact name, then a wildcard, which matches exactly one label (RFC 6125, section 6.4.3).
     pub(super) fn find(&self, name: &str) -> Option<Arc<CertifiedKey>> {
-        let name = name.strip_suffix('.').unwrap_or(name);
-        self.exact.get(name).or_else(|| self.wildcard.get(name.split_once('.')?.1)).cloned()
+        self.matching(name).next().cloned()
     }
+
+    fn matching(&self, name: &str) -> impl Iterator<Item = &Arc<CertifiedKey>> + use<'_> {
+        let name = name.strip_suffix('.').unwrap_or(name);
+        let wildcard = name.split_once('.').and_then(|(_, parent)| self.wildcard.get(parent));
+        self.exact.get(name).into_iter().chain(wildcard)
+    }
+}
+
+fn is_expired(chain: &CertifiedKey) -> bool {
+    let now = UnixTime::now().as_secs().cast_signed();
+    chain.cert.first().and_then(|leaf| Fields::parse(leaf)).is_some_and(|leaf| leaf.not_after < now)
 }
 
 /// Certificates indexed by their DNS subject alternative names.
@@ -178,5 +198,23 @@ mod tests {
         let store = Arc::new(CertStore::new(set(&["old.example.com"])));
         store.replace(set(&["new.example.com"]));
         assert_eq!(served(&store, "old.example.com"), "new.example.com");
+    }
+
+    #[test]
+    fn an_expired_certificate_gives_way_to_a_valid_wildcard() {
+        let until = |year| {
+            let (mut params, key) =
+                (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+            let chain = vec![params.self_signed(&key).unwrap().der().clone()];
+            let key = key.serialize_der().try_into().unwrap();
+            Arc::new(CertifiedKey::from_der(chain, key, &crate::tls::provider()).unwrap())
+        };
+        for (own, wildcard, serves_own) in [(2000, 2200, false), (2200, 2200, true), (2000, 2000, true)] {
+            let (store, own) = (CertStore::new(CertSet::new(Vec::new())), until(own));
+            store.managed.write().set("a.example.com", Some(own.clone()));
+            store.managed.write().set("*.example.com", Some(until(wildcard)));
+            assert_eq!(Arc::ptr_eq(&store.select(Some("a.example.com")).unwrap(), &own), serves_own);
+        }
     }
 }

@@ -144,14 +144,16 @@ impl ServerTls {
         Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(self.store.clone()))
     }
 
-    /// Builds an acceptor that offers these ALPN protocols.
+    /// Builds an acceptor that offers these ALPN protocols. Without any, it ignores ALPN and takes no ACME validation.
     ///
     /// # Errors
     /// See [`ServerTls::config`].
     pub fn acceptor(&self, protocols: &[&str]) -> Result<ServerAcceptor, TlsError> {
         let acceptor = |mut config: ServerConfig| {
             config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
-            config.alpn_protocols.extend(self.is_managed.then(|| ACME_TLS_ALPN.to_vec()));
+            // With any protocol in the list, rustls rejects the clients that offer only others.
+            let validates = self.is_managed && !protocols.is_empty();
+            config.alpn_protocols.extend(validates.then(|| ACME_TLS_ALPN.to_vec()));
             TlsAcceptor::from(Arc::new(config))
         };
         let optional = match self.clients {
@@ -225,5 +227,13 @@ mod tests {
         assert!(message(config(false, false, true)).contains("no TLS"));
         assert_eq!(config(true, true, true).validate("proxy.tls"), Ok(()));
         assert_eq!(config(false, false, false).validate("proxy.tls"), Ok(()));
+    }
+
+    #[test]
+    fn acme_adds_its_protocol_only_where_others_are_negotiated() {
+        let tls = ServerTls::load_all(&ServerTlsConfig::default(), Vec::new(), true).unwrap().unwrap();
+        let offered = |protocols| tls.acceptor(protocols).unwrap().current().config().alpn_protocols.clone();
+        assert_eq!(offered(&["h2"]), [b"h2", ACME_TLS_ALPN]);
+        assert!(offered(&[]).is_empty());
     }
 }

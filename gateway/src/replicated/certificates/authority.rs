@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
+use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use piko_net::http_client::{HttpClient, Limits};
+use piko_net::http_client::{HttpClient, Limits, retry_after};
 use piko_net::tls::{LiveClientTls, TlsError};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use tokio::sync::Mutex;
@@ -230,8 +230,7 @@ impl Transport {
         let response = response.map_err(|error| {
             Error::Other(format!("cannot reach the certificate authority: {error}").into())
         })?;
-        let requested = response.headers().get(header::RETRY_AFTER);
-        let requested = requested.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+        let requested = retry_after(response.headers()).map(|delay| delay.as_secs());
         match response.status() {
             StatusCode::TOO_MANY_REQUESTS => {
                 self.retry_after.store(requested.unwrap_or(RATE_LIMIT_DELAY), Relaxed)

@@ -64,12 +64,13 @@ impl Record {
             .map_err(|error| format!("unusable certificate: {error}"))
     }
 
-    /// When to renew. A margin that exceeds the lifetime is ignored, since it would cause endless orders.
+    /// When to renew. A margin that exceeds the lifetime is ignored, since it would cause endless orders. So would
+    /// one that is slightly shorter, because authorities backdate certificates.
     pub(super) fn renew_at(&self, renew_before: Duration) -> i64 {
         let lifetime = self.version.saturating_sub(self.not_before);
         let margin =
             i64::try_from(renew_before.as_secs()).ok().filter(|margin| (1..lifetime).contains(margin));
-        self.version.saturating_sub(margin.unwrap_or(lifetime / 3))
+        self.version.saturating_sub(margin.unwrap_or(lifetime / 3).min(lifetime - lifetime / 10))
     }
 }
 
@@ -101,5 +102,13 @@ mod tests {
         let record = Record { not_before: 100, ..Record::account("", String::new(), 190) };
         let renew_at = |margin| record.renew_at(Duration::from_secs(margin));
         assert_eq!([renew_at(0), renew_at(10), renew_at(90)], [160, 180, 160]);
+    }
+
+    #[test]
+    fn no_margin_makes_a_new_certificate_due() {
+        let record = Record { not_before: -60, ..Record::account("ca", String::new(), 86_400) };
+        for (hours, renew_at) in [(0, 57_580), (1, 82_800), (24, 8586), (48, 57_580)] {
+            assert_eq!(record.renew_at(Duration::from_hours(hours)), renew_at, "{hours}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use piko_net::tls::ServerTls;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use tracing::error;
+use tracing::{error, warn};
 
 use super::record::{ACCOUNT, Record, is_obsolete, now};
 use super::seal::Sealer;
@@ -219,8 +219,13 @@ impl Store {
 
     fn write(&self, record: &Record) -> Result<(), String> {
         let file = self.file(&record.name);
-        // What this node cannot read, it must not replace.
-        self.read(&file)?;
+        // What this node cannot read, it must not replace. A key under another secret is kept beside the new one.
+        if let Err(error) = self.read(&file) {
+            let Ok(Some(Stored { encrypted: true, record: old })) = file.read() else { return Err(error) };
+            let kept = file.path().with_extension(format!("{}.old", old.version));
+            std::fs::rename(file.path(), &kept).map_err(|_| error)?;
+            warn!(path = %kept.display(), "kept a certificate file that this cluster secret does not decrypt");
+        }
         self.dir.create().map_err(|error| error.to_string())?;
         let mut record = record.clone();
         if let Some(sealer) = &self.sealer {
@@ -280,6 +285,19 @@ mod tests {
         let restarted = open(&root);
         assert_eq!(restarted.version(NAME), record("ca", 2200).version);
         assert_eq!(restarted.digest(), store.digest());
+    }
+
+    #[test]
+    fn a_file_under_another_secret_is_kept_beside_its_replacement() {
+        let (root, old) = (tempfile::tempdir().unwrap(), record("ca", 2100));
+        let file = open(&root).file(NAME);
+        let kept = file.path().with_extension(format!("{}.old", old.version));
+        file.write(&Stored { encrypted: true, record: old }).unwrap();
+        let (contents, store) = (fs::read(file.path()).unwrap(), open(&root));
+        assert_eq!(store.insert(record("ca", 2200)), Ok(true));
+        store.save_blocking();
+        assert_eq!(open(&root).version(NAME), record("ca", 2200).version);
+        assert_eq!(fs::read(kept).unwrap(), contents);
     }
 
     #[test]
