@@ -3,7 +3,7 @@
 cluster:
   node_id_prefix: "${POD_NAME}-"
   join: [piko]
-  abort_if_join_fails: false
+  abort_if_join_fails: true
   secret_file: /secrets/cluster
   gossip:
     advertise_addr: "${POD_IP}"

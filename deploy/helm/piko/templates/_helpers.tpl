@@ -32,7 +32,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- range $key, $value := dict "shutdown_delay" "shutdownDelaySeconds" "grace_period" "gracePeriodSeconds" }}
 {{- if hasKey $.Values.server.config $key }}{{ fail (printf "server.config.%s: set server.%s instead, so that Kubernetes waits as long" $key $value) }}{{ end }}
 {{- end }}
-{{- $cluster := dict "node_id_prefix" "${POD_NAME}-" "join" (list (include "piko.name" .)) "abort_if_join_fails" false
+{{- $cluster := dict "node_id_prefix" "${POD_NAME}-" "join" (list (include "piko.name" .)) "abort_if_join_fails" true
       "secret_file" "/secrets/cluster" "gossip" (dict "advertise_addr" "${POD_IP}") "peer" (dict "advertise_addr" "${POD_IP}") }}
 {{- $hosts := list "*.svc" (printf "%s-admin.${POD_NAMESPACE}" (include "piko.name" .)) }}
 {{- $config := dict "cluster" $cluster "admin" (dict "allowed_hosts" $hosts "open_probes" true) "shutdown_delay" (printf "%ds" (int .Values.server.shutdownDelaySeconds))
