@@ -10,7 +10,7 @@ proxy:
   # Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 10m}` or `"acme/*": {…}`.
   # Configuration file only. See docs/reference/policies/README.md.
   endpoints: {}
-  # OpenID Connect providers by name, for `access.any_of` and agents' listeners. Configuration file only. See
+  # OpenID Connect and GitHub providers by name, for `access.any_of` and agents' listeners. Configuration file only. See
   # docs/guides/login.md.
   logins: {}
   # Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are
@@ -33,6 +33,9 @@ proxy:
   endpoint_grace: 1s
   # Host name under which agents may also connect through this port, such as `agents.example.com`. Needs TLS.
   agent_host: ""
+  # Where `auth` requires no token, let anyone reach TCP and UDP endpoints by name, as `piko forward` does. Public
+  # ports and TLS hosts are not affected.
+  anonymous_forward: true
   ports:
     # IP address that the ports listen on. Default: that of `proxy.bind_addr`.
     bind_ip: ""
@@ -491,6 +494,20 @@ store:
   # A Redis or Valkey server: `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS. Empty: each node
   # keeps this state in its own memory.
   url: ""
+  # URLs of Sentinels, in the form of `url`. If there are any, the host of `url` is the name of the primary that they
+  # monitor.
+  sentinels: []
+  tls:
+    # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
+    root_cas: null
+    # PEM file with a client certificate, for servers that require one.
+    cert: null
+    # PEM file with the client certificate's private key.
+    key: null
+    # The name that the server's certificate must match. If empty, the host being connected to.
+    server_name: ""
+    # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
+    insecure_skip_verify: false
   # Timeout for one operation, including connecting.
   timeout: 1s
   # Action while the store is unavailable: `deny` (requests that need it get 503) or `allow` (each node uses its own

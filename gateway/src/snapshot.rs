@@ -52,6 +52,7 @@ pub(crate) fn policy_settings(config: &ProxyConfig) -> Settings<'_> {
             config.tenants().map(|(id, tenant)| (id, &tenant.domains[..])),
         ),
         hosts: Arc::new(ReservationTable::configured(config)),
+        anonymous_forward: config.anonymous_forward,
         keys: KeyScope::new(&config.auth, config.tenants().map(|(id, tenant)| (id, &tenant.auth))),
     }
 }

@@ -15,6 +15,7 @@ mod admission;
 mod admission_property;
 mod affinity;
 mod agent_cli;
+mod anonymous_forward;
 mod auth;
 mod bodies;
 mod cluster;

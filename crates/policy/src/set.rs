@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use piko_auth::KeyScope;
+use piko_auth::{AdmittedRequest, Denied, KeyScope};
 use piko_login::{ClaimFilter, LoginConfig, Logins, RefreshOwners};
 use piko_store::StoreHandle;
 use piko_telemetry::metrics::counters;
@@ -19,9 +19,9 @@ use crate::endpoint::{EndpointPolicy, Matched};
 use crate::entry::Entry;
 use crate::matcher::pattern::PatternMap;
 use crate::protocols::{self, PluginHooks, Served};
-use crate::resolve::CustomDomains;
 use crate::resolve::destination::Destination;
 use crate::resolve::domains::Domains;
+use crate::resolve::{CustomDomains, Selector};
 use crate::step::Source;
 
 /// The validated settings of the proxy port that admission depends on.
@@ -34,6 +34,8 @@ pub struct Settings<'c> {
     pub domains: Domains,
     /// The custom domains in `proxy.endpoints`.
     pub hosts: Arc<dyn CustomDomains>,
+    /// `proxy.anonymous_forward`.
+    pub anonymous_forward: bool,
     /// The keys of `proxy.auth` and of the tenants.
     pub keys: KeyScope,
 }
@@ -46,6 +48,7 @@ pub struct PolicySet {
     /// The endpoints that routes lead to, folded.
     route_targets: PatternMap<()>,
     has_rules: bool,
+    anonymous_forward: bool,
     pub(crate) has_logins: bool,
     /// `None` if `proxy.logins` is empty, and in a set for simulations.
     pub(crate) logins: Option<Logins>,
@@ -146,6 +149,7 @@ impl PolicyLoader {
             folded: PatternMap::new(folded.iter().map(|(pattern, entries)| (&**pattern, entries.clone()))),
             route_targets: PatternMap::new(targets.iter().map(|target| (target.as_str(), ()))),
             has_logins: !settings.logins.is_empty(),
+            anonymous_forward: settings.anonymous_forward,
             logins: None,
             domains: settings.domains.clone(),
             keys: settings.keys.clone(),
@@ -159,6 +163,25 @@ impl PolicySet {
     /// Whether any request may have a rule or a login to pass. If not, the token alone decides.
     pub fn has_policies(&self) -> bool {
         self.has_rules || self.has_logins
+    }
+
+    /// Applies `proxy.anonymous_forward` to the result of `proxy.auth`.
+    ///
+    /// # Errors
+    /// If the client is denied, or dials by name where no key could verify its token.
+    pub fn restrict(
+        &self,
+        selector: Selector<'_>,
+        admitted: Result<AdmittedRequest, Denied>,
+    ) -> Result<AdmittedRequest, Denied> {
+        match (selector, &admitted) {
+            (Selector::Tcp(_), Ok(client))
+                if !self.anonymous_forward && !self.keys.needs_token(client.tenant.as_ref()) =>
+            {
+                Err(Denied::Missing)
+            }
+            _ => admitted,
+        }
     }
 
     /// `proxy.logins`, unless it is empty or the set is for simulations.

@@ -155,7 +155,7 @@ impl Simulation<'_> {
         let token = (via == Some("token")).then(|| with_tenant(&request.claims, tenant.as_ref()));
         let assume = || self.set.keys.assume(&head.headers, resolution.tenant.as_ref(), token.as_ref());
         let bound = resolution.bind(
-            resolution.exempt().map_or_else(assume, Ok),
+            self.set.restrict(selector, resolution.exempt().map_or_else(assume, Ok)),
             self.set.has_policies(),
             self.endpoints,
         );

@@ -230,8 +230,13 @@ impl ConfigSpec for Config {
     }
 
     fn warnings(&self) -> Vec<String> {
+        let has_agent_keys = self.upstream.auth.is_enabled() || !self.upstream.tenants.is_empty();
         let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning());
+        let keys =
+            [("proxy", &self.proxy.auth), ("upstream", &self.upstream.auth), ("admin", &self.admin.auth)];
+        let warnings = warnings.chain(keys.into_iter().filter_map(warnings::of_key));
         warnings
+            .chain(warnings::of_anonymous_forward(&self.proxy, has_agent_keys))
             .chain(self.events.warnings())
             .chain(warnings::of_policies(&self.proxy, &self.plugins))
             .collect()

@@ -71,6 +71,9 @@ pub struct ProxyConfig {
     pub endpoint_grace: HumanDuration,
     /// Host name under which agents may also connect through this port, such as `agents.example.com`. Needs TLS.
     pub agent_host: String,
+    /// Where `auth` requires no token, let anyone reach TCP and UDP endpoints by name, as `piko forward` does. Public
+    /// ports and TLS hosts are not affected.
+    pub anonymous_forward: bool,
     /// Public TCP and UDP ports of endpoints.
     pub ports: PublicPortsConfig,
     /// Concurrency limits.
@@ -193,6 +196,7 @@ impl Default for ProxyConfig {
             public_url: String::new(),
             endpoint_grace: HumanDuration::secs(1),
             agent_host: String::new(),
+            anonymous_forward: true,
             ports: PublicPortsConfig::default(),
             limits: LimitsConfig::default(),
             connections: ConnectionsConfig::default(),

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use piko_auth::AuthConfig;
 use piko_plugin_host::PluginConfig;
 use tracing::warn;
 
@@ -35,6 +36,26 @@ pub(super) fn of_policies(proxy: &ProxyConfig, plugins: &[PluginConfig]) -> Vec<
         warnings.extend(misnamed.map(|message| format!("plugins[{i}].endpoints: {message}")));
     }
     warnings
+}
+
+/// For a node with a public name and tokens for agents, as `piko init` sets up.
+pub(super) fn of_anonymous_forward(proxy: &ProxyConfig, has_agent_keys: bool) -> Option<String> {
+    let is_public = proxy.acme.is_enabled() || !proxy.agent_host.is_empty();
+    (is_public && has_agent_keys && proxy.anonymous_forward && !proxy.auth.is_enabled()).then(|| {
+        "proxy.anonymous_forward: anyone can reach TCP and UDP endpoints by name with `piko forward`; set it to \
+         false, or require tokens with proxy.auth"
+            .to_owned()
+    })
+}
+
+/// `piko token new` trims a key file, but a Kubernetes Secret passes its last newline on.
+pub(super) fn of_key((port, auth): (&str, &AuthConfig)) -> Option<String> {
+    auth.hmac_secret_key.expose().ends_with('\n').then(|| {
+        format!(
+            "{port}.auth.hmac_secret_key: ends in a newline, which is part of the key, so the tokens of \
+             `piko token new` are invalid; remove it, for example with --from-literal for a Kubernetes Secret"
+        )
+    })
 }
 
 fn has_default_trust(proxy: &ProxyConfig) -> bool {
@@ -184,6 +205,14 @@ mod tests {
             assert_eq!(warnings(&format!("{endpoints}\ntrusted_proxies: []")), [""; 0]);
         }
         assert_eq!(warnings("endpoints: {a: {rate_limit: {requests: 1, by: endpoint}}}"), [""; 0]);
+    }
+
+    #[test]
+    fn a_key_that_ends_in_a_newline_warns() {
+        for (key, warns) in [("key\n", true), ("key", false)] {
+            let auth = AuthConfig { hmac_secret_key: key.to_owned().into(), ..AuthConfig::default() };
+            assert_eq!(of_key(("admin", &auth)).is_some(), warns);
+        }
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub(crate) const RELOADABLE: &[&str] = &[
     "health",
     "plugins",
     "proxy.access_log",
+    "proxy.anonymous_forward",
     "proxy.auth",
     "proxy.domains",
     "proxy.agent_host",

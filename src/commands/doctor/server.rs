@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use piko_gateway::config::Config;
 use piko_net::tls::ClientTlsConfig;
+use piko_units::ConfigSpec as _;
 use serde_json::Value;
 
 use super::report::Report;
@@ -28,6 +29,7 @@ pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Repor
     };
     // A running node holds its own ports.
     common::check(&mut report, &Preflight::for_server(config), !running);
+    config.warnings().into_iter().for_each(|warning| report.warn("configuration", warning, ""));
     match (&result, nodes) {
         (_, Some(nodes)) => {
             report.good("node", format!("running; its admin port at {} responds", admin.url));

@@ -90,6 +90,8 @@ proxy:
   agent_host: "{AGENT_LABEL}.{domain}"
   # Clients connect directly, so their forwarding headers are not trusted.
   trusted_proxies: []
+  # Without proxy.auth, `piko forward` would let anyone reach TCP and UDP endpoints. See docs/guides/tcp.md.
+  anonymous_forward: false
   acme:
     email: {email}{authority}
 

@@ -86,6 +86,7 @@ impl Fixture {
             .unwrap();
         let own: AuthConfig = serde_yaml::from_str("hmac_secret_key: secret").unwrap();
         let settings = Settings {
+            anonymous_forward: true,
             endpoints: &endpoints,
             logins: &BTreeMap::new(),
             domains: Domains::default(),

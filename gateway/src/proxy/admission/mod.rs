@@ -50,6 +50,7 @@ impl<'a> Admission<'a> {
             Some(exempt) => Ok(exempt),
             None => snapshot.guards.clients.admit(&head.headers, resolution.tenant.as_ref()).await,
         };
+        let admitted = snapshot.policies.restrict(selector, admitted);
         let (token, destination) =
             resolution.bind(admitted, snapshot.policies.has_policies(), &*gateway.router)?;
         let is_secure = ctx.client_info.is_secure(&head.headers);
