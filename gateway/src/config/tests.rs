@@ -85,9 +85,9 @@ fn every_key_has_an_equivalent_flag() {
     for (path, value) in leaves("", &wanted) {
         let text = match &value {
             Value::Array(items) if items.iter().any(Value::is_object) => continue,
-            Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
             // Secrets serialize redacted, and the placeholder is not a valid secret.
-            Value::String(_) if path == "store.url" => "redis://store.internal".into(),
+            _ if path == "store.url" || path == "store.sentinels" => "rediss://store.internal".into(),
+            Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
             Value::String(text) if text == "********" => "a-secret-key-of-at-least-32-bytes".into(),
             Value::String(text) => text.clone(),
             Value::Null => continue,
