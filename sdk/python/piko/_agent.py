@@ -8,11 +8,12 @@ import contextlib
 import inspect
 import json
 import logging
+import os
 import socket
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, TypeVar
 
 from . import _native
 from ._error import PikoError
@@ -22,6 +23,8 @@ from ._options import Options, encode_call
 logger = logging.getLogger("piko")
 
 WAKEUP_BYTES = 4096
+
+T = TypeVar("T")
 
 
 class Milestone:
@@ -61,6 +64,9 @@ class Agent:
         self._provider_error: BaseException | None = None
         self._loop = loop
         self._thread_id: int | None = None
+        self._pid = os.getpid()
+        # The loop holds only weak references to its tasks.
+        self._callbacks: set[asyncio.Future[Any]] = set()
         self.native, events, connections = _native.start(encode_call(endpoint, addr, options))
         self.connection_wakeup = socket.socket(fileno=connections)
         self.connection_wakeup.setblocking(False)
@@ -83,6 +89,10 @@ class Agent:
         except BaseException:
             self._give_up()
             raise
+
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child, which has none of the agent's threads."""
+        return os.getpid() != self._pid
 
     def is_own_thread(self) -> bool:
         """Whether the caller is `on_event` on the dispatching thread, which cannot wait for its own events."""
@@ -141,12 +151,19 @@ class Agent:
             return
         if self._loop and not self._loop.is_closed():
             with contextlib.suppress(RuntimeError):  # closed since the check
-                self._loop.call_soon_threadsafe(self._on_event, event)
+                self._loop.call_soon_threadsafe(self._report_on_loop, self._on_event, event)
         else:
             try:
-                self._on_event(event)
+                if inspect.isawaitable(result := self._on_event(event)):
+                    self._resolve(result)
             except BaseException:  # also `sys.exit`, which would end the dispatcher's thread
                 logger.exception("%s: on_event failed", self.endpoint)
+
+    def _report_on_loop(self, on_event: Callable[[Event], object], event: Event) -> None:
+        if inspect.isawaitable(result := on_event(event)):
+            task = asyncio.ensure_future(result)
+            self._callbacks.add(task)
+            task.add_done_callback(self._callbacks.discard)
 
     def _provide_token(self, request: int) -> None:
         assert self._token_provider is not None
@@ -163,9 +180,9 @@ class Agent:
             # Only the type is passed on, since the message may contain a secret.
             self.native.reject_token(request, f"raised {type(error).__name__}")
 
-    def _resolve(self, token: Awaitable[str]) -> str:
-        async def wait() -> str:
-            return await token
+    def _resolve(self, result: Awaitable[T]) -> T:
+        async def wait() -> T:
+            return await result
 
         if self._loop and not self._loop.is_closed():
             return asyncio.run_coroutine_threadsafe(wait(), self._loop).result()

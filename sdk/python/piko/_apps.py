@@ -1,24 +1,15 @@
 """The middleware between uvicorn and the user's application."""
 
-import asyncio
 import inspect
-import threading
-from collections.abc import Awaitable, Callable, Iterator, MutableMapping
+from collections.abc import Callable
 from typing import Any, Literal
+from urllib.parse import urlsplit
 
+from ._asgi import CLIENT, SOCKET, AsgiApp, Message, Receive, Send
 from ._error import PikoError
+from ._wsgi import WsgiApp
 
-Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
-AsgiApp = Callable[[Message, Receive, Send], Awaitable[None]]
 Interface = Literal["auto", "asgi", "wsgi"]
-
-# The keys of the client's address and of the socket in a connection's `state`, which uvicorn copies into each scope.
-CLIENT = "piko.client"
-SOCKET = "piko.socket"
-# The scope key of the `threading.Event` that stops a WSGI response.
-_DISCONNECTED = "piko.disconnected"
 
 
 def as_asgi(app: Callable[..., Any], interface: Interface, threads: int) -> AsgiApp:
@@ -29,7 +20,7 @@ def as_asgi(app: Callable[..., Any], interface: Interface, threads: int) -> Asgi
     if not isinstance(threads, int) or threads < 1:
         raise PikoError("invalid_config", "threads: must be an integer, 1 or more")
     is_asgi = _looks_like_asgi(app) if interface == "auto" else interface == "asgi"
-    return _with_client(app if is_asgi else _WsgiApp(app, threads))
+    return _with_client(app if is_asgi else WsgiApp(app, threads))
 
 
 def _looks_like_asgi(app: Callable[..., Any]) -> bool:
@@ -46,20 +37,33 @@ def _looks_like_asgi(app: Callable[..., Any]) -> bool:
 
 
 def _with_client(app: AsgiApp) -> AsgiApp:
-    """Put the client's address and scheme into the scope, in place of the socket pair's."""
+    """Put the client's address, the scheme and the public host into the scope, in place of the socket pair's."""
 
     async def wrapper(scope: Message, receive: Receive, send: Send) -> None:
         if scope["type"] != "lifespan":
             scope["client"] = scope["state"].pop(CLIENT)
-            scope[SOCKET] = scope["state"].pop(SOCKET)
-            scope["server"] = None
+            stream = scope["state"].pop(SOCKET)
+            # ASGI middleware may copy the scope, which a socket does not allow.
+            if isinstance(app, WsgiApp):
+                scope[SOCKET] = stream
             # The node replaces this header, unless it comes from one of `proxy.trusted_proxies`.
             scheme = next((value for name, value in scope["headers"] if name == b"x-forwarded-proto"), b"")
             if scheme.partition(b",")[0].strip().lower() in (b"https", b"wss"):
                 scope["scheme"] = "wss" if scope["type"] == "websocket" else "https"
+            scope["server"] = _public_server(scope)
         await app(scope, receive, _with_connection_close(send) if scope.get("method") == "HEAD" else send)
 
     return wrapper
+
+
+def _public_server(scope: Message) -> tuple[str, int] | None:
+    host = next((value for name, value in scope["headers"] if name == b"host"), b"")
+    try:
+        url = urlsplit("//" + host.decode("latin-1"))
+        port = url.port or (443 if scope["scheme"] in ("https", "wss") else 80)
+    except ValueError:
+        return None
+    return (url.hostname, port) if url.hostname else None
 
 
 def _with_connection_close(send: Send) -> Send:
@@ -71,58 +75,3 @@ def _with_connection_close(send: Send) -> Send:
         await send(message)
 
     return wrapper
-
-
-class _WsgiApp:
-    """a2wsgi's thread pool, with the handling of disconnects and chunked requests that it lacks."""
-
-    def __init__(self, app: Callable[..., Any], threads: int) -> None:
-        from a2wsgi import WSGIMiddleware  # type: ignore[import-not-found, unused-ignore]
-
-        self._app = app
-        self._asgi: Callable[..., Awaitable[None]] = WSGIMiddleware(self._run, workers=threads)
-
-    async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http":
-            return await self._asgi(scope, receive, send)
-        # In `environ`, `X_User` would pass for an `X-User` that the node set.
-        scope["headers"] = [(name, value) for name, value in scope["headers"] if b"_" not in name]
-        disconnected = scope[_DISCONNECTED] = threading.Event()
-        messages: asyncio.Queue[Message] = asyncio.Queue(1)
-
-        async def read_ahead() -> None:
-            while not disconnected.is_set():
-                message = await receive()
-                if message["type"] == "http.disconnect":
-                    disconnected.set()
-                await messages.put(message)
-
-        async def receive_body() -> Message:
-            if not (disconnected.is_set() and messages.empty()):
-                message = await messages.get()
-                if message["type"] != "http.disconnect":
-                    return message
-            # a2wsgi would report the end of the body.
-            raise ConnectionResetError("the client disconnected")
-
-        reading = asyncio.create_task(read_ahead())
-        try:
-            await self._asgi(scope, receive_body, send)
-        finally:
-            disconnected.set()
-            reading.cancel()
-
-    def _run(self, environ: Any, start_response: Any) -> Iterator[bytes]:
-        environ["wsgi.input_terminated"] = True
-        scope = environ["asgi.scope"]
-        body = self._app(environ, start_response)
-        try:
-            for chunk in body:
-                # An endless response would otherwise keep its thread forever. An unread body holds back the
-                # disconnect message, so the socket is checked too.
-                if scope[_DISCONNECTED].is_set() or scope[SOCKET].fileno() < 0:
-                    return
-                yield chunk
-        finally:
-            if hasattr(body, "close"):
-                body.close()

@@ -42,6 +42,8 @@ class AsyncListener:
 
     async def aclose(self) -> None:
         """Unregister the endpoint, and wait up to `grace_period` for requests in flight."""
+        if self._agent.is_inherited():
+            return
         self._agent.native.close()
         await self._agent.closed.wait_async()
 
@@ -68,6 +70,8 @@ class Listener(AsyncListener):
 
     def close(self) -> None:
         """Unregister the endpoint, and wait up to `grace_period` for requests in flight."""
+        if self._agent.is_inherited():
+            return
         self._agent.native.close()
         if not self._agent.is_own_thread():
             self._agent.closed.wait()

@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Unpack
 
 from ._agent import Agent
-from ._apps import CLIENT, SOCKET, Interface, as_asgi
+from ._apps import Interface, as_asgi
+from ._asgi import CLIENT, SOCKET
 from ._error import PikoError
 from ._listener import AsyncListener
 from ._options import Options
@@ -125,8 +126,16 @@ def serve(
             async with await start_server(
                 app, endpoint, interface=interface, threads=threads, uvicorn_options=uvicorn_options, **options
             ) as server:
-                await server.wait_closed()
+                try:
+                    await server.wait_closed()
+                except asyncio.CancelledError:
+                    # Libraries such as sse-starlette hook this method to end their streams.
+                    server._uvicorn.handle_exit(signal.SIGTERM, None)
+                    raise
 
+    with contextlib.suppress(RuntimeError):
+        asyncio.get_running_loop()
+        raise PikoError("invalid_config", "serve cannot run inside an event loop; use `await start_server(...)`")
     asyncio.run(run())
 
 
