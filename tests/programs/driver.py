@@ -8,6 +8,7 @@ listener, `DIRECT_HOST` the name that clients use without a tunnel, and `cannot(
 
 import contextlib
 import importlib
+import itertools
 import json
 import os
 import pathlib
@@ -44,10 +45,15 @@ PIKO = os.environ.get("PIKO") or next(
     (str(p) for p in (ROOT / "bin/piko", ROOT / "target/release/piko", ROOT / "target/debug/piko") if p.exists()), "")
 
 
+PORTS = itertools.count(os.getpid() * 97)
+
+
 def free_port():
-    with socket.socket() as s:
-        s.bind(("127.0.0.1", 0))
-        return s.getsockname()[1]
+    """Below the ephemeral range and not repeated, so that nothing takes the port before its server binds it."""
+    while True:
+        with socket.socket() as s, contextlib.suppress(OSError):
+            s.bind(("127.0.0.1", 10_000 + next(PORTS) % 2000))
+            return s.getsockname()[1]
 
 
 def until(words, check, seconds=40):
