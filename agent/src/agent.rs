@@ -22,7 +22,7 @@ use crate::inspect::ring::Ring;
 use crate::metrics::Metrics;
 use crate::public_url::Public;
 use crate::registry::Registry;
-use crate::service_factory::ServiceFactory;
+use crate::service_factory::{InProcess, ServiceFactory};
 use crate::threads::ThreadSlot;
 use crate::tunnel::accept::Streams;
 use crate::tunnel::session::{DialResult, Tunnel};
@@ -97,6 +97,18 @@ impl Agent {
         Agent::build(&config, Some(threads), traces, None)?.with_listeners()
     }
 
+    /// Like [`Agent::with_threads`], but HTTP listeners connect to an HTTP/1.1 server in this process, which accepts its
+    /// connections from `server`. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn in_process(
+        config: AgentConfig,
+        threads: NonZero<usize>,
+        traces: &Traces,
+        server: mpsc::Sender<DuplexStream>,
+    ) -> Result<Agent, AgentError> {
+        Agent::build(&config, Some(threads), traces, Some(InProcess::Http(server)))?.with_listeners()
+    }
+
     /// Like [`Agent::with_threads`], but listeners of a directory connect to an HTTP/1.1 server in this process, which
     /// accepts its connections from `server`. For `piko agent`; not part of the stable API.
     #[doc(hidden)]
@@ -106,7 +118,7 @@ impl Agent {
         traces: &Traces,
         server: mpsc::Sender<(PathBuf, DuplexStream)>,
     ) -> Result<Agent, AgentError> {
-        Agent::build(&config, Some(threads), traces, Some(server))?.with_listeners()
+        Agent::build(&config, Some(threads), traces, Some(InProcess::Files(server)))?.with_listeners()
     }
 
     /// Without a handle, an agent cannot get listeners later.
@@ -118,7 +130,7 @@ impl Agent {
         config: &AgentConfig,
         threads: Option<NonZero<usize>>,
         traces: &Traces,
-        file_server: Option<mpsc::Sender<(PathBuf, DuplexStream)>>,
+        server: Option<InProcess>,
     ) -> Result<Agent, AgentError> {
         config.check_usable().map_err(AgentError::Config)?;
         let listeners = config.resolve().map_err(AgentError::Config)?;
@@ -130,7 +142,7 @@ impl Agent {
             traces: traces.clone(),
             ring: ring.clone(),
             threads: threads.map_or(1, NonZero::get),
-            file_server,
+            server,
         };
         Ok(Agent {
             registry: Registry::new(factory.all(&listeners)?),

@@ -1,6 +1,6 @@
 //! Construction of services from validated listeners.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16};
 
@@ -34,8 +34,30 @@ pub(crate) struct ServiceFactory {
     pub(crate) ring: Option<Arc<Ring>>,
     /// The number of worker threads.
     pub(crate) threads: usize,
-    /// Accepts connections for the listeners of a directory, each with that directory.
-    pub(crate) file_server: Option<mpsc::Sender<(PathBuf, DuplexStream)>>,
+    pub(crate) server: Option<InProcess>,
+}
+
+/// The accept queue of an HTTP/1.1 server in this process.
+#[derive(Clone)]
+pub(crate) enum InProcess {
+    /// For every HTTP listener, in place of its address.
+    Http(mpsc::Sender<DuplexStream>),
+    /// For the listeners of a directory. Each connection comes with that directory.
+    Files(mpsc::Sender<(PathBuf, DuplexStream)>),
+}
+
+fn connect_to<T: Send + 'static>(
+    server: mpsc::Sender<T>,
+    accepted: impl Fn(DuplexStream) -> T + Send + Sync + 'static,
+) -> Connect {
+    Arc::new(move || {
+        let (near, far) = duplex(IN_PROCESS_BUFFER);
+        let (server, far) = (server.clone(), accepted(far));
+        Box::pin(async move {
+            server.send(far).await.map_err(|_| std::io::ErrorKind::ConnectionRefused)?;
+            Ok(Box::new(near) as BoxIo)
+        })
+    })
 }
 
 impl ServiceFactory {
@@ -45,26 +67,24 @@ impl ServiceFactory {
         listeners.iter().map(|listener| self.build(listener, None, &mut pools).map(Arc::new)).collect()
     }
 
-    /// The connections to the file server, for a listener of a directory.
-    fn directory(&self, listener: &Listener) -> Result<Option<Target>, AgentError> {
-        let Some(root) = listener.directory().map(Path::to_owned) else { return Ok(None) };
-        let server = self.file_server.clone().ok_or_else(|| {
-            let message = format!("{}: only `piko agent` serves a directory", listener.endpoint);
-            AgentError::Config(Invalid::new("listeners", message))
-        })?;
-        let connect: Connect = Arc::new(move || {
-            let (server, root) = (server.clone(), root.clone());
-            Box::pin(async move {
-                let (near, far) = duplex(IN_PROCESS_BUFFER);
-                server.send((root, far)).await.map_err(|_| std::io::ErrorKind::ConnectionRefused)?;
-                Ok(Box::new(near) as BoxIo)
-            })
-        });
-        Ok(Some(Target::Http(Arc::new(Pool::custom(
-            connect,
-            listener.http_client.idle_limits(),
-            self.threads,
-        )))))
+    /// The connections to a server in this process, if the listener has one.
+    fn in_process(&self, listener: &Listener) -> Result<Option<Target>, AgentError> {
+        let connect = match (&self.server, listener.directory()) {
+            (Some(InProcess::Http(server)), _) if matches!(listener.service, ServiceAddr::Http(_)) => {
+                connect_to(server.clone(), |stream| stream)
+            }
+            (Some(InProcess::Files(server)), Some(root)) => {
+                let root = root.to_owned();
+                connect_to(server.clone(), move |stream| (root.clone(), stream))
+            }
+            (_, Some(_)) => {
+                let message = format!("{}: only `piko agent` serves a directory", listener.endpoint);
+                return Err(AgentError::Config(Invalid::new("listeners", message)));
+            }
+            (_, None) => return Ok(None),
+        };
+        let pool = Pool::custom(connect, listener.http_client.idle_limits(), self.threads);
+        Ok(Some(Target::Http(Arc::new(pool))))
     }
 
     /// Builds the service of one listener. `target` replaces its address.
@@ -78,7 +98,7 @@ impl ServiceFactory {
         target: Option<Target>,
         pools: &mut Pools,
     ) -> Result<Service, AgentError> {
-        let target = if target.is_some() { target } else { self.directory(listener)? };
+        let target = if target.is_some() { target } else { self.in_process(listener)? };
         let addr = if target.is_some() { IN_PROCESS.into() } else { listener.service.to_string() };
         let (target, rewriter) = match &listener.service {
             ServiceAddr::Tcp(address) => (target.unwrap_or_else(|| Target::Tcp(address.clone())), None),

@@ -38,7 +38,7 @@ pub(crate) fn factory() -> ServiceFactory {
         traces: Traces::default(),
         ring: None,
         threads: 1,
-        file_server: None,
+        server: None,
     }
 }
 
