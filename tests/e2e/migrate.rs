@@ -132,7 +132,8 @@ fn frps_becomes_a_node_that_keeps_its_restrictions() {
     let (outcome, checked) = migrate("frps.toml", file);
     assert_eq!((outcome.code, checked), (Some(0), Some(0)), "{outcome:?}");
     let expected = "{upstream: {bind_addr: ':7000'}, admin: {bind_addr: '127.0.0.1:8002'}, \
-                    proxy: {bind_addr: '127.0.0.1:8080', domains: [example.com], ports: {range: 2000-3000}}}";
+                    proxy: {bind_addr: '127.0.0.1:8080', domains: [example.com], ports: {range: 2000-3000}, \
+                    anonymous_forward: false, trusted_proxies: []}}";
     assert_eq!(yaml(&outcome.stdout), yaml(expected));
     for (line, protection) in [
         ("auth.token = \"hunter2\"", "auth"),

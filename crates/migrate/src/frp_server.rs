@@ -27,6 +27,9 @@ pub(crate) fn translate(root: &Value, report: &mut Agent) -> Value {
     let file = Section::new(root, "");
     let mut node = Value::from(Mapping::new());
     addresses(&file, &mut node, report);
+    // As in frps, clients cannot reach a TCP proxy by name. The file names no load balancer, so none is trusted.
+    node["proxy"]["anonymous_forward"] = false.into();
+    node["proxy"]["trusted_proxies"] = Value::Sequence(Vec::new());
     if let Some(domain) = either(&file, "subDomainHost", "subdomain_host") {
         node["proxy"]["domains"] = vec![domain].into();
     }
