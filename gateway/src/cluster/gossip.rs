@@ -195,6 +195,11 @@ impl Gossip {
         self.guarded(async move { members.join(MaybeResolvedAddress::resolved(addr)).await.map(drop) }).await
     }
 
+    /// The number of other live members. Unlike the table, it includes those of a join that has just returned.
+    pub(super) async fn other_members(&self) -> usize {
+        self.members.num_online_members().await.saturating_sub(1)
+    }
+
     /// Announces this node's new epoch.
     pub(super) async fn announce_epoch(&self) {
         self.port.renew_sealer();

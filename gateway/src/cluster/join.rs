@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use super::balancer::{self, Backends};
 use super::gossip::Gossip;
 use super::options::{ClusterError, Options};
 use super::table::Table;
@@ -31,6 +32,7 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) struct Joiner {
     addresses: Vec<String>,
+    balancer: Option<String>,
     within: Duration,
     abort: bool,
     gossip: Arc<Gossip>,
@@ -49,6 +51,7 @@ impl Joiner {
     pub(super) fn new(options: &Options, gossip: Arc<Gossip>, table: Arc<Table>) -> Self {
         Joiner {
             addresses: options.join.clone(),
+            balancer: options.join_balancer.clone(),
             within: options.join_timeout,
             abort: options.abort_if_join_fails,
             gossip,
@@ -66,11 +69,10 @@ impl Joiner {
         let deadline = Instant::now() + self.within;
         let mut backoff = BACKOFF;
         loop {
-            let round = self.round().await;
-            if round.joined > 0 || (round.others == 0 && round.failures.is_empty()) {
-                return Ok(round.joined);
-            }
-            let last = round.failures.join("; ");
+            let last = match self.attempt().await {
+                Ok(joined) => return Ok(joined),
+                Err(failures) => failures.join("; "),
+            };
             if !self.abort {
                 warn!(reason = last, "joined no node yet; serving alone and retrying");
                 return Ok(0);
@@ -83,6 +85,36 @@ impl Joiner {
             warn!(reason = last, "failed to join; retrying");
             sleep(delay).await;
         }
+    }
+
+    /// One attempt of the initial join. Returns the number of nodes joined, which is 0 only if there is no other node.
+    async fn attempt(&self) -> Result<usize, Vec<String>> {
+        let (Round { joined, others, mut failures }, backends) = tokio::join!(self.round(), self.backends());
+        let joined = joined.max(self.gossip.other_members().await);
+        let mut is_alone = others == 0 && failures.is_empty();
+        match backends {
+            None => {}
+            Some(Backends::Reached) => is_alone = true,
+            Some(Backends::Incomplete(failure)) => {
+                is_alone = false;
+                failures.push(failure);
+            }
+            Some(Backends::Unknown(failure)) => failures.push(failure),
+        }
+        if joined > 0 || is_alone { Ok(joined) } else { Err(failures) }
+    }
+
+    /// Joins the nodes behind the balancer, if there is one.
+    async fn backends(&self) -> Option<Backends> {
+        let name = self.balancer.as_deref()?;
+        let found = match self.resolve(name).await {
+            Ok(found) => found,
+            Err(e) => return Some(Backends::Unknown(format!("{name}: {e}"))),
+        };
+        // A dual-stack balancer has the same nodes behind both addresses.
+        let is_ipv4 = self.gossip.addr().is_ipv4();
+        let addr = found.into_iter().min_by_key(|addr| addr.is_ipv4() != is_ipv4)?;
+        Some(balancer::sample(|| self.join(addr)).await)
     }
 
     /// Rejoins missing nodes until stopped.

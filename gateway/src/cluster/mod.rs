@@ -2,9 +2,10 @@
 //!
 //! The replication logic is in `piko-cluster`, which does no I/O. [`Table`] wraps it with a lock and a clock, and
 //! `driver` executes its actions. `gossip` runs memberlist. Both use `port` (UDP) and `tcp`, with the wire formats in
-//! `packet` and `stream`; `transport` adapts the port to memberlist. `join` discovers nodes, and `initial_sync` waits
-//! for the first table. All keys are derived in [`crate::cluster::trust::secret`].
+//! `packet` and `stream`; `transport` adapts the port to memberlist. `join` and `balancer` discover nodes, and
+//! `initial_sync` waits for the first table. All keys are derived in [`crate::cluster::trust::secret`].
 
+mod balancer;
 mod driver;
 mod gossip;
 mod initial_sync;
@@ -156,15 +157,16 @@ mod tests {
     use crate::cluster::trust::ClusterKey;
     use crate::metrics::Metrics;
 
-    async fn start(epoch: u64, bind: SocketAddr, join: Vec<String>) -> Cluster {
+    pub(super) fn options(epoch: u64, bind: SocketAddr, join: Vec<String>) -> Options {
         let at = |port: u16| format!("127.0.0.1:{port}");
         let id = format!("node-{epoch}").parse().unwrap();
         let identity = Identity { id, epoch, proxy_addr: at(1), admin_addr: at(2), peer_addr: at(4) };
-        let options = Options {
+        Options {
             identity,
             bind,
             advertise: None,
             join,
+            join_balancer: None,
             join_timeout: Duration::from_secs(5),
             abort_if_join_fails: true,
             key: Some(ClusterKey::derive("a secret of the tests").unwrap()),
@@ -172,7 +174,11 @@ mod tests {
             max_endpoints: 8,
             gossip_interval: Duration::from_millis(100),
             max_packet_size: 1400,
-        };
+        }
+    }
+
+    pub(super) async fn start(epoch: u64, bind: SocketAddr, join: Vec<String>) -> Cluster {
+        let options = options(epoch, bind, join);
         let cluster = Cluster::start(options, Metrics::new(0).gossip.clone()).await.unwrap();
         cluster.join().await.unwrap();
         cluster

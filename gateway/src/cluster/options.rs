@@ -17,6 +17,8 @@ pub(crate) struct Options {
     pub advertise: Option<SocketAddr>,
     /// `host` or `host:port` of nodes to join.
     pub join: Vec<String>,
+    /// `host` or `host:port` of a load balancer for the gossip ports of all nodes.
+    pub join_balancer: Option<String>,
     /// Timeout for the initial join.
     pub join_timeout: Duration,
     /// Whether failing to join any node is an error.

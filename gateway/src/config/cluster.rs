@@ -23,6 +23,10 @@ pub struct ClusterConfig {
     /// periodically. Use the same list on every node: a node that restarts with an empty list reports ready before it
     /// has discovered the others.
     pub join: Vec<String>,
+    /// A load balancer for the gossip port (TCP) of all nodes, ready or not, as `host` or `host:port`. The initial join
+    /// uses it in addition to `join`, so that outdated DNS responses do not delay it. It must pick a node for each
+    /// connection: a node that reaches only itself serves alone.
+    pub join_balancer: String,
     /// Timeout for the initial join.
     pub join_timeout: HumanDuration,
     /// Exit if no node is joined within `join_timeout`. If false, the node serves alone and keeps retrying, which the
@@ -67,6 +71,7 @@ impl Default for ClusterConfig {
             node_id: String::new(),
             node_id_prefix: String::new(),
             join: Vec::new(),
+            join_balancer: String::new(),
             join_timeout: HumanDuration::secs(60),
             abort_if_join_fails: true,
             secret: None,
@@ -141,6 +146,9 @@ impl ClusterConfig {
         if !self.node_id.is_empty() && !self.node_id_prefix.is_empty() {
             return invalid("node_id_prefix", "cannot be set together with cluster.node_id".into());
         }
+        if !self.join_balancer.is_empty() && self.join.is_empty() {
+            return invalid("join_balancer", "requires cluster.join, which heals partitions".into());
+        }
         if let Some(secret) = self.inline_secret() {
             if self.secret_file.is_some() {
                 return invalid("secret_file", "cannot be set together with cluster.secret".into());
@@ -195,12 +203,13 @@ impl ClusterConfig {
                 return refuse(key, format!("{addr} is reachable from other machines"));
             }
         }
-        let advertised = [
+        let named = [
+            ("join_balancer", &self.join_balancer),
             ("gossip.advertise_addr", &self.gossip.advertise_addr),
             ("peer.advertise_addr", &self.peer.advertise_addr),
         ];
         let joined = self.join.iter().map(|addr| ("join", addr));
-        for (key, addr) in advertised.into_iter().chain(joined) {
+        for (key, addr) in named.into_iter().chain(joined) {
             if !addr.is_empty() && !is_this_machine(addr) {
                 return refuse(key, format!("{addr} is not a loopback address"));
             }
@@ -302,6 +311,16 @@ mod tests {
         config.secret_file = Some("/some/file".into());
         config.validate().unwrap();
         assert_eq!((config.gossip_bind(), config.warning()), (bind(":7003"), None));
+    }
+
+    #[test]
+    fn join_balancer_requires_join_and_a_secret() {
+        let mut config = with(|c| c.join_balancer = "piko-join".into());
+        assert!(config.validate().unwrap_err().message.contains("requires cluster.join"));
+        config.join = vec!["localhost".into()];
+        assert_eq!(config.validate().unwrap_err().key, "cluster.join_balancer");
+        config.secret_file = Some("/some/file".into());
+        config.validate().unwrap();
     }
 
     #[test]

@@ -67,6 +67,7 @@ pub(super) fn options(
         bind: bound.gossip,
         advertise: gossip,
         join: c.join.clone(),
+        join_balancer: Some(c.join_balancer.clone()).filter(|name| !name.is_empty()),
         join_timeout: c.join_timeout.into(),
         abort_if_join_fails: c.abort_if_join_fails,
         key,

@@ -112,6 +112,7 @@ cluster:
   join: [10.26.104.14, 10.26.104.75:8003]
   join_timeout: 2m
   abort_if_join_fails: false
+  join_balancer: piko-join
   secret_file: /piko/cluster-secret
   max_nodes: 12
   max_endpoints_per_node: 5000
