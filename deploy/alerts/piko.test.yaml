@@ -22,6 +22,9 @@ tests:
       - {series: 'piko_agent_connected{job="agents",instance="x"}', values: '1x120'}
       - {series: 'piko_tls_certificate_expiry_timestamp_seconds{job="piko",instance="a",port="proxy"}', values: '5000000x120'}
       - {series: 'piko_tls_certificate_expiry_timestamp_seconds{job="piko",instance="a",port="peer"}', values: '0x120'}
+      # A six-day certificate.
+      - {series: 'piko_certificate_expiry_timestamp_seconds{job="piko",instance="a"}', values: '500000x120'}
+      - {series: 'piko_certificates_expiring{job="piko",instance="a"}', values: '0x120'}
       - {series: 'piko_cluster_links{job="piko",instance="a",node_id="b"}', values: '1x50 0x3 1x67'}
       - {series: 'process_open_fds{job="piko",instance="a"}', values: '800x120'}
       - {series: 'process_max_fds{job="piko",instance="a"}', values: '1000x120'}

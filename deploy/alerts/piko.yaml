@@ -57,6 +57,8 @@ groups:
         expr: >-
           (label_replace(piko_certificate_expiry_timestamp_seconds, "port", "proxy", "", "")
             or piko_tls_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+          unless label_replace(piko_certificates_expiring == 0, "port", "proxy", "", "")
+          unless label_replace(piko_certificates_expiring == 0, "port", "proxy", "", "")
         for: 1h
         labels: {severity: ticket}
         annotations:

@@ -34,6 +34,7 @@ pub use node::{LocalAddrs, Node, StartError};
 pub use piko_policy::{SimulatedRequest, Step, Verdict};
 #[cfg(fuzzing)]
 pub use proxy::fuzz;
+pub use replicated::certificates::check_acme_directory;
 pub use runtime::workers::Workers;
 #[doc(hidden)] // Public in release f304093.
 pub use runtime::{tls, workers};

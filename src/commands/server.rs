@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use piko_config::{FileKeys, Flags};
 use piko_gateway::config::Config;
-use piko_gateway::{AdminCommand, Node, ReloadReport, ReloadResult, Workers, is_reloadable};
+use piko_gateway::{AdminCommand, Node, ReloadReport, ReloadResult, Workers};
 use piko_telemetry::traces::Traces;
 use tracing::{info, warn};
 
@@ -134,6 +134,7 @@ async fn reload(
     log::set(&log);
     traces.set_ratio(ratio);
     info!(loaded = result.loaded, plugins = result.total, log.level = log.level, "reloaded");
-    let needs_restart = started_with.changed(&now).into_iter().filter(|key| !is_reloadable(key)).collect();
+    let needs_restart =
+        started_with.changed(&now).into_iter().filter(|key| node.needs_restart(key)).collect();
     Ok(ReloadReport { loaded_plugins: result.loaded, needs_restart })
 }

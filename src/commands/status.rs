@@ -9,6 +9,7 @@ use clap::{Subcommand, ValueEnum, value_parser};
 use serde_json::Value;
 
 use super::support::table::{Look, table};
+use super::support::time::timestamp;
 use crate::commands::client::admin::{Admin, AdminArgs};
 use crate::commands::support::process;
 
@@ -168,6 +169,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             (Output::Table, Some("endpoints")) if response.as_array().is_some_and(Vec::is_empty) => {
                 "no endpoints are registered\n".to_owned()
             }
+            (Output::Table, Some("certificates")) => table(&with_timestamps(response), Look::of_stdout()),
             (Output::Table, _) => table(&response, Look::of_stdout()),
             (Output::Yaml, Some(list)) => serde_yaml::to_string(&serde_json::json!({ list: response }))?,
             (Output::Yaml, None) => serde_yaml::to_string(&response)?,
@@ -188,6 +190,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Ok(())
     })??;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Formats the Unix times in a list of objects.
+fn with_timestamps(mut list: Value) -> Value {
+    let fields = list.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut).flatten();
+    for (_, value) in fields.filter(|(key, _)| key.ends_with("_at")) {
+        if let Some(seconds) = value.as_u64() {
+            *value = timestamp(seconds).into();
+        }
+    }
+    list
 }
 
 /// One refresh of `--watch`. It replaces the previous one on a terminal, and is appended otherwise.

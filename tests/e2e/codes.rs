@@ -44,6 +44,7 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
         "admin_commands.rs",
         &["open_links", "no_other_node", "no_such_tunnel", "starting", "not_forwarded", "bad_query"],
     ),
+    ("acme_renewal.rs", &["no_such_certificate"]),
     ("admin_auth.rs", &["insufficient_scope"]),
     ("reload.rs", &["open_port", "configuration_refused"]),
     (

@@ -177,8 +177,12 @@ async fn every_operation_responds_as_described() {
                 continue;
             }
             let response = send(node.admin, &method, &target, &auth, Bytes::new()).await.unwrap();
-            // The only node cannot be drained.
-            let expected = if operation["operationId"] == "drain" { 409 } else { 200 };
+            // The only node cannot be drained, and has no certificate.
+            let expected = match operation["operationId"].as_str() {
+                Some("drain") => 409,
+                Some("renewCertificate") => 404,
+                _ => 200,
+            };
             assert_eq!(response.status, expected, "{method} {target}: {}", response.text());
             check_response(&api, operation, &response);
         }

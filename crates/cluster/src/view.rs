@@ -56,6 +56,11 @@ impl State {
         self.routes.get(route)
     }
 
+    /// Whether any active node, including this one, has an upstream for the route.
+    pub fn has_upstream(&self, route: &RouteKey) -> bool {
+        self.local.endpoints().get(route).is_some() || !self.routes.entries(route).is_empty()
+    }
+
     /// The active nodes that recently reported a healthy link to `node`.
     pub fn linked_to(&self, node: &RemoteNode) -> Vec<Arc<RemoteNode>> {
         self.with_link_to(node.as_link()).map(|member| member.remote.clone()).collect()

@@ -6,6 +6,7 @@
 //! | `POST /drain` | Moves agents and clients to other nodes. `GET /status/node` shows how many remain. |
 //! | `DELETE /drain` | Cancels the drain. |
 //! | `POST /tunnels/kick?id=NUMBER` | Makes one agent reconnect. |
+//! | `POST /certificates/renew?name=NAME` | Orders a certificate ahead of its time. |
 //! | `POST /revocations?id=ID` | Revokes tokens on all nodes. |
 //!
 //! All but `/reload` can target another node with `?forward=`. Nodes accept forwarded commands only over links that are
@@ -35,7 +36,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn is_command(method: &Method, path: &str) -> bool {
     matches!(
         (method, path),
-        (&Method::POST, "/reload" | "/drain" | "/tunnels/kick" | "/revocations")
+        (&Method::POST, "/reload" | "/drain" | "/tunnels/kick" | "/revocations" | "/certificates/renew")
             | (&Method::DELETE, "/drain")
     )
 }
@@ -80,6 +81,7 @@ async fn execute(method: &Method, path: &str, query: Option<&str>, state: &State
         (&Method::POST, "/drain") => drain(state).await,
         (&Method::DELETE, "/drain") => resume(state),
         (&Method::POST, "/tunnels/kick") => kick(query, state),
+        (&Method::POST, "/certificates/renew") => renew(query, state).await,
         (&Method::POST, "/revocations") => revocations::revoke(query, state).await,
         _ => error(
             StatusCode::BAD_REQUEST,
@@ -149,6 +151,19 @@ fn phase_response(phase: Phase, wanted: Phase, state: &State) -> AdminResponse {
         }
         _ => json(&view::node_status(state)),
     }
+}
+
+async fn renew(query: Option<&str>, state: &State) -> AdminResponse {
+    let Some(name) = value(query, "name") else {
+        let message = "specify a certificate with ?name=NAME; see /status/certificates";
+        return error(StatusCode::BAD_REQUEST, "bad_query", message);
+    };
+    let Some(certificate) = state.proxy_certificates.renew(&name).await else {
+        let message = "this node orders no certificate for that name; see `piko status certificates`";
+        return error(StatusCode::NOT_FOUND, "no_such_certificate", message);
+    };
+    info!(%name, "certificate renewal requested by admin command");
+    json(&serde_json::json!({ "node": state.table.local_id(), "certificate": certificate }))
 }
 
 /// Drains one tunnel. Its agent first connects to another node, or to this one again if there is no other.

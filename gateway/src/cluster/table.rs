@@ -108,6 +108,11 @@ impl Table {
         self.read(|state| state.linked_to(node))
     }
 
+    /// Whether any active node has an upstream for the route.
+    pub(crate) fn has_upstream(&self, route: &RouteKey) -> bool {
+        self.read(|state| state.has_upstream(route))
+    }
+
     /// Endpoints with an upstream anywhere whose name starts with `prefix`, in order, at most `limit`.
     pub(crate) fn endpoints(&self, prefix: &str, limit: usize) -> Vec<EndpointKey> {
         self.read(|state| state.endpoints(prefix, limit))

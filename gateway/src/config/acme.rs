@@ -2,13 +2,18 @@
 
 use std::path::PathBuf;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use piko_net::tls::ClientTlsConfig;
-use piko_units::{HumanDuration, Invalid};
+use piko_units::file::read_secret;
+use piko_units::{HumanDuration, Invalid, Secret};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+/// Let's Encrypt's limit of new orders per account in three hours.
+const DEFAULT_MAX_ORDERS: u32 = 300;
 /// Maximum lengths of a DNS name and of a label (RFC 1035, section 2.3.4).
 const MAX_NAME: usize = 253;
 const MAX_LABEL: usize = 63;
@@ -44,8 +49,55 @@ pub struct AcmeConfig {
     /// Names to obtain certificates for, in addition to `agent_host`, the hosts of endpoints and the subdomains of
     /// `domains`.
     pub names: Vec<String>,
-    /// How long before its expiry a certificate is renewed. 0: a third of its lifetime.
+    /// The latest time to renew a certificate, before its expiry. 0: when the certificate authority suggests, or else
+    /// with a third of its lifetime left.
     pub renew_before: HumanDuration,
+    /// External Account Binding, which ZeroSSL, Google Trust Services and others require.
+    pub external_account: ExternalAccountConfig,
+    /// Certificate profile to request, such as `tlsserver` or `shortlived`. It applies from each certificate's next
+    /// renewal. Default: the certificate authority's.
+    pub profile: String,
+    /// Orders per three hours, shared by the nodes of the cluster. 0: unlimited.
+    pub max_orders: u32,
+}
+
+/// Credentials that bind the ACME account to an account with the certificate authority (RFC 8555, section 7.3.4).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ExternalAccountConfig {
+    /// Key identifier.
+    pub key_id: String,
+    /// HMAC key in base64, as the certificate authority shows it.
+    pub hmac_key: Secret,
+    /// File that contains `hmac_key`.
+    pub hmac_key_file: Option<PathBuf>,
+}
+
+impl ExternalAccountConfig {
+    fn validate(&self) -> Result<(), Invalid> {
+        let keys = usize::from(!self.hmac_key.is_empty()) + usize::from(self.hmac_key_file.is_some());
+        if keys != usize::from(!self.key_id.is_empty()) {
+            let message = "set key_id, and exactly one of hmac_key and hmac_key_file";
+            return Err(Invalid::new("proxy.acme.external_account", message));
+        }
+        if self.hmac_key.is_empty() { Ok(()) } else { self.load_key().map(drop) }
+    }
+
+    /// The decoded HMAC key. Authorities use both base64 alphabets, with and without padding.
+    pub(crate) fn load_key(&self) -> Result<Vec<u8>, Invalid> {
+        let key = if self.hmac_key_file.is_some() { "hmac_key_file" } else { "hmac_key" };
+        let invalid = |message: String| Invalid::new(format!("proxy.acme.external_account.{key}"), message);
+        let text = match &self.hmac_key_file {
+            Some(path) => {
+                read_secret(path).map_err(|error| invalid(format!("{}: {error}", path.display())))?
+            }
+            None => self.hmac_key.expose().to_owned(),
+        };
+        let text = text.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+        let decoded = URL_SAFE_NO_PAD.decode(text).ok().filter(|key| !key.is_empty());
+        decoded.ok_or_else(|| invalid("is not base64; copy it as the certificate authority shows it".into()))
+    }
 }
 
 /// A method of proving control of a name.
@@ -72,6 +124,9 @@ impl Default for AcmeConfig {
             dns_command: Vec::new(),
             names: Vec::new(),
             renew_before: HumanDuration::secs(0),
+            external_account: ExternalAccountConfig::default(),
+            profile: String::new(),
+            max_orders: DEFAULT_MAX_ORDERS,
         }
     }
 }
@@ -96,7 +151,12 @@ impl AcmeConfig {
     pub(super) fn validate(&self, has_redirect_port: bool) -> Result<(), Invalid> {
         let invalid = |key: &str, message: String| Err(Invalid::new(format!("proxy.acme.{key}"), message));
         if !self.is_enabled() {
-            if self.names.is_empty() && self.dns_command.is_empty() && self.challenges.is_empty() {
+            let is_unused =
+                self.names.is_empty() && self.dns_command.is_empty() && self.challenges.is_empty();
+            if is_unused
+                && self.profile.is_empty()
+                && self.external_account == ExternalAccountConfig::default()
+            {
                 return Ok(());
             }
             return invalid("email", "is required to obtain certificates".into());
@@ -114,6 +174,7 @@ impl AcmeConfig {
             return invalid("directory", format!("must be an https URL, such as {LETS_ENCRYPT}"));
         }
         self.tls.validate("proxy.acme.tls")?;
+        self.external_account.validate()?;
         if self.challenges.contains(&AcmeChallenge::Http01) && !has_redirect_port {
             return invalid("challenges", "http-01 needs proxy.redirect_bind_addr, such as \":80\"".into());
         }
@@ -154,6 +215,17 @@ pub(crate) fn certificate_name(name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_hmac_key_may_use_either_alphabet_and_is_never_quoted() {
+        let load = |text: &str| {
+            ExternalAccountConfig { hmac_key: text.to_owned().into(), ..Default::default() }.load_key()
+        };
+        for text in ["-_8", "+/8=", "-_8=\n"] {
+            assert_eq!(load(text), Ok(vec![0xFB, 0xFF]), "{text:?}");
+        }
+        assert!(load("hunter2!").is_err_and(|error| !error.to_string().contains("hunter2")));
+    }
 
     #[test]
     fn names_are_normalized_or_rejected() {

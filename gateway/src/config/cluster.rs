@@ -37,6 +37,11 @@ pub struct ClusterConfig {
     pub secret: Option<Secret>,
     /// File that contains the secret.
     pub secret_file: Option<PathBuf>,
+    /// The secret before its last change. It only decrypts the certificates in `data_dir`, and can be removed once the
+    /// node has started with it.
+    pub previous_secret: Option<Secret>,
+    /// File that contains `previous_secret`.
+    pub previous_secret_file: Option<PathBuf>,
     /// Accept nodes on other machines without a secret. Anyone who can reach the gossip or peer port can then join,
     /// receive traffic and bypass `proxy.auth`. Use only on an isolated network.
     pub insecure: bool,
@@ -76,6 +81,8 @@ impl Default for ClusterConfig {
             abort_if_join_fails: true,
             secret: None,
             secret_file: None,
+            previous_secret: None,
+            previous_secret_file: None,
             insecure: false,
             max_nodes: 256,
             max_endpoints_per_node: 200_000,
@@ -148,6 +155,12 @@ impl ClusterConfig {
         }
         if !self.join_balancer.is_empty() && self.join.is_empty() {
             return invalid("join_balancer", "requires cluster.join, which heals partitions".into());
+        }
+        if self.previous_secret.is_some() && self.previous_secret_file.is_some() {
+            return invalid(
+                "previous_secret_file",
+                "cannot be set together with cluster.previous_secret".into(),
+            );
         }
         if let Some(secret) = self.inline_secret() {
             if self.secret_file.is_some() {

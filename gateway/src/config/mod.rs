@@ -35,7 +35,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use acme::certificate_name;
-pub use acme::{AcmeChallenge, AcmeConfig, CertificateConfig};
+pub use acme::{AcmeChallenge, AcmeConfig, CertificateConfig, ExternalAccountConfig};
 pub(crate) use addresses::Addresses;
 pub use advertise::advertised;
 pub use cluster::{ClusterConfig, GossipConfig};

@@ -1,8 +1,10 @@
 //! Cluster key, node identity and join options, derived from the configuration.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use piko_units::Secret;
 use piko_wire::InvalidNode;
 use tracing::warn;
 
@@ -16,18 +18,30 @@ use crate::config::{Config, advertised};
 /// Derives the cluster key from the configured secret or secret file.
 pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartError> {
     let cluster = &config.cluster;
-    let (key, text) = match (&cluster.secret_file, cluster.inline_secret()) {
-        (Some(path), _) => (format!("cluster.secret_file: {}", path.display()), secret::read(path)),
-        (None, Some(secret)) => ("cluster.secret".to_owned(), Ok(secret.expose().to_owned())),
-        (None, None) => {
-            if cluster.insecure {
-                warn!(
-                    "cluster.insecure: anyone who can reach the gossip or peer port can join the cluster, receive \
-                     traffic and bypass proxy.auth"
-                );
-            }
-            return Ok(None);
-        }
+    if cluster.insecure && !cluster.has_secret() {
+        warn!(
+            "cluster.insecure: anyone who can reach the gossip or peer port can join the cluster, receive traffic \
+             and bypass proxy.auth"
+        );
+    }
+    derive("cluster.secret", cluster.inline_secret(), cluster.secret_file.as_deref()).await
+}
+
+/// Derives the key of the secret before its last change.
+pub(super) async fn previous_key(config: &Config) -> Result<Option<ClusterKey>, StartError> {
+    let inline = config.cluster.previous_secret.as_ref().filter(|secret| !secret.is_empty());
+    derive("cluster.previous_secret", inline, config.cluster.previous_secret_file.as_deref()).await
+}
+
+async fn derive(
+    key: &str,
+    inline: Option<&Secret>,
+    file: Option<&Path>,
+) -> Result<Option<ClusterKey>, StartError> {
+    let (key, text) = match (file, inline) {
+        (Some(path), _) => (format!("{key}_file: {}", path.display()), secret::read(path)),
+        (None, Some(secret)) => (key.to_owned(), Ok(secret.expose().to_owned())),
+        (None, None) => return Ok(None),
     };
     // Key derivation takes a few hundred milliseconds of CPU time.
     let derive = tokio::task::spawn_blocking(move || ClusterKey::derive(&text?));

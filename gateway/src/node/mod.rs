@@ -30,7 +30,7 @@ use crate::events::{Events, Handover, PreparedWebhooks, Spool};
 use crate::metrics::Metrics;
 use crate::peer::refresh::SessionOwners;
 use crate::plugins::{ClusterDirectory, Plugins};
-use crate::replicated::certificates::{CertificateParts, PreparedCertificates};
+use crate::replicated::certificates::{CertificateParts, CertificateSource, Certificates};
 use crate::replicated::reservations::Reservations;
 use crate::replicated::revocation::Revocations;
 use crate::replicated::{LinkedPeers, Replicator};
@@ -81,9 +81,10 @@ impl Node {
         let guards = Guards::new(&config, &[], &revocations)?;
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
-        let certificates =
-            PreparedCertificates::load(&config.proxy, tls.proxy.clone(), data_dir.as_ref(), key.as_ref())
-                .map_err(StartError::Setting)?;
+        let previous_key = membership::previous_key(&config).await?;
+        let keys = [key.as_ref(), previous_key.as_ref()];
+        let source = CertificateSource::new(&config.proxy, tls.proxy.clone(), data_dir.clone(), keys);
+        let certificates = source.load(&config.proxy).map_err(StartError::Setting)?;
         let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         let metrics = Arc::new(Metrics::new(config.metrics.max_endpoints as usize));
         let directory = Arc::new(ClusterDirectory::default());
@@ -155,10 +156,11 @@ impl Node {
             links: shared.routing.links.clone(),
             events: shared.events.clone(),
             registry: shared.metrics.registry(),
-            redirect: sockets.redirect,
             proxy_port: bound.proxy.port(),
         };
-        let proxy_certificates = certificates.start(&config.proxy, certificate_parts, &background)?;
+        let proxy_certificates =
+            Certificates::start(source, certificate_parts, sockets.redirect, &background)?;
+        proxy_certificates.apply(&config.proxy, certificates, &background);
 
         let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
         let (command_sender, commands) = admin::channel();
@@ -261,7 +263,8 @@ impl Node {
         let joined = self.cluster.join().await?;
         self.router.joined();
         tokio::join!(
-            self.admin.revocations.catch_up(),
+            // A node without them would accept revoked tokens, and a rolling restart would lose them.
+            self.admin.revocations.synchronize(),
             self.admin.reservations.catch_up(),
             self.admin.proxy_certificates.catch_up()
         );
@@ -300,14 +303,22 @@ impl Node {
         guards.check_auth_not_disabled(&running.guards).map_err(StartError::Opens)?;
         let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         let store = self.store.load(&config.store).map_err(error::setting)?;
+        let certificates =
+            self.admin.proxy_certificates.prepare(&config.proxy).map_err(StartError::Setting)?;
         guards.fetch_new_keys(&known, &self.parts.background).await?;
         let (snapshot, counts) = compiler.compile(config, guards, Some(&running)).await?;
         let config = snapshot.config.clone();
         self.store.replace(store);
         self.publish(snapshot);
+        self.admin.proxy_certificates.apply(&config.proxy, certificates, &self.parts.background);
         admin::log_weakened_guards(&running.config, &config);
         self.admin.events.reload(webhooks);
         Ok(counts)
+    }
+
+    /// Whether a changed key, given as a dotted path, has no effect yet after the last [`Node::reload`].
+    pub fn needs_restart(&self, key: &str) -> bool {
+        !reload::is_reloadable(key) || self.admin.proxy_certificates.needs_restart(key)
     }
 
     /// Switches every port to a snapshot at once. The services that run beside requests then follow.
@@ -319,7 +330,6 @@ impl Node {
         self.proxy_tls.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
         self.parts.upstream.reload();
         self.parts.proxy.reload();
-        self.admin.proxy_certificates.reload(&config.proxy);
         snapshot.guards.key_sets().iter().for_each(|keys| keys.renew());
     }
 

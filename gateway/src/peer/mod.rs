@@ -13,6 +13,7 @@ mod pump;
 pub(crate) mod query;
 pub(crate) mod refresh;
 mod relay;
+pub(crate) mod rendezvous;
 mod serve;
 pub(crate) mod sync;
 mod worker_balance;

@@ -9,9 +9,9 @@ use http_body_util::Full;
 use piko_login::RefreshOwners;
 use piko_policy::PolicySet;
 use piko_wire::NodeId;
-use sha2::{Digest as _, Sha256};
 
 use super::query::query;
+use super::rendezvous;
 use crate::cluster::Table;
 use crate::route::Links;
 
@@ -33,7 +33,7 @@ impl RefreshOwners for SessionOwners {
         Box::pin(async move {
             let (table, links) = self.0.get()?;
             let (table, links) = (table.upgrade()?, links.upgrade()?);
-            let weight = |node: &NodeId| Sha256::digest(format!("{node} {key}"));
+            let weight = |node: &NodeId| rendezvous::weight(node, key);
             let remote = table.active_remotes().into_iter().max_by_key(|node| weight(&node.id));
             let owner = remote.filter(|node| weight(&node.id) > weight(&table.local_id()))?;
             let response =

@@ -31,6 +31,7 @@ pub(crate) enum DataDirError {
 }
 
 /// A directory that exists and belongs to this node alone.
+#[derive(Clone)]
 pub(crate) struct DataDir(PathBuf);
 
 /// One file of the directory, which holds a `T`. The caller serializes writes.

@@ -67,11 +67,12 @@ impl NodeTls {
         };
         // Loaded first, so that an error in a file shared with the peer port names the key that the user set.
         let mut proxy = server("proxy.tls", &config.proxy.tls)?;
-        let (more, has_acme) = (&config.proxy.certificates, config.proxy.acme.is_enabled());
-        if has_acme || !more.is_empty() {
+        if config.proxy.has_tls() {
+            let more = &config.proxy.certificates;
             let key = if more.is_empty() { "proxy.tls" } else { "proxy.certificates" };
             let more = more.iter().map(|files| (files.cert.clone(), files.key.clone())).collect();
-            proxy = ServerTls::load_all(&config.proxy.tls, more, has_acme)
+            // Managed even without ACME, which a reload may enable.
+            proxy = ServerTls::load_all(&config.proxy.tls, more, true)
                 .map_err(|source| PortTlsError { key, source })?;
         }
         let peer = server("cluster.peer.tls", &peer)?;

@@ -1,5 +1,7 @@
-//! The `piko cert` command: a local certificate authority for trying out TLS. For development only: there is no
-//! revocation, and anyone with access to the directory can issue certificates.
+//! The `piko cert` command, and its local certificate authority for trying out TLS. That is for development only:
+//! there is no revocation, and anyone with access to the directory can issue certificates.
+
+mod renew;
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -20,7 +22,7 @@ const CA_DAYS: u32 = 3650;
 /// The CA's common name. Certificates identify their issuer by this name and its key.
 const CA_NAME: &str = "piko development CA";
 
-/// Create a development CA and TLS certificates signed by it.
+/// Create development certificates, or renew an ACME certificate.
 #[derive(Subcommand)]
 #[command(after_help = "Example with mTLS:\n  \
                   piko cert new node --host localhost\n  \
@@ -33,6 +35,7 @@ pub(crate) enum Command {
     /// Create a CA: the certificate ca.pem and the signing key ca-key.pem.
     Ca(DirArgs),
     New(NewArgs),
+    Renew(Box<renew::Args>),
 }
 
 #[derive(clap::Args)]
@@ -40,6 +43,13 @@ pub(crate) struct DirArgs {
     /// Directory for certificates and keys; created if missing.
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: String,
+}
+
+impl DirArgs {
+    fn create(&self) -> anyhow::Result<&Path> {
+        std::fs::create_dir_all(&self.dir).with_context(|| format!("create {}", self.dir))?;
+        Ok(Path::new(&self.dir))
+    }
 }
 
 /// Create a certificate NAME.pem and its key NAME-key.pem, and the CA if there is none.
@@ -65,11 +75,9 @@ pub(crate) struct NewArgs {
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (Command::Ca(DirArgs { dir }) | Command::New(NewArgs { location: DirArgs { dir }, .. })) = &command;
-    let dir = Path::new(dir);
-    std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-    let text = match &command {
-        Command::Ca(_) => {
+    let text = match command {
+        Command::Ca(location) => {
+            let dir = location.create()?;
             new_ca(dir)?;
             format!(
                 "created the CA certificate {}; keep {} private\n",
@@ -77,7 +85,8 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
                 file(dir, "ca-key.pem")
             )
         }
-        Command::New(args) => new(dir, args)?,
+        Command::New(args) => new(args.location.create()?, &args)?,
+        Command::Renew(args) => return renew::run(*args),
     };
     process::print(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use piko_gateway::check_acme_directory;
 use piko_gateway::config::{ProxyConfig, normal_domain};
 use serde_json::Value;
 use url::{Host, Url};
@@ -83,13 +84,13 @@ async fn ports(report: &mut Report, proxy: &ProxyConfig, addresses: &[SocketAddr
 
 async fn directory(report: &mut Report, proxy: &ProxyConfig) {
     let (name, url) = ("acme directory", &proxy.acme.directory);
-    let hint = "check proxy.acme.directory, proxy.acme.tls and outbound HTTPS from this machine";
-    match net::get(url, &proxy.acme.tls).await {
-        Ok(response) if response.status().is_success() => report.good(name, format!("{url} responds")),
-        Ok(response) => {
-            report.warn(name, format!("{url} responded with {}", response.status().as_u16()), hint)
-        }
-        Err(e) => report.problem(name, format!("{url}: {e}"), hint),
+    match check_acme_directory(&proxy.acme).await {
+        Ok(()) => report.good(name, format!("{url} responds")),
+        Err(error) => report.problem(
+            name,
+            format!("{url}: {error}"),
+            "check proxy.acme, and outbound HTTPS from this machine",
+        ),
     }
 }
 
@@ -106,6 +107,11 @@ fn certificate(report: &mut Report, entry: &Value) {
     let hint = "check the name's DNS record and the ports; see docs/guides/certificates.md";
     match field("state").as_str() {
         "valid" if error.is_empty() => report.good(&name, valid),
+        "valid" if error.starts_with("data_dir: ") => report.warn(
+            &name,
+            format!("{valid}, but not stored: {error}"),
+            "free disk space, or repair that file",
+        ),
         "valid" => report.warn(&name, format!("{valid}, but not renewed: {error}"), hint),
         "pending" => report.warn(&name, "not issued yet".to_owned(), "check again in a minute"),
         state => report.problem(&name, format!("{state}: {error}"), hint),

@@ -20,6 +20,9 @@ proxy:
     dns_command: [/piko/dns-hook]
     names: [example.com]
     renew_before: 100h
+    external_account: {key_id: kid-1, hmac_key_file: /piko/eab-key}
+    profile: shortlived
+    max_orders: 100
   ports: {bind_ip: 10.15.104.26, range: 15000-15999, max_connections: 100, udp_idle_timeout: 30s, udp_max_flows: 50}
   endpoint_grace: 2s
   limits: {in_flight: 2000, per_endpoint: 500, per_tunnel: 1000, queue: 100, queue_timeout: 250ms}
@@ -114,6 +117,7 @@ cluster:
   abort_if_join_fails: false
   join_balancer: piko-join
   secret_file: /piko/cluster-secret
+  previous_secret_file: /piko/previous-secret
   max_nodes: 12
   max_endpoints_per_node: 5000
   gossip:

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
@@ -17,6 +17,8 @@ pub struct Pebble {
     api: SocketAddr,
     dns_api: SocketAddr,
     dir: TempDir,
+    /// Further keys of Pebble's configuration.
+    pub settings: Value,
 }
 
 impl Pebble {
@@ -26,13 +28,13 @@ impl Pebble {
         let path = dir.path().display().to_string();
         let output = run(piko, &["cert", "new", "api", "--host", "127.0.0.1", "--dir", &path]);
         assert!(output.status.success(), "{output:?}");
-        Pebble { programs: Vec::new(), api: free_addr(), dns_api: free_addr(), dir }
+        Pebble { programs: Vec::new(), api: free_addr(), dns_api: free_addr(), dir, settings: json!({}) }
     }
 
     /// Starts both servers. Pebble validates HTTP-01 on `http_port` and TLS-ALPN-01 on `tls_port`.
     pub async fn start(&mut self, http_port: u16, tls_port: u16) {
         let (dns, management) = (free_addr(), free_addr());
-        let config = json!({"pebble": {
+        let mut config = json!({"pebble": {
             "listenAddress": self.api.to_string(),
             "managementListenAddress": management.to_string(),
             "certificate": self.path("api.pem"),
@@ -40,6 +42,9 @@ impl Pebble {
             "httpPort": http_port,
             "tlsPort": tls_port,
         }});
+        for (key, value) in self.settings.as_object().into_iter().flatten() {
+            config["pebble"][key] = value.clone();
+        }
         std::fs::write(self.path("pebble.json"), config.to_string()).expect("write a temporary file");
         let mut args = ["-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01="].map(str::to_owned).to_vec();
         args.extend([format!("-dns01={dns}"), format!("-management={}", self.dns_api)]);
@@ -88,7 +93,8 @@ impl Pebble {
         self.programs.first().map_or(0, |pebble| pebble.log().matches("POST /order-plz").count())
     }
 
-    fn path(&self, name: &str) -> String {
+    /// A file of Pebble. `api.pem` and `api-key.pem` are the certificate of its API.
+    pub fn path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 }

@@ -14,6 +14,20 @@ use super::reload::FileWatcher;
 #[derive(Debug)]
 pub(super) struct CertFiles(Vec<Pair>);
 
+/// Certificate files that have been read, for [`ServerTls::replace_files`](super::ServerTls::replace_files).
+#[derive(Debug)]
+pub struct LoadedCertFiles(pub(super) CertFiles, pub(super) CertSet);
+
+impl LoadedCertFiles {
+    /// Reads pairs of certificate and key files. The first is the default certificate.
+    ///
+    /// # Errors
+    /// If a file is missing or is not PEM, or a key does not match its certificate.
+    pub fn load(paths: Vec<(PathBuf, PathBuf)>) -> Result<LoadedCertFiles, TlsError> {
+        CertFiles::load(paths).map(|(files, certs)| LoadedCertFiles(files, certs))
+    }
+}
+
 #[derive(Debug)]
 struct Pair {
     cert: PathBuf,

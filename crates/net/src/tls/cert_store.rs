@@ -12,6 +12,7 @@ use parking_lot::RwLock;
 use rustls::pki_types::UnixTime;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use tracing::debug;
 
 use super::x509::Fields;
 
@@ -64,7 +65,11 @@ impl ResolvesServerCert for CertStore {
         {
             return Some(challenge);
         }
-        self.select(hello.server_name())
+        let selected = self.select(hello.server_name());
+        if selected.is_none() {
+            debug!(server_name = hello.server_name(), "no certificate for this name");
+        }
+        selected
     }
 }
 

@@ -19,6 +19,7 @@ mod verifier;
 mod x509;
 
 pub use accept::{HANDSHAKE_TIMEOUT, Io, accept, first_byte};
+pub use cert_files::LoadedCertFiles;
 pub use cert_store::ACME_TLS_ALPN;
 pub use client::{ClientTls, ClientTlsConfig};
 pub use client_auth::ClientCas;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use piko_units::Invalid;
 use rustls::ServerConfig;
 use rustls::server::NoClientAuth;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::cert_files::CertFiles;
+use super::cert_files::{CertFiles, LoadedCertFiles};
 use super::cert_store::{ACME_TLS_ALPN, CertStore};
 use super::client_auth::LiveClientVerifier;
 use super::files::{TlsError, provider, reject_empty_paths};
@@ -60,7 +61,8 @@ impl ServerTlsConfig {
 #[derive(Debug, Clone)]
 pub struct ServerTls {
     store: Arc<CertStore>,
-    files: Arc<CertFiles>,
+    /// Locked while the certificates from files change.
+    files: Arc<Mutex<CertFiles>>,
     /// Whether certificates are added at run time, by ACME.
     is_managed: bool,
     clients: Option<Arc<LiveClientVerifier>>,
@@ -119,7 +121,7 @@ impl ServerTls {
         let clients = config.client_cas.clone().map(LiveClientVerifier::load).transpose()?;
         Ok(Some(ServerTls {
             store: Arc::new(CertStore::new(certs)),
-            files: Arc::new(files),
+            files: Arc::new(Mutex::new(files)),
             is_managed,
             clients: clients.map(Arc::new),
             requests_client_certs: Arc::default(),
@@ -183,6 +185,13 @@ impl ServerTls {
         self.store.files.load().all.clone()
     }
 
+    /// Replaces all certificate files, for future handshakes.
+    pub fn replace_files(&self, LoadedCertFiles(files, certs): LoadedCertFiles) {
+        let mut current = self.files.lock();
+        *current = files;
+        self.store.replace(certs);
+    }
+
     /// Whether a certificate file covers a lowercase name or wildcard.
     pub fn has_file_for(&self, name: &str) -> bool {
         self.store.files.load().index.find(name).is_some()
@@ -203,7 +212,7 @@ impl ServerTls {
         while stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_some() {
             // There may be thousands of files. This fails only if the runtime is shutting down.
             let (files, store) = (self.files.clone(), self.store.clone());
-            let _ = tokio::task::spawn_blocking(move || files.reload(&store)).await;
+            let _ = tokio::task::spawn_blocking(move || files.lock().reload(&store)).await;
             self.clients.iter().for_each(|clients| clients.reload());
         }
     }

@@ -9,6 +9,7 @@ mod tests;
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -32,6 +33,8 @@ use crate::peer::query::{QueryError, QueryResponse};
 
 /// Interval between periodic pulls, and between retries of a failed write.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum time between the pulls of a starting node that no peer has responded to.
+const SYNC_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Peers per periodic pull.
 pub(super) const FANOUT: usize = 3;
 /// Minimum time between rounds of notifications or scheduled pulls, so that a burst of changes costs few of them.
@@ -86,6 +89,8 @@ pub(crate) struct Replicator<R> {
     /// The nodes to pull from in the next scheduled round.
     scheduled: Mutex<HashSet<NodeId>>,
     wake: Notify,
+    /// Whether any pull has succeeded.
+    has_pulled: AtomicBool,
     rng: Mutex<StdRng>,
 }
 
@@ -98,6 +103,7 @@ impl<R: Replica> Replicator<R> {
             is_enabled,
             scheduled: Mutex::default(),
             wake: Notify::new(),
+            has_pulled: AtomicBool::new(false),
             rng,
         })
     }
@@ -107,6 +113,16 @@ impl<R: Replica> Replicator<R> {
         if timeout(PEER_TIMEOUT, self.pull_all(self.shuffled())).await.is_err() {
             warn!(store = R::PATH, "some nodes did not send their state in time; will keep trying");
         }
+    }
+
+    /// Like [`Replicator::catch_up`], but waits for the state of one peer for as long as any is active.
+    pub(crate) async fn synchronize(&self) {
+        self.catch_up().await;
+        while self.is_enabled && !self.has_pulled.load(Relaxed) && !self.peers.active().is_empty() {
+            warn!(store = R::PATH, "not ready: waiting for the state of another node; check the peer port");
+            tokio::join!(self.catch_up(), sleep(SYNC_RETRY_INTERVAL));
+        }
+        self.local.commit().await;
     }
 
     /// Pulls and expires until stopped.
@@ -189,6 +205,7 @@ impl<R: Replica> Replicator<R> {
             Ok(response.status)
         };
         let result = within(R::PULL_TIMEOUT, exchange).await;
+        self.has_pulled.fetch_or(result.is_ok(), Relaxed);
         if let Err(error) = &result {
             debug!(node.id = %node, store = R::PATH, %error, "failed to pull a node's state");
         }

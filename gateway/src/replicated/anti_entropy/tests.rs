@@ -167,3 +167,15 @@ async fn disabled_store_sends_nothing_but_is_still_committed() {
     assert!(node.announce("/set", "").await.iter().all(|(_, response)| response.is_err()));
     assert_eq!((network.queries.load(Relaxed), node.local.committed.lock().len()), (0, 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn synchronizing_waits_for_one_peer() {
+    let network = network::<true>(3);
+    network.faults.lock().fill(Some(Fault::Unreachable));
+    let node = node(&network, 0, true);
+    let mut synchronized = std::pin::pin!(node.synchronize());
+    assert!(timeout(Duration::from_secs(600), &mut synchronized).await.is_err());
+    network.faults.lock()[2] = None;
+    synchronized.await;
+    assert_eq!(*node.local.committed.lock(), [0, 2].into());
+}

@@ -1,20 +1,30 @@
 //! Certificates of the proxy port: issuance by ACME, storage, replication and status, and the redirect port.
 //!
-//! `names` decides which certificates are needed, and `scheduler` which node orders them and when. `authority` runs an
-//! order. `replicate` copies the `store`, the `challenges` and the state of `orders` to the other nodes.
+//! `names` decides which certificates are needed, `renewal` when they are due, and `scheduler` which node orders them,
+//! within the `pace`. `order` runs an order with the `authority`. `replicate` copies the `store`, the `challenges` and
+//! the failed `orders` to the other nodes.
 
 mod authority;
+mod backoff;
 mod challenges;
+mod directory;
 mod dns_command;
 mod names;
+mod order;
 mod orders;
+mod pace;
 mod record;
 mod redirect;
+mod renewal;
 mod replicate;
 mod scheduler;
 mod seal;
 mod service;
+mod source;
 mod status;
 mod store;
+mod transport;
 
-pub(crate) use service::{CertificateParts, Certificates, PreparedCertificates};
+pub use directory::check_acme_directory;
+pub(crate) use service::{CertificateParts, Certificates};
+pub(crate) use source::CertificateSource;

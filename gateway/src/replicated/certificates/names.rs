@@ -1,10 +1,10 @@
 //! The names that need a certificate. They come from the configuration and from agents, never from a client's SNI.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
 use piko_net::tls::ServerTls;
+use piko_wire::Protocol;
 use url::Url;
 
 use crate::cluster::Table;
@@ -14,14 +14,29 @@ use crate::replicated::reservations::Reservations;
 /// Endpoints of one tenant that get a certificate under its domains. More need a wildcard.
 const MAX_ENDPOINTS: usize = 1000;
 
+const INVALID: &str = "a certificate's name may have only letters, digits and hyphens, and 63 of them per label; \
+                       rename the endpoint, or use a wildcard certificate";
+const NEEDS_DNS: &str = "a wildcard needs proxy.acme.dns_command or a certificate file";
+const TOO_MANY: &str =
+    "too many endpoints for a certificate each; set proxy.acme.dns_command to get a wildcard";
+
+/// The names that clients can use, and that no file covers.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct Selection {
+    pub(super) wanted: BTreeSet<String>,
+    /// Those that cannot be ordered, with the reason.
+    pub(super) skipped: BTreeMap<String, &'static str>,
+}
+
+/// The sources of names, for one configuration.
 pub(super) struct Names {
     /// `acme.names`.
     listed: Vec<String>,
     /// The hosts that the node itself serves.
-    own_hosts: ArcSwap<Vec<String>>,
+    own_hosts: Vec<String>,
     has_wildcards: bool,
     /// Each tenant's prefix of endpoint names, and its domains.
-    domains: ArcSwap<Vec<(String, Vec<String>)>>,
+    domains: Vec<(String, Vec<String>)>,
     reservations: Arc<Reservations>,
     table: Arc<Table>,
     tls: ServerTls,
@@ -36,39 +51,39 @@ impl Names {
     ) -> Names {
         Names {
             listed: config.acme.names.iter().filter_map(|name| certificate_name(name)).collect(),
-            own_hosts: ArcSwap::from_pointee(own_hosts(config)),
+            own_hosts: own_hosts(config),
             has_wildcards: !config.acme.dns_command.is_empty(),
-            domains: ArcSwap::from_pointee(domains(config)),
+            domains: domains(config),
             reservations,
             table,
             tls,
         }
     }
 
-    pub(super) fn reload(&self, config: &ProxyConfig) {
-        self.own_hosts.store(Arc::new(own_hosts(config)));
-        self.domains.store(Arc::new(domains(config)));
-    }
-
-    /// The names that need a certificate now.
-    pub(super) fn current(&self) -> BTreeSet<String> {
+    pub(super) fn current(&self) -> Selection {
         let reservations = self.reservations.table();
         let is_passthrough = |tls: &Option<TlsMode>| matches!(tls, Some(TlsMode::Passthrough));
-        let mut found = Vec::clone(&self.own_hosts.load());
+        let (mut found, mut crowded) = (self.own_hosts.clone(), Vec::new());
         found.extend(
             reservations
                 .hosts()
                 .filter(|(_, claim)| !is_passthrough(&claim.tls))
                 .map(|(host, _)| host.to_owned()),
         );
-        for (prefix, domains) in self.domains.load().iter() {
+        for (prefix, domains) in &self.domains {
+            let wildcards = domains.iter().map(|domain| format!("*.{domain}"));
             if self.has_wildcards {
-                found.extend(domains.iter().map(|domain| format!("*.{domain}")));
+                found.extend(wildcards);
                 continue;
             }
-            for key in self.table.endpoints(prefix, MAX_ENDPOINTS) {
+            let endpoints = self.table.endpoints(prefix, MAX_ENDPOINTS + 1);
+            if endpoints.len() > MAX_ENDPOINTS {
+                crowded.extend(wildcards.map(|wildcard| (wildcard, TOO_MANY)));
+            }
+            // A subdomain serves only HTTP. An order would publish the name of a private TCP or UDP endpoint.
+            for key in endpoints.iter().take(MAX_ENDPOINTS) {
                 let label = key.endpoint.as_str();
-                if !label.contains('.') {
+                if !label.contains('.') && self.table.has_upstream(&key.by(Protocol::Http)) {
                     let hosts = domains.iter().map(|domain| format!("{label}.{domain}"));
                     found.extend(hosts.filter(|host| {
                         !reservations.host(host).is_some_and(|claim| is_passthrough(&claim.tls))
@@ -76,9 +91,11 @@ impl Names {
                 }
             }
         }
-        let mut names = select(&self.listed, &found, self.has_wildcards);
-        names.retain(|name| !self.tls.has_file_for(name));
-        names
+        let mut selection = select(&self.listed, &found, self.has_wildcards);
+        selection.skipped.extend(crowded);
+        selection.wanted.retain(|name| !self.tls.has_file_for(name));
+        selection.skipped.retain(|name, _| !self.tls.has_file_for(name));
+        selection
     }
 }
 
@@ -96,20 +113,27 @@ fn domains(config: &ProxyConfig) -> Vec<(String, Vec<String>)> {
     all
 }
 
-/// The `listed` names, and those of `found` that can be ordered and that no wildcard covers.
-fn select(listed: &[String], found: &[String], has_wildcards: bool) -> BTreeSet<String> {
-    let found = found.iter().filter_map(|name| certificate_name(name));
-    let (wildcards, hosts): (Vec<_>, Vec<_>) = found.partition(|name| name.starts_with("*."));
-    let mut names: BTreeSet<String> = listed.iter().cloned().collect();
-    if has_wildcards {
-        names.extend(wildcards);
-    }
-    for host in hosts {
-        if !host.split_once('.').is_some_and(|(_, parent)| names.contains(&format!("*.{parent}"))) {
-            names.insert(host);
+/// The `listed` names, and those of `found` that no wildcard covers.
+fn select(listed: &[String], found: &[String], has_wildcards: bool) -> Selection {
+    let is_wildcard = |name: &&String| name.starts_with("*.");
+    let mut selection = Selection { wanted: listed.iter().cloned().collect(), skipped: BTreeMap::new() };
+    for name in found.iter().filter(is_wildcard).chain(found.iter().filter(|name| !is_wildcard(name))) {
+        let (valid, lowercase) = (certificate_name(name), name.to_ascii_lowercase());
+        let parent = valid.as_ref().unwrap_or(&lowercase).split_once('.').map(|(_, parent)| parent);
+        if name.is_empty() || parent.is_some_and(|parent| selection.wanted.contains(&format!("*.{parent}"))) {
+            continue;
         }
+        let (name, reason) = match valid {
+            None => (lowercase, INVALID),
+            Some(valid) if is_wildcard(&name) && !has_wildcards => (valid, NEEDS_DNS),
+            Some(valid) => {
+                selection.wanted.insert(valid);
+                continue;
+            }
+        };
+        selection.skipped.insert(name, reason);
     }
-    names
+    selection
 }
 
 #[cfg(test)]
@@ -119,9 +143,11 @@ mod tests {
     #[test]
     fn a_wildcard_needs_dns_and_covers_one_label() {
         let found =
-            ["", "*.example.com", "App.example.com", "a.b.example.com", "a_b.example.org"].map(str::to_owned);
-        let selected = |has_wildcards| Vec::from_iter(select(&[], &found, has_wildcards));
-        assert_eq!(selected(true), ["*.example.com", "a.b.example.com"]);
-        assert_eq!(selected(false), ["a.b.example.com", "app.example.com"]);
+            ["", "App.example.com", "*.example.com", "a.b.example.com", "a_b.example.com"].map(str::to_owned);
+        let (with, without) = (select(&[], &found, true), select(&[], &found, false));
+        assert_eq!(Vec::from_iter(with.wanted), ["*.example.com", "a.b.example.com"]);
+        assert!(with.skipped.is_empty());
+        assert_eq!(Vec::from_iter(without.wanted), ["a.b.example.com", "app.example.com"]);
+        assert_eq!(Vec::from_iter(without.skipped.keys()), ["*.example.com", "a_b.example.com"]);
     }
 }

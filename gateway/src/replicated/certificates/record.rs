@@ -2,11 +2,13 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use instant_acme::CertificateIdentifier;
 use piko_net::tls::provider;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, Der, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
+use x509_parser::extensions::ParsedExtension;
 
 /// The name of the account's record, which no certificate can have.
 pub(super) const ACCOUNT: &str = "_account";
@@ -14,19 +16,28 @@ pub(super) const ACCOUNT: &str = "_account";
 const RETENTION: i64 = 30 * 24 * 3600;
 
 /// Not `Debug`, because it holds a private key.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) name: String,
     /// The directory URL of the certificate authority.
     pub(super) directory: String,
     /// Start of the validity period, in Unix seconds.
     pub(super) not_before: i64,
-    /// A certificate's expiry or the account's creation, in Unix seconds. The latest wins.
+    /// A certificate's expiry or the account's creation, in Unix seconds.
     pub(super) version: i64,
     /// PEM. Empty for the account.
     pub(super) chain: String,
     /// PEM, or the account's credentials.
     pub(super) key: String,
+    /// When a certificate was obtained, in Unix seconds. 0 if it is from 0.3.0.
+    #[serde(default)]
+    pub(super) issued: i64,
+    /// Whether a certificate replaced one that was in the first tenth of its lifetime.
+    #[serde(default)]
+    pub(super) is_early_renewal: bool,
+    /// The account's contact URL, if it is known.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) contact: String,
 }
 
 impl Record {
@@ -37,7 +48,7 @@ impl Record {
         key: String,
     ) -> Result<Record, String> {
         let (name, directory) = (name.to_owned(), directory.to_owned());
-        let record = Record { name, directory, not_before: 0, version: 0, chain, key };
+        let record = Record { name, directory, chain, key, ..Record::default() };
         let certified = record.certified_key()?;
         let leaf = certified.cert.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
         let (_, leaf) = leaf.ok_or("the certificate is not valid X.509")?;
@@ -51,7 +62,7 @@ impl Record {
 
     pub(super) fn account(directory: &str, credentials: String, version: i64) -> Record {
         let (name, directory) = (ACCOUNT.to_owned(), directory.to_owned());
-        Record { name, directory, not_before: 0, version, chain: String::new(), key: credentials }
+        Record { name, directory, version, key: credentials, ..Record::default() }
     }
 
     /// Parses a certificate, and checks that the key belongs to it.
@@ -64,13 +75,29 @@ impl Record {
             .map_err(|error| format!("unusable certificate: {error}"))
     }
 
-    /// When to renew. A margin that exceeds the lifetime is ignored, since it would cause endless orders. So would
-    /// one that is slightly shorter, because authorities backdate certificates.
-    pub(super) fn renew_at(&self, renew_before: Duration) -> i64 {
-        let lifetime = self.version.saturating_sub(self.not_before);
-        let margin =
-            i64::try_from(renew_before.as_secs()).ok().filter(|margin| (1..lifetime).contains(margin));
-        self.version.saturating_sub(margin.unwrap_or(lifetime / 3).min(lifetime - lifetime / 10))
+    /// Orders the records of a name. The expiry alone cannot, because a new certificate may have a shorter lifetime.
+    pub(super) fn revision(&self) -> (i64, i64) {
+        (self.issued, self.version)
+    }
+
+    /// Marks a new certificate as the successor of `current`.
+    pub(super) fn succeeding(self, current: Option<&Record>, now: i64) -> Record {
+        let Some(current) = current else { return Record { issued: now, ..self } };
+        let start = current.not_before.max(current.issued);
+        let is_early_renewal =
+            current.directory == self.directory && now - start <= (current.version - start) / 10;
+        Record { issued: now.max(current.issued.saturating_add(1)), is_early_renewal, ..self }
+    }
+
+    /// The certificate's identifier (RFC 9773, section 4.1).
+    pub(super) fn identifier(&self) -> Option<CertificateIdentifier<'static>> {
+        let der = CertificateDer::from_pem_slice(self.chain.as_bytes()).ok()?;
+        let (_, leaf) = x509_parser::parse_x509_certificate(&der).ok()?;
+        let key_id = leaf.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
+            _ => None,
+        })?;
+        Some(CertificateIdentifier::new(Der::from_slice(key_id.0), Der::from_slice(leaf.raw_serial())))
     }
 }
 
@@ -91,24 +118,4 @@ pub(super) fn rfc3339(time: i64) -> String {
     const MAX: i64 = 253_402_300_799;
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.clamp(0, MAX).unsigned_abs()))
         .to_string()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn renewal_leaves_the_margin_or_a_third_of_the_lifetime() {
-        let record = Record { not_before: 100, ..Record::account("", String::new(), 190) };
-        let renew_at = |margin| record.renew_at(Duration::from_secs(margin));
-        assert_eq!([renew_at(0), renew_at(10), renew_at(90)], [160, 180, 160]);
-    }
-
-    #[test]
-    fn no_margin_makes_a_new_certificate_due() {
-        let record = Record { not_before: -60, ..Record::account("ca", String::new(), 86_400) };
-        for (hours, renew_at) in [(0, 57_580), (1, 82_800), (24, 8586), (48, 57_580)] {
-            assert_eq!(record.renew_at(Duration::from_hours(hours)), renew_at, "{hours}");
-        }
-    }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::uri::Authority;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -34,7 +35,7 @@ const MAX_HEAD: usize = 64 << 10;
 
 pub(super) struct Redirect {
     pub(super) https_port: AtomicU16,
-    pub(super) challenges: Option<Arc<Challenges>>,
+    pub(super) challenges: ArcSwapOption<Challenges>,
 }
 
 impl Redirect {
@@ -84,7 +85,7 @@ impl Redirect {
         };
         // Other tokens are redirected, because a service may run its own ACME client.
         if let Some(token) = request.uri().path().strip_prefix(CHALLENGE_PATH)
-            && let Some(challenges) = &self.challenges
+            && let Some(challenges) = &*self.challenges.load()
             && let Some(body) = challenges.http_response(host.trim_end_matches('.'), token)
         {
             return text(StatusCode::OK, body);
@@ -130,7 +131,8 @@ mod tests {
     fn redirects_keep_the_host_and_target_and_replace_the_port() {
         let respond = |port, host: &str| {
             let request = Request::get("/a?b=c").header(header::HOST, host).body(()).unwrap();
-            Redirect { https_port: AtomicU16::new(port), challenges: None }.respond(&request)
+            Redirect { https_port: AtomicU16::new(port), challenges: ArcSwapOption::empty() }
+                .respond(&request)
         };
         assert_eq!(respond(443, "example.com:80").headers()[header::LOCATION], "https://example.com/a?b=c");
         assert_eq!(respond(8443, "[::1]:80").headers()[header::LOCATION], "https://[::1]:8443/a?b=c");

@@ -8,7 +8,7 @@
 //! Nodes without ACME respond with 404. Nothing is replicated without a cluster secret. Bodies are sealed with it, so
 //! that a query forwarded from the admin port reveals no key.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,11 +20,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
+use super::authority::Registrar;
+use super::backoff::Failure;
 use super::challenges::Challenges;
-use super::orders::{Failure, InFlight, Orders};
+use super::orders::{InFlight, Orders};
 use super::record::Record;
 use super::seal::Sealer;
-use super::store::{Store, Versions};
+use super::store::Store;
 use crate::peer::query::QueryError;
 use crate::replicated::anti_entropy::{
     PEER_TIMEOUT, PeerResponse, Replica, Replicator, argument, status, target,
@@ -39,7 +41,11 @@ const CHANGED: &str = "/certificates/changed";
 struct Summary {
     in_flight: InFlight,
     failures: HashMap<String, Failure>,
-    versions: Versions,
+    /// The directory URL and the version of each record.
+    versions: BTreeMap<String, (String, i64)>,
+    /// Apart from `versions`, whose format 0.3.0 must still read.
+    #[serde(default)]
+    issued: HashMap<String, i64>,
 }
 
 /// What the other nodes are doing.
@@ -54,7 +60,10 @@ pub(super) struct Survey {
 pub(super) struct AcmeState {
     pub(super) store: Arc<Store>,
     pub(super) challenges: Arc<Challenges>,
-    pub(super) orders: Orders,
+    pub(super) orders: Arc<Orders>,
+    pub(super) registrar: Registrar,
+    /// A name and its wildcard share one TXT record, which a simple command would overwrite.
+    pub(super) editing_dns: tokio::sync::Mutex<()>,
     pub(super) sealer: Option<Sealer>,
 }
 
@@ -85,8 +94,11 @@ impl Replica for AcmeState {
         // Read first: an order records its result before it ends, so the summary shows one or the other.
         let in_flight = self.orders.in_flight.lock().clone();
         let is_same = digest.parse::<u64>() == Ok(self.store.digest());
-        let versions = if is_same { Versions::new() } else { self.store.versions() };
-        self.seal(SUMMARY, &Summary { in_flight, failures: self.orders.failures(), versions })
+        let records = if is_same { Vec::new() } else { self.store.records() };
+        let versions = records.iter().map(|r| (r.name.clone(), (r.directory.clone(), r.version))).collect();
+        let issued = records.iter().map(|record| (record.name.clone(), record.issued)).collect();
+        let failures = self.orders.read(|saved| saved.failures.clone());
+        self.seal(SUMMARY, &Summary { in_flight, failures, versions, issued })
     }
 
     async fn merge(
@@ -105,7 +117,8 @@ impl Replica for AcmeState {
         }
         let mut missing = Vec::new();
         for (name, (directory, version)) in summary.versions {
-            if self.store.wants(&name, &directory, version) {
+            let issued = summary.issued.get(&name).copied().unwrap_or_default();
+            if self.store.wants(&name, &directory, (issued, version)) {
                 missing.push(name);
             }
         }
@@ -130,6 +143,7 @@ impl Replica for AcmeState {
 
     async fn commit(&self) {
         self.store.save().await;
+        self.orders.save().await;
     }
 
     fn expire(&self, _: &[NodeId]) -> Vec<NodeId> {

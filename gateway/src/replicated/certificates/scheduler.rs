@@ -3,9 +3,9 @@
 //! Rendezvous hashing ranks the live nodes for each name. The first orders at once. Each further node waits longer, and
 //! so takes over from one that is alive but does not order, for example because its configuration differs.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -14,14 +14,20 @@ use prometheus::IntCounterVec;
 use sha2::{Digest as _, Sha256};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::authority::{Authority, OrderError};
-use super::names::Names;
+use super::authority::Authority;
+use super::backoff::{Failure, PausedDomains};
+use super::names::{Names, Selection};
+use super::order::{Attempt, OrderError};
 use super::record::{now, rfc3339};
+use super::renewal::RenewalInfo;
 use super::replicate::AcmeState;
+use super::transport::Transient;
 use crate::config::AcmeChallenge;
 use crate::events::{Event, Events};
+use crate::peer::rendezvous::weight;
 use crate::replicated::anti_entropy::Replicator;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -29,129 +35,245 @@ const TICK: Duration = Duration::from_secs(1);
 const TAKEOVER_DELAY: Duration = Duration::from_secs(60);
 /// Concurrent orders per node. Certificate authorities limit the request rate.
 const MAX_ORDERS: usize = 4;
+/// How long stopped orders have to remove their DNS records.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Seconds between reloads that skip the backoff although no setting changed. Let's Encrypt allows five failures an hour.
+const RELOAD_RETRY_INTERVAL: i64 = 720;
 
 pub(super) struct Scheduler {
-    pub(super) authority: Authority,
-    pub(super) cluster: Arc<Replicator<AcmeState>>,
-    pub(super) names: Names,
+    pub(super) authority: ArcSwap<Authority>,
+    pub(super) names: ArcSwap<Names>,
     /// The last result of [`Names::current`].
-    pub(super) wanted: ArcSwap<BTreeSet<String>>,
-    /// In order of preference. Never empty.
-    pub(super) challenge_types: Vec<AcmeChallenge>,
+    pub(super) selection: ArcSwap<Selection>,
+    pub(super) cluster: Arc<Replicator<AcmeState>>,
+    pub(super) renewal_info: RenewalInfo,
     /// Until the node has joined, it cannot know what the cluster already has.
-    pub(super) joined: AtomicBool,
+    pub(super) joined: Arc<AtomicBool>,
+    /// When a reload last skipped a backoff.
+    pub(super) retried_at: AtomicI64,
     pub(super) events: Events,
     pub(super) results: IntCounterVec,
+    pub(super) stop: CancellationToken,
 }
 
 impl Scheduler {
-    /// Runs until it is dropped, which aborts the orders in flight.
+    /// Runs until it is stopped.
     pub(super) async fn run(self: Arc<Self>) {
-        let mut orders = JoinSet::<()>::new();
-        let mut due_since = HashMap::<String, Instant>::new();
-        let local = self.cluster.peers.local_id();
+        let mut orders = JoinSet::new();
+        self.stop.run_until_cancelled(async { tokio::join!(self.schedule(&mut orders), self.poll()) }).await;
+        let _ = timeout(CLEANUP_TIMEOUT, orders.join_all()).await;
+        self.cluster.local.orders.save().await;
+    }
+
+    /// Applies the current settings. Failed orders are retried if the settings differ from those that they failed with,
+    /// or after a reload, since their cause may have been fixed.
+    pub(super) fn configured(&self, is_reload: bool) {
+        let (authority, now) = (self.authority.load(), now());
+        let (config, AcmeState { store, orders, .. }) = (&authority.config, &*self.cluster.local);
+        store.set_directory(&config.directory);
+        self.select_names();
+        let settings = (config.directory.clone(), hex::encode(Sha256::digest(authority.fingerprint())));
+        orders.update(|saved| {
+            let is_waiting = saved.failures.values().any(|failure| failure.retry_at > now);
+            let retries =
+                is_reload && is_waiting && now >= self.retried_at.load(Relaxed) + RELOAD_RETRY_INTERVAL;
+            if saved.settings == settings && !retries {
+                return false;
+            }
+            self.retried_at.store(if is_waiting { now } else { 0 }, Relaxed);
+            for failure in saved.failures.values_mut() {
+                if saved.settings.0 != settings.0 {
+                    failure.retry_after = 0;
+                }
+                failure.skip_backoff(now);
+            }
+            saved.settings = settings;
+            true
+        });
+    }
+
+    /// Has this node renew a certificate as soon as the authority allows. Returns `false` for a name that needs none.
+    pub(super) async fn renew(&self, name: &str) -> bool {
+        let AcmeState { store, orders, .. } = &*self.cluster.local;
+        if !self.selection.load().wanted.contains(name) {
+            return false;
+        }
+        let current = store.get(name);
+        orders.update(|saved| {
+            saved.requested.extend(current.map(|record| (name.to_owned(), record.revision())));
+            saved.failures.get_mut(name).into_iter().for_each(|failure| failure.skip_backoff(now()));
+            true
+        });
+        orders.save().await;
+        true
+    }
+
+    /// When the name is ordered next, in Unix seconds. A time in the past means as soon as the pace allows.
+    pub(super) fn due_at(&self, name: &str, paused: &PausedDomains) -> i64 {
+        let (AcmeState { store, orders, .. }, authority) = (&*self.cluster.local, self.authority.load());
+        let due = match store.get(name).filter(|record| record.directory == authority.config.directory) {
+            None => paused.until(name).unwrap_or_default(),
+            Some(_) if self.is_requested(name) => 0,
+            Some(record) => self.renewal_info.renew_at(&record, authority.config.renew_before.get()),
+        };
+        orders.failure(name, store.version(name)).map_or(due, |failure| due.max(failure.retry_at))
+    }
+
+    pub(super) fn paused_domains(&self) -> PausedDomains {
+        self.cluster.local.orders.read(|saved| PausedDomains::new(&saved.failures, now()))
+    }
+
+    fn is_requested(&self, name: &str) -> bool {
+        let requested = self.cluster.local.orders.read(|saved| saved.requested.get(name).copied());
+        requested.is_some() && requested == self.cluster.local.store.get(name).map(|record| record.revision())
+    }
+
+    fn is_due(&self, name: &str, paused: &PausedDomains) -> bool {
+        self.due_at(name, paused) <= now() && !self.cluster.local.orders.in_flight.lock().contains_key(name)
+    }
+
+    fn attempts(&self, name: &str) -> usize {
+        let AcmeState { store, orders, .. } = &*self.cluster.local;
+        orders.failure(name, store.version(name)).map_or(0, |failure| failure.attempts)
+    }
+
+    fn select_names(&self) -> Arc<Selection> {
+        let selection = Arc::new(self.names.load().current());
+        let before = self.selection.swap(selection.clone());
+        for (name, reason) in selection.skipped.iter().filter(|(name, _)| !before.skipped.contains_key(*name))
+        {
+            warn!(%name, reason, "no certificate can be ordered for this name");
+        }
+        selection
+    }
+
+    /// Keeps the account's contact and the renewal information current.
+    async fn poll(&self) {
+        let AcmeState { store, registrar, .. } = &*self.cluster.local;
         loop {
-            if orders.is_empty() {
+            let authority = self.authority.load_full();
+            self.renewal_info.poll(&authority, store, &self.selection.load_full().wanted).await;
+            if self.joined.load(Relaxed)
+                && let Err(error) = registrar.update_contact(&authority, store).await
+            {
+                warn!(%error, "cannot update the contact address of the ACME account");
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    async fn schedule(self: &Arc<Self>, running: &mut JoinSet<()>) {
+        let mut due_since = HashMap::<String, Instant>::new();
+        let (local, AcmeState { store, orders, .. }) = (self.cluster.peers.local_id(), &*self.cluster.local);
+        loop {
+            if running.is_empty() {
                 sleep(TICK).await;
             } else {
-                let _ = timeout(TICK, orders.join_next()).await;
+                let _ = timeout(TICK, running.join_next()).await;
             }
-            let wanted = Arc::new(self.names.current());
-            self.wanted.store(wanted.clone());
-            let due: Vec<String> = wanted.iter().filter(|name| self.is_due(name)).cloned().collect();
-            due_since.retain(|name, _| due.binary_search(name).is_ok());
-            if due.is_empty() || orders.len() >= MAX_ORDERS || !self.joined.load(Relaxed) {
+            let (selection, paused) = (self.select_names(), self.paused_domains());
+            let mut due: Vec<&String> =
+                selection.wanted.iter().filter(|name| self.is_due(name, &paused)).collect();
+            due_since.retain(|name, _| due.binary_search(&name).is_ok());
+            if due.is_empty() || running.len() >= MAX_ORDERS || !self.joined.load(Relaxed) {
                 continue;
             }
+            // Neither new names nor failing ones may hold up a renewal.
+            due.sort_by_cached_key(|name| {
+                (!self.is_requested(name), store.get(name).is_none(), self.attempts(name))
+            });
             let survey = self.cluster.survey().await;
+            let (max_orders, paused) = (self.authority.load().config.max_orders, self.paused_domains());
             for name in due {
-                if survey.taken.contains(&name) || !self.is_due(&name) {
-                    due_since.remove(&name);
+                if survey.taken.contains(name) || !self.is_due(name, &paused) {
+                    due_since.remove(name);
                     continue;
                 }
                 let waited = due_since.entry(name.clone()).or_insert_with(Instant::now).elapsed();
-                if orders.len() < MAX_ORDERS && waited >= TAKEOVER_DELAY * rank(&name, &local, &survey.nodes)
+                if running.len() < MAX_ORDERS
+                    && (self.is_requested(name)
+                        || waited >= TAKEOVER_DELAY * rank(name, &local, &survey.nodes))
+                    && (orders.pending(name, store.version(name)).is_some()
+                        || orders.update(|saved| {
+                            saved.pace.try_acquire(max_orders, survey.nodes.len() + 1, now())
+                        }))
                 {
-                    self.cluster.local.orders.in_flight.lock().insert(name.clone(), None);
-                    orders.spawn(self.clone().order(name));
+                    orders.in_flight.lock().insert(name.clone(), None);
+                    running.spawn(self.clone().order(name.clone()));
                 }
             }
         }
     }
 
-    fn is_due(&self, name: &str) -> bool {
-        let (AcmeState { store, orders, .. }, config, now) =
-            (&*self.cluster.local, &self.authority.config, now());
-        let is_current = store.get(name).is_some_and(|record| {
-            record.directory == config.directory && now < record.renew_at(config.renew_before.get())
-        });
-        !is_current
-            && !orders.in_flight.lock().contains_key(name)
-            && orders.failure(name, store.version(name)).is_none_or(|failure| failure.retry_at <= now)
-    }
-
     async fn order(self: Arc<Self>, name: String) {
-        let version = self.cluster.local.store.version(&name);
-        match self.obtain(&name, version).await {
-            Ok(expires_at) => {
+        let (AcmeState { store, orders, .. }, attempts) = (&*self.cluster.local, self.attempts(&name));
+        let version = store.version(&name);
+        info!(%name, attempt = attempts + 1, "ordering a certificate");
+        match self.obtain(&name, attempts).await {
+            None => return,
+            Some(Ok(expires_at)) => {
                 info!(%name, expires_at = %rfc3339(expires_at), "certificate issued");
                 self.results.with_label_values(&["issued"]).inc();
                 self.events.publish(Event::CertificateIssued { name: name.clone(), expires_at });
             }
-            Err(OrderError { message, retry_after }) => {
-                let failure = self.cluster.local.orders.fail(&name, version, &message, retry_after);
-                let (error, retry_at) = (failure.error, failure.retry_at);
+            Some(Err(error)) => {
+                let failure = Failure::new(version, attempts, &error, now());
+                let (error, retry_at) = (failure.error.clone(), failure.retry_at);
+                orders.merge(name.clone(), failure);
                 warn!(%name, %error, retry_at = %rfc3339(retry_at), "cannot obtain a certificate");
                 self.results.with_label_values(&["failed"]).inc();
                 self.events.publish(Event::CertificateFailed { name: name.clone(), error, retry_at });
             }
         }
-        self.cluster.local.orders.in_flight.lock().remove(&name);
-        self.cluster.local.store.save().await;
+        orders.in_flight.lock().remove(&name);
+        store.save().await;
+        orders.save().await;
         self.cluster.notify().await;
     }
 
-    /// Orders a certificate and starts to serve it. Returns its expiry.
-    async fn obtain(&self, name: &str, version: i64) -> Result<i64, OrderError> {
-        let failed = |message: &str| OrderError { message: message.to_owned(), retry_after: Duration::ZERO };
-        if !self.cluster.local.store.has_room(name) {
-            return Err(failed("this node holds the maximum number of certificates"));
+    /// Orders a certificate and starts to serve it. Returns its expiry, or `None` if it was stopped.
+    async fn obtain(&self, name: &str, attempts: usize) -> Option<Result<i64, OrderError>> {
+        let (AcmeState { store, orders, .. }, authority) = (&*self.cluster.local, self.authority.load_full());
+        let failed = |message: &str, transient| OrderError { message: message.to_owned(), transient };
+        if !store.has_room(name) {
+            return Some(Err(failed("this node holds the maximum number of certificates", None)));
         }
-        let attempts = self.cluster.local.orders.failure(name, version).map_or(0, |failure| failure.attempts);
-        let challenge = if name.starts_with("*.") {
-            AcmeChallenge::Dns01
-        } else {
-            self.challenge_types[attempts % self.challenge_types.len()]
+        let challenge = match name.starts_with("*.") {
+            true => AcmeChallenge::Dns01,
+            false => authority.challenge_types[attempts % authority.challenge_types.len()],
         };
-        let record = self.authority.order(name, challenge, &self.cluster).await?;
-        let expires = record.version;
-        let is_stored = self.cluster.local.store.insert(record).map_err(|error| failed(&error))?;
-        // Without a backoff, the name would be ordered again at once.
-        if !is_stored && self.cluster.local.store.version(name) == version {
-            return Err(failed("the new certificate expires no later than the current one"));
-        }
-        if expires <= now() {
-            self.cluster.local.orders.fail(
-                name,
-                expires,
-                "the new certificate has expired; check the clock",
-                Duration::from_secs(3600),
-            );
-        }
-        Ok(expires)
+        let (transport, cluster, stop) = (authority.transport(), &*self.cluster, &self.stop);
+        let result =
+            Attempt { name, challenge, authority: &authority, cluster, transport, stop }.run().await?;
+        Some(result.and_then(|record| {
+            orders.set_pending(name, None);
+            let expires = record.version;
+            if expires <= now() {
+                let delay = Some(Transient::Unavailable(Duration::from_hours(1)));
+                return Err(failed("the new certificate has expired; check the clock", delay));
+            }
+            store
+                .insert(record.succeeding(store.get(name).as_deref(), now()))
+                .map_err(|error| failed(&error, None))?;
+            orders.update(|saved| {
+                saved.failures.remove(name).is_some() | saved.requested.remove(name).is_some()
+            });
+            Ok(expires)
+        }))
     }
 }
 
 /// How many of the `others` rank before the `local` node for this name.
 fn rank(name: &str, local: &NodeId, others: &[NodeId]) -> u32 {
-    let score = |node: &NodeId| Sha256::digest(format!("{node} {name}")).to_vec();
-    let own = score(local);
-    others.iter().map(|node| u32::from(score(node) > own)).sum()
+    let own = weight(local, name);
+    others.iter().map(|node| u32::from(weight(node, name) > own)).sum()
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]

@@ -43,6 +43,28 @@ impl Sealer {
     }
 }
 
+/// The sealers of what is on disk.
+#[derive(Clone, Default)]
+pub(super) struct Sealers {
+    pub(super) current: Option<Sealer>,
+    /// Of `cluster.previous_secret`. It only opens.
+    pub(super) previous: Option<Sealer>,
+}
+
+impl Sealers {
+    /// Returns the text itself if the cluster has no secret.
+    pub(super) fn seal(&self, context: &str, text: &str) -> String {
+        self.current.as_ref().map_or_else(|| text.to_owned(), |sealer| sealer.seal(context, text.as_bytes()))
+    }
+
+    /// Returns the text, and whether it was sealed with the current secret.
+    pub(super) fn open(&self, context: &str, sealed: &str) -> Option<(String, bool)> {
+        [(&self.current, true), (&self.previous, false)].into_iter().find_map(|(sealer, is_current)| {
+            Some((String::from_utf8(sealer.as_ref()?.open(context, sealed.as_bytes())?).ok()?, is_current))
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

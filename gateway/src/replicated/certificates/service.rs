@@ -3,9 +3,9 @@
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, Ordering::Relaxed};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use http::{Method, Response};
 use http_body_util::Full;
@@ -13,34 +13,27 @@ use piko_net::tls::ServerTls;
 use prometheus::Registry;
 use tracing::warn;
 
-use super::authority::Authority;
+use super::authority::{Authority, Registrar};
 use super::challenges::Challenges;
 use super::names::Names;
 use super::orders::Orders;
+use super::record::now;
 use super::redirect::Redirect;
+use super::renewal::RenewalInfo;
 use super::replicate::AcmeState;
 use super::scheduler::Scheduler;
-use super::seal::Sealer;
+use super::source::{CertificateSource, PreparedCertificates};
 use super::status::{self, CertificateStatus};
 use super::store::Store;
 use crate::cluster::Table;
-use crate::cluster::trust::ClusterKey;
-use crate::config::{ProxyConfig, PublicUrl};
+use crate::config::{ProxyConfig, PublicUrl, certificate_name};
 use crate::events::Events;
 use crate::metrics::CertificateMetrics;
 use crate::replicated::anti_entropy::Replicator;
 use crate::replicated::peers::LinkedPeers;
 use crate::replicated::reservations::Reservations;
 use crate::route::Links;
-use crate::runtime::data_dir::DataDir;
 use crate::runtime::tasks::Tasks;
-
-/// The part of the setup that can fail, done before any port opens.
-pub(crate) struct PreparedCertificates {
-    tls: Option<ServerTls>,
-    acme: Option<(Authority, Store)>,
-    sealer: Option<Sealer>,
-}
 
 /// The node components that certificates use.
 pub(crate) struct CertificateParts {
@@ -49,119 +42,156 @@ pub(crate) struct CertificateParts {
     pub(crate) links: Arc<Links>,
     pub(crate) events: Events,
     pub(crate) registry: Registry,
-    /// The socket of `proxy.redirect_bind_addr`.
-    pub(crate) redirect: Option<TcpListener>,
     /// The bound number of the proxy port.
     pub(crate) proxy_port: u16,
 }
 
 /// The certificates of the proxy port.
 pub(crate) struct Certificates {
-    tls: Option<ServerTls>,
-    acme: Option<Arc<Scheduler>>,
+    source: CertificateSource,
+    parts: CertificateParts,
+    acme: ArcSwapOption<Scheduler>,
     redirect: Arc<Redirect>,
-    proxy_port: u16,
+    joined: Arc<AtomicBool>,
+    /// Whether the last reload's `proxy.certificates` and `proxy.acme` need a restart.
+    needs_restart: AtomicBool,
     metrics: CertificateMetrics,
 }
 
-impl PreparedCertificates {
-    /// Loads the stored certificates into `tls`. An error message starts with its configuration key.
-    pub(crate) fn load(
-        config: &ProxyConfig,
-        tls: Option<ServerTls>,
-        data_dir: Option<&DataDir>,
-        key: Option<&ClusterKey>,
-    ) -> Result<PreparedCertificates, String> {
-        let (sealer, mut acme) = (key.map(Sealer::new), None);
-        if let Some(tls) = tls.clone().filter(|_| config.acme.is_enabled()) {
-            let data_dir = data_dir.ok_or("proxy.acme.email: needs data_dir")?;
-            let authority =
-                Authority::new(&config.acme).map_err(|error| format!("proxy.acme.tls: {error}"))?;
-            let store = Store::load(data_dir, tls, sealer.clone(), config.acme.directory.clone());
-            acme = Some((authority, store.map_err(|error| error.to_string())?));
-        }
-        Ok(PreparedCertificates { tls, acme, sealer })
-    }
-
-    /// Starts the redirect port and the scheduler. Nothing is ordered before [`Certificates::catch_up`].
+impl Certificates {
+    /// Starts the redirect port, on the socket of `proxy.redirect_bind_addr`. Call [`Certificates::apply`] next.
     pub(crate) fn start(
-        self,
-        config: &ProxyConfig,
+        source: CertificateSource,
         parts: CertificateParts,
+        listener: Option<TcpListener>,
         tasks: &Tasks,
     ) -> io::Result<Arc<Certificates>> {
-        let PreparedCertificates { tls, acme, sealer } = self;
-        let CertificateParts { reservations, table, links, events, registry, redirect: listener, proxy_port } =
-            parts;
-        let metrics = CertificateMetrics::new(&registry);
-        let acme = acme.zip(tls.clone()).map(|((authority, store), tls)| {
-            let names = Names::new(config, reservations, table.clone(), tls.clone());
-            let (store, challenges) = (Arc::new(store), Arc::new(Challenges::new(tls)));
-            let (peers, is_shared) = (Arc::new(LinkedPeers { table, links }), sealer.is_some());
-            let state = Arc::new(AcmeState { store, challenges, orders: Orders::default(), sealer });
-            Arc::new(Scheduler {
-                authority,
-                cluster: Replicator::new(state, peers, is_shared),
-                wanted: ArcSwap::from_pointee(names.current()),
-                names,
-                challenge_types: config.acme.challenge_order(config.redirect_bind_addr.is_some()),
-                joined: AtomicBool::new(false),
-                events,
-                results: metrics.orders.clone(),
-            })
-        });
         let redirect = Arc::new(Redirect {
-            https_port: AtomicU16::new(https_port(config, proxy_port)),
-            challenges: acme.as_ref().map(|acme| acme.cluster.local.challenges.clone()),
+            https_port: AtomicU16::new(parts.proxy_port),
+            challenges: ArcSwapOption::empty(),
         });
         if let Some(listener) = listener {
             tasks.spawn(redirect.clone().start(listener, tasks.stop.clone())?);
         }
-        if let Some(scheduler) = acme.clone() {
-            for result in ["issued", "failed"] {
-                metrics.orders.with_label_values(&[result]).inc_by(0);
-            }
-            tasks.spawn(scheduler.cluster.clone().run(tasks.stop.clone()));
-            let stop = tasks.stop.clone();
-            tasks.spawn(async move {
-                stop.run_until_cancelled(scheduler.run()).await;
-            });
-        }
-        Ok(Arc::new(Certificates { tls, acme, redirect, proxy_port, metrics }))
+        Ok(Arc::new(Certificates {
+            metrics: CertificateMetrics::new(&parts.registry),
+            source,
+            parts,
+            acme: ArcSwapOption::empty(),
+            redirect,
+            joined: Arc::default(),
+            needs_restart: AtomicBool::new(false),
+        }))
     }
-}
 
-impl Certificates {
+    /// Reads what a reload needs, and changes nothing.
+    pub(crate) fn prepare(&self, config: &ProxyConfig) -> Result<PreparedCertificates, String> {
+        self.source.reload(config, self.acme.load().is_some())
+    }
+
+    /// Applies a configuration. Nothing is ordered before [`Certificates::catch_up`].
+    pub(crate) fn apply(&self, config: &ProxyConfig, prepared: PreparedCertificates, tasks: &Tasks) {
+        self.redirect.https_port.store(https_port(config, self.parts.proxy_port), Relaxed);
+        self.needs_restart.store(prepared.needs_restart, Relaxed);
+        let Some(tls) = self.source.tls.as_ref().filter(|_| !prepared.needs_restart) else { return };
+        if let Some(files) = prepared.files {
+            tls.replace_files(files);
+        }
+        let CertificateParts { reservations, table, .. } = &self.parts;
+        let names = Names::new(config, reservations.clone(), table.clone(), tls.clone());
+        match (prepared.authority, prepared.stored, self.acme.load_full()) {
+            (Some(authority), _, Some(running)) => {
+                running.authority.store(Arc::new(authority));
+                running.names.store(Arc::new(names));
+                running.configured(true);
+            }
+            (Some(authority), Some(stored), None) => self.start_acme(authority, names, stored, tls, tasks),
+            (None, _, Some(running)) => {
+                running.stop.cancel();
+                running.cluster.local.store.serve_on(None);
+                self.redirect.challenges.store(None);
+                self.acme.store(None);
+            }
+            _ => {}
+        }
+    }
+
+    fn start_acme(
+        &self,
+        authority: Authority,
+        names: Names,
+        (store, orders): (Store, Arc<Orders>),
+        tls: &ServerTls,
+        tasks: &Tasks,
+    ) {
+        store.serve_on(Some(tls.clone()));
+        let (challenges, sealer) =
+            (Arc::new(Challenges::new(tls.clone())), self.source.sealers.current.clone());
+        self.redirect.challenges.store(Some(challenges.clone()));
+        let peers =
+            Arc::new(LinkedPeers { table: self.parts.table.clone(), links: self.parts.links.clone() });
+        let (is_shared, store, registrar) = (sealer.is_some(), Arc::new(store), Registrar::default());
+        let state =
+            AcmeState { store, challenges, orders, registrar, editing_dns: Default::default(), sealer };
+        let scheduler = Arc::new(Scheduler {
+            authority: ArcSwap::from_pointee(authority),
+            names: ArcSwap::from_pointee(names),
+            selection: ArcSwap::default(),
+            cluster: Replicator::new(Arc::new(state), peers, is_shared),
+            renewal_info: RenewalInfo::default(),
+            joined: self.joined.clone(),
+            retried_at: AtomicI64::new(0),
+            events: self.parts.events.clone(),
+            results: self.metrics.orders.clone(),
+            stop: tasks.stop.child_token(),
+        });
+        for result in ["issued", "failed"] {
+            self.metrics.orders.with_label_values(&[result]).inc_by(0);
+        }
+        scheduler.configured(false);
+        tasks.spawn(scheduler.cluster.clone().run(scheduler.stop.clone()));
+        tasks.spawn(scheduler.clone().run());
+        self.acme.store(Some(scheduler));
+    }
+
     /// Fetches what this node missed while it was down, and then allows orders. Call it after joining the cluster.
     pub(crate) async fn catch_up(&self) {
-        let Some(acme) = &self.acme else { return };
-        if !acme.cluster.is_enabled && !acme.cluster.peers.active().is_empty() {
-            warn!(
-                "nodes share certificates and challenges only with cluster.secret; each node will order its own"
-            );
+        if let Some(acme) = self.acme.load_full() {
+            if !acme.cluster.is_enabled && !acme.cluster.peers.active().is_empty() {
+                warn!(
+                    "nodes share certificates and challenges only with cluster.secret; each node will order its own"
+                );
+            }
+            acme.cluster.survey().await;
         }
-        acme.cluster.survey().await;
-        acme.joined.store(true, Relaxed);
+        self.joined.store(true, Relaxed);
     }
 
-    /// Applies new domains and a new public URL.
-    pub(crate) fn reload(&self, config: &ProxyConfig) {
-        self.redirect.https_port.store(https_port(config, self.proxy_port), Relaxed);
-        if let Some(acme) = &self.acme {
-            acme.names.reload(config);
-        }
+    /// Whether the last reload could not apply a configuration key, although it is reloadable.
+    pub(crate) fn needs_restart(&self, key: &str) -> bool {
+        self.needs_restart.load(Relaxed) && (key == "proxy.certificates" || key.starts_with("proxy.acme"))
+    }
+
+    /// Requests a renewal, and returns the certificate's status. Returns `None` for a name that is not ordered.
+    pub(crate) async fn renew(&self, name: &str) -> Option<CertificateStatus> {
+        let (acme, name) = (self.acme.load_full()?, certificate_name(name)?);
+        // Before the order starts, so that the caller can tell its result from the current state.
+        let current = status::of_acme(&acme).into_iter().find(|entry| entry.name == name)?;
+        let is_accepted = acme.renew(&name).await;
+        is_accepted.then(|| current.due_at(acme.due_at(&name, &acme.paused_domains())))
     }
 
     /// The certificates from files, then those from ACME.
     pub(crate) fn status(&self) -> Vec<CertificateStatus> {
-        let mut all = self.tls.as_ref().map(status::of_files).unwrap_or_default();
-        all.extend(self.acme.as_deref().map(status::of_acme).unwrap_or_default());
+        let mut all = self.source.tls.as_ref().map(status::of_files).unwrap_or_default();
+        all.extend(self.acme.load().as_deref().map(status::of_acme).unwrap_or_default());
         all
     }
 
     /// Updates the metrics for a scrape.
     pub(crate) fn update_metrics(&self) {
-        self.metrics.set_expiry(self.status().iter().filter_map(|entry| entry.needed_until).min());
+        let needed: Vec<_> = self.status().into_iter().filter_map(|entry| entry.needed).collect();
+        self.metrics.set_validity(&needed, now());
     }
 
     /// Handles another node's query about certificates. Returns `None` for any other peer request.
@@ -171,7 +201,7 @@ impl Certificates {
         path: &str,
         query: Option<&str>,
     ) -> Option<Response<Full<Bytes>>> {
-        self.acme.as_ref()?.cluster.handle_peer_request(method, path, query).await
+        self.acme.load_full()?.cluster.handle_peer_request(method, path, query).await
     }
 }
 

@@ -1,6 +1,7 @@
 //! The entries of `/status/certificates`.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use piko_net::tls::ServerTls;
 use serde::Serialize;
@@ -27,16 +28,33 @@ enum State {
 /// The certificate of one name.
 #[derive(Serialize)]
 pub(crate) struct CertificateStatus {
-    name: String,
+    pub(super) name: String,
     source: Source,
     state: State,
     /// Unix seconds.
     expires_at: Option<i64>,
+    /// When it was obtained by ACME.
+    issued_at: Option<i64>,
+    /// When the next order is due.
+    renew_at: Option<i64>,
+    /// Orders that have failed since it was obtained.
+    failures: usize,
     /// Also set for a valid certificate that could not be renewed or stored.
     error: Option<String>,
-    /// The expiry in Unix seconds, unless the certificate is no longer needed and is left to expire.
+    /// The validity period in Unix seconds, unless the certificate is no longer needed and is left to expire.
     #[serde(skip)]
-    pub(super) needed_until: Option<i64>,
+    pub(super) needed: Option<Range<i64>>,
+}
+
+impl CertificateStatus {
+    fn new(name: String, source: Source, state: State, error: Option<String>) -> CertificateStatus {
+        let (expires_at, issued_at, renew_at, needed) = (None, None, None, None);
+        CertificateStatus { name, source, state, expires_at, issued_at, renew_at, failures: 0, error, needed }
+    }
+
+    pub(super) fn due_at(self, time: i64) -> CertificateStatus {
+        CertificateStatus { renew_at: Some(time.max(now())), ..self }
+    }
 }
 
 /// One entry for each name in a certificate file.
@@ -59,13 +77,14 @@ pub(super) fn of_files(tls: &ServerTls) -> Vec<CertificateStatus> {
             names.push(leaf.subject().to_string());
         }
         let expires = leaf.validity().not_after.timestamp();
-        all.extend(names.into_iter().map(|name| CertificateStatus {
-            name,
-            source: Source::File,
-            state: if expires > now { State::Valid } else { State::Failed },
-            expires_at: Some(expires),
-            error: (expires <= now).then(|| "the certificate has expired; replace its file".to_owned()),
-            needed_until: Some(expires),
+        let error = (expires <= now).then_some("the certificate has expired; replace its file");
+        all.extend(names.into_iter().map(|name| {
+            let state = if expires > now { State::Valid } else { State::Failed };
+            CertificateStatus {
+                expires_at: Some(expires),
+                needed: Some(leaf.validity().not_before.timestamp()..expires),
+                ..CertificateStatus::new(name, Source::File, state, error.map(str::to_owned))
+            }
         }));
     }
     all
@@ -73,26 +92,35 @@ pub(super) fn of_files(tls: &ServerTls) -> Vec<CertificateStatus> {
 
 /// One entry for each name that needs or has an ACME certificate.
 pub(super) fn of_acme(scheduler: &Scheduler) -> Vec<CertificateStatus> {
-    let (now, wanted, store) = (now(), scheduler.wanted.load_full(), &scheduler.cluster.local.store);
-    let stored =
-        store.versions().into_iter().filter(|(name, (_, expires))| name != ACCOUNT && *expires > now);
-    let names: BTreeSet<String> = stored.map(|(name, _)| name).chain(wanted.iter().cloned()).collect();
-    let entry = |name: String| {
-        let expires = store.get(&name).map(|record| record.version);
-        let failure = scheduler.cluster.local.orders.failure(&name, expires.unwrap_or_default());
+    let (now, selection, store) = (now(), scheduler.selection.load_full(), &scheduler.cluster.local.store);
+    let (wanted, paused) = (&selection.wanted, scheduler.paused_domains());
+    let stored = store.records().into_iter().filter(|record| record.name != ACCOUNT && record.version > now);
+    let names: BTreeSet<String> =
+        stored.map(|record| record.name.clone()).chain(wanted.iter().cloned()).collect();
+    let skipped =
+        selection.skipped.iter().filter(|(name, _)| !names.contains(*name)).map(|(name, reason)| {
+            CertificateStatus::new(name.clone(), Source::Acme, State::Failed, Some((*reason).to_owned()))
+        });
+    let entry = |name: &String| {
+        let record = store.get(name);
+        let expires = record.as_ref().map(|record| record.version);
+        let failure = scheduler.cluster.local.orders.failure(name, expires.unwrap_or_default());
         let state = match (expires.is_some_and(|expires| expires > now), failure.is_some()) {
             (true, _) => State::Valid,
             (false, true) => State::Failed,
             (false, false) => State::Pending,
         };
-        CertificateStatus {
-            source: Source::Acme,
-            state,
+        let (is_wanted, failures) =
+            (wanted.contains(name), failure.as_ref().map_or(0, |failure| failure.attempts));
+        let error = failure.map(|failure| failure.error).or_else(|| store.save_error(name));
+        let status = CertificateStatus {
             expires_at: expires,
-            error: failure.map(|failure| failure.error).or_else(|| store.save_error(&name)),
-            needed_until: expires.filter(|_| wanted.contains(&name)),
-            name,
-        }
+            issued_at: record.as_ref().map(|record| record.issued.max(record.not_before)),
+            failures,
+            needed: record.filter(|_| is_wanted).map(|record| record.not_before..record.version),
+            ..CertificateStatus::new(name.clone(), Source::Acme, state, error)
+        };
+        if is_wanted { status.due_at(scheduler.due_at(name, &paused)) } else { status }
     };
-    names.into_iter().map(entry).collect()
+    names.iter().map(entry).chain(skipped).collect()
 }

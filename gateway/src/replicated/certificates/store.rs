@@ -1,16 +1,17 @@
 //! This node's ACME certificates and account: in memory, on the proxy port and in `data_dir`, one file each.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use piko_net::tls::ServerTls;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use tokio_rustls::rustls::sign::CertifiedKey;
 use tracing::{error, warn};
 
 use super::record::{ACCOUNT, Record, is_obsolete, now};
-use super::seal::Sealer;
+use super::seal::Sealers;
 use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 const DIRECTORY: &str = "certificates";
@@ -20,9 +21,6 @@ const MAX_RECORDS: usize = 50_000;
 /// Longer names are shortened, to fit the file system's limit of 255 bytes.
 const MAX_FILE_STEM: usize = 200;
 
-/// The directory URL and the version of each record.
-pub(super) type Versions = BTreeMap<String, (String, i64)>;
-
 #[derive(Serialize, Deserialize)]
 struct Stored {
     /// Whether the record's key is sealed with the cluster secret.
@@ -31,11 +29,8 @@ struct Stored {
 }
 
 pub(super) struct Store {
-    tls: ServerTls,
     dir: DataDir,
-    sealer: Option<Sealer>,
-    /// The configured directory URL.
-    directory: String,
+    sealers: Sealers,
     state: Mutex<State>,
     /// Serializes writes.
     saving: Mutex<()>,
@@ -43,30 +38,45 @@ pub(super) struct Store {
 
 #[derive(Default)]
 struct State {
+    /// The configured directory URL.
+    directory: String,
+    /// The port that serves the certificates.
+    tls: Option<ServerTls>,
     records: HashMap<String, Arc<Record>>,
+    certified: HashMap<String, Arc<CertifiedKey>>,
     /// The XOR of the records' digests.
     digest: u64,
     /// Records that are not on disk yet, with the last error.
     unsaved: HashMap<String, Option<String>>,
 }
 
+impl State {
+    /// The configured certificate authority wins, so that moving from a staging directory replaces its certificates.
+    fn supersedes(&self, directory: &str, revision: (i64, i64), current: &Record) -> bool {
+        (directory == self.directory, revision) > (current.directory == self.directory, current.revision())
+    }
+
+    fn set_certified(&mut self, name: &str, certified: Option<Arc<CertifiedKey>>) {
+        self.tls.iter().for_each(|tls| tls.set_managed(name, certified.clone()));
+        match certified {
+            Some(certified) => self.certified.insert(name.to_owned(), certified),
+            None => self.certified.remove(name),
+        };
+    }
+}
+
 impl Store {
-    /// Serves the stored certificates. An unreadable file is logged and skipped, so that the others keep working.
-    pub(super) fn load(
-        data_dir: &DataDir,
-        tls: ServerTls,
-        sealer: Option<Sealer>,
-        directory: String,
-    ) -> Result<Store, DataDirError> {
+    /// Reads the stored certificates. An unreadable file is logged and skipped, so that the others keep working.
+    pub(super) fn load(data_dir: &DataDir, sealers: Sealers) -> Result<Store, DataDirError> {
         let dir = data_dir.subdirectory(DIRECTORY)?;
-        let store = Store { tls, dir, sealer, directory, state: Mutex::default(), saving: Mutex::default() };
+        let store = Store { dir, sealers, state: Mutex::default(), saving: Mutex::default() };
         for file in store.dir.files::<Stored>(FILE_FORMAT)? {
             match store.read(&file) {
                 Ok(None) => {}
-                Ok(Some(Stored { encrypted, record })) => {
+                Ok(Some((record, is_current))) => {
                     let name = record.name.clone();
-                    // A key from before the cluster had a secret is written again, encrypted.
-                    if store.insert(record) == Ok(true) && encrypted == store.sealer.is_some() {
+                    // A key from before the current cluster secret is written again.
+                    if store.insert(record) == Ok(true) && is_current {
                         store.state.lock().unsaved.remove(&name);
                     }
                 }
@@ -74,6 +84,20 @@ impl Store {
             }
         }
         Ok(store)
+    }
+
+    pub(super) fn set_directory(&self, directory: &str) {
+        directory.clone_into(&mut self.state.lock().directory);
+    }
+
+    /// Starts or stops serving the certificates.
+    pub(super) fn serve_on(&self, tls: Option<ServerTls>) {
+        let mut state = self.state.lock();
+        for (name, certified) in &state.certified {
+            state.tls.iter().for_each(|tls| tls.set_managed(name, None));
+            tls.iter().for_each(|tls| tls.set_managed(name, Some(certified.clone())));
+        }
+        state.tls = tls;
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Arc<Record>> {
@@ -85,13 +109,8 @@ impl Store {
         self.get(name).map_or(0, |record| record.version)
     }
 
-    pub(super) fn versions(&self) -> Versions {
-        let state = self.state.lock();
-        state
-            .records
-            .iter()
-            .map(|(name, record)| (name.clone(), (record.directory.clone(), record.version)))
-            .collect()
+    pub(super) fn records(&self) -> Vec<Arc<Record>> {
+        self.state.lock().records.values().cloned().collect()
     }
 
     /// Equal on nodes that have the same records.
@@ -111,15 +130,12 @@ impl Store {
     }
 
     /// Whether [`Store::insert`] would take such a record.
-    pub(super) fn wants(&self, name: &str, directory: &str, version: i64) -> bool {
-        !is_obsolete(name, version, now())
+    pub(super) fn wants(&self, name: &str, directory: &str, revision: (i64, i64)) -> bool {
+        !is_obsolete(name, revision.1, now())
             && self.has_room(name)
-            && self.get(name).is_none_or(|current| self.supersedes(directory, version, &current))
-    }
-
-    /// The configured certificate authority wins, so that moving from a staging directory replaces its certificates.
-    fn supersedes(&self, directory: &str, version: i64, current: &Record) -> bool {
-        (directory == self.directory, version) > (current.directory == self.directory, current.version)
+            && self
+                .get(name)
+                .is_none_or(|current| self.state.lock().supersedes(directory, revision, &current))
     }
 
     /// Starts to use a record. Returns `false` if the current one is at least as good.
@@ -127,14 +143,12 @@ impl Store {
         let certified = (record.name != ACCOUNT).then(|| record.certified_key()).transpose()?;
         let mut state = self.state.lock();
         if let Some(current) = state.records.get(&record.name).cloned() {
-            if !self.supersedes(&record.directory, record.version, &current) {
+            if !state.supersedes(&record.directory, record.revision(), &current) {
                 return Ok(false);
             }
             state.digest ^= digest(&current);
         }
-        if let Some(certified) = certified {
-            self.tls.set_managed(&record.name, Some(Arc::new(certified)));
-        }
+        state.set_certified(&record.name, certified.map(Arc::new));
         state.digest ^= digest(&record);
         state.unsaved.entry(record.name.clone()).or_default();
         state.records.insert(record.name.clone(), Arc::new(record));
@@ -182,7 +196,7 @@ impl Store {
                 state.records.remove(&record.name);
                 state.unsaved.remove(&record.name);
                 state.digest ^= digest(record);
-                self.tls.set_managed(&record.name, None);
+                state.set_certified(&record.name, None);
             }
         }
         for record in removed {
@@ -195,17 +209,16 @@ impl Store {
         }
     }
 
-    /// Reads a file, and decrypts and checks its key.
-    fn read(&self, file: &DataFile<Stored>) -> Result<Option<Stored>, String> {
-        let Some(mut stored) = file.read().map_err(|error| error.to_string())? else { return Ok(None) };
-        let (path, record) = (file.path().display(), &mut stored.record);
-        if stored.encrypted {
-            let key =
-                self.sealer.as_ref().and_then(|sealer| sealer.open(&record.name, record.key.as_bytes()));
-            record.key = key.and_then(|key| String::from_utf8(key).ok()).ok_or_else(|| {
+    /// Reads a file, and decrypts and checks its key. Also returns whether the key is stored as it would be now.
+    fn read(&self, file: &DataFile<Stored>) -> Result<Option<(Record, bool)>, String> {
+        let stored = file.read().map_err(|error| error.to_string())?;
+        let Some(Stored { encrypted, mut record }) = stored else { return Ok(None) };
+        let (path, mut is_current) = (file.path().display(), self.sealers.current.is_none());
+        if encrypted {
+            (record.key, is_current) = self.sealers.open(&record.name, &record.key).ok_or_else(|| {
                 format!(
-                    "data_dir: {path} is corrupt or encrypted with another cluster secret; restore the secret, or \
-                     move the file away"
+                    "data_dir: {path} is corrupt or encrypted with another cluster secret; set \
+                     cluster.previous_secret to that secret, or move the file away"
                 )
             })?;
         }
@@ -214,7 +227,7 @@ impl Store {
                 |error| format!("data_dir: {path} is corrupt: {error}; restore it, or move it away");
             record.certified_key().map_err(corrupt)?;
         }
-        Ok(Some(stored))
+        Ok(Some((record, is_current)))
     }
 
     fn write(&self, record: &Record) -> Result<(), String> {
@@ -228,10 +241,9 @@ impl Store {
         }
         self.dir.create().map_err(|error| error.to_string())?;
         let mut record = record.clone();
-        if let Some(sealer) = &self.sealer {
-            record.key = sealer.seal(&record.name, record.key.as_bytes());
-        }
-        file.write(&Stored { encrypted: self.sealer.is_some(), record }).map_err(|error| error.to_string())
+        record.key = self.sealers.seal(&record.name, &record.key);
+        file.write(&Stored { encrypted: self.sealers.current.is_some(), record })
+            .map_err(|error| error.to_string())
     }
 
     fn file(&self, name: &str) -> DataFile<Stored> {
@@ -246,7 +258,7 @@ impl Store {
 }
 
 fn digest(record: &Record) -> u64 {
-    let digest = Sha256::digest(format!("{} {} {}", record.name, record.directory, record.version));
+    let digest = Sha256::digest(format!("{} {} {:?}", record.name, record.directory, record.revision()));
     digest.iter().take(8).fold(0, |value, byte| (value << 8) | u64::from(*byte))
 }
 
@@ -255,15 +267,14 @@ fn digest(record: &Record) -> u64 {
 mod tests {
     use std::fs;
 
-    use piko_net::tls::ServerTlsConfig;
-
     use super::*;
 
     const NAME: &str = "app.example.com";
 
     fn open(root: &tempfile::TempDir) -> Store {
-        let tls = ServerTls::load_all(&ServerTlsConfig::default(), Vec::new(), true).unwrap().unwrap();
-        Store::load(&DataDir::open(root.path()).unwrap(), tls, None, "ca".into()).unwrap()
+        let store = Store::load(&DataDir::open(root.path()).unwrap(), Sealers::default()).unwrap();
+        store.set_directory("ca");
+        store
     }
 
     fn record(directory: &str, year: i32) -> Record {

@@ -34,6 +34,7 @@ impl Preflight {
         preflight.certificates(&config.proxy);
         preflight.public_ports(&config.proxy);
         preflight.file("cluster.secret_file", cluster.secret_file.clone());
+        preflight.file("cluster.previous_secret_file", cluster.previous_secret_file.clone());
         preflight.file("proxy.error_pages.dir", config.proxy.error_pages.dir.clone());
         for (i, plugin) in config.plugins.iter().enumerate() {
             let key = format!("plugins[{i}].path");
@@ -76,6 +77,8 @@ impl Preflight {
             self.server_tls.push((format!("proxy.certificates[{i}]"), tls));
         }
         self.client_tls.push(("proxy.acme.tls".into(), proxy.acme.tls.clone()));
+        let hmac_key = proxy.acme.external_account.hmac_key_file.clone();
+        self.file("proxy.acme.external_account.hmac_key_file", hmac_key);
         // A bare name is looked up in the node's `PATH`, which may differ from this process's.
         let program = proxy.acme.dns_command.first().filter(|program| program.contains('/'));
         self.file("proxy.acme.dns_command", program.map(PathBuf::from));

@@ -57,6 +57,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         hint: "Retry.",
     },
     Entry {
+        code: "no_such_certificate",
+        statuses: &[404],
+        owner: Owner::Cluster,
+        meaning: "Returned to `piko cert renew` when the node orders no certificate for that name.",
+        hint: "List the names with `piko status certificates`. To renew a certificate file, replace it.",
+    },
+    Entry {
         code: "no_such_tunnel",
         statuses: &[404],
         owner: Owner::Cluster,
