@@ -62,6 +62,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let admin = Admin::new(args.admin)?;
     let tcp = args.tcp || target.tcp;
     let mut query = vec![target.query(), ("protocol", if tcp { "tcp" } else { "http" })];
+    // Not a value of `protocol`, which nodes of release 0.3.0 would refuse.
+    query.extend(Url::parse(text).is_ok_and(|url| url.scheme() == "udp").then_some(("udp", "true")));
     let path = args.path.or_else(|| raw_path(text));
     let optional = [
         ("method", &args.method),
@@ -96,7 +98,7 @@ impl Target {
             return Ok(Target { host: None, endpoint: Some(text.to_owned()), tcp: false });
         }
         let url = Url::parse(text).with_context(|| format!("{text:?} is not a valid URL"))?;
-        // The cluster routes a UDP flow like a TCP connection.
+        // Policies see a UDP flow as a TCP connection.
         let tcp = matches!(url.scheme(), "tcp" | "udp");
         match url.host_str() {
             // As in `piko forward`, the host of a tcp:// URL is the endpoint.

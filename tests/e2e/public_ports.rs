@@ -77,7 +77,7 @@ pub(crate) async fn granted_ports(agent: &Program, count: usize) -> Vec<u16> {
 }
 
 /// A service that speaks first, and returns what it received only after the client's half-close.
-async fn service() -> (SocketAddr, AbortOnDropHandle<()>) {
+pub(crate) async fn service() -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let task = tokio::spawn(async move {
@@ -102,7 +102,7 @@ async fn greeted(addr: SocketAddr) -> Option<TcpStream> {
     Some(stream)
 }
 
-async fn assert_serves(addr: SocketAddr) {
+pub(crate) async fn assert_serves(addr: SocketAddr) {
     let mut stream = eventually("the service greets through the port", || greeted(addr)).await;
     let sent: Vec<u8> = (0..200_000_u32).map(|i| (i % 251) as u8).collect();
     stream.write_all(&sent).await.unwrap();

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use piko_test_support::program::Program;
+use piko_test_support::program::{Program, run};
 use piko_test_support::{eventually, free_addr, free_ports, within};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpStream, UdpSocket};
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
-use crate::public_ports::{PortNode, granted_ports};
+use crate::public_ports::{self, PortNode, granted_ports};
 use crate::tcp::forward;
 
 /// The service responds to this with the address that it came from.
@@ -89,12 +89,43 @@ async fn datagrams_pass_public_ports_and_forward() {
     if let Ok(mut stream) = TcpStream::connect(tcp).await {
         within("a TCP connection is refused", stream.read_u8()).await.unwrap_err();
     }
-    eventually("the forwarder logs the refusal", || async { forwarder.log().contains("400").then_some(()) })
-        .await;
+    eventually("the forwarder logs the refusal", || async {
+        forwarder.log().contains("400: endpoint serves only UDP").then_some(())
+    })
+    .await;
 
     // The open flows would otherwise last longer than this waits.
     agent.signal("TERM");
     assert!(agent.ended("the agent").await.success());
+}
+
+#[tokio::test]
+async fn udp_and_tcp_listeners_of_one_name_are_separate() {
+    let (port, service) = (free_ports(1), free_addr());
+    let range = format!("range: {port}-{port}");
+    let near = PortNode::start(2, &[], &range, "").await;
+    let far = PortNode::start(3, &[near.node.gossip], &range, "").await;
+    let (_echo, (tcp_service, _task)) = (echo(service).await, public_ports::service().await);
+    let udp = near.agent(&format!("udp dns {service} --remote-port={port}"));
+    granted_ports(&udp, 1).await;
+    let tcp = near.agent(&format!("tcp dns {tcp_service} --remote-port={port}"));
+    granted_ports(&tcp, 1).await;
+    for node in [&near, &far] {
+        let url = format!("--server.url=http://{}", node.node.admin);
+        eventually("status lists both protocols", || async {
+            let rows = node.node.status("/status/cluster/endpoints").await.to_string();
+            (rows.contains(r#""udp""#) && rows.contains(r#""tcp""#)).then_some(())
+        })
+        .await;
+        for _ in 0..16 {
+            source(&client(node.addr(port)).await).await;
+        }
+        public_ports::assert_serves(node.addr(port)).await;
+        assert!(!node.node.program.log().contains("endpoint_not_tcp"), "{}", node.node.program.log());
+        assert!(run(piko(), &["explain", "udp://dns", &url]).status.success());
+    }
+    let tunnels = run(piko(), &["tunnels", &format!("--server.url=http://{}", near.node.admin)]).stdout;
+    assert!(String::from_utf8(tunnels).unwrap().contains("udp:dns"));
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use piko_cluster::{Caps, Config, Event, Identity, Listing, Message, Replicator, encoding};
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 const ENDPOINTS: u64 = 10_000;
 
@@ -26,7 +26,7 @@ fn node(id: &str) -> Replicator {
     Replicator::new(Config { identity: identity(id), caps, max_packet: 1400 })
 }
 
-fn route(number: u64) -> RouteKey {
+fn route(number: u64) -> RouteId {
     format!("acme/endpoint-{number}").parse().expect("valid name")
 }
 

@@ -1,7 +1,10 @@
 //! Wire encoding of messages and identities: a version byte, then postcard. Decoding validates the input.
 //!
 //! If a message has a listing with a priority, one byte per listing follows it. If one has duplicates, two more
-//! bytes per listing follow those. Earlier releases ignore trailing bytes.
+//! bytes per listing follow those. If one is for UDP, a further byte per listing marks which. Earlier releases ignore
+//! trailing bytes, and so read UDP as TCP.
+
+use piko_wire::{Protocol, RouteId};
 
 use crate::message::{Identity, MAX_CHANGES, MAX_LINKS, Message};
 
@@ -20,12 +23,16 @@ pub fn encode(message: &Message) -> Vec<u8> {
     let bytes = postcard::to_extend(message, vec![FORMAT]);
     let mut bytes = bytes.expect("these types always serialize");
     let changes = message.changes();
-    let has_duplicates = changes.iter().any(|change| change.listed.duplicates > 0);
+    let has_udp = changes.iter().any(|change| change.route.is_udp());
+    let has_duplicates = has_udp || changes.iter().any(|change| change.listed.duplicates > 0);
     if has_duplicates || changes.iter().any(|change| change.listed.priority > 0) {
         bytes.extend(changes.iter().map(|change| change.listed.priority));
     }
     if has_duplicates {
         bytes.extend(changes.iter().flat_map(|change| change.listed.duplicates.to_be_bytes()));
+    }
+    if has_udp {
+        bytes.extend(changes.iter().map(|change| u8::from(change.route.is_udp())));
     }
     bytes
 }
@@ -37,12 +44,19 @@ pub fn decode(bytes: &[u8]) -> Option<Message> {
         return None;
     }
     let (mut message, trailer) = postcard::take_from_bytes::<Message>(body).ok()?;
-    let (priorities, duplicates) = trailer.split_at(message.changes().len().min(trailer.len()));
+    let count = message.changes().len();
+    let (priorities, trailer) = trailer.split_at(count.min(trailer.len()));
+    let (duplicates, udp) = trailer.split_at((2 * count).min(trailer.len()));
     for (change, priority) in message.changes_mut().iter_mut().zip(priorities) {
         change.listed.priority = *priority;
     }
     for (change, duplicates) in message.changes_mut().iter_mut().zip(duplicates.as_chunks::<2>().0) {
         change.listed.duplicates = u16::from_be_bytes(*duplicates);
+    }
+    for (change, udp) in message.changes_mut().iter_mut().zip(udp) {
+        if *udp == 1 && change.route.protocol == Protocol::Tcp {
+            change.route = RouteId::udp(change.route.endpoint.clone());
+        }
     }
     let valid = match &message {
         Message::Delta { changes, .. } | Message::Missed { changes, .. } => changes.len() <= MAX_CHANGES,
@@ -132,5 +146,17 @@ mod tests {
         };
         assert_eq!(encode(&delta(258)), [encode(&delta(0)), vec![0, 1, 2]].concat());
         assert_eq!(decode(&encode(&delta(258))), Some(delta(258)));
+    }
+
+    #[test]
+    fn earlier_releases_read_udp_as_tcp() {
+        let delta = |routes: [&str; 2]| {
+            let listed = Listing { upstreams: 1, ..Listing::default() };
+            let changes = routes.map(|route| Change { route: route.parse().unwrap(), listed }).into();
+            Message::Delta { owner: "node".parse().unwrap(), epoch: 1, base: 0, changes }
+        };
+        let (tcp, mixed) = (delta(["tcp:a", "tcp:b"]), delta(["tcp:a", "udp:b"]));
+        assert_eq!(encode(&mixed), [encode(&tcp), vec![0, 0, 0, 0, 0, 0, 0, 1]].concat());
+        assert_eq!(decode(&encode(&mixed)), Some(mixed));
     }
 }

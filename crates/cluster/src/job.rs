@@ -4,7 +4,7 @@ use std::collections::btree_set;
 use std::net::SocketAddr;
 use std::vec;
 
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use crate::message::Change;
 use crate::remote::Entry;
@@ -20,7 +20,7 @@ pub(crate) struct Job {
 /// What a job does with each entry.
 pub(crate) enum Work {
     /// Update the routes of the table's entries, because the node's status changed.
-    Reroute { after: Option<RouteKey> },
+    Reroute { after: Option<RouteId> },
     /// Fill the table from a snapshot, as long as the member's `loading` has this ID.
     Load { id: u64, changes: vec::IntoIter<Change> },
     /// Free a former table, and remove the routes that still use it.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use crate::message::{Change, Listing};
 
@@ -13,7 +13,7 @@ const MAX_LOG_LEN: usize = 65_536;
 #[derive(Default)]
 pub(crate) struct Local {
     version: u64,
-    endpoints: BTreeMap<RouteKey, Listing>,
+    endpoints: BTreeMap<RouteId, Listing>,
     /// The sum of [`Listing::distinct`] over the endpoints.
     upstreams: u64,
     log: VecDeque<Change>,
@@ -34,7 +34,7 @@ impl Local {
         self.version
     }
 
-    pub(crate) fn endpoints(&self) -> &BTreeMap<RouteKey, Listing> {
+    pub(crate) fn endpoints(&self) -> &BTreeMap<RouteId, Listing> {
         &self.endpoints
     }
 
@@ -43,7 +43,7 @@ impl Local {
     }
 
     /// Sets an endpoint's listing, or removes it if it has no upstreams. Returns whether it was listed before.
-    pub(crate) fn set(&mut self, route: &RouteKey, listed: Listing) -> bool {
+    pub(crate) fn set(&mut self, route: &RouteId, listed: Listing) -> bool {
         let before = if listed.upstreams == 0 {
             self.endpoints.remove(route)
         } else {
@@ -51,13 +51,23 @@ impl Local {
         };
         self.upstreams += u64::from(listed.distinct());
         self.upstreams -= u64::from(before.map_or(0, Listing::distinct));
+        self.record(Change { route: route.clone(), listed });
+        // Release 0.3.0 has one entry for TCP and UDP, which this change would remove or mark as failing.
+        if let Some(route) = route.sibling().filter(|_| listed.good() == 0)
+            && let Some(&listed) = self.endpoints.get(&route)
+        {
+            self.record(Change { route, listed });
+        }
+        before.is_some()
+    }
+
+    fn record(&mut self, change: Change) {
         self.version += 1;
         // Pop first, or the log would double its capacity for one entry.
         if self.log.len() == MAX_LOG_LEN {
             self.log.pop_front();
         }
-        self.log.push_back(Change { route: route.clone(), listed });
-        before.is_some()
+        self.log.push_back(change);
     }
 
     /// The changes since the last flush, and the version before them.
@@ -83,5 +93,21 @@ impl Local {
         let missing = usize::try_from(self.version.checked_sub(have)?).ok()?;
         let skip = self.log.len().checked_sub(missing)?;
         Some(self.log.iter().skip(skip).cloned().collect())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removing_udp_keeps_tcp_listed_for_earlier_releases() {
+        let (mut local, listed) = (Local::default(), Listing { upstreams: 1, ..Listing::default() });
+        let [tcp, udp] = ["tcp:dns", "udp:dns"].map(|route| route.parse::<RouteId>().unwrap());
+        local.set(&tcp, listed);
+        local.set(&udp, listed);
+        local.set(&udp, Listing::default());
+        assert_eq!(local.flush().unwrap().1.last(), Some(&Change { route: tcp, listed }));
     }
 }

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use crate::message::{Change, Identity, Link, Listing};
 use crate::node::{RemoteNode, Status};
@@ -196,7 +196,7 @@ impl Member {
     }
 
     /// Sets a listing, or removes it if it has no upstreams. Returns `false` if `cap` leaves no room for it.
-    pub(crate) fn set(&mut self, route: &RouteKey, listed: Listing, cap: usize) -> bool {
+    pub(crate) fn set(&mut self, route: &RouteId, listed: Listing, cap: usize) -> bool {
         if listed.upstreams == 0 {
             self.endpoints.remove(route);
         } else if self.endpoints.len() < cap || self.endpoints.get(route).is_some() {
@@ -240,7 +240,7 @@ impl Member {
         base: u64,
         changes: Vec<Change>,
         cap: usize,
-        changed: &mut Vec<RouteKey>,
+        changed: &mut Vec<RouteId>,
     ) -> usize {
         let mut dropped = self.apply_delta(base, changes, cap, changed);
         while let Some((base, changes)) = self.next_pending() {
@@ -254,7 +254,7 @@ impl Member {
         base: u64,
         changes: Vec<Change>,
         cap: usize,
-        changed: &mut Vec<RouteKey>,
+        changed: &mut Vec<RouteId>,
     ) -> usize {
         let mut dropped = 0;
         for (version, Change { route, listed }) in (base.saturating_add(1)..).zip(changes) {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use piko_wire::{NodeId, RouteKey};
+use piko_wire::{NodeId, RouteId};
 use serde::{Deserialize, Serialize};
 
 /// Maximum changes per delta.
@@ -68,9 +68,24 @@ impl Listing {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The endpoint and its protocol.
-    pub route: RouteKey,
+    #[serde(with = "as_key")]
+    pub route: RouteId,
     /// The new listing. Zero upstreams removes the entry.
     pub listed: Listing,
+}
+
+/// A route in the form that earlier releases read. Whether it is UDP follows the message: see [`crate::encoding`].
+mod as_key {
+    use piko_wire::{RouteId, RouteKey};
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(route: &RouteId, serializer: S) -> Result<S::Ok, S::Error> {
+        route.key().serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<RouteId, D::Error> {
+        RouteKey::deserialize(deserializer).map(RouteId::from)
+    }
 }
 
 /// The remote end of a link: a gossip address and the epoch of the process there.
@@ -199,7 +214,7 @@ pub(crate) fn deltas(
     while !rest.is_empty() {
         let mut size = identity.id.as_str().len() + 32;
         let fits = rest.iter().take(MAX_CHANGES).take_while(|change| {
-            // An agent key takes five bytes, an empty slot one. The 12 cover a length, three counts and a priority.
+            // An agent key takes five bytes, an empty slot one. The 12 cover a length, two counts and the trailer.
             let agents = change.listed.agents.iter().map(|key| if *key == 0 { 1 } else { 5 });
             size += change.route.text_len() + 12 + agents.sum::<usize>();
             size <= max_delta

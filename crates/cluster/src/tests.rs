@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_wire::{EndpointKey, NodeId, RouteKey};
+use piko_wire::{EndpointKey, NodeId, RouteId};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -84,7 +84,7 @@ impl Node {
         self.query(|r| r.identity().clone())
     }
 
-    fn remote(&self, route: &RouteKey) -> Option<Arc<[RemoteRoute]>> {
+    fn remote(&self, route: &RouteId) -> Option<Arc<[RemoteRoute]>> {
         self.query(|r| r.state().remote(route))
     }
 
@@ -163,11 +163,11 @@ fn pulled(owner: &Node, follower: &Node, at: SocketAddr) -> Vec<Message> {
     owner.query(|r| r.changes_since(epoch, have))
 }
 
-fn texts(endpoints: BTreeMap<RouteKey, Listing>) -> BTreeMap<String, u32> {
+fn texts(endpoints: BTreeMap<RouteId, Listing>) -> BTreeMap<String, u32> {
     endpoints.into_iter().map(|(route, listed)| (route.to_string(), listed.upstreams)).collect()
 }
 
-fn route(text: &str) -> RouteKey {
+fn route(text: &str) -> RouteId {
     text.parse().unwrap()
 }
 

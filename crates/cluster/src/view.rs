@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey};
+use piko_wire::{EndpointKey, NodeId, RouteId};
 
 use crate::member::Member;
 use crate::message::{Identity, Link, Listing};
@@ -34,7 +34,7 @@ pub struct NodeView {
     /// The version of its table.
     pub version: u64,
     /// Its endpoints, by protocol, and their upstreams.
-    pub endpoints: BTreeMap<RouteKey, Listing>,
+    pub endpoints: BTreeMap<RouteId, Listing>,
     /// IDs of the nodes that it has a healthy link to.
     pub links: BTreeSet<NodeId>,
 }
@@ -52,12 +52,12 @@ pub enum FirstTable {
 
 impl State {
     /// The active nodes with upstreams for an endpoint, by protocol.
-    pub fn remote(&self, route: &RouteKey) -> Option<Arc<[RemoteRoute]>> {
+    pub fn remote(&self, route: &RouteId) -> Option<Arc<[RemoteRoute]>> {
         self.routes.get(route)
     }
 
     /// Whether any active node, including this one, has an upstream for the route.
-    pub fn has_upstream(&self, route: &RouteKey) -> bool {
+    pub fn has_upstream(&self, route: &RouteId) -> bool {
         self.local.endpoints().get(route).is_some() || !self.routes.entries(route).is_empty()
     }
 
@@ -73,12 +73,12 @@ impl State {
         // `*.-` sorts before all other names, including wildcards.
         let start = if "*.".starts_with(name) { "*.-" } else { name };
         let start = tenant.map_or_else(|| start.to_owned(), |tenant| format!("{tenant}/{start}"));
-        let Ok(start) = start.parse::<RouteKey>() else { return Vec::new() };
+        let Ok(start) = start.parse::<RouteId>() else { return Vec::new() };
         let tenant = start.endpoint.tenant.clone();
         let is_match = |key: &EndpointKey| key.tenant == tenant && key.endpoint.as_str().starts_with(name);
-        // An endpoint may appear twice, for HTTP and for TCP.
-        let max_routes = limit.saturating_mul(2);
-        let local = self.local.endpoints().range::<RouteKey, _>((Bound::Included(&start), Bound::Unbounded));
+        // An endpoint may appear for HTTP, TCP and UDP.
+        let max_routes = limit.saturating_mul(3);
+        let local = self.local.endpoints().range::<RouteId, _>((Bound::Included(&start), Bound::Unbounded));
         let local = local.map(|(route, _)| &route.endpoint);
         let mut found: BTreeSet<_> = local.take_while(|key| is_match(key)).take(max_routes).collect();
         for member in self.active() {
@@ -90,13 +90,12 @@ impl State {
 
     /// The number of upstreams of an endpoint, across all protocols and active nodes.
     pub fn upstreams(&self, endpoint: &EndpointKey) -> u32 {
-        let by = |protocol| {
-            let route = endpoint.by(protocol);
+        let by = |route: RouteId| {
             let remote = self.routes.entries(&route).iter().map(Entry::listed);
             let all = remote.chain(self.local.endpoints().get(&route).copied());
             all.map(Listing::distinct).fold(0, u32::saturating_add)
         };
-        by(Protocol::Http).saturating_add(by(Protocol::Tcp))
+        RouteId::all(endpoint).into_iter().map(by).fold(0, u32::saturating_add)
     }
 
     /// Counts the active nodes and their upstreams.
@@ -130,12 +129,12 @@ impl State {
     pub fn table_page(
         &self,
         addr: Option<SocketAddr>,
-        after: Option<&RouteKey>,
+        after: Option<&RouteId>,
         limit: usize,
-    ) -> Vec<(RouteKey, Listing)> {
+    ) -> Vec<(RouteId, Listing)> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let Some(addr) = addr else {
-            let local = self.local.endpoints().range::<RouteKey, _>((start, Bound::Unbounded));
+            let local = self.local.endpoints().range::<RouteId, _>((start, Bound::Unbounded));
             return local.take(limit).map(|(route, listed)| (route.clone(), *listed)).collect();
         };
         let Some(member) = self.members.get(&addr) else { return Vec::new() };
@@ -171,7 +170,7 @@ impl State {
     }
 
     /// Whether an unreachable node last listed this route.
-    pub fn is_unreachable(&self, route: &RouteKey) -> bool {
+    pub fn is_unreachable(&self, route: &RouteId) -> bool {
         let mut silent = self.members.values().filter(|member| member.status == Status::Unreachable);
         silent.any(|member| member.endpoints.get(route).is_some())
     }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 
 use piko_cluster::{Caps, Change, Config, Event, FirstTable, Identity, Listing, Message, Replicator, Time};
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 const OWNER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)), 1);
 const ENDPOINTS: u32 = 10_000;
@@ -71,7 +71,7 @@ fn identity(id: &str, epoch: u64) -> Identity {
     Identity { id: id.parse().unwrap(), epoch, proxy_addr: addr(2), admin_addr: addr(3), peer_addr: addr(4) }
 }
 
-fn route(n: u32) -> RouteKey {
+fn route(n: u32) -> RouteId {
     format!("e{n:05}").parse().unwrap()
 }
 

@@ -39,6 +39,8 @@ pub const FINAL_ATTEMPT: HeaderName = HeaderName::from_static("x-piko-last-try")
 pub const TCP_UPGRADE_TOKEN: &str = "piko-tcp";
 /// The `Upgrade` protocol for a UDP flow, whose datagrams each follow their length as two bytes, big-endian.
 pub const UDP_UPGRADE_TOKEN: &str = "piko-udp";
+/// The value of [`UPGRADE`] on the stream of a UDP flow.
+pub const UDP_FRAMING: &str = "udp";
 /// The request ID in node, agent and service logs. Not private: the service and plugins see it.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 

@@ -40,7 +40,7 @@ pub struct EndpointKey {
     pub endpoint: EndpointId,
 }
 
-/// The key that requests are routed by: an endpoint and the protocol the request needs.
+/// An endpoint and the kind of stream that it takes, as named in gossip. [`crate::RouteId`] also tells UDP from TCP.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RouteKey {
     /// The endpoint and its tenant.

@@ -27,6 +27,7 @@ pub mod ntlm;
 pub mod path;
 mod protocol;
 pub mod rewrite;
+mod route;
 #[cfg(test)]
 mod test_headers;
 mod text;
@@ -35,3 +36,4 @@ pub use endpoint::{EndpointId, InvalidEndpoint, MAX_ENDPOINT_LEN};
 pub use key::{EndpointKey, InvalidTenant, LISTENER, RouteKey, TENANT_ID, TenantId};
 pub use node::{InvalidNode, NodeId};
 pub use protocol::Protocol;
+pub use route::RouteId;

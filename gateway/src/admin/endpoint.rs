@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use http::StatusCode;
-use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey};
+use piko_wire::{EndpointKey, NodeId, RouteId};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -57,7 +57,7 @@ struct AgentRow {
     tunnel: Value,
     version: Value,
     addr: Value,
-    protocols: BTreeSet<Protocol>,
+    protocols: BTreeSet<&'static str>,
     rtt_ms: Value,
 }
 
@@ -103,7 +103,7 @@ impl EndpointView {
         for tunnel in &report.tunnels {
             let Some(mut agent) = agent_row(endpoint, id, tunnel) else { continue };
             unlisted = unlisted.saturating_sub(agent.protocols.len() as u64);
-            agent.protocols.extend((tunnel["also_tcp"] == true).then_some(Protocol::Tcp));
+            agent.protocols.extend((tunnel["also_tcp"] == true).then_some("tcp"));
             self.agents.push(agent);
         }
         self.more_upstreams += unlisted;
@@ -117,9 +117,9 @@ impl EndpointView {
 /// `None` if the tunnel does not listen on the endpoint.
 fn agent_row(endpoint: &EndpointKey, node: &NodeId, tunnel: &Value) -> Option<AgentRow> {
     let routes =
-        tunnel["endpoints"].as_array()?.iter().filter_map(|route| route.as_str()?.parse::<RouteKey>().ok());
-    let protocols: BTreeSet<Protocol> =
-        routes.filter(|route| route.endpoint == *endpoint).map(|route| route.protocol).collect();
+        tunnel["endpoints"].as_array()?.iter().filter_map(|route| route.as_str()?.parse::<RouteId>().ok());
+    let protocols: BTreeSet<&'static str> =
+        routes.filter(|route| route.endpoint == *endpoint).map(|route| route.protocol_name()).collect();
     (!protocols.is_empty()).then(|| AgentRow {
         agent: tunnel["agent"].clone(),
         node: node.clone(),

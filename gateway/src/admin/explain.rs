@@ -8,8 +8,10 @@ use super::response::{AdminResponse, error, json};
 use piko_policy::SimulatedRequest;
 
 pub(super) fn explain(query: Option<&str>, explainer: &Explainer) -> AdminResponse {
-    let explained =
-        parse(query).and_then(|request| explainer.explain(value(query, "endpoint").as_deref(), &request));
+    let explained = parse(query).and_then(|request| {
+        let is_udp = request.tcp && value(query, "udp").as_deref() == Some("true");
+        explainer.explain(value(query, "endpoint").as_deref(), &request, is_udp)
+    });
     match explained {
         Ok(explanation) => json(&explanation),
         Err(message) => error(StatusCode::BAD_REQUEST, "bad_query", &message),
@@ -24,7 +26,7 @@ fn parse(query: Option<&str>) -> Result<SimulatedRequest, String> {
     let tcp = match value("protocol").as_deref() {
         None | Some("http") => false,
         Some("tcp") => true,
-        Some(_) => return Err("protocol must be http or tcp".into()),
+        Some(_) => return Err("protocol must be http or tcp; for UDP, add udp=true to the latter".into()),
     };
     let client_ip =
         value("client_ip").map(|ip| ip.parse()).transpose().map_err(|_| "client_ip must be an IP address")?;

@@ -220,7 +220,7 @@ fn busiest<T>(rows: &mut Vec<T>, busy: impl Fn(&T) -> f64) -> usize {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
-    use piko_wire::RouteKey;
+    use piko_wire::RouteId;
     use serde_json::json;
 
     use super::*;
@@ -230,7 +230,7 @@ mod tests {
         let at = |port: u16| format!("127.0.0.1:{port}");
         let (proxy_addr, admin_addr, peer_addr) = (at(1), at(2), at(3));
         let listed = |(name, upstreams, out): &(&str, u32, u32)| {
-            let route: RouteKey = name.parse().unwrap();
+            let route: RouteId = name.parse().unwrap();
             (route, Listing { upstreams: *upstreams, out: *out, ..Listing::default() })
         };
         NodeView {

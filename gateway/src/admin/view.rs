@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use piko_telemetry::access_log::ms;
-use piko_wire::{NodeId, Protocol};
+use piko_wire::NodeId;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -53,7 +53,7 @@ pub(super) struct NodeRow {
 pub(super) fn nodes(nodes: &[NodeView]) -> Vec<NodeRow> {
     let count = |node: &NodeView| {
         let mut endpoints: Vec<_> = node.endpoints.keys().map(|route| &route.endpoint).collect();
-        endpoints.dedup(); // an endpoint's HTTP and TCP routes are adjacent
+        endpoints.dedup(); // an endpoint's routes are adjacent
         endpoints.len()
     };
     let row = |node: &NodeView| NodeRow {
@@ -85,7 +85,7 @@ pub(super) fn node(state: &State, id: &NodeId) -> Option<Value> {
 #[derive(Serialize)]
 pub(super) struct EndpointRow {
     endpoint: String,
-    protocol: Protocol,
+    protocol: &'static str,
     upstreams: u64,
     /// How many of them are Go agents that serve TCP connections too.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -99,10 +99,10 @@ pub(super) fn cluster_endpoints(nodes: &[NodeView]) -> Vec<EndpointRow> {
     let mut rows = BTreeMap::<_, EndpointRow>::new();
     for node in nodes.iter().filter(|node| node.status == Status::Active) {
         for (route, listed) in &node.endpoints {
-            let (endpoint, protocol) = (route.endpoint.to_string(), route.protocol);
+            let (endpoint, protocol) = (route.endpoint.to_string(), route.protocol_name());
             // The HTTP route sorts first, so its row exists.
             if listed.duplicates > 0
-                && let Some(http) = rows.get_mut(&(endpoint.clone(), Protocol::Http))
+                && let Some(http) = rows.get_mut(&(endpoint.clone(), "http"))
             {
                 *http.also_tcp.get_or_insert_default() += u64::from(listed.duplicates);
             }

@@ -11,7 +11,7 @@ use piko_cluster::{
     Action, Config, Event, FirstTable, Identity, IgnoreReason, Link, Listing, Message, Names, NodeView,
     RemoteNode, RemoteRoute, Replicator, State, Status, Time, Totals, Transition,
 };
-use piko_wire::{EndpointKey, NodeId, RouteKey};
+use piko_wire::{EndpointKey, NodeId, RouteId};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -53,7 +53,7 @@ impl Table {
     }
 
     /// Sets this node's listing for an endpoint. The change is sent to other nodes within 20 ms.
-    pub(crate) fn set_local(&self, route: &RouteKey, listed: Listing) {
+    pub(crate) fn set_local(&self, route: &RouteId, listed: Listing) {
         self.write(|replicator, now| replicator.set_local(route, listed, now));
     }
 
@@ -88,12 +88,12 @@ impl Table {
     }
 
     /// The active nodes with upstreams for an endpoint, by protocol.
-    pub(crate) fn remote(&self, route: &RouteKey) -> Option<Arc<[RemoteRoute]>> {
+    pub(crate) fn remote(&self, route: &RouteId) -> Option<Arc<[RemoteRoute]>> {
         self.read(|state| state.remote(route))
     }
 
     /// Whether an unreachable node was last known to serve the route.
-    pub(crate) fn is_unreachable(&self, route: &RouteKey) -> bool {
+    pub(crate) fn is_unreachable(&self, route: &RouteId) -> bool {
         self.read(|state| state.is_unreachable(route))
     }
 
@@ -109,7 +109,7 @@ impl Table {
     }
 
     /// Whether any active node has an upstream for the route.
-    pub(crate) fn has_upstream(&self, route: &RouteKey) -> bool {
+    pub(crate) fn has_upstream(&self, route: &RouteId) -> bool {
         self.read(|state| state.has_upstream(route))
     }
 

@@ -6,7 +6,7 @@ use h2::Reason;
 use http::{HeaderMap, HeaderValue};
 use piko_tunnel::liveness::suspicion::PING_AFTER;
 use piko_tunnel::stream::classify::{FailureClass, overload_reason, tunnel_lost_reason};
-use piko_wire::{RouteKey, headers};
+use piko_wire::{RouteId, headers};
 use tokio::time::timeout;
 
 use crate::route::dispatch::Attempts;
@@ -46,7 +46,7 @@ impl From<StreamError> for Stop {
 
 pub(super) struct RelayAttempt<'a> {
     pub(super) router: &'a Router,
-    pub(super) route: &'a RouteKey,
+    pub(super) route: &'a RouteId,
     pub(super) attempts: &'a Attempts,
     /// Renewed login cookies.
     pub(super) response_headers: Vec<(http::HeaderName, http::HeaderValue)>,

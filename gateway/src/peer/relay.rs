@@ -16,7 +16,7 @@ use piko_tunnel::FrameSize;
 use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::classify::{overload_reason, tunnel_lost_reason};
 use piko_tunnel::stream::receive::Receiver;
-use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey, headers};
+use piko_wire::{EndpointKey, NodeId, Protocol, RouteId, headers};
 use smol_str::ToSmolStr as _;
 use tracing::debug;
 
@@ -35,7 +35,7 @@ use piko_policy::Failure;
 struct Relay<'a> {
     router: &'a Router,
     last_hop: &'a LastHop,
-    route: &'a RouteKey,
+    route: &'a RouteId,
     respond: &'a mut SendResponse<Bytes>,
     frame_size: &'a FrameSize,
     /// `None` once the request cannot be replayed.
@@ -54,7 +54,11 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
     let (Some(endpoint), Some(hop)) = (EndpointKey::of_stream(&head.headers), hop(&mut head.headers)) else {
         return respond.send_reset(Reason::PROTOCOL_ERROR);
     };
-    let (route, frame_size) = (&endpoint.by(protocol), &body.frame_size().clone());
+    let route = &match (protocol, head.headers.get(headers::UPGRADE)) {
+        (Protocol::Tcp, Some(framing)) if framing == headers::UDP_FRAMING => router.flow_route(&endpoint),
+        _ => endpoint.by(protocol).into(),
+    };
+    let frame_size = &body.frame_size().clone();
     if let Some((node, Hop::Last)) = hop.next() {
         if let Err(reason) = detour(router, &node, route, (head, Some(body)), &mut respond, frame_size).await
         {
@@ -167,8 +171,8 @@ impl Relay<'_> {
     /// The reset code for a stream that no local agent can take.
     fn refusal(&self) -> Reason {
         let (failure, _) = self.router.no_upstream_reason(self.route, &self.attempts.excluded);
-        let RouteKey { endpoint, protocol } = self.route;
-        debug!(%endpoint, ?protocol, why = failure.reply().message, "refused a peer's request");
+        let (endpoint, protocol) = (&self.route.endpoint, self.route.protocol_name());
+        debug!(%endpoint, protocol, why = failure.reply().message, "refused a peer's request");
         if failure == Failure::TunnelOverloaded { overload_reason() } else { Reason::REFUSED_STREAM }
     }
 }
@@ -198,7 +202,7 @@ fn hop(headers: &mut HeaderMap) -> Option<Hop> {
 async fn detour(
     router: &Router,
     node: &NodeId,
-    route: &RouteKey,
+    route: &RouteId,
     request: (request::Parts, Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
     frame_size: &FrameSize,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use piko_auth::Claims;
 use piko_policy::{AsSent, Destination, Token};
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use super::body_buffer::BodyBuffer;
 
@@ -30,7 +30,7 @@ pub(super) struct Fallbacks {
 /// A request that every guard has let through. Only admission makes one, and forwarding accepts nothing else.
 pub(super) struct Admitted {
     /// The listener that serves the endpoint, which may be a wildcard.
-    pub(super) route: RouteKey,
+    pub(super) route: RouteId,
     /// Time to the response head. `None` is unlimited.
     pub(super) timeout: Option<Duration>,
     /// The listener's own limit on requests in flight.

@@ -165,7 +165,12 @@ impl ProxyHttp for Gateway {
         debug!(error = %error, endpoint = ctx.endpoint.as_ref().map(tracing::field::display), "request failed");
         let aborted = FailToProxy { error_code: 0, can_reuse_downstream: false };
         ctx.failure = Some(failure);
-        let reply = failure.reply();
+        let mut reply = failure.reply();
+        if failure == Failure::NotTcp
+            && ctx.listener.as_ref().is_some_and(|name| self.router.has_only_udp(name))
+        {
+            reply.message = "endpoint serves only UDP datagrams";
+        }
         self.metrics.proxy.errors.with_label_values(&[reply.code]).inc();
         if response_head(session).is_some() {
             // A response that has started can only be aborted.
@@ -183,7 +188,7 @@ impl ProxyHttp for Gateway {
             let _ = Client::of(&session.downstream_session).map(|client| client.set_keep_alive(false));
         }
         let Ok(response) =
-            local_reply::for_failure(failure, ctx.gone, session.req_header(), &self.snapshot.pages)
+            local_reply::for_failure(&reply, ctx.gone, session.req_header(), &self.snapshot.pages)
         else {
             return aborted;
         };

@@ -9,7 +9,7 @@ use pingora_error::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 
 use crate::downstream::pages::Pages;
-use piko_policy::Failure;
+use piko_policy::Reply;
 
 /// A complete response from this node or a plugin.
 pub(super) struct LocalReply {
@@ -34,12 +34,11 @@ impl LocalReply {
 
 /// Builds the error response in the client's format. `gone` is the time since the endpoint's last upstream left.
 pub(super) fn for_failure(
-    failure: Failure,
+    reply: &Reply,
     gone: Option<Duration>,
     request: &RequestHeader,
     pages: &Pages,
 ) -> Result<LocalReply> {
-    let reply = failure.reply();
     if let Some(content_type) = grpc::content_type(&request.headers) {
         let response = grpc::error_response(content_type, reply.grpc, reply.message, reply.code);
         let mut head = ResponseHeader::from(response.into_parts().0);

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use piko_wire::{NodeId, RouteKey};
+use piko_wire::{NodeId, RouteId};
 use tokio::time::Instant;
 
 use super::outlier::Fault;
@@ -57,7 +57,7 @@ pub(crate) enum CandidateTarget {
 
 impl Router {
     /// All candidates, local ones first.
-    pub(crate) fn candidates(&self, route: &RouteKey) -> Vec<CandidateView> {
+    pub(crate) fn candidates(&self, route: &RouteId) -> Vec<CandidateView> {
         let local = self.registry.lookup(route);
         let local = local.as_deref().unwrap_or_default();
         let remote = self.table.remote(route);

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use piko_cluster::Load;
 use piko_policy::Liveness;
-use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey};
+use piko_wire::{EndpointKey, NodeId, Protocol, RouteId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -103,20 +103,36 @@ impl Router {
         self.has_joined.store(true, Relaxed);
     }
 
-    /// Whether the name has a listener of either protocol.
+    /// Whether the name has a listener of any protocol.
     fn listener_liveness(&self, key: &EndpointKey) -> Liveness {
-        let routes = [Protocol::Http, Protocol::Tcp].map(|protocol| key.by(protocol));
-        let exists = |route| self.registry.lookup(route).is_some() || self.table.remote(route).is_some();
+        let routes = RouteId::all(key);
         match () {
-            () if routes.iter().any(exists) => Liveness::Live,
+            () if routes.iter().any(|route| self.exists(route)) => Liveness::Live,
             () if routes.iter().any(|route| self.had_upstream_recently(route)) => Liveness::Recent,
             () => Liveness::Absent,
         }
     }
 
+    /// Whether any active node has a listener for the route.
+    fn exists(&self, route: &RouteId) -> bool {
+        self.registry.lookup(route).is_some() || self.table.remote(route).is_some()
+    }
+
+    /// Whether the name has a UDP listener and no other.
+    pub(crate) fn has_only_udp(&self, listener: &EndpointKey) -> bool {
+        RouteId::all(listener).iter().all(|route| self.exists(route) == route.is_udp())
+    }
+
+    /// The route of a UDP flow. Nodes of release 0.3.0 list UDP listeners as TCP, so that route stands in while there is
+    /// no other. A listener that really serves TCP refuses the flow.
+    pub(crate) fn flow_route(&self, listener: &EndpointKey) -> RouteId {
+        let (udp, tcp) = (RouteId::udp(listener.clone()), listener.by(Protocol::Tcp).into());
+        if self.exists(&udp) || !self.exists(&tcp) { udp } else { tcp }
+    }
+
     /// Whether a Go agent that is served for HTTP would also get a TCP connection to this listener.
     pub(crate) fn serves_tcp_as_http(&self, listener: &EndpointKey) -> bool {
-        let route = listener.by(Protocol::Tcp);
+        let route = listener.by(Protocol::Tcp).into();
         self.registry.lookup(&route).is_some_and(|all| all.iter().any(|upstream| upstream.is_duplicate))
             || self.table.remote(&route).is_some_and(|all| all.iter().any(|peer| peer.listed.duplicates > 0))
     }
@@ -125,7 +141,7 @@ impl Router {
     ///
     /// Waits up to the grace period if the endpoint had an upstream recently, so that a reconnecting agent loses no
     /// requests, or if this node has not joined the cluster yet.
-    pub(crate) async fn select(&self, route: &RouteKey, criteria: Criteria<'_>) -> Option<InFlight> {
+    pub(crate) async fn select(&self, route: &RouteId, criteria: Criteria<'_>) -> Option<InFlight> {
         let has_joined = self.has_joined.load(Relaxed);
         self.pick_or_wait(
             route,
@@ -140,7 +156,7 @@ impl Router {
     /// waits even if the endpoint had no upstream recently.
     async fn pick_or_wait(
         &self,
-        route: &RouteKey,
+        route: &RouteId,
         always_wait: bool,
         pick: impl Fn() -> Option<InFlight>,
         give_up: impl Fn() -> bool,
@@ -159,7 +175,7 @@ impl Router {
 
     /// Whether the endpoint had an upstream recently, judging by its last request or, if it was idle, by when its last
     /// listener disconnected.
-    fn had_upstream_recently(&self, route: &RouteKey) -> bool {
+    fn had_upstream_recently(&self, route: &RouteId) -> bool {
         let left_recently =
             || self.table.gone_for(&route.endpoint).is_some_and(|gone| gone < recent::RETENTION);
         self.recent.contains(route) || left_recently()
@@ -168,7 +184,7 @@ impl Router {
     /// Reruns `pick` after each routing change during the grace period.
     async fn wait(
         &self,
-        route: &RouteKey,
+        route: &RouteId,
         pick: impl Fn() -> Option<InFlight>,
         give_up: impl Fn() -> bool,
     ) -> Option<InFlight> {
@@ -199,15 +215,15 @@ impl Router {
     /// The reason why [`Router::select`] found no upstream. For [`Failure::NoUpstream`], also how long there has been
     /// none.
     ///
-    /// Listeners of the other protocol are never a fallback: raw bytes would bypass all HTTP processing, or a TCP
+    /// Listeners of another protocol are never a fallback: raw bytes would bypass all HTTP processing, or a TCP
     /// service would receive HTTP requests.
     pub(crate) fn no_upstream_reason(
         &self,
-        route: &RouteKey,
+        route: &RouteId,
         excluded: &[Exclusion],
     ) -> (Failure, Option<Duration>) {
-        let other = route.other_protocol();
-        let has_other = || self.registry.lookup(&other).is_some() || self.table.remote(&other).is_some();
+        let has_other =
+            || RouteId::all(&route.endpoint).iter().any(|other| other != route && self.exists(other));
         let failure = match route.protocol {
             _ if self.is_full(route, excluded) => Failure::TunnelOverloaded,
             _ if !excluded.is_empty() => Failure::Unreachable,
@@ -226,7 +242,7 @@ impl Router {
 
     /// Whether an otherwise eligible tunnel or link is at its request limit. Requests do not wait for one to free up,
     /// because the concurrency limits in front of it ([`crate::config::LimitsConfig`]) already have a queue.
-    fn is_full(&self, route: &RouteKey, excluded: &[Exclusion]) -> bool {
+    fn is_full(&self, route: &RouteId, excluded: &[Exclusion]) -> bool {
         let full = |target: &Target| target.is_full() && is_eligible(excluded, target, None);
         let local = self.registry.lookup(route);
         let mut local = local.iter().flat_map(|all| all.iter());
@@ -258,7 +274,7 @@ impl Router {
     }
 
     /// Reports where there are upstreams that are neither excluded nor suspect.
-    pub(crate) fn alternatives(&self, route: &RouteKey, excluded: &[Exclusion]) -> Alternatives {
+    pub(crate) fn alternatives(&self, route: &RouteId, excluded: &[Exclusion]) -> Alternatives {
         let available = |target: &Target| is_available(excluded, target, None) && !target.is_suspect();
         let local = self.registry.lookup(route);
         let mut local = local.iter().flat_map(|all| all.iter());
@@ -271,7 +287,7 @@ impl Router {
     }
 
     /// The number of healthy upstreams on the node that `selected` leads to. 0 if it is an agent of this node.
-    pub(crate) fn remote_upstreams(&self, route: &RouteKey, selected: &InFlight) -> u32 {
+    pub(crate) fn remote_upstreams(&self, route: &RouteId, selected: &InFlight) -> u32 {
         let Kind::Node { id } = selected.target().kind() else { return 0 };
         let id = selected.through().unwrap_or(id.as_str());
         let remote = self.table.remote(route);
@@ -285,7 +301,7 @@ impl Router {
     /// excludes this one after a refusal, so it would miss an agent that connects here a moment later.
     pub(crate) async fn select_local(
         &self,
-        route: &RouteKey,
+        route: &RouteId,
         criteria: Criteria<'_>,
         remote_retry: RemoteRetry,
     ) -> Option<InFlight> {

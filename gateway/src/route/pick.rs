@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 use tokio::time::Instant;
 
 use super::affinity::RingMember;
@@ -46,7 +46,7 @@ impl Router {
     /// request can be retried at a node with a better one.
     pub(super) fn pick_local(
         &self,
-        route: &RouteKey,
+        route: &RouteId,
         criteria: Criteria<'_>,
         remote_retry: RemoteRetry,
     ) -> Option<InFlight> {
@@ -71,7 +71,7 @@ impl Router {
         if better_elsewhere { None } else { self.choose_fallback(choices, criteria, None) }
     }
 
-    pub(super) fn pick(&self, route: &RouteKey, criteria: Criteria<'_>) -> Option<InFlight> {
+    pub(super) fn pick(&self, route: &RouteId, criteria: Criteria<'_>) -> Option<InFlight> {
         let local = self.registry.lookup(route);
         let remote = self.table.remote(route);
         // Fast path for a single local upstream. Even a suspect tunnel is used, since there is no other.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use super::pick::RemoteAgents;
 use super::state::CandidateState;
@@ -44,7 +44,7 @@ impl Router {
     /// do not count there: their other tunnels lead to the same services.
     pub(super) fn relayed_priority(
         &self,
-        route: &RouteKey,
+        route: &RouteId,
         local: &[Arc<Upstream>],
         excluded: &[Exclusion],
         remote_retry: RemoteRetry,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use parking_lot::RwLock;
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 /// How long an endpoint counts as recent after its last request was routed.
 pub(super) const RETENTION: Duration = Duration::from_secs(30);
@@ -15,7 +15,7 @@ const CAPACITY: usize = 100_000;
 /// Maps each route to when it last had an upstream, in milliseconds since `start`.
 pub(super) struct Recent {
     start: Instant,
-    seen: RwLock<HashMap<RouteKey, AtomicU64>>,
+    seen: RwLock<HashMap<RouteId, AtomicU64>>,
 }
 
 impl Default for Recent {
@@ -26,7 +26,7 @@ impl Default for Recent {
 
 impl Recent {
     /// Records that the endpoint has an upstream now.
-    pub(super) fn touch(&self, route: &RouteKey) {
+    pub(super) fn touch(&self, route: &RouteId) {
         let now = self.now();
         if let Some(seen) = self.seen.read().get(route) {
             seen.store(now, Relaxed);
@@ -44,7 +44,7 @@ impl Recent {
     }
 
     /// Whether the endpoint had an upstream within [`RETENTION`].
-    pub(super) fn contains(&self, route: &RouteKey) -> bool {
+    pub(super) fn contains(&self, route: &RouteId) -> bool {
         let now = self.now();
         let seen = self.seen.read();
         seen.get(route).is_some_and(|at| now - at.load(Relaxed).min(now) < RETENTION.as_millis() as u64)

@@ -7,7 +7,7 @@ use piko_plugin_host::SendError;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::stream::classify::FailureClass;
 use piko_tunnel::stream::receive::Receiver;
-use piko_wire::{EndpointKey, Protocol, RouteKey, headers};
+use piko_wire::{EndpointKey, Protocol, RouteId, headers};
 
 use super::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use super::outlier::Outcome;
@@ -20,7 +20,7 @@ use piko_policy::{AsSent, Destination, Endpoints, Failure, Liveness};
 
 struct Subrequest<'a> {
     router: &'a Router,
-    route: RouteKey,
+    route: RouteId,
     head: Request<()>,
     body: Bytes,
     max_body: usize,
@@ -36,7 +36,7 @@ pub(crate) async fn send(
     request: Request<Bytes>,
     max_body: usize,
 ) -> Result<Response<Bytes>, SendError> {
-    let route = Destination::named(router, endpoint).listener().by(Protocol::Http);
+    let route = RouteId::new(Destination::named(router, endpoint).listener(), Protocol::Http);
     let (mut head, body) = request.into_parts();
     // The caller may have copied the client's headers.
     piko_login::strip_cookies(&mut head.headers);

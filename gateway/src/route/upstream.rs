@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use parking_lot::Mutex;
 use piko_cluster::Load;
 use piko_tunnel::liveness::rtt::RoundTrip;
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use super::outlier::{Ejection, Health};
 use super::target::Target;
@@ -31,7 +31,7 @@ pub(crate) struct ListenerOptions {
 /// A tunnel in its role as an upstream of one endpoint.
 pub(crate) struct Upstream {
     pub(super) target: Arc<Target>,
-    pub(super) route: RouteKey,
+    pub(super) route: RouteId,
     pub(super) priority: u8,
     pub(super) policy: Option<Arc<ListenerGuard>>,
     pub(super) yamux: Option<RoundTrip>,
@@ -59,7 +59,7 @@ pub(super) enum UpstreamStatus {
 }
 
 impl Upstream {
-    pub(super) fn new(target: Arc<Target>, route: RouteKey, options: ListenerOptions) -> Arc<Upstream> {
+    pub(super) fn new(target: Arc<Target>, route: RouteId, options: ListenerOptions) -> Arc<Upstream> {
         let (load, successes) = (Load::default(), AtomicU64::new(0));
         let (status, down) = (AtomicU8::new(UpstreamStatus::Healthy as u8), AtomicBool::new(false));
         Arc::new(Upstream {

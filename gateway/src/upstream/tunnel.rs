@@ -12,7 +12,7 @@ use piko_tunnel::control::{
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::node;
 use piko_tunnel::{SessionError, limits};
-use piko_wire::EndpointKey;
+use piko_wire::{EndpointKey, RouteId};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -301,7 +301,7 @@ impl Listeners<'_> {
             ));
         }
         self.shared.check_tenant_limit(&endpoint)?;
-        let route = endpoint.by(protocol);
+        let route = if request.udp { RouteId::udp(endpoint.clone()) } else { endpoint.by(protocol).into() };
         if self.shared.registry.count(&route, &self.target) >= MAX_PER_ENDPOINT {
             return Err((
                 "too_many_listeners",
@@ -316,7 +316,7 @@ impl Listeners<'_> {
         let snapshot = self.shared.snapshot.load();
         let Public { url, proxy } = snapshot.addresses.urls(&endpoint, protocol, &hosts);
         let address = port.and_then(|port| snapshot.addresses.port(&endpoint, port));
-        debug!(%endpoint, ?protocol, agent.addr = %self.agent.addr, "registered endpoint");
+        debug!(%endpoint, protocol = route.protocol_name(), agent.addr = %self.agent.addr, "registered endpoint");
         self.changes.count(Instant::now());
         self.open.insert(id, self.shared.registry.register(route, self.target.clone(), options));
         self.entry.set_listeners(self.open.len());

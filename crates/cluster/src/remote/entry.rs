@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use crate::message::{Listing, MAX_AGENTS};
 use crate::node::{Load, RemoteNode, RemoteRoute};
@@ -14,7 +14,7 @@ use crate::node::{Load, RemoteNode, RemoteRoute};
 pub(crate) struct Entry(Arc<Inner>);
 
 struct Inner {
-    route: RouteKey,
+    route: RouteId,
     node: Arc<RemoteNode>,
     listed: PackedListing,
     /// Allocated by the first lookup, since a node forwards to few of the endpoints that it knows.
@@ -28,11 +28,11 @@ enum PackedListing {
 }
 
 impl Entry {
-    pub(super) fn new(route: RouteKey, node: Arc<RemoteNode>, listed: Listing) -> Entry {
+    pub(super) fn new(route: RouteId, node: Arc<RemoteNode>, listed: Listing) -> Entry {
         Entry(Arc::new(Inner { route, node, listed: PackedListing::new(listed), load: OnceLock::new() }))
     }
 
-    pub(crate) fn route(&self) -> &RouteKey {
+    pub(crate) fn route(&self) -> &RouteId {
         &self.0.route
     }
 
@@ -64,8 +64,8 @@ impl Entry {
     }
 }
 
-impl Borrow<RouteKey> for Entry {
-    fn borrow(&self) -> &RouteKey {
+impl Borrow<RouteId> for Entry {
+    fn borrow(&self) -> &RouteId {
         self.route()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, btree_set};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use super::entry::Entry;
 use crate::message::Listing;
@@ -27,23 +27,23 @@ impl Replica {
         self.upstreams
     }
 
-    pub(crate) fn get(&self, route: &RouteKey) -> Option<&Entry> {
+    pub(crate) fn get(&self, route: &RouteId) -> Option<&Entry> {
         self.entries.get(route)
     }
 
     /// The entries from `start` on, in order.
-    pub(crate) fn range(&self, start: Bound<&RouteKey>) -> btree_set::Range<'_, Entry> {
-        self.entries.range::<RouteKey, _>((start, Bound::Unbounded))
+    pub(crate) fn range(&self, start: Bound<&RouteId>) -> btree_set::Range<'_, Entry> {
+        self.entries.range::<RouteId, _>((start, Bound::Unbounded))
     }
 
-    pub(crate) fn insert(&mut self, mut route: RouteKey, node: Arc<RemoteNode>, listed: Listing) {
+    pub(crate) fn insert(&mut self, mut route: RouteId, node: Arc<RemoteNode>, listed: Listing) {
         self.share_tenant(&mut route);
         self.upstreams += u64::from(listed.distinct());
         let replaced = self.entries.replace(Entry::new(route, node, listed));
         self.subtract(replaced);
     }
 
-    pub(crate) fn remove(&mut self, route: &RouteKey) {
+    pub(crate) fn remove(&mut self, route: &RouteId) {
         let removed = self.entries.take(route);
         self.subtract(removed);
     }
@@ -58,12 +58,12 @@ impl Replica {
     }
 
     /// Decoding allocates a tenant ID for each route. A tenant's entries are adjacent, so reuse that of a neighbor.
-    fn share_tenant(&self, route: &mut RouteKey) {
+    fn share_tenant(&self, route: &mut RouteId) {
         if route.endpoint.tenant.is_none() {
             return;
         }
         let before =
-            self.entries.range::<RouteKey, _>((Bound::Unbounded, Bound::Excluded(&*route))).next_back();
+            self.entries.range::<RouteId, _>((Bound::Unbounded, Bound::Excluded(&*route))).next_back();
         let after = self.range(Bound::Included(&*route)).next();
         let mut tenants = before.into_iter().chain(after).map(|entry| &entry.route().endpoint.tenant);
         let shared = tenants.find(|tenant| **tenant == route.endpoint.tenant).cloned();

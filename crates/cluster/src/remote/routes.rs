@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use super::entry::Entry;
 use crate::node::RemoteRoute;
@@ -32,13 +32,13 @@ impl Routes {
     }
 
     /// The entries of a route, one per node.
-    pub(crate) fn entries(&self, route: &RouteKey) -> &[Entry] {
+    pub(crate) fn entries(&self, route: &RouteId) -> &[Entry] {
         let hash = self.hasher.hash_one(route);
         let slot = self.shards[shard_of(hash)].find(hash, |slot| slot.route() == route);
         slot.map(Slot::entries).unwrap_or_default()
     }
 
-    pub(crate) fn contains(&self, route: &RouteKey) -> bool {
+    pub(crate) fn contains(&self, route: &RouteId) -> bool {
         !self.entries(route).is_empty()
     }
 
@@ -47,13 +47,13 @@ impl Routes {
         self.entries(entry.route()).iter().any(|other| other.is(entry))
     }
 
-    pub(crate) fn get(&self, route: &RouteKey) -> Option<Arc<[RemoteRoute]>> {
+    pub(crate) fn get(&self, route: &RouteId) -> Option<Arc<[RemoteRoute]>> {
         let entries = self.entries(route);
         (!entries.is_empty()).then(|| entries.iter().map(Entry::to_remote_route).collect())
     }
 
     /// Sets or removes the route's entry for the node at `addr`.
-    pub(crate) fn set(&mut self, route: &RouteKey, addr: SocketAddr, entry: Option<Entry>) {
+    pub(crate) fn set(&mut self, route: &RouteId, addr: SocketAddr, entry: Option<Entry>) {
         let hasher = &self.hasher;
         let (hash, rehash) = (hasher.hash_one(route), |slot: &Slot| hasher.hash_one(slot.route()));
         let shard = &mut self.shards[shard_of(hash)];
@@ -94,7 +94,7 @@ impl Slot {
         }
     }
 
-    fn route(&self) -> &RouteKey {
+    fn route(&self) -> &RouteId {
         self.entries()[0].route()
     }
 }
@@ -117,14 +117,14 @@ mod tests {
     fn set(routes: &mut Routes, route: &str, port: u16, upstreams: u32) {
         let (id, gossip_addr) = ("node".parse().unwrap(), SocketAddr::from(([10, 0, 0, 1], port)));
         let node = Arc::new(RemoteNode { id, epoch: 1, gossip_addr, peer_addr: String::new() });
-        let route: RouteKey = route.parse().unwrap();
+        let route: RouteId = route.parse().unwrap();
         let entry = Entry::new(route.clone(), node, Listing { upstreams, ..Listing::default() });
         routes.set(&route, gossip_addr, (upstreams > 0).then_some(entry));
     }
 
     #[test]
     fn changed_listing_keeps_its_position_and_load() {
-        let (mut routes, route) = (Routes::new(), "a".parse::<RouteKey>().unwrap());
+        let (mut routes, route) = (Routes::new(), "a".parse::<RouteId>().unwrap());
         for port in [2, 3, 1] {
             set(&mut routes, "a", port, 1);
         }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use event::{Action, Config, Event};
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 use crate::member::Member;
 use crate::message::{Identity, Link, Listing, Message};
@@ -114,7 +114,7 @@ impl Replicator {
     }
 
     /// Sets the local listing of an endpoint.
-    pub fn set_local(&mut self, route: &RouteKey, listed: Listing, now: Time) {
+    pub fn set_local(&mut self, route: &RouteId, listed: Listing, now: Time) {
         self.state.now = now;
         self.state.set_local(route, listed);
         self.flush_at.get_or_insert(now + COALESCE);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey};
+use piko_wire::{EndpointKey, NodeId, RouteId};
 
 use crate::job::Job;
 use crate::local::Local;
@@ -80,7 +80,7 @@ impl State {
     }
 
     /// Sets the local listing of an endpoint.
-    pub(crate) fn set_local(&mut self, route: &RouteKey, listed: Listing) {
+    pub(crate) fn set_local(&mut self, route: &RouteId, listed: Listing) {
         let was_online = self.is_online(&route.endpoint);
         match (self.local.set(route, listed), listed.upstreams > 0) {
             (false, true) => self.names.learn(&route.endpoint),
@@ -96,10 +96,9 @@ impl State {
     }
 
     fn is_online(&self, endpoint: &EndpointKey) -> bool {
-        [Protocol::Http, Protocol::Tcp].into_iter().any(|protocol| {
-            let route = endpoint.by(protocol);
-            self.routes.contains(&route) || self.local.endpoints().contains_key(&route)
-        })
+        RouteId::all(endpoint)
+            .iter()
+            .any(|route| self.routes.contains(route) || self.local.endpoints().contains_key(route))
     }
 
     fn record_transition(&mut self, endpoint: &EndpointKey, was_online: bool, cause: Cause) {
@@ -247,7 +246,7 @@ impl State {
     }
 
     /// Updates the routes for a series of changes to the table of the node at `addr`.
-    fn reroute_all(&mut self, addr: SocketAddr, mut cause: Cause, routes: &[RouteKey]) {
+    fn reroute_all(&mut self, addr: SocketAddr, mut cause: Cause, routes: &[RouteId]) {
         for route in routes {
             self.reroute(addr, cause, route);
             cause.version = cause.version.wrapping_add(cause.step);
@@ -255,7 +254,7 @@ impl State {
     }
 
     /// Makes a route agree with the current status and table of the node at `addr`.
-    fn reroute(&mut self, addr: SocketAddr, cause: Cause, route: &RouteKey) {
+    fn reroute(&mut self, addr: SocketAddr, cause: Cause, route: &RouteId) {
         self.changes += 1;
         let (was_online, was_routed) = (self.is_online(&route.endpoint), self.routes.contains(route));
         let member = self.members.get(&addr).filter(|member| member.status == Status::Active);

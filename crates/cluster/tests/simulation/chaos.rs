@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use piko_cluster::Listing;
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 use rand::Rng as _;
 
 use crate::world::{MAX_NODES, World};
@@ -11,8 +11,8 @@ use crate::world::{MAX_NODES, World};
 pub(crate) const ENDPOINTS: usize = 12;
 
 /// The `n`th endpoint of the pool that all nodes share.
-pub(crate) fn endpoint(n: usize) -> &'static RouteKey {
-    static ALL: LazyLock<Vec<RouteKey>> =
+pub(crate) fn endpoint(n: usize) -> &'static RouteId {
+    static ALL: LazyLock<Vec<RouteId>> =
         LazyLock::new(|| (0..ENDPOINTS).map(|n| format!("endpoint-{n}").parse().unwrap()).collect());
     &ALL[n]
 }

@@ -12,7 +12,7 @@ use piko_cluster::{
     Action, Caps, Config, Event, Identity, Link, Listing, Message, POLL_INTERVAL, POLL_RETRY_DELAY,
     Replicator,
 };
-use piko_wire::{NodeId, RouteKey};
+use piko_wire::{NodeId, RouteId};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -34,8 +34,8 @@ pub(crate) struct Process {
     pub(crate) replicator: Replicator,
     pub(crate) started: u64,
     /// The actual registrations, and when each endpoint last changed.
-    pub(crate) truth: BTreeMap<RouteKey, Listing>,
-    pub(crate) changed: BTreeMap<RouteKey, u64>,
+    pub(crate) truth: BTreeMap<RouteId, Listing>,
+    pub(crate) changed: BTreeMap<RouteId, u64>,
 }
 
 impl Process {
@@ -169,7 +169,7 @@ impl World {
         }
     }
 
-    pub(crate) fn set(&mut self, node: usize, route: &RouteKey, listed: Listing) {
+    pub(crate) fn set(&mut self, node: usize, route: &RouteId, listed: Listing) {
         let now = self.now;
         let Some(process) = &mut self.processes[node] else { return };
         process.replicator.set_local(route, listed, Duration::from_millis(now));

@@ -60,7 +60,7 @@ pub enum Failure {
     UpgradeRequired,
     /// The request headers exceed the limit.
     HeadersTooLarge,
-    /// A TCP connection to an HTTP-only endpoint.
+    /// A TCP connection or a UDP flow to an endpoint without such a listener.
     NotTcp,
     /// An HTTP request to a TCP-only endpoint.
     NotHttp,

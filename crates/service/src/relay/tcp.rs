@@ -25,7 +25,7 @@ use crate::io::copy::copy_bidirectional;
 
 /// Whether a CONNECT stream carries datagrams.
 pub fn is_udp_flow(request: &Request<Receiver>) -> bool {
-    request.headers().get(headers::UPGRADE).is_some_and(|kind| kind == "udp")
+    request.headers().get(headers::UPGRADE).is_some_and(|kind| kind == headers::UDP_FRAMING)
 }
 
 /// Waits for a connection to the service, a timeout, or a client disconnect.

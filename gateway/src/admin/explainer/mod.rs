@@ -6,7 +6,7 @@ mod view;
 use std::sync::Arc;
 
 use piko_policy::{Destination, Failure, PolicySummary, Simulated, SimulatedRequest, Simulation};
-use piko_wire::{EndpointKey, Protocol, RouteKey};
+use piko_wire::{EndpointKey, Protocol, RouteId};
 use smol_str::ToSmolStr as _;
 use tokio::sync::watch;
 pub(crate) use view::Explanation;
@@ -28,11 +28,13 @@ pub(crate) struct Explainer {
 }
 
 impl Explainer {
-    /// Explains how the request would be handled right now. The error describes invalid input.
+    /// Explains how the request would be handled right now. `is_udp` makes a TCP request a UDP flow. The error
+    /// describes invalid input.
     pub(crate) fn explain(
         &self,
         endpoint: Option<&str>,
         request: &SimulatedRequest,
+        is_udp: bool,
     ) -> Result<Explanation, String> {
         let snapshot = self.snapshot.load();
         let (policies, hosts) = (&*snapshot.policies, snapshot.reservations.load());
@@ -46,7 +48,11 @@ impl Explainer {
             rule: selection,
             endpoint: requested.as_ref().map(EndpointKey::to_string),
             listener: None,
-            protocol,
+            protocol: match protocol {
+                Protocol::Http => "http",
+                Protocol::Tcp if is_udp => "udp",
+                Protocol::Tcp => "tcp",
+            },
             error: failure.map(|failure| ErrorView::of(failure, None)),
             policy: (has_rules || verdict.rule.is_some()).then_some(verdict),
             candidates: Vec::new(),
@@ -65,7 +71,12 @@ impl Explainer {
             explanation.notes.push(note);
         }
         match destination {
-            Some(destination) => self.explain_route(&mut explanation, &snapshot, &destination, protocol),
+            Some(destination) => {
+                let listener = destination.listener();
+                let route =
+                    if is_udp { self.router.flow_route(&listener) } else { listener.by(protocol).into() };
+                self.explain_route(&mut explanation, &snapshot, &destination, &route);
+            }
             // A plugin may choose one.
             None if failure == Some(Failure::MissingEndpoint) => {
                 explanation.plugins = plugins(&snapshot, None)
@@ -95,10 +106,9 @@ impl Explainer {
         explanation: &mut Explanation,
         snapshot: &Snapshot,
         destination: &Destination,
-        protocol: Protocol,
+        route: &RouteId,
     ) {
         let listener = destination.listener();
-        let route = listener.by(protocol);
         if listener != destination.endpoint {
             explanation.listener = Some(listener.to_string());
         }
@@ -111,7 +121,7 @@ impl Explainer {
                 "a limit is reached: requests wait for a permit (proxy.limits.queue_timeout), or get 503";
             explanation.notes.push(note.to_owned());
         }
-        let candidates = self.router.candidates(&route);
+        let candidates = self.router.candidates(route);
         explanation.served = candidates.iter().any(|candidate| {
             !matches!(
                 candidate.state,
@@ -120,16 +130,16 @@ impl Explainer {
         });
         explanation.candidates =
             candidates.into_iter().map(|candidate| Row::of(candidate, &explanation.node)).collect();
-        explanation.candidates.extend(self.unreachable_nodes(&route));
+        explanation.candidates.extend(self.unreachable_nodes(route));
         if !explanation.served {
-            let (failure, gone) = self.router.no_upstream_reason(&route, &[]);
+            let (failure, gone) = self.router.no_upstream_reason(route, &[]);
             explanation.error = Some(ErrorView::of(failure, gone.map(|gone| gone.as_secs())));
         }
         explanation.notes.extend(self.same_name_notes(&listener));
     }
 
     /// Unreachable nodes whose last known state includes the route.
-    fn unreachable_nodes(&self, route: &RouteKey) -> Vec<Row> {
+    fn unreachable_nodes(&self, route: &RouteId) -> Vec<Row> {
         let nodes = self.table.nodes().into_iter().filter(|node| node.status == Status::Unreachable);
         let row = |node: crate::cluster::NodeView| {
             let listed = node.endpoints.get(route)?;

@@ -1,6 +1,6 @@
 //! Response body of `GET /status/explain`, including the description of each candidate.
 
-use piko_wire::{NodeId, Protocol};
+use piko_wire::NodeId;
 use serde::Serialize;
 
 use crate::route::explain::{CandidateTarget, CandidateView};
@@ -23,7 +23,7 @@ pub(crate) struct Explanation {
     /// The wildcard listener that matches, if it differs from the endpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) listener: Option<String>,
-    pub(super) protocol: Protocol,
+    pub(super) protocol: &'static str,
     /// The error that the client would get if the request is not served.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<ErrorView>,

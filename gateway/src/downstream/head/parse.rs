@@ -80,6 +80,10 @@ impl ParsedHead {
         }
     }
 
+    pub(crate) fn is_udp_flow(&self) -> bool {
+        matches!(self.upgrade, Some(Upgrade::Tcp(_, TcpEncoding::Datagrams)))
+    }
+
     /// The host as the client wrote it, with its port.
     pub(crate) fn host(&self) -> Option<&str> {
         self.authority.as_ref().map(uri::Authority::as_str).or(self.empty_host.then_some(""))

@@ -117,7 +117,7 @@ impl<'a> Admission<'a> {
         };
         (ctx.endpoint, ctx.listener) = (Some(destination.endpoint), Some(listener.clone()));
         Ok(Admitted {
-            route: piko_wire::RouteKey { endpoint: listener, protocol: ctx.head.protocol() },
+            route: piko_wire::RouteId::new(listener, ctx.head.protocol()),
             timeout: policy.timeout().unwrap_or(gateway.config().timeout).limit(),
             in_flight,
             body: pending.body,

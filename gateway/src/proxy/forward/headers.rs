@@ -38,7 +38,7 @@ pub(crate) fn upstream_request(
             let framing = match encoding {
                 TcpEncoding::Raw => None,
                 TcpEncoding::WebSocket => Some("websocket"),
-                TcpEncoding::Datagrams => Some("udp"),
+                TcpEncoding::Datagrams => Some(headers::UDP_FRAMING),
             };
             headers.extend(framing.map(|framing| (headers::UPGRADE, HeaderValue::from_static(framing))));
             *request.method_mut() = Method::CONNECT;

@@ -108,6 +108,9 @@ impl Dispatch for Forward<'_> {
 
     async fn select(&mut self) -> Result<InFlight> {
         self.ctx.repeatable = self.idempotent && self.body.is_empty();
+        if self.ctx.head.is_udp_flow() {
+            self.admitted.route = self.gateway.router.flow_route(&self.admitted.route.endpoint);
+        }
         select_upstream(self.gateway, self.ctx, &self.admitted.route).await.map_err(|failure| match failure {
             Failure::Unreachable if self.saw_overload => Failure::TunnelOverloaded.into_error(),
             failure => failure.into_error(),

@@ -7,7 +7,7 @@ use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::route::{Criteria, InFlight, Kind};
 use piko_policy::Failure;
-use piko_wire::RouteKey;
+use piko_wire::RouteId;
 
 /// Holds a request until the concurrency limits have room for it, or sheds it.
 pub(super) async fn acquire_permit(
@@ -31,7 +31,7 @@ pub(super) async fn acquire_permit(
 pub(super) async fn select_upstream(
     gateway: &Gateway,
     ctx: &mut RequestContext,
-    route: &RouteKey,
+    route: &RouteId,
 ) -> Result<InFlight, Failure> {
     let start = Instant::now();
     if let Some(previous) = ctx.attempt_started {

@@ -83,7 +83,7 @@ impl Names {
             // A subdomain serves only HTTP. An order would publish the name of a private TCP or UDP endpoint.
             for key in endpoints.iter().take(MAX_ENDPOINTS) {
                 let label = key.endpoint.as_str();
-                if !label.contains('.') && self.table.has_upstream(&key.by(Protocol::Http)) {
+                if !label.contains('.') && self.table.has_upstream(&key.by(Protocol::Http).into()) {
                     let hosts = domains.iter().map(|domain| format!("{label}.{domain}"));
                     found.extend(hosts.filter(|host| {
                         !reservations.host(host).is_some_and(|claim| is_passthrough(&claim.tls))

@@ -129,13 +129,6 @@ impl ReservationRequest {
             let host = Resource::Host(host.as_str().into());
             table.check(&host, endpoint).map_err(|message| (HOST_UNAVAILABLE, message))?;
         }
-        // Both kinds share the endpoint's route, so each listener would get the other's traffic.
-        let is_other_kind = |port: PublicPort| port.udp != self.udp && !table.is_reserved(port);
-        if self.port.is_some() && table.ports().any(|(port, owner)| owner == endpoint && is_other_kind(port))
-        {
-            let message = format!("{endpoint} cannot serve both TCP and UDP; use two endpoint names");
-            return Err((PORT_UNAVAILABLE, message));
-        }
         let port = self.port.map(|port| match port {
             0 => self.choose(table, endpoint, permissions, probe),
             number => {

@@ -152,14 +152,11 @@ fn a_port_that_cannot_be_opened_is_skipped_or_refused() {
 }
 
 #[test]
-fn an_endpoint_has_either_tcp_or_udp_ports() {
+fn an_endpoint_may_have_a_port_for_both_tcp_and_udp() {
     let reservations = Reservations::new(&config(json!({ "ports": { "range": "15000-15009" } })));
-    let udp = || ReservationRequest { udp: true, ..port(15000) };
-    let tcp = acquire(&reservations, "dns", port(15000)).unwrap();
-    assert!(acquire(&reservations, "dns", udp()).err().unwrap().contains("use two endpoint names"));
-    assert!(acquire(&reservations, "dns-udp", udp()).is_ok());
-    drop(tcp);
-    assert!(acquire(&reservations, "dns", udp()).is_ok());
+    let _tcp = acquire(&reservations, "dns", port(15000)).unwrap();
+    let _udp = acquire(&reservations, "dns", ReservationRequest { udp: true, ..port(15000) }).unwrap();
+    assert_eq!(reservations.table().ports().count(), 2);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, Guard};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
-use piko_wire::{RouteKey, TenantId};
+use piko_wire::{RouteId, TenantId};
 use prometheus::IntCounterVec;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -31,7 +31,7 @@ pub(super) type Upstreams = Arc<[Arc<Upstream>]>;
 
 /// Maps each route to its local upstreams. Entries are copy-on-write, so a lookup only clones an `Arc`.
 pub(crate) struct Registry {
-    endpoints: RwLock<HashMap<RouteKey, Upstreams>>,
+    endpoints: RwLock<HashMap<RouteId, Upstreams>>,
     /// The number of endpoints per tenant.
     tenant_counts: Mutex<HashMap<TenantId, usize>>,
     table: Arc<Table>,
@@ -71,17 +71,17 @@ impl Registry {
     /// Adds `target` as an upstream of the route until the registration is dropped.
     pub(crate) fn register(
         self: &Arc<Self>,
-        route: RouteKey,
+        route: impl Into<RouteId>,
         target: Arc<Target>,
         options: ListenerOptions,
     ) -> Registration {
-        let upstream = Upstream::new(target, route, options);
+        let upstream = Upstream::new(target, route.into(), options);
         self.change(&upstream.route, |all| all.push(upstream.clone()));
         Registration { registry: self.clone(), upstream }
     }
 
     /// How many times `target` is registered for the route.
-    pub(crate) fn count(&self, route: &RouteKey, target: &Arc<Target>) -> usize {
+    pub(crate) fn count(&self, route: &RouteId, target: &Arc<Target>) -> usize {
         let all = self.lookup(route);
         all.iter().flat_map(|all| all.iter()).filter(|upstream| Arc::ptr_eq(&upstream.target, target)).count()
     }
@@ -92,7 +92,7 @@ impl Registry {
     }
 
     /// The local upstreams of a route.
-    pub(super) fn lookup(&self, route: &RouteKey) -> Option<Upstreams> {
+    pub(super) fn lookup(&self, route: &RouteId) -> Option<Upstreams> {
         self.endpoints.read().get(route).cloned()
     }
 
@@ -160,7 +160,7 @@ impl Registry {
     }
 
     /// Whether one more upstream of the route may be ejected, counting those on other nodes.
-    fn within_ejection_limit(&self, route: &RouteKey) -> bool {
+    fn within_ejection_limit(&self, route: &RouteId) -> bool {
         let local = self.lookup(route);
         let local = local.iter().flat_map(|all| all.iter());
         let (mut all, mut ejected) = local.fold((0, 0), |(all, ejected), upstream| {
@@ -235,7 +235,7 @@ impl Registry {
     }
 
     /// Updates the tenant's count for an added or removed endpoint.
-    fn update_tenant_count(&self, route: &RouteKey, added: bool) {
+    fn update_tenant_count(&self, route: &RouteId, added: bool) {
         let Some(tenant) = &route.endpoint.tenant else { return };
         let mut all = self.tenant_counts.lock();
         let count = all.entry(tenant.clone()).or_default();
@@ -245,7 +245,7 @@ impl Registry {
         }
     }
 
-    fn change(&self, route: &RouteKey, edit: impl FnOnce(&mut Vec<Arc<Upstream>>)) {
+    fn change(&self, route: &RouteId, edit: impl FnOnce(&mut Vec<Arc<Upstream>>)) {
         // Hold the lock throughout, so that the table sees changes in order.
         let mut endpoints = self.endpoints.write();
         let mut all = endpoints.get(route).map(|all| all.to_vec()).unwrap_or_default();
@@ -299,7 +299,7 @@ fn agents<'u>(upstreams: impl Iterator<Item = &'u Arc<Upstream>>) -> [u32; MAX_A
 }
 
 impl Registration {
-    pub(crate) fn route(&self) -> &RouteKey {
+    pub(crate) fn route(&self) -> &RouteId {
         &self.upstream.route
     }
 

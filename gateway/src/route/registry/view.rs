@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_wire::{EndpointKey, RouteKey};
+use piko_wire::{EndpointKey, RouteId};
 
 use super::{Registry, is_counted};
 use crate::route::outlier::Ejection;
@@ -25,7 +25,7 @@ pub(crate) struct RegistryCounts {
 #[derive(Debug, Clone)]
 pub(crate) struct UpstreamView {
     /// Its endpoint and protocol.
-    pub route: RouteKey,
+    pub route: RouteId,
     /// The remote address of the agent's connection.
     pub addr: SocketAddr,
     /// The ID from the agent's handshake.
@@ -55,7 +55,7 @@ pub(crate) struct UpstreamView {
 }
 
 impl Registry {
-    /// Every endpoint with its upstreams of both protocols.
+    /// Every endpoint with its upstreams of all protocols.
     pub(crate) fn endpoints(&self) -> BTreeMap<EndpointKey, Vec<UpstreamView>> {
         let all: Vec<_> = self.endpoints.read().values().flat_map(|all| all.iter().cloned()).collect();
         let mut views = BTreeMap::<_, Vec<_>>::new();

@@ -56,15 +56,15 @@ pub(super) const ENTRIES: &[Entry] = &[
         code: "endpoint_not_tcp",
         statuses: &[400],
         owner: Owner::Service,
-        meaning: "The client requested a TCP connection, but the endpoint's agents serve only HTTP.",
-        hint: "Serve the endpoint with `piko agent tcp`. Go Piko's agents get no TCP connections where those would \
-            bypass an HTTP policy or plugin; for them, set `proxy.endpoints.NAME.protocol` to `tcp` or `any`.",
+        meaning: "The client requested a TCP connection or a UDP flow, but the endpoint's agents serve another protocol.",
+        hint: "Serve the endpoint with `piko agent tcp` or `udp`. Go Piko's agents get no TCP connections where those \
+            would bypass an HTTP policy or plugin; for them, set `proxy.endpoints.NAME.protocol` to `tcp` or `any`.",
     },
     Entry {
         code: "endpoint_not_http",
         statuses: &[400],
         owner: Owner::Service,
-        meaning: "The client sent an HTTP request, but the endpoint's agents serve only TCP.",
+        meaning: "The client sent an HTTP request, but the endpoint's agents serve only TCP or UDP.",
         hint: "Serve the endpoint with `piko agent http`. For Go Piko's agents, set \
             `proxy.endpoints.NAME.protocol` to `http` or `any`.",
     },
