@@ -9,6 +9,7 @@
 //! - [`proxy_protocol`]: client addresses from a load balancer.
 //! - [`fd_limit`]: division of the file descriptor limit among the ports.
 //! - [`stats`]: counters of rejected and closed connections, by reason.
+//! - [`udp`]: UDP ports and their flows.
 //! - [`dial`]: outbound TCP connections.
 //! - `http_client`: outbound HTTP requests, with the `https` feature.
 //! - [`socket`] and [`loopback`]: socket options, in general and for local services.
@@ -28,6 +29,7 @@ pub mod proxy_protocol;
 pub mod socket;
 pub mod stats;
 pub mod tls;
+pub mod udp;
 
 pub use conn::{Conn, ConnLimits};
 pub use limiter::{Limiter, LimiterConfig, Permit};

@@ -7,6 +7,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use h2::Reason;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
+use piko_net::udp::{self, FlowAddrs};
 use pingora_error::{Error, Result};
 use pingora_http::ResponseHeader;
 use tokio::net::UdpSocket;
@@ -14,7 +15,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::exchange::{BodyChunk, Exchange, ExchangeStats};
-use super::udp_socket::{self, FlowAddrs};
 
 /// Bytes that a flow may have waiting for the tunnel. Further datagrams are dropped.
 const MAX_QUEUED: usize = 128 << 10;
@@ -162,7 +162,7 @@ impl Exchange for Datagrams {
         state.outbound.put(data);
         while let Some(datagram) = next_datagram(&mut state.outbound) {
             // Dropped if the socket's buffer is full, as on any network.
-            let _ = udp_socket::try_send(&self.socket, &datagram, self.addrs);
+            let _ = udp::try_send(&self.socket, &datagram, self.addrs);
         }
         Ok(())
     }

@@ -11,4 +11,3 @@ pub(crate) mod pages;
 pub(crate) mod raw;
 pub(crate) mod session;
 mod tls_info;
-pub(crate) mod udp_socket;

@@ -21,7 +21,6 @@ use super::port_owner::{self, PortOwner};
 use super::udp::UdpPort;
 use super::worker_balance::WorkerLoads;
 use crate::config::{ProxyConfig, PublicPortsConfig};
-use crate::downstream::udp_socket;
 use crate::metrics::Metrics;
 use crate::replicated::reservations::{PublicPort, ReservationTable, Reservations};
 use crate::runtime::workers::{self, Workers};
@@ -259,7 +258,7 @@ impl PublicPorts {
             closed: open.closed.clone(),
         };
         let socket = tokio::net::UdpSocket::from_std(socket)?;
-        udp_socket::prepare(&socket)?;
+        piko_net::udp::prepare(&socket)?;
         worker.spawn(udp.run(socket));
         Ok(())
     }

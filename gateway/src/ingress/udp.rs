@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use piko_net::Reason;
 use piko_net::limiter::ConnState;
+use piko_net::udp::{self, FlowAddrs};
 use piko_net::{Limiter, Permit};
 use piko_wire::headers::UDP_UPGRADE_TOKEN;
 use pingora_core::apps::HttpServerApp as _;
@@ -22,7 +23,6 @@ use super::app::App;
 use super::port_owner::PortOwner;
 use crate::downstream::conn::ConnInfo;
 use crate::downstream::datagrams::Datagrams;
-use crate::downstream::udp_socket::{self, FlowAddrs};
 use crate::downstream::{raw, session};
 use crate::replicated::reservations::PublicPort;
 
@@ -72,7 +72,7 @@ impl UdpPort {
                     }
                     continue;
                 }
-                received = udp_socket::receive(&socket, &mut buffer) => match received {
+                received = udp::receive(&socket, &mut buffer) => match received {
                     Ok(received) => received,
                     // Some systems report an ICMP error for an earlier datagram here.
                     Err(_) => continue,

@@ -10,13 +10,14 @@ use tokio::net::UdpSocket;
 
 /// The two ends of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct FlowAddrs {
-    pub(crate) client: SocketAddr,
+pub struct FlowAddrs {
+    /// The address that the datagrams come from.
+    pub client: SocketAddr,
     local: Option<IpAddr>,
 }
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{prepare, receive, try_send};
+pub use linux::{prepare, receive, try_send};
 
 #[cfg(target_os = "linux")]
 mod linux {
@@ -33,14 +34,15 @@ mod linux {
     use super::{FlowAddrs, IpAddr, SocketAddr, UdpSocket, io};
 
     /// Asks for the destination address of each datagram.
-    pub(crate) fn prepare(socket: &UdpSocket) -> io::Result<()> {
+    pub fn prepare(socket: &UdpSocket) -> io::Result<()> {
         Ok(match socket.local_addr()? {
             SocketAddr::V4(_) => setsockopt(socket, sockopt::Ipv4PacketInfo, &true),
             SocketAddr::V6(_) => setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true),
         }?)
     }
 
-    pub(crate) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
+    /// Receives a datagram, and returns its length and its flow. Cancel safe.
+    pub async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
         let receive = || {
             let (mut buffers, mut control) = ([IoSliceMut::new(buffer)], [0; 64]);
             let message: nix::sys::socket::RecvMsg<'_, '_, SockaddrStorage> =
@@ -60,7 +62,8 @@ mod linux {
         socket.async_io(Interest::READABLE, receive).await
     }
 
-    pub(crate) fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Result<usize> {
+    /// Sends a datagram to a flow's client without waiting.
+    pub fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Result<usize> {
         let send = |control: &[ControlMessage<'_>]| {
             let to = SockaddrStorage::from(flow.client);
             sendmsg(socket.as_raw_fd(), &[IoSlice::new(datagram)], control, MsgFlags::empty(), Some(&to))
@@ -80,19 +83,22 @@ mod linux {
     }
 }
 
+/// Does nothing on this system.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn prepare(_: &UdpSocket) -> io::Result<()> {
+pub fn prepare(_: &UdpSocket) -> io::Result<()> {
     Ok(())
 }
 
+/// Receives a datagram, and returns its length and its flow. Cancel safe.
 #[cfg(not(target_os = "linux"))]
-pub(crate) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
+pub async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
     let (length, client) = socket.recv_from(buffer).await?;
     Ok((length, FlowAddrs { client, local: None }))
 }
 
+/// Sends a datagram to a flow's client without waiting.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Result<usize> {
+pub fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Result<usize> {
     socket2::SockRef::from(socket).send_to(datagram, &flow.client.into())
 }
 
