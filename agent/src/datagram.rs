@@ -17,14 +17,18 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; usize::from(u16::MAX)]);
 }
 
+/// A datagram with its length prefix.
+pub(crate) fn frame(payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u16).to_be_bytes()[..], payload].concat()
+}
+
 /// Receives a datagram, and returns it with its length prefix, and its sender. Cancel safe.
 pub(crate) async fn receive_framed(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     poll_fn(|cx| {
         BUFFER.with_borrow_mut(|buffer| -> Poll<io::Result<(Vec<u8>, SocketAddr)>> {
             let mut buffer = ReadBuf::new(buffer);
             let from = ready!(socket.poll_recv_from(cx, &mut buffer))?;
-            let length = (buffer.filled().len() as u16).to_be_bytes();
-            Poll::Ready(Ok(([&length[..], buffer.filled()].concat(), from)))
+            Poll::Ready(Ok((frame(buffer.filled()), from)))
         })
     })
     .await

@@ -200,6 +200,49 @@ async fn denied_clients_do_not_use_up_the_flows() {
 }
 
 #[tokio::test]
+async fn short_flows_do_not_fill_a_port() {
+    let (port, service, local) = (free_ports(1), free_addr(), free_addr());
+    let endpoints = format!("dns: {{port: {port}, udp: true}}");
+    let node = PortNode::start(2, &[], "udp_max_flows: 4, udp_idle_timeout: 1h", &endpoints).await;
+    let (_echo, _agent) = (echo(service).await, node.agent(&format!("udp dns {service}")));
+    let args = format!("forward udp {local} dns --connect.url=http://{}", node.node.proxy);
+    let forward = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    for (addr, flows) in [(node.addr(port), 20_u16), (local, 1_020)] {
+        for flow in 0..flows {
+            let [high, low] = flow.to_be_bytes();
+            let socket = UdpSocket::bind(SocketAddr::from(([127, 1, high, low], 0))).await.unwrap();
+            socket.connect(addr).await.unwrap();
+            exchange(&socket, b"query", |response| response == b"query").await;
+        }
+    }
+    assert!(!forward.log().contains("WARN"), "{}", forward.log());
+}
+
+#[tokio::test]
+async fn one_way_flows_do_not_fill_a_port() {
+    let (port, service) = (free_ports(1), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let node =
+        PortNode::start(2, &[], "udp_max_flows: 2", &format!("log: {{port: {port}, udp: true}}")).await;
+    let _agent = node.agent(&format!("udp log {}", service.local_addr().unwrap()));
+    node.node.upstreams(1).await;
+    for _ in 0..20 {
+        client(node.addr(port)).await.send(b"line").await.unwrap();
+        within("the datagram arrives", service.recv(&mut [0; 8])).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn forward_replies_from_the_address_that_the_client_used() {
+    let (port, service) = (free_ports(1), free_addr());
+    let node = PortNode::start(2, &[], "", "").await;
+    let (_echo, _agent) = (echo(service).await, node.agent(&format!("udp dns {service}")));
+    let args = format!("forward udp :{port} dns --connect.url=http://{}", node.node.proxy);
+    let _forward = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    // A connected socket discards a reply from any other address.
+    source(&client(SocketAddr::from(([127, 0, 0, 7], port))).await).await;
+}
+
+#[tokio::test]
 async fn flow_follows_its_port_to_another_endpoint() {
     let (port, service) = (free_ports(1), free_addr());
     let endpoint = |name: &str| format!("{name}: {{port: {port}, udp: true}}");

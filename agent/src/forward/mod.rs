@@ -68,7 +68,7 @@ impl Forwarder {
             let (key, addr) = (format!("ports[{i}].addr"), port.addr.to_string());
             let failed = move |source| AgentError::Bind { key, addr, source };
             if port.udp {
-                let socket = UdpSocket::bind(port.addr.socket()).await.map_err(failed)?;
+                let socket = bind_udp(port.addr.socket()).await.map_err(failed)?;
                 udp_ports.push(BoundUdpPort { endpoint: port.endpoint, socket, ipv6: None });
             } else {
                 let listener = listen(port.addr.socket()).await.map_err(failed)?;
@@ -84,7 +84,7 @@ impl Forwarder {
         }
         for (port, config) in udp_ports.iter_mut().zip(udp_configs) {
             if let (true, Ok(ipv4)) = (config.is_localhost(), port.socket.local_addr()) {
-                port.ipv6 = UdpSocket::bind(SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.port()))).await.ok();
+                port.ipv6 = bind_udp(SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.port()))).await.ok();
             }
         }
         Ok(Forwarder { dialer, ports, udp_ports })
@@ -117,6 +117,12 @@ async fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     let listener = tokio::net::TcpListener::bind(addr).await?;
     set_keepalive(&listener, SILENCE)?;
     listener.into_std()
+}
+
+async fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind(addr).await?;
+    piko_net::udp::prepare(&socket)?;
+    Ok(socket)
 }
 
 /// Listens on `::1` at the port of `ipv4`, since clients resolve `localhost` to either. As with `ssh -L`, one is enough.

@@ -1,47 +1,48 @@
 //! A local UDP port. Each client address is a flow with its own connection to the cluster.
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_net::udp::{self, Activity, FlowAddrs, FlowTable};
+use piko_net::{Counts, LimiterConfig};
 use piko_wire::EndpointId;
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::UdpSocket;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
 use crate::datagram;
 
-/// Concurrent flows per socket. Datagrams from further clients are dropped.
-const MAX_FLOWS: usize = 1_000;
+/// Concurrent flows per socket. A further one replaces the longest idle.
+const LIMITS: LimiterConfig = LimiterConfig { max: 1_000, address_share: 1.0, reserve: 0 };
 /// Datagrams that a flow queues for the cluster. Further ones are dropped.
 const MAX_QUEUED: usize = 256;
 /// Bytes that a flow queues for the cluster.
 const MAX_QUEUED_BYTES: usize = 256 << 10;
 /// A flow ends after this long without a datagram in either direction.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time that a refused flow lingers, so that a client cannot cause a dial per datagram.
-const REDIAL_DELAY: Duration = Duration::from_secs(1);
 /// Time to wait for a flow's connection to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A framed datagram, and its share of [`MAX_QUEUED_BYTES`].
 type Queued = (Vec<u8>, OwnedSemaphorePermit);
 
-/// The sending side of a flow's queue.
+/// The sending side of a flow's queue. Dropping it ends the flow.
 struct Queue {
     sender: mpsc::Sender<Queued>,
     bytes: Arc<Semaphore>,
+    activity: Arc<Activity>,
+    _end: DropGuard,
 }
 
 impl Queue {
     /// Drops the datagram if the queue is full.
     fn offer(&self, frame: Vec<u8>) {
+        self.activity.received();
         if let Ok(permit) = self.bytes.clone().try_acquire_many_owned(frame.len() as u32) {
             let _ = self.sender.try_send((frame, permit));
         }
@@ -56,84 +57,101 @@ pub(super) async fn serve(
     stop: CancellationToken,
 ) {
     let socket = Arc::new(socket);
-    let mut queues: HashMap<SocketAddr, Queue> = HashMap::new();
-    let mut flows: JoinSet<SocketAddr> = JoinSet::new();
-    let mut warned = false;
+    let (mut flows, mut tasks) =
+        (FlowTable::<Queue>::new(LIMITS, Arc::new(Counts::new("udp"))), JoinSet::new());
+    let mut buffer = vec![0; usize::from(u16::MAX)];
     loop {
-        let (frame, client) = tokio::select! {
+        let (length, addrs) = tokio::select! {
             biased;
             () = stop.cancelled() => break,
-            Some(ended) = flows.join_next() => {
-                if let Ok(client) = ended {
-                    queues.remove(&client);
+            Some(ended) = tasks.join_next() => {
+                if let Ok(id) = ended {
+                    flows.ended(id);
                 }
-                warned &= queues.len() > MAX_FLOWS / 2;
                 continue;
             }
-            received = datagram::receive_framed(&socket) => match received {
+            received = udp::receive(&socket, &mut buffer) => match received {
                 Ok(received) => received,
                 // Some systems report ICMP errors of earlier datagrams here.
                 Err(_) => continue,
             },
         };
-        if queues.len() >= MAX_FLOWS && !queues.contains_key(&client) {
-            if !std::mem::replace(&mut warned, true) {
-                warn!(%endpoint, limit = MAX_FLOWS, "too many UDP flows; dropping datagrams from new clients");
-            }
-            continue;
-        }
-        let queue = queues.entry(client).or_insert_with(|| {
-            let (sender, queued) = mpsc::channel(MAX_QUEUED);
-            let (socket, endpoint, dialer) = (socket.clone(), endpoint.clone(), dialer.clone());
-            flows.spawn(async move {
-                flow((&socket, client), queued, &endpoint, &dialer).await;
-                client
+        let start = |id, activity: Arc<Activity>| {
+            let ((sender, queued), ended) = (mpsc::channel(MAX_QUEUED), CancellationToken::new());
+            let flow = Flow {
+                socket: socket.clone(),
+                addrs,
+                queued,
+                activity: activity.clone(),
+                ended: ended.clone(),
+            };
+            let (endpoint, dialer) = (endpoint.clone(), dialer.clone());
+            tasks.spawn(async move {
+                flow.run(&endpoint, &dialer).await;
+                id
             });
-            Queue { sender, bytes: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)) }
-        });
-        queue.offer(frame);
+            Queue {
+                sender,
+                bytes: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
+                activity,
+                _end: ended.drop_guard(),
+            }
+        };
+        let queue = match flows.get(&addrs) {
+            Some(queue) => Some(queue),
+            None => flows.admit(addrs, || true, start),
+        };
+        if let Some(queue) = queue {
+            queue.offer(datagram::frame(&buffer[..length]));
+        }
     }
     info!(%endpoint, "port closed");
 }
 
-async fn flow(
-    (socket, client): (&Arc<UdpSocket>, SocketAddr),
-    mut queued: mpsc::Receiver<Queued>,
-    endpoint: &EndpointId,
-    dialer: &Dialer,
-) {
-    let stream = match dialer.dial_udp(endpoint).await {
-        Ok(stream) => stream,
-        Err(e) => {
-            warn!(%endpoint, error = %e, "flow refused");
-            return sleep(REDIAL_DELAY).await;
-        }
-    };
-    debug!(%endpoint, client.addr = %client, "flow opened");
-    let (reader, mut writer) = tokio::io::split(stream);
-    let active = Notify::new();
-    let up = async {
-        while let Some((frame, _permit)) = queued.recv().await {
-            active.notify_one();
-            if writer.write_all(&frame).await.is_err() || writer.flush().await.is_err() {
-                break;
+/// The receiving side of a flow's queue.
+struct Flow {
+    socket: Arc<UdpSocket>,
+    addrs: FlowAddrs,
+    queued: mpsc::Receiver<Queued>,
+    activity: Arc<Activity>,
+    /// Canceled on eviction, so that a flow that is stuck in a dial or a write does not outlive its permit.
+    ended: CancellationToken,
+}
+
+impl Flow {
+    async fn run(self, endpoint: &EndpointId, dialer: &Dialer) {
+        let Flow { socket, addrs, mut queued, activity, ended } = self;
+        let stream = match ended.run_until_cancelled(dialer.dial_udp(endpoint)).await {
+            Some(Ok(stream)) => stream,
+            Some(Err(e)) => return warn!(%endpoint, error = %e, "flow refused"),
+            None => return,
+        };
+        debug!(%endpoint, client.addr = %addrs.client, "flow opened");
+        let (reader, mut writer) = tokio::io::split(stream);
+        let up = async {
+            while let Some((frame, _permit)) = queued.recv().await {
+                if writer.write_all(&frame).await.is_err() || writer.flush().await.is_err() {
+                    break;
+                }
+                activity.opened();
             }
+        };
+        let down = async {
+            let mut reader = BufReader::new(reader);
+            while let Ok(payload) = datagram::read(&mut reader).await {
+                // A datagram that cannot be sent is lost, as on any network.
+                let _ = udp::try_send(&socket, &payload, addrs);
+                activity.replied();
+            }
+        };
+        tokio::select! {
+            biased;
+            () = up => {}
+            () = ended.cancelled() => {}
+            () = down => {}
+            () = activity.idle(IDLE_TIMEOUT) => {}
         }
-    };
-    let down = async {
-        let mut reader = BufReader::new(reader);
-        while let Ok(payload) = datagram::read(&mut reader).await {
-            active.notify_one();
-            // A datagram that cannot be sent is lost, as on any network.
-            let _ = socket.send_to(&payload, client).await;
-        }
-    };
-    let idle = async { while timeout(IDLE_TIMEOUT, active.notified()).await.is_ok() {} };
-    tokio::select! {
-        () = up => {}
-        () = down => {}
-        () = idle => {}
+        let _ = timeout(CLOSE_TIMEOUT, writer.shutdown()).await;
+        debug!(%endpoint, client.addr = %addrs.client, "flow ended");
     }
-    let _ = timeout(CLOSE_TIMEOUT, writer.shutdown()).await;
-    debug!(%endpoint, client.addr = %client, "flow ended");
 }

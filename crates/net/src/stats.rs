@@ -144,6 +144,11 @@ impl Counts {
         self.accepted().saturating_sub(left)
     }
 
+    /// Counts a close that is routine on this port, and so is not logged.
+    pub(crate) fn record_silently(&self, reason: Reason) {
+        self.row(reason).count.fetch_add(1, Relaxed);
+    }
+
     pub(crate) fn accept(&self) {
         self.accepted.fetch_add(1, Relaxed);
     }

@@ -20,7 +20,7 @@ pub struct PublicPortsConfig {
     pub max_connections: u32,
     /// Time after which a UDP flow without datagrams in either direction ends.
     pub udp_idle_timeout: HumanDuration,
-    /// Maximum flows of each UDP port. Datagrams from further clients are dropped.
+    /// Maximum flows of each UDP port. At the limit, a new flow replaces the longest idle one.
     pub udp_max_flows: u32,
 }
 

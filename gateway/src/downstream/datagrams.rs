@@ -7,12 +7,11 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use h2::Reason;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
-use piko_net::udp::{self, FlowAddrs};
+use piko_net::udp::{self, Activity, FlowAddrs};
 use pingora_error::{Error, Result};
 use pingora_http::ResponseHeader;
 use tokio::net::UdpSocket;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::exchange::{BodyChunk, Exchange, ExchangeStats};
 
@@ -23,6 +22,7 @@ const MAX_QUEUED: usize = 128 << 10;
 pub(crate) struct Datagrams {
     socket: Arc<UdpSocket>,
     addrs: FlowAddrs,
+    activity: Arc<Activity>,
     state: Mutex<State>,
     stats: ExchangeStats,
     /// Signals that the flow has ended.
@@ -35,23 +35,21 @@ struct State {
     reader: Option<std::task::Waker>,
     /// The start of a frame from the upstream.
     outbound: BytesMut,
-    last_active: Instant,
     is_established: bool,
     is_ended: bool,
 }
 
 impl Datagrams {
-    pub(crate) fn new(socket: Arc<UdpSocket>, addrs: FlowAddrs) -> Datagrams {
+    pub(crate) fn new(socket: Arc<UdpSocket>, addrs: FlowAddrs, activity: Arc<Activity>) -> Datagrams {
         let state = State {
             inbound: BytesMut::new(),
             reader: None,
             outbound: BytesMut::new(),
-            last_active: Instant::now(),
             is_established: false,
             is_ended: false,
         };
         let (state, stats) = (Mutex::new(state), ExchangeStats::default());
-        Datagrams { socket, addrs, state, stats, ended: Notify::new() }
+        Datagrams { socket, addrs, activity, state, stats, ended: Notify::new() }
     }
 
     /// Queues a datagram from the client. Returns false if it was dropped.
@@ -63,7 +61,7 @@ impl Datagrams {
         }
         state.inbound.put_u16(length);
         state.inbound.put_slice(datagram);
-        state.last_active = Instant::now();
+        self.activity.received();
         state.wake();
         true
     }
@@ -79,18 +77,10 @@ impl Datagrams {
 
     /// Waits until either side has ended the flow, or it has been idle for `timeout`.
     pub(crate) async fn ended(&self, timeout: std::time::Duration) {
-        loop {
-            let deadline = self.state.lock().last_active + timeout;
-            if deadline <= Instant::now()
-                || tokio::time::timeout_at(deadline, self.ended.notified()).await.is_ok()
-            {
-                return;
-            }
+        tokio::select! {
+            () = self.ended.notified() => {}
+            () = self.activity.idle(timeout) => {}
         }
-    }
-
-    pub(crate) fn is_established(&self) -> bool {
-        self.state.lock().is_established
     }
 }
 
@@ -137,6 +127,9 @@ impl Exchange for Datagrams {
         let state = &mut *self.state.lock();
         // The upgrade request has no body.
         let data = if state.is_established { ready!(state.poll_inbound(cx)) } else { None };
+        if data.is_some() {
+            self.activity.opened();
+        }
         self.stats.count_read(data.as_ref().map_or(0, Bytes::len));
         Poll::Ready(Ok(data.map_or(BodyChunk::End, BodyChunk::Data)))
     }
@@ -158,11 +151,11 @@ impl Exchange for Datagrams {
             return Ok(());
         }
         self.stats.count_sent(data.len());
-        state.last_active = Instant::now();
         state.outbound.put(data);
         while let Some(datagram) = next_datagram(&mut state.outbound) {
             // Dropped if the socket's buffer is full, as on any network.
             let _ = udp::try_send(&self.socket, &datagram, self.addrs);
+            self.activity.replied();
         }
         Ok(())
     }

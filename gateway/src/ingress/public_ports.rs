@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_net::limiter::ConnState;
+use piko_net::udp::FlowTable;
 use piko_net::{AcceptedConnection, Limiter, LimiterConfig, Port, Rejections};
 use piko_units::BindAddr;
 use piko_wire::EndpointKey;
@@ -27,8 +28,6 @@ use crate::runtime::workers::{self, Workers};
 
 /// Delay before another attempt to bind a port that is in use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Socket buffer size that absorbs a burst of datagrams. The kernel caps it at `net.core.rmem_max`.
-const UDP_BUFFER: usize = 4 << 20;
 
 /// The keys whose change reopens the ports.
 #[derive(Clone, PartialEq)]
@@ -241,8 +240,6 @@ impl PublicPorts {
     fn open_udp(&self, port: PublicPort, open: &OpenPort, settings: &Settings) -> io::Result<()> {
         let socket = UdpSocket::bind(settings.addr(port))?;
         socket.set_nonblocking(true)?;
-        let options = socket2::SockRef::from(&socket);
-        let _ = (options.set_recv_buffer_size(UDP_BUFFER), options.set_send_buffer_size(UDP_BUFFER));
         let index = usize::from(port.number) % self.apps.len();
         let worker = self.workers.all().nth(index).ok_or(io::ErrorKind::NotFound)?;
         let _entered = worker.enter();
@@ -251,15 +248,18 @@ impl PublicPorts {
             app: self.apps[index].clone(),
             port,
             owner: open.owner.subscribe(),
-            limiter: Limiter::exact(settings.limits(settings.ports.udp_max_flows), counts.udp.clone()),
-            max_flows: settings.ports.udp_max_flows as usize,
             idle_timeout: settings.ports.udp_idle_timeout.get(),
             dropped: counts.dropped_datagrams.clone(),
             closed: open.closed.clone(),
         };
         let socket = tokio::net::UdpSocket::from_std(socket)?;
         piko_net::udp::prepare(&socket)?;
-        worker.spawn(udp.run(socket));
+        worker.spawn(
+            udp.run(
+                socket,
+                FlowTable::new(settings.limits(settings.ports.udp_max_flows), counts.udp.clone()),
+            ),
+        );
         Ok(())
     }
 }

@@ -1,22 +1,16 @@
 //! A public UDP port. Each client address is a flow, which passes the lifecycle like a TCP connection.
 
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_net::Reason;
-use piko_net::limiter::ConnState;
-use piko_net::udp::{self, FlowAddrs};
-use piko_net::{Limiter, Permit};
+use piko_net::udp::{self, FlowId, FlowTable};
 use piko_wire::headers::UDP_UPGRADE_TOKEN;
 use pingora_core::apps::HttpServerApp as _;
 use prometheus::IntCounter;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::app::App;
@@ -26,10 +20,6 @@ use crate::downstream::datagrams::Datagrams;
 use crate::downstream::{raw, session};
 use crate::replicated::reservations::PublicPort;
 
-/// How long a refused client's datagrams are dropped, so that a flood is not evaluated and logged per datagram.
-const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
-/// Refused flows that are remembered for [`REFUSAL_BACKOFF`].
-const MAX_REFUSED: usize = 10_000;
 /// Time for the upstream to end the stream of a flow that has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -37,18 +27,24 @@ pub(super) struct UdpPort {
     pub(super) app: Arc<App>,
     pub(super) port: PublicPort,
     pub(super) owner: watch::Receiver<PortOwner>,
-    pub(super) limiter: Arc<Limiter>,
-    pub(super) max_flows: usize,
     pub(super) idle_timeout: Duration,
     pub(super) dropped: IntCounter,
     pub(super) closed: CancellationToken,
 }
 
+/// Ends the flow when dropped.
+pub(super) struct Flow(Arc<Datagrams>);
+
+impl Drop for Flow {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
 impl UdpPort {
     /// Serves until `closed` is cancelled.
-    pub(super) async fn run(mut self, socket: UdpSocket) {
+    pub(super) async fn run(mut self, socket: UdpSocket, mut flows: FlowTable<Flow>) {
         let socket = Arc::new(socket);
-        let mut flows: HashMap<FlowAddrs, Arc<Datagrams>> = HashMap::new();
         let mut tasks = JoinSet::new();
         let mut endpoint = self.owner.borrow().endpoint.clone();
         let mut buffer = vec![0; usize::from(u16::MAX)];
@@ -63,12 +59,12 @@ impl UdpPort {
                     let ending = flows.iter().filter(|(from, _)| {
                         previous != endpoint || !self.app.worker.allows_flow(&endpoint, from.client.ip())
                     });
-                    ending.for_each(|(_, flow)| flow.end());
+                    ending.for_each(|(_, flow)| flow.0.end());
                     continue;
                 }
                 Some(ended) = tasks.join_next() => {
-                    if let Ok(from) = ended {
-                        flows.remove(&from);
+                    if let Ok(id) = ended {
+                        flows.ended(id);
                     }
                     continue;
                 }
@@ -78,53 +74,44 @@ impl UdpPort {
                     Err(_) => continue,
                 },
             };
-            // Refused flows hold no permit, so they cannot lock others out. This bounds their number instead.
-            let backoff =
-                if flows.len() < self.max_flows + MAX_REFUSED { REFUSAL_BACKOFF } else { Duration::ZERO };
-            let flow = match flows.entry(from) {
-                Entry::Occupied(flow) => Some(flow.into_mut()),
-                Entry::Vacant(vacant) => self.admit(from.client).map(|permit| {
-                    let flow = Arc::new(Datagrams::new(socket.clone(), from));
-                    let info = ConnInfo::of_datagrams(&socket, from.client);
-                    tasks.spawn(self.serve(flow.clone(), info, from, permit, backoff));
-                    vacant.insert(flow)
-                }),
+            let flow = match flows.get(&from) {
+                Some(flow) => Some(flow),
+                None if self.owner.borrow().is_reserved() => None,
+                None => {
+                    // A client that is about to be denied must not cost another its flow.
+                    let may_evict = || self.app.worker.allows_flow(&endpoint, from.client.ip());
+                    flows.admit(from, may_evict, |id, activity| {
+                        let flow = Arc::new(Datagrams::new(socket.clone(), from, activity));
+                        tasks.spawn(self.serve(
+                            flow.clone(),
+                            ConnInfo::of_datagrams(&socket, from.client),
+                            id,
+                        ));
+                        Flow(flow)
+                    })
+                }
             };
-            if !flow.is_some_and(|flow| flow.push(&buffer[..length])) {
+            if !flow.is_some_and(|flow| flow.0.push(&buffer[..length])) {
                 self.dropped.inc();
             }
         }
-        flows.values().for_each(|flow| flow.end());
         tasks.detach_all();
     }
 
-    fn admit(&self, from: SocketAddr) -> Option<Permit> {
-        if self.owner.borrow().is_reserved() {
-            return None;
-        }
-        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-        let record = |reason: &Reason| self.limiter.counts().record(*reason, &from.ip());
-        let permit = self.limiter.enter(from).inspect_err(record).ok()?;
-        permit.set(ConnState::Busy);
-        Some(permit)
-    }
-
-    /// Runs a flow, and returns its client's address once the next datagram may start another.
+    /// Runs a flow, and returns its ID once the client's next datagram may start another.
     fn serve(
         &self,
         flow: Arc<Datagrams>,
         info: ConnInfo,
-        from: FlowAddrs,
-        permit: Permit,
-        backoff: Duration,
-    ) -> impl Future<Output = FlowAddrs> + use<> {
-        let (app, idle_timeout, closed) = (self.app.clone(), self.idle_timeout, self.closed.clone());
+        id: FlowId,
+    ) -> impl Future<Output = FlowId> + use<> {
+        let (app, idle_timeout) = (self.app.clone(), self.idle_timeout);
         let (serving, endpoint) = (Arc::clone(&app.worker.load()), self.owner.borrow().endpoint.clone());
         // A reload may have closed the port, together with its guards.
         let is_public = serving.snapshot.reservations.load().port(self.port) == Some(&endpoint);
         let head = raw::request(&endpoint, "", UDP_UPGRADE_TOKEN).ok().filter(|_| is_public);
         async move {
-            let Some(head) = head else { return from };
+            let Some(head) = head else { return id };
             let session = session::new(head, None, flow.clone(), &info);
             let (proxy, stopping) = (serving.proxy.clone(), app.stopping.clone());
             let mut lifecycle = Box::pin(async move {
@@ -138,11 +125,7 @@ impl UdpPort {
                 }
             }
             flow.end();
-            drop(permit);
-            if !flow.is_established() {
-                closed.run_until_cancelled(sleep(backoff)).await;
-            }
-            from
+            id
         }
     }
 }

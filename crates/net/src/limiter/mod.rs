@@ -109,6 +109,11 @@ impl Limiter {
         &self.counts
     }
 
+    /// The key under which connections from `address` share a limit, or `None` if it is exempt.
+    pub(crate) fn address_key(address: IpAddr) -> Option<IpAddr> {
+        per_address::limit_key(address)
+    }
+
     /// Waits until most evicted connections have closed. Otherwise a fast flood is accepted faster than permits are
     /// released, nothing is left to evict, and legitimate clients are rejected.
     pub(crate) async fn wait_for_evictions(&self) {
@@ -230,6 +235,11 @@ impl Permit {
     /// The port's connection counters.
     pub fn counts(&self) -> &Arc<Counts> {
         self.limiter.counts()
+    }
+
+    /// The [`Limiter::address_key`] that it counts against, if that has a limit.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        self.address
     }
 
     /// Returns a handle for updating the connection's state as requests start and end.

@@ -67,7 +67,7 @@ fn shard(address: IpAddr) -> usize {
 /// Returns the key that a connection counts against: a public IPv4 address, or the /64 of a public IPv6 address, which
 /// is the smallest allocation to one customer. Returns `None` for loopback, private, link-local and carrier-grade NAT
 /// addresses.
-fn limit_key(address: IpAddr) -> Option<IpAddr> {
+pub(super) fn limit_key(address: IpAddr) -> Option<IpAddr> {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             let carrier = v4.octets()[0] == 100 && v4.octets()[1] & 0xc0 == 64; // RFC 6598

@@ -1,5 +1,9 @@
 //! The server side of UDP, for public ports and `piko forward udp`.
 
+mod activity;
+mod flows;
 mod socket;
 
+pub use activity::Activity;
+pub use flows::{FlowId, FlowTable};
 pub use socket::{FlowAddrs, prepare, receive, try_send};

@@ -8,33 +8,48 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::net::UdpSocket;
 
+/// Socket buffer size that absorbs a burst of datagrams. The kernel caps it at `net.core.rmem_max`.
+const BUFFER: usize = 4 << 20;
+
 /// The two ends of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct FlowAddrs {
     /// The address that the datagrams come from.
     pub client: SocketAddr,
-    local: Option<IpAddr>,
+    pub(super) local: Option<IpAddr>,
+}
+
+/// Prepares a socket for [`receive`].
+pub fn prepare(socket: &UdpSocket) -> io::Result<()> {
+    let options = socket2::SockRef::from(socket);
+    // Best effort: the defaults work, but drop more of a burst.
+    let _ = (options.set_recv_buffer_size(BUFFER), options.set_send_buffer_size(BUFFER));
+    request_destinations(socket)
 }
 
 #[cfg(target_os = "linux")]
-pub use linux::{prepare, receive, try_send};
+use linux::request_destinations;
+#[cfg(target_os = "linux")]
+pub use linux::{receive, try_send};
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use std::io::{IoSlice, IoSliceMut};
-    use std::net::Ipv4Addr;
+    use std::io::{self, IoSlice, IoSliceMut};
+    use std::net::{IpAddr, Ipv4Addr, SocketAddr};
     use std::os::fd::AsRawFd as _;
 
+    use nix::errno::Errno;
     use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
     use nix::sys::socket::{
         ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
     };
     use tokio::io::Interest;
+    use tokio::net::UdpSocket;
 
-    use super::{FlowAddrs, IpAddr, SocketAddr, UdpSocket, io};
+    use crate::udp::socket::FlowAddrs;
 
     /// Asks for the destination address of each datagram.
-    pub fn prepare(socket: &UdpSocket) -> io::Result<()> {
+    pub(super) fn request_destinations(socket: &UdpSocket) -> io::Result<()> {
         Ok(match socket.local_addr()? {
             SocketAddr::V4(_) => setsockopt(socket, sockopt::Ipv4PacketInfo, &true),
             SocketAddr::V6(_) => setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true),
@@ -68,7 +83,7 @@ mod linux {
             let to = SockaddrStorage::from(flow.client);
             sendmsg(socket.as_raw_fd(), &[IoSlice::new(datagram)], control, MsgFlags::empty(), Some(&to))
         };
-        Ok(match flow.local {
+        let sent = match flow.local {
             Some(IpAddr::V4(local)) => send(&[ControlMessage::Ipv4PacketInfo(&in_pktinfo {
                 ipi_ifindex: 0,
                 ipi_spec_dst: in_addr { s_addr: u32::from_ne_bytes(local.octets()) },
@@ -79,13 +94,17 @@ mod linux {
                 ipi6_ifindex: 0,
             })]),
             None => send(&[]),
+        };
+        Ok(match sent {
+            // A broadcast or multicast address cannot be a source.
+            Err(Errno::EINVAL | Errno::ENETUNREACH) => send(&[]),
+            sent => sent,
         }?)
     }
 }
 
-/// Does nothing on this system.
 #[cfg(not(target_os = "linux"))]
-pub fn prepare(_: &UdpSocket) -> io::Result<()> {
+fn request_destinations(_: &UdpSocket) -> io::Result<()> {
     Ok(())
 }
 
@@ -102,7 +121,8 @@ pub fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Res
     socket2::SockRef::from(socket).send_to(datagram, &flow.client.into())
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(target_os = "linux")]
+#[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
