@@ -41,11 +41,12 @@ proxy:
     bind_ip: ""
     # Ports that agents may request, such as `15000-15999`. Empty: none.
     range: ""
-    # Maximum open connections of each TCP port.
+    # Maximum open connections of each TCP port. All ports together also stay within their share of the file
+    # descriptor limit.
     max_connections: 10000
     # Time after which a UDP flow without datagrams in either direction ends.
     udp_idle_timeout: 1m
-    # Maximum flows of each UDP port. Datagrams from further clients are dropped.
+    # Maximum flows of each UDP port. At the limit, a new flow replaces the longest idle one.
     udp_max_flows: 1000
   limits:
     # Maximum in-flight client requests on this node, across all endpoints. WebSockets, TCP connections, event streams

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use piko_test_support::program::{Node, Program};
+use piko_test_support::program::{Node, Program, ShellWrapper};
 use piko_test_support::{eventually, free_ports, within};
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -219,4 +219,32 @@ async fn unavailable_port_fails_only_its_listener() {
     assert_serves(node.addr(busy)).await;
     assert_serves(node.addr(free)).await;
     assert!(!agent.log().contains("disconnected"), "{}", agent.log());
+}
+
+#[tokio::test]
+async fn public_ports_leave_descriptors_to_the_other_ports() {
+    let first = free_ports(2);
+    let limited = ShellWrapper::new(piko(), "ulimit -n 512;", "");
+    let range = format!("--proxy.ports.range={first}-{}", first + 1);
+    let node = Node::start(&limited.path, &[], &[&range]);
+    node.ready().await;
+    let (service, _task) = service().await;
+    let (mut agents, mut clients) = (Vec::new(), Vec::new());
+    for port in [first, first + 1] {
+        let args = format!(
+            "agent tcp db{port} {service} --remote-port={port} --connect.url=http://{}",
+            node.upstream
+        );
+        let agent = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        granted_ports(&agent, 1).await;
+        agents.push(agent);
+        while let Some(client) = greeted(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await {
+            clients.push(client);
+            assert!(clients.len() <= 96, "half of the clients' 192 descriptors, for both ports");
+        }
+    }
+    assert!(!clients.is_empty());
+    node.ready().await;
+    drop(clients);
+    assert_serves(SocketAddr::from((Ipv4Addr::LOCALHOST, first + 1))).await;
 }

@@ -23,6 +23,17 @@ pub struct Shares {
     pub proxy: usize,
 }
 
+/// The clients' file descriptors, divided between the proxy port and public ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClientShares {
+    /// Connections to the proxy port.
+    pub proxy: usize,
+    /// The sockets of public ports.
+    pub ports: usize,
+    /// Connections to all public TCP ports together.
+    pub connections: usize,
+}
+
 /// Raises the soft file descriptor limit to the hard limit and returns the resulting limit. If the system refuses, the
 /// limit is unchanged.
 pub fn raise() -> usize {
@@ -112,6 +123,15 @@ pub fn share(allowed: usize, wanted: Shares) -> Shares {
     Shares { admin, peer, upstream, proxy: if wanted.proxy == 0 { left } else { wanted.proxy.min(left) } }
 }
 
+/// Divides what [`share`] leaves to clients, for a node with public ports. They get half, or what a configured limit of
+/// the proxy port leaves, but at least an eighth.
+pub fn share_clients(allowed: usize, wanted: Shares) -> ClientShares {
+    let clients = share(allowed, Shares { proxy: 0, ..wanted }).proxy;
+    let proxy = if wanted.proxy == 0 { clients / 2 } else { wanted.proxy.min(clients - clients / 8) };
+    let ports = (clients - proxy) / 4;
+    ClientShares { proxy, ports, connections: clients - proxy - ports }
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
@@ -134,6 +154,14 @@ mod tests {
         assert_eq!(shares, Shares { admin: 10, peer: 125, upstream: 250, proxy: 615 });
         let many_agents = share(1128, Shares { upstream: 800, ..wanted });
         assert_eq!(many_agents, Shares { admin: 10, peer: 125, upstream: 800, proxy: 65 });
+    }
+
+    #[test]
+    fn public_ports_get_a_part_of_the_clients_share() {
+        let shares = |proxy| share_clients(512, Shares { proxy, ..Shares::default() });
+        assert_eq!(shares(0), ClientShares { proxy: 96, ports: 24, connections: 72 });
+        assert_eq!(shares(32), ClientShares { proxy: 32, ports: 40, connections: 120 });
+        assert_eq!(shares(9_000), ClientShares { proxy: 168, ports: 6, connections: 18 });
     }
 
     #[test]

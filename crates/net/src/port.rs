@@ -151,6 +151,11 @@ impl Port {
         self.limiter.open()
     }
 
+    /// Changes the connection limit, like [`Limiter::set_max`].
+    pub fn set_max(&self, max: usize) {
+        self.limiter.set_max(max);
+    }
+
     /// The tasks that [`Port::drain`] waits for.
     pub fn tasks(&self) -> &TaskTracker {
         &self.tasks

@@ -16,7 +16,8 @@ pub struct PublicPortsConfig {
     /// Ports that agents may request, such as `15000-15999`. Empty: none.
     #[serde(deserialize_with = "piko_units::text_or_number")]
     pub range: String,
-    /// Maximum open connections of each TCP port.
+    /// Maximum open connections of each TCP port. All ports together also stay within their share of the file
+    /// descriptor limit.
     pub max_connections: u32,
     /// Time after which a UDP flow without datagrams in either direction ends.
     pub udp_idle_timeout: HumanDuration,

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::app::App;
+use super::descriptors::ClientDescriptors;
 use super::public_ports::PublicPorts;
 use super::worker_balance::WorkerLoads;
 use crate::proxy::worker::{Parts, WorkerProxy};
@@ -53,11 +54,12 @@ impl Proxy {
     /// Serves on a listener that is already bound.
     pub(crate) fn start(
         listener: TcpListener,
-        port: Port,
+        descriptors: ClientDescriptors,
         parts: ProxyParts,
         workers: &Arc<Workers>,
     ) -> std::io::Result<Proxy> {
         let ProxyParts { tls, raw_tls, reservations, agents, parts } = parts;
+        let port = descriptors.proxy.clone();
         let (stop, stopping) = watch::channel(false);
         let close_idle = CancellationToken::new();
         // All workers accept from the same socket. A worker hands a connection over only if it has too many.
@@ -77,6 +79,7 @@ impl Proxy {
         let public_ports = PublicPorts::start(
             &parts.snapshot.load().config.proxy,
             &reservations,
+            descriptors,
             apps.clone(),
             loads.clone(),
             workers.clone(),

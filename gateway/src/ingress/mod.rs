@@ -2,6 +2,7 @@
 
 mod app;
 mod client_hello;
+mod descriptors;
 mod h1;
 mod h2;
 mod http;
@@ -11,4 +12,5 @@ mod raw;
 mod udp;
 mod worker_balance;
 
+pub(crate) use self::descriptors::ClientDescriptors;
 pub(crate) use self::http::{Proxy, ProxyParts};

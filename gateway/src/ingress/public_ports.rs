@@ -9,15 +9,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use piko_net::limiter::ConnState;
 use piko_net::udp::FlowTable;
-use piko_net::{AcceptedConnection, Limiter, LimiterConfig, Port, Rejections};
+use piko_net::{AcceptedConnection, LimiterConfig, Port, Rejections};
 use piko_units::BindAddr;
 use piko_wire::EndpointKey;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::app::App;
+use super::descriptors::ClientDescriptors;
 use super::port_owner::{self, PortOwner};
 use super::udp::UdpPort;
 use super::worker_balance::WorkerLoads;
@@ -78,6 +80,7 @@ struct State {
 }
 
 pub(super) struct PublicPorts {
+    descriptors: ClientDescriptors,
     apps: Arc<[Arc<App>]>,
     loads: Arc<WorkerLoads>,
     workers: Arc<Workers>,
@@ -92,6 +95,7 @@ impl PublicPorts {
     pub(super) fn start(
         config: &ProxyConfig,
         reservations: &Reservations,
+        descriptors: ClientDescriptors,
         apps: Arc<[Arc<App>]>,
         loads: Arc<WorkerLoads>,
         workers: Arc<Workers>,
@@ -103,7 +107,9 @@ impl PublicPorts {
             failed: Vec::new(),
             is_closed: false,
         };
+        descriptors.divide(config);
         let ports = PublicPorts {
+            descriptors,
             apps,
             loads,
             workers,
@@ -137,6 +143,7 @@ impl PublicPorts {
     }
 
     pub(super) fn reload(&self, config: &ProxyConfig) {
+        self.descriptors.divide(config);
         let state = &mut *self.state.lock();
         let settings = Settings { bind_addr: state.settings.bind_addr.clone(), ..Settings::of(config) };
         if settings != state.settings {
@@ -162,6 +169,7 @@ impl PublicPorts {
         if state.open.contains_key(&port) {
             return Ok(());
         }
+        self.check_capacity(&state).map_err(|error| error.to_string())?;
         let addr = state.settings.addr(port);
         let bound =
             if port.udp { UdpSocket::bind(addr).map(drop) } else { TcpListener::bind(addr).map(drop) };
@@ -169,6 +177,15 @@ impl PublicPorts {
             io::ErrorKind::AddrInUse => format!("port {} is in use on the server", port.number),
             _ => format!("the server cannot listen on port {}: {error}", port.number),
         })
+    }
+
+    /// Whether there is a file descriptor for another port of an agent.
+    fn check_capacity(&self, state: &State) -> io::Result<()> {
+        let max = self.descriptors.max_ports();
+        if state.open.len() < max {
+            return Ok(());
+        }
+        Err(io::Error::other(format!("the server's file descriptor limit allows {max} public ports")))
     }
 
     /// Returns the error of a port that could not be opened.
@@ -187,7 +204,10 @@ impl PublicPorts {
                 continue;
             }
             let (addr, protocol) = (state.settings.addr(port), if port.udp { "udp" } else { "tcp" });
-            match self.open(port, PortOwner::new(endpoint, is_reserved), &state.settings) {
+            let capacity = if table.is_fixed(port) { Ok(()) } else { self.check_capacity(state) };
+            match capacity
+                .and_then(|()| self.open(port, PortOwner::new(endpoint, is_reserved), &state.settings))
+            {
                 Ok(open) => {
                     info!(%addr, protocol, %endpoint, "public port opened");
                     state.open.insert(port, open);
@@ -214,34 +234,38 @@ impl PublicPorts {
             return Ok(open);
         }
         let listener = piko_net::socket::listen(settings.addr(port))?;
-        let limiter =
-            Limiter::exact(settings.limits(settings.ports.max_connections), self.metrics.ports.tcp.clone());
+        let limits = settings.limits(settings.ports.max_connections);
+        let limiter = self.descriptors.limiter(limits, self.metrics.ports.tcp.clone());
         let tcp = open.tcp.insert(Port::with_limiter(limiter, Rejections::default()));
-        for (index, worker) in self.workers.all().enumerate() {
-            let (loads, apps, owner) = (self.loads.clone(), self.apps.clone(), open.owner.subscribe());
-            let grace = self.endpoint_grace;
-            let serve = move |accepted: AcceptedConnection| {
-                accepted.permit.set(ConnState::Busy);
-                let (apps, owner) = (apps.clone(), owner.clone());
-                async move {
-                    if let Some(endpoint) = port_owner::endpoint(owner, grace).await
-                        && let Some(app) = workers::current().and_then(|worker| apps.get(worker))
-                    {
-                        app.serve_tcp(accepted, port, &endpoint).await;
-                    }
+        let (loads, apps, owner) = (self.loads.clone(), self.apps.clone(), open.owner.subscribe());
+        let grace = self.endpoint_grace;
+        let serve = move |accepted: AcceptedConnection| {
+            accepted.permit.set(ConnState::Busy);
+            let (apps, owner) = (apps.clone(), owner.clone());
+            async move {
+                if let Some(endpoint) = port_owner::endpoint(owner, grace).await
+                    && let Some(app) = workers::current().and_then(|worker| apps.get(worker))
+                {
+                    app.serve_tcp(accepted, port, &endpoint).await;
                 }
-            };
-            tcp.accept(listener.try_clone()?, worker, move |_| loads.assign(index), serve)?;
-        }
+            }
+        };
+        // One worker accepts for all, so that a port takes one file descriptor.
+        let (index, worker) = self.worker_of(port)?;
+        tcp.accept(listener, worker, move |_| loads.assign(index), serve)?;
         Ok(open)
+    }
+
+    fn worker_of(&self, port: PublicPort) -> io::Result<(usize, &Handle)> {
+        let index = usize::from(port.number) % self.apps.len();
+        Ok((index, self.workers.all().nth(index).ok_or(io::ErrorKind::NotFound)?))
     }
 
     /// One worker serves all flows of a port, so a flood on it cannot occupy the others.
     fn open_udp(&self, port: PublicPort, open: &OpenPort, settings: &Settings) -> io::Result<()> {
         let socket = UdpSocket::bind(settings.addr(port))?;
         socket.set_nonblocking(true)?;
-        let index = usize::from(port.number) % self.apps.len();
-        let worker = self.workers.all().nth(index).ok_or(io::ErrorKind::NotFound)?;
+        let (index, worker) = self.worker_of(port)?;
         let _entered = worker.enter();
         let counts = &self.metrics.ports;
         let udp = UdpPort {

@@ -8,6 +8,7 @@ use piko_net::{Counts, LimiterConfig, Port, Rejections};
 use tracing::{info, warn};
 
 use crate::config::{Config, ConnectionsConfig};
+use crate::ingress::ClientDescriptors;
 use crate::metrics::PortCounts;
 use crate::runtime::tls::NodeTls;
 
@@ -26,7 +27,7 @@ const REJECTIONS: Rejections = Rejections {
 
 /// The node's TCP ports, each with a connection limiter.
 pub(crate) struct Ports {
-    pub(crate) proxy: Port,
+    pub(crate) proxy: ClientDescriptors,
     pub(crate) upstream: Port,
     pub(crate) admin: Port,
     pub(crate) peer: Port,
@@ -42,6 +43,7 @@ impl Ports {
         let wanted =
             Shares { proxy: max(proxy), upstream: max(upstream), admin: max(admin), peer: max(peer) };
         let shares = fd_limit::share(allowed, wanted);
+        let clients = fd_limit::share_clients(allowed, wanted);
         for (port, configured, effective) in [
             ("proxy", wanted.proxy, shares.proxy),
             ("upstream", wanted.upstream, shares.upstream),
@@ -82,7 +84,11 @@ impl Ports {
             Port::new(limits, counts.clone(), if plaintext { REJECTIONS } else { Rejections::default() })
         };
         Ports {
-            proxy: port(&counts.proxy, proxy, shares.proxy, 0, tls.proxy.is_none()),
+            proxy: ClientDescriptors::new(
+                port(&counts.proxy, proxy, shares.proxy, 0, tls.proxy.is_none()),
+                shares.proxy,
+                clients,
+            ),
             upstream: port(&counts.upstream, upstream, shares.upstream, 0, tls.upstream.is_none()),
             admin: port(&counts.admin, admin, shares.admin, PROBES, tls.admin.is_none()),
             peer: port(&counts.peer, peer, shares.peer, 0, false),

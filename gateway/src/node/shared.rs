@@ -14,7 +14,7 @@ use crate::cluster::Table;
 use crate::cluster::trust::LinkAuth;
 use crate::config::Config;
 use crate::events::{EndpointWatcher, Events, Handover};
-use crate::ingress::{Proxy, ProxyParts};
+use crate::ingress::{ClientDescriptors, Proxy, ProxyParts};
 use crate::metrics::Metrics;
 use crate::peer::{self, Connector, Dialer, LastHop, PeerParts, PeerPort};
 use crate::plugins::Plugins;
@@ -186,7 +186,7 @@ impl Shared {
     pub(super) fn proxy(
         &self,
         listener: TcpListener,
-        port: Port,
+        port: ClientDescriptors,
         revocations: Arc<Revocations>,
         tls: &NodeTls,
         upstream: &UpstreamPort,

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
@@ -46,7 +46,10 @@ pub struct LimiterConfig {
 
 /// Issues the connection permits of one port.
 pub struct Limiter {
-    limits: LimiterConfig,
+    max: AtomicUsize,
+    reserve: usize,
+    /// See [`Limiter::within`].
+    budget: Option<Arc<Semaphore>>,
     /// See [`Limiter::exact`].
     is_exact: bool,
     counts: Arc<Counts>,
@@ -74,19 +77,31 @@ pub struct Permit {
 impl Limiter {
     /// Creates an empty limiter that records admissions and evictions in `counts`.
     pub fn new(limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
-        Limiter::build(limits, false, counts)
+        Limiter::build(limits, false, None, counts)
     }
 
     /// Like [`Limiter::new`], for connections that are never idle: it admits none beyond `max` and the reserve, and does not
     /// evict to make room.
     pub fn exact(limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
-        Limiter::build(limits, true, counts)
+        Limiter::build(limits, true, None, counts)
     }
 
-    fn build(limits: LimiterConfig, is_exact: bool, counts: Arc<Counts>) -> Arc<Limiter> {
+    /// Like [`Limiter::exact`], but each connection also takes a permit of `budget`, which several ports share.
+    pub fn within(budget: Arc<Semaphore>, limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
+        Limiter::build(limits, true, Some(budget), counts)
+    }
+
+    fn build(
+        limits: LimiterConfig,
+        is_exact: bool,
+        budget: Option<Arc<Semaphore>>,
+        counts: Arc<Counts>,
+    ) -> Arc<Limiter> {
         Arc::new(Limiter {
-            per_address: PerAddress::new(limits.max, limits.address_share),
-            limits,
+            per_address: PerAddress::new(limits.address_share),
+            max: AtomicUsize::new(limits.max),
+            reserve: limits.reserve,
+            budget,
             is_exact,
             counts,
             started: Instant::now(),
@@ -97,6 +112,15 @@ impl Limiter {
             closing: AtomicUsize::new(0),
             closed: Notify::new(),
         })
+    }
+
+    /// Changes [`LimiterConfig::max`]. Connections beyond it stay open.
+    pub fn set_max(&self, max: usize) {
+        self.max.store(max, Relaxed);
+    }
+
+    fn max(&self) -> usize {
+        self.max.load(Relaxed)
     }
 
     /// The number of open connections, including reserve connections and those being evicted.
@@ -117,7 +141,7 @@ impl Limiter {
     /// Waits until most evicted connections have closed. Otherwise a fast flood is accepted faster than permits are
     /// released, nothing is left to evict, and legitimate clients are rejected.
     pub(crate) async fn wait_for_evictions(&self) {
-        if self.open.load(Relaxed) < self.limits.max {
+        if self.open.load(Relaxed) < self.max() {
             return;
         }
         let few_are_closing = async {
@@ -140,21 +164,29 @@ impl Limiter {
     /// # Errors
     /// Returns the reason for rejecting it.
     pub fn enter(self: &Arc<Limiter>, from: SocketAddr) -> Result<Permit, Reason> {
-        let address = self.per_address.take(from.ip()).map_err(|()| Reason::AddressShare)?;
+        let address = self.per_address.take(from.ip(), self.max()).map_err(|()| Reason::AddressShare)?;
         // Increment before comparing, so that two concurrent callers cannot both take the last permit.
         let taken = self.open.fetch_add(1, Relaxed);
         let mut reserve = false;
-        if taken >= self.limits.max {
+        if taken >= self.max() {
             // Evicted connections release their permits shortly afterward. Until then, the limit may be exceeded by a
             // few.
-            let freed =
-                !self.is_exact && (self.evict() > 0 || taken < self.limits.max + self.eviction_batch());
+            let freed = !self.is_exact && (self.evict() > 0 || taken < self.max() + self.eviction_batch());
             reserve = !freed;
-            if reserve && taken >= self.limits.max + self.limits.reserve {
+            if reserve && taken >= self.max() + self.reserve {
                 self.open.fetch_sub(1, Relaxed);
                 self.per_address.release(address);
                 return Err(Reason::Full);
             }
+        }
+        if self
+            .budget
+            .as_ref()
+            .is_some_and(|budget| budget.try_acquire().map(|permit| permit.forget()).is_err())
+        {
+            self.open.fetch_sub(1, Relaxed);
+            self.per_address.release(address);
+            return Err(Reason::Full);
         }
         let id = self.next.fetch_add(1, Relaxed);
         let entry = Arc::new(Entry::new(id, self.now()));
@@ -216,7 +248,7 @@ impl Limiter {
     }
 
     fn eviction_batch(&self) -> usize {
-        self.limits.max / EVICTION_DIVISOR + 1
+        self.max() / EVICTION_DIVISOR + 1
     }
 
     /// Milliseconds since the limiter started.
@@ -265,6 +297,7 @@ impl Drop for Permit {
         limiter.entries[shard(entry.id)].lock().remove(&entry.id);
         limiter.per_address.release(*address);
         limiter.open.fetch_sub(1, Relaxed);
+        limiter.budget.iter().for_each(|budget| budget.add_permits(1));
         // Mark it, so that a concurrent abort does not leave `closing` incremented forever.
         if entry.mark_aborted(limiter.now()) {
             limiter.closing.fetch_sub(1, Release);
@@ -338,6 +371,21 @@ mod tests {
         assert_eq!(limiter.enter(from("127.0.0.1")).err(), Some(Reason::Full));
         drop(second);
         assert!(limiter.enter(from("127.0.0.1")).is_ok());
+    }
+
+    #[test]
+    fn ports_share_a_budget() {
+        let (budget, limits) =
+            (Arc::new(Semaphore::new(3)), LimiterConfig { max: 2, address_share: 1.0, reserve: 0 });
+        let [one, other] =
+            [(); 2].map(|()| Limiter::within(budget.clone(), limits, Arc::new(Counts::new("test"))));
+        let fill = |limiter: &Arc<Limiter>| {
+            std::iter::from_fn(|| limiter.enter(from("::1")).ok()).collect::<Vec<_>>()
+        };
+        let (first, second) = (fill(&one), fill(&other));
+        assert_eq!((first.len(), second.len(), other.open()), (2, 1, 1));
+        drop((first, second));
+        assert_eq!(budget.available_permits(), 3);
     }
 
     async fn was_aborted(task: tokio::task::JoinHandle<()>) -> bool {

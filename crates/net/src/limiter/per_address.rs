@@ -10,25 +10,25 @@ const SHARDS: usize = 16;
 
 /// Connection counts by [`limit_key`].
 pub(super) struct PerAddress {
-    /// Maximum connections per address, or `None` for no limit.
-    max: Option<usize>,
+    /// The fraction of a port that one address may use, or `None` for no limit.
+    share: Option<f64>,
     taken: [Mutex<HashMap<IpAddr, usize>>; SHARDS],
 }
 
 impl PerAddress {
-    /// Limits each address to the fraction `share` (0 to 1) of `capacity` connections.
-    pub(super) fn new(capacity: usize, share: f64) -> PerAddress {
-        // However small the port, an address gets one connection.
-        let max = ((capacity as f64 * share) as usize).max(1);
-        PerAddress { max: (share < 1.0).then_some(max), taken: Default::default() }
+    /// Limits each address to the fraction `share` (0 to 1) of a port's connections.
+    pub(super) fn new(share: f64) -> PerAddress {
+        PerAddress { share: (share < 1.0).then_some(share), taken: Default::default() }
     }
 
-    /// Counts a new connection from `address`.
+    /// Counts a new connection from `address` to a port that takes `capacity`.
     ///
     /// Returns the key to pass to [`PerAddress::release`], which is `None` for an exempt address. Fails if the address
     /// is at its limit.
-    pub(super) fn take(&self, address: IpAddr) -> Result<Option<IpAddr>, ()> {
-        let (Some(max), Some(address)) = (self.max, limit_key(address)) else { return Ok(None) };
+    pub(super) fn take(&self, address: IpAddr, capacity: usize) -> Result<Option<IpAddr>, ()> {
+        let (Some(share), Some(address)) = (self.share, limit_key(address)) else { return Ok(None) };
+        // However small the port, an address gets one connection.
+        let max = ((capacity as f64 * share) as usize).max(1);
         let mut taken = self.taken[shard(address)].lock();
         let count = taken.entry(address).or_default();
         if *count >= max {

@@ -161,6 +161,11 @@ impl ReservationTable {
         self.claim(&Resource::Port(port)).is_some_and(|claim| !claim.active)
     }
 
+    /// Whether the port is from the configuration rather than from an agent.
+    pub(crate) fn is_fixed(&self, port: PublicPort) -> bool {
+        self.claim(&Resource::Port(port)).is_none()
+    }
+
     /// Whether any host has a [`TlsMode`].
     pub(crate) fn has_tls_hosts(&self) -> bool {
         self.has_tls_hosts
