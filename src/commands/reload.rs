@@ -31,6 +31,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         output += &piko_config::escape(&format!("warning: weakened a guard: {key} {change}{tenant}"));
         output.push('\n');
     }
+    for port in response["port_errors"].as_array().into_iter().flatten() {
+        let [endpoint, error] = ["endpoint", "error"].map(|field| port[field].as_str().unwrap_or_default());
+        output += &piko_config::escape(&format!(
+            "warning: the port of {endpoint} is not open: {error}; the node retries"
+        ));
+        output.push('\n');
+    }
     process::print(output.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use piko_test_support::program::{Node, Program, ShellWrapper};
+use piko_test_support::program::{Node, Program, ShellWrapper, run};
 use piko_test_support::{eventually, free_ports, within};
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -247,4 +247,34 @@ async fn public_ports_leave_descriptors_to_the_other_ports() {
     node.ready().await;
     drop(clients);
     assert_serves(SocketAddr::from((Ipv4Addr::LOCALHOST, first + 1))).await;
+}
+
+#[tokio::test]
+async fn a_port_that_cannot_be_opened_is_reported() {
+    let (port, dir) = (free_ports(1), tempfile::tempdir().unwrap());
+    let occupant = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.unwrap();
+    let [key, token, file] =
+        ["key", "token", "server.yaml"].map(|name| format!("{}/{name}", dir.path().display()));
+    std::fs::write(&key, "k".repeat(48)).unwrap();
+    assert!(run(piko(), &["token", "new", "--admin", "--key-file", &key, "--out", &token]).status.success());
+    let admin = format!("admin: {{open_probes: true, auth: {{hmac_secret_key: {}}}}}\n", "k".repeat(48));
+    std::fs::write(&file, &admin).unwrap();
+    let node = Node::start(piko(), &[], &["--config.path", &file]);
+    node.ready().await;
+    let url = format!("--server.url=http://{}", node.admin);
+    let reload = |ports: &str| {
+        std::fs::write(&file, admin.clone() + &config(ports, &format!("ssh: {{port: {port}}}"))).unwrap();
+        String::from_utf8(run(piko(), &["reload", &url, "--token-file", &token]).stdout).unwrap()
+    };
+    let output = reload("");
+    assert!(output.contains(&format!("ssh is not open: port {port} is in use")), "{output}");
+
+    // An agent is not told that the port is its own either.
+    let args = format!("agent tcp ssh 22 --remote-port={port} --connect.url=http://{}", node.upstream);
+    let mut agent = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    assert!(!agent.ended("the agent").await.success() && agent.log().contains("port_unavailable"));
+
+    drop(occupant);
+    assert_eq!(reload("max_connections: 5"), "reloaded\n");
+    TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
 }

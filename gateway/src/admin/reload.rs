@@ -1,8 +1,11 @@
 //! `POST /reload`, and the report of the guards that a reload weakens.
 
+use std::time::Duration;
+
 use http::StatusCode;
 use serde::Serialize;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::command::{AdminCommand, ReloadReport};
@@ -10,13 +13,20 @@ use super::response::{AdminResponse, error, json};
 use super::state::State;
 use crate::config::Config;
 use crate::config::weakened::{WeakenedGuard, weakened_guards};
+use crate::replicated::reservations::{Record, Reservations};
 use crate::runtime::phase::Phase;
+
+/// A port that the reload reopens is in use until its worker has closed the previous socket.
+const REOPEN_ATTEMPTS: u32 = 10;
+const REOPEN_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Serialize)]
 struct ReloadResponse {
     #[serde(flatten)]
     report: ReloadReport,
     weakened_guards: Vec<WeakenedGuard>,
+    /// The claims of the ports that could not be opened.
+    port_errors: Vec<Record>,
 }
 
 /// Logs the guards that a reload has weakened.
@@ -47,8 +57,19 @@ pub(super) async fn handle(state: &State) -> AdminResponse {
         Some(Ok(report)) => json(&ReloadResponse {
             report,
             weakened_guards: weakened_guards(&before, &state.snapshot.load().config),
+            port_errors: port_errors(&state.reservations.local).await,
         }),
         Some(Err(reason)) => error(StatusCode::UNPROCESSABLE_ENTITY, "configuration_refused", &reason),
         None => error(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is shutting down"),
     }
+}
+
+async fn port_errors(reservations: &Reservations) -> Vec<Record> {
+    for _ in 0..REOPEN_ATTEMPTS {
+        if reservations.open_ports().is_empty() {
+            return Vec::new();
+        }
+        sleep(REOPEN_INTERVAL).await;
+    }
+    reservations.status().into_iter().filter(Record::has_error).collect()
 }

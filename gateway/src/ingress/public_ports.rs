@@ -25,7 +25,7 @@ use super::udp::UdpPort;
 use super::worker_balance::WorkerLoads;
 use crate::config::{ProxyConfig, PublicPortsConfig};
 use crate::metrics::Metrics;
-use crate::replicated::reservations::{PublicPort, ReservationTable, Reservations};
+use crate::replicated::reservations::{PortBinder, PortErrors, PublicPort, ReservationTable, Reservations};
 use crate::runtime::workers::{self, Workers};
 
 /// Delay before another attempt to bind a port that is in use.
@@ -75,7 +75,7 @@ struct State {
     settings: Settings,
     open: HashMap<PublicPort, OpenPort>,
     /// Ports whose last bind failed, which has been logged.
-    failed: Vec<PublicPort>,
+    failed: PortErrors,
     is_closed: bool,
 }
 
@@ -86,6 +86,7 @@ pub(super) struct PublicPorts {
     workers: Arc<Workers>,
     metrics: Arc<Metrics>,
     endpoint_grace: Duration,
+    table: watch::Receiver<Arc<ReservationTable>>,
     state: Mutex<State>,
     changed: Notify,
 }
@@ -104,7 +105,7 @@ impl PublicPorts {
         let state = State {
             settings: Settings::of(config),
             open: HashMap::new(),
-            failed: Vec::new(),
+            failed: PortErrors::new(),
             is_closed: false,
         };
         descriptors.divide(config);
@@ -115,17 +116,16 @@ impl PublicPorts {
             workers,
             metrics,
             endpoint_grace: config.endpoint_grace.into(),
+            table: reservations.subscribe(),
             state: Mutex::new(state),
             changed: Notify::new(),
         };
         let ports = Arc::new(ports);
         let mut table = reservations.subscribe();
-        if let Some(error) = ports.reconcile(&table.borrow_and_update()) {
+        if let Some(error) = ports.reconcile() {
             return Err(error);
         }
-        let probed = Arc::downgrade(&ports);
-        reservations
-            .set_port_probe(Box::new(move |port| probed.upgrade().map_or(Ok(()), |ports| ports.probe(port))));
+        reservations.set_port_binder(Arc::<PublicPorts>::downgrade(&ports));
         let this = ports.clone();
         tokio::spawn(async move {
             let mut is_incomplete = false;
@@ -135,8 +135,7 @@ impl PublicPorts {
                     () = this.changed.notified() => {}
                     () = sleep(RETRY_INTERVAL), if is_incomplete => {}
                 }
-                let current = table.borrow_and_update().clone();
-                is_incomplete = this.reconcile(&current).is_some();
+                is_incomplete = !this.sync().is_empty();
             }
         });
         Ok(ports)
@@ -163,37 +162,23 @@ impl PublicPorts {
         self.changed.notify_one();
     }
 
-    /// Whether this node could serve the port.
-    fn probe(&self, port: PublicPort) -> Result<(), String> {
-        let state = self.state.lock();
-        if state.open.contains_key(&port) {
-            return Ok(());
-        }
-        self.check_capacity(&state).map_err(|error| error.to_string())?;
-        let addr = state.settings.addr(port);
-        let bound =
-            if port.udp { UdpSocket::bind(addr).map(drop) } else { TcpListener::bind(addr).map(drop) };
-        bound.map_err(|error| match error.kind() {
-            io::ErrorKind::AddrInUse => format!("port {} is in use on the server", port.number),
-            _ => format!("the server cannot listen on port {}: {error}", port.number),
-        })
-    }
-
     /// Whether there is a file descriptor for another port of an agent.
     fn check_capacity(&self, state: &State) -> io::Result<()> {
         let max = self.descriptors.max_ports();
         if state.open.len() < max {
             return Ok(());
         }
-        Err(io::Error::other(format!("the server's file descriptor limit allows {max} public ports")))
+        Err(io::Error::other(format!("its file descriptor limit allows {max} public ports")))
     }
 
     /// Returns the error of a port that could not be opened.
-    fn reconcile(&self, table: &ReservationTable) -> Option<io::Error> {
+    fn reconcile(&self) -> Option<io::Error> {
         let state = &mut *self.state.lock();
         if state.is_closed {
             return None;
         }
+        // Read under the lock, or an older table could close a port that was just confirmed.
+        let table = self.table.borrow().clone();
         let claimed: HashMap<PublicPort, &EndpointKey> = table.ports().collect();
         state.open.retain(|port, _| claimed.contains_key(port));
         let (mut last_error, logged) = (None, std::mem::take(&mut state.failed));
@@ -213,10 +198,10 @@ impl PublicPorts {
                     state.open.insert(port, open);
                 }
                 Err(error) => {
-                    if !logged.contains(&port) {
+                    if !logged.contains_key(&port) {
                         warn!(%addr, protocol, %endpoint, %error, "cannot open a public port; retrying");
                     }
-                    state.failed.push(port);
+                    state.failed.insert(port, describe(port, &error));
                     let message =
                         format!("proxy.endpoints.{endpoint}.port: cannot listen on {addr}: {error}");
                     last_error = Some(io::Error::new(error.kind(), message));
@@ -285,5 +270,30 @@ impl PublicPorts {
             ),
         );
         Ok(())
+    }
+}
+
+impl PortBinder for PublicPorts {
+    fn probe(&self, port: PublicPort) -> Result<(), String> {
+        let state = self.state.lock();
+        if state.open.contains_key(&port) {
+            return Ok(());
+        }
+        let addr = state.settings.addr(port);
+        let bind =
+            || if port.udp { UdpSocket::bind(addr).map(drop) } else { TcpListener::bind(addr).map(drop) };
+        self.check_capacity(&state).and_then(|()| bind()).map_err(|error| describe(port, &error))
+    }
+
+    fn sync(&self) -> PortErrors {
+        self.reconcile();
+        self.state.lock().failed.clone()
+    }
+}
+
+fn describe(port: PublicPort, error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => format!("port {} is in use on the server", port.number),
+        _ => format!("the server cannot listen on port {}: {error}", port.number),
     }
 }

@@ -1,5 +1,6 @@
 //! One agent's claim, as nodes exchange it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -47,6 +48,9 @@ pub(crate) struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
     since_ms: Option<u64>,
     state: ReservationState,
+    /// Why the port is not open on this node. Only in status.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +83,16 @@ impl Record {
             Resource::Host(host) => (Some(host.to_string()), None, false),
             Resource::Port(port) => (None, Some(port.number), port.udp),
         };
-        Record { host, port, udp, endpoint: endpoint.to_string(), since_ms, state }
+        Record { host, port, udp, endpoint: endpoint.to_string(), since_ms, state, error: None }
+    }
+
+    pub(super) fn set_error(&mut self, errors: &BTreeMap<PublicPort, String>) {
+        self.error = self.port.and_then(|number| errors.get(&PublicPort { number, udp: self.udp }).cloned());
+    }
+
+    /// Whether it is a port that is not open on this node.
+    pub(crate) fn has_error(&self) -> bool {
+        self.error.is_some()
     }
 
     /// Returns `None` for an invalid record, or for a kind of claim from a later version.

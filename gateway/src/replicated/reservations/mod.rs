@@ -1,5 +1,6 @@
 //! Claims of endpoints to custom domains and public ports, from the configuration and from agents on any node.
 
+mod binder;
 mod claim;
 mod replicate;
 mod request;
@@ -8,6 +9,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use binder::{PortBinder, PortErrors};
 pub(crate) use claim::{PublicPort, Record};
 pub(crate) use request::{Permissions, Refusal, ReservationRequest};
 pub(crate) use store::{Lease, Reservations};

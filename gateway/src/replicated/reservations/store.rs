@@ -1,7 +1,7 @@
 //! The claims of this node's agents and of other nodes, and the table that results from them.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use arc_swap::{ArcSwap, Guard};
@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::binder::{PortBinder, PortErrors};
 use super::claim::{Claim, PublicPort, Record, ReservationState, Resource};
 use super::request::{Permissions, Refusal, ReservationRequest};
 use super::table::ReservationTable;
@@ -24,14 +25,12 @@ const MAX_CLAIMS: usize = 10_000;
 /// Maximum of those for one named tenant, so that it cannot use them all.
 const MAX_TENANT_CLAIMS: usize = 1_000;
 
-type PortProbe = Box<dyn Fn(PublicPort) -> Result<(), String> + Send + Sync>;
-
 /// All claims that this node knows.
 pub(crate) struct Reservations {
     state: Mutex<State>,
     table: ArcSwap<ReservationTable>,
     updates: watch::Sender<Arc<ReservationTable>>,
-    probe: OnceLock<PortProbe>,
+    binder: OnceLock<Weak<dyn PortBinder>>,
     /// Signals that this node's own claims have changed.
     pub(crate) changed: Notify,
 }
@@ -85,7 +84,7 @@ impl Reservations {
             }),
             table: ArcSwap::new(table.clone()),
             updates: watch::Sender::new(table),
-            probe: OnceLock::new(),
+            binder: OnceLock::new(),
             changed: Notify::new(),
         })
     }
@@ -103,9 +102,17 @@ impl Reservations {
         self.updates.subscribe()
     }
 
-    /// Installs the check that a port not yet in the table can be opened. Its error is the reason for the agent.
-    pub(crate) fn set_port_probe(&self, probe: PortProbe) {
-        self.probe.get_or_init(|| probe);
+    pub(crate) fn set_port_binder(&self, binder: Weak<dyn PortBinder>) {
+        self.binder.get_or_init(|| binder);
+    }
+
+    fn binder(&self) -> Option<Arc<dyn PortBinder>> {
+        self.binder.get()?.upgrade()
+    }
+
+    /// Tries to open the claimed ports that are not open on this node, and returns those that still are not.
+    pub(crate) fn open_ports(&self) -> PortErrors {
+        self.binder().map(|binder| binder.sync()).unwrap_or_default()
     }
 
     /// Replaces the configured claims, which displace those of agents.
@@ -116,8 +123,22 @@ impl Reservations {
         self.rebuild(&mut state);
     }
 
-    /// Grants all of a request or nothing.
+    /// Grants all of a request or nothing. A granted port is open on this node.
     pub(crate) fn acquire(
+        self: &Arc<Self>,
+        endpoint: &EndpointKey,
+        request: &ReservationRequest,
+        permissions: Permissions<'_>,
+    ) -> Result<Lease, Refusal> {
+        let lease = self.claim(endpoint, request, permissions)?;
+        let port = lease.port.map(|number| PublicPort { number, udp: request.udp });
+        match port.and_then(|port| self.open_ports().remove(&port)) {
+            Some(message) => Err((PORT_UNAVAILABLE, message)),
+            None => Ok(lease),
+        }
+    }
+
+    fn claim(
         self: &Arc<Self>,
         endpoint: &EndpointKey,
         request: &ReservationRequest,
@@ -128,7 +149,7 @@ impl Reservations {
             self.rebuild(&mut state);
         }
         let table = self.table.load_full();
-        let probe = |port: PublicPort| self.probe.get().map_or(Ok(()), |probe| probe(port));
+        let probe = |port: PublicPort| self.binder().map_or(Ok(()), |binder| binder.probe(port));
         let port = request.decide(&table, endpoint, permissions, &probe)?;
         let hosts = request.hosts.iter().map(|host| Resource::Host(host.as_str().into()));
         let resources = hosts.chain(port.map(|number| request.resource(number)));
@@ -161,7 +182,8 @@ impl Reservations {
     /// The claims in effect, followed by those of this node's listeners that have lost a conflict.
     pub(crate) fn status(&self) -> Vec<Record> {
         self.refresh();
-        let mut records = self.table().records();
+        let (mut records, errors) = (self.table().records(), self.open_ports());
+        records.iter_mut().for_each(|record| record.set_error(&errors));
         let state = self.state.lock();
         let lost = state.local.values().filter(|local| local.lost).map(|local| &local.claim);
         records.extend(lost.map(|claim| {

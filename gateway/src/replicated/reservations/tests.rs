@@ -8,7 +8,8 @@ use piko_wire::{NodeId, Protocol};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::claim::{Claim, Resource};
+use super::binder::{PortBinder, PortErrors};
+use super::claim::{Claim, PublicPort, Resource};
 use super::request::{Permissions, ReservationRequest};
 use super::store::{Lease, RESERVATION, Reservations};
 use super::table::ReservationTable;
@@ -145,8 +146,20 @@ fn automatic_ports_are_stable_and_reserved() {
 #[test]
 fn a_port_that_cannot_be_opened_is_skipped_or_refused() {
     let reservations = Reservations::new(&config(json!({ "ports": { "range": "15000-15009" } })));
-    reservations
-        .set_port_probe(Box::new(|port| if port.number == 15007 { Ok(()) } else { Err("in use".into()) }));
+    struct Binder;
+    impl PortBinder for Binder {
+        fn probe(&self, port: PublicPort) -> Result<(), String> {
+            if port.number == 15007 { Ok(()) } else { Err("in use".into()) }
+        }
+
+        fn sync(&self) -> PortErrors {
+            [(PublicPort { number: 15007, udp: true }, "taken since the probe".into())].into()
+        }
+    }
+    let binder: Arc<dyn PortBinder> = Arc::new(Binder);
+    reservations.set_port_binder(Arc::downgrade(&binder));
+    let udp = ReservationRequest { udp: true, ..port(15007) };
+    assert_eq!(acquire(&reservations, "dns", udp).err().unwrap(), "taken since the probe");
     assert_eq!(acquire(&reservations, "db", port(15000)).err().unwrap(), "in use");
     assert_eq!(acquire(&reservations, "db", port(0)).unwrap().port, Some(15007));
 }

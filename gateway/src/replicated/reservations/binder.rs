@@ -1,0 +1,17 @@
+//! The sockets behind claimed ports, as the claims see them.
+
+use std::collections::BTreeMap;
+
+use super::claim::PublicPort;
+
+/// Why each claimed port that is not open on this node could not be opened.
+pub(crate) type PortErrors = BTreeMap<PublicPort, String>;
+
+/// Opens this node's public ports. Its errors are shown to agents.
+pub(crate) trait PortBinder: Send + Sync {
+    /// Whether a port that nobody has claimed could be opened.
+    fn probe(&self, port: PublicPort) -> Result<(), String>;
+
+    /// Opens and closes ports now, to match the current table.
+    fn sync(&self) -> PortErrors;
+}
