@@ -278,3 +278,28 @@ async fn a_port_that_cannot_be_opened_is_reported() {
     assert_eq!(reload("max_connections: 5"), "reloaded\n");
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
 }
+
+#[tokio::test]
+async fn an_agent_learns_that_it_lost_its_port_and_gets_it_back() {
+    let (requested, fixed) = (free_ports(1), free_ports(1));
+    let configured = format!("ssh: {{port: {fixed}}}");
+    let node = PortNode::start(2, &[], &format!("range: {requested}-{requested}"), &configured).await;
+    let (service, _task) = service().await;
+    let agents = [("db", requested), ("ssh", fixed)]
+        .map(|(name, port)| (node.agent(&format!("tcp {name} {service} --remote-port={port}")), port));
+    for (agent, port) in &agents {
+        granted_ports(agent, 1).await;
+        greeted(node.addr(*port)).await.expect("a confirmed port is open");
+    }
+    node.reload(&format!("other: {{port: {requested}}}"));
+    for (agent, _) in &agents {
+        eventually("the agent is told", || async { agent.log().contains("port_unavailable").then_some(()) })
+            .await;
+    }
+    node.reload(&configured);
+    for (agent, port) in &agents {
+        granted_ports(agent, 2).await;
+        assert_serves(node.addr(*port)).await;
+        assert!(!agent.log().contains("disconnected"), "{}", agent.log());
+    }
+}

@@ -69,6 +69,11 @@ impl Registrations {
         !self.pending.is_empty()
     }
 
+    /// Whether the message takes a listener's hosts or port away.
+    pub(super) fn is_withdrawal(&self, message: &Message) -> bool {
+        matches!(message, Message::Refused { id, .. } if self.claiming.contains_key(id))
+    }
+
     /// The first refusal, if no listener got what it asked for.
     pub(crate) fn all_refused(&self) -> Option<AgentError> {
         let (code, message) = self.first_refusal.clone()?;

@@ -45,7 +45,7 @@ pub(crate) struct SupervisorChannels {
     pub(crate) id: u64,
     /// Receives the tunnel's ID, once, when its node asks it to drain.
     pub(crate) drains: mpsc::Sender<u64>,
-    /// Receives the new state when a refused listener is registered after all.
+    /// Receives the new state when a refused listener is registered after all, or one loses its hosts or port.
     pub(crate) grants: mpsc::Sender<Granted>,
     pub(crate) unhealthy: watch::Receiver<UnhealthyEndpoints>,
     pub(crate) renewal: Renewal,
@@ -157,6 +157,12 @@ impl Tunnel {
     ) -> SessionError {
         let Tunnel { node_id, mut session, mut sender, mut receiver, streams, mut registrations, .. } = self;
         let grants = supervisor.as_ref().map(|supervisor| supervisor.grants.clone());
+        let announce = |registrations: &Registrations| {
+            if let Some(grants) = &grants {
+                // Only for display, so it may be dropped.
+                let _ = grants.try_send((node_id.clone(), registrations.public.clone()));
+            }
+        };
         let (mut draining, mut control_open, mut reported) = (false, true, UnhealthyEndpoints::new());
         let (mut drains, mut unhealthy, mut renewal) = match supervisor {
             Some(SupervisorChannels { id, drains, mut unhealthy, renewal, .. }) => {
@@ -179,11 +185,10 @@ impl Tunnel {
                     Ok(Some(Message::Renewed)) => renewal.accepted(),
                     Ok(Some(Message::RenewalRefused { code, message })) => renewal.refused(&code, &message),
                     Ok(Some(_)) if draining => {}
-                    Ok(Some(message)) => match registrations.on_message(message) {
-                        Ok(Some((entry, is_retry))) => {
-                            if let Some(grants) = grants.as_ref().filter(|_| is_retry) {
-                                // Only for display, so it may be dropped.
-                                let _ = grants.try_send((node_id.clone(), registrations.public.clone()));
+                    Ok(Some(message)) => match (registrations.is_withdrawal(&message), registrations.on_message(message)) {
+                        (_, Ok(Some((entry, is_retry)))) => {
+                            if is_retry {
+                                announce(&registrations);
                             }
                             // The node ignored health reports while the listener was refused.
                             let healthy = Some(!reported.contains(entry.service.endpoint.as_str()));
@@ -192,8 +197,9 @@ impl Tunnel {
                                 return e;
                             }
                         }
-                        Ok(None) => {}
-                        Err(error) => {
+                        (true, Ok(None)) => announce(&registrations),
+                        (false, Ok(None)) => {}
+                        (_, Err(error)) => {
                             warn!(node.id = %node_id, %error, "closing the tunnel");
                             return SessionError::Closed;
                         }

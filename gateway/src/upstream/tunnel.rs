@@ -109,6 +109,7 @@ impl Listeners<'_> {
     /// Handles control messages. Returns only if the control stream fails.
     async fn serve(&mut self, sender: &mut ControlSender, receiver: &mut ControlReceiver) -> SessionError {
         let mut drain = self.shared.options.tunnels.draining();
+        let mut losses = self.shared.options.reservations.subscribe_losses();
         let (mut drain_sent, mut logged) = (false, false);
         loop {
             let message = async {
@@ -134,6 +135,12 @@ impl Listeners<'_> {
                     drain_sent = true;
                     Some(Message::Drain { grace_ms: 0 })
                 }
+                Ok(()) = losses.changed(), if !self.claimed.is_empty() => {
+                    if let Err(e) = Box::pin(self.withdraw_lost(sender)).await {
+                        return e;
+                    }
+                    None
+                }
                 (id, healthy) = self.reports.next() => {
                     self.report(id, healthy);
                     None
@@ -156,6 +163,18 @@ impl Listeners<'_> {
         self.target.set_leaving();
         sender.finish();
         std::future::pending().await
+    }
+
+    /// Refuses the listeners that have lost a host or a port. The agent then retries them, as after any refusal.
+    async fn withdraw_lost(&mut self, sender: &mut ControlSender) -> Result<(), SessionError> {
+        let lost = |(id, claimed): (&u64, &Claimed)| {
+            Some((*id, claimed.lease.as_ref()?.check(&claimed.request).err()?))
+        };
+        for (id, (code, message)) in self.claimed.iter().filter_map(lost).collect::<Vec<_>>() {
+            self.on(&Message::Unlisten { id });
+            sender.send(&Message::Refused { id, code: code.into(), message }).await?;
+        }
+        Ok(())
     }
 
     /// Logs one line per tunnel, regardless of the number of endpoints.

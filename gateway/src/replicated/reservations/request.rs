@@ -110,6 +110,19 @@ impl ReservationRequest {
         Resource::Port(PublicPort { number, udp: self.udp })
     }
 
+    pub(super) fn check_tls_mode(
+        &self,
+        table: &ReservationTable,
+        endpoint: &EndpointKey,
+    ) -> Result<(), Refusal> {
+        if self.needs_tls_mode && !table.has_tls_mode(endpoint) {
+            let message =
+                format!("the hosts of a TCP listener need proxy.endpoints.{endpoint}.tls on the node");
+            return Err((HOST_UNAVAILABLE, message));
+        }
+        Ok(())
+    }
+
     /// Decides the request without changing anything. Returns the port, if one was requested.
     pub(super) fn decide(
         &self,
@@ -120,11 +133,7 @@ impl ReservationRequest {
     ) -> Result<Option<u16>, Refusal> {
         // First, so that an agent learns nothing about names that it may not claim.
         self.authorize(table, endpoint, self.port.filter(|port| *port != 0), permissions)?;
-        if self.needs_tls_mode && !table.has_tls_mode(endpoint) {
-            let message =
-                format!("the hosts of a TCP listener need proxy.endpoints.{endpoint}.tls on the node");
-            return Err((HOST_UNAVAILABLE, message));
-        }
+        self.check_tls_mode(table, endpoint)?;
         for host in &self.hosts {
             let host = Resource::Host(host.as_str().into());
             table.check(&host, endpoint).map_err(|message| (HOST_UNAVAILABLE, message))?;

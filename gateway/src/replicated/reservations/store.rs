@@ -30,6 +30,8 @@ pub(crate) struct Reservations {
     state: Mutex<State>,
     table: ArcSwap<ReservationTable>,
     updates: watch::Sender<Arc<ReservationTable>>,
+    /// Signals that a lease may have lost something: see [`Lease::check`].
+    losses: watch::Sender<()>,
     binder: OnceLock<Weak<dyn PortBinder>>,
     /// Signals that this node's own claims have changed.
     pub(crate) changed: Notify,
@@ -68,6 +70,8 @@ pub(crate) struct Lease {
     claims: Arc<Reservations>,
     endpoint: EndpointKey,
     resources: Vec<Resource>,
+    /// What it asked for and the configuration gave to its endpoint, which needs no claim.
+    configured: Vec<Resource>,
     /// The granted port.
     pub(crate) port: Option<u16>,
 }
@@ -84,6 +88,7 @@ impl Reservations {
             }),
             table: ArcSwap::new(table.clone()),
             updates: watch::Sender::new(table),
+            losses: watch::Sender::new(()),
             binder: OnceLock::new(),
             changed: Notify::new(),
         })
@@ -100,6 +105,10 @@ impl Reservations {
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<ReservationTable>> {
         self.updates.subscribe()
+    }
+
+    pub(crate) fn subscribe_losses(&self) -> watch::Receiver<()> {
+        self.losses.subscribe()
     }
 
     pub(crate) fn set_port_binder(&self, binder: Weak<dyn PortBinder>) {
@@ -121,6 +130,7 @@ impl Reservations {
         let mut state = self.state.lock();
         (state.configured, state.live) = (configured, Arc::default());
         self.rebuild(&mut state);
+        self.losses.send_replace(());
     }
 
     /// Grants all of a request or nothing. A granted port is open on this node.
@@ -153,8 +163,8 @@ impl Reservations {
         let port = request.decide(&table, endpoint, permissions, &probe)?;
         let hosts = request.hosts.iter().map(|host| Resource::Host(host.as_str().into()));
         let resources = hosts.chain(port.map(|number| request.resource(number)));
-        let resources: Vec<_> =
-            resources.filter(|resource| !table.is_configured(resource, endpoint)).collect();
+        let (configured, resources): (Vec<_>, Vec<_>) =
+            resources.partition(|resource| table.is_configured(resource, endpoint));
         let code = if request.hosts.is_empty() { PORT_UNAVAILABLE } else { HOST_UNAVAILABLE };
         state.check_capacity(endpoint, &resources).map_err(|message| (code, message))?;
 
@@ -176,7 +186,7 @@ impl Reservations {
             self.publish(&state, table);
         }
         self.announce(&mut state);
-        Ok(Lease { claims: self.clone(), endpoint: endpoint.clone(), resources, port })
+        Ok(Lease { claims: self.clone(), endpoint: endpoint.clone(), resources, configured, port })
     }
 
     /// The claims in effect, followed by those of this node's listeners that have lost a conflict.
@@ -251,9 +261,11 @@ impl Reservations {
         let local = state.local.values().map(|local| &local.claim);
         let remote = state.remote.values().flat_map(|remote| &remote.claims);
         let table = state.configured.resolve(local.chain(remote).collect());
+        let mut has_new_loss = false;
         for ((endpoint, resource), local) in &mut state.local {
             let lost = local.claim.active && table.owner(resource) != Some(endpoint);
             if lost && !local.lost {
+                has_new_loss = true;
                 let reason = table.check(resource, endpoint).err();
                 warn!(%endpoint, claim = %resource, reason, "a listener's claim is no longer in effect");
             }
@@ -261,6 +273,9 @@ impl Reservations {
         }
         state.stale = false;
         self.publish(state, table);
+        if has_new_loss {
+            self.losses.send_replace(());
+        }
     }
 
     fn publish(&self, state: &State, table: ReservationTable) {
@@ -289,6 +304,20 @@ impl State {
             return Err(format!("a tenant has at most {MAX_TENANT_CLAIMS} hosts and ports on a node"));
         }
         Ok(())
+    }
+}
+
+impl Lease {
+    /// Whether the endpoint still has everything that `request` was granted.
+    pub(crate) fn check(&self, request: &ReservationRequest) -> Result<(), Refusal> {
+        let (table, endpoint) = (self.claims.table(), &self.endpoint);
+        request.check_tls_mode(&table, endpoint)?;
+        let claimed = self.resources.iter().filter(|resource| table.owner(resource) != Some(endpoint));
+        let configured = self.configured.iter().filter(|resource| !table.is_configured(resource, endpoint));
+        let Some(lost) = claimed.chain(configured).next() else { return Ok(()) };
+        let code = if matches!(lost, Resource::Host(_)) { HOST_UNAVAILABLE } else { PORT_UNAVAILABLE };
+        let reason = table.check(lost, endpoint).err();
+        Err((code, reason.unwrap_or_else(|| format!("the node no longer gives {lost} to {endpoint}"))))
     }
 }
 

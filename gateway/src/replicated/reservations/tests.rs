@@ -208,3 +208,19 @@ fn hosts_of_a_tcp_listener_need_a_tls_mode() {
         acquire(&reservations, "db", request("db.test")).err().unwrap().contains("proxy.endpoints.db.tls")
     );
 }
+
+#[test]
+fn a_lease_learns_of_an_older_claim_on_another_node() {
+    let reservations = Reservations::new(&ProxyConfig::default());
+    let (lease, losses) =
+        (acquire(&reservations, "web", host("a.test")).unwrap(), reservations.subscribe_losses());
+    assert!(lease.check(&host("a.test")).is_ok());
+    let older = json!([{"host": "a.test", "endpoint": "shop", "since_ms": 1, "state": "active"}]);
+    reservations.import("other".parse().unwrap(), 1, serde_json::from_value(older).unwrap());
+    reservations.refresh();
+    assert!(losses.has_changed().unwrap());
+    assert_eq!(
+        lease.check(&host("a.test")),
+        Err(("host_unavailable", "a.test is in use by endpoint shop".into()))
+    );
+}
