@@ -232,7 +232,9 @@ impl ReservationTable {
         if host == agent_host {
             return Err(format!("{host} is reserved for agents' connections"));
         }
-        match std::iter::once(host).chain(parent_domains(host)).find_map(|domain| domains.get(domain)) {
+        // One of `proxy.domains` names no endpoint itself. It is not for named tenants, which grant their own hosts.
+        let own = Some(host).filter(|host| endpoint.tenant.is_some() || domains.get(*host) != Some(&None));
+        match own.into_iter().chain(parent_domains(host)).find_map(|domain| domains.get(domain)) {
             Some(None) => return Err(format!("{host} is under proxy.domains, where names select endpoints")),
             Some(tenant) if *tenant != endpoint.tenant => {
                 return Err(format!("{host} belongs to another tenant"));

@@ -224,3 +224,15 @@ fn a_lease_learns_of_an_older_claim_on_another_node() {
         Err(("host_unavailable", "a.test is in use by endpoint shop".into()))
     );
 }
+
+#[test]
+fn the_default_tenant_may_claim_a_bare_domain() {
+    let reservations = Reservations::new(&config(json!({ "domains": ["a.test", "eu.a.test"] })));
+    for (endpoint, name) in
+        [("acme/web", "a.test"), ("web", "*.a.test"), ("web", "x.a.test"), ("web", "eu.a.test")]
+    {
+        assert!(acquire(&reservations, endpoint, host(name)).is_err(), "{endpoint}: {name}");
+    }
+    let _lease = acquire(&reservations, "web", host("a.test")).unwrap();
+    assert_eq!(owner(&reservations.table(), "a.test"), "web");
+}
