@@ -105,6 +105,7 @@ async fn one_port_serves_https_tcp_endpoints_and_agents() {
     let (vault, vault_key) = self_signed(dir.path(), "vault", "vault.test");
     let (web, raw) = (Service::start("the-web-service").await, Service::start("the-tcp-service").await);
     let (vault_addr, _vault) = tls_service(&vault, &vault_key, raw.addr).await;
+    let (greeter, _greeter) = crate::public_ports::service().await;
 
     let config = json!({"proxy": {
         "domains": ["piko.test"],
@@ -118,6 +119,7 @@ async fn one_port_serves_https_tcp_endpoints_and_agents() {
             "web": {"hosts": ["shop.test"]},
             "db": {"hosts": ["db.test"], "tls": "terminate"},
             "vault": {"hosts": ["vault.test"], "tls": "passthrough"},
+            "old": {"hosts": ["older.test"], "tls": "passthrough"},
         },
     }});
     let file = dir.path().join("server.yaml");
@@ -134,6 +136,7 @@ async fn one_port_serves_https_tcp_endpoints_and_agents() {
             {"endpoint_id": "web", "addr": web.addr.to_string()},
             {"endpoint_id": "db", "addr": raw.addr.to_string(), "protocol": "tcp"},
             {"endpoint_id": "vault", "addr": vault_addr.to_string(), "protocol": "tcp"},
+            {"endpoint_id": "old", "addr": greeter.to_string(), "protocol": "tcp"},
         ],
     });
     let file = dir.path().join("agent.yaml");
@@ -151,6 +154,12 @@ async fn one_port_serves_https_tcp_endpoints_and_agents() {
         assert!(response.contains(expected), "{host}: {response}");
     }
     assert!(https(node.proxy, "shop.test", &wildcard).await.is_err(), "each name has its own certificate");
+
+    // Only the service can tell whether it accepts this ClientHello, which has no signature algorithms.
+    let mut old = TcpStream::connect(node.proxy).await.unwrap();
+    let hello = [&b"\x16\x03\x01\0\x42\x01\0\0\x3e\x03\x01"[..], &[7; 32], b"\0\0\x02\0\x2f\x01\0\0\x13"];
+    old.write_all(&[&hello.concat()[..], b"\0\0\0\x0f\0\x0d\0\0\x0aolder.test"].concat()).await.unwrap();
+    assert_eq!(within("the greeting", old.read_u8()).await.unwrap(), b'h');
 
     let url = format!("--server.url=http://{}", node.admin);
     for target in ["https://vault.test", "tcp://db.test"] {
