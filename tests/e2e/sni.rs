@@ -20,10 +20,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
 
-/// Sends `GET /` for `host` over TLS, trusting only the file `root`, and returns the raw response.
+/// Sends `GET /` for `host` over TLS with the server `name`, trusting only the file `root`, and returns the raw response.
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    host: &str,
+    (name, host): (&str, &str),
     root: &str,
     max_fragment_size: Option<usize>,
 ) -> Result<String, Box<dyn Error>> {
@@ -32,7 +32,7 @@ async fn exchange(
     let mut config = (*tls.config).clone();
     config.alpn_protocols.clear();
     config.max_fragment_size = max_fragment_size;
-    let name = ServerName::try_from(host.to_owned())?;
+    let name = ServerName::try_from(name.to_owned())?;
     let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
     stream
         .write_all(format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())
@@ -46,7 +46,7 @@ async fn exchange(
 
 /// One HTTPS request to `addr`.
 pub(crate) async fn https(addr: SocketAddr, host: &str, root: &str) -> Result<String, Box<dyn Error>> {
-    within("a response", exchange(TcpStream::connect(addr).await?, host, root, None)).await
+    within("a response", exchange(TcpStream::connect(addr).await?, (host, host), root, None)).await
 }
 
 /// Waits until `addr` has a certificate for `host` under `root`, and a response that contains `expected`.
@@ -64,7 +64,7 @@ async fn https_in_pieces(addr: SocketAddr, host: &str, root: &str) -> String {
     let (near, mut far) = tokio::io::duplex(7);
     let relay = tokio::spawn(async move { copy_bidirectional(&mut far, &mut socket).await });
     let _relay = AbortOnDropHandle::new(relay);
-    within("a response", exchange(near, host, root, Some(48))).await.unwrap()
+    within("a response", exchange(near, (host, host), root, Some(48))).await.unwrap()
 }
 
 /// Writes a self-signed certificate and its key, and returns their paths.
@@ -154,6 +154,13 @@ async fn one_port_serves_https_tcp_endpoints_and_agents() {
         assert!(response.contains(expected), "{host}: {response}");
     }
     assert!(https(node.proxy, "shop.test", &wildcard).await.is_err(), "each name has its own certificate");
+
+    for host in ["vault.test", "DB.test:443"] {
+        let stream = TcpStream::connect(node.proxy).await.unwrap();
+        let coalesced = exchange(stream, ("web.piko.test", host), &wildcard, None);
+        let response = within("a response", coalesced).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 421"), "{response}");
+    }
 
     // Only the service can tell whether it accepts this ClientHello, which has no signature algorithms.
     let mut old = TcpStream::connect(node.proxy).await.unwrap();

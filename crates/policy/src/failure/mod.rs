@@ -64,6 +64,8 @@ pub enum Failure {
     NotTcp,
     /// An HTTP request to a TCP-only endpoint.
     NotHttp,
+    /// An HTTP request for the host of a TCP endpoint, on a TLS connection for another name.
+    Misdirected,
     /// The endpoint no longer has an upstream.
     NoUpstream,
     /// This node has never seen an upstream for the endpoint.
@@ -156,6 +158,7 @@ impl Failure {
         Failure::HeadersTooLarge,
         Failure::NotTcp,
         Failure::NotHttp,
+        Failure::Misdirected,
         Failure::NoUpstream,
         Failure::EndpointUnknown,
         Failure::NodeUnreachable,
@@ -261,6 +264,11 @@ impl Failure {
             Failure::NotHttp => {
                 (StatusCode::BAD_REQUEST, "endpoint_not_http", "endpoint serves TCP connections, not HTTP")
             }
+            Failure::Misdirected => (
+                StatusCode::MISDIRECTED_REQUEST,
+                "misdirected_request",
+                "this host needs a TLS connection of its own",
+            ),
             Failure::NoUpstream => (StatusCode::BAD_GATEWAY, "no_upstream", "no available upstreams"),
             // Starts with the message that Piko in Go returns in this case.
             Failure::EndpointUnknown => (

@@ -89,6 +89,12 @@ pub fn resolve<'h>(domains: &Domains, custom: &dyn CustomDomains, head: RequestH
 }
 
 impl Resolution<'_> {
+    /// Whether this is an HTTP request for a host that only a TLS server name selects. Over TLS, the client has reused a
+    /// connection for another host (RFC 9113, section 9.1.1).
+    pub fn is_for_tls_host(&self, custom: &dyn CustomDomains) -> bool {
+        self.is_custom_domain && self.head.host.is_some_and(|host| custom.tls_endpoint(host).is_some())
+    }
+
     /// The result of `proxy.auth` for a request that is exempt from it. Its policy still applies.
     pub fn exempt(&self) -> Option<AdmittedRequest> {
         matches!(self.head.selector, Selector::Public(_))

@@ -45,7 +45,14 @@ impl<'a> Admission<'a> {
             _ => ctx.head.selector(head),
         };
         let request = RequestHead { host: ctx.head.host(), headers: &head.headers, selector };
-        let resolution = resolve(&snapshot.policies.domains, &**snapshot.reservations.load(), request);
+        let resolution = {
+            let hosts = snapshot.reservations.load();
+            let resolution = resolve(&snapshot.policies.domains, &**hosts, request);
+            if resolution.is_for_tls_host(&**hosts) && exchange::tls_of(head).is_some() {
+                return Err(Failure::Misdirected);
+            }
+            resolution
+        };
         let admitted = match resolution.exempt() {
             Some(exempt) => Ok(exempt),
             None => snapshot.guards.clients.admit(&head.headers, resolution.tenant.as_ref()).await,

@@ -69,6 +69,15 @@ pub(super) const ENTRIES: &[Entry] = &[
             `proxy.endpoints.NAME.protocol` to `http` or `any`.",
     },
     Entry {
+        code: "misdirected_request",
+        statuses: &[421],
+        owner: Owner::Client,
+        meaning: "The host belongs to a TCP endpoint with `tls`, but the request came on a TLS connection for another \
+            name. Browsers reuse a connection for every host that its certificate covers.",
+        hint: "Browsers retry on a new connection by themselves. Other clients must send the host as the TLS server \
+            name.",
+    },
+    Entry {
         code: "upgrade_with_body",
         statuses: &[400],
         owner: Owner::Client,
