@@ -7,7 +7,9 @@ use http::{HeaderMap, StatusCode};
 use piko_wire::headers;
 use rustls::AlertDescription;
 
-use super::hint::{for_certificate, for_connect, for_http, for_https, for_refusal, is_certificate};
+use super::hint::{
+    for_certificate, for_connect, for_http, for_https, for_refusal, is_certificate, is_not_valid_yet,
+};
 
 /// The reason a connection to a node failed.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +23,7 @@ pub enum DialError {
     /// Connecting, or waiting for the response, timed out.
     #[error("connect to {0}: no response within {1:?}")]
     Late(String, Duration),
-    /// The server or client certificate was rejected. Not retryable.
+    /// The server or client certificate was rejected. Retryable only if it is not valid yet.
     #[error("connect to {0}: certificate not accepted: {1}{hint}", hint = for_certificate(.1))]
     Certificate(String, #[source] io::Error),
     /// The response was not HTTP, or the connection closed before it was complete.
@@ -83,6 +85,7 @@ impl DialError {
             error.get_ref().and_then(|inner| inner.downcast_ref()),
             Some(rustls::Error::AlertReceived(
                 AlertDescription::InternalError
+                    | AlertDescription::AccessDenied
                     | AlertDescription::UnrecognisedName
                     | AlertDescription::UserCanceled
                     | AlertDescription::CloseNotify
@@ -98,7 +101,9 @@ impl DialError {
     pub fn is_retryable(&self) -> bool {
         match self {
             DialError::Connect(..) | DialError::Late(..) | DialError::Http(..) => true,
-            DialError::Url(_) | DialError::Certificate(..) => false,
+            DialError::Url(_) => false,
+            // A device may start before its clock is set.
+            DialError::Certificate(_, error) => is_not_valid_yet(error),
             DialError::Refused { status, .. } => {
                 matches!(status.as_u16(), 408 | 425 | 429 | 500 | 502..=599)
             }
@@ -168,6 +173,17 @@ mod tests {
         };
         assert!([408, 425, 429, 500, 502, 503, 504, 507, 520, 521, 524, 530, 599].into_iter().all(retried));
         assert!(![200, 301, 400, 401, 403, 404, 426, 501].into_iter().any(retried));
+    }
+
+    #[test]
+    fn a_missing_or_early_certificate_is_retried() {
+        use rustls::CertificateError::{Expired, NotValidYet};
+        let error = |error: rustls::Error| DialError::tls("node".into(), io::Error::other(error));
+        let missing = error(rustls::Error::AlertReceived(AlertDescription::AccessDenied));
+        assert!(missing.is_retryable() && missing.to_string().contains("no certificate for this name yet"));
+        let early = error(NotValidYet.into());
+        assert!(early.is_retryable() && early.to_string().contains("clock"));
+        assert!(!error(Expired.into()).is_retryable());
     }
 
     #[test]

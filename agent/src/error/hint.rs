@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 
 use http::StatusCode;
-use tokio_rustls::rustls::{self, CertificateError};
+use tokio_rustls::rustls::{self, AlertDescription, CertificateError};
 
 /// Returns a hint for an error or one of its sources, or an empty string if none is known.
 pub fn advice(error: &(dyn Error + 'static)) -> &'static str {
@@ -33,6 +33,11 @@ fn innermost(mut error: &io::Error) -> &io::Error {
 pub(crate) fn for_connect(error: &io::Error) -> &'static str {
     match tls(error) {
         Some(rustls::Error::InvalidMessage(_)) => " (the port does not speak TLS: use http://)",
+        Some(rustls::Error::AlertReceived(
+            AlertDescription::AccessDenied | AlertDescription::UnrecognisedName,
+        )) => {
+            " (the node has no certificate for this name yet: check the name, and `piko status certificates` on the node)"
+        }
         Some(rustls::Error::AlertReceived(_)) => {
             " (TLS handshake rejected: if a client certificate is required, set connect.tls.cert and connect.tls.key)"
         }
@@ -64,6 +69,7 @@ pub(crate) fn for_certificate(error: &io::Error) -> &'static str {
         Some(rustls::Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         )) => " (renew it on the node, or correct this machine's clock)",
+        _ if is_not_valid_yet(error) => " (check this machine's clock)",
         _ => "",
     }
 }
@@ -130,6 +136,16 @@ pub(crate) fn is_certificate(error: &io::Error) -> bool {
                 // A server sends an alert when the client certificate is missing or rejected.
                 | Tls::AlertReceived(_)
         )
+    )
+}
+
+/// Whether the server's certificate begins after this machine's time.
+pub(crate) fn is_not_valid_yet(error: &io::Error) -> bool {
+    matches!(
+        tls(error),
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }
+        ))
     )
 }
 
