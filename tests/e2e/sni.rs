@@ -168,6 +168,15 @@ async fn one_port_serves_https_tcp_endpoints_and_agents() {
     old.write_all(&[&hello.concat()[..], b"\0\0\0\x0f\0\x0d\0\0\x0aolder.test"].concat()).await.unwrap();
     assert_eq!(within("the greeting", old.read_u8()).await.unwrap(), b'h');
 
+    let (url, root) =
+        (format!("--connect.url=https://{}", node.proxy), format!("--connect.tls.root-cas={wildcard}"));
+    let args = ["forward", "tcp", "-", "db", &url, &root, "--connect.tls.server-name=agents.piko.test"];
+    let refusal = String::from_utf8(piko_test_support::program::run(piko(), &args).stderr).unwrap();
+    assert!(
+        refusal.contains("--connect.url https://db.piko.test") && !refusal.contains("8000 by"),
+        "{refusal}"
+    );
+
     let url = format!("--server.url=http://{}", node.admin);
     for target in ["https://vault.test", "tcp://db.test"] {
         let output = piko_test_support::program::run(piko(), &["explain", &url, target]);

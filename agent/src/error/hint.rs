@@ -99,6 +99,7 @@ pub(crate) fn for_https(error: &hyper::Error) -> &'static str {
 pub(crate) fn for_refusal(status: StatusCode, message: &str, by_node: bool, forwards: bool) -> &'static str {
     let has = |text: &str| message.contains(text);
     match status.as_u16() {
+        404 if has("clients use") => "",
         404 | 421 if forwards && (by_node || has("page not found")) => {
             " (that port does not accept clients; use the proxy port, 8000 by default)"
         }

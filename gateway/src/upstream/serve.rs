@@ -206,6 +206,17 @@ async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: A
     }
 }
 
+/// The response to `piko forward`, which has dialed this port or `proxy.agent_host`.
+fn redirect_client(endpoint: &str, shared: &Shared) -> Rejection {
+    let (refusal, snapshot) = (handshake::Refusal::NotFound, shared.snapshot.load());
+    let url = endpoint
+        .parse()
+        .ok()
+        .and_then(|key| snapshot.addresses.urls(&key, piko_wire::Protocol::Tcp, &[]).proxy);
+    let message = url.map(|url| format!("this address is for agents; clients use --connect.url {url}"));
+    Rejection::new(refusal.status(), refusal.code(), message.unwrap_or_else(|| refusal.to_string()))
+}
+
 async fn handle_handshake(
     mut request: Request<Incoming>,
     addr: SocketAddr,
@@ -220,6 +231,9 @@ async fn handle_handshake(
         // Boxed to keep the future of other handshakes small.
         let accepted = Box::pin(yamux::accept(request, addr, watch, shared.clone())).await;
         return accepted.map_or_else(reject, switch_protocols);
+    }
+    if let Some(endpoint) = request.uri().path().strip_prefix(handshake::TCP_PATH) {
+        return reject(redirect_client(endpoint, &shared));
     }
     let kind = match handshake::requested(&request) {
         Ok(kind) => kind,
