@@ -317,3 +317,14 @@ async fn reload_responds_immediately_during_join_and_shutdown() {
         assert!((code == Some(0)) == accepted && output.contains(args), "{code:?} {output}");
     }
 }
+
+#[tokio::test]
+async fn an_open_port_advises_a_signal_only_for_a_reload() {
+    let node = piko_test_support::program::Node::start(crate::piko(), &[], &[]);
+    node.ready().await;
+    let url = format!("--server.url=http://{}", node.admin);
+    for (args, has_signal) in [(&["reload", &url][..], true), (&["token", "revoke", "--id=a", &url], false)] {
+        let error = String::from_utf8(piko_test_support::program::run(crate::piko(), args).stderr).unwrap();
+        assert!(error.contains("set admin.auth") && error.contains("SIGHUP") == has_signal, "{error}");
+    }
+}

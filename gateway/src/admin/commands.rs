@@ -43,11 +43,17 @@ pub(super) fn is_command(method: &Method, path: &str) -> bool {
 
 /// Returns the error response if commands and inspector queries are not allowed. `remote` is whether the request
 /// targets another node.
-pub(super) fn refusal(state: &State, remote: bool) -> Option<AdminResponse> {
+pub(super) fn refusal(state: &State, path: &str, remote: bool) -> Option<AdminResponse> {
     if !state.auth().guard.requires_token() {
-        let message = "admin commands and access to agents' requests require authentication on this port; set \
-                       admin.auth, or use signals";
-        return Some(error(StatusCode::FORBIDDEN, "open_port", message));
+        let alternative = match path {
+            "/reload" => ", or send the node SIGHUP",
+            _ => "",
+        };
+        let message = format!(
+            "admin commands and access to agents' requests require authentication on this port; set admin.auth and \
+             pass a token from `piko token new --admin`{alternative}"
+        );
+        return Some(error(StatusCode::FORBIDDEN, "open_port", &message));
     }
     (remote && !state.links_authenticated).then(open_links)
 }

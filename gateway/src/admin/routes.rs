@@ -75,7 +75,7 @@ async fn dispatch(request: &Request<Incoming>, state: &State) -> AdminResponse {
     }
     let inspected = requests::parse(request.method(), request.uri().path(), request.uri().query());
     if (is_command || inspected.is_some())
-        && let Some(refusal) = commands::refusal(state, remote.is_some())
+        && let Some(refusal) = commands::refusal(state, request.uri().path(), remote.is_some())
     {
         return refusal;
     }
