@@ -14,8 +14,9 @@ use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BadConfig;
 use crate::commands::support::gateway::{self, Config};
 use crate::commands::support::process;
+use crate::commands::support::sandbox::{check_visible, is_private};
 
-/// The units from the Debian package. Only the program and configuration paths are substituted.
+/// The units from the Debian package. Only the paths of the program, the configuration and the cluster secret differ.
 const SERVER: &str = include_str!("../../deploy/systemd/piko-server.service");
 const AGENT: &str = include_str!("../../deploy/systemd/piko-agent.service");
 /// The program path in the units.
@@ -23,8 +24,8 @@ const PROGRAM: &str = "/usr/local/bin/piko";
 /// Directory for locally installed units (systemd.unit(5)).
 const UNITS: &str = "/etc/systemd/system";
 
-/// Directories that the units hide from the service (`ProtectHome`, `PrivateTmp`).
-const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+/// The key of the cluster secret's file. The node reads it only at startup, so a copy made then never gets stale.
+const SECRET_KEY: &str = "cluster.secret_file";
 
 /// Run a node or an agent as a systemd service.
 #[derive(Subcommand)]
@@ -81,7 +82,10 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
             let config = std::path::absolute(expand_home(Path::new(&config)))
                 .with_context(|| format!("find {config}"))?;
             let program = std::env::current_exe().context("find this program")?;
-            let text = unit_for(&unit.kind, &program, &config)?;
+            let mut text = unit_for(&unit.kind, &program, &config)?;
+            if unit.kind == "server" {
+                text = with_secret(text, &config)?;
+            }
             if print {
                 text
             } else {
@@ -143,18 +147,26 @@ fn check_path(PathSetting { key, written, resolved }: &PathSetting) -> anyhow::R
     Err(BadConfig(escape(&format!("{key}: {}: {reason}; {hint}", written.display()))).into())
 }
 
-/// Fails if the unit's sandbox hides `path` from the service. The error suggests copying it to `suggestion`.
-fn check_visible(path: &Path, suggestion: &str) -> anyhow::Result<()> {
-    // A missing file is reported when it is read.
-    let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    if HIDDEN.iter().any(|dir| real.starts_with(dir)) {
-        bail!(
-            "{} is hidden from services, like everything under {}: copy it to {suggestion}",
-            real.display(),
-            HIDDEN.join(", ")
-        );
-    }
-    Ok(())
+/// Passes the cluster secret to the node as a credential (systemd.exec(5)), if the node could not read its file.
+fn with_secret(unit: String, config: &Path) -> anyhow::Result<String> {
+    let paths = check_all::<Config>(config, true).paths;
+    let Some(secret) = paths.iter().find(|path| path.key == SECRET_KEY && is_private(&path.resolved)) else {
+        return Ok(unit);
+    };
+    let path = std::path::absolute(&secret.resolved).context("find the cluster secret")?;
+    // The setting takes the rest of its line, without quoting.
+    let is_plain =
+        |text: &&str| !text.contains(|c: char| c.is_control() || c == '\\') && text.trim() == *text;
+    let Some(path) = path.to_str().filter(is_plain) else {
+        bail!("{SECRET_KEY}: a unit cannot name {path:?}; move the file to a plainer path");
+    };
+    let lines = format!(
+        "# The service's user cannot read the cluster secret, so systemd passes a copy.\n\
+         LoadCredential=cluster.secret:{}\n\
+         Environment=PIKO_CLUSTER_SECRET_FILE=/run/credentials/piko-server.service/cluster.secret\n",
+        path.replace('%', "%%")
+    );
+    Ok(unit.replacen("\nExecStart=", &format!("\n{lines}ExecStart="), 1))
 }
 
 fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
@@ -187,6 +199,17 @@ fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
         if unit.is_live() && path.resolved.exists() {
             check_visible(&path.resolved, "/etc/piko").with_context(|| escape(&path.key))?;
         }
+        if is_private(&path.resolved) {
+            let (key, file) = (&path.key, path.resolved.display());
+            notes += &escape(&match key.as_str() {
+                SECRET_KEY => format!("{key}: the unit passes {file} as a credential"),
+                _ => format!(
+                    "warning: {key}: the service runs as its own user, which cannot read {file}; pass it with \
+                     LoadCredential= (see docs/guides/systemd.md)"
+                ),
+            });
+            notes.push('\n');
+        }
     }
     let shown = unit.path();
     let path = shown.display();
@@ -195,21 +218,16 @@ fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
         return Ok(format!("{path}: written\n{notes}"));
     }
     systemctl(&["daemon-reload"])?;
-    let warning = match readable_by_all(config) {
-        true => String::new(),
-        false => {
+    let warning = match is_private(config) {
+        false => String::new(),
+        true => {
             format!("The service runs as its own user, which must be able to read {}.\n", config.display())
         }
     };
     Ok(format!(
-        "{path}: written\n{warning}To start it now and at boot: systemctl enable --now piko-{}\n",
+        "{path}: written\n{notes}{warning}To start it now and at boot: systemctl enable --now piko-{}\n",
         unit.kind
     ))
-}
-
-fn readable_by_all(path: &Path) -> bool {
-    use std::os::unix::fs::PermissionsExt as _;
-    std::fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & 0o004 != 0)
 }
 
 fn uninstall(unit: &Unit) -> anyhow::Result<String> {
@@ -264,6 +282,21 @@ mod tests {
         );
         assert_eq!(exec_start("/piko", "/a\nExecStartPre=/bin/false"), None);
         assert_eq!(exec_start("/o'neill/piko", "/a.yaml"), None);
+    }
+
+    #[cfg(feature = "server")]
+    #[test]
+    fn a_private_cluster_secret_becomes_a_credential() {
+        let dir = tempfile::tempdir().unwrap();
+        let (config, secret) = (dir.path().join("server.yaml"), dir.path().join("100% secret"));
+        let unit = |yaml: &str| {
+            std::fs::write(&config, yaml).unwrap();
+            with_secret(SERVER.to_owned(), &config).unwrap()
+        };
+        assert_eq!(unit("{}"), SERVER);
+        crate::commands::support::secrets::write_new(&secret, &"s".repeat(32), true).unwrap();
+        let line = format!("\nLoadCredential=cluster.secret:{}/100%% secret\n", dir.path().display());
+        assert!(unit("cluster: {secret_file: 100% secret}").contains(&line));
     }
 
     /// Such a unit would fail to start with 203/EXEC.

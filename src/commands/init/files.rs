@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail};
 use piko_auth::sign::{self, Signer};
 use serde_json::{Map, Value, json};
 
+use super::package;
 use super::site::{AGENT_LABEL, Site};
 use crate::commands::support::secrets;
 
@@ -22,10 +23,14 @@ pub(super) const TOKEN_DAYS: u64 = 365;
 pub(super) const PRIVATE_PORTS: RangeInclusive<u16> = 8001..=8004;
 
 /// Fails if `dir` has one of the files.
-pub(super) fn check_absent(dir: &Path) -> anyhow::Result<()> {
-    let mut paths = [CONFIG, KEY, TOKEN, SECRET].into_iter().map(|name| dir.join(name));
-    if let Some(path) = paths.find(|path| path.symlink_metadata().is_ok()) {
-        bail!("{} already exists and may be in use: choose another directory with --dir", path.display());
+pub(super) fn check_absent(dir: &Path, is_packaged: bool) -> anyhow::Result<()> {
+    let names: &[&str] = if is_packaged { &[KEY, TOKEN] } else { &[CONFIG, KEY, TOKEN, SECRET] };
+    if let Some(path) = names.iter().map(|name| dir.join(name)).find(|path| path.symlink_metadata().is_ok()) {
+        let hint = match dir == Path::new(package::DIR) {
+            true => "piko-server.service reads only this directory, so move the file aside to start over",
+            false => "choose another directory with --dir",
+        };
+        bail!("{} already exists and may be in use: {hint}", path.display());
     }
     Ok(())
 }
@@ -35,17 +40,25 @@ pub(super) fn write(site: &Site) -> anyhow::Result<String> {
     // With a key pair, the configuration holds no secret and the signing key can leave the server.
     let pair = sign::new_pair("ES256")?;
     let token = Signer::from_text(&pair.private)?.sign(&claims(site)?, None)?;
-    let (config, secret) = (config(site, &pair.public), secrets::random()? + "\n");
-    let token_line = format!("{token}\n");
+    let (config, secret) = (config(site, &pair.public), secrets::random()?);
+    let (token_line, secret_line) = (format!("{token}\n"), format!("{secret}\n"));
     std::fs::create_dir_all(&site.dir).with_context(|| format!("create {}", site.dir.display()))?;
     let [key_file, token_file, secret_file, config_file] =
         [KEY, TOKEN, SECRET, CONFIG].map(|name| site.dir.join(name));
-    secrets::write_all_new(&[
+    let files = [
         (key_file.as_path(), pair.private.as_str(), true),
         (token_file.as_path(), token_line.as_str(), true),
-        (secret_file.as_path(), secret.as_str(), true),
+        (secret_file.as_path(), secret_line.as_str(), true),
         (config_file.as_path(), config.as_str(), false),
-    ])?;
+    ];
+    if !site.is_packaged {
+        return secrets::write_all_new(&files).map(|()| token);
+    }
+    let keys = &files[..2];
+    secrets::write_all_new(keys)?;
+    package::add_secret(&site.dir, &secret)
+        .and_then(|()| package::replace(&config_file, &config))
+        .inspect_err(|_| keys.iter().for_each(|(path, ..)| drop(std::fs::remove_file(path))))?;
     Ok(token)
 }
 
@@ -67,7 +80,10 @@ fn quoted(text: &str) -> String {
 fn config(site: &Site, public_key: &str) -> String {
     let Site { domain, https_port, http_port, .. } = site;
     let (url, email) = (quoted(&site.url("*")), quoted(&site.email));
-    let (data_dir, secret_file) = (quoted(&site.path("data")), quoted(&site.path(SECRET)));
+    let (data_dir, secret) = match site.is_packaged {
+        true => (quoted(package::DATA_DIR), format!("# The secret is in {}.", package::ENVIRONMENT)),
+        false => (quoted(&site.path("data")), format!("secret_file: {}", quoted(&site.path(SECRET)))),
+    };
     let mut authority = String::new();
     if let Some(directory) = &site.acme_directory {
         authority += &format!("\n    directory: {}", quoted(directory));
@@ -107,7 +123,7 @@ admin:
   bind_addr: 127.0.0.1:8002
 
 cluster:
-  secret_file: {secret_file}
+  {secret}
   # To add nodes, listen on a private network instead. See docs/guides/cluster.md.
   gossip:
     bind_addr: 127.0.0.1:8003

@@ -1,6 +1,9 @@
 //! The steps that remain once the files are written.
 
+use std::path::Path;
+
 use super::files::{CONFIG, KEY, TOKEN, TOKEN_DAYS};
+use super::package;
 use super::site::{AGENT_LABEL, Site};
 
 /// The agent's token is passed in its environment, because other users can read a process's arguments.
@@ -9,10 +12,7 @@ pub(super) fn render(site: &Site, token: &str) -> String {
     let (config, key) = (shell_word(&site.path(CONFIG)), shell_word(&site.path(KEY)));
     let (agent_url, url) = (site.url(AGENT_LABEL), site.url(endpoint.as_ref()));
     let dir = site.dir.display();
-    let privileges = match *https_port.min(http_port) < 1024 {
-        true => " (ports below 1024 need root or CAP_NET_BIND_SERVICE)",
-        false => "",
-    };
+    let start = start_step(site, &config);
     format!(
         "Wrote {CONFIG} and its keys to {dir}.
 
@@ -21,10 +21,7 @@ pub(super) fn render(site: &Site, token: &str) -> String {
    *.{domain}.  A     <this server's public IPv4 address>
    *.{domain}.  AAAA  <its IPv6 address, if it has one>
 
-2. Start the server{privileges}.
-   Doing so accepts the certificate authority's terms of service.
-
-   piko server --config.path {config}
+2. {start}
 
 3. Next to your service, start an agent. Replace 3000 with the service's port:
 
@@ -33,10 +30,31 @@ pub(super) fn render(site: &Site, token: &str) -> String {
 The service is then public at {url}
 
 The token is a secret, and is also in {TOKEN}. It permits only `{endpoint}` and expires in {TOKEN_DAYS} days.
-More tokens:      piko token new --key-file {key} --endpoints NAME
+More tokens:      piko token new --key-file {key} --endpoints NAME --expires {TOKEN_DAYS}d
 Troubleshooting:  piko doctor server --config.path {config}
 "
     )
+}
+
+fn start_step(site: &Site, config: &str) -> String {
+    let terms = "Doing so accepts the certificate authority's terms of service.";
+    if site.is_packaged {
+        // Not `enable --now`, which would leave a running service on its empty configuration.
+        return format!(
+            "Start the service, now and at boot.\n   {terms}\n\n   \
+             sudo systemctl enable piko-server && sudo systemctl restart piko-server"
+        );
+    }
+    let privileges = match site.https_port.min(site.http_port) < 1024 {
+        true => " (ports below 1024 need root or CAP_NET_BIND_SERVICE)",
+        false => "",
+    };
+    let systemd = match site.dir == Path::new(package::DIR) {
+        _ if !cfg!(target_os = "linux") => String::new(),
+        true => "\n\n   Or with systemd: sudo piko service install server && sudo systemctl enable --now piko-server".into(),
+        false => format!("\n\n   For a systemd service, run `sudo piko init --dir {}` instead.", package::DIR),
+    };
+    format!("Start the server{privileges}.\n   {terms}\n\n   piko server --config.path {config}{systemd}")
 }
 
 /// Quotes `text` for a POSIX shell, if necessary.

@@ -3,6 +3,7 @@
 mod files;
 mod input;
 mod instructions;
+mod package;
 mod site;
 
 use std::path::{Path, PathBuf};
@@ -12,13 +13,14 @@ use anyhow::{Context as _, bail};
 use clap::value_parser;
 use piko_wire::EndpointId;
 
-use crate::commands::support::process;
+use crate::commands::support::{process, sandbox};
 use site::Site;
 
 /// Set up a public server with automatic certificates.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko init --domain example.com --email ops@example.com\n\
-                  Writes server.yaml, agents.key, agent.token and cluster.secret. Existing files are never replaced.")]
+                  Writes server.yaml, agents.key, agent.token and cluster.secret. Existing files are never replaced.\n\
+                  With the Debian package, pass --dir /etc/piko. That fills in the package's empty server.yaml, and its server.env.")]
 pub(crate) struct Args {
     /// Domain whose subdomains are the endpoints. Prompted for on a terminal.
     #[arg(long, value_name = "NAME", value_parser = input::domain)]
@@ -60,7 +62,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let dir = absolute(&args.dir)?;
     // Before the prompts, so that nobody types in vain.
-    files::check_absent(&dir)?;
+    let is_packaged = package::is_placeholder(&dir.join(files::CONFIG));
+    files::check_absent(&dir, is_packaged)?;
+    if let Some(path) = args.acme_ca.as_deref().filter(|_| is_packaged) {
+        sandbox::check_visible(path, package::DIR).context("--acme-ca")?;
+        if sandbox::is_private(path) {
+            bail!("--acme-ca: the service runs as its own user, which cannot read {}", path.display());
+        }
+    }
     let site = Site {
         domain: input::or_prompt(args.domain, "--domain", "Domain (such as example.com)", input::domain)?,
         email: input::or_prompt(
@@ -71,6 +80,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         )?,
         endpoint: args.endpoint,
         dir,
+        is_packaged,
         acme_directory: args.acme_directory,
         acme_ca: args.acme_ca.as_deref().map(absolute).transpose()?,
         https_port: args.https_port,

@@ -13,6 +13,8 @@ pub(super) struct Site {
     pub(super) email: String,
     pub(super) endpoint: EndpointId,
     pub(super) dir: PathBuf,
+    /// The directory has the Debian package's empty configuration, so the node will run as its service.
+    pub(super) is_packaged: bool,
     pub(super) acme_directory: Option<String>,
     pub(super) acme_ca: Option<PathBuf>,
     pub(super) https_port: u16,

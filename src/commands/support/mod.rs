@@ -8,6 +8,8 @@ pub(crate) mod help;
 pub(crate) mod preflight;
 pub(crate) mod process;
 pub(crate) mod raw_path;
+#[cfg(any(unix, feature = "server"))]
+pub(crate) mod sandbox;
 pub(crate) mod secrets;
 #[cfg(feature = "server")]
 pub(crate) mod static_directory;
