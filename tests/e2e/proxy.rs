@@ -82,7 +82,7 @@ async fn unknown_endpoint_returns_502() {
     node.ready().await;
     let response = get(node.proxy, "/", &[("x-piko-endpoint", "nobody")]).await.unwrap();
     assert_eq!((response.status, response.header("x-piko-error")), (502, "endpoint_unknown"));
-    let message = "no available upstreams: no agent has registered this endpoint";
+    let message = "no available upstreams";
     let id = response.header("x-request-id");
     assert_eq!(seen(&response), json!({ "error": message, "code": "endpoint_unknown", "request_id": id }));
 }

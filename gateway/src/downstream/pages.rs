@@ -1,4 +1,4 @@
-//! HTML error pages for browsers, built in or operator supplied, with the same message and code as the JSON errors.
+//! HTML error pages for browsers, built in or operator supplied, with the same codes as the JSON errors.
 //!
 //! Pages are rendered up front. Only the request ID, which correlates the node, agent and service logs, is filled in
 //! per response.
@@ -82,9 +82,9 @@ impl Pages {
     /// # Errors
     /// Fails if a file is unreadable, too large, or named so that it would never be served.
     pub(crate) fn load(dir: Option<&Path>) -> Result<Pages, PagesError> {
-        let nodes = Failure::ALL.iter().map(|failure| failure.reply());
+        let nodes = Failure::ALL.iter().map(|failure| (failure.reply(), failure.page_message()));
         let nodes: Vec<_> =
-            nodes.map(|row| Row { status: row.status, code: row.code, message: row.message }).collect();
+            nodes.map(|(row, message)| Row { status: row.status, code: row.code, message }).collect();
         let agents = AgentFailure::ALL.iter().map(|failure| failure.row());
         let agents: Vec<_> =
             agents.map(|row| Row { status: row.status, code: row.code, message: row.message }).collect();

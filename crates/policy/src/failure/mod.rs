@@ -270,12 +270,10 @@ impl Failure {
                 "this host needs a TLS connection of its own",
             ),
             Failure::NoUpstream => (StatusCode::BAD_GATEWAY, "no_upstream", "no available upstreams"),
-            // Starts with the message that Piko in Go returns in this case.
-            Failure::EndpointUnknown => (
-                StatusCode::BAD_GATEWAY,
-                "endpoint_unknown",
-                "no available upstreams: no agent has registered this endpoint",
-            ),
+            // The same message as in Piko in Go; clients may match on it.
+            Failure::EndpointUnknown => {
+                (StatusCode::BAD_GATEWAY, "endpoint_unknown", "no available upstreams")
+            }
             Failure::NodeUnreachable => {
                 (StatusCode::BAD_GATEWAY, "node_unreachable", "the node with the upstream cannot be reached")
             }
@@ -323,6 +321,14 @@ impl Failure {
             Failure::ClientStalled => (CLIENT_CLOSED, "client_stalled", "the client stopped reading"),
         };
         Reply { status, code, message, grpc: grpc::Code::of(status) }
+    }
+
+    /// The message of the error page, which no program matches on.
+    pub const fn page_message(self) -> &'static str {
+        match self {
+            Failure::EndpointUnknown => "no available upstreams: no agent has registered this endpoint",
+            _ => self.reply().message,
+        }
     }
 
     /// Whether the client's connection must be closed. After a request that was not fully understood, the start of the
