@@ -67,7 +67,10 @@ impl Adapter {
         respond: &mut SendResponse<Bytes>,
     ) -> Result<(), NoResponse> {
         let (parts, stream) = request.into_parts();
-        let head = Box::new(ServiceRequest::parse(parts, stream.is_end_stream())?);
+        let mut head = Box::new(ServiceRequest::parse(parts, stream.is_end_stream())?);
+        // On a persistent connection, Go's HTTP server discards and closes the request body when the response starts.
+        // A handler then loses the rest, and the agent's reverse proxy may abort the response.
+        head.close_if_has_body();
         let ctx = Unobserved { endpoint: &self.endpoint, frame_size: stream.frame_size().clone() };
         match head.upgrade {
             None => plain::serve(head, stream, respond, ctx, &self.pool).await.map(drop),

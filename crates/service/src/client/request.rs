@@ -39,6 +39,8 @@ pub struct ServiceRequest {
     pub(crate) connection_auth: bool,
     /// The client's connection, if it has started connection-based authentication.
     pub(crate) client: Option<ClientId>,
+    /// The HTTP/1.1 connection ends with this request.
+    pub(crate) is_last: bool,
 }
 
 /// Identifies a client by the node's ID for its connection and by its forwarded addresses. The addresses distinguish
@@ -111,6 +113,7 @@ impl ServiceRequest {
             upgrade,
             connection_auth,
             client,
+            is_last: false,
         })
     }
 
@@ -135,6 +138,7 @@ impl ServiceRequest {
             upgrade: None,
             connection_auth,
             client: None,
+            is_last: false,
         }
     }
 
@@ -147,6 +151,13 @@ impl ServiceRequest {
     /// Replaces the host that the service is sent.
     pub fn set_host(&mut self, host: Authority) {
         self.authority = Some(host);
+    }
+
+    /// Sends `Connection: close` if the request has a body. An upgrade and a client that authenticates its connection
+    /// need that connection, and are exempt.
+    pub fn close_if_has_body(&mut self) {
+        let has_body = !matches!(self.framing, Framing::Absent | Framing::Length(0));
+        self.is_last = has_body && self.upgrade.is_none() && !self.connection_auth && self.client.is_none();
     }
 
     /// Keeps only the upgrade protocols that the listener permits. An entry is `*`, a name (any version), or
@@ -203,6 +214,8 @@ impl ServiceRequest {
         if let Some(protocols) = &self.upgrade {
             write_header(&mut head, "connection", b"Upgrade");
             write_header(&mut head, "upgrade", protocols.as_bytes());
+        } else if self.is_last {
+            write_header(&mut head, "connection", b"close");
         }
         head.extend_from_slice(b"\r\n");
         head

@@ -79,6 +79,7 @@ impl H1Connection {
                 if self.is_reused && self.io.poll_unexpected(cx).is_ready() {
                     return Poll::Ready(Err(ExchangeError::Unsent(body)));
                 }
+                self.single_use |= request.is_last;
                 self.request = RequestWriter::new(request.http1(service), request, body);
             }
             if let Poll::Ready(Err(UploadAborted)) = self.poll_upload(cx) {
