@@ -21,6 +21,9 @@ pub(crate) const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new stream waits to be accepted. Until then nothing is sent, so a refusal is safe to retry. After that
 /// it is used anyway, like a TCP connection in a backlog: a program may dial itself before it calls `Accept`.
 pub(crate) const ACCEPT_WAIT: Duration = Duration::from_millis(500);
+/// How long a write waits for window after the agent's FIN. Go has no frame for "stopped reading": `Close` sends FIN,
+/// and the reset follows only after five minutes.
+pub(crate) const WINDOW_WAIT_AFTER_FIN: Duration = Duration::from_secs(2);
 /// Maximum pings and agent-opened streams per second. Go sends a ping every 30 s and opens no streams.
 pub(crate) const MAX_UNSOLICITED: u32 = 100;
 /// Silence after sent data that causes an early ping, so that requests do not wait long on a dead agent.

@@ -159,6 +159,11 @@ impl Mux {
         Poll::Ready(Ok(written))
     }
 
+    /// Whether the agent has sent FIN and grants no more window.
+    pub(crate) fn is_blocked_after_fin(&self, id: u32) -> bool {
+        self.streams.get(&id).is_some_and(|stream| stream.has_received_fin && stream.send_window == 0)
+    }
+
     /// Sends FIN, after the stream's data.
     pub(crate) fn poll_shutdown(&mut self, id: u32, cx: &Context<'_>) -> Poll<io::Result<()>> {
         let stream = self.streams.get_mut(&id).ok_or_else(reset_error)?;
@@ -230,6 +235,7 @@ impl Mux {
             stream.set_reset();
         } else if header.has(FIN) {
             stream.has_received_fin = true;
+            wake(&mut stream.writer);
         }
         wake(&mut stream.reader);
         Ok(())

@@ -4,17 +4,17 @@ use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Sleep, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::limits::{ACCEPT_WAIT, BACKLOG_TIMEOUT, MAX_UNACKNOWLEDGED};
+use crate::limits::{ACCEPT_WAIT, BACKLOG_TIMEOUT, MAX_UNACKNOWLEDGED, WINDOW_WAIT_AFTER_FIN};
 use crate::mux::Mux;
 
 pub(crate) struct Session {
@@ -29,6 +29,8 @@ pub(crate) struct Session {
 pub(crate) struct Stream {
     session: Arc<Session>,
     id: u32,
+    /// Runs while a write is blocked after the agent's FIN.
+    write_timeout: Option<Pin<Box<Sleep>>>,
     _tracked: TaskTrackerToken,
 }
 
@@ -51,7 +53,8 @@ impl Session {
         let backlog = timeout(BACKLOG_TIMEOUT, self.backlog.clone().acquire_owned()).await;
         let backlog = backlog.ok().and_then(Result::ok).ok_or_else(refused)?;
         let id = self.mux.lock().open(backlog).ok_or_else(refused)?;
-        let stream = Stream { session: self.clone(), id, _tracked: self.streams.token() };
+        let stream =
+            Stream { session: self.clone(), id, write_timeout: None, _tracked: self.streams.token() };
         let accepted = poll_fn(|cx| self.mux.lock().poll_accepted(id, cx));
         let is_usable = timeout(ACCEPT_WAIT, accepted).await.unwrap_or(true);
         if is_usable { Ok(stream) } else { Err(refused()) }
@@ -80,7 +83,15 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.session.mux.lock().poll_write(self.id, cx, data)
+        let Stream { session, id, write_timeout, .. } = self.get_mut();
+        let mut mux = session.mux.lock();
+        let written = mux.poll_write(*id, cx, data);
+        if written.is_ready() || !mux.is_blocked_after_fin(*id) {
+            *write_timeout = None;
+            return written;
+        }
+        ready!(write_timeout.get_or_insert_with(|| Box::pin(sleep(WINDOW_WAIT_AFTER_FIN))).as_mut().poll(cx));
+        Poll::Ready(Err(ErrorKind::BrokenPipe.into()))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::connection::Connection;
 use crate::error::Error;
 use crate::frame::{ACK, Decoder, FIN, HEADER_LEN, Header, INTERNAL_ERROR, NORMAL, RST, SYN};
-use crate::limits::{MAX_UNACKNOWLEDGED, MAX_UNSOLICITED, PING_AFTER, WINDOW};
+use crate::limits::{MAX_UNACKNOWLEDGED, MAX_UNSOLICITED, PING_AFTER, WINDOW, WINDOW_WAIT_AFTER_FIN};
 use crate::session::{Session, Stream};
 
 const FULL: usize = WINDOW as usize;
@@ -95,6 +95,27 @@ async fn the_service_may_speak_first_and_each_direction_ends_alone() {
     drop(stream);
     assert_eq!([agent.recv().await, agent.recv().await], [Header::data(id, 3), Header::signal(id, FIN)]);
     assert!(agent.is_silent().await, "a complete stream is not reset");
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_fail_once_an_agent_has_closed_and_stopped_reading() {
+    let mut agent = Agent::connect();
+    let (mut stream, id) = agent.accept().await;
+    stream.write_all(&vec![0; FULL]).await.unwrap();
+    let wait = 2 * WINDOW_WAIT_AFTER_FIN;
+    assert!(timeout(wait, stream.write_all(b"x")).await.is_err(), "a slow reader only blocks");
+    agent.send_data(id, b"too large").await;
+    agent.send(Header::signal(id, FIN)).await;
+    for _ in 0..4 {
+        assert!(timeout(WINDOW_WAIT_AFTER_FIN / 2, stream.write_all(b"x")).await.is_err());
+        agent.send(Header::window_update(id, 1)).await;
+        stream.write_all(b"x").await.expect("the agent still reads");
+    }
+    let error = timeout(wait, stream.write_all(b"x")).await.unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::BrokenPipe);
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert_eq!(response, "too large");
 }
 
 #[tokio::test(start_paused = true)]
