@@ -39,6 +39,11 @@ func newService(name string) *service {
 		w.Header().Set("X-Authorization", r.Header.Get("Authorization"))
 		w.Write(body)
 	})
+	s.HandleFunc("/count", func(w http.ResponseWriter, r *http.Request) {
+		w.(http.Flusher).Flush()
+		length, err := io.Copy(io.Discard, r.Body)
+		fmt.Fprint(w, length, err)
+	})
 	s.HandleFunc("/slow", func(w http.ResponseWriter, r *http.Request) {
 		s.arrived <- struct{}{}
 		wait(r)

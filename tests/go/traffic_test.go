@@ -8,10 +8,12 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -183,4 +185,73 @@ func TestHTTPPoliciesExcludeTCP(t *testing.T) {
 		checkTCP(t, n.route("mail").dial, ended)
 		check(t, n.route("mail").expect("GET", "/", 400, "endpoint_not_http"))
 	})
+}
+
+// On a persistent connection, Go's server discards the request body when the response starts.
+func TestBodyOutlivesTheResponseHead(t *testing.T) {
+	t.Parallel()
+	n := startNode(t, "")
+	serveHTTP(listen(t, n.agent(""), "web"), "hello")
+	n.route("web").await(t, "hello")
+	for _, body := range []io.Reader{strings.NewReader("body"), io.MultiReader(strings.NewReader("body"))} {
+		response, err := n.route("web").send("POST", "/count", body)
+		check(t, err)
+		defer response.Body.Close()
+		expectBytes(t, response.Body, []byte("4 <nil>"))
+	}
+}
+
+// The dialer sends one message of any size per write, and closes without a close frame.
+func TestDialerWritesAndCloses(t *testing.T) {
+	t.Parallel()
+	local, remote := startCluster(t, "")
+	listener := listen(t, local.agent(""), "sink")
+	throughEach(t, local, remote, func(t *testing.T, n *node) {
+		conn, data := dialEventually(t, n.route("sink")), bytes.Repeat(payload(), 3)
+		go func() {
+			conn.Write(data)
+			conn.Close()
+		}()
+		served, err := listener.Accept()
+		check(t, err)
+		defer served.Close()
+		served.SetDeadline(time.Now().Add(timeout))
+		received, err := io.ReadAll(served)
+		check(t, err)
+		if !bytes.Equal(received, data) {
+			t.Errorf("got %d of %d bytes", len(received), len(data))
+		}
+	})
+}
+
+func TestUploadFailsAfterTheServiceCloses(t *testing.T) {
+	t.Parallel()
+	skipOnGoServer(t, "has no raw TCP upgrade")
+	n := startNode(t, "")
+	listener := listen(t, n.agent(""), "sink")
+	go func() {
+		if served, err := listener.Accept(); err == nil {
+			served.Close()
+		}
+	}()
+	conn, err := net.Dial("tcp", n.proxy.Host)
+	check(t, err)
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(timeout))
+	io.WriteString(conn, "GET /_piko/v1/tcp/sink HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: piko-tcp\r\n\r\n")
+	expectBytes(t, conn, []byte("HTTP/1.1 101"))
+	for data := payload(); err == nil; {
+		_, err = conn.Write(data)
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("the upload blocks")
+	}
+}
+
+func dialEventually(t *testing.T, r route) (conn net.Conn) {
+	eventually(t, func() (err error) {
+		conn, err = r.dial()
+		return err
+	})
+	return conn
 }
