@@ -176,6 +176,34 @@ async fn shutdown_finishes_requests_and_makes_the_agent_reconnect() {
 }
 
 #[tokio::test]
+async fn a_tunnel_that_cannot_close_yet_keeps_its_endpoint_online() {
+    let mut nodes = cluster(piko(), 2, &[]).await;
+    let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let agent = listen(&nodes[0], "app", service.local_addr().unwrap()).await;
+    eventually("the other node has a route", || async {
+        (nodes[1].status("/status/cluster/endpoints").await != json!([])).then_some(())
+    })
+    .await;
+    let first = hold(&nodes[1], &service).await;
+    nodes[0].program.signal("TERM");
+    logged(&nodes[0], "shutting down: finishing requests").await;
+    let second = hold(&nodes[1], &service).await;
+    // A request that began during the drain holds the tunnel too.
+    finish(first).await;
+    let third = hold(&nodes[1], &service).await;
+
+    let other = Service::start("other").await;
+    let _preferred = listen(&nodes[1], "app", other.addr).await;
+    for _ in 0..10 {
+        assert_eq!(received(&fetch(&nodes[1], "app", "/").await)["name"], "other");
+    }
+    finish(second).await;
+    finish(third).await;
+    assert_eq!(agent.closed().await, RECONNECT);
+    assert!(nodes[0].program.ended("the node exits").await.success());
+}
+
+#[tokio::test]
 async fn refused_and_lost_requests_are_retried() {
     let (nodes, other) = (cluster(piko(), 1, &[]).await, Service::start("other").await);
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -19,6 +19,8 @@ use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{EndpointId, grpc, headers};
 use tokio_util::task::TaskTracker;
 
+use crate::in_flight::InFlight;
+
 /// Serves the streams of one endpoint. It has no metrics, access log or response timeout, since the node has its own,
 /// and leaves `Host` and all other end-to-end headers unchanged.
 pub(crate) struct Adapter {
@@ -26,13 +28,14 @@ pub(crate) struct Adapter {
     connect: Connect,
     pub(crate) pool: Pool,
     streams: TaskTracker,
+    in_flight: InFlight,
 }
 
 impl Adapter {
     /// Creates an adapter without connecting.
-    pub(crate) fn new(endpoint: EndpointId, connect: Connect) -> Arc<Adapter> {
+    pub(crate) fn new(endpoint: EndpointId, connect: Connect, in_flight: InFlight) -> Arc<Adapter> {
         let pool = Pool::custom(connect.clone(), IdleLimits::default(), 1);
-        Arc::new(Adapter { endpoint, connect, pool, streams: TaskTracker::new() })
+        Arc::new(Adapter { endpoint, connect, pool, streams: TaskTracker::new(), in_flight })
     }
 
     /// Serves a stream in its own task: CONNECT as a TCP connection, and any other method as HTTP/1.1. Refuses streams
@@ -41,8 +44,9 @@ impl Adapter {
         if !request.headers().contains_key(headers::LISTENER) || self.streams.len() >= MAX_ACTIVE_STREAMS {
             return respond.send_reset(Reason::REFUSED_STREAM);
         }
-        let adapter = self.clone();
+        let (adapter, request_guard) = (self.clone(), self.in_flight.enter());
         self.streams.spawn(boxed(|| async move {
+            let _request_guard = request_guard;
             let method = request.method().clone();
             let grpc = grpc::content_type(request.headers()).cloned();
             let request_id = request.headers().get(headers::REQUEST_ID).cloned();

@@ -23,6 +23,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::sync::mpsc;
 
 use crate::adapter::Adapter;
+use crate::in_flight::InFlight;
 
 /// The node's end of a tunnel.
 struct Tunnel {
@@ -68,7 +69,7 @@ async fn open() -> (Tunnel, Arc<Adapter>, mpsc::UnboundedReceiver<DuplexStream>)
         let sent = sender.send(far).map_err(|_| io::ErrorKind::ConnectionRefused.into());
         Box::pin(async move { sent.map(|()| Box::new(near) as BoxIo) })
     });
-    let adapter = Adapter::new("e".parse().unwrap(), connect);
+    let adapter = Adapter::new("e".parse().unwrap(), connect, InFlight::default());
     (Tunnel::to(adapter.clone()).await, adapter, connections)
 }
 

@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::adapter::Adapter;
 use crate::connection::Connection;
 use crate::error::Error;
+use crate::in_flight::InFlight;
 use crate::limits::{CLOSE_TIMEOUT, LINGER};
 use crate::session::Session;
 
@@ -32,6 +33,7 @@ pub struct Bridge {
     endpoint: EndpointId,
     settings: Settings,
     round_trip: RoundTrip,
+    in_flight: InFlight,
 }
 
 impl Bridge {
@@ -40,12 +42,26 @@ impl Bridge {
         let (pipe, node) = tokio::io::duplex(PIPE_SIZE);
         // The node's end already counts these bytes.
         let settings = Settings { moved: Arc::default(), ..settings.clone() };
-        (Bridge { pipe, endpoint, settings, round_trip: RoundTrip::default() }, node)
+        (
+            Bridge {
+                pipe,
+                endpoint,
+                settings,
+                round_trip: RoundTrip::default(),
+                in_flight: InFlight::default(),
+            },
+            node,
+        )
     }
 
     /// A handle to the round-trip time to the Go agent.
     pub fn round_trip(&self) -> RoundTrip {
         self.round_trip.clone()
+    }
+
+    /// A handle to the requests in flight.
+    pub fn in_flight(&self) -> InFlight {
+        self.in_flight.clone()
     }
 
     /// Serves the tunnel until it ends, and closes the agent's connection. `upgrade` yields that connection; requests
@@ -57,11 +73,11 @@ impl Bridge {
         self,
         upgrade: impl Future<Output = io::Result<BoxIo>> + Send + 'static,
     ) -> Result<(), Error> {
-        let Bridge { pipe, endpoint, settings, round_trip } = self;
+        let Bridge { pipe, endpoint, settings, round_trip, in_flight } = self;
         let (mut tunnel, control) = AgentSession::handshake(pipe, &settings).await?;
         let (mut sender, mut receiver) = control.split();
         let session = Session::new(settings.connection_window as usize);
-        let adapter = Adapter::new(endpoint, connector(session.clone()));
+        let adapter = Adapter::new(endpoint, connector(session.clone()), in_flight);
         let driven = session.clone();
         let mut connection = AbortOnDropHandle::new(tokio::spawn(async move {
             let io = upgrade.await.map_err(Error::Io)?;

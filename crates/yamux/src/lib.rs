@@ -20,6 +20,7 @@ mod error;
 mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod in_flight;
 mod keepalive;
 mod limits;
 mod mux;
@@ -30,3 +31,4 @@ mod tests;
 
 pub use bridge::Bridge;
 pub use error::Error;
+pub use in_flight::InFlight;

@@ -7,7 +7,7 @@
 //! 4. Stop accepting connections and requests: listeners close, HTTP/1 responses carry `Connection: close`, and
 //!    HTTP/2 clients and peers get GOAWAY. In-flight requests have until the end of `grace_period`. Half a second
 //!    before that, WebSockets get close frame 1001 and TCP connections are half-closed. Whatever remains gets
-//!    503 or a reset.
+//!    503 or a reset. The peer port stays open while a Go agent cannot move.
 //! 5. Hand undelivered webhook events to another node, and leave the cluster.
 //! 6. Stop the admin port, last so that the shutdown can be observed.
 
@@ -77,7 +77,11 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
         timeout_at(deadline.min(Instant::now() + AGENT_MOVE_TIMEOUT), upstream.drained()).await.is_ok();
 
     info!(agents.left = moved, "shutting down: finishing requests");
-    let (aborted, ()) = tokio::join!(proxy.stop(remaining()), peer.stop(remaining()));
+    let stop_peer = async {
+        let _ = timeout_at(deadline, upstream.stopped_serving()).await;
+        peer.stop(remaining()).await;
+    };
+    let (aborted, ()) = tokio::join!(proxy.stop(remaining()), stop_peer);
     if aborted > 0 {
         warn!(connections = aborted, "requests did not finish within the grace period");
     }

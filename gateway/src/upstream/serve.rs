@@ -142,6 +142,11 @@ impl UpstreamPort {
         self.shared.tunnels.wait().await;
     }
 
+    /// Waits until no Go agent depends on this node for its requests.
+    pub(crate) async fn stopped_serving(&self) {
+        self.shared.options.tunnels.stopped_serving().await;
+    }
+
     /// Closes the remaining tunnels, without waiting for a stalled worker.
     pub(crate) async fn stop(self) {
         self.accepting.cancel();

@@ -18,6 +18,8 @@ pub(crate) struct Tunnels {
     drain: watch::Sender<Option<Duration>>,
     open: Mutex<HashMap<TargetId, Tunnel>>,
     pub(super) bundles: Bundles,
+    /// Has a receiver for each draining tunnel that still takes requests.
+    serving: watch::Sender<()>,
 }
 
 struct Tunnel {
@@ -54,6 +56,16 @@ impl Tunnels {
     /// Watches the grace period, which is `Some` while the node is draining.
     pub(super) fn draining(&self) -> watch::Receiver<Option<Duration>> {
         self.drain.subscribe()
+    }
+
+    /// Marks a draining tunnel as still taking requests, until the guard is dropped.
+    pub(super) fn keep_serving(&self) -> watch::Receiver<()> {
+        self.serving.subscribe()
+    }
+
+    /// Waits until no draining tunnel takes requests.
+    pub(super) async fn stopped_serving(&self) {
+        self.serving.closed().await;
     }
 
     /// The number of open tunnels, including draining ones.

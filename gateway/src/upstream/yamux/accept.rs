@@ -51,7 +51,8 @@ pub(in crate::upstream) async fn accept(
     let protocols = listener::admit(&endpoint, &served.protocols, &agent, &shared).await?;
 
     let (bridge, pipe) = Bridge::new(name, &shared.options.tunnel);
-    let (round_trip, upgrade) = (bridge.round_trip(), hyper::upgrade::on(&mut request));
+    let (round_trip, in_flight) = (bridge.round_trip(), bridge.in_flight());
+    let upgrade = hyper::upgrade::on(&mut request);
     // It ends by itself when the other end of the pipe is dropped.
     let bridge = shared.tunnels.spawn(bridge.run(async move {
         let upgraded = upgrade.await.map_err(io::Error::other)?;
@@ -71,7 +72,7 @@ pub(in crate::upstream) async fn accept(
 
     let mut headers = accepted(Upgrade::WebSocket, request.headers(), shared.options.node_id.as_str());
     headers.remove(header::SEC_WEBSOCKET_PROTOCOL);
-    let tunnel = Tunnel { agent, listener, reloads, driver, control, bridge };
+    let tunnel = Tunnel { agent, listener, reloads, driver, control, bridge, in_flight };
     shared.tunnels.spawn(tunnel.run(shared.clone()));
     Ok(headers)
 }

@@ -24,10 +24,21 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Go's client reads only the first KiB of a refusal.
 const MAX_REASON_CHARS: usize = 200;
 
+/// Which new requests a listener gets.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Routing {
+    Normal,
+    /// Those that no other upstream can take.
+    LastResort,
+    Paused,
+}
+
 pub(super) struct Listener {
     pub(super) endpoint: EndpointKey,
     pub(super) target: Arc<Target>,
     round_trip: RoundTrip,
+    protocols: Vec<Protocol>,
+    routing: Routing,
     /// While both exist, `tcp` is marked as a duplicate, so that the listener counts once.
     tcp: Option<Registration>,
     http: Option<Registration>,
@@ -35,14 +46,26 @@ pub(super) struct Listener {
 
 impl Listener {
     pub(super) fn new(endpoint: EndpointKey, target: Arc<Target>, round_trip: RoundTrip) -> Listener {
-        Listener { endpoint, target, round_trip, tcp: None, http: None }
+        Listener {
+            endpoint,
+            target,
+            round_trip,
+            protocols: Vec::new(),
+            routing: Routing::Normal,
+            tcp: None,
+            http: None,
+        }
     }
 
     /// Makes the listener routable for exactly these protocols.
     pub(super) fn register(&mut self, protocols: &[Protocol], shared: &Shared) {
+        self.protocols =
+            [Protocol::Http, Protocol::Tcp].into_iter().filter(|one| protocols.contains(one)).collect();
+        let protocols = if self.routing == Routing::Paused { &[] } else { protocols };
+        let priority = if self.routing == Routing::LastResort { u8::MAX } else { 0 };
         let register = |protocol, is_duplicate| {
             let yamux = Some(self.round_trip.clone());
-            let options = ListenerOptions { yamux, is_duplicate, ..ListenerOptions::default() };
+            let options = ListenerOptions { priority, yamux, is_duplicate, ..ListenerOptions::default() };
             shared.registry.register(self.endpoint.by(protocol), self.target.clone(), options)
         };
         let (has_http, had_http) = (protocols.contains(&Protocol::Http), self.http.is_some());
@@ -60,6 +83,13 @@ impl Listener {
         }
     }
 
+    pub(super) fn set_routing(&mut self, routing: Routing, shared: &Shared) {
+        self.routing = routing;
+        // Dropped last, so that the endpoint stays online.
+        let _previous = (self.tcp.take(), self.http.take());
+        self.register(&self.protocols(), shared);
+    }
+
     /// Stops routing to the listener for good. Requests in flight continue.
     pub(super) fn close(&mut self) {
         self.target.set_leaving();
@@ -67,11 +97,11 @@ impl Listener {
     }
 
     pub(super) fn protocols(&self) -> Vec<Protocol> {
-        self.http.iter().chain(&self.tcp).map(|registration| registration.route().protocol).collect()
+        self.protocols.clone()
     }
 
     /// Keeps the registrations in step with the configuration and the plugins. Never returns.
-    pub(super) async fn follow(&mut self, mut reloads: watch::Receiver<()>, agent: &Agent, shared: &Shared) {
+    pub(super) async fn follow(&mut self, reloads: &mut watch::Receiver<()>, agent: &Agent, shared: &Shared) {
         // `shared` holds the sender.
         while reloads.changed().await.is_ok() {
             while !self.update(agent, shared).await {

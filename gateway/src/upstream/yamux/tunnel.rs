@@ -1,15 +1,19 @@
 //! A Go agent's tunnel, from its 101 to its end.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 
 use piko_tunnel::control::ControlStream;
 use piko_tunnel::session::node::Driver;
+use piko_yamux::InFlight;
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::drain::serve_until_idle;
 use super::listener::{self, Listener};
 use crate::upstream::shared::{Agent, Shared};
 use crate::upstream::timer::sleep;
@@ -23,11 +27,12 @@ pub(super) struct Tunnel {
     pub(super) driver: Driver<DuplexStream>,
     pub(super) control: ControlStream,
     pub(super) bridge: JoinHandle<Result<(), piko_yamux::Error>>,
+    pub(super) in_flight: InFlight,
 }
 
 impl Tunnel {
     pub(super) async fn run(self, shared: Arc<Shared>) {
-        let Tunnel { agent, mut listener, reloads, driver, control, bridge } = self;
+        let Tunnel { agent, mut listener, mut reloads, driver, control, bridge, in_flight } = self;
         let _open = shared.metrics.upstream.tunnel_opened();
         let entry = shared.options.tunnels.enter(listener.target.id());
         entry.set_listeners(1);
@@ -35,16 +40,25 @@ impl Tunnel {
         log_connected(&listener, &agent, &shared);
         let (mut sender, mut receiver) = control.split();
         let serve = async {
+            let route = async {
+                tokio::select! {
+                    () = listener.follow(&mut reloads, &agent, &shared) => {}
+                    () = must_leave(&entry.leave, &shared) => {}
+                }
+                Box::pin(serve_until_idle(&mut listener, &mut reloads, &in_flight, &agent, &shared)).await;
+            };
             tokio::select! {
-                () = listener.follow(reloads, &agent, &shared) => {}
+                () = route => {}
                 // The bridge sends no messages. It finishes its side when the agent leaves.
                 _ = receiver.recv() => {}
-                () = must_leave(&entry.leave, &shared) => {}
             }
             listener.close();
             entry.set_listeners(0);
             sender.finish();
-            // A Go agent connects again only after this tunnel has closed, so a WebSocket must not hold it forever.
+            pending::<Infallible>().await
+        };
+        // A Go agent connects again only after this tunnel has closed, so a WebSocket must not hold it forever.
+        let grace_end = async {
             must_leave(&entry.leave, &shared).await;
             sleep(shared.options.grace_period).await;
         };
@@ -52,7 +66,8 @@ impl Tunnel {
         let token_end = agent.admitted.ended(&shared.options.revocations, CancellationToken::new());
         let reason = tokio::select! {
             _ = driver.run() => None,
-            () = serve => Some("requests did not finish within the grace period"),
+            never = serve => match never {},
+            () = grace_end => Some("requests did not finish within the grace period"),
             end = token_end => Some(end.as_str()),
             () = shared.abort.cancelled() => Some("node stopped"),
         };
