@@ -5,7 +5,7 @@ use piko_test_support::go_agent::upgrade;
 use piko_test_support::program::run;
 use serde_json::{Value, json};
 
-use crate::go_tunnels::listen;
+use crate::go_tunnels::{dial, listen};
 use crate::piko;
 use crate::policy_cluster::{PolicyCluster, outcome, received};
 
@@ -207,5 +207,29 @@ async fn a_plugin_does_not_send_tcp_past_http_guards_to_a_go_agent() {
         };
         assert_eq!(dial("back").await.unwrap_err(), "400: endpoint serves HTTP, not TCP connections");
         dial("chosen").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn tcp_reaches_the_target_of_a_plugin_only_where_direct_http_does() {
+    let probe = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plugins/probe.wasm");
+    let cluster = PolicyCluster::start(
+        1,
+        &["app"],
+        json!({
+            "plugins": [{ "name": "probe", "path": probe, "timeout": "5s", "endpoints": ["front", "watched"] }],
+            "plugin_cache_dir": concat!(env!("CARGO_TARGET_TMPDIR"), "/plugins"),
+            "proxy": { "endpoints": { "hidden": { "internal": true } } },
+        }),
+    )
+    .await;
+    let (node, service) = (&cluster.nodes[0], cluster.service("app").addr);
+    for (name, is_open) in [("open", true), ("hidden", false), ("watched", false)] {
+        let _agent = listen(node, name, service).await;
+        let reroute = format!("set-endpoint {name}");
+        assert_eq!(cluster.get("front", "/", &[("x-on-request", &reroute)]).await.status, 200, "{name}");
+        // The plugin would respond with 203.
+        let direct = cluster.get(name, "/", &[("x-on-request", "respond")]).await;
+        assert_eq!((direct.status == 200, dial(node, name).await.is_ok()), (is_open, is_open), "{name}");
     }
 }
