@@ -49,6 +49,7 @@ mod health;
 mod hostile_agent;
 mod hostile_h2;
 mod http1;
+mod in_process;
 mod init_package;
 mod inspect;
 mod lanes;
