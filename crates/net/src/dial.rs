@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind, Result};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -39,7 +39,7 @@ async fn first(mut addrs: impl Iterator<Item = SocketAddr>) -> Result<TcpStream>
     loop {
         let wait = match addrs.next() {
             Some(addr) => {
-                attempts.spawn(TcpStream::connect(addr));
+                attempts.spawn(async move { socket_for(addr)?.connect(addr).await });
                 ATTEMPT_DELAY
             }
             None => Duration::MAX,
@@ -54,6 +54,15 @@ async fn first(mut addrs: impl Iterator<Item = SocketAddr>) -> Result<TcpStream>
             Ok(None) => return Err(last_error),
         }
     }
+}
+
+fn socket_for(addr: SocketAddr) -> Result<TcpSocket> {
+    #[cfg(unix)]
+    let mut sockets = crate::fork::Sockets::lock();
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    #[cfg(unix)]
+    sockets.add(&socket);
+    Ok(socket)
 }
 
 #[cfg(test)]

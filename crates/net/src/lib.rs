@@ -11,6 +11,7 @@
 //! - [`stats`]: counters of rejected and closed connections, by reason.
 //! - [`udp`]: UDP ports and their flows.
 //! - [`dial`]: outbound TCP connections.
+//! - `fork`: the sockets that a forked child must close, on Unix.
 //! - `http_client`: outbound HTTP requests, with the `https` feature.
 //! - [`socket`] and [`loopback`]: socket options, in general and for local services.
 
@@ -19,6 +20,8 @@
 pub mod conn;
 pub mod dial;
 pub mod fd_limit;
+#[cfg(unix)]
+pub mod fork;
 pub mod http2;
 #[cfg(feature = "https")]
 pub mod http_client;

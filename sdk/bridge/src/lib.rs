@@ -19,4 +19,5 @@ mod tokens;
 
 pub use listener::{Listener, Wakeups};
 pub use options::Dialect;
+pub use piko_net::fork;
 pub use relay::Connection;

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use piko_net::fork::Sockets;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -26,7 +27,11 @@ pub struct Connection {
 impl Connection {
     /// Returns the host's side of `stream`, and the future that relays its bytes until both directions have ended.
     pub(crate) fn new(stream: piko_agent::Connection) -> io::Result<(Connection, impl Future<Output = ()>)> {
+        let mut sockets = Sockets::lock();
         let (socket, host) = UnixStream::pair()?;
+        // Not the host's end, which a child may be meant to serve.
+        sockets.add(&socket);
+        drop(sockets);
         let (released, releases) = watch::channel(false);
         let saw_eof = Arc::new(AtomicBool::new(false));
         let connection = Connection {

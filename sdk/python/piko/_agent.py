@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from . import _native
+from . import _fork, _native
 from ._error import PikoError
 from ._events import Connected, Disconnected, Event, Failed
 from ._options import Options, encode_call
@@ -25,6 +25,8 @@ logger = logging.getLogger("piko")
 WAKEUP_BYTES = 4096
 
 T = TypeVar("T")
+
+_fork.install()
 
 
 class Milestone:

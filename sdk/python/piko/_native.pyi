@@ -2,11 +2,22 @@
 
 from typing import final
 
-__all__ = ["Connection", "Listener", "__version__", "start"]
+__all__ = [
+    "Connection",
+    "Listener",
+    "__version__",
+    "after_fork_in_child",
+    "after_fork_in_parent",
+    "before_fork",
+    "start",
+]
 
 __version__: str
 
 def start(call: str) -> tuple[Listener, int, int]: ...
+def before_fork() -> None: ...
+def after_fork_in_parent() -> None: ...
+def after_fork_in_child() -> list[tuple[int, int]]: ...
 
 @final
 class Listener:

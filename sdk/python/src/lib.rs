@@ -1,9 +1,10 @@
 //! The native module of the Python package: [`piko_bridge`] as Python classes. `piko/_native.pyi` has their types.
 #![cfg(unix)]
 
+use std::cell::Cell;
 use std::os::fd::{IntoRawFd as _, RawFd};
 
-use piko_bridge::Dialect;
+use piko_bridge::{Dialect, fork};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -12,7 +13,34 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<Listener>()?;
     module.add_class::<Connection>()?;
+    fork::enable();
+    module.add_function(wrap_pyfunction!(before_fork, module)?)?;
+    module.add_function(wrap_pyfunction!(after_fork_in_parent, module)?)?;
+    module.add_function(wrap_pyfunction!(after_fork_in_child, module)?)?;
     module.add_function(wrap_pyfunction!(start, module)?)
+}
+
+thread_local! {
+    /// Held while this thread forks.
+    static SOCKETS: Cell<Option<fork::Sockets>> = const { Cell::new(None) };
+}
+
+/// Keeps all listeners from opening sockets until the fork is done.
+#[pyfunction]
+fn before_fork(python: Python<'_>) {
+    // Another thread that forks may hold the lock and need the GIL.
+    python.detach(|| SOCKETS.set(SOCKETS.take().or_else(|| Some(fork::Sockets::lock()))));
+}
+
+#[pyfunction]
+fn after_fork_in_parent() {
+    SOCKETS.take();
+}
+
+/// See [`fork::Sockets::take`].
+#[pyfunction]
+fn after_fork_in_child() -> Vec<(RawFd, u64)> {
+    SOCKETS.take().map(fork::Sockets::take).unwrap_or_default()
 }
 
 /// Returns a listener, and its wakeup sockets for events and for connections. The caller owns them.

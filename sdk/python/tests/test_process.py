@@ -100,3 +100,29 @@ else:
 """
     with script(PRELUDE + program) as process:
         assert_clean_exit(process)
+
+
+def test_forked_child_holds_no_tunnel(monkeypatch):
+    monkeypatch.setenv("PYTHONWARNINGS", "ignore::DeprecationWarning")
+    program = """
+import contextlib, socket
+address = "127.0.0.1", int(os.environ["PIKO_CONNECT_URL"].rpartition(":")[2])
+
+def connections_to_node():
+    for descriptor in range(3, 256):
+        with contextlib.suppress(OSError), socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as copy:
+            if copy.getpeername() == address:
+                yield descriptor
+
+piko.forward("closed", "unix:/nonexistent").close()
+# They may reuse the descriptors of the closed listener.
+own = [socket.create_connection(address) for _ in range(8)]
+with piko.forward("forks", "unix:/nonexistent", on_event=lambda event: print(type(event).__name__)):
+    for _ in range(20):
+        if os.fork() == 0:
+            os._exit(list(connections_to_node()) != sorted(connection.fileno() for connection in own))
+        assert os.wait()[1] == 0
+    assert len(list(connections_to_node())) > len(own)
+"""
+    with script(PRELUDE + program) as process:
+        assert process.communicate(timeout=TIMEOUT) == ("Connected\n", "")
