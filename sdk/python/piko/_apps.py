@@ -13,8 +13,10 @@ Interface = Literal["auto", "asgi", "wsgi"]
 
 
 def as_asgi(app: Callable[..., Any], interface: Interface, threads: int) -> AsgiApp:
-    if not callable(app):
-        raise PikoError("invalid_config", f"app: must be an ASGI or WSGI application, not {type(app).__name__}")
+    # An aiohttp application is callable, but with no arguments.
+    if not callable(app) or not any(_accepts(app, count, follow_wrapped=False) for count in (2, 3)):
+        problem = f"must be an ASGI or WSGI application, not {type(app).__name__}"
+        raise PikoError("invalid_config", f"app: {problem}; run other servers on a local port, and use `forward`")
     if interface not in ("auto", "asgi", "wsgi"):
         raise PikoError("invalid_config", f"interface: must be 'auto', 'asgi' or 'wsgi', not {interface!r}")
     if not isinstance(threads, int) or threads < 1:
@@ -27,13 +29,17 @@ def _looks_like_asgi(app: Callable[..., Any]) -> bool:
     if inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(type(app).__call__):
         return True
     # A plain function may return a coroutine. Unlike a WSGI application, it needs three arguments.
+    return not _accepts(app, 2)
+
+
+def _accepts(app: Callable[..., Any], arguments: int, follow_wrapped: bool = True) -> bool:
     try:
-        inspect.signature(app).bind("environ", "start_response")
+        inspect.signature(app, follow_wrapped=follow_wrapped).bind(*range(arguments))
     except TypeError:
-        return True
+        return False
     except ValueError:  # no signature is available
         pass
-    return False
+    return True
 
 
 def _with_client(app: AsgiApp) -> AsgiApp:

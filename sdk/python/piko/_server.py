@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Unpack
 
-from ._agent import Agent
+from ._agent import Agent, logger
 from ._apps import Interface, as_asgi
 from ._asgi import CLIENT, SOCKET
 from ._error import PikoError
@@ -20,6 +20,9 @@ from ._options import Options
 from ._streams import Acceptor
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
+# The agents of the running servers, each with its endpoint, tenant and cluster.
+_serving: dict[Agent, tuple[object, ...]] = {}
 
 
 class Server(AsyncListener):
@@ -59,6 +62,7 @@ class Server(AsyncListener):
                 uvicorn.config.timeout_graceful_shutdown = max(0, deadline - time.monotonic())
             await uvicorn.shutdown()
         finally:
+            _serving.pop(agent, None)
             agent.native.abort()
             accepting.cancel()
             acceptor.close()
@@ -105,6 +109,7 @@ async def start_server(
     except BaseException:
         await uvicorn.lifespan.shutdown()
         raise
+    _warn_of_duplicate(agent, options)
     server = Server(agent, uvicorn)
     logging.getLogger("uvicorn.error").info("Serving %s", server.url or f"endpoint {endpoint}")
     return server
@@ -137,6 +142,18 @@ def serve(
         asyncio.get_running_loop()
         raise PikoError("invalid_config", "serve cannot run inside an event loop; use `await start_server(...)`")
     asyncio.run(run())
+
+
+def _warn_of_duplicate(agent: Agent, options: Options) -> None:
+    """Two servers on one endpoint are valid, but usually mean that a notebook cell ran twice."""
+    key = agent.endpoint, options.get("tenant"), options.get("url")
+    if any(other_key == key and not other.is_inherited() for other, other_key in list(_serving.items())):
+        logger.warning(
+            "%s: this process already serves the endpoint, so requests are split between both applications; "
+            "to replace the first, call `await server.aclose()` on it",
+            agent.endpoint,
+        )
+    _serving[agent] = key
 
 
 def _create_uvicorn(app: Callable[..., Any], options: Mapping[str, Any]) -> Any:

@@ -83,3 +83,22 @@ def test_a_signal_reaches_the_hook_of_streaming_libraries():
     """
     with script(source) as process:
         assert process.communicate(timeout=TIMEOUT)[0] == "hook\n"
+
+
+@with_asyncio
+async def test_an_application_of_another_interface_is_refused():
+    class Application:  # as in aiohttp
+        async def __call__(self):
+            return self
+
+    with pytest.raises(piko.PikoError, match="use `forward`"):
+        await piko.start_server(Application(), "aiohttp")
+
+
+@with_asyncio
+async def test_a_second_server_on_an_endpoint_is_reported(caplog):
+    for _ in range(2):
+        async with await piko.start_server(wsgi, "cell"):
+            assert "already serves" not in caplog.text
+    async with await piko.start_server(wsgi, "cell"), await piko.start_server(wsgi, "cell"):
+        assert "already serves" in caplog.text
