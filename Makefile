@@ -63,7 +63,7 @@ test-plugins:
 	+cd plugins && cargo test --workspace --quiet
 	+tests/plugins/new
 
-# Tests the Python package with FastAPI and Flask, and the Node.js package with Express and ws. Needs PyPI and npm once.
+# Tests the Python and Node.js packages with common frameworks, and their guides' examples. Needs PyPI and npm once.
 test-sdks:
 	+cargo build --workspace --lib --examples
 	sdk/python/tests/run target/debug/piko target/debug/libpiko_python.so

@@ -1,19 +1,23 @@
 // The package's entry point. index.d.ts documents it.
 'use strict';
 
+const cluster = /** @type {import('node:cluster').Cluster} */ (/** @type {unknown} */ (require('node:cluster')));
 const http = require('node:http');
 const net = require('node:net');
 const tls = require('node:tls');
 const { PikoError } = require('./error.js');
 const { Listener } = require('./listener.js');
-const { TunnelSocket } = require('./socket.js');
+const { TunneledServer } = require('./server.js');
 
 /** @type {typeof import('./index.d.ts').forward} */
 async function forward(endpoint, addr, options = {}) {
   if (typeof addr !== 'number' && typeof addr !== 'string') {
     throw new PikoError('invalid_config', "addr: must be a port number or a string, such as 3000 or 'localhost:3000'");
   }
-  return Listener.open(endpoint, String(addr), options);
+  const listener = new Listener(endpoint, String(addr), options);
+  closeOnDisconnect(listener, () => listener.close());
+  await listener.opened();
+  return listener;
 }
 
 /** @type {typeof import('./index.d.ts').listen} */
@@ -27,31 +31,35 @@ async function listen(server, endpoint, options = {}) {
     const problem = 'nodes terminate TLS, so pass an http.Server; to terminate TLS here, set tcp: true';
     throw new PikoError('invalid_config', `server: ${problem}`);
   }
+  const tunneled = TunneledServer.of(server);
   /** @param {import('./native.js').Connection} connection */
-  const accept = (connection) => server.emit('connection', new TunnelSocket(connection, server));
-  const listener = await Listener.open(endpoint, accept, { ...options, tcp });
-  closeWith(server, listener);
+  const accept = (connection) => {
+    // A connection can overtake the confirmation.
+    tunneled.confirm(listener);
+    tunneled.accept(connection);
+  };
+  const listener = new Listener(endpoint, accept, { ...options, tcp });
+  tunneled.add(listener);
+  closeOnDisconnect(listener, () => server.listening ? server.close() : listener.close());
+  await listener.opened();
+  try {
+    tunneled.confirm(listener);
+  } catch (error) {
+    // The caller gets no listener that it could close.
+    await listener.abort();
+    throw error;
+  }
   return listener;
 }
 
 /**
- * Makes `server.close()` close the listener, and its callback wait for the requests in flight. The `close` event cannot
- * do that: it ignores tunneled connections, and is late while local ones are open.
- * @param {net.Server} server
+ * `cluster.disconnect()` closes a worker's servers so that it can exit, but knows only those with a local port.
  * @param {InstanceType<typeof Listener>} listener
+ * @param {() => void} close
  */
-function closeWith(server, listener) {
-  const original = server.close;
-  /** @type {typeof original} */
-  const close = (callback) => {
-    const closed = listener.close();
-    // The only error is that the server has no local port.
-    return original.call(server, () => void closed.then(() => callback?.()));
-  };
-  server.close = close;
-  listener.afterClose(() => {
-    if (server.close === close) server.close = original;
-  });
+function closeOnDisconnect(listener, close) {
+  cluster.worker?.once('disconnect', close);
+  listener.afterClose(() => cluster.worker?.off('disconnect', close));
 }
 
 module.exports = { forward, listen, PikoError };

@@ -14,6 +14,8 @@ class Listener {
   #wakeups;
   #tokenProvider;
   #onEvent;
+  #signal;
+  #isClosing = false;
   /** @type {{ cause: unknown } | undefined} The token provider's last error. */
   #providerError;
   /** @type {(error?: Error) => void} */
@@ -31,26 +33,8 @@ class Listener {
    * @param {string | Accept} target The address to forward to, or the function that takes each connection.
    * @param {Options} options
    */
-  static async open(endpoint, target, { signal, ...options }) {
+  constructor(endpoint, target, { signal, tokenProvider, onEvent, ...options }) {
     signal?.throwIfAborted();
-    const listener = new Listener(endpoint, target, options);
-    const close = () => void listener.close();
-    signal?.addEventListener('abort', close);
-    listener.afterClose(() => signal?.removeEventListener('abort', close));
-    const error = await listener.#ready;
-    if (error || signal?.aborted) {
-      listener.closed.catch(() => {});
-      throw signal?.aborted ? signal.reason : error;
-    }
-    return listener;
-  }
-
-  /**
-   * @param {string} endpoint
-   * @param {string | Accept} target
-   * @param {Options} options
-   */
-  constructor(endpoint, target, { tokenProvider, onEvent, ...options }) {
     for (const [name, callback] of Object.entries({ tokenProvider, onEvent })) {
       if (callback != null && typeof callback !== 'function') {
         throw new PikoError('invalid_config', `${name}: must be a function`);
@@ -73,6 +57,24 @@ class Listener {
     const events = watch(this.#native.eventsFd, () => this.#native.nextEvent(), (json) => this.#dispatch(json));
     events.once('close', () => this.#finish(new PikoError('closed', 'the listener stopped unexpectedly')));
     this.#wakeups = [events, watch(this.#native.connectionsFd, () => this.#native.nextConnection(), accept)];
+
+    this.#signal = signal;
+    const close = () => void this.close();
+    signal?.addEventListener('abort', close);
+    this.afterClose(() => signal?.removeEventListener('abort', close));
+  }
+
+  /** Resolves once a node has confirmed the endpoint. */
+  async opened() {
+    const error = await this.#ready;
+    if (error || this.#signal?.aborted) {
+      this.closed.catch(() => {});
+      throw this.#signal?.aborted ? this.#signal.reason : error;
+    }
+  }
+
+  get isClosing() {
+    return this.#isClosing;
   }
 
   /** @returns {string | null} */
@@ -98,6 +100,7 @@ class Listener {
   }
 
   async close() {
+    this.#isClosing = true;
     this.#native.close();
     // Otherwise the process could exit with this promise pending.
     this.ref();

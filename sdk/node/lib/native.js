@@ -24,6 +24,7 @@
  * @property {() => void} abort
  */
 
+const fs = require('node:fs');
 const path = require('node:path');
 
 /** @type {{ Listener: new (call: string) => NativeListener }} */
@@ -31,7 +32,11 @@ let native;
 try {
   native = require(path.join(__dirname, 'piko.node'));
 } catch (cause) {
-  const hint = "reinstall it on this platform with npm's install scripts enabled";
+  // A bundler moves this code away from the native module.
+  const isBundled = !fs.existsSync(path.join(__dirname, 'native.js'));
+  const hint = isBundled
+    ? "it cannot be bundled, so mark it as external (in Next.js: serverExternalPackages: ['piko-sdk'])"
+    : "reinstall it on this platform with npm's install scripts enabled";
   throw new Error(`piko-sdk: cannot load the native module; ${hint}`, { cause });
 }
 

@@ -4,7 +4,22 @@
 const net = require('node:net');
 
 class TunnelSocket extends net.Socket {
+  static #isPreserving = false;
   #connection;
+
+  /**
+   * Runs `action`, during which no tunneled connection can be destroyed.
+   * @template T
+   * @param {() => T} action
+   */
+  static preserving(action) {
+    TunnelSocket.#isPreserving = true;
+    try {
+      return action();
+    } finally {
+      TunnelSocket.#isPreserving = false;
+    }
+  }
 
   /**
    * @param {import('./native.js').Connection} connection
@@ -36,6 +51,11 @@ class TunnelSocket extends net.Socket {
     if (chunk !== null || !this.#connection.wasReset()) return super.push(chunk, encoding);
     this.destroy(Object.assign(new Error('read ECONNRESET'), { code: 'ECONNRESET', syscall: 'read' }));
     return false;
+  }
+
+  /** @param {[Error?]} args */
+  destroy(...args) {
+    return TunnelSocket.#isPreserving ? this : super.destroy(...args);
   }
 
   /** The client sees EOF. The inherited method would throw, since this is not a TCP socket. */

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
+import fs from 'node:fs';
 import { createRequire } from 'node:module';
 import net from 'node:net';
 import path from 'node:path';
@@ -71,6 +72,25 @@ test('terminating a worker closes its listener', async (t) => {
   await eventually(async () => !(await node.hasEndpoint('worker')));
   child.stdin.end();
   assert.deepEqual(await child.outcome, [0, '']);
+});
+
+test('cluster.disconnect lets workers exit', async (t) => {
+  fs.writeFileSync('cluster-worker.cjs', `${PRELUDE}
+    server.on('close', () => console.log('closed'));
+    Promise.all([piko.listen(server, 'cluster'), piko.forward('cluster-port', 1)]).then(() => process.send('ready'));
+  `);
+  const child = run(t, `
+    const cluster = require('node:cluster');
+    cluster.setupPrimary({ exec: 'cluster-worker.cjs', execArgv: [] });
+    cluster.fork().once('message', () => cluster.disconnect());
+  `);
+  assert.deepEqual(await child.outcome, [0, 'closed\n']);
+});
+
+test('a bundled copy says what to do', () => {
+  const bundle = path.join(fs.mkdtempSync('bundle-'), 'chunk.cjs');
+  fs.copyFileSync(path.join(path.dirname(require.resolve('piko-sdk')), 'native.js'), bundle);
+  assert.throws(() => require(path.resolve(bundle)), /serverExternalPackages/);
 });
 
 test('import and require give the same module', async () => {
