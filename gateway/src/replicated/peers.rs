@@ -17,7 +17,7 @@ use crate::route::target::TargetId;
 pub(crate) trait Peers: Send + Sync {
     fn local_id(&self) -> NodeId;
 
-    /// The other nodes that are active.
+    /// The other nodes that are active, oldest first.
     fn active(&self) -> Vec<NodeId>;
 
     /// Whether a node is known, even if it is not active.
@@ -42,7 +42,9 @@ impl Peers for LinkedPeers {
     }
 
     fn active(&self) -> Vec<NodeId> {
-        self.table.active_remotes().iter().map(|node| node.id.clone()).collect()
+        let mut nodes = self.table.active_remotes();
+        nodes.sort_by_key(|node| node.epoch);
+        nodes.iter().map(|node| node.id.clone()).collect()
     }
 
     fn knows(&self, node: &NodeId) -> bool {

@@ -89,8 +89,8 @@ pub(crate) struct Replicator<R> {
     /// The nodes to pull from in the next scheduled round.
     scheduled: Mutex<HashSet<NodeId>>,
     wake: Notify,
-    /// Whether any pull has succeeded.
-    has_pulled: AtomicBool,
+    /// Whether a pull has succeeded from what was then the oldest peer.
+    is_synchronized: AtomicBool,
     rng: Mutex<StdRng>,
 }
 
@@ -103,7 +103,7 @@ impl<R: Replica> Replicator<R> {
             is_enabled,
             scheduled: Mutex::default(),
             wake: Notify::new(),
-            has_pulled: AtomicBool::new(false),
+            is_synchronized: AtomicBool::new(false),
             rng,
         })
     }
@@ -115,11 +115,12 @@ impl<R: Replica> Replicator<R> {
         }
     }
 
-    /// Like [`Replicator::catch_up`], but waits for the state of one peer for as long as any is active.
+    /// Like [`Replicator::catch_up`], but waits for the state of the oldest active peer. Any other may itself be
+    /// starting, with nothing to give.
     pub(crate) async fn synchronize(&self) {
         self.catch_up().await;
-        while self.is_enabled && !self.has_pulled.load(Relaxed) && !self.peers.active().is_empty() {
-            warn!(store = R::PATH, "not ready: waiting for the state of another node; check the peer port");
+        while self.is_enabled && !self.is_synchronized.load(Relaxed) && !self.peers.active().is_empty() {
+            warn!(store = R::PATH, "not ready: waiting for the state of the oldest node; check the peer port");
             tokio::join!(self.catch_up(), sleep(SYNC_RETRY_INTERVAL));
         }
         self.local.commit().await;
@@ -205,7 +206,9 @@ impl<R: Replica> Replicator<R> {
             Ok(response.status)
         };
         let result = within(R::PULL_TIMEOUT, exchange).await;
-        self.has_pulled.fetch_or(result.is_ok(), Relaxed);
+        if result.is_ok() && !self.is_synchronized.load(Relaxed) && self.peers.active().first() == Some(node) {
+            self.is_synchronized.store(true, Relaxed);
+        }
         if let Err(error) = &result {
             debug!(node.id = %node, store = R::PATH, %error, "failed to pull a node's state");
         }

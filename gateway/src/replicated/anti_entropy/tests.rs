@@ -169,13 +169,13 @@ async fn disabled_store_sends_nothing_but_is_still_committed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn synchronizing_waits_for_one_peer() {
+async fn synchronizing_waits_for_the_oldest_peer() {
     let network = network::<true>(3);
-    network.faults.lock().fill(Some(Fault::Unreachable));
+    network.faults.lock()[1] = Some(Fault::Unreachable);
     let node = node(&network, 0, true);
     let mut synchronized = std::pin::pin!(node.synchronize());
     assert!(timeout(Duration::from_secs(600), &mut synchronized).await.is_err());
-    network.faults.lock()[2] = None;
+    network.faults.lock()[1] = None;
     synchronized.await;
-    assert_eq!(*node.local.committed.lock(), [0, 2].into());
+    assert_eq!(*node.local.committed.lock(), [0, 1, 2].into());
 }
