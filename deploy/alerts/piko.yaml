@@ -150,7 +150,7 @@ groups:
           runbook: docs/operate/alerts.md#pikoendpointfailing
 
       - alert: PikoPluginFailing
-        expr: sum by (instance, plugin) (increase(piko_plugin_failures_total{cause="open"}[5m])) > 0
+        expr: sum by (instance, plugin) (increase(piko_plugin_failures_total{cause!~"error|backend|busy|loading"}[5m])) >= 5
         for: 1m
         labels: {severity: page}
         annotations:

@@ -163,6 +163,13 @@ impl Plugins {
         }
     }
 
+    /// Runs the `on-unload` hooks.
+    pub(crate) async fn unload(&self) {
+        if let Some(host) = self.host.get() {
+            host.unload().await;
+        }
+    }
+
     /// Reloads plugins whose files change and runs their timers, until stopped.
     pub(crate) async fn watch(self: Arc<Self>, stop: CancellationToken) {
         while self.host.get().is_none() {

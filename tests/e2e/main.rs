@@ -25,6 +25,7 @@ mod cluster;
 mod cluster_security;
 mod codes;
 mod commands;
+mod compress;
 mod config;
 mod config_input;
 mod connection_limits;

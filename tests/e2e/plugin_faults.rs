@@ -92,9 +92,9 @@ async fn repeated_failures_open_the_circuit_breaker() {
         assert_eq!(s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "trap")]).await.status, 503);
     }
     let status = s.plugin().await;
-    assert_eq!((&status["state"], &status["errors"]["trap"]), (&json!("failing"), &json!(5)), "{status}");
-    // The circuit breaker closes again by itself.
-    s.node.routes("a", 200).await;
+    assert_eq!((&status["state"], &status["errors"]["trap"]), (&json!("failing"), &json!(8)), "{status}");
+    // It only throttles, so a healthy request from the same address passes and closes it.
+    assert_eq!(s.get("/", &[("x-piko-endpoint", "a")]).await.status, 200);
     assert_eq!(s.plugin().await["state"], "active");
 }
 

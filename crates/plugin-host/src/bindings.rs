@@ -21,6 +21,7 @@ pub(crate) mod v2 {
         path: "../../wit/0.2",
         world: "plugin",
         imports: {
+            "piko:plugin/clock.sleep": async | trappable,
             "piko:plugin/fetch.send": async | trappable,
             "piko:plugin/fetch.send-detached": trappable,
             "piko:plugin/kv": async | trappable,

@@ -1,86 +1,71 @@
-//! Circuit breaker for a failing plugin, so requests that crash it cannot force endless instantiation.
+//! The circuit breaker of one plugin version, so that requests which crash it cannot force endless instantiation.
+//!
+//! A client can provoke any failure, so the breaker opens per client. Even then it only throttles: several users may
+//! share an address, and only a call shows whether their requests are healthy.
 
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use piko_units::Backoff;
 use tokio::time::Instant;
+
+use crate::fairness::Client;
 
 /// Consecutive failures that open the breaker.
 const FAILURE_THRESHOLD: u32 = 5;
-/// Failures further apart than this do not count as consecutive.
+/// How long a failure counts.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Initial time that the breaker stays open. Doubles with each failed probe.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-/// Time between half-open probes.
-const BACKOFF: Backoff = Backoff::new(INITIAL_BACKOFF, Duration::from_secs(60));
+/// Bounds the clients that are tracked. Further ones still get only their share of the instances.
+const MAX_CLIENTS: usize = 4096;
 
-/// The circuit breaker of one plugin version.
 #[derive(Default)]
 pub(crate) struct Breaker {
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    failures: u32,
-    last: Option<Instant>,
-    failed_probes: u32,
-    until: Option<Instant>,
-    is_probing: bool,
+    /// Each client's consecutive failures, and the time of the last.
+    failures: Mutex<HashMap<Client, (u32, Instant)>>,
+    /// Spares the calls of a healthy plugin the lock.
+    has_failures: AtomicBool,
 }
 
 impl Breaker {
-    /// Whether the plugin may be called. After the backoff, one call at a time is let through as a probe.
-    pub(crate) fn allows(&self) -> bool {
-        let mut state = self.state.lock();
-        match state.until {
-            None => true,
-            Some(until) if Instant::now() < until => false,
-            Some(_) => {
-                // Half-open probe. Block other calls for another backoff period, in case it never reports back.
-                state.until = Some(Instant::now() + BACKOFF.delay(state.failed_probes));
-                state.is_probing = true;
-                true
-            }
-        }
+    pub(crate) fn is_open_for(&self, client: Client) -> bool {
+        self.has_failures.load(Relaxed) && self.failures.lock().get(&client).is_some_and(is_open)
     }
 
-    /// Whether the breaker is open or half-open.
+    /// Whether it is open for any client.
     pub(crate) fn is_open(&self) -> bool {
-        self.state.lock().until.is_some()
+        self.failures.lock().values().any(is_open)
     }
 
-    pub(crate) fn succeeded(&self) {
-        let mut state = self.state.lock();
-        if state.failures > 0 || state.until.is_some() {
-            *state = State::default();
+    pub(crate) fn succeeded(&self, client: Client) {
+        if self.has_failures.load(Relaxed) {
+            self.failures.lock().remove(&client);
         }
     }
 
     /// Records a failure. Returns `true` if it opened the breaker.
-    pub(crate) fn failed(&self) -> bool {
-        let mut state = self.state.lock();
-        let now = Instant::now();
-        if state.until.is_some() {
-            // Without a probe, this call started before the breaker opened, and says nothing new.
-            if std::mem::take(&mut state.is_probing) {
-                state.failed_probes = state.failed_probes.saturating_add(1);
-                state.until = Some(now + BACKOFF.delay(state.failed_probes));
-            }
+    pub(crate) fn failed(&self, client: Client) -> bool {
+        let mut failures = self.failures.lock();
+        let earlier =
+            failures.get(&client).map(|(count, last)| if last.elapsed() < WINDOW { *count } else { 0 });
+        if earlier.is_none() && failures.len() >= MAX_CLIENTS {
             return false;
         }
-        if state.last.is_some_and(|last| now.duration_since(last) > WINDOW) {
-            state.failures = 0;
-        }
-        state.failures += 1;
-        state.last = Some(now);
-        if state.failures < FAILURE_THRESHOLD {
-            return false;
-        }
-        state.until = Some(now + INITIAL_BACKOFF);
-        true
+        let count = earlier.unwrap_or_default().saturating_add(1);
+        failures.insert(client, (count, Instant::now()));
+        self.has_failures.store(true, Relaxed);
+        count == FAILURE_THRESHOLD
     }
+
+    pub(crate) fn remove_expired(&self) {
+        let mut failures = self.failures.lock();
+        failures.retain(|_, (_, last)| last.elapsed() < WINDOW);
+        self.has_failures.store(!failures.is_empty(), Relaxed);
+    }
+}
+
+fn is_open((count, last): &(u32, Instant)) -> bool {
+    *count >= FAILURE_THRESHOLD && last.elapsed() < WINDOW
 }
 
 #[cfg(test)]
@@ -88,38 +73,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn opens_after_five_failures_and_backs_off() {
-        let breaker = Breaker::default();
-        assert!((0..4).all(|_| !breaker.failed() && breaker.allows()));
-        assert!(breaker.failed());
-        assert!(!breaker.allows());
-        tokio::time::advance(INITIAL_BACKOFF).await;
-        assert!(breaker.allows(), "half-open probe");
-        assert!(!breaker.allows(), "one at a time");
-        breaker.failed();
-        tokio::time::advance(INITIAL_BACKOFF).await;
-        assert!(!breaker.allows(), "the backoff has doubled");
-        tokio::time::advance(INITIAL_BACKOFF).await;
-        assert!(breaker.allows());
-        breaker.succeeded();
-        assert!(breaker.allows() && !breaker.is_open());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn one_burst_of_failures_does_not_extend_the_backoff() {
-        let breaker = Breaker::default();
-        assert_eq!((0..16).filter(|_| breaker.failed()).count(), 1);
-        tokio::time::advance(INITIAL_BACKOFF).await;
-        assert!(breaker.allows());
+    async fn opens_for_one_client_until_it_succeeds() {
+        let (breaker, [one, other]) =
+            (Breaker::default(), ["192.0.2.1", "192.0.2.2"].map(|ip| Client::of(ip.parse().ok())));
+        assert_eq!(Vec::from_iter((1..=16).filter(|_| breaker.failed(one))), [5]);
+        breaker.succeeded(other);
+        assert!(breaker.is_open_for(one) && !breaker.is_open_for(other));
+        breaker.succeeded(one);
+        assert!(!breaker.is_open());
     }
 
     #[tokio::test(start_paused = true)]
     async fn sporadic_failures_do_not_open_it() {
         let breaker = Breaker::default();
         for _ in 0..20 {
-            assert!(!breaker.failed());
-            tokio::time::advance(WINDOW + Duration::from_secs(1)).await;
+            assert!(!breaker.failed(Client::default()));
+            tokio::time::advance(WINDOW).await;
         }
-        assert!(breaker.allows());
+        breaker.remove_expired();
+        assert!(!breaker.has_failures.load(Relaxed));
     }
 }

@@ -29,8 +29,8 @@ impl Cache {
     /// Waits while another process compiles this component, so that nodes which start together compile it once. Locking
     /// is best effort, and ends when the result is dropped.
     pub(crate) fn lock(&self, digest: &str) -> Option<fs::File> {
-        // A fixed set of files, since a lock file cannot be removed safely.
-        let file = fs::File::create(self.dir.join(format!("{}.lock", digest.get(..2)?))).ok()?;
+        // Truncating the file marks it as used, so `prune` removes only those that nobody holds.
+        let file = fs::File::create(self.dir.join(format!("{digest}.lock"))).ok()?;
         file.lock().ok().map(|()| file)
     }
 
@@ -98,7 +98,8 @@ impl Cache {
         let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         for file in files.filter(is_old) {
             let path = file.path();
-            let is_cache_file = path.extension().is_some_and(|end| end == "cwasm" || end == "tmp");
+            let is_cache_file =
+                path.extension().is_some_and(|end| end == "cwasm" || end == "tmp" || end == "lock");
             if is_cache_file && !running.contains(&path) {
                 let _ = fs::remove_file(path);
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use piko_units::fold_name;
 
 use crate::bindings::api::types::Admission;
@@ -38,14 +39,19 @@ impl Chain {
     }
 
     /// Whether any plugin has this hook.
-    pub fn has(&self, hook: Hook) -> bool {
+    pub fn has(&self, hook: crate::Hook) -> bool {
         self.plugins.iter().any(|plugin| plugin.hooks.has(hook))
+    }
+
+    /// Whether any plugin has `on-local-response`.
+    pub fn sees_local_responses(&self) -> bool {
+        self.plugins.iter().any(|plugin| plugin.hooks.contains(Hook::LocalResponse))
     }
 
     /// The hooks of the plugins that match this endpoint.
     pub fn hooks_for(&self, endpoint: &str) -> Hooks {
         let matching = || self.plugins.iter().filter(|plugin| plugin.matches(Some(endpoint)));
-        Hook::all().filter(|hook| matching().any(|plugin| plugin.hooks.has(*hook))).collect()
+        Hook::all().filter(|hook| matching().any(|plugin| plugin.hooks.contains(*hook))).collect()
     }
 
     /// The names of the plugins that match this endpoint, in order. Ignores rerouting by earlier plugins.
@@ -72,9 +78,16 @@ impl Chain {
         outcome
     }
 
+    /// Runs each plugin's `on-unload`, unless that has happened. Returns `None` if none has the hook. For tools; a node
+    /// uses [`crate::Host::unload`].
+    pub async fn on_unload(&self) -> Option<Result<(), PluginError>> {
+        let plugins = self.plugins.iter().filter(|plugin| plugin.hooks.contains(Hook::Unload));
+        join_all(plugins.map(|plugin| plugin.unload())).await.into_iter().reduce(Result::and)
+    }
+
     /// Runs each plugin's `on-tick` once. For tools; a node ticks through [`crate::Host::watch`].
     pub async fn on_tick(&self) -> Result<(), PluginError> {
-        for plugin in self.plugins.iter().filter(|plugin| plugin.hooks.has(Hook::Tick)) {
+        for plugin in self.plugins.iter().filter(|plugin| plugin.hooks.contains(Hook::Tick)) {
             plugin.tick().await?;
         }
         Ok(())
@@ -84,7 +97,7 @@ impl Chain {
 impl Version {
     /// Whether the plugin decides on listeners of this endpoint.
     fn admits(&self, endpoint: &str) -> bool {
-        self.hooks.has(Hook::Listen) && (self.matches(Some(endpoint)) || self.overlaps(endpoint))
+        self.hooks.contains(Hook::Listen) && (self.matches(Some(endpoint)) || self.overlaps(endpoint))
     }
 
     /// Whether a wildcard listener such as `*.s3` may serve a name that the plugin's patterns match.

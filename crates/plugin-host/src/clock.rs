@@ -65,6 +65,11 @@ impl CallClock {
         CallClock { timeout, started: Instant::now(), slice: SliceStart::Unmeasured, ran: Duration::ZERO }
     }
 
+    /// The CPU time that has been charged.
+    pub(crate) fn ran(&self) -> Duration {
+        self.ran
+    }
+
     /// Called at each epoch tick while the call runs.
     pub(crate) fn on_tick(&mut self) -> TickAction {
         let slow = threads::is_slow();

@@ -14,9 +14,9 @@ use crate::wasi;
 /// The WIT package prefix of interface names.
 const PACKAGE: &str = "piko:plugin/";
 /// Interfaces a plugin may import. Contract 0.1 has the first seven.
-const IMPORTS: [&str; 13] = [
+const IMPORTS: [&str; 15] = [
     "types", "http", "log", "clock", "metrics", "kv", "router", "fetch", "secrets", "files", "random",
-    "cache", "counters",
+    "cache", "counters", "body", "crypto",
 ];
 /// Maximum file size in bytes. Python plugins are about 20 MB.
 pub(crate) const MAX_FILE: u64 = 128 << 20;
@@ -124,6 +124,7 @@ pub(crate) struct CompiledPlugin {
     pub(crate) contract: Contract,
     /// `lifecycle.hooks`, which contract 0.1 lacks.
     pub(crate) hooks: Option<ComponentExportIndex>,
+    pub(crate) more_hooks: Option<ComponentExportIndex>,
     /// Indexed by [`Hook`].
     pub(crate) exports: Vec<Option<ComponentExportIndex>>,
 }
@@ -164,6 +165,7 @@ pub(crate) fn load(
         .find_map(|contract| Some((contract, export(contract, "lifecycle", "init")?)));
     let (contract, init) = init.ok_or_else(|| missing("lifecycle"))?;
     let hooks = export(contract, "lifecycle", "hooks");
+    let more_hooks = export(contract, "more-hooks", "more-hooks");
     let exports: Vec<_> =
         Hook::all().map(|hook| export(contract, &format!("{}-hook", hook.label()), hook.name())).collect();
     if exports.iter().all(Option::is_none) {
@@ -172,7 +174,7 @@ pub(crate) fn load(
     let mut linker = runtime.linker.clone();
     let pre = wasi::link(&mut linker, &component).and_then(|()| linker.instantiate_pre(&component));
     let pre = pre.map_err(|e| LoadError::Link(format!("{e:#}")))?;
-    Ok(CompiledPlugin { digest, size: bytes.len(), imports, pre, init, contract, hooks, exports })
+    Ok(CompiledPlugin { digest, size: bytes.len(), imports, pre, init, contract, hooks, more_hooks, exports })
 }
 
 /// Distinguishes components from core modules by the first eight bytes.

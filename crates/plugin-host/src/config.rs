@@ -10,7 +10,8 @@ use serde_yaml::Value;
 
 use crate::builtin::Builtin;
 use crate::grants::config::{BackendConfig, SecretConfig};
-use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS, MAX_WAITING};
+use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS, MAX_TIMEOUT, MAX_WAITING};
+use crate::overlay::MAX_BODY;
 use crate::remote::Remote;
 
 /// A plugin.
@@ -40,7 +41,8 @@ pub struct PluginConfig {
     /// Files that the plugin may read, by name. It is reloaded when one changes.
     #[serde(default)]
     pub files: BTreeMap<String, PathBuf>,
-    /// Maximum size of a body that is buffered for the plugin. A larger request gets 413.
+    /// Maximum size of a body that is buffered for the plugin. A larger request gets 413, unless the plugin accepts
+    /// its start.
     #[serde(default = "default_max_body")]
     pub max_body: ByteSize,
     /// Interval between calls of `on-tick`.
@@ -49,7 +51,7 @@ pub struct PluginConfig {
     /// Action if the plugin fails: `deny` (respond with 503) or `allow` (skip the plugin).
     #[serde(default)]
     pub on_error: OnError,
-    /// CPU time limit for one call. Waiting for a backend or the store does not count.
+    /// CPU time limit for one call, and for each 16 KiB of a body that it receives. Waiting does not count.
     #[serde(default = "default_timeout")]
     pub timeout: HumanDuration,
     /// Memory limit per instance.
@@ -61,13 +63,22 @@ pub struct PluginConfig {
     /// Maximum calls that run concurrently, each in its own instance. Further requests queue.
     #[serde(default = "default_max_instances")]
     pub max_instances: u32,
-    /// Maximum calls that wait for a backend or the store, each in an additional instance. Separately, it also limits
-    /// detached requests and bodies being buffered.
+    /// Instances to keep initialized and idle. Default: 2 if `init` takes over 20 ms, otherwise none.
+    #[serde(default)]
+    pub spare_instances: Option<u32>,
+    /// Maximum calls that wait and bodies being transformed, each in an additional instance. Separately, it also limits
+    /// detached requests and bodies being buffered. A further quarter is reserved for clients that use few.
     #[serde(default = "default_max_waiting")]
     pub max_waiting: u32,
     /// Maximum backend requests in one call.
     #[serde(default = "default_max_fetches")]
     pub max_fetches: u32,
+    /// Maximum time that one call may sleep in total.
+    #[serde(default = "default_max_sleep")]
+    pub max_sleep: HumanDuration,
+    /// Size of the plugin's `cache`. An entry may have a sixteenth of it.
+    #[serde(default = "default_max_cache")]
+    pub max_cache: ByteSize,
     /// Delay node startup until the plugin is compiled, which takes up to half a minute the first time for JavaScript
     /// and Python. If `false`, the node becomes ready at once and `on_error` applies until the plugin is loaded.
     #[serde(default = "default_true")]
@@ -129,6 +140,14 @@ fn default_max_fetches() -> u32 {
     8
 }
 
+fn default_max_sleep() -> HumanDuration {
+    HumanDuration::secs(30)
+}
+
+fn default_max_cache() -> ByteSize {
+    ByteSize(16 << 20)
+}
+
 fn default_true() -> bool {
     true
 }
@@ -149,6 +168,9 @@ impl PluginConfig {
             tick: default_tick(),
             max_waiting: default_max_waiting(),
             max_fetches: default_max_fetches(),
+            max_sleep: default_max_sleep(),
+            max_cache: default_max_cache(),
+            spare_instances: None,
             on_error: OnError::Deny,
             timeout: default_timeout(),
             memory: default_memory(),
@@ -169,6 +191,11 @@ impl PluginConfig {
             .ok()
             .flatten()
             .map_or_else(|| self.path.clone(), |remote| remote.to_string().into())
+    }
+
+    /// Maximum size of a body that the plugin generates, in bytes.
+    pub(crate) fn max_output(&self) -> usize {
+        MAX_BODY.max(self.max_body.0 as usize)
     }
 
     /// The argument for `init`.
@@ -227,7 +254,7 @@ impl PluginConfig {
         if self.endpoints.is_empty() {
             return Err(("endpoints", "matches nothing; leave it out to match every endpoint".into()));
         }
-        if self.timeout.get().is_zero() || self.timeout > HumanDuration::secs(10) {
+        if self.timeout.get().is_zero() || self.timeout.get() > MAX_TIMEOUT {
             return Err(("timeout", "must be more than 0 and at most 10s".into()));
         }
         if !(64 << 10..=MAX_MEMORY).contains(&self.memory.0) {
@@ -238,6 +265,15 @@ impl PluginConfig {
         }
         if !(1..=MAX_WAITING).contains(&self.max_waiting) {
             return Err(("max_waiting", format!("must be from 1 to {MAX_WAITING}")));
+        }
+        if self.spare_instances > Some(self.max_instances) {
+            return Err((
+                "spare_instances",
+                format!("must not exceed max_instances ({})", self.max_instances),
+            ));
+        }
+        if self.max_sleep > HumanDuration::secs(600) {
+            return Err(("max_sleep", "must be at most 10m".into()));
         }
         if self.max_fetches > 100 {
             return Err(("max_fetches", "must be at most 100".into()));

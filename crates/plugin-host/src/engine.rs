@@ -10,13 +10,13 @@ use wasmtime::component::{HasSelf, Linker};
 use wasmtime::{Config, Engine, PoolingAllocationConfig};
 
 use crate::bindings::{v1, v2};
-use crate::limits::{MAX_CONFIGURED, MAX_MEMORY, MAX_WAITING};
+use crate::limits::{MAX_CONFIGURED, MAX_MEMORY, MAX_TABLE, MAX_WAITING};
 use crate::store::State;
 use crate::threads::{Half, pin_to, slow_threads};
 use crate::tick_rate::TickRate;
 
-/// Maximum live instances. During a reload, in-flight requests still hold the old ones.
-const MAX_ALIVE: u32 = 2 * MAX_CONFIGURED + MAX_WAITING;
+/// Maximum live instances: those that run, those of requests from before a reload, spares, and those that wait.
+const MAX_ALIVE: u32 = 3 * MAX_CONFIGURED + MAX_WAITING + MAX_WAITING / 4;
 /// Bytes kept resident in a free slot. 1 MiB takes three times as long as 64 KiB.
 const KEEP_RESIDENT: usize = 64 << 10;
 
@@ -73,7 +73,7 @@ impl Runtime {
     }
 }
 
-/// Creates the engine with the pooling allocator, which reserves about 21 TB of address space. Where that fails, under
+/// Creates the engine with the pooling allocator, which reserves about 27 TB of address space. Where that fails, under
 /// `ulimit -v` or with 39-bit addresses, instances are allocated on demand and use explicit bounds checks.
 fn new_engine() -> Result<Engine, wasmtime::Error> {
     let mut config = Config::new();
@@ -83,6 +83,7 @@ fn new_engine() -> Result<Engine, wasmtime::Error> {
         .total_core_instances(8 * MAX_ALIVE)
         .total_memories(MAX_ALIVE + 2 * MAX_CONFIGURED)
         .total_tables(8 * MAX_ALIVE)
+        .table_elements(MAX_TABLE)
         .total_stacks(MAX_ALIVE)
         .max_memory_size(MAX_MEMORY as usize)
         .linear_memory_keep_resident(KEEP_RESIDENT)

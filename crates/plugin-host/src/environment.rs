@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use piko_store::StoreHandle;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
 use crate::directory::Directory;
+use crate::fairness::FairLimit;
 use crate::metrics::Metrics;
 use crate::threads;
 use crate::time::Clock;
@@ -18,7 +18,7 @@ pub(crate) struct Environment {
     pub(crate) clock: Arc<Clock>,
     pub(crate) metrics: Metrics,
     /// Permits for waiting calls of all plugins, which bound the engine's instances.
-    pub(crate) waiting: Arc<Semaphore>,
+    pub(crate) waiting: Arc<FairLimit>,
     /// The runtime that started the host.
     pub(crate) runtime: Handle,
     /// Work that outlives its request, for shutdown to wait on.

@@ -29,6 +29,9 @@ pub(crate) struct Exports {
     pub(crate) listen: Export<(Listener,), Admission>,
     pub(crate) connect: Export<(Req,), Admission>,
     pub(crate) tick: Export<(), ()>,
+    pub(crate) transform: Export<(Req, Vec<u8>, bool), Vec<u8>>,
+    pub(crate) local_response: Export<(Req, Resp, Vec<u8>), ()>,
+    pub(crate) unload: Export<(), ()>,
 }
 
 impl Exports {
@@ -55,6 +58,9 @@ impl Exports {
                 listen: lookup.get(Hook::Listen)?,
                 connect: lookup.get(Hook::Connect)?,
                 tick: lookup.get(Hook::Tick)?,
+                transform: lookup.get(Hook::Transform)?,
+                local_response: lookup.get(Hook::LocalResponse)?,
+                unload: lookup.get(Hook::Unload)?,
                 ..Exports::default()
             },
         })

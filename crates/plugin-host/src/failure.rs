@@ -2,9 +2,8 @@
 
 use crate::hooks::Hook;
 use crate::log_limit::truncate;
-use crate::overlay::MAX_HOSTCALL_BYTES;
 use crate::shared::Cause;
-use crate::store::{Limiter, State};
+use crate::store::State;
 use crate::wait::LimitExceeded;
 use crate::wasi;
 
@@ -46,7 +45,7 @@ impl Failed {
 
     /// Classifies a wasmtime error into a metric cause and a log message, which includes the call's stderr.
     pub(crate) fn of_trap(e: &wasmtime::Error, state: &mut State) -> Failed {
-        let mut failed = cause_of(e, &state.limiter);
+        let mut failed = cause_of(e, state);
         if let Some(stderr) = wasi::take_stderr(state) {
             failed.detail =
                 truncate(&state.grants.redact(&format!("{}: {stderr}", failed.detail))).to_owned();
@@ -61,12 +60,14 @@ impl Failed {
     }
 }
 
-fn cause_of(e: &wasmtime::Error, limiter: &Limiter) -> Failed {
+fn cause_of(e: &wasmtime::Error, state: &State) -> Failed {
+    let limiter = &state.limiter;
     if e.downcast_ref::<DeadlineExceeded>().is_some() {
         return Failed::new(Cause::Deadline, "took longer than its timeout");
     }
     if let Some(limit) = e.downcast_ref::<LimitExceeded>() {
-        return Failed::new(Cause::Limit, limit.to_string());
+        let cause = if matches!(limit, LimitExceeded::Waiting) { Cause::Busy } else { Cause::Limit };
+        return Failed::new(cause, limit.to_string());
     }
     // A guest usually traps when an allocation fails; report the limit as the cause.
     if limiter.refused {
@@ -74,7 +75,7 @@ fn cause_of(e: &wasmtime::Error, limiter: &Limiter) -> Failed {
     }
     // wasmtime has no type for this error, so match its message.
     if e.root_cause().to_string().contains("fuel allocated for hostcalls has been exhausted") {
-        let max = limiter.max.min(MAX_HOSTCALL_BYTES);
+        let max = state.max_hostcall_bytes();
         return Failed::new(Cause::Invalid, format!("passed more than {max} bytes to the node in one call"));
     }
     match e.downcast_ref::<wasmtime::Trap>() {

@@ -52,7 +52,7 @@ pub fn plugin_edits(input: &[u8]) {
     }));
     let status = u16::from(input.first().copied().unwrap_or_default()) * 4;
     if let Ok(response) =
-        LocalResponse::check(Response { status, headers: response_headers, body: Vec::new() })
+        LocalResponse::check(Response { status, headers: response_headers, body: Vec::new() }, 0)
     {
         assert!(
             (200..600).contains(&response.status.as_u16()) && response.headers.keys().all(plugin_may_set)

@@ -32,6 +32,11 @@ impl<T> Idle<T> {
         }
     }
 
+    /// The number of instances, or `None` if the list is closed.
+    pub(crate) fn count(&self) -> Option<usize> {
+        self.0.lock().as_ref().map(Vec::len)
+    }
+
     /// Drops the oldest tenth of the instances beyond `keep`.
     pub(crate) fn shrink(&self, keep: usize) {
         let mut idle = self.0.lock();

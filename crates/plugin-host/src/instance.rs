@@ -13,7 +13,6 @@ use crate::exports::Exports;
 use crate::failure::{DeadlineExceeded, Failed};
 use crate::grants::Grants;
 use crate::hooks::{Hook, Hooks};
-use crate::overlay::MAX_HOSTCALL_BYTES;
 use crate::shared::Shared;
 use crate::store::{Limiter, State};
 use crate::wait::WaitLimits;
@@ -34,9 +33,10 @@ pub(crate) struct Factory {
     pub(crate) compiled: CompiledPlugin,
     pub(crate) grants: Arc<Grants>,
     pub(crate) wait_limits: Arc<WaitLimits>,
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     init: String,
     memory: usize,
+    max_output: usize,
 }
 
 impl Factory {
@@ -53,6 +53,7 @@ impl Factory {
             shared,
             init: config.init_text().map_err(LoadError::Refused)?,
             memory: config.memory.0 as usize,
+            max_output: config.max_output(),
         })
     }
 
@@ -63,8 +64,20 @@ impl Factory {
         let (mut store, instance) = self.instantiate().await?;
         let hooks = instance.get_typed_func::<(), (HookSet,)>(&mut store, index).map_err(link)?;
         let (declared,) = hooks.call_async(&mut store, ()).await.map_err(|e| init_failed(&e, &mut store))?;
-        let hooks = Hooks::from(declared);
-        match Hook::all().find(|hook| hooks.has(*hook) && !exported(hook)) {
+        let hooks = match self.compiled.more_hooks {
+            None => Hooks::declared(declared, |hook| exported(&hook)),
+            Some(index) => {
+                let more = instance.get_typed_func::<(), (Vec<String>,)>(&mut store, index).map_err(link)?;
+                let (names,) =
+                    more.call_async(&mut store, ()).await.map_err(|e| init_failed(&e, &mut store))?;
+                // It may be a guard, which must not be ignored.
+                if !names.iter().all(|name| Hook::all().any(|hook| hook.name() == name)) {
+                    return Err(LoadError::Link("reports a hook that this node does not know".into()));
+                }
+                Hooks::declared(declared, |hook| names.iter().any(|name| name == hook.name()))
+            }
+        };
+        match Hook::all().find(|hook| hooks.contains(*hook) && !exported(hook)) {
             Some(hook) => Err(LoadError::Link(format!("reports {}, but does not export it", hook.name()))),
             None if hooks == Hooks::default() => Err(LoadError::NoHooks),
             None => Ok(hooks),
@@ -88,6 +101,7 @@ impl Factory {
             shared: self.shared.clone(),
             grants: self.grants.clone(),
             wait_limits: self.wait_limits.clone(),
+            max_output: self.max_output,
             limiter: Limiter::new(self.memory, &self.shared),
             clock: CallClock::start(INIT_TIMEOUT),
             subject: Default::default(),
@@ -97,7 +111,7 @@ impl Factory {
         let mut store = Store::new(self.compiled.pre.engine(), state);
         store.limiter(|state| &mut state.limiter);
         // A list can reference the same memory many times, and the host would copy it each time.
-        store.set_hostcall_fuel(self.memory.min(MAX_HOSTCALL_BYTES));
+        store.set_hostcall_fuel(store.data().max_hostcall_bytes());
         store.epoch_deadline_callback(|mut store| match store.data_mut().clock.on_tick() {
             TickAction::Continue => Ok(UpdateDeadline::Continue(1)),
             TickAction::Yield => Ok(UpdateDeadline::YieldCustom(1, Box::pin(clock::yield_now()))),

@@ -30,6 +30,11 @@ pub(crate) const SLICE: Duration = Duration::from_micros(100);
 /// Maximum elements per table.
 pub(crate) const MAX_TABLE: usize = 100_000;
 
+/// Bytes of body for which a call gets one `timeout`. A call with more is a large one.
+pub(crate) const BYTES_PER_TIMEOUT: usize = 16 << 10;
+/// Maximum CPU time of a call, whatever its body.
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The wall-clock limit for a call with this CPU `timeout`, and for its wait for an instance. Generous, so that only an
 /// overloaded plugin reaches it, not a healthy one on a busy machine.
 pub(crate) fn wall_timeout(timeout: Duration) -> Duration {

@@ -6,11 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// Maximum keys and bytes of one generation.
+/// Maximum keys of one generation.
 const MAX_KEYS: usize = 32_768;
-const MAX_BYTES: usize = 8 << 20;
 const MAX_KEY: usize = 1 << 10;
-const MAX_VALUE: usize = 1 << 20;
 
 /// Two generations approximate LRU: when the young one is full it replaces the old, and a hit moves an entry back.
 #[derive(Default)]
@@ -22,6 +20,8 @@ struct Generations {
     old: HashMap<String, Entry>,
     /// Bytes written to `young`. Replaced entries still count.
     bytes: usize,
+    /// Of both generations together.
+    max_bytes: usize,
 }
 
 #[derive(Clone)]
@@ -31,6 +31,10 @@ struct Entry {
 }
 
 impl Memo {
+    pub(crate) fn new(max_bytes: usize) -> Memo {
+        Memo(Mutex::new(Generations { max_bytes, ..Generations::default() }))
+    }
+
     pub(crate) fn get(&self, key: &str, now: Duration) -> Option<Bytes> {
         let mut generations = self.0.lock();
         if let Some(entry) = generations.young.get(key) {
@@ -42,8 +46,8 @@ impl Memo {
     }
 
     pub(crate) fn set(&self, key: String, value: Bytes, expires: Duration) {
-        if key.len() <= MAX_KEY && value.len() <= MAX_VALUE {
-            let mut generations = self.0.lock();
+        let mut generations = self.0.lock();
+        if key.len() <= MAX_KEY && value.len() <= generations.max_bytes / 16 {
             generations.old.remove(&key);
             generations.insert(key, Entry { value, expires });
         }
@@ -59,7 +63,7 @@ impl Memo {
 impl Generations {
     fn insert(&mut self, key: String, entry: Entry) {
         let size = key.len() + entry.value.len();
-        if self.young.len() >= MAX_KEYS || self.bytes + size > MAX_BYTES {
+        if self.young.len() >= MAX_KEYS || self.bytes + size > self.max_bytes / 2 {
             (self.old, self.bytes) = (std::mem::take(&mut self.young), 0);
         }
         self.bytes += size;
@@ -73,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_keys_evicts_only_unused_entries() {
-        let (memo, now, later) = (Memo::default(), Duration::ZERO, Duration::from_secs(1));
+        let (memo, now, later) = (Memo::new(16 << 20), Duration::ZERO, Duration::from_secs(1));
         memo.set("hot".into(), "1".into(), later);
         memo.set("cold".into(), "2".into(), later);
         for n in 0..3 * MAX_KEYS {

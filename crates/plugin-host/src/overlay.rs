@@ -13,11 +13,10 @@ use crate::bindings::api::types::{EditError, Header, Response};
 const MAX_HEAD: usize = 128 << 10;
 /// Maximum edits per call.
 const MAX_EDITS: usize = 256;
-/// Maximum size of a body from or for a plugin, in bytes.
+/// Maximum size of a backend request or response, and the size that any plugin may generate, in bytes.
 pub(crate) const MAX_BODY: usize = 1 << 20;
-/// Maximum bytes that a plugin may pass to the host at once: the largest response, plus one more head's worth for list
-/// overhead. Checked before anything is copied.
-pub(crate) const MAX_HOSTCALL_BYTES: usize = MAX_BODY + 2 * MAX_HEAD;
+/// Bytes that a plugin may pass to the host at once besides a body: a head, plus one more head's worth for list overhead.
+pub(crate) const HOSTCALL_OVERHEAD: usize = 2 * MAX_HEAD;
 /// Maximum characters of plugin input quoted in an error.
 const MAX_QUOTED: usize = 64;
 /// Per-header overhead in bytes.
@@ -58,16 +57,16 @@ pub struct LocalResponse {
     pub status: StatusCode,
     /// Headers, without framing and hop-by-hop headers.
     pub headers: HeaderMap,
-    /// The whole body, at most 1 MiB.
+    /// The whole body.
     pub body: Bytes,
 }
 
 impl LocalResponse {
     /// Validates a plugin's response. The error describes the invalid part.
-    pub(crate) fn check(response: Response) -> Result<LocalResponse, String> {
+    pub(crate) fn check(response: Response, max_body: usize) -> Result<LocalResponse, String> {
         let status = status(response.status).ok_or_else(|| format!("status {}", response.status))?;
-        if response.body.len() > MAX_BODY {
-            return Err(format!("a body of {} bytes, more than {MAX_BODY}", response.body.len()));
+        if response.body.len() > max_body {
+            return Err(format!("a body of {} bytes, more than {max_body}", response.body.len()));
         }
         Ok(LocalResponse { status, headers: checked_headers(response.headers)?, body: response.body.into() })
     }
@@ -80,9 +79,7 @@ pub(crate) fn checked_headers(list: Vec<Header>) -> Result<HeaderMap, String> {
         let append = overlay.append(&name, value);
         append.map_err(|e| format!("header {:?}: {}", excerpt(&name), error_name(e)))?;
     }
-    let mut headers = HeaderMap::new();
-    overlay.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
-    Ok(headers)
+    Ok(overlay.into_map())
 }
 
 /// Whether a final status forbids a body (RFC 9110, section 15).
@@ -118,6 +115,13 @@ impl HeaderOverlay {
     /// Releases the base, so that its owner can edit it without a copy.
     pub(crate) fn into_edits(self) -> Vec<Edit> {
         self.edits
+    }
+
+    /// The headers with the edits applied.
+    pub(crate) fn into_map(self) -> HeaderMap {
+        let mut headers = self.base.map(Arc::unwrap_or_clone).unwrap_or_default();
+        self.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
+        headers
     }
 
     fn base(&self) -> &HeaderMap {
@@ -288,7 +292,7 @@ mod tests {
     fn plugin_responses_are_validated() {
         let respond = |status, name: &str, value: &str| {
             let headers = vec![(name.to_owned(), value.as_bytes().to_vec())];
-            LocalResponse::check(Response { status, headers, body: Vec::new() })
+            LocalResponse::check(Response { status, headers, body: Vec::new() }, MAX_BODY)
         };
         assert!(respond(401, "www-authenticate", "Bearer").is_ok());
         for (status, name, value) in [

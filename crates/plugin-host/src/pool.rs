@@ -4,11 +4,10 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::task::Poll;
-use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use wasmtime::component::{ComponentNamedList, Lift, Lower, TypedFunc};
 
+use crate::admission::Admission;
 use crate::clock::{self, CallClock};
 use crate::component::LoadError;
 use crate::config::{Isolation, PluginConfig};
@@ -18,59 +17,59 @@ use crate::failure::Failed;
 use crate::hooks::{Hook, Hooks};
 use crate::idle::Idle;
 use crate::instance::{Factory, Instance};
-use crate::limits::wall_timeout;
 use crate::shared::Cause;
+use crate::spares::Spares;
 use crate::subject::Subject;
-use crate::wait::Waits;
 use crate::wasi;
 
 /// Calls after which an instance is replaced, which bounds memory leaks.
 const MAX_CALLS: u32 = 10_000;
 /// Calls that start on the slow threads after a timeout.
 const PENALTY_CALLS: u32 = 64;
-/// Minimum CPU timeout of `on-tick`, which may parse large responses and delays no request.
-const TICK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The instances of one version.
 pub(crate) struct Pool {
-    runtime: Arc<Runtime>,
+    pub(crate) runtime: Arc<Runtime>,
     pub(crate) factory: Factory,
     pub(crate) hooks: Hooks,
-    timeout: Duration,
+    pub(crate) admission: Admission,
     isolation: Isolation,
     max_instances: usize,
-    permits: Arc<Semaphore>,
     /// Closed when a newer version takes over. Remaining requests then create an instance for each call.
-    idle: Idle<Box<Instance>>,
+    pub(crate) idle: Idle<Box<Instance>>,
+    pub(crate) spares: Spares,
     /// Remaining calls that start on the slow threads because one recently timed out.
     penalty_calls: AtomicU32,
 }
 
 impl Pool {
-    /// Creates the first instance, which verifies that the plugin accepts its configuration.
+    /// Creates the first instance, which verifies that the plugin accepts its configuration, and the spares.
     pub(crate) async fn new(
         runtime: Arc<Runtime>,
         factory: Factory,
         config: &PluginConfig,
-    ) -> Result<Pool, LoadError> {
-        let (hooks, first) = {
-            let _ticking = runtime.ticking();
-            (factory.hooks().await?, factory.create().await?)
-        };
-        let max_instances = config.max_instances as usize;
-        let pool = Pool {
+    ) -> Result<Arc<Pool>, LoadError> {
+        let (ticking, idle) = (runtime.ticking(), Idle::new());
+        let (hooks, first) = (factory.hooks().await?, factory.create().await?);
+        let spares = Spares::new(config.spare_instances, first.store.data().clock.ran());
+        if config.isolation == Isolation::Pooled || spares.count > 0 {
+            idle.put(first);
+        }
+        for _ in 1..spares.count {
+            idle.put(factory.create().await?);
+        }
+        drop(ticking);
+        Ok(Arc::new(Pool {
             runtime,
             factory,
             hooks,
-            timeout: config.timeout.into(),
+            admission: Admission::new(config),
             isolation: config.isolation,
-            max_instances,
-            permits: Arc::new(Semaphore::new(max_instances)),
-            idle: Idle::new(),
+            max_instances: config.max_instances as usize,
+            idle,
+            spares,
             penalty_calls: AtomicU32::new(0),
-        };
-        pool.keep(first);
-        Ok(pool)
+        }))
     }
 
     /// Stops pooling instances once a newer version has taken over. An open WebSocket may hold this version for days.
@@ -78,14 +77,16 @@ impl Pool {
         self.idle.close();
     }
 
-    /// Drops some of the instances that a burst of waiting calls left behind.
-    pub(crate) fn shrink(&self) {
+    /// Drops some of the instances that a burst of waiting calls left behind, and old failures.
+    pub(crate) fn maintain(&self) {
         self.idle.shrink(self.max_instances);
+        self.admission.breaker.remove_expired();
     }
 
-    /// Calls a hook. `result` extracts its verdict, or the error that it returned.
+    /// Calls a hook, in the subject's pinned instance if it has one. `result` extracts the verdict, or the error that
+    /// the hook returned.
     pub(crate) async fn call<P, R, T>(
-        &self,
+        self: &Arc<Self>,
         subject: Subject,
         export: impl FnOnce(&Exports) -> Option<TypedFunc<P, R>>,
         params: P,
@@ -95,6 +96,7 @@ impl Pool {
         P: ComponentNamedList + Lower + Send + Sync + 'static,
         R: ComponentNamedList + Lift + Send + Sync + 'static,
     {
+        let is_large = subject.is_large();
         let mut instance = self.take(subject).await?;
         let export = export(&instance.exports).ok_or_else(|| Failed::new(Cause::Init, "has no such hook"))?;
         let call = async move {
@@ -103,10 +105,15 @@ impl Pool {
                 Err(e) => Err(Failed::of_trap(&e, instance.store.data_mut())),
             }
         };
-        let (returned, instance) = self.run(Box::pin(call)).await?;
+        let done = self.run(Box::pin(call)).await;
+        // Small calls must not follow a large one onto the slow threads.
+        if !is_large && done.as_ref().is_err_and(|failed| failed.cause == Cause::Deadline) {
+            self.penalty_calls.store(PENALTY_CALLS, Relaxed);
+        }
+        let (returned, instance) = done?;
         let result = result(returned).map_err(|message| Failed::of_error(&message, instance.store.data()));
-        let subject = self.put_back(instance);
-        Ok((result?, subject))
+        let subject = self.finish(instance, result.is_ok());
+        Ok((result?, subject?))
     }
 
     /// Runs a call inline, since it usually takes microseconds. A call that outlasts a tick moves to the slow threads so
@@ -132,62 +139,78 @@ impl Pool {
         }
         let _ticking = self.runtime.ticking();
         let done = self.runtime.run_slow(call).await;
-        let done =
-            done.unwrap_or_else(|e| Err(Failed::new(Cause::Trap, format!("the call was aborted: {e}"))));
-        if done.as_ref().is_err_and(|failed| failed.cause == Cause::Deadline) {
-            self.penalty_calls.store(PENALTY_CALLS, Relaxed);
-        }
-        done
+        done.unwrap_or_else(|e| Err(Failed::new(Cause::Trap, format!("the call was aborted: {e}"))))
     }
 
-    /// Acquires an instance and prepares it for one call. It is dropped with the call unless put back.
-    async fn take(&self, subject: Subject) -> Result<Box<Instance>, Failed> {
-        // Fast path without a timer: an instance is usually free.
-        let permit = match self.permits.clone().try_acquire_owned() {
-            Ok(permit) => permit,
-            Err(_) => {
-                let timeout = wall_timeout(self.timeout);
-                let permit =
-                    Box::pin(tokio::time::timeout(timeout, self.permits.clone().acquire_owned())).await;
-                let busy =
-                    || Failed::new(Cause::Busy, format!("no instance became available within {timeout:?}"));
-                permit.ok().and_then(Result::ok).ok_or_else(busy)?
-            }
+    /// Acquires an instance and prepares it for one call. It is dropped with the call unless it finishes.
+    async fn take(self: &Arc<Self>, mut subject: Subject) -> Result<Box<Instance>, Failed> {
+        // The rare paths are boxed, because they would inflate every call's future.
+        let running = match self.admission.try_admit(&subject) {
+            Some(running) => running,
+            None => Box::pin(self.admission.admit(&subject)).await?,
         };
-        let mut instance = match self.idle.take() {
+        let mut instance = match subject.take_instance().or_else(|| self.idle.take()) {
             Some(instance) => instance,
-            None => {
-                let _ticking = self.runtime.ticking();
-                // Boxed because this is rare and would otherwise inflate every call's future.
-                let made = Box::pin(self.factory.create()).await;
-                made.map_err(|e| Failed::new(Cause::Init, format!("a new instance {e}")))?
-            }
+            None => Box::pin(self.create()).await?,
         };
+        if self.spares.count > 0 {
+            self.prepare_spares();
+        }
         let state = instance.store.data_mut();
-        let is_tick = subject.hook == Some(Hook::Tick);
-        state.clock = CallClock::start(if is_tick { self.timeout.max(TICK_TIMEOUT) } else { self.timeout });
-        (state.subject, state.waits) = (subject, Waits::new(permit));
+        state.clock = CallClock::start(self.admission.budget(&subject));
+        state.waits.start(running, subject.client());
+        state.subject = subject;
         // Reset the deadline, which has long passed for a pooled instance.
         instance.store.set_epoch_deadline(1);
         Ok(instance)
     }
 
-    fn put_back(&self, mut instance: Box<Instance>) -> Subject {
-        let state = instance.store.data_mut();
-        wasi::flush(state);
-        // Its permit is released last, so that the next call finds this instance.
-        let _waits = std::mem::take(&mut state.waits);
-        let subject = std::mem::take(&mut state.subject);
-        instance.calls += 1;
-        if instance.calls < MAX_CALLS {
-            self.keep(instance);
+    async fn create(self: &Arc<Self>) -> Result<Box<Instance>, Failed> {
+        if self.spares.count > 0
+            && let Some(instance) = self.take_spare().await
+        {
+            return Ok(instance);
         }
-        subject
+        let _ticking = self.runtime.ticking();
+        self.factory.create().await.map_err(|e| Failed::new(Cause::Init, format!("a new instance {e}")))
     }
 
-    fn keep(&self, instance: Box<Instance>) {
-        if self.isolation == Isolation::Pooled {
+    /// Ends a call. The instance stays with the subject if it is to transform a body.
+    fn finish(&self, mut instance: Box<Instance>, has_succeeded: bool) -> Result<Subject, Failed> {
+        let state = instance.store.data_mut();
+        wasi::flush(state);
+        let mut subject = std::mem::take(&mut state.subject);
+        if !state.clock.ran().is_zero() && !matches!(subject.hook, Some(Hook::Tick | Hook::Unload)) {
+            let needed = (state.clock.ran() / subject.timeouts()).as_micros() as u64;
+            state.shared.needed_timeout_us.fetch_max(needed, Relaxed);
+        }
+        if !has_succeeded || !subject.pins_instance() {
+            self.put_back(instance);
+            return Ok(subject);
+        }
+        let is_pinned = state.waits.pin((&state.wait_limits, &state.shared));
+        let failed = match (instance.exports.transform.is_some(), is_pinned) {
+            (true, true) => {
+                subject.changes().instance = Some(parking_lot::Mutex::new(instance));
+                return Ok(subject);
+            }
+            (true, false) => Failed::new(Cause::Busy, "is transforming max_waiting bodies"),
+            (false, _) => Failed::missing_hook(Hook::Transform),
+        };
+        self.put_back(instance);
+        Err(failed)
+    }
+
+    /// Makes an instance available to other calls.
+    pub(crate) fn put_back(&self, mut instance: Box<Instance>) {
+        // Its permits are released last, so that the next call finds this instance.
+        let _waits = std::mem::take(&mut instance.store.data_mut().waits);
+        instance.calls += 1;
+        if instance.calls < MAX_CALLS && self.isolation == Isolation::Pooled {
             self.idle.put(instance);
+            if self.spares.count > 0 {
+                self.spares.available.notify_one();
+            }
         }
     }
 }

@@ -24,6 +24,20 @@ pub struct RequestState {
 }
 
 impl RequestState {
+    /// Takes over the entries of `other` that differ from `base`, as far as the limits allow.
+    pub(crate) fn merge(&mut self, other: &RequestState, base: Option<&RequestState>) {
+        for (key, value) in &other.values {
+            if base.is_none_or(|base| base.values.get(key) != Some(value)) {
+                let _ = self.set(key.clone(), value.clone());
+            }
+        }
+        for (key, value) in &other.log_fields {
+            if base.is_none_or(|base| base.log_fields.get(key) != Some(value)) {
+                let _ = self.set_log_field(key.clone(), value.clone());
+            }
+        }
+    }
+
     pub(crate) fn set(&mut self, key: String, value: Bytes) -> Result<(), EditError> {
         if key.is_empty() || key.len() > MAX_KEY {
             return Err(EditError::InvalidName);

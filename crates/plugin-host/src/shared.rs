@@ -1,6 +1,7 @@
 //! State shared by all versions of a plugin: key-value store, metrics and cluster access.
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -37,9 +38,9 @@ pub(crate) enum Cause {
     Error,
     /// The hook returned an error after a backend or the store failed.
     Backend,
-    /// The call sent too many backend requests or store operations.
+    /// The call sent too many backend requests or store operations, or slept for too long.
     Limit,
-    /// Not called: the circuit breaker is open.
+    /// Not called: the circuit breaker is open for the client, and its queue is full.
     Open,
     /// Not called: the plugin is still loading in the background.
     Loading,
@@ -59,6 +60,14 @@ impl Cause {
         Cause::Open,
         Cause::Loading,
     ];
+
+    /// Whether the instance is lost.
+    pub(crate) fn costs_instance(self) -> bool {
+        matches!(
+            self,
+            Cause::Trap | Cause::Deadline | Cause::Memory | Cause::Init | Cause::Invalid | Cause::Limit
+        )
+    }
 
     pub(crate) fn as_str(self) -> &'static str {
         match self {
@@ -88,6 +97,8 @@ pub(crate) struct Shared {
     pub(crate) memory: IntGauge,
     pub(crate) denials: IntCounter,
     pub(crate) log_limiter: LogLimiter,
+    /// The smallest `timeout` that would have allowed the calls so far, in microseconds.
+    pub(crate) needed_timeout_us: AtomicU64,
     calls: [OnceLock<(IntCounter, Histogram)>; Hook::COUNT],
     failures: [IntCounter; Cause::ALL.len()],
     counters: Mutex<HashMap<String, IntCounter>>,
@@ -105,6 +116,7 @@ impl Shared {
             memory: metrics.memory.with_label_values(&[name]),
             denials: metrics.denials.with_label_values(&[name]),
             log_limiter: LogLimiter::new(metrics.dropped_lines.with_label_values(&[name])),
+            needed_timeout_us: AtomicU64::new(0),
             calls: Default::default(),
             failures: Cause::ALL.map(|cause| metrics.failures.with_label_values(&[name, cause.as_str()])),
             counters: Mutex::default(),

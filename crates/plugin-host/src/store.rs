@@ -8,6 +8,7 @@ use wasmtime::ResourceLimiter;
 use crate::clock::CallClock;
 use crate::grants::Grants;
 use crate::limits::{MAX_CORE_INSTANCES, MAX_TABLE};
+use crate::overlay::HOSTCALL_OVERHEAD;
 use crate::shared::Shared;
 use crate::subject::Subject;
 use crate::wait::{WaitLimits, Waits};
@@ -18,11 +19,20 @@ pub(crate) struct State {
     pub(crate) shared: Arc<Shared>,
     pub(crate) grants: Arc<Grants>,
     pub(crate) wait_limits: Arc<WaitLimits>,
+    /// Maximum size of a body that the plugin generates.
+    pub(crate) max_output: usize,
     pub(crate) limiter: Limiter,
     pub(crate) clock: CallClock,
     pub(crate) subject: Subject,
     pub(crate) waits: Waits,
     pub(crate) wasi: WasiState,
+}
+
+impl State {
+    /// Maximum bytes that the plugin may pass to the host at once. Checked before anything is copied.
+    pub(crate) fn max_hostcall_bytes(&self) -> usize {
+        self.limiter.max.min(self.max_output + HOSTCALL_OVERHEAD)
+    }
 }
 
 /// Limits and tracks the memory of one instance.

@@ -5,12 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
+use parking_lot::Mutex;
 use smol_str::SmolStr;
 
 use crate::bindings::api::types::EditError;
+use crate::fairness::Client;
 use crate::head::{RequestHead, ResponseHead};
 use crate::hooks::Hook;
-use crate::overlay::{HeaderOverlay, MAX_BODY};
+use crate::instance::Instance;
+use crate::limits::BYTES_PER_TIMEOUT;
+use crate::overlay::HeaderOverlay;
 use crate::request_state::RequestState;
 
 /// Maximum size of a request target in bytes.
@@ -22,11 +26,15 @@ pub(crate) const MAX_FALLBACKS: usize = 4;
 #[derive(Default)]
 pub(crate) struct Subject {
     pub(crate) hook: Option<Hook>,
-    /// The headers that the call may edit: the request's in a request hook, the response's in a response hook.
+    /// The headers that the call may edit: the request's, the response's, or the trailers in `on-transform`.
     pub(crate) overlay: HeaderOverlay,
     pub(crate) request: Option<Arc<RequestHead>>,
     pub(crate) endpoint: Option<SmolStr>,
     pub(crate) status: StatusCode,
+    /// The size of the body or chunk that the hook receives.
+    pub(crate) body_len: usize,
+    /// More of the body follows.
+    pub(crate) is_partial: bool,
     /// Boxed because most calls make none.
     pub(crate) changes: Option<Box<Changes>>,
 }
@@ -40,6 +48,15 @@ pub(crate) struct Changes {
     pub(crate) body: Option<Bytes>,
     pub(crate) response_headers: HeaderOverlay,
     pub(crate) state: Option<RequestState>,
+    pub(crate) allows_partial: bool,
+    /// The call requests `on-transform`.
+    pub(crate) transforms: bool,
+    /// This call of `on-transform` is the body's last.
+    pub(crate) ends_body: bool,
+    /// The response must not become a success.
+    pub(crate) is_denial: bool,
+    /// The instance that transforms the body, between its calls. The mutex only makes it `Sync`.
+    pub(crate) instance: Option<Mutex<Box<Instance>>>,
 }
 
 /// Endpoints to try after the first one fails.
@@ -69,13 +86,52 @@ impl Subject {
             request,
             endpoint: Some(head.endpoint.clone()),
             status: head.status,
-            changes: None,
+            ..Subject::default()
         }
     }
 
     /// For a hook without a request.
     pub(crate) fn of(hook: Hook) -> Subject {
         Subject { hook: Some(hook), ..Subject::default() }
+    }
+
+    /// Sets the size of the body that the hook receives.
+    pub(crate) fn with_body(self, body: &[u8], is_partial: bool) -> Subject {
+        Subject { body_len: body.len(), is_partial, ..self }
+    }
+
+    pub(crate) fn is_large(&self) -> bool {
+        self.body_len > BYTES_PER_TIMEOUT
+    }
+
+    /// How many times `timeout` the call may take.
+    pub(crate) fn timeouts(&self) -> u32 {
+        self.body_len.div_ceil(BYTES_PER_TIMEOUT).max(1) as u32
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        Client::of(self.read(|head| head.client))
+    }
+
+    /// Whether the breaker counts and throttles the call. Large calls have their own queue, and the hooks that decide
+    /// nothing must neither affect requests nor be skipped.
+    pub(crate) fn uses_breaker(&self) -> bool {
+        !self.is_large()
+            && (self.edits_request() || matches!(self.hook, Some(Hook::Response | Hook::ResponseBody)))
+    }
+
+    /// Whether the instance is needed for the next chunk of a body.
+    pub(crate) fn pins_instance(&self) -> bool {
+        self.changes.as_ref().is_some_and(|changes| changes.transforms && !changes.ends_body)
+    }
+
+    pub(crate) fn take_instance(&mut self) -> Option<Box<Instance>> {
+        Some(self.changes.as_mut()?.instance.take()?.into_inner())
+    }
+
+    /// Fails in any other hook.
+    pub(crate) fn only_in(&mut self, hooks: &[Hook]) -> Result<&mut Subject, EditError> {
+        if self.hook.is_some_and(|hook| hooks.contains(&hook)) { Ok(self) } else { Err(EditError::Forbidden) }
     }
 
     /// Reads from the request head. Returns the default value if the call has none.
@@ -121,12 +177,8 @@ impl Subject {
         Ok(())
     }
 
-    /// `hook` is the one that receives this body.
-    pub(crate) fn set_body(&mut self, hook: Hook, body: Vec<u8>) -> Result<(), EditError> {
-        if self.hook != Some(hook) {
-            return Err(EditError::Forbidden);
-        }
-        if body.len() > MAX_BODY {
+    pub(crate) fn set_body(&mut self, body: Vec<u8>, max: usize) -> Result<(), EditError> {
+        if body.len() > max {
             return Err(EditError::TooLarge);
         }
         self.changes().body = Some(body.into());

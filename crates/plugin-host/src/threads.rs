@@ -42,11 +42,15 @@ pub(crate) fn sleep_slice() {
     thread::sleep(SLICE);
 }
 
-/// Builds the runtime for slow calls: one thread for every two cores, pinned to half of the cores.
+/// One for every two cores.
+pub(crate) fn slow_thread_count() -> usize {
+    (thread::available_parallelism().map_or(1, usize::from) / 2).max(1)
+}
+
+/// Builds the runtime for slow calls, pinned to half of the cores.
 pub(crate) fn slow_threads() -> std::io::Result<tokio::runtime::Runtime> {
-    let cores = thread::available_parallelism().map_or(1, usize::from);
     tokio::runtime::Builder::new_multi_thread()
-        .worker_threads((cores / 2).max(1))
+        .worker_threads(slow_thread_count())
         .thread_name("plugin-slow")
         .on_thread_start(|| {
             pin_to(Half::Slow);

@@ -26,6 +26,12 @@ impl Clock {
         self.fixed_ms.store(ms.max(1), Relaxed);
     }
 
+    /// Moves a stopped clock forward. Returns `false` if it is running.
+    pub(crate) fn advance(&self, by: Duration) -> bool {
+        let by = by.as_nanos().div_ceil(1_000_000) as u64;
+        self.fixed_ms.fetch_update(Relaxed, Relaxed, |ms| (ms > 0).then(|| ms.saturating_add(by))).is_ok()
+    }
+
     /// The time since the Unix epoch.
     pub(crate) fn wall(&self) -> Duration {
         self.fixed().unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())

@@ -6,20 +6,21 @@ use std::time::Instant;
 
 use piko_units::fold_name;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::warn;
 use wasmtime::component::{ComponentNamedList, Lift, Lower, TypedFunc};
 use wildmatch::WildMatch;
 
 use crate::bindings::api::types::Response;
-use crate::breaker::Breaker;
 use crate::cache::Cache;
 use crate::component::{self, CompiledPlugin, Contract, LoadError};
 use crate::config::{OnError, PluginConfig};
 use crate::engine::Runtime;
 use crate::exports::{Export, Exports};
 use crate::failure::{Failed, PluginError};
+use crate::head::RequestHead;
 use crate::hooks::{Hook, Hooks};
-use crate::instance::Factory;
+use crate::instance::{Factory, Instance};
 use crate::overlay::LocalResponse;
 use crate::pool::Pool;
 use crate::shared::{Cause, Shared};
@@ -31,13 +32,15 @@ pub(crate) struct Version {
     pub(crate) config: PluginConfig,
     pub(crate) shared: Arc<Shared>,
     /// `None` while the plugin loads in the background. Calls fail until then.
-    pub(crate) pool: Option<Pool>,
+    pub(crate) pool: Option<Arc<Pool>>,
     pub(crate) hooks: Hooks,
     pub(crate) contract: Contract,
-    pub(crate) breaker: Breaker,
     /// Whether its `on-tick` task has been started.
     pub(crate) is_ticking: AtomicBool,
     pub(crate) retired: CancellationToken,
+    /// The requests that it has seen and that are not complete. Tracked only if it has `on-unload`.
+    pub(crate) requests: TaskTracker,
+    pub(crate) is_unloaded: AtomicBool,
     /// Each pattern as written, and folded.
     endpoints: Vec<[WildMatch; 2]>,
 }
@@ -86,9 +89,10 @@ impl Version {
             pool: None,
             hooks: Hooks::default(),
             contract: Contract::V1,
-            breaker: Breaker::default(),
             is_ticking: AtomicBool::new(false),
             retired: CancellationToken::new(),
+            requests: TaskTracker::new(),
+            is_unloaded: AtomicBool::new(false),
         }
     }
 
@@ -98,13 +102,18 @@ impl Version {
 
     pub(crate) fn retire(&self) {
         self.retired.cancel();
-        self.pool.iter().for_each(Pool::retire);
+        self.pool.iter().for_each(|pool| pool.retire());
     }
 
     /// Whether the plugin applies to this endpoint, in any spelling. Only `*` matches a request without one.
     pub(crate) fn matches(&self, endpoint: Option<&str>) -> bool {
         let name = endpoint.unwrap_or_default();
         self.endpoints.iter().any(|[glob, folded]| glob.matches(name) || folded.matches(&fold_name(name)))
+    }
+
+    /// Whether the plugin applies to the request's endpoint, or to one whose route has forwarded it.
+    pub(crate) fn matches_request(&self, head: &RequestHead) -> bool {
+        self.matches(head.endpoint.as_deref()) || head.via.iter().any(|via| self.matches(Some(via)))
     }
 
     /// Calls a hook of contract 0.2.
@@ -121,7 +130,7 @@ impl Version {
         self.call_with(subject, export, params, |(result,)| result)
     }
 
-    /// Calls a hook, unless the circuit breaker is open. Pass the result to [`Version::settle`].
+    /// Calls a hook. Pass the result to [`Version::settle`].
     pub(crate) async fn call_with<P, R, T>(
         &self,
         subject: Subject,
@@ -134,19 +143,35 @@ impl Version {
         R: ComponentNamedList + Lift + Send + Sync + 'static,
     {
         let pool = self.pool.as_ref().ok_or_else(|| Failed::new(Cause::Loading, ""))?;
-        if !self.breaker.allows() {
-            return Err(Failed::new(Cause::Open, ""));
-        }
-        let (hook, started) = (subject.hook, Instant::now());
+        let (hook, client, started) =
+            (subject.hook, subject.uses_breaker().then(|| subject.client()), Instant::now());
         let result = pool.call(subject, export, params, result).await;
         hook.into_iter().for_each(|hook| self.shared.called(hook, started.elapsed()));
+        let breaker = &pool.admission.breaker;
+        match (client, &result) {
+            (Some(client), Err(failed)) if failed.cause.costs_instance() => {
+                if breaker.failed(client) && self.shared.may_log() {
+                    warn!(
+                        plugin = self.config.name,
+                        "plugin keeps failing: circuit breaker opened for one client"
+                    );
+                }
+            }
+            (None, _) | (_, Err(Failed { cause: Cause::Open | Cause::Busy, .. })) => {}
+            (Some(client), _) => breaker.succeeded(client),
+        }
         result
+    }
+
+    /// Returns an instance that was pinned for a body which needs no transform.
+    pub(crate) fn release(&self, instance: Option<Box<Instance>>) {
+        self.pool.iter().zip(instance).for_each(|(pool, instance)| pool.put_back(instance));
     }
 
     /// Validates a response that a hook returned.
     pub(crate) fn check_response(&self, response: Response) -> Result<LocalResponse, Failed> {
         let invalid = |reason| Failed::new(Cause::Invalid, self.redact(&format!("responded with {reason}")));
-        let reply = LocalResponse::check(response).map_err(invalid)?;
+        let reply = LocalResponse::check(response, self.config.max_output()).map_err(invalid)?;
         if reply.status.as_u16() >= 400 {
             self.shared.denials.inc();
         }
@@ -161,10 +186,7 @@ impl Version {
     /// Records a call's result and applies `on_error`. Returns `None` if the plugin failed and is skipped.
     pub(crate) fn settle<T>(&self, result: Result<T, Failed>) -> Result<Option<T>, PluginError> {
         let failed = match result {
-            Ok(value) => {
-                self.breaker.succeeded();
-                return Ok(Some(value));
-            }
+            Ok(value) => return Ok(Some(value)),
             Err(failed) => failed,
         };
         self.record(&failed);
@@ -175,7 +197,8 @@ impl Version {
         }
     }
 
-    fn record(&self, failed: &Failed) {
+    /// Counts and logs a failure.
+    pub(crate) fn record(&self, failed: &Failed) {
         self.shared.failed(failed.cause);
         // These causes are not the plugin's fault and are frequent under load, so they are only counted.
         if matches!(failed.cause, Cause::Open | Cause::Busy | Cause::Loading) {
@@ -184,12 +207,6 @@ impl Version {
         let (plugin, cause) = (self.config.name.as_str(), failed.cause.as_str());
         if self.shared.may_log() {
             warn!(plugin, cause, "plugin failed: {}", failed.detail);
-        }
-        // A returned error costs no instance, and a client may be able to provoke it.
-        if matches!(failed.cause, Cause::Error | Cause::Backend) {
-            self.breaker.succeeded();
-        } else if self.breaker.failed() {
-            warn!(plugin, "plugin keeps failing: circuit breaker opened");
         }
     }
 }

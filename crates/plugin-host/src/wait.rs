@@ -1,68 +1,120 @@
-//! Calls that wait for a backend or the store.
+//! Calls that wait for a backend, the store or a timer, and instances that wait for the next chunk of a body.
 //!
 //! A waiting call keeps its instance, but gives up its `max_instances` permit for one of `max_waiting`, so a slow
 //! backend does not block the plugin's other calls. The wait is not charged to the call's CPU timeout.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use prometheus::IntGauge;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::admission::Running;
 use crate::clock::CallClock;
 use crate::config::PluginConfig;
+use crate::fairness::{Client, FairLimit, FairPermit};
 use crate::limits::{MAX_STORE_OPERATIONS, MAX_WAITING_MEMORY};
 use crate::shared::Shared;
+use crate::store::State;
 use crate::threads;
 
-/// The error that aborts a call which waits too often.
+/// Shorter sleeps return at once. Language runtimes use them to yield.
+const MIN_SLEEP: Duration = Duration::from_millis(1);
+
+/// The error that aborts a call which waits too much.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LimitExceeded {
     #[error("sent more than max_fetches ({0}) backend requests in one call")]
     Fetches(u32),
     #[error("made more than {MAX_STORE_OPERATIONS} store operations in one call")]
     StoreOperations,
+    #[error("would sleep for more than max_sleep ({0:?}) in one call")]
+    Sleep(Duration),
+    #[error("cannot sleep, because max_waiting calls are waiting")]
+    Waiting,
 }
 
 /// The limits of one plugin version.
 pub(crate) struct WaitLimits {
     max_fetches: u32,
-    waiting: Arc<Semaphore>,
-    pub(crate) detached: Arc<Semaphore>,
+    max_sleep: Duration,
+    waiting: Arc<FairLimit>,
+    pub(crate) detached: Arc<FairLimit>,
     /// Bodies being buffered.
-    pub(crate) buffering: Semaphore,
+    pub(crate) buffering: Arc<FairLimit>,
 }
 
 /// The waits of one call.
 #[derive(Default)]
 pub(crate) struct Waits {
+    pub(crate) client: Client,
     fetches: u32,
     store_operations: u32,
-    /// The `max_instances` permit, held until the first wait.
-    running: Option<OwnedSemaphorePermit>,
-    /// Held from the first wait to the end of the call.
+    slept: Duration,
+    /// Held until the first wait.
+    running: Option<Running>,
+    /// Held from the first wait to the end of the call, or of the body that the instance transforms.
     permit: Option<Box<Permit>>,
     /// A backend or the store failed, which then likely explains an error from the hook.
     pub(crate) dependency_failed: bool,
 }
 
 struct Permit {
-    _plugin: OwnedSemaphorePermit,
-    _node: OwnedSemaphorePermit,
+    _plugin: FairPermit,
+    _node: FairPermit,
     gauge: IntGauge,
 }
 
 impl WaitLimits {
     pub(crate) fn new(config: &PluginConfig) -> WaitLimits {
-        let permits = || Semaphore::new(config.max_waiting as usize);
-        let (waiting, detached) = (Arc::new(permits()), Arc::new(permits()));
-        WaitLimits { max_fetches: config.max_fetches, waiting, detached, buffering: permits() }
+        let [waiting, detached, buffering] = [config.max_waiting; 3].map(FairLimit::new);
+        WaitLimits {
+            max_fetches: config.max_fetches,
+            max_sleep: config.max_sleep.into(),
+            waiting,
+            detached,
+            buffering,
+        }
+    }
+}
+
+impl State {
+    /// Suspends the call. A stopped clock moves forward instead.
+    pub(crate) async fn sleep_for(&mut self, duration: Duration) -> Result<(), LimitExceeded> {
+        if self.subject.hook.is_none() {
+            return Ok(());
+        }
+        self.waits.slept = self.waits.slept.saturating_add(duration);
+        if self.waits.slept > self.wait_limits.max_sleep {
+            return Err(LimitExceeded::Sleep(self.wait_limits.max_sleep));
+        }
+        if self.shared.env.clock.advance(duration) || duration < MIN_SLEEP {
+            return Ok(());
+        }
+        // Lazy, so that the timer starts on a runtime that has them.
+        let sleep = async move { tokio::time::sleep(duration).await };
+        self.waits
+            .wait((&self.wait_limits, &self.shared), &mut self.clock, sleep)
+            .await
+            .ok_or(LimitExceeded::Waiting)
     }
 }
 
 impl Waits {
-    pub(crate) fn new(running: OwnedSemaphorePermit) -> Waits {
-        Waits { running: Some(running), ..Waits::default() }
+    /// Starts a call. A pinned instance keeps its permit.
+    pub(crate) fn start(&mut self, running: Running, client: Client) {
+        *self = Waits { client, running: Some(running), permit: self.permit.take(), ..Waits::default() };
+    }
+
+    /// Exchanges the permit to run for one to wait. Returns `false` if too many calls are waiting.
+    pub(crate) fn pin(&mut self, (limits, shared): (&WaitLimits, &Shared)) -> bool {
+        if self.permit.is_none() {
+            self.permit = Permit::acquire(limits, shared, self.client).map(Box::new);
+        }
+        if self.permit.is_some() {
+            self.running = None;
+        }
+        self.permit.is_some()
     }
 
     pub(crate) fn count_fetch(&mut self, limits: &WaitLimits) -> Result<(), LimitExceeded> {
@@ -90,9 +142,8 @@ impl Waits {
         clock: &mut CallClock,
         io: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        if self.permit.is_none() {
-            self.permit = Some(Box::new(Permit::acquire(limits, shared)?));
-            self.running = None;
+        if !self.pin((limits, shared)) {
+            return None;
         }
         let paused = clock.pause();
         // The slow threads have no I/O or timer driver.
@@ -106,12 +157,14 @@ impl Waits {
 }
 
 impl Permit {
-    fn acquire(limits: &WaitLimits, shared: &Shared) -> Option<Permit> {
-        if shared.memory.get() > MAX_WAITING_MEMORY && shared.waiting.get() > 0 {
-            return None;
-        }
-        let _plugin = limits.waiting.clone().try_acquire_owned().ok()?;
-        let _node = shared.env.waiting.clone().try_acquire_owned().ok()?;
+    fn acquire(limits: &WaitLimits, shared: &Shared, client: Client) -> Option<Permit> {
+        // Like the permits, memory has a reserve for other clients.
+        let has_memory = |own| {
+            let reserve = if own == 0 { MAX_WAITING_MEMORY / 4 } else { 0 };
+            shared.memory.get() <= MAX_WAITING_MEMORY + reserve || shared.waiting.get() == 0
+        };
+        let _plugin = limits.waiting.try_acquire_if(client, has_memory)?;
+        let _node = shared.env.waiting.try_acquire(client)?;
         shared.waiting.inc();
         Some(Permit { _plugin, _node, gauge: shared.waiting.clone() })
     }

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Response, StatusCode};
-use piko_wire::headers::has_token;
 use pingora_http::ResponseHeader;
 
 use crate::config::CorsConfig;
+use crate::head::add_vary;
 use crate::rule::Rule;
 
 const PREFLIGHT_VARY: &str = "origin, access-control-request-method, access-control-request-headers";
@@ -102,12 +102,7 @@ impl Cors {
             Some(_) => "origin",
             None => return,
         };
-        for name in names.split(", ") {
-            let varies = |value: &HeaderValue| has_token(value, name) || has_token(value, "*");
-            if !response.headers.get_all(header::VARY).iter().any(varies) {
-                let _ = response.append_header(header::VARY, HeaderValue::from_static(name));
-            }
-        }
+        names.split(", ").for_each(|name| add_vary(response, name));
     }
 
     /// The value of `Access-Control-Allow-Origin`, if the request's origin is allowed.

@@ -2,6 +2,7 @@
 
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Request, Uri, request};
+use piko_wire::headers::has_token;
 use pingora_http::RequestHeader;
 
 use crate::failure::Failure;
@@ -33,4 +34,12 @@ pub fn set_target(head: &mut RequestHeader, target: PathAndQuery) -> Result<(), 
     parts.path_and_query = Some(target);
     head.set_uri(Uri::from_parts(parts).map_err(|_| Failure::BadRequest)?);
     Ok(())
+}
+
+/// Adds a request header's name to `Vary`, unless that covers it.
+pub(crate) fn add_vary(response: &mut pingora_http::ResponseHeader, name: &'static str) {
+    let varies = |value| has_token(value, name) || has_token(value, "*");
+    if !response.headers.get_all(http::header::VARY).iter().any(varies) {
+        let _ = response.append_header(http::header::VARY, name);
+    }
 }

@@ -11,6 +11,7 @@ use smol_str::SmolStr;
 use crate::auth::request::Identity;
 use crate::body::{Body, BodyFilters};
 use crate::effects::Effects;
+use crate::encoder::Encoder;
 use crate::entry::Entry;
 use crate::rule::{Decision, Rule};
 use crate::step::{PolicyStep, Visit};
@@ -76,6 +77,21 @@ impl PolicyState {
     /// Whether a request body of this length is within the limits.
     pub fn allows_length(&self, length: u64) -> bool {
         self.rejecting(length).is_none()
+    }
+
+    /// The maximum length of the request body, if there is one.
+    pub fn max_length(&self) -> Option<u64> {
+        self.steps().filter_map(|(step, _)| step.max_length()).min()
+    }
+
+    /// Whether an entry has `compress`.
+    pub fn may_compress(&self) -> bool {
+        self.steps().any(|(step, _)| step.as_compress().is_some())
+    }
+
+    /// Applies `compress` to a final response head. Returns the encoder for its body if it is to be compressed.
+    pub fn compress(&self, request: &RequestHeader, response: &mut ResponseHeader) -> Option<Encoder> {
+        self.steps().filter_map(|(step, _)| step.as_compress()).last()?.negotiate(request, response)
     }
 
     /// The filters for one body, if it has any.

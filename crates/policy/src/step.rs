@@ -19,6 +19,7 @@ use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::Destination;
 use crate::route::Route;
 use crate::rule::{Decision, Rule};
+use crate::steps::compress::Compress;
 
 /// One policy of one entry. Every hook does nothing by default.
 pub(crate) trait PolicyStep: Send + Sync {
@@ -45,6 +46,16 @@ pub(crate) trait PolicyStep: Send + Sync {
 
     /// Adds its filters to the chain of a body.
     fn add_body_filters(&self, _: &Visit, _: Body, _: &mut BodyFilters) {}
+
+    /// The limit that [`PolicyStep::check_length`] enforces.
+    fn max_length(&self) -> Option<u64> {
+        None
+    }
+
+    /// Compression is applied last, and only by the most specific entry.
+    fn as_compress(&self) -> Option<&Compress> {
+        None
+    }
 
     /// Its key, if a client could bypass it by sending HTTP over a TCP connection.
     fn http_only(&self) -> Option<&'static str> {

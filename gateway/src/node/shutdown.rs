@@ -88,6 +88,9 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
     if tokio::time::timeout(PLUGIN_TIMEOUT, plugins.flush()).await.is_err() {
         warn!("plugins did not finish their on-complete calls and detached requests");
     }
+    plugins.unload().await;
+    // For the detached requests of `on-unload`.
+    let _ = tokio::time::timeout(PLUGIN_TIMEOUT, plugins.flush()).await;
     // Only now, because in-flight requests need the tunnels.
     upstream.stop().await;
     handover.run().await;

@@ -4,18 +4,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use piko_auth::Claims;
+use piko_plugin_host::BodyStream;
 use piko_policy::{AsSent, Destination, Token};
 use piko_wire::RouteId;
-
-use super::body_buffer::BodyBuffer;
 
 /// What policies and plugins may still change.
 pub(super) struct Pending {
     pub(super) token: Token,
     /// `None` if the request names no endpoint, which a plugin may then choose.
     pub(super) destination: Option<Destination>,
-    /// The request body, if a plugin has read or replaced it.
-    pub(super) body: Option<Box<BodyBuffer>>,
+    /// The request body, if a plugin has read or edited it.
+    pub(super) body: Option<Box<BodyStream>>,
     pub(super) fallbacks: Fallbacks,
 }
 
@@ -35,7 +34,7 @@ pub(super) struct Admitted {
     pub(super) timeout: Option<Duration>,
     /// The listener's own limit on requests in flight.
     pub(super) in_flight: Option<u32>,
-    pub(super) body: Option<Box<BodyBuffer>>,
+    pub(super) body: Option<Box<BodyStream>>,
     pub(super) fallbacks: Fallbacks,
     /// For the policy of the listener.
     pub(super) as_sent: AsSent,

@@ -1,91 +1,117 @@
-//! A request or response body buffered for the filters that read it.
+//! Reads from a client or an upstream into the body that plugins see.
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use http::HeaderMap;
-use piko_plugin_host::BodyError;
+use futures_util::FutureExt as _;
+use piko_plugin_host::BodyStream;
+use piko_policy::{Failure, remove_identity};
 use piko_wire::headers;
 use pingora_error::Result;
+use tokio::task::unconstrained;
 use tokio::time::timeout;
 
-use super::forward::response_body::{Next, ResponseBody};
+use super::filter::wasm::error::failure;
+use super::forward::response_body::{BodyError, COALESCED_CHUNK, Next, ResponseBody};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
-use piko_policy::Failure;
-use piko_policy::remove_identity;
 
-/// Timeout for buffering a whole body, so that a trickle cannot hold memory forever.
+/// Timeout for buffering a body, so that a trickle cannot hold memory forever.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The start of a body, or all of it.
-#[derive(Default)]
-pub(crate) struct BodyBuffer {
-    data: BytesMut,
-    /// Set once the body is complete, with its trailers if any.
-    pub(super) end: Option<Option<HeaderMap>>,
+/// Runs the transforms, or else reads from the client. Cancel safe.
+pub(super) async fn advance_request(
+    body: &mut BodyStream,
+    client: &Client,
+    idle_timeout: Option<Duration>,
+) -> Result<()> {
+    if body.advance().await.map_err(|error| failure(error).into_error())? {
+        return Ok(());
+    }
+    let (start, mut chunk) = (body.received(), client.read(idle_timeout).await?);
+    loop {
+        match chunk {
+            BodyChunk::Data(data) => body.push(data),
+            BodyChunk::Trailers(mut trailers) => {
+                headers::strip_trailers(&mut trailers);
+                remove_identity(&mut trailers);
+                body.close(Some(trailers));
+                return Ok(());
+            }
+            BodyChunk::End => {
+                body.close(None);
+                return Ok(());
+            }
+        }
+        // Small chunks that are ready share a plugin call and a frame.
+        let is_small = body.received() - start < COALESCED_CHUNK as u64;
+        match is_small.then(|| unconstrained(client.read(None)).now_or_never()).flatten() {
+            Some(more) => chunk = more?,
+            None => return Ok(()),
+        }
+    }
 }
 
-impl BodyBuffer {
-    pub(super) fn complete(data: &[u8]) -> BodyBuffer {
-        BodyBuffer { data: data.into(), end: Some(None) }
+/// Runs the transforms, or else reads from the upstream. `rest` is `None` if the input is complete.
+pub(super) async fn advance_response(
+    body: &mut BodyStream,
+    rest: Option<&mut ResponseBody>,
+) -> Result<(), BodyError> {
+    if body.advance().await.map_err(|error| BodyError::Filter(failure(error)))? {
+        return Ok(());
     }
-
-    pub(super) fn len(&self) -> u64 {
-        self.data.len() as u64
-    }
-
-    /// A copy of the data so far.
-    pub(super) fn data(&self) -> Bytes {
-        Bytes::copy_from_slice(&self.data)
-    }
-
-    pub(super) fn into_parts(self) -> (Bytes, Option<Option<HeaderMap>>) {
-        (self.data.freeze(), self.end)
-    }
-
-    /// Reads the whole request body. Returns `None` once it exceeds `max` bytes.
-    pub(super) async fn fill_from_client(
-        &mut self,
-        client: &Client,
-        max: usize,
-        idle_timeout: Option<Duration>,
-    ) -> Result<Option<Bytes>> {
-        let fill = async {
-            while self.end.is_none() && self.data.len() <= max {
-                match client.read(idle_timeout).await? {
-                    BodyChunk::Data(data) => self.data.extend_from_slice(&data),
-                    BodyChunk::Trailers(mut trailers) => {
-                        headers::strip_trailers(&mut trailers);
-                        remove_identity(&mut trailers);
-                        self.end = Some(Some(trailers));
-                    }
-                    BodyChunk::End => self.end = Some(None),
-                }
+    match rest.ok_or(BodyError::Filter(Failure::Internal))?.next().await? {
+        Next::Data(data, end) => {
+            body.push(data);
+            if end {
+                body.close(None);
             }
-            Ok((self.data.len() <= max).then(|| self.data()))
-        };
-        timeout(TIMEOUT, fill).await.map_err(|_| Failure::RequestTimeout.into_error())?
+        }
+        Next::End(trailers) => body.close(trailers),
     }
+    Ok(())
+}
 
-    /// Reads the whole response body, or stops once it exceeds `max` bytes.
-    pub(super) async fn fill_from_upstream(
-        &mut self,
-        body: &mut ResponseBody,
-        max: usize,
-    ) -> Result<Bytes, BodyError> {
-        let fill = async {
-            while self.end.is_none() && self.data.len() <= max {
-                match body.next().await.map_err(|_| BodyError::Unreadable)? {
-                    Next::Data(data, end) => {
-                        self.data.extend_from_slice(&data);
-                        self.end = end.then_some(None);
-                    }
-                    Next::End(trailers) => self.end = Some(trailers),
-                }
-            }
-            if self.data.len() <= max { Ok(self.data()) } else { Err(BodyError::TooLarge) }
-        };
-        timeout(TIMEOUT, fill).await.unwrap_or(Err(BodyError::Unreadable))
+/// Reads a request body until it is complete or more than `max` bytes are ready. `limit` bounds the bytes from the
+/// client, of which a transform may keep none.
+pub(super) async fn fill_request(
+    body: &mut BodyStream,
+    client: &Client,
+    (max, limit): (usize, Option<u64>),
+    idle_timeout: Option<Duration>,
+) -> Result<()> {
+    let fill = async {
+        while !body.is_complete() && body.ready().len() <= max {
+            advance_request(body, client, idle_timeout).await?;
+            check_received(body, limit)?;
+        }
+        Ok(())
+    };
+    timeout(TIMEOUT, fill).await.map_err(|_| Failure::RequestTimeout.into_error())?
+}
+
+/// Applies the policy's `max_body` to what the client has sent.
+pub(super) fn check_received(body: &BodyStream, limit: Option<u64>) -> Result<()> {
+    if limit.is_some_and(|limit| body.received() > limit) {
+        Err(Failure::BodyTooLarge.into_error())
+    } else {
+        Ok(())
     }
+}
+
+/// Like [`fill_request`], for a response.
+pub(super) async fn fill_response(
+    body: &mut BodyStream,
+    mut rest: Option<&mut ResponseBody>,
+    max: usize,
+) -> Result<(), Failure> {
+    let fill = async {
+        while !body.is_complete() && body.ready().len() <= max {
+            advance_response(body, rest.as_deref_mut()).await.map_err(|error| match error {
+                BodyError::Filter(failure) => failure,
+                BodyError::Receive(_) => Failure::Truncated,
+            })?;
+        }
+        Ok(())
+    };
+    timeout(TIMEOUT, fill).await.unwrap_or(Err(Failure::Truncated))
 }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use http::HeaderValue;
-use piko_plugin_host::Exchange;
+use piko_plugin_host::{BodyStream, Exchange};
 use piko_policy::{Body, BodyFilters, PolicyState};
 use piko_telemetry::traces::Recording;
 use piko_wire::EndpointKey;
@@ -12,7 +13,6 @@ use pingora_http::RequestHeader;
 use smol_str::SmolStr;
 
 use super::admitted::Admitted;
-use super::body_buffer::BodyBuffer;
 use super::forward::response_body::ResponseBody;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::ClientInfo;
@@ -23,16 +23,16 @@ use crate::route::dispatch::Attempts;
 use crate::route::limiter::Permit;
 use piko_policy::Failure;
 
-/// A response body that filters may read or replace before it is sent.
+/// A response body that plugins may read, replace or transform before it is sent.
 pub(super) struct HeldResponse {
-    pub(super) buffer: BodyBuffer,
-    /// The part that follows `buffer`. `None` if the node or a filter generated the body.
+    pub(super) body: BodyStream,
+    /// The part that `body` has not received. `None` if there is none.
     pub(super) rest: Option<ResponseBody>,
 }
 
 impl HeldResponse {
-    pub(super) fn replace(&mut self, body: &[u8]) {
-        *self = HeldResponse { buffer: BodyBuffer::complete(body), rest: None };
+    pub(super) fn complete(body: Bytes) -> HeldResponse {
+        HeldResponse { body: BodyStream::complete(body), rest: None }
     }
 }
 
@@ -58,6 +58,8 @@ pub(crate) struct RequestContext {
     /// The endpoint and its listener, for logs and metrics.
     pub(super) endpoint: Option<EndpointKey>,
     pub(super) listener: Option<EndpointKey>,
+    /// For plugins: the endpoint of a request that was rejected before it had one.
+    pub(super) requested: Option<SmolStr>,
     /// The result of `request_filter`, until the next phase forwards it.
     pub(super) admitted: Option<Admitted>,
 
@@ -78,7 +80,7 @@ pub(crate) struct RequestContext {
     /// Time spent in attempts that were retried.
     pub(super) retried: Duration,
 
-    /// Present only during `response_filter`, and only if a plugin has a response hook.
+    /// Present only during `response_filter`, and only if a plugin or `compress` may edit the body.
     pub(super) response: Option<Box<HeldResponse>>,
     /// Time from the start of the request to the response head.
     pub(super) first_byte: Option<Duration>,
@@ -104,6 +106,7 @@ impl RequestContext {
             plugin: None,
             endpoint: None,
             listener: None,
+            requested: None,
             admitted: None,
             connection: None,
             affinity_key: None,

@@ -71,16 +71,23 @@ impl Gateway {
     pub(super) async fn reply(
         &self,
         session: &mut Session,
-        ctx: &RequestContext,
-        reply: LocalReply,
+        ctx: &mut RequestContext,
+        mut reply: LocalReply,
     ) -> Result<()> {
-        let LocalReply { mut head, body } = reply;
+        if let Some(chain) = self.snapshot.plugins.current().filter(|chain| chain.sees_local_responses()) {
+            Box::pin(wasm::local::run(chain, session, ctx, &mut reply)).await;
+        }
+        let LocalReply { mut head, mut body } = reply;
         let request = session.req_header();
         request_id::echo(self.config().request_id, request, &mut head)?;
         ctx.plugins
             .iter()
             .try_for_each(|plugins| wasm::response::apply(plugins.response_edits(), &mut head))?;
         ctx.policy.iter().try_for_each(|state| state.edit_response(&request.headers, &mut head))?;
+        if let Some(encoder) = ctx.policy.as_ref().and_then(|state| state.compress(request, &mut head)) {
+            body = encoder.finish(&body).map_err(|_| piko_policy::Failure::Internal.into_error())?;
+            head.insert_header(http::header::CONTENT_LENGTH, body.len())?;
+        }
         // A response to HEAD has no body (RFC 9110, section 9.3.2), and HTTP/2 clients enforce that.
         let empty = body.is_empty() || session.req_header().method == Method::HEAD;
         let client = Client::of(&session.downstream_session)?;

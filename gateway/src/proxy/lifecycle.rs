@@ -216,6 +216,7 @@ impl ProxyHttp for Gateway {
             None => agent_error_code(session)
                 .inspect(|code| self.metrics.proxy.errors.with_label_values(&[code]).inc()),
         };
+        ctx.plugins.iter_mut().for_each(|plugins| plugins.collect_state());
         access_log::log(&self.access_log, session, ctx, status, code, elapsed);
         trace::finish(session, ctx, status, code);
         wasm::complete(session, ctx, status, code);

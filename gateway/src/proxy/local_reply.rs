@@ -12,7 +12,7 @@ use crate::downstream::pages::Pages;
 use piko_policy::Reply;
 
 /// A complete response from this node or a plugin.
-pub(super) struct LocalReply {
+pub(crate) struct LocalReply {
     pub(super) head: ResponseHeader,
     pub(super) body: Bytes,
 }

@@ -30,7 +30,7 @@ thread_local! {
 #[inline]
 fn call<P: Plugin, T>(hook: Hooks, run: impl FnOnce(&P) -> crate::Result<T>) -> Result<T, String> {
     // The condition is constant, so an unimplemented hook compiles to a trap.
-    if !P::HOOKS.contains(hook) {
+    if !P::HOOKS.contains(hook) || hook.is_empty() && P::MORE_HOOKS.is_empty() {
         std::process::abort();
     }
     let plugin = PLUGIN.get().and_then(<dyn Any>::downcast_ref).expect("the node calls init first");
@@ -123,5 +123,35 @@ impl<P: Plugin> exports::connect_hook::Guest for Exports<P> {
 impl<P: Plugin> exports::tick_hook::Guest for Exports<P> {
     fn on_tick() -> Result<(), String> {
         call(Hooks::ON_TICK, P::on_tick)
+    }
+}
+
+impl<P: Plugin> exports::more_hooks::Guest for Exports<P> {
+    fn more_hooks() -> Vec<String> {
+        P::MORE_HOOKS.iter().map(|name| (*name).to_owned()).collect()
+    }
+}
+
+impl<P: Plugin> exports::transform_hook::Guest for Exports<P> {
+    fn on_transform(request: &http::Request, chunk: Vec<u8>, end: bool) -> Result<Vec<u8>, String> {
+        crate::body::run(&Request(request), chunk, end).map_err(describe)
+    }
+}
+
+impl<P: Plugin> exports::local_response_hook::Guest for Exports<P> {
+    fn on_local_response(
+        request: &http::Request,
+        head: &http::ResponseHead,
+        body: Vec<u8>,
+    ) -> Result<(), String> {
+        call(Hooks::empty(), |plugin: &P| {
+            plugin.on_local_response(&Request(request), &ResponseHead(head), &body)
+        })
+    }
+}
+
+impl<P: Plugin> exports::unload_hook::Guest for Exports<P> {
+    fn on_unload() -> Result<(), String> {
+        call(Hooks::empty(), P::on_unload)
     }
 }

@@ -13,6 +13,8 @@ use crate::{
 pub trait Plugin: Sized + 'static {
     /// The implemented hooks. If the compiler reports this as missing, add `#[plugin]` to the impl block.
     const HOOKS: Hooks;
+    /// The names of the implemented hooks that [`Hooks`] has no flag for.
+    const MORE_HOOKS: &[&str] = &[];
 
     /// Creates the plugin in a new instance. It may read secrets and files, but not use `fetch` or `kv`. An error
     /// rejects the plugin and is shown to the operator.
@@ -29,7 +31,7 @@ pub trait Plugin: Sized + 'static {
         Ok(Verdict::Next)
     }
 
-    /// Handles the head of a service's response. Not called for responses that the node or a plugin generated.
+    /// Handles the head of a service's response. See also [`on_local_response`](Self::on_local_response).
     fn on_response(&self, request: &Request, response: &ResponseHead) -> Result<ResponseVerdict> {
         Ok(ResponseVerdict::Next)
     }
@@ -50,6 +52,12 @@ pub trait Plugin: Sized + 'static {
         Ok(())
     }
 
+    /// Edits a response that the node, a policy or another plugin generated, also for a request that was rejected before
+    /// this plugin saw it. Only a 502 or 504 can become a 2xx.
+    fn on_local_response(&self, request: &Request, response: &ResponseHead, body: &[u8]) -> Result<()> {
+        Ok(())
+    }
+
     /// Runs once for every request or connection that the plugin saw, however it ended.
     fn on_complete(&self, request: &Request, completion: &Completion) -> Result<()> {
         Ok(())
@@ -67,6 +75,11 @@ pub trait Plugin: Sized + 'static {
 
     /// Runs after the plugin loads and then every `tick`, once per node.
     fn on_tick(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Runs once per node, for up to 3 s, when a reload replaces or removes this version and at shutdown.
+    fn on_unload(&self) -> Result<()> {
         Ok(())
     }
 }

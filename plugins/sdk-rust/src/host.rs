@@ -1,4 +1,4 @@
-//! The node's services that never wait.
+//! The node's services that need no I/O.
 
 /// The node's log. Each line is tagged with the plugin's name. The macros format like `println!`.
 pub mod log {
@@ -45,6 +45,11 @@ pub mod clock {
     /// Time since an arbitrary origin. Never decreases, and is not comparable across nodes.
     pub fn monotonic() -> Duration {
         Duration::from_nanos(crate::sys::clock::monotonic_ns())
+    }
+
+    /// Suspends the call, for up to `max_sleep` in total. The node serves other requests meanwhile.
+    pub fn sleep(duration: Duration) {
+        crate::sys::clock::sleep(duration.as_millis().try_into().unwrap_or(u64::MAX));
     }
 }
 

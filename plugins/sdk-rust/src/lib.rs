@@ -28,7 +28,9 @@
 //! `wasm32-unknown-unknown`. On other targets, such as under `cargo test`, the `mock` module replaces the node.
 //! `wit/plugin.wit` documents every limit.
 
+pub mod body;
 pub mod config;
+pub mod crypto;
 mod error;
 pub mod fetch;
 mod hooks;
@@ -47,7 +49,7 @@ pub mod mock;
 pub mod bindings {
     wit_bindgen::generate!({
         path: "wit",
-        world: "plugin",
+        world: "full-plugin",
         pub_export_macro: true,
         default_bindings_module: "piko_plugin_sdk::bindings",
         additional_derives: [PartialEq, Eq],
@@ -66,6 +68,7 @@ pub use bindings::exports::piko::plugin::listen_hook::Listener;
 pub use bindings::piko::plugin::types::{
     Admission, Certificate, EditError as EditErrorKind, Protocol, Response, ResponseVerdict, Verdict,
 };
+pub use body::Chunk;
 pub use config::Config;
 pub use error::{EditError, Error, Result};
 pub use hooks::Plugin;

@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::edit;
 use crate::response::text;
-use crate::{Certificate, EditError, Protocol, sys};
+use crate::{Certificate, Chunk, EditError, Protocol, Result, Verdict, body, sys};
 
 /// A request or TCP connection, including edits by earlier plugins and by this call. After it has been forwarded,
 /// only [`set_state`](Self::set_state) and [`set_log_field`](Self::set_log_field) succeed.
@@ -171,9 +171,31 @@ impl Request<'_> {
         edit("remove_header", name, self.0.remove_header(name))
     }
 
-    /// Replaces the body. Only in `on_request_body`.
+    /// Replaces the bytes that `on_request_body` received.
     pub fn set_body(&self, body: impl AsRef<[u8]>) -> Result<(), EditError> {
         edit("set_body", "", self.0.set_body(body.as_ref()))
+    }
+
+    /// The verdict that passes the body to `on_request_body`, or only its first `max_body` bytes if it is larger.
+    pub fn read_start_of_body(&self) -> Result<Verdict> {
+        edit("read_start_of_body", "", self.0.allow_partial_body())?;
+        Ok(Verdict::ReadBody)
+    }
+
+    /// Whether `on_request_body` received only the start of the body.
+    pub fn is_body_partial(&self) -> bool {
+        self.0.is_body_partial()
+    }
+
+    /// Passes the body through `transform` as it streams. That returns the bytes to send in place of each chunk, and
+    /// may keep state. An error aborts the request. See [`body`].
+    pub fn transform_body(
+        &self,
+        transform: impl FnMut(&Request, Chunk) -> Result<Vec<u8>> + 'static,
+    ) -> Result<(), EditError> {
+        edit("transform_body", "", self.0.transform_body())?;
+        body::register(transform);
+        Ok(())
     }
 
     /// Sets a header of the eventual response, whether a service, a plugin or the node generates it.

@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::error::edit;
-use crate::{EditError, Response, ResponseVerdict, Verdict, sys};
+use crate::{Chunk, EditError, Request, Response, ResponseVerdict, Result, Verdict, body, sys};
 
 /// Converts without copying if the bytes are UTF-8.
 pub(crate) fn text(bytes: Vec<u8>) -> String {
@@ -109,7 +109,7 @@ impl Verdict {
     }
 }
 
-/// The status and headers of a service's response.
+/// The status and headers of a response.
 pub struct ResponseHead<'a>(pub(crate) &'a sys::http::ResponseHead);
 
 impl ResponseHead<'_> {
@@ -168,8 +168,35 @@ impl ResponseHead<'_> {
         edit("remove_header", name, self.0.remove_header(name))
     }
 
-    /// Replaces the body. Only in `on_response_body`.
+    /// Replaces the bytes that `on_response_body` or `on_local_response` received.
     pub fn set_body(&self, body: impl AsRef<[u8]>) -> Result<(), EditError> {
         edit("set_body", "", self.0.set_body(body.as_ref()))
+    }
+
+    /// The verdict that passes the body to `on_response_body`, or only its first `max_body` bytes if it is larger.
+    pub fn read_start_of_body(&self) -> Result<ResponseVerdict> {
+        edit("read_start_of_body", "", self.0.allow_partial_body())?;
+        Ok(ResponseVerdict::ReadBody)
+    }
+
+    /// Whether `on_response_body` received only the start of the body.
+    pub fn is_body_partial(&self) -> bool {
+        self.0.is_body_partial()
+    }
+
+    /// Passes the body through `transform` as it streams. That returns the bytes to send in place of each chunk, and
+    /// may keep state. An error aborts the response. See [`body`].
+    pub fn transform_body(
+        &self,
+        transform: impl FnMut(&Request, Chunk) -> Result<Vec<u8>> + 'static,
+    ) -> Result<(), EditError> {
+        edit("transform_body", "", self.0.transform_body())?;
+        body::register(transform);
+        Ok(())
+    }
+
+    /// The error code, such as `no_upstream`, if the node or an agent generated the response.
+    pub fn error_code(&self) -> Option<String> {
+        self.0.error_code()
     }
 }

@@ -12,6 +12,7 @@ use expect::{Expect, ExpectResponse};
 use piko_plugin_host::{Certificate, Listener, Protocol, TlsInfo};
 use serde::Deserialize;
 
+use super::harness::chunks::Chunks;
 use super::harness::input::{self, Body, Claims, Time};
 use super::harness::mocks::Backends;
 use super::harness::scenario::{Report, Request, Scenario, ServiceResponse};
@@ -27,8 +28,12 @@ pub(super) struct Case {
     connect: Option<String>,
     listen: Option<Listen>,
     tick: bool,
+    unload: bool,
     headers: BTreeMap<String, String>,
     body: Option<Body>,
+    chunks: Vec<Body>,
+    /// The node or a policy responds, and no request hook runs.
+    rejected: Option<Rejected>,
     endpoint: Option<String>,
     /// Claims of the verified token.
     claims: Option<Claims>,
@@ -52,7 +57,19 @@ struct Response {
     headers: BTreeMap<String, String>,
     body: Option<Body>,
     chunks: Vec<Body>,
+    trailers: BTreeMap<String, String>,
     expect: Option<ExpectResponse>,
+}
+
+/// A response of the node, which `on-local-response` receives.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Rejected {
+    status: u16,
+    error: String,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    body: Option<Body>,
 }
 
 #[derive(Deserialize)]
@@ -94,7 +111,7 @@ impl Case {
             (Some(name), _, _) => name.clone(),
             (_, Some(endpoint), _) => format!("connect {endpoint}"),
             (_, _, Some(listen)) => format!("listen {}", listen.endpoint),
-            _ => "tick".to_owned(),
+            _ => if self.unload { "unload" } else { "tick" }.to_owned(),
         }
     }
 
@@ -105,14 +122,21 @@ impl Case {
                 || self.body.is_none() && self.response.is_none() && self.endpoint.is_none(),
             "body, endpoint and response only apply to a case with request"
         );
-        let scenario = match (&self.request, &self.connect, &self.listen, self.tick) {
+        ensure!(self.request.is_some() || self.chunks.is_empty(), "chunks only applies to a case with request");
+        ensure!(self.body.is_none() || self.chunks.is_empty(), "the case has both body and chunks: keep one");
+        ensure!(
+            self.rejected.is_none() || self.request.is_some() && self.response.is_none() && self.expect.has_status(),
+            "rejected needs request and expect.status, and excludes response"
+        );
+        let scenario = match (&self.request, &self.connect, &self.listen, self.tick || self.unload) {
             (Some(line), None, None, false) => self.request(line, self.endpoint.as_deref(), None)?,
             (None, Some(endpoint), None, false) => {
                 self.request("GET /", Some(endpoint.as_str()), Some(Protocol::Tcp))?
             }
             (None, None, Some(listen), false) => Scenario::Listen(Box::new(self.listener(listen))),
-            (None, None, None, true) => Scenario::Tick,
-            _ => bail!("set exactly one of request, connect, listen and tick"),
+            (None, None, None, true) if !self.unload => Scenario::Tick,
+            (None, None, None, true) if !self.tick => Scenario::Unload,
+            _ => bail!("set exactly one of request, connect, listen, tick and unload"),
         };
         self.expect.check(&scenario, self.expected_response())?;
         Ok(scenario)
@@ -147,7 +171,9 @@ impl Case {
             head.scheme = "https".into();
         }
         let response = self.response.as_ref().map(Response::parse).transpose()?;
-        Ok(Scenario::Request(Box::new(Request { head, body: body.bytes(), response })))
+        let response = self.rejected.as_ref().map(Rejected::parse).transpose()?.or(response);
+        let body = Chunks::new([&body].into_iter().chain(&self.chunks).map(Body::bytes), Default::default());
+        Ok(Scenario::Request(Box::new(Request { head, body, response })))
     }
 
     fn listener(&self, listen: &Listen) -> Listener {
@@ -179,11 +205,23 @@ impl Response {
         if let Some(body) = &self.body {
             body.label(&mut headers);
         }
-        let chunks = self.body.iter().chain(&self.chunks).map(Body::bytes).collect();
+        let chunks = self.body.iter().chain(&self.chunks).map(Body::bytes);
         Ok(ServiceResponse {
             status: input::status(self.status).context("response.status")?,
             headers,
-            chunks,
+            body: Chunks::new(chunks, input::header_map(&self.trailers)?),
+            error: None,
+        })
+    }
+}
+
+impl Rejected {
+    fn parse(&self) -> anyhow::Result<ServiceResponse> {
+        Ok(ServiceResponse {
+            status: input::status(Some(self.status)).context("rejected.status")?,
+            headers: input::header_map(&self.headers)?,
+            body: Chunks::new(self.body.iter().map(Body::bytes), Default::default()),
+            error: Some(self.error.clone()),
         })
     }
 }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use piko_plugin_host::{Builtin, Isolation, PluginConfig, SecretConfig};
 use piko_telemetry::log::LogConfig;
-use piko_units::ByteSize;
+use piko_units::{ByteSize, HumanDuration};
 use serde::Deserialize;
 use serde_yaml::Value;
 
@@ -37,6 +37,8 @@ struct Cases {
     #[serde(default)]
     files: BTreeMap<String, PathBuf>,
     max_body: Option<ByteSize>,
+    /// The `timeout` on the node. A case that would miss it gets a warning.
+    timeout: Option<HumanDuration>,
     now: Option<Time>,
     cases: Vec<Case>,
 }
@@ -88,7 +90,7 @@ pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
     // All cases share one host, so `kv` state carries over between them, as it does on a node.
     let host = harness.host(Isolation::Pooled, 1).await.map_err(|e| invalid(&e))?;
     let mut out = Printer;
-    let mut failed = 0;
+    let (mut failed, timeout) = (0, file.timeout.unwrap_or(PluginConfig::new("", "").timeout).get());
     for (case, scenario) in file.cases.iter().zip(scenarios) {
         harness.prepare(case.now, case.backends.clone());
         let mismatches = case.compare(&harness.run(&host, scenario).await);
@@ -96,6 +98,11 @@ pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
         writeln!(out, "{:<4} {name}", if mismatches.is_empty() { "ok" } else { "FAIL" })?;
         for line in &mismatches {
             writeln!(out, "       {line}")?;
+        }
+        let needed = host.take_needed_timeout();
+        if needed >= timeout {
+            let advice = "raise `timeout` on the node and in this file";
+            writeln!(out, "       warning: needs a timeout of {needed:.0?}, more than {timeout:?}; {advice}")?;
         }
         failed += usize::from(!mismatches.is_empty());
     }

@@ -1,5 +1,6 @@
 //! Harness for `piko plugin run`, `bench` and `test`: a standalone plugin host and synthetic requests.
 
+pub(super) mod chunks;
 mod flags;
 pub(super) mod input;
 pub(super) mod mocks;

@@ -36,7 +36,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
             writeln!(out, "verdict: failed; see the log above\nerror: {}", error_code(*error))?;
             return Ok(ExitCode::FAILURE);
         }
-        Verdict::MissingHook(hook) => anyhow::bail!("the plugin exports no {}", hook.name()),
+        Verdict::MissingHook(hook) => anyhow::bail!("the plugin exports no {hook}"),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -76,8 +76,8 @@ fn print_forwarded(out: &mut impl Write, request: &Forwarded) -> io::Result<()> 
         writeln!(out, "path: {target}")?;
     }
     print_edits(out, "", &request.edits)?;
-    if let Some(body) = &request.rewrite.body {
-        writeln!(out, "body: {}", text(body))?;
+    if request.is_body_edited {
+        writeln!(out, "body: {}", text(&request.body))?;
     }
     Ok(())
 }

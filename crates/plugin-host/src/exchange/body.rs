@@ -1,8 +1,11 @@
-//! Buffering of a body for the plugins that read it.
+//! Reading and editing a body for the plugins.
 
 use bytes::Bytes;
 
+use super::stream::BodyStream;
+use super::transform::Transform;
 use crate::failure::Failed;
+use crate::fairness::{Client, FairPermit};
 use crate::shared::Cause;
 use crate::version::Version;
 
@@ -10,6 +13,16 @@ use crate::version::Version;
 pub trait ReadBody: Send {
     /// Reads the whole body, or stops once it exceeds `max` bytes. A later call continues with a new limit.
     fn read(&mut self, max: usize) -> impl Future<Output = Result<Bytes, BodyError>> + Send;
+
+    /// Fills [`ReadBody::stream`] until it is complete or has more than `max` bytes ready.
+    fn fill(&mut self, _max: usize) -> impl Future<Output = Result<(), BodyError>> + Send {
+        async { Ok(()) }
+    }
+
+    /// The buffer that the reads fill. Without one, plugins can neither read the start of the body nor transform it.
+    fn stream(&mut self) -> Option<&mut BodyStream> {
+        None
+    }
 }
 
 /// A failure to buffer a body.
@@ -27,17 +40,96 @@ impl ReadBody for Bytes {
     }
 }
 
-/// Returns an earlier plugin's replacement, or else reads `body` within the plugin's limits.
-pub(super) async fn buffer(
-    plugin: &Version,
-    replacement: Option<&Bytes>,
-    body: &mut impl ReadBody,
-) -> Result<Result<Bytes, BodyError>, Failed> {
-    let max = plugin.config.max_body.0 as usize;
-    if let Some(replacement) = replacement {
-        return Ok(replacement.clone().read(max).await);
+impl ReadBody for BodyStream {
+    async fn read(&mut self, max: usize) -> Result<Bytes, BodyError> {
+        self.fill(max).await?;
+        if self.ready().len() > max {
+            Err(BodyError::TooLarge)
+        } else {
+            Ok(Bytes::copy_from_slice(self.ready()))
+        }
     }
-    let permit = plugin.pool.as_ref().and_then(|pool| pool.factory.wait_limits.buffering.try_acquire().ok());
-    let _permit = permit.ok_or_else(|| Failed::new(Cause::Busy, "is buffering max_waiting bodies"))?;
-    Ok(body.read(max).await)
+
+    /// Uses only the input that has been pushed.
+    async fn fill(&mut self, max: usize) -> Result<(), BodyError> {
+        while self.ready().len() <= max && self.advance().await.map_err(|_| BodyError::Unreadable)? {}
+        Ok(())
+    }
+
+    fn stream(&mut self) -> Option<&mut BodyStream> {
+        Some(self)
+    }
+}
+
+/// A body, and the replacement that an earlier plugin has made for all of it.
+pub(super) struct EditedBody<'a, B> {
+    pub(super) source: &'a mut B,
+    pub(super) replacement: &'a mut Option<Bytes>,
+}
+
+/// What a body hook receives.
+pub(super) struct Buffered {
+    pub(super) data: Bytes,
+    pub(super) is_partial: bool,
+    /// Held during the call too, which may queue.
+    _permit: FairPermit,
+}
+
+impl<B: ReadBody> EditedBody<'_, B> {
+    /// Reads the body, or its start if that is allowed, within the plugin's limits.
+    pub(super) async fn buffer(
+        &mut self,
+        plugin: &Version,
+        client: Client,
+        allows_partial: bool,
+    ) -> Result<Result<Buffered, BodyError>, Failed> {
+        let permit =
+            plugin.pool.as_ref().and_then(|pool| pool.factory.wait_limits.buffering.try_acquire(client));
+        let _permit = permit.ok_or_else(|| Failed::new(Cause::Busy, "is buffering max_waiting bodies"))?;
+        let read = self.read(plugin.config.max_body.0 as usize, allows_partial).await;
+        Ok(read.map(|(data, is_partial)| Buffered { data, is_partial, _permit }))
+    }
+
+    async fn read(&mut self, max: usize, allows_partial: bool) -> Result<(Bytes, bool), BodyError> {
+        let (data, is_partial) = match &*self.replacement {
+            Some(whole) => (whole.slice(..whole.len().min(max)), whole.len() > max),
+            None if allows_partial && self.source.stream().is_some() => {
+                self.source.fill(max).await?;
+                let ready = self.source.stream().map(|stream| stream.ready()).unwrap_or_default();
+                (Bytes::copy_from_slice(&ready[..ready.len().min(max)]), ready.len() > max)
+            }
+            None => (self.source.read(max).await?, false),
+        };
+        if is_partial && !allows_partial { Err(BodyError::TooLarge) } else { Ok((data, is_partial)) }
+    }
+
+    /// Replaces the bytes that a hook has received.
+    pub(super) fn replace(&mut self, received: &Buffered, new: Bytes) {
+        let len = received.data.len();
+        match (&mut *self.replacement, received.is_partial) {
+            (Some(whole), true) => *whole = [&new, &whole[len..]].concat().into(),
+            (None, true) => self.source.stream().into_iter().for_each(|stream| stream.splice(len, &new)),
+            (replacement, false) => *replacement = Some(new),
+        }
+    }
+
+    /// Whether it is known to have no bytes.
+    pub(super) fn is_empty(&mut self) -> bool {
+        match &self.replacement {
+            Some(whole) => whole.is_empty(),
+            None => {
+                self.source.stream().is_some_and(|stream| stream.is_complete() && stream.ready().is_empty())
+            }
+        }
+    }
+
+    pub(super) fn transform(&mut self, transform: Transform) -> Result<(), Failed> {
+        let stream =
+            self.source.stream().ok_or_else(|| Failed::new(Cause::Invalid, "cannot transform this body"))?;
+        if let Some(whole) = self.replacement.take() {
+            *stream = BodyStream::complete(whole);
+        }
+        stream.add(transform);
+        Ok(())
+    }
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::transform::WrittenState;
 use crate::exports::handle;
 use crate::failure::Failed;
 use crate::head::{Completion, RequestHead};
@@ -98,7 +100,7 @@ async fn observe(
         for n in 0..count {
             let chunk = data.chunks(MAX_CHUNK).nth(n).unwrap_or_default();
             for plugin in std::mem::take(&mut plugins) {
-                let subject = Subject::forwarded(Hook::ResponseChunk, &head);
+                let subject = Subject::forwarded(Hook::ResponseChunk, &head).with_body(chunk, false);
                 let params = (handle(), chunk.to_vec(), is_complete && n + 1 == count);
                 let called = plugin.call(subject, |exports| exports.response_chunk, params).await;
                 if let Ok(Some(((), mut subject))) = plugin.settle(called) {
@@ -122,12 +124,21 @@ async fn observe(
     head
 }
 
+/// Adds the state that transforms have stored to the request.
+pub(super) fn merge_state(head: &mut Arc<RequestHead>, written: &WrittenState) {
+    let written = written.lock();
+    if !written.values.is_empty() || !written.log_fields.is_empty() {
+        Arc::make_mut(Arc::make_mut(head).state.get_or_insert_default()).merge(&written, None);
+    }
+}
+
 /// Runs `on-complete` in the background, after the last chunk hook.
 pub(super) fn complete(
     plugins: Vec<Arc<Version>>,
     mut head: Arc<RequestHead>,
-    observer: Option<Observer>,
+    (observer, written): (Option<Observer>, Option<WrittenState>),
     completion: Completion,
+    in_flight: Vec<TaskTrackerToken>,
 ) {
     let Some(env) = plugins.first().map(|plugin| plugin.shared.env.clone()) else { return };
     let observed = observer.map(|Observer { queue, head }| {
@@ -138,6 +149,8 @@ pub(super) fn complete(
         if let Some(observed) = observed {
             head = observed.await.unwrap_or(head);
         }
+        written.iter().for_each(|written| merge_state(&mut head, written));
+        let _in_flight = in_flight;
         for plugin in plugins {
             let (subject, params) =
                 (Subject::forwarded(Hook::Complete, &head), (handle(), completion.clone()));

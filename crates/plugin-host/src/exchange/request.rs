@@ -1,20 +1,21 @@
 //! The request hooks: `on-request`, `on-request-body` and `on-connect`.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use http::Method;
 use http::uri::PathAndQuery;
 use smol_str::SmolStr;
 
-use super::body::{self, BodyError, ReadBody};
-use super::state::Exchange;
+use super::body::{BodyError, Buffered, EditedBody, ReadBody};
+use super::state::{Exchange, track};
+use super::transform::{Transform, WrittenState};
 use crate::bindings::api::types::{Admission, Response, Verdict};
 use crate::chain::Chain;
 use crate::component::Contract;
 use crate::exports::handle;
 use crate::failure::{Failed, PluginError};
+use crate::fairness::Client;
 use crate::head::RequestHead;
 use crate::hooks::Hook;
 use crate::log_limit::truncate;
@@ -52,7 +53,7 @@ pub struct Rewrite {
 /// A validated verdict.
 enum Step {
     Next,
-    ReadBody,
+    ReadBody { allows_partial: bool },
     Respond(Box<LocalResponse>),
 }
 
@@ -60,10 +61,13 @@ enum Step {
 struct Pass<'a> {
     head: &'a mut Arc<RequestHead>,
     response_edits: &'a mut Vec<Edit>,
+    written: &'a mut Option<WrittenState>,
     edits: Vec<Edit>,
     /// The number of `edits` that `head` includes. The headers are copied only when a later hook needs them.
     applied: usize,
     rewrite: Option<Box<Rewrite>>,
+    /// A replacement for the whole body.
+    body: Option<Bytes>,
 }
 
 impl Chain {
@@ -78,6 +82,9 @@ impl Chain {
             observer: None,
             started: None,
             completion: None,
+            responder: None,
+            written: None,
+            in_flight: Vec::new(),
         }
     }
 
@@ -102,34 +109,39 @@ impl Exchange {
             head.state.clone_from(&earlier.state);
         }
         let head = self.head.insert(Arc::new(head));
-        let response_edits = &mut self.response_edits;
-        let mut pass = Pass { head, response_edits, edits: Vec::new(), applied: 0, rewrite: None };
+        let (response_edits, written) = (&mut self.response_edits, &mut self.written);
+        let mut pass =
+            Pass { head, response_edits, written, edits: Vec::new(), applied: 0, rewrite: None, body: None };
         let mut stopped = None;
         for (i, plugin) in self.chain.plugins.iter().enumerate() {
-            let matches = plugin.matches(pass.head.endpoint.as_deref())
-                || pass.head.via.iter().any(|via| plugin.matches(Some(via)));
-            if !matches || self.visited & (1 << i) != 0 {
+            if !plugin.matches_request(pass.head) || self.visited & (1 << i) != 0 {
                 continue;
             }
             // Mark plugins without a request hook too, so their later hooks run.
             self.visited |= 1 << i;
             self.last = i;
-            if plugin.hooks.has(Hook::Complete) {
-                self.started.get_or_insert_with(Instant::now);
-            }
-            read_later |= plugin.contract == Contract::V2 && plugin.hooks.sees_response();
+            track(plugin, &mut self.started, &mut self.in_flight);
+            read_later |= plugin.contract == Contract::V2 && plugin.hooks.sees_response()
+                || plugin.hooks.contains(Hook::LocalResponse);
             stopped = match pass.run(plugin, body).await {
                 Ok(None) => continue,
-                Ok(Some(response)) => Some(Outcome::Answer(*response)),
+                Ok(Some(response)) => {
+                    self.responder = Some(i);
+                    Some(Outcome::Answer(*response))
+                }
                 Err(error) => Some(Outcome::Failed(error)),
             };
             break;
         }
-        let keep = read_later || self.started.is_some() || pass.head.state.is_some();
+        let keep =
+            read_later || self.started.is_some() || pass.head.state.is_some() || pass.written.is_some();
         if keep {
             pass.apply_edits();
         }
-        let Pass { head, edits, rewrite, .. } = pass;
+        let Pass { head, edits, mut rewrite, body, .. } = pass;
+        if body.is_some() {
+            rewrite.get_or_insert_default().body = body;
+        }
         let outcome =
             stopped.unwrap_or_else(|| Outcome::Next { edits, endpoint: head.endpoint.clone(), rewrite });
         if !keep {
@@ -143,13 +155,13 @@ impl Pass<'_> {
     /// Runs one plugin. Returns its response, if it has one.
     async fn run(
         &mut self,
-        plugin: &Version,
+        plugin: &Arc<Version>,
         body: &mut impl ReadBody,
     ) -> Result<Option<Box<LocalResponse>>, PluginError> {
-        let step = if self.head.connection.is_some() && plugin.hooks.has(Hook::Connect) {
+        let step = if self.head.connection.is_some() && plugin.hooks.contains(Hook::Connect) {
             let called = Box::pin(on_connect(plugin, self.subject(Hook::Connect))).await;
-            self.commit(plugin, called)?
-        } else if plugin.hooks.has(Hook::Request) {
+            self.commit(plugin, called, body, None)?
+        } else if plugin.hooks.contains(Hook::Request) {
             let (subject, params) = (self.subject(Hook::Request), (handle(),));
             let called = match plugin.contract {
                 Contract::V1 => {
@@ -157,14 +169,16 @@ impl Pass<'_> {
                 }
                 Contract::V2 => plugin.call(subject, |exports| exports.request, params).await,
             };
-            self.commit(plugin, called)?
-        } else if plugin.hooks.has(Hook::RequestBody) {
-            Step::ReadBody
+            self.commit(plugin, called, body, None)?
+        } else if plugin.hooks.contains(Hook::RequestBody) {
+            Step::ReadBody { allows_partial: false }
         } else {
             Step::Next
         };
         let step = match step {
-            Step::ReadBody => Box::pin(self.on_request_body(plugin, body)).await?,
+            Step::ReadBody { allows_partial } => {
+                Box::pin(self.on_request_body(plugin, body, allows_partial)).await?
+            }
             step => step,
         };
         Ok(if let Step::Respond(response) = step { Some(response) } else { None })
@@ -172,22 +186,24 @@ impl Pass<'_> {
 
     async fn on_request_body(
         &mut self,
-        plugin: &Version,
-        body: &mut impl ReadBody,
+        plugin: &Arc<Version>,
+        source: &mut impl ReadBody,
+        allows_partial: bool,
     ) -> Result<Step, PluginError> {
-        if !plugin.hooks.has(Hook::RequestBody) {
-            return self.commit(plugin, Err(Failed::missing_hook(Hook::RequestBody)));
+        if !plugin.hooks.contains(Hook::RequestBody) {
+            return self.commit(plugin, Err(Failed::missing_hook(Hook::RequestBody)), source, None);
         }
-        let replacement = self.rewrite.as_ref().and_then(|rewrite| rewrite.body.as_ref());
-        let body = match body::buffer(plugin, replacement, body).await {
-            Ok(Ok(body)) => body,
+        let mut body = EditedBody { source, replacement: &mut self.body };
+        let received = match body.buffer(plugin, Client::of(self.head.client), allows_partial).await {
+            Ok(Ok(received)) => received,
             Ok(Err(BodyError::TooLarge)) => return Err(PluginError::BodyTooLarge),
             Ok(Err(BodyError::Unreadable)) => return Err(PluginError::BodyUnreadable),
-            Err(failed) => return self.commit(plugin, Err(failed)),
+            Err(failed) => return self.commit(plugin, Err(failed), source, None),
         };
-        let (subject, params) = (self.subject(Hook::RequestBody), (handle(), body.to_vec()));
-        let called = plugin.call(subject, |exports| exports.request_body, params).await;
-        self.commit(plugin, called)
+        let subject = self.subject(Hook::RequestBody).with_body(&received.data, received.is_partial);
+        let called =
+            plugin.call(subject, |exports| exports.request_body, (handle(), received.data.to_vec())).await;
+        self.commit(plugin, called, source, Some(&received))
     }
 
     fn subject(&mut self, hook: Hook) -> Subject {
@@ -206,12 +222,17 @@ impl Pass<'_> {
     /// Validates a call's verdict and takes over its edits.
     fn commit(
         &mut self,
-        plugin: &Version,
+        plugin: &Arc<Version>,
         called: Result<(Verdict, Subject), Failed>,
+        source: &mut impl ReadBody,
+        received: Option<&Buffered>,
     ) -> Result<Step, PluginError> {
         let checked = called.and_then(|(verdict, subject)| match verdict {
             Verdict::Next => Ok((Step::Next, subject)),
-            Verdict::ReadBody => Ok((Step::ReadBody, subject)),
+            Verdict::ReadBody => {
+                let allows_partial = subject.changes.as_ref().is_some_and(|changes| changes.allows_partial);
+                Ok((Step::ReadBody { allows_partial }, subject))
+            }
             Verdict::Respond(response) => {
                 Ok((Step::Respond(Box::new(plugin.check_response(response)?)), subject))
             }
@@ -221,7 +242,9 @@ impl Pass<'_> {
         if let Some(changes) = &mut subject.changes {
             self.response_edits.append(&mut changes.response_headers.edits);
         }
+        let instance = subject.take_instance();
         if matches!(step, Step::Respond(_)) {
+            plugin.release(instance);
             return Ok(step);
         }
         // Usually only one plugin makes edits, so its list can be moved.
@@ -241,8 +264,23 @@ impl Pass<'_> {
             if let Some(target) = changes.target {
                 head.target = rewrite.target.insert(target).as_str().into();
             }
-            rewrite.body = changes.body.or(rewrite.body.take());
             rewrite.fallbacks = changes.fallbacks.or(rewrite.fallbacks.take());
+            if instance.is_some() {
+                self.apply_edits();
+            }
+            let mut body = EditedBody { source, replacement: &mut self.body };
+            if let Some((received, new)) = received.zip(changes.body) {
+                body.replace(received, new);
+            }
+            match instance {
+                Some(instance) if !body.is_empty() => {
+                    let written = self.written.get_or_insert_default().clone();
+                    let added =
+                        body.transform(Transform::new(plugin.clone(), instance, self.head.clone(), written));
+                    plugin.settle(added)?;
+                }
+                unused => plugin.release(unused),
+            }
         }
         Ok(step)
     }

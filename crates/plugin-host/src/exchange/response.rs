@@ -3,21 +3,36 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::Method;
+use http::header::{self, HeaderName};
+use http::{HeaderMap, Method};
 
-use super::body::{self, BodyError, ReadBody};
+use super::body::{BodyError, Buffered, EditedBody, ReadBody};
 use super::observer::Observer;
 use super::state::Exchange;
+use super::transform::Transform;
 use crate::bindings::api::types::ResponseVerdict;
 use crate::component::Contract;
 use crate::exports::handle;
 use crate::failure::{Failed, PluginError};
+use crate::fairness::Client;
 use crate::head::ResponseHead;
 use crate::hooks::Hook;
-use crate::overlay::{LocalResponse, is_bodiless};
+use crate::overlay::{Edit, LocalResponse, is_bodiless};
 use crate::shared::Cause;
 use crate::subject::Subject;
 use crate::version::Version;
+
+/// The headers that describe a body's bytes, and are wrong once it has been edited. A range of the new body would also
+/// be served from the old one.
+const STALE_HEADERS: [HeaderName; 7] = [
+    header::ETAG,
+    header::CONTENT_RANGE,
+    header::ACCEPT_RANGES,
+    HeaderName::from_static("content-digest"),
+    HeaderName::from_static("repr-digest"),
+    HeaderName::from_static("digest"),
+    HeaderName::from_static("content-md5"),
+];
 
 /// A response after its hooks.
 pub struct Response {
@@ -31,7 +46,7 @@ pub struct Response {
 #[derive(PartialEq, Eq)]
 enum Step {
     Next,
-    ReadBody,
+    ReadBody { allows_partial: bool },
     Observe,
 }
 
@@ -42,6 +57,7 @@ impl Exchange {
         head: ResponseHead,
         body: &mut impl ReadBody,
     ) -> Result<Response, PluginError> {
+        self.collect_state();
         let (chain, mut observers) = (self.chain.clone(), Vec::new());
         if let Some(request) =
             self.head.as_mut().filter(|request| request.endpoint.as_ref() != Some(&head.endpoint))
@@ -53,16 +69,18 @@ impl Exchange {
             if self.visited & (1 << i) == 0 || !plugin.hooks.sees_response() {
                 continue;
             }
-            let mut step = if plugin.hooks.has(Hook::Response) {
+            let mut step = if plugin.hooks.contains(Hook::Response) {
                 let called = on_response(plugin, self.subject(Hook::Response, &response)).await;
-                self.commit(plugin, called, &mut response)?
-            } else if plugin.hooks.has(Hook::ResponseBody) {
-                Step::ReadBody
+                self.commit(plugin, called, &mut response, body, None)?
+            } else if plugin.hooks.contains(Hook::ResponseBody) {
+                Step::ReadBody { allows_partial: false }
             } else {
                 Step::Observe
             };
-            if step == Step::ReadBody && self.may_have_body(&response) {
-                step = Box::pin(self.on_response_body(plugin, &mut response, body)).await?;
+            if let Step::ReadBody { allows_partial } = step
+                && self.may_have_body(&response)
+            {
+                step = Box::pin(self.on_response_body(plugin, &mut response, body, allows_partial)).await?;
             }
             if step == Step::Observe && !response.head.status.is_informational() {
                 observers.push(plugin.clone());
@@ -82,16 +100,20 @@ impl Exchange {
 
     async fn on_response_body(
         &mut self,
-        plugin: &Version,
+        plugin: &Arc<Version>,
         response: &mut Response,
-        body: &mut impl ReadBody,
+        source: &mut impl ReadBody,
+        allows_partial: bool,
     ) -> Result<Step, PluginError> {
-        let called = match body::buffer(plugin, response.body.as_ref(), body).await {
-            Ok(Ok(body)) => {
-                let params = (handle(), handle(), body.to_vec());
-                plugin
-                    .call(self.subject(Hook::ResponseBody, response), |exports| exports.response_body, params)
-                    .await
+        let client = Client::of(self.head.as_ref().and_then(|head| head.client));
+        let mut body = EditedBody { source, replacement: &mut response.body };
+        let called = match body.buffer(plugin, client, allows_partial).await {
+            Ok(Ok(received)) => {
+                let subject =
+                    self.subject(Hook::ResponseBody, response).with_body(&received.data, received.is_partial);
+                let params = (handle(), handle(), received.data.to_vec());
+                let called = plugin.call(subject, |exports| exports.response_body, params).await;
+                return self.commit(plugin, called, response, source, Some(&received));
             }
             Ok(Err(BodyError::TooLarge)) => {
                 Err(Failed::new(Cause::Error, "the response body exceeds max_body"))
@@ -99,7 +121,7 @@ impl Exchange {
             Ok(Err(BodyError::Unreadable)) => return Err(PluginError::BodyUnreadable),
             Err(failed) => Err(failed),
         };
-        self.commit(plugin, called, response)
+        self.commit(plugin, called, response, source, None)
     }
 
     fn subject(&self, hook: Hook, response: &Response) -> Subject {
@@ -109,15 +131,20 @@ impl Exchange {
     /// Validates a call's verdict and applies its edits.
     fn commit(
         &mut self,
-        plugin: &Version,
+        plugin: &Arc<Version>,
         called: Result<(ResponseVerdict, Subject), Failed>,
         response: &mut Response,
+        source: &mut impl ReadBody,
+        received: Option<&Buffered>,
     ) -> Result<Step, PluginError> {
         let needs =
-            |hook, step| if plugin.hooks.has(hook) { Ok(step) } else { Err(Failed::missing_hook(hook)) };
+            |hook, step| if plugin.hooks.contains(hook) { Ok(step) } else { Err(Failed::missing_hook(hook)) };
         let checked = called.and_then(|(verdict, subject)| match verdict {
             ResponseVerdict::Next => Ok((Step::Next, None, subject)),
-            ResponseVerdict::ReadBody => Ok((needs(Hook::ResponseBody, Step::ReadBody)?, None, subject)),
+            ResponseVerdict::ReadBody => {
+                let allows_partial = subject.changes.as_ref().is_some_and(|changes| changes.allows_partial);
+                Ok((needs(Hook::ResponseBody, Step::ReadBody { allows_partial })?, None, subject))
+            }
             ResponseVerdict::ObserveBody => Ok((needs(Hook::ResponseChunk, Step::Observe)?, None, subject)),
             ResponseVerdict::Respond(reply) => Ok((Step::Next, Some(plugin.check_response(reply)?), subject)),
         });
@@ -125,20 +152,45 @@ impl Exchange {
         if let Some(head) = &mut self.head {
             subject.commit_state(head);
         }
+        let instance = subject.take_instance();
         if let Some(LocalResponse { status, headers, body }) = reply {
+            plugin.release(instance);
             (response.head.status, response.head.headers, response.body) =
                 (status, Arc::new(headers), Some(body));
             return Ok(step);
         }
         response.head.status = subject.status;
-        response.body = subject.changes.and_then(|changes| changes.body).or(response.body.take());
+        let new = subject.changes.and_then(|changes| changes.body);
         let edits = subject.overlay.into_edits();
-        if !edits.is_empty() {
-            let headers = Arc::make_mut(&mut response.head.headers);
-            edits.into_iter().for_each(|edit| edit.apply(headers));
+        let is_edited = instance.is_some() && !response.head.status.is_informational()
+            || received.zip(new.as_ref()).is_some_and(|(received, new)| received.data != new);
+        if is_edited || !edits.is_empty() {
+            edit_headers(Arc::make_mut(&mut response.head.headers), edits, is_edited);
+        }
+        let head = self.head.clone().filter(|_| instance.is_some() && self.may_have_body(response));
+        let mut body = EditedBody { source, replacement: &mut response.body };
+        if let Some((received, new)) =
+            received.zip(new).filter(|(received, new)| !received.is_partial || received.data != new)
+        {
+            body.replace(received, new);
+        }
+        match (instance, head) {
+            (Some(instance), Some(head)) => {
+                let written = self.written.get_or_insert_default().clone();
+                plugin.settle(body.transform(Transform::new(plugin.clone(), instance, head, written)))?;
+            }
+            (unused, _) => plugin.release(unused),
         }
         Ok(step)
     }
+}
+
+/// Applies a call's edits. If it has edited the body too, first removes the headers of the old one.
+pub(super) fn edit_headers(headers: &mut HeaderMap, edits: Vec<Edit>, is_body_edited: bool) {
+    if is_body_edited {
+        STALE_HEADERS.into_iter().chain([header::CONTENT_LENGTH]).for_each(|name| drop(headers.remove(name)));
+    }
+    edits.into_iter().for_each(|edit| edit.apply(headers));
 }
 
 async fn on_response(plugin: &Version, subject: Subject) -> Result<(ResponseVerdict, Subject), Failed> {

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
 use super::observer::{self, Observer};
+use super::transform::WrittenState;
 use crate::chain::Chain;
 use crate::head::{Completion, RequestHead};
 use crate::hooks::Hook;
@@ -25,6 +28,22 @@ pub struct Exchange {
     /// Set if a plugin has `on-complete`.
     pub(super) started: Option<Instant>,
     pub(super) completion: Option<Box<Completion>>,
+    /// The index of the plugin that has responded.
+    pub(super) responder: Option<usize>,
+    /// Set if a plugin transforms a body.
+    pub(super) written: Option<WrittenState>,
+    /// Delays the `on-unload` of the plugins that saw the request.
+    pub(super) in_flight: Vec<TaskTrackerToken>,
+}
+
+/// Prepares the hooks that follow a request, for a plugin that sees it.
+pub(super) fn track(plugin: &Version, started: &mut Option<Instant>, in_flight: &mut Vec<TaskTrackerToken>) {
+    if plugin.hooks.contains(Hook::Complete) {
+        started.get_or_insert_with(Instant::now);
+    }
+    if plugin.hooks.contains(Hook::Unload) {
+        in_flight.push(plugin.requests.token());
+    }
 }
 
 impl Exchange {
@@ -39,14 +58,17 @@ impl Exchange {
             self.visited & (1 << i) == 0
                 && [Hook::Request, Hook::RequestBody, Hook::Connect]
                     .into_iter()
-                    .any(|hook| plugin.hooks.has(hook))
+                    .any(|hook| plugin.hooks.contains(hook))
                 && plugin.matches(Some(endpoint))
         })
     }
 
     /// Whether the caller must keep this until the request ends.
     pub fn is_needed(&self) -> bool {
-        self.head.is_some() || !self.response_edits.is_empty() || self.wants_response()
+        self.head.is_some()
+            || !self.response_edits.is_empty()
+            || self.wants_response()
+            || !self.in_flight.is_empty()
     }
 
     /// Whether any plugin that saw the request has a response hook.
@@ -62,6 +84,13 @@ impl Exchange {
     /// The state that the request and response hooks stored.
     pub fn state(&self) -> Option<&RequestState> {
         self.head.as_ref()?.state.as_deref()
+    }
+
+    /// Adds what the transforms have stored so far to [`Exchange::state`].
+    pub fn collect_state(&mut self) {
+        if let Some((written, head)) = self.written.as_ref().zip(self.head.as_mut()) {
+            observer::merge_state(head, written);
+        }
     }
 
     /// Passes a chunk of the response body to the plugins that observe it. Never waits.
@@ -98,7 +127,8 @@ impl Drop for Exchange {
             duration_ms: started.elapsed().as_millis() as u64,
         };
         let completion = self.completion.take().map_or_else(canceled, |completion| *completion);
-        let plugins = self.visited().rev().filter(|plugin| plugin.hooks.has(Hook::Complete));
-        observer::complete(plugins.cloned().collect(), head, self.observer.take(), completion);
+        let plugins = self.visited().rev().filter(|plugin| plugin.hooks.contains(Hook::Complete));
+        let (plugins, in_flight) = (plugins.cloned().collect(), std::mem::take(&mut self.in_flight));
+        observer::complete(plugins, head, (self.observer.take(), self.written.take()), completion, in_flight);
     }
 }

@@ -34,7 +34,8 @@ pub(crate) struct Grants {
 impl Grants {
     /// Reads the secrets and files, which blocks. The error names the key.
     pub(crate) fn load(config: &PluginConfig, shared: &Arc<Shared>) -> Result<Grants, String> {
-        let mut grants = Grants::default();
+        let cache = Memo::new(usize::try_from(config.max_cache.0).unwrap_or(usize::MAX));
+        let mut grants = Grants { cache, ..Grants::default() };
         for (name, backend) in &config.backends {
             let backend = Backend::new(name, backend, shared).map_err(|e| format!("backends.{name}: {e}"))?;
             grants.backends.insert(name.clone(), Arc::new(backend));

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use piko_store::StoreHandle;
 use prometheus::Registry;
 use slot::{Files, Slot, fingerprint, slot};
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
@@ -25,11 +24,13 @@ use crate::config::PluginConfig;
 use crate::directory::Directory;
 use crate::engine::Runtime;
 use crate::environment::Environment;
+use crate::fairness::FairLimit;
+use crate::hooks::Hook;
 use crate::limits::MAX_WAITING;
 use crate::metrics::Metrics;
-use crate::pool::Pool;
 use crate::shared::Shared;
 use crate::time::Clock;
+use crate::unload::DRAIN_TIMEOUT;
 use crate::version::Version;
 
 /// Polling interval for plugin files. A change is picked up once two polls agree.
@@ -64,7 +65,7 @@ impl HostOptions {
             store: self.store,
             clock: self.clock,
             metrics: Metrics::new(&self.registry),
-            waiting: Arc::new(Semaphore::new(MAX_WAITING as usize)),
+            waiting: FairLimit::new(MAX_WAITING),
             runtime: tokio::runtime::Handle::current(),
             background: TaskTracker::new(),
         })
@@ -124,6 +125,10 @@ pub struct Host {
     env: Arc<Environment>,
     current: ArcSwap<ArcSwap<Chain>>,
     slots: Mutex<Vec<Slot>>,
+    /// The replaced versions that wait for their requests before `on-unload`.
+    unloading: TaskTracker,
+    /// Ends that wait.
+    shutdown: CancellationToken,
     /// Serializes reloads.
     reloading: tokio::sync::Mutex<()>,
 }
@@ -144,6 +149,8 @@ impl Host {
             env: options.environment(),
             current: ArcSwap::default(),
             slots: Mutex::default(),
+            unloading: TaskTracker::new(),
+            shutdown: CancellationToken::new(),
             reloading: tokio::sync::Mutex::default(),
         };
         host.take(plugins, When::Reload).await?;
@@ -166,6 +173,15 @@ impl Host {
         self.env.background.close();
         self.env.background.wait().await;
         self.env.background.reopen();
+    }
+
+    /// Runs the remaining `on-unload` hooks, which takes up to 3 s. Call it at shutdown, after [`Host::flush`].
+    pub async fn unload(&self) {
+        self.shutdown.cancel();
+        self.unloading.close();
+        let chain = self.current();
+        // Failures have been logged and counted.
+        let _ = tokio::join!(chain.on_unload(), self.unloading.wait());
     }
 
     /// Replaces the plugin list atomically, reusing unchanged plugins. Plugins that startup does not wait for are
@@ -209,7 +225,7 @@ impl Host {
         loop {
             for version in &self.current().plugins {
                 tick::ensure_started(version, &stop);
-                version.pool.iter().for_each(Pool::shrink);
+                version.pool.iter().for_each(|pool| pool.maintain());
             }
             if stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_none() {
                 return;
@@ -302,7 +318,18 @@ impl Host {
         self.current.store(live);
         let runs = |slot: &&Slot| chain.plugins.iter().any(|version| Arc::ptr_eq(version, &slot.version));
         for replaced in before.iter().filter(|slot| !runs(slot)) {
-            replaced.version.retire();
+            let (version, shutdown) = (replaced.version.clone(), self.shutdown.clone());
+            if !version.hooks.contains(Hook::Unload) {
+                version.retire();
+                continue;
+            }
+            version.retired.cancel();
+            let unload = async move {
+                shutdown.run_until_cancelled(tokio::time::timeout(DRAIN_TIMEOUT, version.drained())).await;
+                let _ = version.unload().await;
+                version.retire();
+            };
+            self.unloading.spawn_on(unload, &self.env.runtime);
         }
         if let Some((cache, running)) = self.cache.clone().zip(running) {
             let runtime = self.runtime.clone();

@@ -1,6 +1,9 @@
 //! Plugin status reporting.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use serde::Serialize;
 use wildmatch::WildMatch;
@@ -9,6 +12,7 @@ use super::Host;
 use super::slot::Slot;
 use crate::config::OnError;
 use crate::directory::Directory;
+use crate::version::Version;
 
 /// Maximum endpoints compared with one pattern.
 const MAX_SCANNED: usize = 100_000;
@@ -21,7 +25,7 @@ pub struct PluginStatus {
     /// The number of versions loaded since the node started.
     version: u64,
     digest: String,
-    /// `active`, `failing` (circuit breaker open), `stale` (a newer file was rejected), `loading` (not compiled yet) or
+    /// `active`, `failing` (circuit breaker open for a client), `stale` (a newer file was rejected), `loading` (not compiled yet) or
     /// `refused` (no file has loaded).
     state: &'static str,
     size: usize,
@@ -51,6 +55,12 @@ pub struct PluginStatus {
 }
 
 impl Host {
+    /// The smallest `timeout` that would have allowed every call since the last use of this method.
+    pub fn take_needed_timeout(&self) -> Duration {
+        let take = |version: &Arc<Version>| version.shared.needed_timeout_us.swap(0, Relaxed);
+        Duration::from_micros(self.current().plugins.iter().map(take).max().unwrap_or_default())
+    }
+
     /// The status of every plugin, in chain order.
     pub fn status(&self) -> Vec<PluginStatus> {
         let show = |slot: &Slot| {
@@ -64,7 +74,9 @@ impl Host {
                 state: match (compiled, &slot.refused) {
                     (None, None) => "loading",
                     (None, Some(_)) => "refused",
-                    (Some(_), _) if version.breaker.is_open() => "failing",
+                    (Some(_), _) if version.pool.iter().any(|pool| pool.admission.breaker.is_open()) => {
+                        "failing"
+                    }
                     (Some(_), Some(_)) => "stale",
                     (Some(_), None) => "active",
                 },

@@ -11,7 +11,7 @@ use crate::version::Version;
 
 /// Starts the version's timer unless it is running. It ends when the version is replaced or `stop` is cancelled.
 pub(super) fn ensure_started(version: &Arc<Version>, stop: &CancellationToken) {
-    if !version.hooks.has(Hook::Tick) || version.is_ticking.swap(true, Relaxed) {
+    if !version.hooks.contains(Hook::Tick) || version.is_ticking.swap(true, Relaxed) {
         return;
     }
     let (env, version, stop) = (version.shared.env.clone(), version.clone(), stop.clone());

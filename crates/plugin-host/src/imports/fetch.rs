@@ -46,8 +46,8 @@ impl State {
 
     fn fetch_detached(&mut self, name: &str, request: FetchRequest) -> Result<(), FetchError> {
         let (backend, request) = self.prepare(name, request)?;
-        let permit = self.wait_limits.detached.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| self.overloaded(name))?;
+        let permit = self.wait_limits.detached.try_acquire(self.waits.client);
+        let permit = permit.ok_or_else(|| self.overloaded(name))?;
         self.shared.env.spawn(async move {
             // The backend logs and counts failures.
             let _ = backend.send(request).await;

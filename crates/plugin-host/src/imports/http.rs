@@ -11,6 +11,9 @@ use crate::overlay::{self, HeaderOverlay};
 use crate::store::State;
 use crate::subject::{Fallbacks, MAX_FALLBACKS};
 
+/// The header in which a node or an agent names its error.
+const ERROR_HEADER: &str = "x-piko-error";
+
 type Req = Resource<RequestRes>;
 type Resp = Resource<ResponseRes>;
 type Edited = Result<(), EditError>;
@@ -134,7 +137,21 @@ impl wit::HostRequest for State {
     }
 
     fn set_body(&mut self, _: Req, body: Vec<u8>) -> Edited {
-        self.subject.set_body(Hook::RequestBody, body)
+        self.subject.only_in(&[Hook::RequestBody])?.set_body(body, self.max_output)
+    }
+
+    fn allow_partial_body(&mut self, _: Req) -> Edited {
+        self.subject.only_in(&[Hook::Request])?.changes().allows_partial = true;
+        Ok(())
+    }
+
+    fn is_body_partial(&mut self, _: Req) -> bool {
+        self.subject.hook == Some(Hook::RequestBody) && self.subject.is_partial
+    }
+
+    fn transform_body(&mut self, _: Req) -> Edited {
+        self.subject.only_in(&[Hook::Request, Hook::RequestBody])?.changes().transforms = true;
+        Ok(())
     }
 
     fn set_response_header(&mut self, _: Req, name: String, value: Vec<u8>) -> Edited {
@@ -176,6 +193,9 @@ impl wit::HostResponseHead for State {
         if status != self.subject.status && (is_bodiless(status) || is_bodiless(self.subject.status)) {
             return Err(EditError::Forbidden);
         }
+        if status.is_success() && self.subject.changes.as_ref().is_some_and(|changes| changes.is_denial) {
+            return Err(EditError::Forbidden);
+        }
         self.subject.status = status;
         Ok(())
     }
@@ -209,7 +229,25 @@ impl wit::HostResponseHead for State {
     }
 
     fn set_body(&mut self, _: Resp, body: Vec<u8>) -> Edited {
-        self.subject.set_body(Hook::ResponseBody, body)
+        self.subject.only_in(&[Hook::ResponseBody, Hook::LocalResponse])?.set_body(body, self.max_output)
+    }
+
+    fn allow_partial_body(&mut self, _: Resp) -> Edited {
+        self.subject.only_in(&[Hook::Response])?.changes().allows_partial = true;
+        Ok(())
+    }
+
+    fn is_body_partial(&mut self, _: Resp) -> bool {
+        self.subject.is_partial
+    }
+
+    fn transform_body(&mut self, _: Resp) -> Edited {
+        self.subject.only_in(&[Hook::Response, Hook::ResponseBody])?.changes().transforms = true;
+        Ok(())
+    }
+
+    fn error_code(&mut self, _: Resp) -> Option<String> {
+        String::from_utf8(self.subject.overlay.first(ERROR_HEADER)?).ok()
     }
 
     fn drop(&mut self, _: Resp) -> wasmtime::Result<()> {

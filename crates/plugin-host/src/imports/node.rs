@@ -1,4 +1,4 @@
-//! The interfaces that never wait: log, clock, random, metrics, router, secrets, files and cache.
+//! The interfaces that need no I/O: log, clock, random, metrics, router, secrets, files and cache.
 
 use std::time::Duration;
 
@@ -44,6 +44,10 @@ impl clock::Host for State {
 
     fn monotonic_ns(&mut self) -> u64 {
         self.shared.env.clock.monotonic().as_nanos() as u64
+    }
+
+    async fn sleep(&mut self, ms: u64) -> wasmtime::Result<()> {
+        Ok(self.sleep_for(Duration::from_millis(ms)).await?)
     }
 }
 

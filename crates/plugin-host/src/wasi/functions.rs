@@ -4,8 +4,8 @@ use rand::RngCore as _;
 use wasmtime::component::{ComponentType, LinkerInstance, Lower, Resource};
 use wasmtime::{StoreContextMut, format_err};
 
-use super::output;
 use super::state::{Handle, Kind};
+use super::{output, timers};
 use crate::bindings::api::clock::Host as _;
 use crate::store::State;
 
@@ -52,18 +52,14 @@ pub(super) fn define(
         }
         ("clocks/monotonic-clock", "resolution") => linker.func_wrap(name, |_, (): ()| Ok((1u64,))),
 
-        // Every pollable is ready at once, timers included, so a plugin cannot hold an instance by sleeping.
-        ("clocks/monotonic-clock", "subscribe-instant" | "subscribe-duration") => linker
-            .func_wrap(name, |mut store: Store<'_>, (_,): (u64,)| store.data_mut().wasi.open(Kind::Pollable)),
+        ("clocks/monotonic-clock", "subscribe-instant" | "subscribe-duration")
+        | ("io/poll", "[method]pollable.ready" | "[method]pollable.block" | "poll") => {
+            timers::define(linker, name)
+        }
         ("io/streams", "[method]input-stream.subscribe" | "[method]output-stream.subscribe") => linker
             .func_wrap(name, |mut store: Store<'_>, (_,): (This,)| {
                 store.data_mut().wasi.open(Kind::Pollable)
             }),
-        ("io/poll", "[method]pollable.ready") => linker.func_wrap(name, |_, (_,): (This,)| Ok((true,))),
-        ("io/poll", "[method]pollable.block") => linker.func_wrap(name, |_, (_,): (This,)| Ok(())),
-        ("io/poll", "poll") => {
-            linker.func_wrap(name, |_, (all,): (Vec<This>,)| Ok(((0..all.len() as u32).collect::<Vec<_>>(),)))
-        }
 
         // `rand::rng` is a CSPRNG that the operating system seeds.
         ("random/random", "get-random-bytes") | ("random/insecure", "get-insecure-random-bytes") => linker

@@ -7,6 +7,7 @@
 mod functions;
 mod output;
 pub(crate) mod state;
+mod timers;
 
 use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{Component, Linker, ResourceType};
@@ -37,8 +38,8 @@ pub(crate) fn link(linker: &mut Linker<State>, component: &Component) -> wasmtim
             match item.ty {
                 ComponentItem::ComponentFunc(_) => functions::define(&mut instance, interface, name)?,
                 ComponentItem::Resource(_) => {
-                    instance.resource(name, ResourceType::host::<Handle>(), |mut store, _| {
-                        store.data_mut().wasi.close();
+                    instance.resource(name, ResourceType::host::<Handle>(), |mut store, handle| {
+                        store.data_mut().wasi.close(handle);
                         Ok(())
                     })?;
                 }

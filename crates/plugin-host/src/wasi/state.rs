@@ -1,12 +1,15 @@
 //! Per-instance WASI state: open handles and buffered output.
 
+use std::collections::HashMap;
+use std::time::Duration;
+
 use wasmtime::component::Resource;
 use wasmtime::format_err;
 
 /// Maximum open handles per instance. Each takes host memory that the `memory` limit does not cover.
 const MAX_HANDLES: u32 = 1024;
 
-/// The host type of every WASI resource. Handles have no state beyond their [`Kind`].
+/// The host type of every WASI resource. Its representation is a [`Kind`], or the ID of a timer.
 pub(super) struct Handle;
 
 /// The representation of a handle.
@@ -22,6 +25,9 @@ pub(super) enum Kind {
 #[derive(Default)]
 pub(crate) struct WasiState {
     handles: u32,
+    /// Deadlines on the monotonic clock, by ID.
+    timers: HashMap<u32, Duration>,
+    next_timer: u32,
     pub(super) stdout: Vec<u8>,
     pub(super) stderr: Vec<u8>,
 }
@@ -35,7 +41,20 @@ impl WasiState {
         Ok((Resource::new_own(kind as u32),))
     }
 
-    pub(super) fn close(&mut self) {
+    pub(super) fn open_timer(&mut self, deadline: Duration) -> wasmtime::Result<(Resource<Handle>,)> {
+        self.open(Kind::Pollable)?;
+        self.next_timer = self.next_timer.wrapping_add(1).max(Kind::Pollable as u32 + 1);
+        self.timers.insert(self.next_timer, deadline);
+        Ok((Resource::new_own(self.next_timer),))
+    }
+
+    /// When a pollable is ready. All but timers always are.
+    pub(super) fn deadline(&self, pollable: &Resource<Handle>) -> Duration {
+        self.timers.get(&pollable.rep()).copied().unwrap_or_default()
+    }
+
+    pub(super) fn close(&mut self, handle: u32) {
+        self.timers.remove(&handle);
         self.handles = self.handles.saturating_sub(1);
     }
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{AccessConfig, AuthProviders};
 use super::affinity::AffinityConfig;
+use super::compress::CompressConfig;
 use super::cors::CorsConfig;
 use super::headers::HeadersConfig;
 use super::rate_limit::RateLimitConfig;
@@ -16,7 +17,7 @@ use super::route_graph;
 use super::routes::RouteConfig;
 
 /// The policy of an endpoint, or of all endpoints that match a pattern. For `timeout`, `in_flight`, `affinity`,
-/// `protocol` and `cors`, the most specific entry wins. All other keys apply from every matching entry.
+/// `protocol`, `cors` and `compress`, the most specific entry wins. All other keys apply from every matching entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct EndpointConfig {
@@ -56,6 +57,8 @@ pub struct EndpointConfig {
     pub cors: Option<CorsConfig>,
     /// Edits of request and response headers.
     pub headers: Option<HeadersConfig>,
+    /// Compress responses: `true`, or `{encodings, min_size, types}`.
+    pub compress: Option<CompressConfig>,
 }
 
 /// The handling of TLS for a TCP endpoint.
@@ -96,6 +99,7 @@ impl EndpointConfig {
         if self.bandwidth.is_some_and(|bandwidth| bandwidth.0 < 1 << 10) {
             return Err(Invalid::new(key("bandwidth"), "must be at least 1KiB; remove the key for no limit"));
         }
+        self.compress.iter().try_for_each(|compress| compress.validate(&key("compress")))?;
         self.cors.iter().try_for_each(|cors| cors.validate(&key("cors")))?;
         self.headers.iter().try_for_each(|headers| headers.validate(&key("headers")))
     }

@@ -3,6 +3,7 @@
 mod access;
 mod affinity;
 mod auth_methods;
+mod compress;
 mod cors;
 mod endpoints;
 mod headers;
@@ -15,6 +16,7 @@ pub use access::{AccessConfig, AuthMethodConfig, AuthProviders, LoginRuleConfig,
 pub use affinity::{Affinity, AffinityConfig};
 pub(crate) use auth_methods::ForwardAuthSettings;
 pub use auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
+pub use compress::{CompressConfig, CompressSettings, ContentCoding};
 pub use cors::CorsConfig;
 pub use endpoints::{EndpointConfig, EndpointProtocol, TlsMode, validate};
 pub use headers::{HeaderEditsConfig, HeadersConfig};

@@ -138,6 +138,11 @@ impl Resolution<'_> {
         }
     }
 
+    /// The endpoint that the head names, whether or not the request may reach it.
+    pub fn requested(&self, endpoints: &dyn Endpoints) -> Option<EndpointKey> {
+        Some(Destination::find(endpoints, &self.tenant, self.name.as_ref().ok()?).ok()?.endpoint)
+    }
+
     /// Only a token can select a tenant. Without one, the request would go to an endpoint of the wrong tenant.
     fn names_another_tenant(&self) -> bool {
         let named = self.head.headers.get(TENANT_ID);

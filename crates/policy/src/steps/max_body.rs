@@ -39,6 +39,10 @@ impl PolicyStep for MaxBody {
         if length > self.max { Err(&self.rule) } else { Ok(()) }
     }
 
+    fn max_length(&self) -> Option<u64> {
+        Some(self.max)
+    }
+
     fn add_body_filters(&self, _: &Visit, body: Body, chain: &mut BodyFilters) {
         if body == Body::Request {
             chain.add(SizeLimit { remaining: self.max, chunk: Bytes::new() });

@@ -2,6 +2,7 @@
 
 mod any_of;
 mod bandwidth;
+pub(crate) mod compress;
 mod cors;
 mod headers;
 mod internal;
@@ -44,6 +45,7 @@ pub(crate) const STEPS: &[Stage] = &[
     per_entry::<max_body::MaxBody>(),
     per_entry::<bandwidth::BandwidthLimit>(),
     per_entry::<headers::Headers>(),
+    per_entry::<compress::Compress>(),
 ];
 
 /// Compiles a step from an entry, unless the entry does not have it.

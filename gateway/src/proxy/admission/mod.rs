@@ -58,8 +58,11 @@ impl<'a> Admission<'a> {
             None => snapshot.guards.clients.admit(&head.headers, resolution.tenant.as_ref()).await,
         };
         let admitted = snapshot.policies.restrict(selector, admitted);
-        let (token, destination) =
-            resolution.bind(admitted, snapshot.policies.has_policies(), &*gateway.router)?;
+        let bound = resolution.bind(admitted, snapshot.policies.has_policies(), &*gateway.router);
+        if bound.is_err() && snapshot.plugins.current().is_some() {
+            ctx.requested = resolution.requested(&*gateway.router).map(|endpoint| endpoint.to_smolstr());
+        }
+        let (token, destination) = bound?;
         let is_secure = ctx.client_info.is_secure(&head.headers);
         let as_sent =
             AsSent::new(ctx.client_info.address(), is_secure, snapshot.policies.has_logins().then_some(head));
@@ -123,6 +126,10 @@ impl<'a> Admission<'a> {
             false => policy.in_flight(),
         };
         (ctx.endpoint, ctx.listener) = (Some(destination.endpoint), Some(listener.clone()));
+        if let Some(body) = &pending.body {
+            let declared = if let Framing::Length(length) = ctx.head.body { Some(length) } else { None };
+            ctx.head.body = body.length(declared).map_or(Framing::Open, Framing::Length);
+        }
         Ok(Admitted {
             route: piko_wire::RouteId::new(listener, ctx.head.protocol()),
             timeout: policy.timeout().unwrap_or(gateway.config().timeout).limit(),
@@ -144,7 +151,7 @@ impl<'a> Admission<'a> {
             client: ctx.client_info.address(),
             protocol: ctx.head.protocol(),
             certificates: tls.as_ref().map_or(&[], |tls| &tls.chain),
-            body_length: declared.or(body.as_ref().map(|body| body.len())),
+            body_length: declared.or(body.as_ref().map(|body| body.received())),
             token,
             endpoints: &*self.gateway.router,
             head: self.session.req_header_mut(),

@@ -5,6 +5,7 @@
 mod attempt;
 mod error;
 pub(super) mod headers;
+mod held;
 mod last_hop;
 mod request_body;
 mod response;
@@ -64,7 +65,9 @@ pub(super) async fn forward(
         gateway,
         client: Client::of(&session.downstream_session)?,
         body: match admitted.body.take() {
-            Some(buffer) => RequestBody::buffered(*buffer),
+            Some(body) => {
+                RequestBody::buffered(body, ctx.policy.as_ref().and_then(|state| state.max_length()))
+            }
             None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
         },
         maybe_processed: false,

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
+use piko_plugin_host::BodyStream;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
 use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
@@ -15,7 +16,7 @@ use super::error::AttemptError;
 use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
-use crate::proxy::body_buffer::BodyBuffer;
+use crate::proxy::body_buffer::{advance_request, check_received};
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
 use piko_policy::BodyFilters;
@@ -33,6 +34,8 @@ pub(crate) struct RequestBody {
     ended: Option<Option<HeaderMap>>,
     /// The chain of the current attempt.
     filters: Option<BodyFilters>,
+    /// The plugins that transform what the client sends, and the limit on that. The replay buffer has their output.
+    transformed: Option<(Box<BodyStream>, Option<u64>)>,
 }
 
 impl RequestBody {
@@ -44,15 +47,17 @@ impl RequestBody {
             overflowed: false,
             ended: empty.then_some(None),
             filters: None,
+            transformed: None,
         }
     }
 
-    /// A body that a filter has already read. It can be replayed whatever its size.
-    pub(crate) fn buffered(buffer: BodyBuffer) -> RequestBody {
-        let (data, ended) = buffer.into_parts();
+    /// A body that plugins have seen. What they have read can be replayed whatever its size. `limit` is `max_body`.
+    pub(crate) fn buffered(mut body: Box<BodyStream>, limit: Option<u64>) -> RequestBody {
+        let (data, ended) = body.take();
+        let transformed = body.is_transformed().then_some((body, limit));
         let buffered_bytes = data.len();
         let buffered = if data.is_empty() { Vec::new() } else { vec![data] };
-        RequestBody { buffered, buffered_bytes, ended, ..RequestBody::new(false) }
+        RequestBody { buffered, buffered_bytes, ended, transformed, ..RequestBody::new(false) }
     }
 
     pub(crate) fn set_filters(&mut self, filters: Option<BodyFilters>) {
@@ -84,11 +89,12 @@ impl RequestBody {
         let deadline = Instant::now() + UPGRADE_BODY_TIMEOUT;
         while self.ended.is_none() && self.buffered_bytes <= MAX_UPGRADE_BODY {
             let left = deadline.saturating_duration_since(Instant::now());
-            match client
-                .read(Some(idle_timeout.map_or(left, |idle_timeout| idle_timeout.min(left))))
-                .await
-                .map_err(AttemptError::Client)?
-            {
+            let timeout = Some(idle_timeout.map_or(left, |idle_timeout| idle_timeout.min(left)));
+            if self.transformed.is_some() {
+                self.read_transformed(client, timeout).await?;
+                continue;
+            }
+            match client.read(timeout).await.map_err(AttemptError::Client)? {
                 BodyChunk::Data(data) => self.buffer(&data),
                 BodyChunk::Trailers(_) | BodyChunk::End => self.ended = Some(None),
             }
@@ -151,6 +157,13 @@ impl RequestBody {
                 return Ok(());
             }
         }
+        while self.ended.is_none() && self.transformed.is_some() {
+            let data = Box::pin(self.read_transformed(client, idle_timeout)).await?;
+            progress.touch();
+            if !data.is_empty() && !send_filtered(&mut self.filters, stream, progress, data, false).await? {
+                return Ok(());
+            }
+        }
         while self.ended.is_none() {
             let chunk = client.read(idle_timeout).await.map_err(AttemptError::Client)?;
             let Some(data) = self.data(chunk) else { break };
@@ -182,6 +195,29 @@ impl RequestBody {
             None => stream.finish(),
         };
         Ok(())
+    }
+
+    /// Makes one step with a transformed body. Returns its output, which may be empty. Cancel safe.
+    async fn read_transformed(
+        &mut self,
+        client: &Client,
+        idle_timeout: Option<Duration>,
+    ) -> Result<Bytes, AttemptError> {
+        let Some((body, limit)) = &mut self.transformed else { return Ok(Bytes::new()) };
+        let advanced =
+            advance_request(body, client, idle_timeout).await.and_then(|()| check_received(body, *limit));
+        advanced.map_err(|error| match Failure::of(&error) {
+            // Neither the upstream's fault nor worth a retry.
+            failure @ (Failure::Plugin | Failure::PluginBackend | Failure::BodyTooLarge) => {
+                AttemptError::fatal(failure)
+            }
+            _ => AttemptError::Client(error),
+        })?;
+        let (data, mut ended) = body.take();
+        ended.iter_mut().flatten().for_each(headers::strip_trailers);
+        self.ended = ended;
+        self.buffer(&data);
+        Ok(data)
     }
 
     /// Coalesces small chunks that are ready, because h2 closes the whole tunnel when too many tiny frames queue up for
@@ -231,6 +267,9 @@ impl RequestBody {
     /// Keeps reading after the upstream has stopped, because some clients only read the response after sending
     /// everything.
     async fn discard(&mut self, client: &Client) -> Result<(), AttemptError> {
+        if self.transformed.is_some() {
+            return Box::pin(self.discard_transformed(client)).await;
+        }
         while self.ended.is_none() {
             let chunk = client.read(None).await.map_err(AttemptError::Client)?;
             if let Some(data) = self.data(chunk) {
@@ -238,6 +277,19 @@ impl RequestBody {
                 self.buffer(&data);
             }
         }
+        Ok(())
+    }
+
+    /// Transforms only what a retry could use. A plugin may also have ended the body before the client has.
+    async fn discard_transformed(&mut self, client: &Client) -> Result<(), AttemptError> {
+        while self.ended.is_none() && !self.overflowed {
+            self.read_transformed(client, None).await?;
+        }
+        self.ended.get_or_insert(None);
+        self.transformed = None;
+        while !client.body_ended()
+            && matches!(client.read(None).await.map_err(AttemptError::Client)?, BodyChunk::Data(_))
+        {}
         Ok(())
     }
 }

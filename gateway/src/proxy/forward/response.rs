@@ -1,6 +1,8 @@
 //! Relay of an upstream's response to the client.
 
-use http::{HeaderMap, Method, Response};
+use bytes::Bytes;
+use http::{HeaderMap, Response};
+use piko_plugin_host::BodyStream;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 use pingora_http::ResponseHeader;
@@ -9,13 +11,13 @@ use pingora_proxy::ProxyHttp as _;
 use super::attempt::Attempt;
 use super::error::AttemptError;
 use super::headers::downstream_response;
+use super::held::relay_held;
 use super::last_hop;
 use super::response_body::{Next, ResponseBody};
 use crate::downstream::pages::Page;
-use crate::proxy::body_buffer::BodyBuffer;
 use crate::proxy::context::HeldResponse;
 use crate::route::Kind;
-use piko_policy::{Body, Failure};
+use piko_policy::Body;
 
 /// Sends the head and the body. If the body is truncated, the client still gets everything before the error.
 pub(super) async fn relay(
@@ -35,8 +37,13 @@ pub(super) async fn relay(
     {
         return Box::pin(send_error_page(attempt, page, head)).await;
     }
-    if attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_response()) {
-        let held = HeldResponse { buffer: BodyBuffer::default(), rest: (!ended).then_some(body) };
+    if attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_response())
+        || attempt.ctx.policy.as_ref().is_some_and(|state| state.may_compress())
+    {
+        let held = match ended {
+            true => HeldResponse::complete(Bytes::new()),
+            false => HeldResponse { body: BodyStream::default(), rest: Some(body) },
+        };
         return Box::pin(relay_held(attempt, head, held)).await;
     }
     filter_head(attempt, &mut head).await?;
@@ -44,43 +51,8 @@ pub(super) async fn relay(
     copy_body(attempt, body, ended).await
 }
 
-/// Relays a response whose body the filters may read or replace.
-async fn relay_held(
-    attempt: &mut Attempt<'_>,
-    mut head: ResponseHeader,
-    held: HeldResponse,
-) -> Result<(), AttemptError> {
-    attempt.ctx.response = Some(Box::new(held));
-    let filtered = filter_head(attempt, &mut head).await;
-    let HeldResponse { buffer, rest } =
-        *attempt.ctx.response.take().ok_or(AttemptError::fatal(Failure::Internal))?;
-    filtered?;
-    let (client, (mut data, end)) = (attempt.client, buffer.into_parts());
-    // RFC 9110, section 9.3.2.
-    if attempt.session.req_header().method == Method::HEAD {
-        data.clear();
-    }
-    let rest = rest.filter(|_| end.is_none());
-    let trailers = end.flatten();
-    let ends_with_data = rest.is_none() && trailers.is_none();
-    observe(attempt, &data, rest.is_none());
-    client.queue_head(head, ends_with_data && data.is_empty()).map_err(AttemptError::Client)?;
-    let flush = || client.flush(attempt.gateway.timeouts.write);
-    if !data.is_empty() {
-        client.queue(data, ends_with_data).map_err(AttemptError::Client)?;
-        flush().await.map_err(AttemptError::Client)?;
-    }
-    if trailers.is_some() {
-        client.queue_end(trailers).map_err(AttemptError::Client)?;
-    }
-    match rest {
-        Some(rest) => copy_body(attempt, rest, false).await,
-        None => flush().await.map_err(AttemptError::Client),
-    }
-}
-
 /// Passes a chunk to the plugins that observe the body.
-fn observe(attempt: &Attempt<'_>, data: &[u8], end: bool) {
+pub(super) fn observe(attempt: &Attempt<'_>, data: &[u8], end: bool) {
     if let Some(plugins) = &attempt.ctx.plugins {
         plugins.observe(data, end);
     }
@@ -103,7 +75,7 @@ pub(super) fn note_remote_agent(attempt: &mut Attempt<'_>, response: &HeaderMap)
     }
 }
 
-async fn copy_body(
+pub(super) async fn copy_body(
     attempt: &Attempt<'_>,
     mut body: ResponseBody,
     mut ended: bool,
@@ -158,5 +130,5 @@ async fn send_error_page(
     mut head: ResponseHeader,
 ) -> Result<(), AttemptError> {
     let body = page.render(&mut head, &attempt.session.req_header().headers).map_err(AttemptError::Client)?;
-    relay_held(attempt, head, HeldResponse { buffer: BodyBuffer::complete(&body), rest: None }).await
+    relay_held(attempt, head, HeldResponse::complete(body)).await
 }

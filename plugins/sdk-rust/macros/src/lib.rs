@@ -22,10 +22,11 @@ fn expand(arguments: &TokenStream, item: TokenStream) -> Result<TokenStream, &'s
     let keyword = head.iter().position(|token| is_ident(token, "for")).ok_or(USAGE)?;
     let plugin_type: TokenStream = head[keyword + 1..].iter().cloned().collect();
 
-    let hooks = hooks(body.stream())?;
+    let (hooks, more) = hooks(body.stream())?;
     let mut items = body.stream();
     items.extend(code(&format!(
-        "const HOOKS: ::piko_plugin_sdk::Hooks = ::piko_plugin_sdk::Hooks::empty(){hooks};"
+        "const HOOKS: ::piko_plugin_sdk::Hooks = ::piko_plugin_sdk::Hooks::empty(){hooks};
+         const MORE_HOOKS: &[&str] = &{more:?};"
     )));
     let mut extended = Group::new(Delimiter::Brace, items);
     extended.set_span(body.span());
@@ -36,15 +37,18 @@ fn expand(arguments: &TokenStream, item: TokenStream) -> Result<TokenStream, &'s
     Ok(output)
 }
 
-/// Returns a `.union(...)` call for each hook among the items of an impl block.
-fn hooks(items: TokenStream) -> Result<String, &'static str> {
+/// Returns a `.union(...)` call for each hook among the items of an impl block, and the names of the hooks that
+/// have no flag.
+fn hooks(items: TokenStream) -> Result<(String, Vec<String>), &'static str> {
     let tokens = flatten(items);
-    let mut hooks = String::new();
+    let (mut hooks, mut more) = (String::new(), Vec::new());
     for pair in tokens.windows(2) {
         match pair {
             [keyword, TokenTree::Ident(name)] if is_ident(keyword, "fn") => {
                 let name = name.to_string().trim_start_matches("r#").to_uppercase();
-                if name.starts_with("ON_") {
+                if matches!(name.as_str(), "ON_LOCAL_RESPONSE" | "ON_UNLOAD") {
+                    more.push(name.to_lowercase().replace('_', "-"));
+                } else if name.starts_with("ON_") {
                     hooks += &format!(".union(::piko_plugin_sdk::Hooks::{name})");
                 }
             }
@@ -55,7 +59,7 @@ fn hooks(items: TokenStream) -> Result<String, &'static str> {
             _ => {}
         }
     }
-    Ok(hooks)
+    Ok((hooks, more))
 }
 
 /// Unwraps the invisible groups that `macro_rules!` puts around its arguments.

@@ -80,6 +80,11 @@ impl Request<'static> {
         self.with(|request| request.client_certificate = Some(certificate))
     }
 
+    /// Makes the body that a test passes to `on_request_body` the start of a larger one.
+    pub fn with_partial_body(self) -> Self {
+        self.with(|request| request.is_body_partial = true)
+    }
+
     /// The first value that the plugin set for a header of the response.
     pub fn response_header(&self, name: &str) -> Option<String> {
         find_header(&self.0.0.borrow().response_headers, name)
@@ -112,6 +117,18 @@ impl ResponseHead<'static> {
     /// Appends a header.
     pub fn with_header(self, name: &str, value: impl AsRef<[u8]>) -> Self {
         self.0.0.borrow_mut().headers.push((name.to_ascii_lowercase(), value.as_ref().to_vec()));
+        self
+    }
+
+    /// Makes the body that a test passes to `on_response_body` the start of a larger one.
+    pub fn with_partial_body(self) -> Self {
+        self.0.0.borrow_mut().is_body_partial = true;
+        self
+    }
+
+    /// Makes this an error response of the node.
+    pub fn with_error_code(self, code: &str) -> Self {
+        self.0.0.borrow_mut().error_code = Some(code.into());
         self
     }
 

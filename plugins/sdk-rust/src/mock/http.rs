@@ -30,7 +30,7 @@ fn check_endpoint(id: &str) -> Edit {
     ensure(id.splitn(2, '/').all(is_name), Kind::InvalidName)
 }
 
-fn remove(headers: &mut Headers, name: &str) -> Edit {
+pub(super) fn remove(headers: &mut Headers, name: &str) -> Edit {
     check_header(name, b"")?;
     headers.retain(|(key, _)| !key.eq_ignore_ascii_case(name));
     Ok(())
@@ -42,7 +42,7 @@ fn append(headers: &mut Headers, name: &str, value: &[u8]) -> Edit {
     Ok(())
 }
 
-fn set(headers: &mut Headers, name: &str, value: &[u8]) -> Edit {
+pub(super) fn set(headers: &mut Headers, name: &str, value: &[u8]) -> Edit {
     check_header(name, value)?;
     remove(headers, name)?;
     append(headers, name, value)
@@ -58,7 +58,7 @@ macro_rules! getters {
 /// The methods that requests and responses share.
 macro_rules! message_methods {
     () => {
-        getters!(headers: Headers);
+        getters!(headers: Headers, is_body_partial: bool);
 
         pub fn header(&self, name: &str) -> Option<Vec<u8>> {
             self.header_all(name).into_iter().next()
@@ -82,8 +82,16 @@ macro_rules! message_methods {
         }
 
         pub fn set_body(&self, body: &[u8]) -> Edit {
-            ensure(body.len() <= 1 << 20, Kind::TooLarge)?;
+            ensure(body.len() <= 16 << 20, Kind::TooLarge)?;
             self.0.borrow_mut().body = Some(body.to_vec());
+            Ok(())
+        }
+
+        pub fn allow_partial_body(&self) -> Edit {
+            Ok(())
+        }
+
+        pub fn transform_body(&self) -> Edit {
             Ok(())
         }
     };
@@ -108,6 +116,7 @@ pub(super) struct RequestData {
     pub fallbacks: Vec<String>,
     pub headers: Headers,
     pub body: Option<Vec<u8>>,
+    pub is_body_partial: bool,
     pub response_headers: Headers,
     pub state: BTreeMap<String, Vec<u8>>,
     pub log_fields: BTreeMap<String, String>,
@@ -189,10 +198,12 @@ pub(super) struct ResponseData {
     pub endpoint: String,
     pub headers: Headers,
     pub body: Option<Vec<u8>>,
+    pub is_body_partial: bool,
+    pub error_code: Option<String>,
 }
 
 impl ResponseHead {
-    getters!(status: u16, endpoint: String);
+    getters!(status: u16, endpoint: String, error_code: Option<String>);
     message_methods!();
 
     pub fn set_status(&self, status: u16) -> Edit {

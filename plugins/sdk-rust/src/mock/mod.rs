@@ -65,6 +65,18 @@ pub fn store_down(down: bool) {
     with(|node| node.store_down = down);
 }
 
+/// Passes a body through the transform that a hook has registered. Returns the output for each chunk.
+pub fn transform(request: &crate::Request, chunks: &[impl AsRef<[u8]>]) -> Result<Vec<Vec<u8>>> {
+    let mut output = Vec::new();
+    for (i, chunk) in chunks.iter().enumerate() {
+        output.push(crate::body::run(request, chunk.as_ref().to_vec(), i + 1 == chunks.len())?);
+        if with(|node| std::mem::take(&mut node.is_finished)) {
+            break;
+        }
+    }
+    Ok(output)
+}
+
 /// The lines that the plugin has logged.
 pub fn logs() -> Vec<(Level, String)> {
     with(|node| node.logs.clone())

@@ -27,6 +27,9 @@ pub(super) struct Node {
     pub cache: BTreeMap<String, Entry>,
     pub kv: BTreeMap<String, Entry>,
     pub store_down: bool,
+    pub trailers: Vec<(String, Vec<u8>)>,
+    /// A transform has ended its body early.
+    pub is_finished: bool,
 }
 
 pub(super) struct Entry {

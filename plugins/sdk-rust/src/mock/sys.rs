@@ -61,7 +61,54 @@ pub mod log {
     }
 }
 
+pub mod body {
+    use super::with;
+    use crate::EditErrorKind;
+    use crate::mock::http::{remove, set};
+
+    pub fn finish() -> Result<(), EditErrorKind> {
+        with(|node| node.is_finished = true);
+        Ok(())
+    }
+
+    pub fn trailers() -> Vec<(String, Vec<u8>)> {
+        with(|node| node.trailers.clone())
+    }
+
+    pub fn set_trailer(name: &str, value: &[u8]) -> Result<(), EditErrorKind> {
+        with(|node| set(&mut node.trailers, name, value))
+    }
+
+    pub fn remove_trailer(name: &str) -> Result<(), EditErrorKind> {
+        with(|node| remove(&mut node.trailers, name))
+    }
+}
+
+pub mod crypto {
+    use crate::crypto::CryptoError::{self, UnsupportedAlgorithm};
+
+    pub fn digest(_: &str, _: &[u8]) -> Result<Vec<u8>, CryptoError> {
+        Err(UnsupportedAlgorithm)
+    }
+
+    pub fn hmac(_: &str, _: &[u8], _: &[u8]) -> Result<Vec<u8>, CryptoError> {
+        Err(UnsupportedAlgorithm)
+    }
+
+    pub fn verify_hmac(_: &str, _: &[u8], _: &[u8], _: &[u8]) -> Result<bool, CryptoError> {
+        Err(UnsupportedAlgorithm)
+    }
+
+    pub fn verify(_: &str, _: &[u8], _: &[u8], _: &[u8]) -> Result<bool, CryptoError> {
+        Err(UnsupportedAlgorithm)
+    }
+}
+
 pub mod clock {
+    pub fn sleep(ms: u64) {
+        crate::mock::advance(std::time::Duration::from_millis(ms));
+    }
+
     pub fn wall_ms() -> u64 {
         super::with(|node| node.wall.as_millis() as u64)
     }

@@ -49,6 +49,7 @@ pub(super) struct ExpectResponse {
     status: Option<u16>,
     headers: Fields,
     body: Option<Body>,
+    trailers: Fields,
 }
 
 #[derive(Default, Deserialize)]
@@ -63,14 +64,18 @@ struct ExpectFetch {
 }
 
 impl Expect {
+    pub(super) fn has_status(&self) -> bool {
+        self.status.is_some()
+    }
+
     /// Rejects expectations that can never be met, or would never be checked.
     pub(super) fn check(&self, scenario: &Scenario, response: Option<&ExpectResponse>) -> anyhow::Result<()> {
         let (is_request, admits, has_response) = match scenario {
             Scenario::Request(request) => {
-                (true, request.head.connection.is_some(), request.response.is_some())
+                (true, request.head.connection.is_some(), request.response.as_ref().is_some_and(|response| response.error.is_none()))
             }
             Scenario::Listen(_) => (false, true, false),
-            Scenario::Tick => (false, false, false),
+            Scenario::Tick | Scenario::Unload => (false, false, false),
         };
         let (responds, denies, fails) =
             (self.status.is_some(), self.allow == Some(false), self.error.is_some());
@@ -128,6 +133,7 @@ impl Expect {
                         out.0.push("the case has a response, but the plugin exports no on-response".into());
                     } else if let Some(expected) = response {
                         expected.compare(reply, &mut out);
+                        out.headers("response trailer", &expected.trailers, &request.response_trailers);
                     }
                     response_headers = reply.headers.clone();
                 }
@@ -168,10 +174,10 @@ impl Expect {
             Verdict::Failed(_) => {
                 return self.error.is_none().then(|| "the plugin failed; see the log above".to_owned());
             }
-            Verdict::MissingHook(hook) => return Some(format!("the plugin exports no {}", hook.name())),
+            Verdict::MissingHook(hook) => return Some(format!("the plugin exports no {hook}")),
             Verdict::Forwarded(_) => (passes, "the request was forwarded".to_owned()),
             Verdict::Allowed => (passes, "the plugin allowed it".to_owned()),
-            Verdict::Ticked => (passes, "the tick succeeded".to_owned()),
+            Verdict::Ticked => (passes, "the hook succeeded".to_owned()),
             Verdict::Denied(reason) => (denies, format!("the plugin denied it: {reason:?}")),
             Verdict::Responded(reply) => (
                 self.status.is_some() || denies,

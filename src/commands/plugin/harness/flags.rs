@@ -9,6 +9,7 @@ use piko_plugin_host::{BackendConfig, Listener, PluginConfig, Protocol, RequestH
 
 use super::input::{self, Claims, Time};
 use super::mocks::{Backends, Mocks};
+use super::chunks::Chunks;
 use super::scenario::{Request, Scenario, ServiceResponse};
 
 /// The largest `max_body`, so no plugin can read more.
@@ -121,7 +122,7 @@ impl Flags {
         }
         head.claims = claims.map(Bytes::from);
         let body = read_body(self.body.as_deref())?;
-        Ok(Scenario::Request(Box::new(Request { head, body, response })))
+        Ok(Scenario::Request(Box::new(Request { head, body: Chunks::new([body], Default::default()), response })))
     }
 
     fn service_response(&self) -> anyhow::Result<Option<ServiceResponse>> {
@@ -131,7 +132,8 @@ impl Flags {
         Ok(Some(ServiceResponse {
             status: input::status(self.response).context("--response")?,
             headers: input::header_lines("--response-header", &self.response_header)?,
-            chunks: vec![read_body(self.response_body.as_deref())?],
+            body: Chunks::new([read_body(self.response_body.as_deref())?], Default::default()),
+            error: None,
         }))
     }
 }

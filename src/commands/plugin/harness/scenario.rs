@@ -6,10 +6,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use piko_plugin_host::{
-    Chain, Completion, Edit, Exchange, Hook, ListenOutcome, Listener, LocalResponse, Outcome, PluginError,
+    ReadBody as _, Chain, Completion, Edit, Exchange, Hook, ListenOutcome, Listener, LocalResponse, Outcome, PluginError,
     RequestHead, RequestState, ResponseHead, Rewrite,
 };
 
+use super::chunks::Chunks;
 use super::mocks::Fetch;
 
 /// An event that a plugin handles.
@@ -18,11 +19,12 @@ pub(crate) enum Scenario {
     Request(Box<Request>),
     Listen(Box<Listener>),
     Tick,
+    Unload,
 }
 
 pub(crate) struct Request {
     pub(crate) head: RequestHead,
-    pub(crate) body: Bytes,
+    pub(crate) body: Chunks,
     /// The service's response. Without one, the response hooks do not run.
     pub(crate) response: Option<ServiceResponse>,
 }
@@ -30,7 +32,9 @@ pub(crate) struct Request {
 pub(crate) struct ServiceResponse {
     pub(crate) status: http::StatusCode,
     pub(crate) headers: HeaderMap,
-    pub(crate) chunks: Vec<Bytes>,
+    pub(crate) body: Chunks,
+    /// The node generates the response with this error code, before any plugin has seen the request.
+    pub(crate) error: Option<String>,
 }
 
 /// The result of a scenario.
@@ -49,7 +53,7 @@ pub(crate) enum Verdict {
     Denied(String),
     Ticked,
     Failed(PluginError),
-    MissingHook(Hook),
+    MissingHook(&'static str),
 }
 
 /// A request as the service receives it.
@@ -65,6 +69,9 @@ pub(crate) struct Forwarded {
     pub(crate) rewrite: Rewrite,
     /// The service's response as the client receives it.
     pub(crate) response: Option<LocalResponse>,
+    pub(crate) response_trailers: HeaderMap,
+    /// The plugin has edited the body.
+    pub(crate) is_body_edited: bool,
     /// The plugin can read or change the service's response.
     pub(crate) sees_response: bool,
 }
@@ -97,26 +104,36 @@ impl Scenario {
         let verdict = match self {
             Scenario::Request(request) => return request.run(chain).await,
             Scenario::Listen(listener) => match chain.on_listen(&listener).await {
-                ListenOutcome::Unchecked => Verdict::MissingHook(Hook::Listen),
+                ListenOutcome::Unchecked => Verdict::MissingHook(Hook::Listen.name()),
                 ListenOutcome::Allowed => Verdict::Allowed,
                 ListenOutcome::Denied(reason) => Verdict::Denied(reason),
                 ListenOutcome::Failed => Verdict::Failed(PluginError::Failed),
             },
-            Scenario::Tick if !chain.has(Hook::Tick) => Verdict::MissingHook(Hook::Tick),
+            Scenario::Tick if !chain.has(Hook::Tick) => Verdict::MissingHook(Hook::Tick.name()),
             Scenario::Tick => chain.on_tick().await.map_or_else(Verdict::Failed, |()| Verdict::Ticked),
+            Scenario::Unload => match chain.on_unload().await {
+                Some(result) => result.map_or_else(Verdict::Failed, |()| Verdict::Ticked),
+                None => Verdict::MissingHook("on-unload"),
+            },
         };
         Report { verdict, response_edits: Vec::new(), state: RequestState::default(), fetches: Vec::new() }
     }
 }
 
 impl Request {
-    async fn run(self, chain: Arc<Chain>) -> Report {
-        let (started, bytes_in) = (Instant::now(), self.body.len() as u64);
+    async fn run(mut self, chain: Arc<Chain>) -> Report {
+        let (started, bytes_in) = (Instant::now(), self.body.len());
         let is_connection = self.head.connection.is_some();
         let runs_on_connect = is_connection && chain.has(Hook::Connect);
-        let mut body = self.body.clone();
-        let (outcome, mut exchange) = chain.on_request(self.head.clone(), &mut body).await;
+        let (sees_local_responses, mut exchange) = (chain.sees_local_responses(), chain.start());
+        let rejection = self.response.take_if(|response| response.error.is_some());
+        let code = rejection.as_ref().and_then(|response| response.error.clone());
+        let outcome = match rejection {
+            Some(response) => Outcome::Answer(response.reject(&mut exchange, &self.head).await),
+            None => exchange.on_request(self.head.clone(), &mut self.body).await,
+        };
         let mut verdict = match outcome {
+            _ if code.is_some() && !sees_local_responses => Verdict::MissingHook("on-local-response"),
             Outcome::Next { edits, endpoint, rewrite } => {
                 let rewrite = rewrite.map(|rewrite| *rewrite).unwrap_or_default();
                 self.forward(&mut exchange, edits, endpoint.map(|name| name.to_string()), rewrite).await
@@ -136,11 +153,12 @@ impl Request {
             _ => (503, 0),
         };
         let error =
-            if let Verdict::Failed(error) = &verdict { Some(error_code(*error).to_owned()) } else { None };
+            if let Verdict::Failed(error) = &verdict { Some(error_code(*error).to_owned()) } else { code };
         if runs_on_connect && let Verdict::Responded(refusal) = &verdict {
             let json: serde_json::Value = serde_json::from_slice(&refusal.body).unwrap_or_default();
             verdict = Verdict::Denied(json["error"].as_str().unwrap_or_default().to_owned());
         }
+        exchange.collect_state();
         let state = exchange.state().cloned().unwrap_or_default();
         let response_edits = exchange.response_edits().to_vec();
         let duration_ms = started.elapsed().as_millis() as u64;
@@ -155,10 +173,15 @@ impl Request {
         endpoint: Option<String>,
         rewrite: Rewrite,
     ) -> Verdict {
-        let mut response = None;
+        let (mut body, mut response, mut response_trailers) = (self.body, None, HeaderMap::new());
+        let is_body_edited = rewrite.body.is_some() || body.stream().is_some_and(|stream| stream.is_edited());
+        let body = match body.finish(rewrite.body.clone()).await {
+            Ok((chunks, _)) => chunks.concat().into(),
+            Err(error) => return Verdict::Failed(error),
+        };
         if let Some(service) = self.response {
             match service.run(exchange, endpoint.as_deref().unwrap_or_default()).await {
-                Ok(reply) => response = Some(reply),
+                Ok((reply, trailers)) => (response, response_trailers) = (Some(reply), trailers),
                 Err(error) => return Verdict::Failed(error),
             }
         }
@@ -171,7 +194,9 @@ impl Request {
             method: rewrite.method.clone().unwrap_or(head.method),
             target: rewrite.target.as_ref().map_or(head.target.as_str(), |target| target.as_str()).to_owned(),
             headers,
-            body: rewrite.body.clone().unwrap_or(self.body),
+            body,
+            is_body_edited,
+            response_trailers,
             edits,
             rewrite,
             response,
@@ -183,13 +208,12 @@ impl Request {
 }
 
 impl ServiceResponse {
-    async fn run(self, exchange: &mut Exchange, endpoint: &str) -> Result<LocalResponse, PluginError> {
+    /// Returns the response and its trailers.
+    async fn run(mut self, exchange: &mut Exchange, endpoint: &str) -> Result<(LocalResponse, HeaderMap), PluginError> {
         let head =
             ResponseHead { status: self.status, endpoint: endpoint.into(), headers: Arc::new(self.headers) };
-        let mut body =
-            Bytes::from(self.chunks.iter().flat_map(|chunk| chunk.iter().copied()).collect::<Vec<u8>>());
-        let response = exchange.on_response(head, &mut body).await?;
-        let chunks = response.body.clone().map_or(self.chunks, |replacement| vec![replacement]);
+        let response = exchange.on_response(head, &mut self.body).await?;
+        let (chunks, trailers) = self.body.finish(response.body).await?;
         for chunk in &chunks {
             exchange.observe(chunk, false);
             // Lets the chunk hook run, which would otherwise receive all chunks joined.
@@ -198,6 +222,16 @@ impl ServiceResponse {
         exchange.observe(&[], true);
         let mut headers = HeaderMap::clone(&response.head.headers);
         apply(exchange.response_edits(), &mut headers);
-        Ok(LocalResponse { status: response.head.status, headers, body: response.body.unwrap_or(body) })
+        Ok((LocalResponse { status: response.head.status, headers, body: chunks.concat().into() }, trailers))
+    }
+
+    /// Passes the response to the plugin as one of the node.
+    async fn reject(mut self, exchange: &mut Exchange, request: &RequestHead) -> LocalResponse {
+        self.headers.extend(self.error.and_then(|code| Some((piko_wire::headers::ERROR, code.parse().ok()?))));
+        let body = Bytes::from(self.body.finish(None).await.unwrap_or_default().0.concat());
+        let head = ResponseHead { status: self.status, endpoint: Default::default(), headers: Arc::new(self.headers) };
+        let response = exchange.on_local_response(|| request.clone(), head, body.clone()).await;
+        let headers = Arc::unwrap_or_clone(response.head.headers);
+        LocalResponse { status: response.head.status, headers, body: response.body.unwrap_or(body) }
     }
 }

@@ -3,7 +3,7 @@
 use piko_plugin_host::PluginError;
 use piko_policy::Failure;
 
-pub(super) fn failure(error: PluginError) -> Failure {
+pub(crate) fn failure(error: PluginError) -> Failure {
     match error {
         PluginError::Failed => Failure::Plugin,
         PluginError::BackendFailed => Failure::PluginBackend,

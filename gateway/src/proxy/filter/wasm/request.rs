@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::Response;
+use http::{HeaderMap, Response};
 use piko_auth::Claims;
-use piko_plugin_host::{Answer, BodyError, Exchange, Outcome, Protocol, ReadBody, RequestHead, Rewrite};
+use piko_plugin_host::{
+    Answer, BodyError, BodyStream, Exchange, Outcome, Protocol, ReadBody, RequestHead, Rewrite,
+};
 use piko_policy::head::{edit_headers, set_target};
 use piko_policy::{Destination, Failure, Stop};
 use piko_wire::EndpointKey;
@@ -19,7 +21,7 @@ use crate::downstream::client::Client;
 use crate::downstream::exchange;
 use crate::downstream::head::forwarded;
 use crate::proxy::admitted::{Fallbacks, Pending};
-use crate::proxy::body_buffer::BodyBuffer;
+use crate::proxy::body_buffer::fill_request;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::proxy::trace;
@@ -29,7 +31,7 @@ struct ClientBody<'a> {
     gateway: &'a Gateway,
     session: &'a Session,
     ctx: &'a mut RequestContext,
-    buffer: &'a mut Option<Box<BodyBuffer>>,
+    buffer: &'a mut Option<Box<BodyStream>>,
     failure: Option<Failure>,
 }
 
@@ -47,7 +49,7 @@ pub(crate) async fn run(
     let (mut outcome, body_failure) = call(gateway, &mut exchange, session, ctx, pending, name.clone()).await;
     trace::plugins(ctx);
     if !matches!(outcome, Outcome::Next { .. }) {
-        ctx.plugin = exchange.last().map(SmolStr::from);
+        (ctx.plugin, ctx.requested) = (exchange.last().map(SmolStr::from), name.clone());
     }
     let mut is_changed = false;
     if let Outcome::Next { endpoint, rewrite, .. } = &mut outcome {
@@ -58,6 +60,8 @@ pub(crate) async fn run(
         }
     }
     // A changed request may match a route, whose target may have further plugins.
+    // An empty body that was only read must not gain a length.
+    pending.body.take_if(|body| matches!(ctx.head.body, Framing::Absent) && !body.is_transformed());
     ctx.plugins = (is_changed || exchange.is_needed()).then(|| Box::new(exchange));
     let (endpoint, rewrite) = match outcome {
         Outcome::Next { endpoint, rewrite, .. } => (endpoint, rewrite),
@@ -89,23 +93,13 @@ async fn call(
     pending: &mut Pending,
     endpoint: Option<SmolStr>,
 ) -> (Outcome, Option<Failure>) {
-    let (identity, scheme) = (&pending.token.admitted, SmolStr::new_static(scheme(session)));
+    let (identity, scheme) = (&pending.token.admitted, scheme(session));
     // The session has no headers while the plugins borrow them. Do not return before they are put back.
     let borrowed = Arc::new(edit_headers(session.req_header_mut(), std::mem::take));
     let head = RequestHead {
-        method: session.req_header().method.clone(),
-        target: String::from_utf8_lossy(session.req_header().raw_path()).into(),
-        authority: ctx.head.host().unwrap_or_default().into(),
-        scheme,
-        client: ctx.client_info.address(),
-        connection: (ctx.head.protocol() == piko_wire::Protocol::Tcp).then_some(Protocol::Tcp),
-        tls: exchange::tls_of(session.req_header()).cloned(),
         claims: identity.claims.as_deref().map(json),
         tenant: identity.tenant.as_ref().map(|tenant| tenant.as_str().into()),
-        endpoint,
-        via: ctx.via().to_vec(),
-        headers: borrowed.clone(),
-        state: None,
+        ..anonymous_head(session, ctx, scheme, endpoint, borrowed.clone())
     };
     let mut body = ClientBody { gateway, session, ctx, buffer: &mut pending.body, failure: None };
     let mut outcome = exchange.on_request(head, &mut body).await;
@@ -118,6 +112,31 @@ async fn call(
         }
     });
     (outcome, body_failure)
+}
+
+/// The request as plugins see it, without the identity of a token.
+pub(super) fn anonymous_head(
+    session: &Session,
+    ctx: &RequestContext,
+    scheme: &'static str,
+    endpoint: Option<SmolStr>,
+    headers: Arc<HeaderMap>,
+) -> RequestHead {
+    RequestHead {
+        method: session.req_header().method.clone(),
+        target: String::from_utf8_lossy(session.req_header().raw_path()).into(),
+        authority: ctx.head.host().unwrap_or_default().into(),
+        scheme: SmolStr::new_static(scheme),
+        client: ctx.client_info.address(),
+        connection: (ctx.head.protocol() == piko_wire::Protocol::Tcp).then_some(Protocol::Tcp),
+        tls: exchange::tls_of(session.req_header()).cloned(),
+        claims: None,
+        tenant: None,
+        endpoint,
+        via: ctx.via().to_vec(),
+        headers,
+        state: None,
+    }
 }
 
 fn apply(
@@ -136,7 +155,7 @@ fn apply(
     // WebSockets and TCP connections cannot have a body.
     if let Some(body) = rewrite.body.filter(|_| ctx.head.upgrade.is_none()) {
         ctx.head.body = Framing::Length(body.len() as u64);
-        pending.body = Some(Box::new(BodyBuffer::complete(&body)));
+        pending.body = Some(Box::new(BodyStream::complete(body)));
     }
     if let Some(fallbacks) = rewrite.fallbacks {
         let destinations = fallbacks.endpoints.iter().map(|name| find(gateway, Some(name), ctx));
@@ -161,32 +180,51 @@ fn fit_host(destination: Destination, ctx: &RequestContext) -> Result<Destinatio
 
 impl ReadBody for ClientBody<'_> {
     async fn read(&mut self, max: usize) -> Result<Bytes, BodyError> {
-        match self.ctx.head.body {
-            Framing::Absent | Framing::Length(0) => return Ok(Bytes::new()),
-            // Before the client uploads anything.
-            Framing::Length(length) if length > max as u64 => return Err(BodyError::TooLarge),
-            Framing::Length(_) | Framing::Open => {}
+        // Before the client uploads anything.
+        if let Framing::Length(declared) = self.ctx.head.body
+            && self.body().length(Some(declared)).is_some_and(|length| length > max as u64)
+        {
+            return Err(BodyError::TooLarge);
         }
-        let buffered = self.fill(max).await.map_err(|error| {
+        self.fill(max).await?;
+        self.body().read(max).await
+    }
+
+    async fn fill(&mut self, max: usize) -> Result<(), BodyError> {
+        self.fill_from_client(max).await.map_err(|error| {
             self.failure = Some(Failure::of(&error));
             BodyError::Unreadable
-        });
-        buffered?.ok_or(BodyError::TooLarge)
+        })
+    }
+
+    fn stream(&mut self) -> Option<&mut BodyStream> {
+        Some(self.body())
     }
 }
 
 impl ClientBody<'_> {
-    async fn fill(&mut self, max: usize) -> Result<Option<Bytes>> {
+    fn body(&mut self) -> &mut BodyStream {
+        let is_empty = matches!(self.ctx.head.body, Framing::Absent | Framing::Length(0));
+        self.buffer.get_or_insert_with(|| {
+            Box::new(if is_empty { BodyStream::complete(Bytes::new()) } else { BodyStream::default() })
+        })
+    }
+
+    async fn fill_from_client(&mut self, max: usize) -> Result<()> {
+        if self.body().is_complete() {
+            return Ok(());
+        }
         let (client, timeouts) = (Client::of(&self.session.downstream_session)?, self.gateway.timeouts);
         if std::mem::take(&mut self.ctx.expects_continue) {
             client.send_continue(self.gateway.keep_alive, timeouts.write).await?;
         }
-        self.buffer.get_or_insert_default().fill_from_client(&client, max, timeouts.request_body).await
+        let limit = self.ctx.policy.as_ref().and_then(|state| state.max_length());
+        fill_request(self.body(), &client, (max, limit), timeouts.request_body).await
     }
 }
 
 /// `http` or `https`, as the client sees it. A trusted proxy's `X-Forwarded-Proto` takes precedence.
-fn scheme(session: &Session) -> &'static str {
+pub(super) fn scheme(session: &Session) -> &'static str {
     match forwarded::is_forwarded_secure(&session.req_header().headers) {
         Some(true) => "https",
         Some(false) => "http",

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Response, header};
-use piko_plugin_host::{BodyError, Edit, ReadBody, ResponseHead};
+use http::{Response, Version, header};
+use piko_plugin_host::{BodyError, BodyStream, Edit, ReadBody, ResponseHead};
+use piko_policy::Failure;
 use piko_wire::EndpointKey;
 use pingora_error::Result;
 use pingora_http::ResponseHeader;
 use smol_str::ToSmolStr as _;
 
 use super::error::failure;
+use crate::proxy::body_buffer::fill_response;
 use crate::proxy::context::{HeldResponse, RequestContext};
 
 /// Runs the response hooks of the plugins that saw the request.
@@ -21,21 +23,35 @@ pub(crate) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext)
         endpoint: ctx.endpoint.as_ref().map(EndpointKey::to_smolstr).unwrap_or_default(),
         headers: Arc::new(response.headers.clone()),
     };
-    let mut body = ServiceBody(ctx.response.as_deref_mut());
-    let edited = exchange.on_response(head, &mut body).await.map_err(|error| failure(error).into_error())?;
+    let mut body = ServiceBody { held: ctx.response.as_deref_mut(), failure: None };
+    let edited = exchange.on_response(head, &mut body).await;
+    let edited = edited.map_err(|error| body.failure.unwrap_or_else(|| failure(error)).into_error())?;
+    let replacement;
+    (*response, replacement) = framed(edited, response.version);
+    if let (Some(replacement), Some(held)) = (replacement, body.held) {
+        *held = HeldResponse::complete(replacement);
+    }
+    apply(exchange.response_edits(), response)
+}
+
+/// The head after the hooks, with the length of their replacement for the body, and that replacement.
+pub(super) fn framed(
+    edited: piko_plugin_host::Response,
+    version: Version,
+) -> (ResponseHeader, Option<Bytes>) {
     let (mut parts, ()) = Response::new(()).into_parts();
-    (parts.status, parts.version) = (edited.head.status, response.version);
+    (parts.status, parts.version) = (edited.head.status, version);
     parts.headers = Arc::unwrap_or_clone(edited.head.headers);
-    if let (Some(replacement), Some(held)) = (edited.body, body.0) {
+    let body = edited
+        .body
+        .map(|body| if matches!(parts.status.as_u16(), 204 | 205 | 304) { Bytes::new() } else { body });
+    if let Some(body) = body.as_ref().filter(|_| !parts.status.is_informational()) {
         match parts.status.as_u16() {
             204 | 304 => parts.headers.remove(header::CONTENT_LENGTH),
-            205 => parts.headers.insert(header::CONTENT_LENGTH, 0.into()),
-            _ => parts.headers.insert(header::CONTENT_LENGTH, replacement.len().into()),
+            _ => parts.headers.insert(header::CONTENT_LENGTH, body.len().into()),
         };
-        held.replace(if matches!(parts.status.as_u16(), 204 | 205 | 304) { &[] } else { &replacement });
     }
-    *response = parts.into();
-    apply(exchange.response_edits(), response)
+    (parts.into(), body)
 }
 
 /// Applies the edits that request hooks made for the response.
@@ -50,15 +66,29 @@ pub(crate) fn apply(edits: &[Edit], response: &mut ResponseHeader) -> Result<()>
     Ok(())
 }
 
-/// The service's body. `None` for an upgrade.
-struct ServiceBody<'a>(Option<&'a mut HeldResponse>);
+/// The service's body.
+struct ServiceBody<'a> {
+    /// `None` for an upgrade.
+    held: Option<&'a mut HeldResponse>,
+    failure: Option<Failure>,
+}
 
 impl ReadBody for ServiceBody<'_> {
     async fn read(&mut self, max: usize) -> Result<Bytes, BodyError> {
-        match &mut self.0 {
-            Some(HeldResponse { buffer, rest: Some(rest) }) => buffer.fill_from_upstream(rest, max).await,
-            Some(HeldResponse { buffer, rest: None }) => buffer.data().read(max).await,
+        self.fill(max).await?;
+        match self.stream() {
+            Some(body) => body.read(max).await,
             None => Ok(Bytes::new()),
         }
+    }
+
+    async fn fill(&mut self, max: usize) -> Result<(), BodyError> {
+        let Some(HeldResponse { body, rest }) = &mut self.held else { return Ok(()) };
+        self.failure = fill_response(body, rest.as_mut(), max).await.err();
+        self.failure.map_or(Ok(()), |_| Err(BodyError::Unreadable))
+    }
+
+    fn stream(&mut self) -> Option<&mut BodyStream> {
+        Some(&mut self.held.as_mut()?.body)
     }
 }

@@ -1,0 +1,57 @@
+//! The hook for responses that no service generated: `on-local-response`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::StatusCode;
+
+use super::response::{Response, edit_headers};
+use super::state::{Exchange, track};
+use crate::exports::handle;
+use crate::head::{RequestHead, ResponseHead};
+use crate::hooks::Hook;
+use crate::subject::Subject;
+
+impl Exchange {
+    /// Runs the hooks in reverse order, for a response of the node, a policy or a plugin. A failure leaves the response
+    /// as it is. `request` is called if the plugins have not kept the request, and must leave out its credentials.
+    pub async fn on_local_response(
+        &mut self,
+        request: impl FnOnce() -> RequestHead,
+        head: ResponseHead,
+        body: Bytes,
+    ) -> Response {
+        self.collect_state();
+        let request = self.head.get_or_insert_with(|| Arc::new(request()));
+        // Without an upstream's response, a plugin may serve a stale one. Any other status is a decision.
+        let is_denial = !head.status.is_success()
+            && !matches!(head.status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT);
+        let mut response = Response { head, body: None };
+        for (i, plugin) in self.chain.plugins.iter().enumerate().rev() {
+            let has_seen = self.visited & (1 << i) != 0;
+            let applies = has_seen || plugin.matches_request(request);
+            if !plugin.hooks.contains(Hook::LocalResponse) || !applies || self.responder == Some(i) {
+                continue;
+            }
+            if !has_seen {
+                self.visited |= 1 << i;
+                track(plugin, &mut self.started, &mut self.in_flight);
+            }
+            let body = response.body.as_ref().unwrap_or(&body).clone();
+            let mut subject = Subject::response(Hook::LocalResponse, Some(request.clone()), &response.head)
+                .with_body(&body, false);
+            subject.endpoint.clone_from(&request.endpoint);
+            subject.changes().is_denial = is_denial;
+            let called = plugin
+                .call(subject, |exports| exports.local_response, (handle(), handle(), body.to_vec()))
+                .await;
+            let Ok(Some(((), mut subject))) = plugin.settle(called) else { continue };
+            subject.commit_state(request);
+            let (new, edits) =
+                (subject.changes.and_then(|changes| changes.body), subject.overlay.into_edits());
+            edit_headers(Arc::make_mut(&mut response.head.headers), edits, new.is_some());
+            (response.head.status, response.body) = (subject.status, new.or(response.body));
+        }
+        response
+    }
+}

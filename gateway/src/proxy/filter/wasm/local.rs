@@ -1,0 +1,49 @@
+//! The plugins' hook for local replies.
+
+use std::sync::Arc;
+
+use http::header;
+use piko_plugin_host::{Chain, RequestHead, ResponseHead};
+use piko_policy::remove_identity;
+use piko_wire::headers;
+use pingora_proxy::Session;
+use smol_str::ToSmolStr as _;
+
+use super::request::{anonymous_head, scheme};
+use super::response::framed;
+use crate::proxy::context::RequestContext;
+use crate::proxy::local_reply::LocalReply;
+
+/// Runs `on-local-response`. `chain` is for a request that no plugin has kept.
+pub(crate) async fn run(
+    chain: Arc<Chain>,
+    session: &Session,
+    ctx: &mut RequestContext,
+    reply: &mut LocalReply,
+) {
+    let mut exchange = ctx.plugins.take().unwrap_or_else(|| Box::new(chain.start()));
+    let head = ResponseHead {
+        status: reply.head.status,
+        endpoint: Default::default(),
+        headers: Arc::new(reply.head.headers.clone()),
+    };
+    let edited = exchange.on_local_response(|| rejected_head(session, ctx), head, reply.body.clone()).await;
+    let (head, body) = framed(edited, reply.head.version);
+    reply.head = head;
+    body.into_iter().for_each(|body| reply.body = body);
+    ctx.plugins = Some(exchange);
+}
+
+/// A request that may not have passed authentication, which would have removed its credentials.
+fn rejected_head(session: &Session, ctx: &RequestContext) -> RequestHead {
+    let mut map = session.req_header().headers.clone();
+    for name in [header::AUTHORIZATION, header::PROXY_AUTHORIZATION, headers::AUTHORIZATION] {
+        map.remove(name);
+    }
+    piko_login::strip_cookies(&mut map);
+    remove_identity(&mut map);
+    let endpoint =
+        ctx.endpoint.as_ref().map(|endpoint| endpoint.to_smolstr()).or_else(|| ctx.requested.clone());
+    let tenant = endpoint.as_ref().and_then(|endpoint| Some(endpoint.split_once('/')?.0.into()));
+    RequestHead { tenant, ..anonymous_head(session, ctx, scheme(session), endpoint, Arc::new(map)) }
+}

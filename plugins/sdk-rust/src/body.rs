@@ -1,0 +1,62 @@
+//! Bodies that are transformed as they stream. The functions of this module work only inside a transform.
+//!
+//! ```
+//! use piko_plugin_sdk::{Request, ResponseHead, mock};
+//!
+//! let response = ResponseHead::new(200);
+//! response.transform_body(|_, chunk| Ok(chunk.data.to_ascii_uppercase())).unwrap();
+//! assert_eq!(mock::transform(&Request::get("/"), &["a", "b"]).unwrap(), [b"A", b"B"]);
+//! ```
+
+use std::cell::Cell;
+
+use crate::error::edit;
+use crate::response::text;
+use crate::{EditError, Request, Result, sys};
+
+/// A part of a body. Its boundaries are arbitrary: they may split a line or a UTF-8 sequence.
+#[non_exhaustive]
+pub struct Chunk {
+    /// At most 64 KiB.
+    pub data: Vec<u8>,
+    /// Whether it is the last. Return everything that was held back.
+    pub end: bool,
+}
+
+type Transform = Box<dyn FnMut(&Request, Chunk) -> Result<Vec<u8>>>;
+
+thread_local! {
+    /// The node keeps this instance for one body.
+    static TRANSFORM: Cell<Option<Transform>> = const { Cell::new(None) };
+}
+
+pub(crate) fn register(transform: impl FnMut(&Request, Chunk) -> Result<Vec<u8>> + 'static) {
+    TRANSFORM.set(Some(Box::new(transform)));
+}
+
+pub(crate) fn run(request: &Request, data: Vec<u8>, end: bool) -> Result<Vec<u8>> {
+    let mut transform = TRANSFORM.take().ok_or("no hook has called transform_body")?;
+    let output = transform(request, Chunk { data, end });
+    TRANSFORM.set((!end).then_some(transform));
+    output
+}
+
+/// Ends the body after this chunk's output, as if it were complete. The rest of the input is discarded.
+pub fn finish() -> Result<(), EditError> {
+    edit("finish", "", sys::body::finish())
+}
+
+/// The trailers, which arrive with the last chunk.
+pub fn trailers() -> Vec<(String, String)> {
+    sys::body::trailers().into_iter().map(|(name, value)| (name, text(value))).collect()
+}
+
+/// Replaces all values of a trailer. Edits count only with the chunk that ends the body.
+pub fn set_trailer(name: &str, value: impl AsRef<[u8]>) -> Result<(), EditError> {
+    edit("set_trailer", name, sys::body::set_trailer(name, value.as_ref()))
+}
+
+/// Removes all values of a trailer.
+pub fn remove_trailer(name: &str) -> Result<(), EditError> {
+    edit("remove_trailer", name, sys::body::remove_trailer(name))
+}

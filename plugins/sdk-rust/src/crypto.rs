@@ -1,0 +1,27 @@
+//! Digests and signature verification in the node, which is faster than WebAssembly.
+//!
+//! `hash` is `SHA-256`, `SHA-384`, `SHA-512` or `SHA-1`. The mock node has no algorithms: use `piko plugin test`.
+
+pub use crate::bindings::piko::plugin::crypto::CryptoError;
+use crate::sys;
+
+/// The digest of `data`.
+pub fn digest(hash: &str, data: &[u8]) -> Result<Vec<u8>, CryptoError> {
+    sys::crypto::digest(hash, data)
+}
+
+/// The HMAC of `data`.
+pub fn hmac(hash: &str, key: &[u8], data: &[u8]) -> Result<Vec<u8>, CryptoError> {
+    sys::crypto::hmac(hash, key, data)
+}
+
+/// Checks an HMAC in constant time.
+pub fn verify_hmac(hash: &str, key: &[u8], data: &[u8], tag: &[u8]) -> Result<bool, CryptoError> {
+    sys::crypto::verify_hmac(hash, key, data, tag)
+}
+
+/// Checks a signature. `algorithm` is a JOSE name such as `RS256`, `PS256`, `ES256` or `EdDSA`. `key` is a JWK, or a
+/// `SubjectPublicKeyInfo` in DER or PEM.
+pub fn verify(algorithm: &str, key: &[u8], data: &[u8], signature: &[u8]) -> Result<bool, CryptoError> {
+    sys::crypto::verify(algorithm, key, data, signature)
+}
