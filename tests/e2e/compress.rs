@@ -30,8 +30,15 @@ async fn respond(RawQuery(query): RawQuery) -> Response {
         match name.as_str() {
             "status" => *response.status_mut() = value.parse().unwrap(),
             "lines" => *response.body_mut() = text(value.parse().unwrap()).into(),
-            "endless" => *response.body_mut() = Body::from_stream(stream::iter([std::io::Result::Ok(value)]).chain(stream::pending())),
-            _ => drop(response.headers_mut().insert(name.parse::<http::HeaderName>().unwrap(), value.parse().unwrap())),
+            "endless" => {
+                *response.body_mut() =
+                    Body::from_stream(stream::iter([std::io::Result::Ok(value)]).chain(stream::pending()))
+            }
+            _ => drop(
+                response
+                    .headers_mut()
+                    .insert(name.parse::<http::HeaderName>().unwrap(), value.parse().unwrap()),
+            ),
         }
     }
     response
@@ -53,7 +60,8 @@ async fn start() -> ([Node; 2], Program, AbortOnDropHandle<()>) {
     let first = Node::start(piko(), &[], &[&flag]);
     let second = Node::start(piko(), &[first.gossip], &[&flag]);
     let names = ["site", "off", "events"].map(|name| format!("{name}/{}", listener.local_addr().unwrap()));
-    let service = tokio::spawn(async { axum::serve(listener, Router::new().fallback(respond)).await.unwrap() });
+    let service =
+        tokio::spawn(async { axum::serve(listener, Router::new().fallback(respond)).await.unwrap() });
     second.ready().await;
     let agent = agent(piko(), second.upstream, &names.join(","), &[]);
     for name in ["site", "off", "events"] {
@@ -79,10 +87,16 @@ async fn every_coding_decodes_and_no_stream_is_delayed() {
             let (head, decoded) = response.split_once("\r\n\r\n").unwrap();
             let head = head.to_lowercase();
             assert!(output.status.success() && decoded == body, "{coding} {head}");
-            assert!(head.contains(&format!("content-encoding: {coding}")) && head.contains("vary: accept-encoding"), "{head}");
+            assert!(
+                head.contains(&format!("content-encoding: {coding}"))
+                    && head.contains("vary: accept-encoding"),
+                "{head}"
+            );
             assert_eq!(head.contains("etag: w/\"v1\""), path.contains("etag"), "{head}");
         }
-        for (endpoint, kind, is_compressed) in [("site", "plain", true), ("site", "event-stream", false), ("events", "event-stream", true)] {
+        for (endpoint, kind, is_compressed) in
+            [("site", "plain", true), ("site", "event-stream", false), ("events", "event-stream", true)]
+        {
             let path = format!("/?content-type=text/{kind}&endless=first-event");
             let mut child = curl(&node, endpoint, coding, &path).stdout(Stdio::piped()).spawn().unwrap();
             let (mut stdout, mut seen) = (child.stdout.take().unwrap(), String::new());
@@ -112,10 +126,16 @@ async fn other_responses_stay_as_they_are() {
         let mut headers = vec![("x-piko-endpoint", host), header];
         headers.extend((header.0 != accepts.0).then_some(accepts));
         let response = get(node.proxy, &format!("/?etag=%22v1%22{query}"), &headers).await.unwrap();
-        assert!(response.text().starts_with("line 0") && response.header("etag") == "\"v1\"", "{query} {header:?}");
+        assert!(
+            response.text().starts_with("line 0") && response.header("etag") == "\"v1\"",
+            "{query} {header:?}"
+        );
         assert_eq!(response.header("vary") == "accept-encoding", varies, "{query} {header:?}");
     }
     let headers = [("x-piko-endpoint", "site"), accepts, ("if-none-match", "W/\"v1\"")];
     let unchanged = get(node.proxy, "/?status=304&lines=0&etag=%22v1%22", &headers).await.unwrap();
-    assert_eq!((unchanged.status, unchanged.header("etag"), unchanged.header("content-encoding")), (304, "W/\"v1\"", ""));
+    assert_eq!(
+        (unchanged.status, unchanged.header("etag"), unchanged.header("content-encoding")),
+        (304, "W/\"v1\"", "")
+    );
 }

@@ -122,10 +122,14 @@ impl Case {
                 || self.body.is_none() && self.response.is_none() && self.endpoint.is_none(),
             "body, endpoint and response only apply to a case with request"
         );
-        ensure!(self.request.is_some() || self.chunks.is_empty(), "chunks only applies to a case with request");
+        ensure!(
+            self.request.is_some() || self.chunks.is_empty(),
+            "chunks only applies to a case with request"
+        );
         ensure!(self.body.is_none() || self.chunks.is_empty(), "the case has both body and chunks: keep one");
         ensure!(
-            self.rejected.is_none() || self.request.is_some() && self.response.is_none() && self.expect.has_status(),
+            self.rejected.is_none()
+                || self.request.is_some() && self.response.is_none() && self.expect.has_status(),
             "rejected needs request and expect.status, and excludes response"
         );
         let scenario = match (&self.request, &self.connect, &self.listen, self.tick || self.unload) {

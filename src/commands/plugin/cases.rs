@@ -102,7 +102,10 @@ pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
         let needed = host.take_needed_timeout();
         if needed >= timeout {
             let advice = "raise `timeout` on the node and in this file";
-            writeln!(out, "       warning: needs a timeout of {needed:.0?}, more than {timeout:?}; {advice}")?;
+            writeln!(
+                out,
+                "       warning: needs a timeout of {needed:.0?}, more than {timeout:?}; {advice}"
+            )?;
         }
         failed += usize::from(!mismatches.is_empty());
     }

@@ -17,8 +17,15 @@ async fn a_denial_can_be_edited_but_not_lifted() {
     ] {
         let s = Streams::start(&[("a", json!({"endpoints": [endpoint]}))], top).await;
         let host = format!("{endpoint}.test");
-        for (action, expected, is_edited) in [("200", status, "false"), ("418", 418, "true"), ("panic", status, "")] {
-            let headers = [("host", &*host), ("authorization", "Bearer a.b.c"), ("x-a-local", action), ("x-tag", action)];
+        for (action, expected, is_edited) in
+            [("200", status, "false"), ("418", 418, "true"), ("panic", status, "")]
+        {
+            let headers = [
+                ("host", &*host),
+                ("authorization", "Bearer a.b.c"),
+                ("x-a-local", action),
+                ("x-tag", action),
+            ];
             let response = get(s.node.proxy, "/", &headers).await.unwrap();
             assert_eq!((response.status, response.header("x-edit")), (expected, is_edited), "{action}");
             let body = format!("Some({code:?}) Some({endpoint:?}) None true");
@@ -35,7 +42,11 @@ async fn responses_of_other_plugins_and_missing_upstreams_are_seen() {
     let s = Streams::start(&[("a", json!({})), ("b", json!({}))], json!({})).await;
     for (denier, editor, status) in [("a", "b", 451), ("b", "a", 451), ("a", "a", 403)] {
         let (request, local) = (format!("x-{denier}-request"), format!("x-{editor}-local"));
-        assert_eq!(s.send("/", &[(&request, "deny"), (&local, "451")], b"").await.status, status, "{denier} {editor}");
+        assert_eq!(
+            s.send("/", &[(&request, "deny"), (&local, "451")], b"").await.status,
+            status,
+            "{denier} {editor}"
+        );
     }
     let stale = get(s.node.proxy, "/", &[("host", "gone.test"), ("x-a-local", "200")]).await.unwrap();
     assert_eq!((stale.status, stale.text().contains("endpoint_unknown")), (200, true), "{}", stale.text());
@@ -44,7 +55,9 @@ async fn responses_of_other_plugins_and_missing_upstreams_are_seen() {
 
 #[tokio::test]
 async fn sleep_waits_without_a_permit_and_is_bounded() {
-    let s = Streams::one(json!({"max_instances": 1, "max_waiting": 1, "max_sleep": "5m", "timeout": "100ms"})).await;
+    let s =
+        Streams::one(json!({"max_instances": 1, "max_waiting": 1, "max_sleep": "5m", "timeout": "100ms"}))
+            .await;
     assert_eq!(s.send("/", &[("x-a-request", "sleep 300")], b"").await.status, 200);
     assert_eq!(s.send("/", &[("x-a-request", "sleep 300001")], b"").await.status, 503);
     s.shows("/errors/limit", 1).await;
@@ -69,5 +82,8 @@ async fn on_unload_follows_the_last_request_and_has_a_deadline() {
     s.node.program.signal("TERM");
     assert!(s.node.program.ended("the node stops").await.success());
     let log = s.node.program.log();
-    assert_eq!(["unloaded a", "unloaded b", "on-unload took longer"].map(|text| log.matches(text).count()), [1; 3]);
+    assert_eq!(
+        ["unloaded a", "unloaded b", "on-unload took longer"].map(|text| log.matches(text).count()),
+        [1; 3]
+    );
 }

@@ -29,10 +29,14 @@ async fn a_plugin_reads_and_replaces_the_start_of_a_request() {
 #[tokio::test]
 async fn the_rest_of_a_response_streams_on() {
     let s = Streams::one(json!({"max_body": 4})).await;
-    let (mut client, mut service) = s.exchange("x-a-response: start\r\n", 200, "content-length: 9\r\netag: \"1\"\r\n").await;
+    let (mut client, mut service) =
+        s.exchange("x-a-response: start\r\n", 200, "content-length: 9\r\netag: \"1\"\r\n").await;
     service.write_all(b"abcde").await.unwrap();
     let start = read_until(&mut client, "abcde").await.to_lowercase();
-    assert!(["x-body: 4 true", "content-length: 9", "etag"].iter().all(|line| start.contains(line)), "{start}");
+    assert!(
+        ["x-body: 4 true", "content-length: 9", "etag"].iter().all(|line| start.contains(line)),
+        "{start}"
+    );
     service.write_all(b"fghi").await.unwrap();
     read_until(&mut client, "fghi").await;
 
@@ -51,5 +55,8 @@ async fn a_body_is_replaced_up_to_max_body_and_loses_its_validators() {
     let (mut client, mut service) = s.exchange("x-a-response: read longer\r\n", 206, stale).await;
     service.write_all(b"ab").await.unwrap();
     let response = read_until(&mut client, "longer").await.to_lowercase();
-    assert!(response.contains("content-length: 6") && !response.contains("etag") && !response.contains("range"), "{response}");
+    assert!(
+        response.contains("content-length: 6") && !response.contains("etag") && !response.contains("range"),
+        "{response}"
+    );
 }

@@ -49,7 +49,8 @@ impl Streams {
     pub(super) async fn start(plugins: &[(&str, Value)], top: Value) -> Streams {
         let dir = tempfile::tempdir().unwrap();
         let node = cluster(piko(), 1, &[&configure(&dir, plugins, top)]).await.remove(0);
-        let (service, manual) = (Service::start("echo").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let (service, manual) =
+            (Service::start("echo").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
         let endpoints = format!("echo/{},manual/{}", service.addr, manual.local_addr().unwrap());
         let agent = agent(piko(), node.upstream, &endpoints, &[]);
         node.upstreams(2).await;
@@ -68,14 +69,18 @@ impl Streams {
 
     /// Sends a request to `echo`: a POST if it has a body.
     pub(super) async fn send(&self, path: &str, headers: &[(&str, &str)], body: &[u8]) -> HttpResponse {
-        let (method, headers) = (if body.is_empty() { "GET" } else { "POST" }, [headers, &[("host", "echo.test")]].concat());
+        let (method, headers) =
+            (if body.is_empty() { "GET" } else { "POST" }, [headers, &[("host", "echo.test")]].concat());
         send(self.node.proxy, method, path, &headers, body.to_vec().into()).await.unwrap()
     }
 
     /// Sends a request head. Each line of `headers` ends in CRLF.
     pub(super) async fn open(&self, line: &str, endpoint: &str, headers: &str) -> TcpStream {
         let mut client = TcpStream::connect(self.node.proxy).await.unwrap();
-        client.write_all(format!("{line} HTTP/1.1\r\nhost: {endpoint}.test\r\n{headers}\r\n").as_bytes()).await.unwrap();
+        client
+            .write_all(format!("{line} HTTP/1.1\r\nhost: {endpoint}.test\r\n{headers}\r\n").as_bytes())
+            .await
+            .unwrap();
         client
     }
 
@@ -92,7 +97,12 @@ impl Streams {
     }
 
     /// Starts a GET for `manual` and its response. Returns the client's and the service's connection.
-    pub(super) async fn exchange(&self, request: &str, status: u16, response: &str) -> (TcpStream, TcpStream) {
+    pub(super) async fn exchange(
+        &self,
+        request: &str,
+        status: u16,
+        response: &str,
+    ) -> (TcpStream, TcpStream) {
         let client = self.open("GET /", "manual", request).await;
         let (mut service, _) = self.accept().await;
         let head = format!("HTTP/1.1 {status} X\r\nconnection: close\r\n{response}\r\n");

@@ -22,7 +22,11 @@ async fn a_response_streams_with_a_tail_held_back_and_without_stale_headers() {
     let stale = "content-length: 10\r\netag: \"v1\"\r\naccept-ranges: bytes\r\nx-kept: 1\r\n";
     let (mut client, mut service) = s.exchange("x-a-response: lines\r\n", 200, stale).await;
     let head = read_until(&mut client, "\r\n\r\n").await.to_lowercase();
-    assert!(head.contains("x-kept") && !["content-length", "etag", "ranges"].iter().any(|name| head.contains(name)), "{head}");
+    assert!(
+        head.contains("x-kept")
+            && !["content-length", "etag", "ranges"].iter().any(|name| head.contains(name)),
+        "{head}"
+    );
     service.write_all(b"one\ntw").await.unwrap();
     assert_eq!(read_until(&mut client, "\n\r\n").await, "4\r\none\n\r\n");
     service.write_all(b"o, 3").await.unwrap();
@@ -37,7 +41,10 @@ async fn plugins_see_the_output_of_those_before_them() {
     let both = s.send("/", &[("x-a-request", "upper"), ("x-b-request", "double")], b"abc").await;
     assert_eq!(echoed(&both)["body"], "AABBCC");
     let read = s.send("/", &[("x-a-request", "double"), ("x-b-request", "read")], b"abc").await;
-    assert_eq!((read.header("x-body"), &echoed(&read)["headers"]["content-length"]), ("6 false aabbcc", &json!("6")));
+    assert_eq!(
+        (read.header("x-body"), &echoed(&read)["headers"]["content-length"]),
+        ("6 false aabbcc", &json!("6"))
+    );
     let replaced = s.send("/", &[("x-a-request", "read new"), ("x-b-request", "upper")], b"abc").await;
     assert_eq!(echoed(&replaced)["body"], "NEW");
     let bodiless = s.send("/", &[("x-a-request", "double")], b"").await;
@@ -47,7 +54,8 @@ async fn plugins_see_the_output_of_those_before_them() {
     let uploaded = s.send("/upload", &[("x-a-request", "double"), ("x-b-request", "same")], &large).await;
     assert_eq!(echoed(&uploaded)["bytes"], 6 << 20);
     let plain = s.send("/bytes/3000000", &[], b"").await.body;
-    let doubled = s.send("/bytes/3000000", &[("x-a-response", "same"), ("x-b-response", "double")], b"").await.body;
+    let doubled =
+        s.send("/bytes/3000000", &[("x-a-response", "same"), ("x-b-response", "double")], b"").await.body;
     assert!(doubled.iter().eq(plain.iter().flat_map(|byte| [byte; 2])));
     let read = s.send("/bytes/10", &[("x-a-response", "read"), ("x-b-response", "double")], b"").await;
     assert_eq!((read.header("x-body"), read.body.len()), ("20 false", 20));
@@ -82,7 +90,8 @@ async fn a_failure_aborts_only_its_message_even_with_on_error_allow() {
     let s = Streams::one(json!({"on_error": "allow", "timeout": "200ms"})).await;
     let (mut healthy, mut healthy_service) = s.exchange("x-a-response: upper\r\n", 200, CHUNKED).await;
     for (action, cause) in [("fail", "error"), ("panic", "trap"), ("loop", "deadline"), ("huge", "invalid")] {
-        let (mut client, mut service) = s.exchange(&format!("x-a-response: {action}\r\n"), 200, CHUNKED).await;
+        let (mut client, mut service) =
+            s.exchange(&format!("x-a-response: {action}\r\n"), 200, CHUNKED).await;
         write_chunk(&mut service, "fine").await;
         read_until(&mut client, "fine\r\n").await;
         service.write_all(format!("1\r\n!\r\n{END}").as_bytes()).await.unwrap();
@@ -103,7 +112,8 @@ async fn a_failure_aborts_only_its_message_even_with_on_error_allow() {
 
 #[tokio::test]
 async fn max_body_counts_what_the_client_sends() {
-    let s = Streams::start(&[("a", json!({}))], json!({"proxy": {"endpoints": {"echo": {"max_body": 10}}}})).await;
+    let s = Streams::start(&[("a", json!({}))], json!({"proxy": {"endpoints": {"echo": {"max_body": 10}}}}))
+        .await;
     let mut client = s.open("POST /", "echo", &format!("x-a-request: swallow\r\n{CHUNKED}")).await;
     write_chunk(&mut client, "eleven long").await;
     assert!(read_until(&mut client, "\r\n").await.contains("413"));

@@ -71,9 +71,11 @@ impl Expect {
     /// Rejects expectations that can never be met, or would never be checked.
     pub(super) fn check(&self, scenario: &Scenario, response: Option<&ExpectResponse>) -> anyhow::Result<()> {
         let (is_request, admits, has_response) = match scenario {
-            Scenario::Request(request) => {
-                (true, request.head.connection.is_some(), request.response.as_ref().is_some_and(|response| response.error.is_none()))
-            }
+            Scenario::Request(request) => (
+                true,
+                request.head.connection.is_some(),
+                request.response.as_ref().is_some_and(|response| response.error.is_none()),
+            ),
             Scenario::Listen(_) => (false, true, false),
             Scenario::Tick | Scenario::Unload => (false, false, false),
         };

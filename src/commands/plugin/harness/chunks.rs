@@ -40,7 +40,10 @@ impl Chunks {
     }
 
     /// The chunks and trailers that the recipient gets, unless a plugin has made a `replacement`.
-    pub(super) async fn finish(mut self, replacement: Option<Bytes>) -> Result<(Vec<Bytes>, HeaderMap), PluginError> {
+    pub(super) async fn finish(
+        mut self,
+        replacement: Option<Bytes>,
+    ) -> Result<(Vec<Bytes>, HeaderMap), PluginError> {
         let mut chunks = Vec::from_iter(replacement);
         if !chunks.is_empty() {
             return Ok((chunks, HeaderMap::new()));

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use clap::{ArgMatches, Command, FromArgMatches};
 use piko_plugin_host::{BackendConfig, Listener, PluginConfig, Protocol, RequestHead, SecretConfig};
 
+use super::chunks::Chunks;
 use super::input::{self, Claims, Time};
 use super::mocks::{Backends, Mocks};
-use super::chunks::Chunks;
 use super::scenario::{Request, Scenario, ServiceResponse};
 
 /// The largest `max_body`, so no plugin can read more.
@@ -122,7 +122,11 @@ impl Flags {
         }
         head.claims = claims.map(Bytes::from);
         let body = read_body(self.body.as_deref())?;
-        Ok(Scenario::Request(Box::new(Request { head, body: Chunks::new([body], Default::default()), response })))
+        Ok(Scenario::Request(Box::new(Request {
+            head,
+            body: Chunks::new([body], Default::default()),
+            response,
+        })))
     }
 
     fn service_response(&self) -> anyhow::Result<Option<ServiceResponse>> {

@@ -6,8 +6,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use piko_plugin_host::{
-    ReadBody as _, Chain, Completion, Edit, Exchange, Hook, ListenOutcome, Listener, LocalResponse, Outcome, PluginError,
-    RequestHead, RequestState, ResponseHead, Rewrite,
+    Chain, Completion, Edit, Exchange, Hook, ListenOutcome, Listener, LocalResponse, Outcome, PluginError,
+    ReadBody as _, RequestHead, RequestState, ResponseHead, Rewrite,
 };
 
 use super::chunks::Chunks;
@@ -209,7 +209,11 @@ impl Request {
 
 impl ServiceResponse {
     /// Returns the response and its trailers.
-    async fn run(mut self, exchange: &mut Exchange, endpoint: &str) -> Result<(LocalResponse, HeaderMap), PluginError> {
+    async fn run(
+        mut self,
+        exchange: &mut Exchange,
+        endpoint: &str,
+    ) -> Result<(LocalResponse, HeaderMap), PluginError> {
         let head =
             ResponseHead { status: self.status, endpoint: endpoint.into(), headers: Arc::new(self.headers) };
         let response = exchange.on_response(head, &mut self.body).await?;
@@ -227,9 +231,14 @@ impl ServiceResponse {
 
     /// Passes the response to the plugin as one of the node.
     async fn reject(mut self, exchange: &mut Exchange, request: &RequestHead) -> LocalResponse {
-        self.headers.extend(self.error.and_then(|code| Some((piko_wire::headers::ERROR, code.parse().ok()?))));
+        self.headers
+            .extend(self.error.and_then(|code| Some((piko_wire::headers::ERROR, code.parse().ok()?))));
         let body = Bytes::from(self.body.finish(None).await.unwrap_or_default().0.concat());
-        let head = ResponseHead { status: self.status, endpoint: Default::default(), headers: Arc::new(self.headers) };
+        let head = ResponseHead {
+            status: self.status,
+            endpoint: Default::default(),
+            headers: Arc::new(self.headers),
+        };
         let response = exchange.on_local_response(|| request.clone(), head, body.clone()).await;
         let headers = Arc::unwrap_or_clone(response.head.headers);
         LocalResponse { status: response.head.status, headers, body: response.body.unwrap_or(body) }
