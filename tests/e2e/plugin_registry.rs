@@ -1,6 +1,8 @@
 //! Plugins from OCI registries and web servers, against Debian's `docker-registry`.
 
+use std::fs::Permissions;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -133,6 +135,9 @@ async fn a_pushed_plugin_is_a_wasm_artifact_and_can_be_pulled() {
     assert_eq!(manifest["config"]["mediaType"], "application/vnd.wasm.config.v0+json");
     assert_eq!(manifest["layers"][0]["mediaType"], "application/wasm");
 
+    let config = format!("/v2/team/page/blobs/{}", manifest["config"]["digest"].as_str().unwrap());
+    assert!(get(registry.addr, &config, &[]).await.unwrap().text().contains(r#""created":"1970-"#));
+
     let by_digest = format!("oci://{}/team/page@sha256:{}", registry.addr, sha256(&stored.body));
     for source in [reference.as_str(), by_digest.as_str()] {
         let printed = user.plugin(&["pull", source], &[]).await.unwrap();
@@ -179,7 +184,9 @@ async fn a_node_ignores_a_moved_tag_and_restarts_while_the_registry_is_down() {
     runs_the_plugin(&node).await;
 
     let without_cache = User::new();
-    refuses_to_start(without_cache.node(&reference, Some(&digest), &[]), &["Connection refused"]).await;
+    let mut node = without_cache.node(&reference, Some(&digest), &[]);
+    assert_eq!(node.program.ended("the node exits").await.code(), Some(1));
+    assert!(node.program.log().contains("Connection refused"));
 }
 
 #[tokio::test]
@@ -215,6 +222,21 @@ async fn a_private_registry_needs_credentials() {
     user.plugin(&pull, &[]).await.unwrap();
     assert_eq!(user.read("page.wasm"), wasm());
 
+    let login = r#"{"Username":"anna","Secret":"hunter2"}"#;
+    let script = format!("#!/bin/sh\n[ \"$1 $(cat)\" = 'get {}' ] && echo '{login}'", registry.addr);
+    user.write("docker-credential-test", script);
+    let helper = user.0.path().join("docker-credential-test");
+    std::fs::set_permissions(helper, Permissions::from_mode(0o755)).unwrap();
+    let path = format!("{}:/usr/bin:/bin", user.0.path().display());
+    for config in [
+        json!({ "credsStore": "test" }),
+        json!({ "credsStore": "absent", "credHelpers": { registry.addr.to_string(): "test" } }),
+        json!({ "credsStore": "absent", "auths": { registry.addr.to_string(): { "auth": BASIC } } }),
+    ] {
+        user.write("config.json", config.to_string());
+        user.plugin(&pull, &[("PATH", &path)]).await.unwrap();
+    }
+
     let variables = LOGIN.map(|(name, value)| (name, value.to_owned()));
     let node = user.node(&reference, Some(&sha256(&wasm())), &variables);
     runs_the_plugin(&node).await;
@@ -245,7 +267,7 @@ async fn an_https_source_with_a_private_ca_needs_ssl_cert_file() {
 async fn a_failed_background_download_is_retried() {
     let attempts = AtomicUsize::new(0);
     let source = Mock::start(move |_| match attempts.fetch_add(1, Relaxed) {
-        0 => ("503 Service Unavailable".into(), Vec::new()),
+        0 => ("404 Not Found".into(), Vec::new()),
         _ => ("200 OK".into(), wasm()),
     })
     .await;
@@ -308,7 +330,8 @@ async fn token_registry(realm: String, store: SocketAddr) -> Mock {
             _ if !head.contains("authorization: Bearer t0ken\r\n") => {
                 format!("401 Unauthorized\r\nwww-authenticate: Bearer realm=\"{realm}\",service=\"mock\"")
             }
-            "HEAD" => "404 Not Found".to_owned(),
+            // As ECR Public does.
+            "HEAD" => "403 Forbidden".to_owned(),
             "POST" => format!("202 Accepted\r\nlocation: http://{store}/upload?id=1"),
             "PUT" => "201 Created".to_owned(),
             _ => format!("307 Temporary Redirect\r\nlocation: http://{store}/blob"),
@@ -341,4 +364,47 @@ async fn a_bearer_token_is_sent_only_to_the_registry() {
     user.fails(&["pull", &reference, "--sha256", &other], &[], "a blob that does not match its digest").await;
     let insecure = token_registry(format!("ftp://{}/token", issuer.addr), store.addr).await;
     user.fails(&["pull", &format!("oci://{}/page", insecure.addr)], &LOGIN, "not an https:// URL").await;
+}
+
+#[tokio::test]
+async fn a_transient_status_is_retried() {
+    let attempts = AtomicUsize::new(0);
+    let source = Mock::start(move |_| match attempts.fetch_add(1, Relaxed) {
+        0 => ("429 Too Many Requests\r\nretry-after: 0".into(), Vec::new()),
+        1 => ("503 Service Unavailable\r\nretry-after: 0".into(), Vec::new()),
+        2 => ("200 OK".into(), wasm()),
+        _ => ("429 Too Many Requests\r\nretry-after: 3600".into(), Vec::new()),
+    })
+    .await;
+    let (user, url) = (User::new(), format!("http://{}/page.wasm", source.addr));
+    user.plugin(&["pull", &url], &[]).await.unwrap();
+    user.fails(&["pull", &url], &[], "429 Too Many Requests").await;
+    assert_eq!(source.heads().len(), 4);
+}
+
+#[tokio::test]
+async fn a_challenge_after_an_open_ping_counts_only_from_the_registry() {
+    let (user, digest) = (User::new(), sha256(&wasm()));
+    // The issuer does not know the user, but the repository is public.
+    let issuer = Mock::start(|head: &str| match head.contains("authorization") {
+        true => ("401 Unauthorized".to_owned(), Vec::new()),
+        false => ("200 OK".to_owned(), br#"{"token":"t0ken"}"#.to_vec()),
+    })
+    .await;
+    let challenge = format!("401 Unauthorized\r\nwww-authenticate: Bearer realm=\"http://{}\"", issuer.addr);
+    let foreign = challenge.clone();
+    let store = Mock::start(move |_| (foreign.clone(), Vec::new())).await;
+    let redirect = format!("307 Temporary Redirect\r\nlocation: http://{}/", store.addr);
+    let registry = Mock::start(move |head: &str| match head {
+        _ if head.starts_with("GET /v2/ ") => ("200 OK".to_owned(), Vec::new()),
+        _ if head.starts_with("GET /v2/moved/") => (redirect.clone(), Vec::new()),
+        _ if head.contains("Bearer t0ken") => ("200 OK".to_owned(), wasm()),
+        _ => (challenge.clone(), Vec::new()),
+    })
+    .await;
+    let [moved, page] = ["moved", "page"].map(|name| format!("oci://{}/{name}", registry.addr));
+    user.fails(&["pull", &moved, "--sha256", &digest], &LOGIN, "needs credentials").await;
+    assert!(issuer.heads().is_empty());
+    user.plugin(&["pull", &page, "--sha256", &digest], &LOGIN).await.unwrap();
+    assert!(issuer.heads()[0].contains(BASIC));
 }

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use piko_auth::KeyError;
 use piko_net::port::is_transient;
-use piko_plugin_host::HostError;
+use piko_plugin_host::{HostError, LoadError};
 use piko_wire::InvalidNode;
 
 use crate::cluster::ClusterError;
@@ -83,6 +83,7 @@ impl StartError {
             | StartError::Setting(_)
             | StartError::Tls(_)
             | StartError::Pages(_) => true,
+            StartError::Plugin(HostError::Plugin { source: LoadError::Remote(e), .. }) => !e.is_transient(),
             StartError::Plugin(e) => !matches!(e, HostError::Engine(_)),
             StartError::Serve(_) | StartError::Cluster(_) => false,
         }

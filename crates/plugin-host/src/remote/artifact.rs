@@ -24,7 +24,7 @@ const WASM_LAYERS: [&str; 3] = [
 /// The annotation with a layer's file name.
 const TITLE: &str = "org.opencontainers.image.title";
 
-/// The config blob. It has no timestamp, so that pushing a component again gives the same manifest.
+/// The config blob. Its timestamp is fixed, so that pushing a component again gives the same manifest.
 ///
 /// Blocks, since wasmtime lists the imports and exports of compiled components only.
 pub(super) fn config(component: &[u8]) -> Result<Bytes, RemoteError> {
@@ -37,6 +37,7 @@ pub(super) fn config(component: &[u8]) -> Result<Bytes, RemoteError> {
     let imports: Vec<String> = kind.imports(&engine).map(|(name, _)| name.to_owned()).collect();
     let exports: Vec<String> = kind.exports(&engine).map(|(name, _)| name.to_owned()).collect();
     let config = json!({
+        "created": "1970-01-01T00:00:00Z",
         "architecture": "wasm",
         "os": "wasip2",
         "layerDigests": [Digest::of(component).to_string()],

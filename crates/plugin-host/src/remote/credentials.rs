@@ -1,4 +1,4 @@
-//! Registry credentials, from the environment or Docker's `config.json`.
+//! Registry credentials, from the environment, Docker's `config.json` or a helper that it names.
 
 use std::path::PathBuf;
 use std::{env, fs, io};
@@ -8,11 +8,15 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use serde_json::Value;
 
+use super::credential_helper;
 use super::error::RemoteError;
-use super::reference::api_host;
+use super::reference::{Reference, api_host};
 
 pub(super) const USERNAME: &str = "PIKO_REGISTRY_USERNAME";
 pub(super) const PASSWORD: &str = "PIKO_REGISTRY_PASSWORD";
+
+/// The name under which Docker stores the login for Docker Hub.
+const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 
 /// A user name and password.
 pub(super) struct Credentials {
@@ -23,20 +27,20 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// Finds the credentials for `HOST[:PORT]`. The file is read every time, so that a rotation needs no restart.
-    pub(super) fn find(registry: &str) -> Result<Option<Credentials>, RemoteError> {
+    /// Finds the credentials for a repository. The file is read every time, so that a rotation needs no restart.
+    pub(super) async fn find(reference: &Reference) -> Result<Option<Credentials>, RemoteError> {
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         match (variable(USERNAME), variable(PASSWORD)) {
             (Some(username), Some(password)) => {
                 let basic = authorization("Basic", &encode(&username, &password));
                 Ok(basic.map(|basic| Credentials { basic, source: format!("{USERNAME} and {PASSWORD}") }))
             }
-            (None, None) => Credentials::from_docker(registry),
+            (None, None) => Credentials::from_docker(reference).await,
             _ => Err(RemoteError::PartialCredentials),
         }
     }
 
-    fn from_docker(registry: &str) -> Result<Option<Credentials>, RemoteError> {
+    async fn from_docker(reference: &Reference) -> Result<Option<Credentials>, RemoteError> {
         let dir = env::var_os("DOCKER_CONFIG").filter(|dir| !dir.is_empty()).map(PathBuf::from);
         let Some(dir) = dir.or_else(|| env::home_dir().map(|home| home.join(".docker"))) else {
             return Ok(None);
@@ -55,10 +59,29 @@ impl Credentials {
         };
         // Syntax errors have a position but quote no content.
         let config: Value = serde_json::from_slice(&text).map_err(|e| unreadable(e.to_string()))?;
-        let Some(login) = login(&config, registry) else { return Ok(None) };
+        if let Some(credentials) = Credentials::from_helper(&config, &reference.registry).await {
+            return Ok(Some(credentials));
+        }
+        let Some(login) = login(&config, &reference.registry, &reference.name) else { return Ok(None) };
         let basic =
             authorization("Basic", &login).ok_or_else(|| unreadable("`auth` is not base64".into()))?;
         Ok(Some(Credentials { basic, source: path.display().to_string() }))
+    }
+
+    /// A helper that fails is skipped: a file copied from a desktop names one that is not installed, and public
+    /// plugins need none.
+    async fn from_helper(config: &Value, registry: &str) -> Option<Credentials> {
+        let mut helpers = config["credHelpers"].as_object().into_iter().flatten();
+        let own = helpers.find(|(key, _)| namespace(key, registry).is_some());
+        let name = own.map_or(&config["credsStore"], |(_, name)| name).as_str()?;
+        let program = (!name.is_empty()).then(|| format!("docker-credential-{name}"))?;
+        let server = if namespace(DOCKER_HUB, registry).is_some() { DOCKER_HUB } else { registry };
+        let login = credential_helper::get(&program, server).await.unwrap_or_else(|error| {
+            tracing::warn!(program, %error, "ignoring credential helper");
+            None
+        })?;
+        let basic = authorization("Basic", &encode(&login.username, &login.secret))?;
+        Some(Credentials { basic, source: program })
     }
 }
 
@@ -73,19 +96,31 @@ fn encode(username: &str, password: &str) -> String {
     STANDARD.encode(format!("{username}:{password}"))
 }
 
-/// The registry's `USER:PASSWORD` from `auths`, in base64.
-fn login(config: &Value, registry: &str) -> Option<String> {
-    config["auths"].as_object()?.iter().find_map(|(key, entry)| {
-        // A key may be a URL, as it always is for Docker Hub.
-        let host = key.split_once("://").map_or(key.as_str(), |(_, rest)| rest).split('/').next()?;
-        if !api_host(host).eq_ignore_ascii_case(api_host(registry)) {
+/// The part of `registry` that a key of `config.json` stands for, which is empty for all of it.
+fn namespace<'a>(key: &'a str, registry: &str) -> Option<&'a str> {
+    let (host, namespace) = match key.split_once("://") {
+        // The path of a URL is that of the API.
+        Some((_, rest)) => (rest.split('/').next()?, ""),
+        None => key.split_once('/').unwrap_or((key, "")),
+    };
+    api_host(host).eq_ignore_ascii_case(api_host(registry)).then(|| namespace.trim_end_matches('/'))
+}
+
+/// `USER:PASSWORD` in base64, from the entry of `auths` with the longest namespace that contains the repository.
+fn login(config: &Value, registry: &str, repository: &str) -> Option<String> {
+    let logins = config["auths"].as_object()?.iter().filter_map(|(key, entry)| {
+        let namespace = namespace(key, registry)?;
+        let rest = repository.strip_prefix(namespace)?;
+        if !namespace.is_empty() && !rest.is_empty() && !rest.starts_with('/') {
             return None;
         }
-        match entry["auth"].as_str().filter(|auth| !auth.is_empty()) {
-            Some(auth) => Some(auth.trim().to_owned()),
-            None => Some(encode(entry["username"].as_str()?, entry["password"].as_str()?)),
-        }
-    })
+        let login = match entry["auth"].as_str().filter(|auth| !auth.is_empty()) {
+            Some(auth) => auth.trim().to_owned(),
+            None => encode(entry["username"].as_str()?, entry["password"].as_str()?),
+        };
+        Some((namespace.len(), login))
+    });
+    logins.max_by_key(|(length, _)| *length).map(|(_, login)| login)
 }
 
 #[cfg(test)]
@@ -107,7 +142,19 @@ mod tests {
             ("example.com", None),
             ("helper.example.com", None),
         ] {
-            assert_eq!(login(&config, registry).as_deref(), expected, "{registry}");
+            assert_eq!(login(&config, registry, "a").as_deref(), expected, "{registry}");
+        }
+    }
+
+    #[test]
+    fn the_longest_namespace_wins() {
+        let config = json!({ "auths": {
+            "example.com": { "auth": "any" },
+            "example.com/team": { "auth": "team" },
+            "example.com/team/auth": { "auth": "auth" },
+        }});
+        for (repository, expected) in [("teams/a", "any"), ("team/a", "team"), ("team/auth", "auth")] {
+            assert_eq!(login(&config, "example.com", repository).as_deref(), Some(expected));
         }
     }
 }

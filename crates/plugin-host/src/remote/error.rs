@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use http::StatusCode;
 
+use super::transport::is_transient;
+
 /// The reason a remote source cannot be used. The text continues a sentence that starts with the source, and never
 /// contains credentials.
 #[derive(Debug, thiserror::Error)]
@@ -51,8 +53,8 @@ pub enum RemoteError {
     NotFound,
     /// The registry denied access without credentials.
     #[error(
-        "needs credentials, or does not exist; set PIKO_REGISTRY_USERNAME and PIKO_REGISTRY_PASSWORD, or add the \
-         registry to `auths` in Docker's config.json (credential helpers are not supported)"
+        "needs credentials, or does not exist; set PIKO_REGISTRY_USERNAME and PIKO_REGISTRY_PASSWORD, or log in \
+         with `docker login`"
     )]
     Unauthenticated,
     /// The registry denied access with credentials. Holds where they came from.
@@ -83,4 +85,18 @@ pub enum RemoteError {
     /// The reference names something else, such as a container image.
     #[error("is not an artifact with exactly one WebAssembly layer; upload it with `piko plugin push`")]
     NotAnArtifact,
+}
+
+impl RemoteError {
+    /// Whether the source may only be unavailable, so that the same configuration can work later.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            RemoteError::Transport(_) => true,
+            RemoteError::Download(status) => is_transient(*status),
+            RemoteError::Status { status, .. } => {
+                status.get(..3).and_then(|code| code.parse().ok()).is_some_and(is_transient)
+            }
+            _ => false,
+        }
+    }
 }

@@ -4,6 +4,7 @@
 
 mod artifact;
 mod challenge;
+mod credential_helper;
 mod credentials;
 mod digest;
 mod downloads;

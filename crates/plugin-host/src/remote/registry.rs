@@ -85,7 +85,8 @@ async fn get_blob(session: &mut Session, digest: &Digest) -> Result<Option<Bytes
 async fn put_blob(session: &mut Session, blob: Bytes) -> Result<Digest, RemoteError> {
     let digest = Digest::of(&blob);
     let exists = Call::new(Method::HEAD, session.url(&format!("blobs/{digest}")));
-    if session.send(exists).await?.status() == StatusCode::OK {
+    // Some registries refuse this request, yet accept the upload.
+    if session.send(exists).await.is_ok_and(|response| response.status() == StatusCode::OK) {
         return Ok(digest);
     }
     let uploads = session.url("blobs/uploads/");

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use serde_json::Value;
 use url::Url;
 
@@ -36,10 +36,9 @@ pub(super) struct Session {
     blobs: Transport,
     /// The registry's `/v2/`.
     base: Url,
-    name: String,
-    scope: String,
-    /// Only ever from `base`. A later challenge may come from a redirect's target, which must not choose where the
-    /// credentials go.
+    reference: Reference,
+    actions: &'static str,
+    /// Only ever from the origin of `base`. A redirect's target must not choose where the credentials go.
     challenge: Option<Challenge>,
     credentials: Option<Credentials>,
     authorization: Option<HeaderValue>,
@@ -47,7 +46,7 @@ pub(super) struct Session {
 
 impl Session {
     /// Contacts the registry and authenticates for `actions`, such as `pull,push`.
-    pub(super) async fn open(reference: &Reference, actions: &str) -> Result<Session, RemoteError> {
+    pub(super) async fn open(reference: &Reference, actions: &'static str) -> Result<Session, RemoteError> {
         let metadata = Transport::for_metadata()?;
         let (base, response) = ping(&metadata, api_host(&reference.registry)).await?;
         let challenge = Challenge::find(response.headers());
@@ -57,42 +56,71 @@ impl Session {
         if challenge.is_none() && !response.status().is_success() {
             return Err(unexpected("GET /v2/", &response));
         }
-        let credentials = if challenge.is_some() { Credentials::find(&reference.registry)? } else { None };
         let mut session = Session {
             metadata,
             blobs: Transport::for_blobs()?,
             base,
-            name: reference.name.clone(),
-            scope: format!("repository:{}:{actions}", reference.name),
-            challenge,
-            credentials,
+            reference: reference.clone(),
+            actions,
+            challenge: None,
+            credentials: None,
             authorization: None,
         };
-        session.authorization = session.authenticate().await?;
+        if let Some(challenge) = challenge {
+            session.answer(challenge).await?;
+        }
         Ok(session)
+    }
+
+    async fn answer(&mut self, challenge: Challenge) -> Result<(), RemoteError> {
+        self.challenge = Some(challenge);
+        self.credentials = Credentials::find(&self.reference).await?;
+        self.authorization = self.authenticate().await?;
+        Ok(())
+    }
+
+    /// The registry's own challenge to a request. Some leave `/v2/` open and guard single repositories.
+    async fn own_challenge(&self, call: &Call) -> Result<Option<Challenge>, RemoteError> {
+        if call.url.origin() != self.base.origin() {
+            return Ok(None);
+        }
+        let client = Transport::for_metadata()?.without_redirects();
+        let response = client.send(self.request(call)?).await?;
+        Ok(Challenge::find(response.headers()))
     }
 
     /// The URL of `path` within the repository.
     pub(super) fn url(&self, path: &str) -> Url {
         let mut url = self.base.clone();
-        url.set_path(&format!("/v2/{}/{path}", self.name));
+        url.set_path(&format!("/v2/{}/{path}", self.reference.name));
         url
     }
 
     /// Sends a request. A 401 or 403 is an error; any other status is left to the caller.
     pub(super) async fn send(&mut self, call: Call) -> Result<Response<Bytes>, RemoteError> {
         let mut response = self.send_once(&call).await?;
-        // A token may last only a minute, which is less than an upload can take.
-        let has_token = matches!(self.challenge, Some(Challenge::Bearer { .. }));
-        if has_token && response.status() == StatusCode::UNAUTHORIZED {
-            self.authorization = self.authenticate().await?;
-            response = self.send_once(&call).await?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            // A token may last only a minute, which is less than an upload can take.
+            if matches!(self.challenge, Some(Challenge::Bearer { .. })) {
+                self.authorization = self.authenticate().await?;
+                response = self.send_once(&call).await?;
+            } else if self.challenge.is_none()
+                && let Some(challenge) = self.own_challenge(&call).await?
+            {
+                self.answer(challenge).await?;
+                response = self.send_once(&call).await?;
+            }
         }
         self.check_access(&response)?;
         Ok(response)
     }
 
     async fn send_once(&self, call: &Call) -> Result<Response<Bytes>, RemoteError> {
+        let client = if call.is_blob { &self.blobs } else { &self.metadata };
+        client.send(self.request(call)?).await
+    }
+
+    fn request(&self, call: &Call) -> Result<Request<Bytes>, RemoteError> {
         let mut request = transport::request(call.method.clone(), &call.url, call.body.clone())?;
         request.headers_mut().extend(call.headers.clone());
         // An upload location may be on another host, such as an object store.
@@ -101,8 +129,7 @@ impl Session {
         {
             request.headers_mut().insert(AUTHORIZATION, value.clone());
         }
-        let client = if call.is_blob { &self.blobs } else { &self.metadata };
-        client.send(request).await
+        Ok(request)
     }
 
     async fn authenticate(&self) -> Result<Option<HeaderValue>, RemoteError> {
@@ -121,12 +148,18 @@ impl Session {
         if let Some(service) = service {
             url.query_pairs_mut().append_pair("service", service);
         }
-        url.query_pairs_mut().append_pair("scope", &self.scope);
-        let mut request = transport::request(Method::GET, &url, Bytes::new())?;
+        let scope = format!("repository:{}:{}", self.reference.name, self.actions);
+        url.query_pairs_mut().append_pair("scope", &scope);
+        let anonymous = transport::request(Method::GET, &url, Bytes::new())?;
+        let mut request = anonymous.clone();
         if let Some(credentials) = &self.credentials {
             request.headers_mut().insert(AUTHORIZATION, credentials.basic.clone());
         }
-        let response = self.metadata.send(request).await?;
+        let mut response = self.metadata.send(request).await?;
+        // Credentials that have expired, or are meant for another registry, must not fail a public pull.
+        if self.credentials.is_some() && self.check_access(&response).is_err() {
+            response = self.metadata.send(anonymous).await?;
+        }
         self.check_access(&response)?;
         expect_success("the token request", &response)?;
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
-use http::{Method, Request, Response};
-use piko_net::http_client::{HttpClient, Limits};
+use http::{Method, Request, Response, StatusCode};
+use piko_net::http_client::{HttpClient, Limits, retry_after};
 use piko_net::tls::{ClientTlsConfig, LiveClientTls};
+use piko_units::Backoff;
 use url::{Host, Url};
 
 use super::error::RemoteError;
@@ -18,6 +19,12 @@ pub(super) const MAX_COMPONENT: usize = 128 << 20;
 const BLOBS: Limits = Limits { timeout: Duration::from_secs(120), max_body: MAX_COMPONENT };
 /// For manifests and tokens. The distribution specification expects manifests of up to 4 MiB.
 const METADATA: Limits = Limits { timeout: Duration::from_secs(30), max_body: 4 << 20 };
+
+/// Retries of a request to a server that is overloaded or failing.
+const RETRIES: u32 = 3;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), MAX_RETRY_DELAY);
+/// A response that asks for a longer delay is final.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// An HTTP client that trusts the system's certificate authorities.
 pub(super) struct Transport(HttpClient);
@@ -36,13 +43,35 @@ impl Transport {
         Ok(Transport(HttpClient::new(tls.map_err(|e| RemoteError::Transport(e.to_string()))?, limits)))
     }
 
+    pub(super) fn without_redirects(self) -> Transport {
+        Transport(self.0.without_redirects())
+    }
+
+    /// Sends a request, and retries it while the status is transient.
     pub(super) async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, RemoteError> {
+        for retries in 0..RETRIES {
+            let response = self.send_once(request.clone()).await?;
+            let delay = retry_after(response.headers()).unwrap_or_else(|| BACKOFF.delay(retries));
+            if !is_transient(response.status()) || delay > MAX_RETRY_DELAY {
+                return Ok(response);
+            }
+            tokio::time::sleep(delay).await;
+        }
+        self.send_once(request).await
+    }
+
+    async fn send_once(&self, request: Request<Bytes>) -> Result<Response<Bytes>, RemoteError> {
         self.0.send(request).await.map_err(|e| {
             // The client's hints name `tls` keys, which a plugin source does not have.
             let message = e.to_string().replace("tls.root_cas", "SSL_CERT_FILE");
             RemoteError::Transport(message.replace(", or set tls.server_name", ""))
         })
     }
+}
+
+/// Whether the same request may succeed later.
+pub(super) fn is_transient(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)
 }
 
 pub(super) fn request(method: Method, url: &Url, body: Bytes) -> Result<Request<Bytes>, RemoteError> {
