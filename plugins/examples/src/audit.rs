@@ -1,6 +1,6 @@
 //! An audit record for every request, sent after the client has its response.
 
-use piko_plugin_sdk::{Completion, Config, Plugin, Request, Result, fetch, json, plugin};
+use piko_plugin_sdk::{Completion, Config, Plugin, Request, ResponseHead, Result, fetch, json, plugin};
 
 struct Audit;
 
@@ -8,6 +8,11 @@ struct Audit;
 impl Plugin for Audit {
     fn new(_: &Config) -> Result<Self> {
         Ok(Audit)
+    }
+
+    /// With this hook, the plugin also sees the requests that `proxy.auth` or a policy rejects.
+    fn on_local_response(&self, _: &Request, _: &ResponseHead, _: &[u8]) -> Result<()> {
+        Ok(())
     }
 
     fn on_complete(&self, request: &Request, completion: &Completion) -> Result<()> {
