@@ -51,6 +51,9 @@ fn rejects_invalid_tokens_and_caches_that() {
         json!({"active": true, "aud": "api", "exp": "never"}),
         json!({"active": true, "aud": "api", "nbf": 1001}),
         json!({"active": true, "aud": "api", "token_use": "refresh_token"}),
+        json!({"active": true, "aud": "api", "typ": "Offline", "token_type": "Bearer"}),
+        json!({"active": true, "aud": "api", "typ": "ID"}),
+        json!({"active": true, "aud": "api", "token_type": "urn:ietf:params:oauth:token-type:id_token"}),
         json!({"active": true, "aud": ["other"]}),
         json!({"active": true}),
     ] {

@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use piko_plugin_sdk::{Result, Value, clock, serde_json};
 
+/// What providers call an access token, if they name the type at all.
+const ACCESS_TYPES: [&str; 9] =
+    ["", "bearer", "dpop", "jwt", "at+jwt", "access", "access_token", "access-token", "accesstoken"];
+
 pub(crate) struct Token(Value);
 
 impl Token {
@@ -16,8 +20,12 @@ impl Token {
 
     /// Whether this is an access token that is valid now, and for `audience` if one is given.
     pub(crate) fn is_valid(&self, audience: Option<&str>) -> bool {
-        // Providers report refresh tokens as active too, whatever the hint.
-        let is_refresh = |member: &&str| self.text(member).to_ascii_lowercase().starts_with("refresh");
+        // Providers report their other tokens as active too, whatever the hint.
+        let is_access = |member: &&str| {
+            let kind = self.text(member).to_ascii_lowercase();
+            // RFC 8693 has the same names as URNs.
+            ACCESS_TYPES.contains(&kind.rsplit([':', '/']).next().unwrap_or_default())
+        };
         let is_for = |audience: &str| match &self.0["aud"] {
             Value::Array(audiences) => audiences.iter().any(|one| one == audience),
             one => one == audience,
@@ -25,7 +33,7 @@ impl Token {
         self.0["active"] == true
             && !self.remaining().is_zero()
             && (self.0["nbf"].is_null() || self.time("nbf").is_some_and(|nbf| nbf <= clock::unix_time()))
-            && !["token_type", "token_use", "typ"].iter().any(is_refresh)
+            && ["token_type", "token_use", "typ"].iter().all(is_access)
             && audience.is_none_or(is_for)
     }
 

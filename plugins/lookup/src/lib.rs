@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use percent_encoding::percent_decode_str;
 use piko_plugin_sdk::{
     Config, Plugin, Protocol, Request, Response, Result, Value, Verdict, cache, config, fetch, metrics,
     plugin, secrets,
@@ -87,7 +88,10 @@ impl Lookup {
         match &self.settings.key {
             Key::Host => Some(request.host()),
             Key::Subdomain => Some(request.host().split_once('.')?.0.to_owned()),
-            Key::PathSegment => Some(request.path().split('/').nth(1)?.to_owned()),
+            Key::PathSegment => {
+                let path = request.path();
+                Some(percent_decode_str(path.split('/').nth(1)?).decode_utf8().ok()?.into_owned())
+            }
             Key::Header(name) => request.header(name),
             Key::Query(name) => request.query(name),
             Key::Claim(name) => match member(&request.claims().ok()??, name) {
@@ -150,12 +154,12 @@ mod tests {
         for (key, path) in [
             (json!("host"), "/acme.example.com"),
             (json!("subdomain"), "/acme"),
-            (json!("path_segment"), "/acme1"),
+            (json!("path_segment"), "/acme%C3%A9"),
             (json!({"header": "x-customer"}), "/..%2Facme%3F"),
             (json!({"query": "c"}), "/acme2"),
             (json!({"claim": "org.id"}), "/acme3"),
         ] {
-            let request = Request::get("/acme1/x?c=acme2")
+            let request = Request::get("/acme%C3%A9/x?c=acme2")
                 .with_authority("ACME.example.com:80")
                 .with_header("x-customer", "../acme?")
                 .with_claims(&json!({"org": {"id": "acme3"}}));

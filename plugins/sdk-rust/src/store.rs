@@ -21,7 +21,7 @@ pub mod cache {
         get(key).map(crate::response::text)
     }
 
-    /// Stores a value. Does nothing for a zero `ttl`, a key over 1 KiB or a value over 1 MiB.
+    /// Stores a value. Does nothing for a zero `ttl`, a key over 1 KiB or a value over a sixteenth of `max_cache`.
     pub fn set(key: &str, value: impl AsRef<[u8]>, ttl: Duration) {
         if millis(ttl) > 0 {
             sys::cache::set(key, value.as_ref(), millis(ttl));

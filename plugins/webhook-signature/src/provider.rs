@@ -60,8 +60,10 @@ impl Provider {
                 (format!("v0:{time}:"), Some(time.parse().ok()?), signatures(&header, ',', "v0=", from_hex))
             }
             Provider::Standard => {
-                let (id, time) = (request.header("webhook-id")?, request.header("webhook-timestamp")?);
-                let header = request.header("webhook-signature")?;
+                // Svix, where the standard comes from, has its own prefix.
+                let prefix = if request.header("webhook-id").is_some() { "webhook" } else { "svix" };
+                let part = |name: &str| request.header(&format!("{prefix}-{name}"));
+                let (id, time, header) = (part("id")?, part("timestamp")?, part("signature")?);
                 let listed = signatures(&header, ' ', "v1,", |text| BASE64_STANDARD.decode(text).ok());
                 (format!("{id}.{time}."), Some(time.parse().ok()?), listed)
             }

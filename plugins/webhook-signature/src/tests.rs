@@ -21,20 +21,24 @@ fn signed(provider: &str) -> (WebhookSignature, Request<'static>) {
             .with_header("x-slack-request-timestamp", TIME.to_string())
             .with_header("x-slack-signature", format!("v0={SLACK}")),
         _ => {
+            let prefix = if provider == "svix" { "svix" } else { "webhook" };
             // The test vector of the Standard Webhooks libraries.
             mock::secret("previous_signing_key", "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw");
             request
-                .with_header("webhook-id", "msg_p5jXN8AQM9LWM0D4loKWxJek")
-                .with_header("webhook-timestamp", TIME.to_string())
-                .with_header("webhook-signature", "v1a,AA== v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=")
+                .with_header(&format!("{prefix}-id"), "msg_p5jXN8AQM9LWM0D4loKWxJek")
+                .with_header(&format!("{prefix}-timestamp"), TIME.to_string())
+                .with_header(
+                    &format!("{prefix}-signature"),
+                    "v1a,AA== v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=",
+                )
         }
     };
-    (mock::load(json!({"provider": provider})).unwrap(), request)
+    (mock::load(json!({"provider": provider.replace("svix", "standard")})).unwrap(), request)
 }
 
 #[test]
 fn accepts_only_the_signed_body() {
-    for provider in ["github", "stripe", "slack", "standard"] {
+    for provider in ["github", "stripe", "slack", "standard", "svix"] {
         let (plugin, request) = signed(provider);
         assert_eq!(plugin.on_request(&request).unwrap(), Verdict::ReadBody, "{provider}");
         assert_eq!(plugin.on_request_body(&request, BODY).unwrap(), Verdict::Next, "{provider}");
