@@ -108,7 +108,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'piko_port_cut_total{job="piko",instance="a",port="proxy",reason="full"}', values: '0x5 0+9x20'}
-      - {series: 'piko_plugin_failures_total{job="piko",instance="a",plugin="keys",cause="open"}', values: '0x5 0+9x20'}
+      - {series: 'piko_plugin_failures_total{job="piko",instance="a",plugin="keys",cause="trap"}', values: '0x5 0+9x20'}
       - {series: 'piko_gossip_dropped_total{job="piko",instance="a",reason="unproved"}', values: '0+9x40'}
       - {series: 'piko_tls_certificate_expiry_timestamp_seconds{job="piko",instance="a",port="proxy"}', values: '5000000x200'}
       - {series: 'piko_certificate_expiry_timestamp_seconds{job="piko",instance="a"}', values: '900000x200'}
@@ -130,7 +130,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: a, plugin: keys}
             exp_annotations:
-              summary: Plugin keys keeps failing, so a has opened its circuit breaker
+              summary: Plugin keys keeps failing on a
               runbook: docs/operate/alerts.md#pikopluginfailing
       - eval_time: 30m
         alertname: PikoGossipRefused

@@ -150,11 +150,11 @@ groups:
           runbook: docs/operate/alerts.md#pikoendpointfailing
 
       - alert: PikoPluginFailing
-        expr: sum by (instance, plugin) (increase(piko_plugin_failures_total{cause!~"error|backend|busy|loading"}[5m])) >= 5
+        expr: sum by (instance, plugin) (increase(piko_plugin_failures_total{cause!~"error|backend|busy|loading"}[5m])) > 10
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Plugin {{ $labels.plugin }} keeps failing, so {{ $labels.instance }} has opened its circuit breaker"
+          summary: "Plugin {{ $labels.plugin }} keeps failing on {{ $labels.instance }}"
           runbook: docs/operate/alerts.md#pikopluginfailing
 
   - name: piko-agents

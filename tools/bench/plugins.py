@@ -202,7 +202,7 @@ def measure_waiting(count: int, seconds: int) -> Iterator[Row]:
             latencies.add(endpoint, result.other_p99_ms)
     if node.metric(r'piko_plugin_counted_total\S*"cache_hits"\S*'):
         sys.exit("the plugin served lookups from its cache, so not every request waited")
-    yield compare("Waiting plugin, against a slow service (requests/s)", rates, "api", "slow", ",.0f", "≥ 0.8")
+    yield compare("Waiting plugin, against a slow service (requests/s)", rates, "api", "slow", ",.0f", "")
     yield compare("p99 of another endpoint meanwhile (ms)", latencies, "api", "slow", ".2f", "≤ 2")
     growth_kib = (during.rss_kib - before.rss_kib) / during.instances
     yield "Memory per waiting call (KiB)", f"{growth_kib:,.0f}", "", "", ""

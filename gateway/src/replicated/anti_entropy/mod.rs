@@ -120,7 +120,10 @@ impl<R: Replica> Replicator<R> {
     pub(crate) async fn synchronize(&self) {
         self.catch_up().await;
         while self.is_enabled && !self.is_synchronized.load(Relaxed) && !self.peers.active().is_empty() {
-            warn!(store = R::PATH, "not ready: waiting for the state of the oldest node; check the peer port");
+            warn!(
+                store = R::PATH,
+                "not ready: waiting for the state of the oldest node; check the peer port"
+            );
             tokio::join!(self.catch_up(), sleep(SYNC_RETRY_INTERVAL));
         }
         self.local.commit().await;
@@ -206,7 +209,8 @@ impl<R: Replica> Replicator<R> {
             Ok(response.status)
         };
         let result = within(R::PULL_TIMEOUT, exchange).await;
-        if result.is_ok() && !self.is_synchronized.load(Relaxed) && self.peers.active().first() == Some(node) {
+        if result.is_ok() && !self.is_synchronized.load(Relaxed) && self.peers.active().first() == Some(node)
+        {
             self.is_synchronized.store(true, Relaxed);
         }
         if let Err(error) = &result {
