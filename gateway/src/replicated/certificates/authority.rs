@@ -171,3 +171,13 @@ async fn save(
     store.save().await;
     Ok(())
 }
+
+/// Fetches the directory of the certificate authority, and checks that it can serve this configuration.
+///
+/// # Errors
+/// Returns why no order could succeed.
+pub async fn check_acme_directory(config: &AcmeConfig) -> Result<(), String> {
+    let directory = Authority::new(config, false)?.directory().await?;
+    directory.check_account(config)?;
+    directory.check_profile(config)
+}

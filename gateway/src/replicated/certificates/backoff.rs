@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::order::OrderError;
 use super::transport::Transient;
 
 /// Seconds between attempts. Let's Encrypt allows five failed validations per name and hour.
@@ -22,6 +21,12 @@ const MAX_ERROR_CHARS: usize = 1000;
 const DOMAIN_THRESHOLD: usize = 3;
 /// How long a rate limited name counts against its domain, in seconds.
 const DOMAIN_PAUSE: i64 = 3600;
+
+/// A failed attempt.
+pub(super) struct OrderError {
+    pub(super) message: String,
+    pub(super) transient: Option<Transient>,
+}
 
 /// The last failed order of a name.
 #[derive(Debug, Clone, Serialize, Deserialize)]

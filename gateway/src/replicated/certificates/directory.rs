@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::authority::Authority;
 use crate::config::AcmeConfig;
 
 #[derive(Deserialize)]
@@ -49,14 +48,4 @@ impl Directory {
             "proxy.acme.profile: the certificate authority has no profile {profile:?}; it offers {offered:?}"
         ))
     }
-}
-
-/// Fetches the directory of the certificate authority, and checks that it can serve this configuration.
-///
-/// # Errors
-/// Returns why no order could succeed.
-pub async fn check_acme_directory(config: &AcmeConfig) -> Result<(), String> {
-    let directory = Authority::new(config, false)?.directory().await?;
-    directory.check_account(config)?;
-    directory.check_profile(config)
 }

@@ -25,6 +25,6 @@ mod status;
 mod store;
 mod transport;
 
-pub use directory::check_acme_directory;
+pub use authority::check_acme_directory;
 pub(crate) use service::{CertificateParts, Certificates};
 pub(crate) use source::CertificateSource;

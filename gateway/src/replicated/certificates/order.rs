@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::authority::{Authority, BoxError};
+use super::backoff::OrderError;
 use super::dns_command;
 use super::orders::Pending;
 use super::record::{Record, now};
@@ -28,12 +29,6 @@ const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::f
 const MAX_POLL_DELAY: Duration = Duration::from_mins(10);
 /// Immediate retries after `badNonce`, in addition to those of `instant-acme`.
 const NONCE_RETRIES: usize = 3;
-
-/// A failed attempt.
-pub(super) struct OrderError {
-    pub(super) message: String,
-    pub(super) transient: Option<Transient>,
-}
 
 pub(super) struct Attempt<'a> {
     pub(super) name: &'a str,

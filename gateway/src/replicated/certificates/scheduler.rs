@@ -18,9 +18,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::authority::Authority;
+use super::backoff::OrderError;
 use super::backoff::{Failure, PausedDomains};
 use super::names::{Names, Selection};
-use super::order::{Attempt, OrderError};
+use super::order::Attempt;
 use super::record::{now, rfc3339};
 use super::renewal::RenewalInfo;
 use super::replicate::AcmeState;
