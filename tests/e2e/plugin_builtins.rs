@@ -208,3 +208,24 @@ async fn admission_decides_who_may_listen() {
     assert_ne!(s.get("/", &[("x-piko-endpoint", "team-admin")]).await.status, 200);
     assert!(policy.requests()[0].contains(r#""agent_ip":"127.0.0.1""#), "{:?}", policy.requests());
 }
+
+#[tokio::test]
+async fn a_failed_admission_is_retried_and_spares_other_listeners() {
+    let is_up = Arc::new(AtomicBool::new(false));
+    let seen = is_up.clone();
+    let policy =
+        Backend::start(move |_| (if seen.load(Relaxed) { 200 } else { 500 }, json!({"allow": true}))).await;
+    let backends = json!({"policy": {"url": format!("http://{}", policy.addr), "timeout": "20s"}});
+    let s = builtin("admission", json!({"endpoints": ["team-*"], "backends": backends})).await;
+    let both = agent(piko(), s.node.upstream, &format!("team-a/{0},free/{0}", s.service.addr), &[]);
+    let only = agent(piko(), s.node.upstream, &format!("team-b/{}", s.service.addr), &[]);
+    s.node.routes("free", 200).await;
+    eventually("the agents say why", || async {
+        [&both, &only].iter().all(|agent| agent.log().contains("could not check the listener")).then_some(())
+    })
+    .await;
+    assert_ne!(s.get("/", &[("x-piko-endpoint", "team-a")]).await.status, 200);
+    is_up.store(true, Relaxed);
+    s.node.routes("team-a", 200).await;
+    s.node.routes("team-b", 200).await;
+}

@@ -3,7 +3,7 @@
 use h2::Reason;
 use piko_service::limits::MAX_ACTIVE_STREAMS;
 use piko_tunnel::SessionError;
-use piko_tunnel::control::{ControlReceiver, ControlSender};
+use piko_tunnel::control::{ControlReceiver, ControlSender, Message};
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::agent::{AgentSession, Incoming};
 
@@ -15,6 +15,7 @@ pub(super) async fn listen(
     registrations: &mut Registrations,
     (sender, receiver): (&mut ControlSender, &mut ControlReceiver),
 ) -> Result<(), AgentError> {
+    sender.send(&Message::Features { retry_admission: true }).await?;
     for message in registrations.start() {
         sender.send(&message).await?;
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use piko_tunnel::control::{HOST_UNAVAILABLE, INVALID_POLICY, Message, PORT_UNAVAILABLE};
+use piko_tunnel::control::{HOST_UNAVAILABLE, INVALID_POLICY, Message, PLUGIN_FAILED, PORT_UNAVAILABLE};
 use piko_units::Backoff;
 use piko_wire::NodeId;
 use tokio::time::{Instant, sleep_until};
@@ -165,7 +165,9 @@ impl Registrations {
                 // Whatever the code, a failed retry or a listener added at run time must not cost the others their
                 // tunnel.
                 let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
-                if entry.required && !is_retry && code != HOST_UNAVAILABLE && code != PORT_UNAVAILABLE {
+                let is_transient =
+                    matches!(code.as_str(), HOST_UNAVAILABLE | PORT_UNAVAILABLE | PLUGIN_FAILED);
+                if entry.required && !is_retry && !is_transient {
                     return Err(AgentError::Refused { code, message });
                 }
                 self.report(&entry, Public::default(), &code, &message);
@@ -231,11 +233,15 @@ impl Registrations {
             warn!(node.id = %self.node_id, endpoint, code, reason = reason.as_str(), "listener refused");
         }
         let refusal = || (code.to_owned(), reason.clone());
-        if entry.required {
+        // The node has not decided yet, so whoever waits for the listener keeps waiting.
+        let is_decided = code != PLUGIN_FAILED;
+        if entry.required && is_decided {
             self.first_refusal.get_or_insert_with(refusal);
         }
         entry.status.send_modify(|status| {
-            status.first_response.get_or_insert_with(|| Err(refusal()));
+            if is_decided {
+                status.first_response.get_or_insert_with(|| Err(refusal()));
+            }
             status.public.refused = Some(reason.clone());
         });
         self.public.insert(endpoint.to_owned(), Public { refused: Some(reason), ..public });

@@ -23,6 +23,8 @@ pub const INVALID_POLICY: &str = "invalid_policy";
 pub const HOST_UNAVAILABLE: &str = "host_unavailable";
 /// The code of [`Message::Refused`] for a public port that the listener cannot have.
 pub const PORT_UNAVAILABLE: &str = "port_unavailable";
+/// The code of [`Message::Refused`] for a listener that a plugin could not check. See [`Message::Features`].
+pub const PLUGIN_FAILED: &str = "plugin_failed";
 
 /// Access rules that a listener asks its node to enforce, in addition to the node's own.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,6 +159,12 @@ pub enum Message {
         code: String,
         /// Human-readable reason, for the agent's log.
         message: String,
+    },
+    /// Agent: what it supports beyond the first version. Sent before any [`Message::Listen`].
+    Features {
+        /// It retries a listener that is refused with [`PLUGIN_FAILED`]. An earlier agent would exit.
+        #[serde(default)]
+        retry_admission: bool,
     },
     /// A message type from a later version. Ignored.
     #[serde(other)]

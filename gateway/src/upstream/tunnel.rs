@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use piko_plugin_host::{Hook, ListenOutcome};
 use piko_tunnel::control::{
-    ControlReceiver, ControlSender, INVALID_POLICY, ListenerPolicy, Message, NOT_PERMITTED,
+    ControlReceiver, ControlSender, INVALID_POLICY, ListenerPolicy, Message, NOT_PERMITTED, PLUGIN_FAILED,
 };
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::node;
@@ -67,6 +67,7 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
         claimed: HashMap::new(),
         reports: Reports::default(),
         changes: Changes::default(),
+        retries_admission: false,
         entry: shared.options.tunnels.enter(target.id()),
     };
     let leave = listeners.entry.leave.clone();
@@ -96,6 +97,8 @@ struct Listeners<'a> {
     claimed: HashMap<u64, Claimed>,
     reports: Reports,
     changes: Changes,
+    /// See [`Message::Features`].
+    retries_admission: bool,
     entry: Entry<'a>,
 }
 
@@ -237,8 +240,8 @@ impl Listeners<'_> {
         self.open.iter().map(describe).collect()
     }
 
-    /// Asks the plugins about a new listener, and returns whether one allowed it, or the refusal. If a plugin fails, the
-    /// tunnel is closed instead: an agent treats a refusal as final, but reconnects.
+    /// Asks the plugins about a new listener, and returns whether one allowed it, or the refusal. If a plugin fails,
+    /// the tunnel of an earlier agent is closed instead: it treats a refusal as final, but reconnects.
     async fn admit(&self, listen: &Listen) -> Result<Result<bool, Refusal>, SessionError> {
         let endpoint = &listen.endpoint;
         let chain = self.shared.snapshot.load().plugins.current().filter(|chain| chain.has(Hook::Listen));
@@ -252,6 +255,9 @@ impl Listeners<'_> {
             ListenOutcome::Denied(message) => {
                 info!(%endpoint, agent.addr = %self.agent.addr, reason = message, "listener denied by a plugin");
                 Ok(Err(("listener_denied", message)))
+            }
+            ListenOutcome::Failed if self.retries_admission => {
+                Ok(Err((PLUGIN_FAILED, "a plugin on the node could not check the listener; retrying".into())))
             }
             ListenOutcome::Failed => Err(SessionError::Closed),
         }
@@ -273,6 +279,7 @@ impl Listeners<'_> {
                     self.report(id, healthy);
                 }
             }
+            Message::Features { retry_admission } => self.retries_admission = retry_admission,
             // Load reports, and messages from newer agents.
             _ => {}
         }
