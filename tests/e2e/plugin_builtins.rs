@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -211,10 +212,9 @@ async fn admission_decides_who_may_listen() {
 
 #[tokio::test]
 async fn a_failed_admission_is_retried_and_spares_other_listeners() {
-    let is_up = Arc::new(AtomicBool::new(false));
-    let seen = is_up.clone();
+    static IS_UP: AtomicBool = AtomicBool::new(false);
     let policy =
-        Backend::start(move |_| (if seen.load(Relaxed) { 200 } else { 500 }, json!({"allow": true}))).await;
+        Backend::start(|_| (if IS_UP.load(Relaxed) { 200 } else { 500 }, json!({"allow": true}))).await;
     let backends = json!({"policy": {"url": format!("http://{}", policy.addr), "timeout": "20s"}});
     let s = builtin("admission", json!({"endpoints": ["team-*"], "backends": backends})).await;
     let both = agent(piko(), s.node.upstream, &format!("team-a/{0},free/{0}", s.service.addr), &[]);
@@ -225,7 +225,7 @@ async fn a_failed_admission_is_retried_and_spares_other_listeners() {
     })
     .await;
     assert_ne!(s.get("/", &[("x-piko-endpoint", "team-a")]).await.status, 200);
-    is_up.store(true, Relaxed);
+    IS_UP.store(true, Relaxed);
     s.node.routes("team-a", 200).await;
     s.node.routes("team-b", 200).await;
 }

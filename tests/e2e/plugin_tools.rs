@@ -146,3 +146,24 @@ fn bench_lacks_the_flags_of_run() {
     assert!(plugin(&["run", "--help"]).1.contains("--mock"));
     assert!(!plugin(&["bench", "--help"]).1.contains("--mock"));
 }
+
+#[test]
+fn cases_stream_bodies_reject_requests_and_unload() {
+    let cases = "
+config: a
+timeout: 0s
+cases:
+  - request: POST /
+    headers: {x-a-request: upper, x-a-response: count}
+    chunks: [ab, c]
+    expect: {request_body: ABC}
+    response: {chunks: [a, b], expect: {body: ab, trailers: {x-seen: '2 []'}}}
+  - request: GET /
+    headers: {x-a-local: '200'}
+    rejected: {status: 403, error: access_denied}
+    expect: {status: 403, headers: {x-edit: 'false'}}
+  - unload: true
+";
+    let output = test_cases(&format!("plugin: {}{cases}", crate::plugins::component("streams").display()));
+    assert_output(output, 0, &["3 passed", "warning: needs a timeout of"]);
+}

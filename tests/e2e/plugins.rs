@@ -13,7 +13,7 @@ use crate::piko;
 
 /// Returns the path of a prebuilt plugin.
 pub(crate) fn component(name: &str) -> PathBuf {
-    let dir = if name == "chaos" { "tests/plugins" } else { "plugins/dist" };
+    let dir = if matches!(name, "chaos" | "streams") { "tests/plugins" } else { "plugins/dist" };
     Path::new(env!("CARGO_MANIFEST_DIR")).join(dir).join(format!("{name}.wasm"))
 }
 

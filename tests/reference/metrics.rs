@@ -30,7 +30,7 @@ const SECTIONS: [(&str, &str, &[&str]); 11] = [
     ("Requests", "The values of `code` are listed under [Error codes](errors.md).", &["piko_proxy_"]),
     ("Endpoints", ENDPOINTS, &["piko_endpoint_"]),
     ("Upstreams and tunnels", "", &["piko_upstream_", "piko_upstreams_"]),
-    ("Ports", "", &["piko_port_", "piko_udp_", "piko_tls_", "piko_certificate_", "piko_acme_"]),
+    ("Ports", "", &["piko_port_", "piko_udp_", "piko_tls_", "piko_certificate", "piko_acme_"]),
     ("Cluster", "", &["piko_cluster_"]),
     ("Gossip", "Traffic counters cover table replication, not membership probes.", &["piko_gossip_"]),
     ("Plugins", "", &["piko_plugin_"]),

@@ -28,7 +28,9 @@ const RUST: Template = &[
     ("sdk/Cargo.toml", include_str!("../../../plugins/sdk-rust/Cargo.toml")),
     ("sdk/macros/Cargo.toml", include_str!("../../../plugins/sdk-rust/macros/Cargo.toml")),
     ("sdk/macros/src/lib.rs", include_str!("../../../plugins/sdk-rust/macros/src/lib.rs")),
+    ("sdk/src/body.rs", include_str!("../../../plugins/sdk-rust/src/body.rs")),
     ("sdk/src/config.rs", include_str!("../../../plugins/sdk-rust/src/config.rs")),
+    ("sdk/src/crypto.rs", include_str!("../../../plugins/sdk-rust/src/crypto.rs")),
     ("sdk/src/error.rs", include_str!("../../../plugins/sdk-rust/src/error.rs")),
     ("sdk/src/export.rs", include_str!("../../../plugins/sdk-rust/src/export.rs")),
     ("sdk/src/fetch.rs", include_str!("../../../plugins/sdk-rust/src/fetch.rs")),
@@ -52,8 +54,10 @@ const C: Template = &[
     ("wit/plugin.wit", WIT),
 ];
 /// Go, TypeScript, JavaScript and Python projects behave identically.
-const COMMON: Template = &[("cases.yaml", include_str!("templates/common/cases.yaml")), DEV_KEYS];
-const DEV_KEYS: (&str, &str) = ("dev.yaml", include_str!("templates/common/dev.yaml"));
+const COMMON: Template = &[
+    ("cases.yaml", include_str!("templates/common/cases.yaml")),
+    ("dev.yaml", include_str!("templates/common/dev.yaml")),
+];
 const GO: Template = &[
     ("plugin.go", include_str!("templates/go/plugin.go")),
     ("go.mod", include_str!("templates/go/go.mod")),
@@ -113,7 +117,7 @@ pub(super) fn run(Args { name, lang }: &Args) -> anyhow::Result<ExitCode> {
     }
     let ident = name.replace('-', "_");
     let (parts, sdk, built): (&[Template], sdks::Files, _) = match lang {
-        Lang::Rust => (&[RUST, &[DEV_KEYS]], &[], "target/wasm32-wasip2/release/"),
+        Lang::Rust => (&[RUST, COMMON], &[], "target/wasm32-wasip2/release/"),
         Lang::Go => (&[GO, COMMON], sdks::GO, ""),
         Lang::Ts => (&[TS, NPM, COMMON], sdks::TYPESCRIPT, ""),
         Lang::Js => (&[JS, NPM, COMMON], sdks::TYPESCRIPT, ""),

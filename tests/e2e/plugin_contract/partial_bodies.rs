@@ -17,7 +17,7 @@ async fn a_plugin_reads_and_replaces_the_start_of_a_request() {
         let response = s.send("/", &[("x-a-request", action)], body.as_bytes()).await;
         let request = echoed(&response);
         assert_eq!((response.header("x-body"), request["body"].as_str().unwrap()), (seen, forwarded));
-        assert_eq!(request["headers"]["content-length"], forwarded.len().to_string());
+        assert_eq!(request["headers"]["content-length"][0], forwarded.len().to_string());
     }
     let next = s.send("/", &[("x-a-request", "start X"), ("x-b-request", "read")], b"abcdefg").await;
     assert_eq!(next.header("x-body"), "4 false Xefg");

@@ -42,7 +42,7 @@ async fn plugins_see_the_output_of_those_before_them() {
     assert_eq!(echoed(&both)["body"], "AABBCC");
     let read = s.send("/", &[("x-a-request", "double"), ("x-b-request", "read")], b"abc").await;
     assert_eq!(
-        (read.header("x-body"), &echoed(&read)["headers"]["content-length"]),
+        (read.header("x-body"), &echoed(&read)["headers"]["content-length"][0]),
         ("6 false aabbcc", &json!("6"))
     );
     let replaced = s.send("/", &[("x-a-request", "read new"), ("x-b-request", "upper")], b"abc").await;
