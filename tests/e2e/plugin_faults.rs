@@ -174,7 +174,10 @@ async fn changed_file_is_reloaded_and_an_invalid_one_rejected() {
     write(&s.dir, &json!([{ "name": "x", "path": &file, "config": routes }]));
     s.node.program.signal("HUP");
     eventually("the new version runs", || async { (s.plugin().await["version"] == 2).then_some(()) }).await;
-    eventually("it routes", || async { (s.get("/", &[("host", "127.0.0.1")]).await.status == 200).then_some(()) }).await;
+    eventually("it routes", || async {
+        (s.get("/", &[("host", "127.0.0.1")]).await.status == 200).then_some(())
+    })
+    .await;
 
     // An invalid plugin list changes nothing.
     write(&s.dir, &json!([{ "name": "x", "path": "/nowhere.wasm" }]));

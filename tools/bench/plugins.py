@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measure the cost of a plugin call, and of calls that wait for a backend. Prints a Markdown table.
+"""Measure the cost of a plugin call, of large bodies, and of calls that wait for a backend. Prints a Markdown table.
 
 docs/benchmarks-features.md describes the method.
 Set PIKO to measure a binary other than bin/piko. All traffic is on loopback.
@@ -22,8 +22,9 @@ from pathlib import Path
 
 from load import UNIT
 from parts import PIKO, ROOT, Node, agent, free_port, get, rss, scratch, start, stop_all, wait_for
+from plugin_bodies import measure_bodies
 from report import Rounds
-from targets import Row, printed_rows
+from targets import Row, compare, printed_rows
 
 ROUTER_V1 = ROOT / "tests/compat/releases/3a9d4b3/plugins/path-router.wasm"
 ROUTER_V2 = "builtin:path-router"
@@ -68,11 +69,6 @@ def run(*command: str | Path) -> str:
 
 def capture(pattern: str, output: str) -> re.Match[str]:
     return re.search(pattern, output, re.MULTILINE) or sys.exit(f"unexpected output:\n{output}")
-
-
-def compare(what: str, rounds: Rounds, of: str, to: str, spec: str, target: str) -> Row:
-    value, baseline = (format(rounds.of(name), spec) for name in (of, to))
-    return what, value, baseline, rounds.ratio_with_error(of, to), target
 
 
 def call_us(binary: Path, plugin: str | Path) -> float:
@@ -211,7 +207,7 @@ def measure_waiting(count: int, seconds: int) -> Iterator[Row]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--baseline", type=Path, metavar="PATH", help="an older piko binary, built the same way")
-    parser.add_argument("--only", choices=("calls", "waiting"), help="run one part")
+    parser.add_argument("--only", choices=("calls", "bodies", "waiting"), help="run one part")
     parser.add_argument("--rounds", type=int, default=7, help="rounds per comparison (default: 7)")
     parser.add_argument("--seconds", type=int, default=4, help="duration of each load (default: 4)")
     options = parser.parse_args()
@@ -224,9 +220,11 @@ def main() -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 20_000), hard))
     with printed_rows() as rows:
-        if options.only != "waiting":
+        if options.only in (None, "calls"):
             rows += measure_calls(baseline, options.rounds)
-        if options.only != "calls":
+        if options.only in (None, "bodies"):
+            rows += measure_bodies(options.rounds, options.seconds)
+        if options.only in (None, "waiting"):
             rows += measure_waiting(options.rounds, options.seconds)
 
 

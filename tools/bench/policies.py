@@ -19,9 +19,9 @@ from statistics import median
 
 from oidc import log_in, provider
 from parts import PIKO, Node, agent, cpu, free_port, get, scratch, start, stop_all, wait_for
-from plugins import capture, compare, run
+from plugins import capture, run
 from report import Rounds
-from targets import Row, printed_rows
+from targets import Row, compare, printed_rows
 
 CONNECTIONS = 64
 FEW, MANY = 10, 10_000

@@ -5,10 +5,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from parts import scratch, stop_all
-from report import table
+from report import Rounds, table
 
 #: Measurement, value, baseline, ratio and target.
 Row = tuple[str, str, str, str, str]
+
+
+def compare(what: str, rounds: Rounds, of: str, to: str, spec: str, target: str) -> Row:
+    value, baseline = (format(rounds.of(name), spec) for name in (of, to))
+    return what, value, baseline, rounds.ratio_with_error(of, to), target
 
 
 @contextmanager

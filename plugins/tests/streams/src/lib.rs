@@ -27,7 +27,7 @@ fn transform(action: String) -> impl FnMut(&Request, Chunk) -> Result<Vec<u8>> {
     let (mut held, mut seen) = (Vec::new(), 0);
     move |request, Chunk { data, end, .. }| {
         seen += data.len();
-        let is_marked = data.contains(&b'!');
+        let is_marked = || data.contains(&b'!');
         match action.as_str() {
             "upper" => return Ok(data.to_ascii_uppercase()),
             "double" => return Ok(data.iter().flat_map(|byte| [*byte; 2]).collect()),
@@ -41,11 +41,11 @@ fn transform(action: String) -> impl FnMut(&Request, Chunk) -> Result<Vec<u8>> {
                 request.set_state("seen", seen.to_string())?;
                 body::set_trailer("x-seen", format!("{seen} {:?}", body::trailers()))?;
             }
-            "finish" if is_marked => body::finish()?,
-            "fail" if is_marked => return Err("refused a chunk".into()),
-            "panic" if is_marked => panic!("gave up on a chunk"),
-            "loop" if is_marked => spin(Duration::from_secs(3600)),
-            "huge" if is_marked => return Ok(vec![0; 8 << 20]),
+            "finish" if is_marked() => body::finish()?,
+            "fail" if is_marked() => return Err("refused a chunk".into()),
+            "panic" if is_marked() => panic!("gave up on a chunk"),
+            "loop" if is_marked() => spin(Duration::from_secs(3600)),
+            "huge" if is_marked() => return Ok(vec![0; 8 << 20]),
             "slow" => clock::sleep(Duration::from_millis(5)),
             _ => {}
         }
