@@ -1,8 +1,10 @@
 # For a StatefulSet of three nodes. Run with --config.expand-env, set POD_NAME, POD_NAMESPACE and POD_IP from the downward
-# API, and mount the secret as a file. `piko` is the headless Service.
+# API, and mount the secret as a file. `piko` is a headless Service and `piko-join` one with a cluster IP. Both
+# publish addresses that are not ready.
 cluster:
   node_id_prefix: "${POD_NAME}-"
   join: [piko]
+  join_balancer: piko-join
   abort_if_join_fails: true
   secret_file: /secrets/cluster
   gossip:

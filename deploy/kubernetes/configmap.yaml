@@ -8,7 +8,9 @@ data:
   server.yaml: |
     cluster:
       node_id_prefix: "${POD_NAME}-"
+      # Names of Services. If an overlay renames those, change both keys, or no pod becomes ready.
       join: [piko]
+      join_balancer: piko-join
       abort_if_join_fails: true
       secret_file: /secrets/cluster
       gossip:

@@ -13,6 +13,18 @@ spec:
     - {name: gossip-udp, port: 8003, targetPort: gossip-udp, protocol: UDP}
     - {name: peer, port: 8004, targetPort: peer, protocol: TCP}
 ---
+# For the first join. Unlike the pods' addresses, its own is never outdated in a DNS cache.
+apiVersion: v1
+kind: Service
+metadata:
+  name: piko-join
+  labels: {app.kubernetes.io/name: piko}
+spec:
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: piko}
+  ports:
+    - {name: gossip-tcp, port: 8003, targetPort: gossip-tcp, protocol: TCP}
+---
 # For clients and agents: the backend of an Ingress, a Gateway or a load balancer.
 apiVersion: v1
 kind: Service

@@ -32,8 +32,15 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- range $key, $value := dict "shutdown_delay" "shutdownDelaySeconds" "grace_period" "gracePeriodSeconds" }}
 {{- if hasKey $.Values.server.config $key }}{{ fail (printf "server.config.%s: set server.%s instead, so that Kubernetes waits as long" $key $value) }}{{ end }}
 {{- end }}
+{{- $env := dict }}
+{{- range .Values.server.env }}{{ $_ := set $env .name (.value | default "") }}{{ end }}
 {{- $cluster := dict "node_id_prefix" "${POD_NAME}-" "join" (list (include "piko.name" .)) "abort_if_join_fails" true
       "secret_file" "/secrets/cluster" "gossip" (dict "advertise_addr" "${POD_IP}") "peer" (dict "advertise_addr" "${POD_IP}") }}
+{{- $given := .Values.server.config.cluster | default dict }}
+{{- /* Another join list may name nodes outside this release, which its Service does not lead to. */}}
+{{- if not (or (hasKey $given "join") (hasKey $env "PIKO_CLUSTER_JOIN")) }}
+{{- $_ := set $cluster "join_balancer" (printf "%s-join" (include "piko.name" .)) }}
+{{- end }}
 {{- $hosts := list "*.svc" (printf "%s-admin.${POD_NAMESPACE}" (include "piko.name" .)) }}
 {{- $config := dict "cluster" $cluster "admin" (dict "allowed_hosts" $hosts "open_probes" true) "shutdown_delay" (printf "%ds" (int .Values.server.shutdownDelaySeconds))
       "grace_period" (printf "%ds" (int .Values.server.gracePeriodSeconds)) "data_dir" "/var/lib/piko" }}
@@ -44,8 +51,6 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 {{- $config = mergeOverwrite $config (deepCopy .Values.server.config) }}
 {{- $proxy := $config.proxy | default dict }}
-{{- $env := dict }}
-{{- range .Values.server.env }}{{ $_ := set $env .name (.value | default "") }}{{ end }}
 {{- /* Redirects and the URLs that agents print need the Service's port, which a node cannot see. */}}
 {{- $servicePort := int (.Values.server.service.proxyPort | default 8000) }}
 {{- $isMapped := ne $servicePort (int (include "piko.ports" . | fromYaml).proxy) }}

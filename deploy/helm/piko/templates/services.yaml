@@ -17,6 +17,21 @@ spec:
     - {name: gossip-udp, port: 8003, targetPort: gossip-udp, protocol: UDP}
     - {name: peer, port: 8004, targetPort: peer, protocol: TCP}
 ---
+# For the first join. Unlike the pods' addresses, its own is never outdated in a DNS cache.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "piko.name" . }}-join
+  labels:
+    {{- include "piko.selector" . | nindent 4 }}
+    {{- include "piko.common" . | nindent 4 }}
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "piko.selector" . | nindent 4 }}
+  ports:
+    - {name: gossip-tcp, port: 8003, targetPort: gossip-tcp, protocol: TCP}
+---
 {{- $public := (include "piko.publicPorts" . | fromYaml).ports }}
 {{- range $isShared := list false true }}
 {{- $ports := list }}
