@@ -2,7 +2,7 @@
 # API, and mount the secret as a file. `piko` is a headless Service and `piko-join` one with a cluster IP. Both
 # publish addresses that are not ready.
 cluster:
-  node_id_prefix: "${POD_NAME}-"
+  node_id: "${POD_NAME}"
   join: [piko]
   join_balancer: piko-join
   abort_if_join_fails: true

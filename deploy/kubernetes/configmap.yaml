@@ -7,7 +7,7 @@ metadata:
 data:
   server.yaml: |
     cluster:
-      node_id_prefix: "${POD_NAME}-"
+      node_id: "${POD_NAME}"
       # Names of Services. If an overlay renames those, change both keys, or no pod becomes ready.
       join: [piko]
       join_balancer: piko-join

@@ -34,9 +34,13 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 {{- $env := dict }}
 {{- range .Values.server.env }}{{ $_ := set $env .name (.value | default "") }}{{ end }}
-{{- $cluster := dict "node_id_prefix" "${POD_NAME}-" "join" (list (include "piko.name" .)) "abort_if_join_fails" true
+{{- $cluster := dict "join" (list (include "piko.name" .)) "abort_if_join_fails" true
       "secret_file" "/secrets/cluster" "gossip" (dict "advertise_addr" "${POD_IP}") "peer" (dict "advertise_addr" "${POD_IP}") }}
 {{- $given := .Values.server.config.cluster | default dict }}
+{{- /* A new pod with the same ID replaces the entry of one that was killed, which would stay unreachable for an hour. */}}
+{{- if not (or (hasKey $given "node_id_prefix") (hasKey $env "PIKO_CLUSTER_NODE_ID_PREFIX")) }}
+{{- $_ := set $cluster "node_id" "${POD_NAME}" }}
+{{- end }}
 {{- /* Another join list may name nodes outside this release, which its Service does not lead to. */}}
 {{- if not (or (hasKey $given "join") (hasKey $env "PIKO_CLUSTER_JOIN")) }}
 {{- $_ := set $cluster "join_balancer" (printf "%s-join" (include "piko.name" .)) }}

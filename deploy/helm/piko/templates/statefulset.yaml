@@ -73,7 +73,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [server, --config.path, /config/server.yaml, --config.expand-env]
           env:
-            # The node ID starts with the pod's name.
+            # The node ID.
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
