@@ -86,7 +86,8 @@ The PROXY protocol is the exception: it needs a non-empty list, and the load bal
 {{- if hasKey .Values.agent.config "grace_period" }}{{ fail "agent.config.grace_period: set agent.gracePeriodSeconds instead, so that Kubernetes waits as long" }}{{ end }}
 {{- $cert := dig "upstream" "tls" "cert" "" (fromYaml (include "piko.serverConfig" .)) }}
 {{- $url := printf "%s://%s-public:8001" (ternary "https" "http" (not (empty $cert))) (include "piko.name" .) }}
-{{- $connect := dict "url" (.Values.agent.url | default $url) }}
+{{- /* An agent that gave up would enter CrashLoopBackOff, and connect minutes after the nodes are back. */}}
+{{- $connect := dict "url" (.Values.agent.url | default $url) "timeout" "8760h" }}
 {{- if .Values.agent.tokenSecret.name }}{{ $_ := set $connect "token_file" "/secrets/token" }}{{ end }}
 {{- $config := dict "connect" $connect "listeners" .Values.agent.listeners
       "server" (dict "enabled" true "bind_addr" ":5000") "grace_period" (printf "%ds" (int .Values.agent.gracePeriodSeconds)) }}
