@@ -94,6 +94,21 @@ The PROXY protocol is the exception: it needs a non-empty list, and the load bal
 {{- toYaml (mergeOverwrite $config (deepCopy .Values.agent.config)) }}
 {{- end }}
 
+{{/*
+The current number of pods, because Kubernetes resets `replicas` to 1 when an upgrade removes the field. Empty once server-side
+apply no longer owns it, so that a rollback does not conflict with the autoscaler.
+*/}}
+{{- define "piko.autoscaledReplicas" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "piko.name" .) }}
+{{- $replicas := .spec.replicas }}
+{{- range .metadata.managedFields }}
+{{- $spec := get (.fieldsV1 | default dict) "f:spec" | default dict }}
+{{- if and (eq .operation "Apply") (hasKey $spec "f:selector") (not (hasKey $spec "f:replicas")) }}{{ $replicas = "" }}{{ end }}
+{{- end }}
+{{- $replicas }}
+{{- end }}
+{{- end }}
+
 {{- define "piko.podSecurity" -}}
 runAsNonRoot: true
 runAsUser: 65534

@@ -20,6 +20,10 @@ metadata:
 spec:
   {{- if not $server.autoscaling.enabled }}
   replicas: {{ $server.replicas }}
+  {{- else }}
+  {{- with include "piko.autoscaledReplicas" . }}
+  replicas: {{ . }}
+  {{- end }}
   {{- end }}
   serviceName: {{ include "piko.name" . }}
   # Start all nodes at once. Updates still replace one at a time.
