@@ -84,6 +84,7 @@ server:
   podAnnotations:
     prometheus.io/scrape: "true"
     prometheus.io/port: "8002"
+  # A memory limit must be at least 128Mi: deriving the cluster key takes 64 MiB at startup.
   resources:
     requests: {cpu: 250m, memory: 256Mi}
   # For compiled plugins.
