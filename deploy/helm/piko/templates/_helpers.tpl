@@ -3,6 +3,13 @@
 {{- ternary .Release.Name (printf "%s-piko" .Release.Name) (contains "piko" .Release.Name) | trunc 50 | trimSuffix "-" }}
 {{- end }}
 
+{{/* For `helm template --namespace`. Without that flag, the output suits any namespace. */}}
+{{- define "piko.namespace" -}}
+{{- if ne .Release.Namespace "default" }}
+  namespace: {{ .Release.Namespace | quote }}
+{{- end }}
+{{- end }}
+
 {{- define "piko.selector" -}}
 app.kubernetes.io/name: piko
 app.kubernetes.io/instance: {{ .Release.Name }}

@@ -6,6 +6,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ include "piko.name" . }}-agent
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.agentSelector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}

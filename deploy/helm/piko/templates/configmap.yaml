@@ -3,6 +3,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "piko.name" . }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}
@@ -16,6 +17,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "piko.name" . }}-agent
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.agentSelector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}

@@ -5,6 +5,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ include "piko.name" . }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}
@@ -22,6 +23,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ include "piko.name" . }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}
@@ -54,6 +56,7 @@ apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
   name: {{ include "piko.name" $ }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" $ | nindent 4 }}
     {{- include "piko.common" $ | nindent 4 }}
@@ -78,6 +81,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ include "piko.name" $ }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" $ | nindent 4 }}
     {{- include "piko.common" $ | nindent 4 }}
@@ -112,6 +116,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ include "piko.name" $ }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" $ | nindent 4 }}
     {{- include "piko.common" $ | nindent 4 }}

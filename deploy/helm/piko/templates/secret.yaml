@@ -6,6 +6,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}

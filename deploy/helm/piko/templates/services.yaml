@@ -4,6 +4,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "piko.name" . }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}
@@ -22,6 +23,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "piko.name" . }}-join
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}
@@ -46,6 +48,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "piko.name" $ }}-public{{ if $isShared }}-udp{{ end }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" $ | nindent 4 }}
     {{- include "piko.common" $ | nindent 4 }}
@@ -80,6 +83,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "piko.name" . }}-admin
+  {{- include "piko.namespace" $ }}
   labels:
     app.kubernetes.io/component: admin
     {{- include "piko.selector" . | nindent 4 }}

@@ -14,6 +14,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "piko.name" . }}
+  {{- include "piko.namespace" $ }}
   labels:
     {{- include "piko.selector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}
