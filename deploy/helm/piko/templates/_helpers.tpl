@@ -27,7 +27,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 
 {{- define "piko.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion }}
+{{- /* Helm reads 20261227 as a float, which prints as 2.0261227e+07. */}}
+{{- .Values.image.repository }}:{{ kindIs "float64" $tag | ternary (toJson $tag) $tag }}
 {{- end }}
 
 {{- define "piko.clusterSecret" -}}
