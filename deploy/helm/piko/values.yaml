@@ -7,6 +7,8 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
+# The user and group of all pods. "" leaves them to the cluster, as OpenShift requires.
+userId: 65534
 
 # The secret that authenticates and encrypts traffic between nodes.
 clusterSecret:

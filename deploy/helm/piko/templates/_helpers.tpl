@@ -120,9 +120,12 @@ apply no longer owns it, so that a rollback does not conflict with the autoscale
 
 {{- define "piko.podSecurity" -}}
 runAsNonRoot: true
-runAsUser: 65534
-runAsGroup: 65534
-fsGroup: 65534
+{{- /* The key is absent after `helm upgrade --reuse-values` from an earlier chart. */}}
+{{- with hasKey .Values "userId" | ternary .Values.userId 65534 }}
+runAsUser: {{ int . }}
+runAsGroup: {{ int . }}
+fsGroup: {{ int . }}
+{{- end }}
 seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
