@@ -1,4 +1,4 @@
-.PHONY: piko agent agent-image test-agent test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-openapi test-ports bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
+.PHONY: piko agent agent-image test-agent test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-openapi test-ports test-kubernetes bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -107,6 +107,13 @@ test-ports:
 	tools/setup build ports
 	cargo build --workspace --bin piko
 	python3 tests/ports target/debug/piko
+
+# Installs the chart and the Kustomize base on a real cluster. Needs root; see tests/kubernetes/README.md.
+test-kubernetes:
+	tools/setup build kubernetes
+	tests/kubernetes/setup
+	cargo build --workspace --bin piko
+	python3 tests/kubernetes target/debug/piko $(if $(ONLY),--only $(ONLY))
 
 # Runs earlier releases with the current build. Builds them from Git history, which takes minutes the first time,
 # unless PIKO_RELEASE_<commit>=PATH names a binary.
