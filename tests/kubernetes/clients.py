@@ -4,6 +4,7 @@ import collections
 import contextlib
 import http.client
 import itertools
+import re
 import socket
 import threading
 import time
@@ -24,13 +25,14 @@ class HttpClient:
         self.connection = http.client.HTTPConnection(HOST)
 
     def send(self, method, body):
+        """Returns the status, and the body without a request ID, so that equal errors are counted together."""
         try:
             if self.connection.sock is None:
                 sock = socket.create_connection(self.address, TIMEOUT)
                 self.connection.sock = self.tls.wrap_socket(sock, server_hostname=HOST) if self.tls else sock
             self.connection.request(method, "/", body, {"authorization": f"Bearer {self.token}"})
             response = self.connection.getresponse()
-            return response.status, response.read()
+            return response.status, re.sub(rb',"request_id":"\w+"', b"", response.read())
         except NETWORK_ERRORS:
             self.connection.close()
             raise

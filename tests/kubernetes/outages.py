@@ -11,15 +11,26 @@ from support import check, run, wait_for
 PAUSE = 25
 
 
+def check_stay_unready(piko, before, *names):
+    """Waits for new pods with these names, which must not become ready. `before` has the IDs of the old ones."""
+
+    def has_started(name):
+        pod = piko.pods().get(name)
+        return pod and pod["metadata"]["uid"] not in before and "node started" in piko.kubectl("logs", name)
+
+    wait_for("the new pods", lambda: all(map(has_started, names)), interval=2)
+    deadline = time.monotonic() + PAUSE
+    while time.monotonic() < deadline:
+        for name in names:
+            check(not is_ready(piko.pods()[name]), f"{name} is ready without the state of the old pods")
+        time.sleep(1)
+
+
 def check_rollout_pauses(piko):
     """Restarts three nodes, of which the first replacement must stay unready."""
     before = piko.pod_ids()
     piko.restart()
-    wait_for("a new pod", lambda: piko.pod_ids() - before and "node started" in piko.kubectl("logs", "piko-2"))
-    deadline = time.monotonic() + PAUSE
-    while time.monotonic() < deadline:
-        check(not is_ready(piko.pods()["piko-2"]), "the new pod is ready without the others' state")
-        time.sleep(1)
+    check_stay_unready(piko, before, "piko-2")
     check(len(before & piko.pod_ids()) == 2, "the rollout did not pause")
 
 
@@ -64,6 +75,17 @@ def restart_without_links(piko):
         piko.wait_for_rollout()
 
 
+def scale_without_links(piko):
+    """The new pods reach each other, but neither has anything to copy."""
+    piko.start({"server": {"replicas": 2}})
+    with piko.steady_clients():
+        with peer_port_blocked(piko):
+            before = piko.pod_ids()
+            piko.upgrade("--set=server.replicas=4")
+            check_stay_unready(piko, before, "piko-2", "piko-3")
+        piko.wait_for_rollout()
+
+
 def forced_deletion(piko):
     piko.start()
     served = piko.served_clients()
@@ -79,4 +101,10 @@ def forced_deletion(piko):
         check(all(sorted(piko.members(pod)) == expected for pod in pods), "the old entry came back")
 
 
-SCENARIOS = [restart_without_dns, restart_without_links, restart_without_pod_records, forced_deletion]
+SCENARIOS = [
+    restart_without_dns,
+    restart_without_links,
+    restart_without_pod_records,
+    scale_without_links,
+    forced_deletion,
+]
