@@ -214,8 +214,21 @@ proxy:
     # Names to obtain certificates for, in addition to `agent_host`, the hosts of endpoints and the subdomains of
     # `domains`.
     names: []
-    # How long before its expiry a certificate is renewed. 0: a third of its lifetime.
+    # The latest time to renew a certificate, before its expiry. 0: when the certificate authority suggests, or else
+    # with a third of its lifetime left.
     renew_before: 0s
+    external_account:
+      # Key identifier.
+      key_id: ""
+      # HMAC key in base64, as the certificate authority shows it.
+      hmac_key: ""
+      # File that contains `hmac_key`.
+      hmac_key_file: null
+    # Certificate profile to request, such as `tlsserver` or `shortlived`. It applies from each certificate's next
+    # renewal. Default: the certificate authority's.
+    profile: ""
+    # Orders per three hours, shared by the nodes of the cluster. 0: unlimited.
+    max_orders: 300
   # Listen address of a plain HTTP port, such as `:80`, that redirects to HTTPS and serves `http-01` challenges.
   # Redirects use the port of `public_url`, or else of `bind_addr`. Default: none.
   redirect_bind_addr: null
@@ -387,6 +400,10 @@ cluster:
   # periodically. Use the same list on every node: a node that restarts with an empty list reports ready before it
   # has discovered the others.
   join: []
+  # A load balancer for the gossip port (TCP) of all nodes, ready or not, as `host` or `host:port`. The initial join
+  # uses it in addition to `join`, so that outdated DNS responses do not delay it. It must pick a node for each
+  # connection: a node that reaches only itself serves alone.
+  join_balancer: ""
   # Timeout for the initial join.
   join_timeout: 1m
   # Exit if no node is joined within `join_timeout`. If false, the node serves alone and keeps retrying, which the
@@ -397,6 +414,11 @@ cluster:
   secret: null
   # File that contains the secret.
   secret_file: null
+  # The secret before its last change. It only decrypts the certificates in `data_dir`, and can be removed once the
+  # node has started with it.
+  previous_secret: null
+  # File that contains `previous_secret`.
+  previous_secret_file: null
   # Accept nodes on other machines without a secret. Anyone who can reach the gossip or peer port can then join,
   # receive traffic and bypass `proxy.auth`. Use only on an isolated network.
   insecure: false

@@ -165,5 +165,5 @@ cases:
   - unload: true
 ";
     let output = test_cases(&format!("plugin: {}{cases}", crate::plugins::component("streams").display()));
-    assert_output(output, 0, &["3 passed", "warning: needs a timeout of"]);
+    assert_output(output, 0, &["3 of 3 as expected", "warning: needs a timeout of"]);
 }

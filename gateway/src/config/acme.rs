@@ -224,7 +224,7 @@ mod tests {
         for text in ["-_8", "+/8=", "-_8=\n"] {
             assert_eq!(load(text), Ok(vec![0xFB, 0xFF]), "{text:?}");
         }
-        assert!(load("hunter2!").is_err_and(|error| !error.to_string().contains("hunter2")));
+        assert!(load("hunter2!").is_err_and(|error| !error.message.contains("hunter2")));
     }
 
     #[test]

@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_window_is_followed_within_bounds() {
-        let at = |record: &Record, margin, day: i64| {
+        let at = |record: &Record, margin: u64, day: i64| {
             renew_at(record, Duration::from_hours(24 * margin), Some(day * DAY..day * DAY + 3600))
                 .div_euclid(DAY)
         };
