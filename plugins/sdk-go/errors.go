@@ -20,13 +20,17 @@ const (
 	ErrFull           Error = "store is full"
 	ErrNotACounter    Error = "value is not a counter"
 	ErrUnavailable    Error = "store unavailable"
+
+	ErrUnsupportedAlgorithm Error = "unsupported algorithm"
+	ErrInvalidKey           Error = "key is malformed, too weak or of another algorithm"
 )
 
 // The cases of each WIT enum, in order.
 var (
-	editErrors  = []Error{ErrInvalidName, ErrInvalidValue, ErrForbidden, ErrTooLarge}
-	fetchErrors = []Error{ErrUnknownBackend, ErrInvalidRequest, ErrTimeout, ErrUnreachable, ErrTooLarge, ErrOverloaded}
-	kvErrors    = []Error{ErrTooLarge, ErrFull, ErrNotACounter, ErrUnavailable}
+	editErrors   = []Error{ErrInvalidName, ErrInvalidValue, ErrForbidden, ErrTooLarge}
+	fetchErrors  = []Error{ErrUnknownBackend, ErrInvalidRequest, ErrTimeout, ErrUnreachable, ErrTooLarge, ErrOverloaded}
+	kvErrors     = []Error{ErrTooLarge, ErrFull, ErrNotACounter, ErrUnavailable}
+	cryptoErrors = []Error{ErrUnsupportedAlgorithm, ErrInvalidKey}
 )
 
 // resultError decodes the error of a result whose payload is at offset.

@@ -84,10 +84,30 @@ func hooks() (set uint32) {
 	return set
 }
 
+//go:wasmexport piko:plugin/more-hooks@0.2.0#more-hooks
+func moreHooks() uint32 {
+	abi.Reset()
+	var words []uint32
+	for _, name := range moreHookNames() {
+		words = append(words, abi.Ptr(name), abi.Len(name))
+	}
+	return abi.Words(abi.Words(words...), uint32(len(words)/2))
+}
+
+func moreHookNames() (names []string) {
+	if registered.OnLocalResponse != nil {
+		names = append(names, "on-local-response")
+	}
+	if registered.OnUnload != nil {
+		names = append(names, "on-unload")
+	}
+	return names
+}
+
 //go:wasmexport piko:plugin/lifecycle@0.2.0#init
 func initialize(config, length uint32) uint32 {
 	return run(func() ([]uint32, error) {
-		if hooks() == 0 {
+		if hooks() == 0 && len(moreHookNames()) == 0 {
 			return nil, errors.New("no hooks: call piko.Register from an init function")
 		}
 		if registered.Init == nil {
@@ -140,6 +160,31 @@ func onResponseChunk(req, chunk, length, end uint32) uint32 {
 	})
 }
 
+//go:wasmexport piko:plugin/transform-hook@0.2.0#on-transform
+func onTransform(req, chunk, length, end uint32) uint32 {
+	defer abi.RequestDrop(req)
+	return run(func() ([]uint32, error) {
+		transform, data := activeTransform, take(chunk, length)
+		if transform == nil {
+			return nil, errors.New("no hook has called TransformBody")
+		}
+		if end != 0 {
+			activeTransform = nil
+		}
+		output, err := transform(&Request{handle(req)}, Chunk{Data: data, End: end != 0})
+		return []uint32{abi.Ptr(output), abi.Len(output)}, err
+	})
+}
+
+//go:wasmexport piko:plugin/local-response-hook@0.2.0#on-local-response
+func onLocalResponse(req, resp, body, length uint32) uint32 {
+	defer abi.RequestDrop(req)
+	defer abi.ResponseHeadDrop(resp)
+	return run(func() ([]uint32, error) {
+		return nil, registered.OnLocalResponse(&Request{handle(req)}, &ResponseHead{handle(resp)}, take(body, length))
+	})
+}
+
 //go:wasmexport piko:plugin/complete-hook@0.2.0#on-complete
 func onComplete(req, status, _, code, length uint32, bytesIn, bytesOut, ms uint64) uint32 {
 	defer abi.RequestDrop(req)
@@ -179,4 +224,10 @@ func onConnect(conn uint32) uint32 {
 func onTick() uint32 {
 	abi.Reset()
 	return run(func() ([]uint32, error) { return nil, registered.OnTick() })
+}
+
+//go:wasmexport piko:plugin/unload-hook@0.2.0#on-unload
+func onUnload() uint32 {
+	abi.Reset()
+	return run(func() ([]uint32, error) { return nil, registered.OnUnload() })
 }

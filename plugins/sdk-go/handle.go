@@ -40,6 +40,13 @@ func (h handle) values(call func(self, key, keyLen, ret uint32), key string) []s
 	return abi.Strings(ret)
 }
 
+func (h handle) enable(call func(self, ret uint32)) error {
+	ret := abi.Begin()
+	defer abi.End()
+	call(uint32(h), ret)
+	return resultError(ret, 1, editErrors)
+}
+
 func (h handle) edit(call func(self, value, valueLen, ret uint32), value string) error {
 	ret := abi.Begin()
 	defer abi.End()

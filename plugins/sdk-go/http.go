@@ -117,7 +117,7 @@ func (r *Request) AddHeader(name, value string) error {
 // RemoveHeader removes all values of a header.
 func (r *Request) RemoveHeader(name string) error { return r.edit(abi.RequestRemoveHeader, name) }
 
-// SetBody replaces the body. Only in OnRequestBody.
+// SetBody replaces the bytes that OnRequestBody received.
 func (r *Request) SetBody(body []byte) error { return r.edit(abi.RequestSetBody, string(body)) }
 
 // SetResponseHeader sets a header of the eventual response, proxied or local.
@@ -143,7 +143,7 @@ func (r *Request) SetLogField(key, value string) error {
 	return r.put(abi.RequestSetLogField, key, value)
 }
 
-// ResponseHead is the head of a service's response. It is valid only until its hook returns.
+// ResponseHead is the head of a response. It is valid only until its hook returns.
 type ResponseHead struct{ handle }
 
 // Status returns the status code.
@@ -191,7 +191,10 @@ func (r *ResponseHead) RemoveHeader(name string) error {
 	return r.edit(abi.ResponseHeadRemoveHeader, name)
 }
 
-// SetBody replaces the body. Only in OnResponseBody.
+// SetBody replaces the bytes that OnResponseBody or OnLocalResponse received.
 func (r *ResponseHead) SetBody(body []byte) error {
 	return r.edit(abi.ResponseHeadSetBody, string(body))
 }
+
+// ErrorCode returns a code such as no_upstream if the node or an agent generated the response, or "".
+func (r *ResponseHead) ErrorCode() string { return string(r.optional(abi.ResponseHeadErrorCode)) }

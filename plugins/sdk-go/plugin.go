@@ -2,6 +2,7 @@
 //
 // Call [Register] from an init function, and build with `go tool piko-build`. An instance handles one call at a time,
 // and the hooks of one request may run in different instances. Goroutines run only while a hook does.
+// time.Sleep suspends the call, and does not count as CPU time.
 package piko
 
 import (
@@ -34,6 +35,11 @@ type Plugin struct {
 	OnConnect func(conn *Request) (Admission, error)
 	// OnTick runs after the plugin loads and then every tick, once per node.
 	OnTick func() error
+	// OnLocalResponse edits a response that the node, a policy or another plugin generated, also for a request that was
+	// rejected before this plugin saw it. Only a 502 or 504 can become a 2xx.
+	OnLocalResponse func(req *Request, resp *ResponseHead, body []byte) error
+	// OnUnload runs once per node, for up to 3 s, when a reload replaces or removes this version and at shutdown.
+	OnUnload func() error
 }
 
 var registered Plugin

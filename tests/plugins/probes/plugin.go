@@ -6,12 +6,14 @@ import (
 	"crypto/hmac"
 	cryptorand "crypto/rand"
 	"crypto/sha256"
+	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"regexp"
+	"strings"
 	"time"
 
 	"piko"
@@ -36,6 +38,32 @@ var probes = map[string]func(r *piko.Request) any{
 	"/print":  func(*piko.Request) any { return must(fmt.Println("probe output")) },
 	"/throw": func(*piko.Request) any {
 		panic("probe error")
+	},
+	"/sleep": func(*piko.Request) any {
+		start := time.Now()
+		time.Sleep(1200 * time.Millisecond)
+		return time.Since(start) >= 1200*time.Millisecond
+	},
+	"/crypto": func(*piko.Request) any {
+		key, data := []byte("key"), []byte("data")
+		tag := must(piko.HMAC("SHA-256", key, data))
+		_, err := piko.Digest("MD4", data)
+		return []any{
+			hex.EncodeToString(must(piko.Digest("SHA-256", data))), hex.EncodeToString(tag),
+			must(piko.VerifyHMAC("SHA-256", key, data, tag)), must(piko.VerifyHMAC("SHA-256", key, nil, tag)),
+			errors.Is(err, piko.ErrUnsupportedAlgorithm),
+		}
+	},
+	"/signature": func(r *piko.Request) any {
+		var c struct{ Alg, SPKI, Token string }
+		must(0, json.Unmarshal([]byte(r.Header("x-case")), &c))
+		at := strings.LastIndex(c.Token, ".")
+		signature := must(base64.RawURLEncoding.DecodeString(c.Token[at+1:]))
+		isValid, err := piko.VerifySignature(c.Alg, []byte(c.SPKI), []byte(c.Token[:at]), signature)
+		if errors.Is(err, piko.ErrInvalidKey) {
+			return "invalid-key"
+		}
+		return must(isValid, err)
 	},
 	"/library": func(*piko.Request) any {
 		garbage = make([]byte, 256<<10)
@@ -84,6 +112,28 @@ var probes = map[string]func(r *piko.Request) any{
 	},
 }
 
+// upper holds back the last byte of each chunk, and reports the size of the body in a trailer.
+func upper() piko.Transform {
+	var held []byte
+	size := 0
+	return func(r *piko.Request, chunk piko.Chunk) ([]byte, error) {
+		size += len(chunk.Data)
+		data := bytes.ToUpper(append(held, chunk.Data...))
+		switch {
+		case r.Path() == "/finish":
+			return []byte("finished"), chunk.Finish()
+		case r.Path() == "/abort":
+			return nil, errors.New("probe aborts")
+		case chunk.End:
+			summary := fmt.Sprintf("%d %d", size, len(chunk.Trailers()))
+			return data, errors.Join(chunk.SetTrailer("x-size", summary), chunk.RemoveTrailer("x-old"))
+		}
+		cut := max(len(data)-1, 0)
+		held = bytes.Clone(data[cut:])
+		return data[:cut], nil
+	}
+}
+
 func onRequest(r *piko.Request) (piko.Verdict, error) {
 	if probe := probes[r.Path()]; probe != nil {
 		return piko.Respond(200, string(must(json.Marshal(probe(r))))), nil
@@ -92,6 +142,10 @@ func onRequest(r *piko.Request) (piko.Verdict, error) {
 	switch r.Path() {
 	case "/upload":
 		return piko.ReadBody, nil
+	case "/upload-start":
+		return r.ReadStartOfBody()
+	case "/upload-stream":
+		return piko.Next, r.TransformBody(upper())
 	case "/edit":
 		return piko.Next, errors.Join(
 			r.SetMethod("PUT"), r.SetPathWithQuery("/edited?a=b"), r.SetEndpoint("missing"),
@@ -107,6 +161,10 @@ func onResponse(r *piko.Request, resp *piko.ResponseHead) (piko.Verdict, error) 
 	switch string(r.State("path")) {
 	case "/download":
 		return piko.ReadBody, nil
+	case "/download-start":
+		return resp.ReadStartOfBody()
+	case "/download-stream", "/finish", "/abort":
+		return piko.Next, resp.TransformBody(upper())
 	case "/observe":
 		return piko.ObserveBody, nil
 	case "/edit":
@@ -122,10 +180,16 @@ func init() {
 	piko.Register(piko.Plugin{
 		OnRequest: onRequest,
 		OnRequestBody: func(r *piko.Request, body []byte) (piko.Verdict, error) {
+			if r.IsBodyPartial() {
+				return piko.Next, r.SetBody(fmt.Appendf(nil, "%d,", len(body)))
+			}
 			return piko.Next, r.SetBody(bytes.ToUpper(body))
 		},
 		OnResponse: onResponse,
 		OnResponseBody: func(_ *piko.Request, resp *piko.ResponseHead, body []byte) (piko.Verdict, error) {
+			if resp.IsBodyPartial() {
+				return piko.Next, resp.SetBody(fmt.Appendf(nil, "%d,", len(body)))
+			}
 			return piko.Next, resp.SetBody(fmt.Appendf(nil, "%t replaced", len(body) > 0))
 		},
 		OnResponseChunk: func(r *piko.Request, _ []byte, end bool) error {
@@ -149,6 +213,16 @@ func init() {
 		},
 		OnConnect: func(conn *piko.Request) (piko.Admission, error) {
 			return piko.Deny("probe denies " + string(conn.Protocol())), nil
+		},
+		OnLocalResponse: func(r *piko.Request, resp *piko.ResponseHead, body []byte) error {
+			if r.Path() != "/local" {
+				return nil
+			}
+			return resp.SetBody(fmt.Appendf(nil, "%s %t", resp.ErrorCode(), len(body) > 0))
+		},
+		OnUnload: func() error {
+			piko.Logf(piko.LevelInfo, "probe unloaded")
+			return nil
 		},
 		OnTick: func() error {
 			piko.Logf(piko.LevelInfo, "ticked")

@@ -19,8 +19,8 @@ import (
 	"strings"
 )
 
-// A component for the world `plugin` with Wasmtime's WASI preview 1 adapter (Apache-2.0 WITH LLVM-exception). Its first
-// core module is a placeholder.
+// A component for the world `full-plugin` with Wasmtime's WASI preview 1 adapter (Apache-2.0 WITH LLVM-exception). Its
+// first core module is a placeholder.
 //
 //go:embed wrapper.wasm
 var wrapper []byte

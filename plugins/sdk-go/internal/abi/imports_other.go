@@ -55,6 +55,12 @@ func RequestRemoveHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { panic(una
 
 func RequestSetBody(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { panic(unavailable) }
 
+func RequestAllowPartialBody(p0 uint32, p1 uint32) { panic(unavailable) }
+
+func RequestIsBodyPartial(p0 uint32) uint32 { panic(unavailable) }
+
+func RequestTransformBody(p0 uint32, p1 uint32) { panic(unavailable) }
+
 func RequestSetResponseHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32) {
 	panic(unavailable)
 }
@@ -97,9 +103,39 @@ func ResponseHeadRemoveHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { pani
 
 func ResponseHeadSetBody(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { panic(unavailable) }
 
+func ResponseHeadAllowPartialBody(p0 uint32, p1 uint32) { panic(unavailable) }
+
+func ResponseHeadIsBodyPartial(p0 uint32) uint32 { panic(unavailable) }
+
+func ResponseHeadTransformBody(p0 uint32, p1 uint32) { panic(unavailable) }
+
+func ResponseHeadErrorCode(p0 uint32, p1 uint32) { panic(unavailable) }
+
 func RequestDrop(p0 uint32) { panic(unavailable) }
 
 func ResponseHeadDrop(p0 uint32) { panic(unavailable) }
+
+func BodyFinish(p0 uint32) { panic(unavailable) }
+
+func BodyTrailers(p0 uint32) { panic(unavailable) }
+
+func BodySetTrailer(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32) { panic(unavailable) }
+
+func BodyRemoveTrailer(p0 uint32, p1 uint32, p2 uint32) { panic(unavailable) }
+
+func CryptoDigest(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32) { panic(unavailable) }
+
+func CryptoHmac(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32) {
+	panic(unavailable)
+}
+
+func CryptoVerifyHmac(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32) {
+	panic(unavailable)
+}
+
+func CryptoVerify(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32) {
+	panic(unavailable)
+}
 
 func FetchSend(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32, p9 uint32, p10 uint32, p11 uint32) {
 	panic(unavailable)

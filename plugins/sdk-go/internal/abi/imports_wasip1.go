@@ -68,6 +68,15 @@ func RequestRemoveHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32)
 //go:wasmimport piko:plugin/http@0.2.0 [method]request.set-body
 func RequestSetBody(p0 uint32, p1 uint32, p2 uint32, p3 uint32)
 
+//go:wasmimport piko:plugin/http@0.2.0 [method]request.allow-partial-body
+func RequestAllowPartialBody(p0 uint32, p1 uint32)
+
+//go:wasmimport piko:plugin/http@0.2.0 [method]request.is-body-partial
+func RequestIsBodyPartial(p0 uint32) uint32
+
+//go:wasmimport piko:plugin/http@0.2.0 [method]request.transform-body
+func RequestTransformBody(p0 uint32, p1 uint32)
+
 //go:wasmimport piko:plugin/http@0.2.0 [method]request.set-response-header
 func RequestSetResponseHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32)
 
@@ -113,11 +122,47 @@ func ResponseHeadRemoveHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32)
 //go:wasmimport piko:plugin/http@0.2.0 [method]response-head.set-body
 func ResponseHeadSetBody(p0 uint32, p1 uint32, p2 uint32, p3 uint32)
 
+//go:wasmimport piko:plugin/http@0.2.0 [method]response-head.allow-partial-body
+func ResponseHeadAllowPartialBody(p0 uint32, p1 uint32)
+
+//go:wasmimport piko:plugin/http@0.2.0 [method]response-head.is-body-partial
+func ResponseHeadIsBodyPartial(p0 uint32) uint32
+
+//go:wasmimport piko:plugin/http@0.2.0 [method]response-head.transform-body
+func ResponseHeadTransformBody(p0 uint32, p1 uint32)
+
+//go:wasmimport piko:plugin/http@0.2.0 [method]response-head.error-code
+func ResponseHeadErrorCode(p0 uint32, p1 uint32)
+
 //go:wasmimport piko:plugin/http@0.2.0 [resource-drop]request
 func RequestDrop(p0 uint32)
 
 //go:wasmimport piko:plugin/http@0.2.0 [resource-drop]response-head
 func ResponseHeadDrop(p0 uint32)
+
+//go:wasmimport piko:plugin/body@0.2.0 finish
+func BodyFinish(p0 uint32)
+
+//go:wasmimport piko:plugin/body@0.2.0 trailers
+func BodyTrailers(p0 uint32)
+
+//go:wasmimport piko:plugin/body@0.2.0 set-trailer
+func BodySetTrailer(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32)
+
+//go:wasmimport piko:plugin/body@0.2.0 remove-trailer
+func BodyRemoveTrailer(p0 uint32, p1 uint32, p2 uint32)
+
+//go:wasmimport piko:plugin/crypto@0.2.0 digest
+func CryptoDigest(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32)
+
+//go:wasmimport piko:plugin/crypto@0.2.0 hmac
+func CryptoHmac(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32)
+
+//go:wasmimport piko:plugin/crypto@0.2.0 verify-hmac
+func CryptoVerifyHmac(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32)
+
+//go:wasmimport piko:plugin/crypto@0.2.0 verify
+func CryptoVerify(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32)
 
 //go:wasmimport piko:plugin/fetch@0.2.0 send
 func FetchSend(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32, p9 uint32, p10 uint32, p11 uint32)
