@@ -21,7 +21,7 @@ const entry = `
   import plugin from ${JSON.stringify(resolve(source))};
   export const {
     lifecycle, requestHook, requestBodyHook, responseHook, responseBodyHook, responseChunkHook, completeHook,
-    listenHook, connectHook, tickHook,
+    listenHook, connectHook, tickHook, moreHooks, transformHook, localResponseHook, unloadHook,
   } = bind(plugin, () => pikoSourcePositions);`;
 
 const { outputFiles } = await build({
@@ -50,6 +50,17 @@ function sourcePositions(code, sourceMap) {
   });
 }
 
+/**
+ * Rewrites the bundle's positions in an error of the engine, which parses and runs top-level code at build time.
+ * @param {string} message
+ * @param {string[]} sources
+ */
+function explain(message, sources) {
+  const mapped = message.replace(/[^\s@]*bundle\.js:(\d+)(:\d+)?/g, (all, line) => sources[Number(line) - 1] || all);
+  const lacksUnicode = /property name in regular expression|Intl is not defined|normalize is not a function/.test(message);
+  return lacksUnicode ? `${mapped}\nThe JavaScript engine has no Unicode data: no \\p{...}, Intl or normalize.` : mapped;
+}
+
 const positions = sourcePositions(bundle.text, new SourceMap(JSON.parse(map.text)));
 const work = await mkdtemp(join(tmpdir(), 'piko-plugin-'));
 try {
@@ -58,12 +69,15 @@ try {
   const { component } = await componentize({
     sourcePath,
     witPath: join(sdk, 'wit'),
-    worldName: 'plugin',
+    worldName: 'full-plugin',
     // Plugins reach the network only through the SDK's `fetch`. Keep `clocks`, `random` and `stdio` enabled: without
     // them, time stands still, random values repeat and `console` is silent.
     disableFeatures: ['http', 'fetch-event'],
   });
   await writeFile(output, component);
+} catch (error) {
+  console.error(explain(error instanceof Error ? error.message : String(error), positions));
+  process.exitCode = 1;
 } finally {
   await rm(work, { recursive: true });
 }

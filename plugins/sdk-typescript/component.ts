@@ -1,7 +1,9 @@
 // The contract's exports, which build.mjs binds to the plugin.
 
 import type * as host from 'piko:plugin/http@0.2.0';
+import { runTransform } from './body.ts';
 import './crypto.ts';
+import { connectHost } from './crypto/host.ts';
 import { describe } from './errors.ts';
 import { Request, ResponseHead, parseClaims } from './http.ts';
 import type { Admission, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';
@@ -17,6 +19,12 @@ const HOOKS = [
   'onListen',
   'onConnect',
   'onTick',
+] as const;
+
+/** The hooks that the contract's `hook-set` has no flag for. */
+const MORE_HOOKS = [
+  ['onLocalResponse', 'on-local-response'],
+  ['onUnload', 'on-unload'],
 ] as const;
 
 interface RawCompletion {
@@ -58,7 +66,13 @@ export function bind(plugin: Plugin, positions: () => string[]) {
   return {
     lifecycle: {
       hooks: () => Object.fromEntries(HOOKS.map((name) => [name, typeof plugin[name] === 'function'])),
-      init: guard((config: string) => plugin.init?.(config)),
+      init: guard((config: string) => {
+        connectHost();
+        return plugin.init?.(config);
+      }),
+    },
+    moreHooks: {
+      moreHooks: () => MORE_HOOKS.filter(([method]) => typeof plugin[method] === 'function').map(([, name]) => name),
     },
     requestHook: {
       onRequest: guard(async (req: host.Request) => verdict(await plugin.onRequest?.(new Request(req)))),
@@ -83,6 +97,16 @@ export function bind(plugin: Plugin, positions: () => string[]) {
         plugin.onResponseChunk?.(new Request(req), adopt(chunk), end),
       ),
     },
+    transformHook: {
+      onTransform: guard((req: host.Request, chunk: Uint8Array, end: boolean) =>
+        runTransform(new Request(req), chunk, end),
+      ),
+    },
+    localResponseHook: {
+      onLocalResponse: guard((req: host.Request, resp: host.ResponseHead, body: Uint8Array) =>
+        plugin.onLocalResponse?.(new Request(req), new ResponseHead(resp), adopt(body)),
+      ),
+    },
     completeHook: {
       onComplete: guard((req: host.Request, { bytesIn, bytesOut, durationMs, ...rest }: RawCompletion) =>
         plugin.onComplete?.(new Request(req), {
@@ -102,5 +126,6 @@ export function bind(plugin: Plugin, positions: () => string[]) {
       onConnect: guard(async (conn: host.Request) => admission(await plugin.onConnect?.(new Request(conn)))),
     },
     tickHook: { onTick: guard(() => plugin.onTick?.()) },
+    unloadHook: { onUnload: guard(() => plugin.onUnload?.()) },
   };
 }

@@ -1,6 +1,7 @@
-// Workarounds for `crypto.subtle` in ComponentizeJS 0.23.
+// `crypto.subtle` on the node's algorithms, with workarounds for the rest of it in ComponentizeJS 0.23.
 
-import type { Named } from './crypto/encoding.ts';
+import { type Named, copy, named, view } from './crypto/encoding.ts';
+import * as host from './crypto/host.ts';
 import { PublicKey } from './crypto/public-key.ts';
 
 /** Above the size that the engine stores inside the array object, where a garbage collection moves it. */
@@ -20,11 +21,45 @@ for (const name of ['digest', 'importKey', 'sign', 'verify']) {
   subtle[name] = (...args) => native.apply(subtle, args.map(pinned));
 }
 
-// The engine traps on RSA and EC keys at run time, and lacks RSA-PSS and Ed25519.
-const { importKey, verify } = subtle;
-subtle.importKey = async (...args) =>
-  PublicKey.supports(args[2] as Named)
-    ? new PublicKey(...(args as ConstructorParameters<typeof PublicKey>))
-    : importKey(...args);
-subtle.verify = (algorithm, key, signature, data) =>
-  key instanceof PublicKey ? key.verify(algorithm as Named, signature, data) : verify(algorithm, key, signature, data);
+const HOST_HASHES = new Set(['SHA-1', 'SHA-256', 'SHA-384', 'SHA-512']);
+const nameOf = (algorithm: unknown): string => String(named(algorithm as Named)?.name).toUpperCase();
+
+/** The engine does not reveal the bytes of its keys. */
+const hmacKeys = new WeakMap<object, { hash: string; secret: Uint8Array; usages: string[] }>();
+
+/** Returns undefined if the engine must handle the call, or reject it. */
+function hmacKey(algorithm: unknown, key: unknown, usage: string) {
+  const found = hmacKeys.get(key as object);
+  return host.hasHost() && nameOf(algorithm) === 'HMAC' && found?.usages.includes(usage) ? found : undefined;
+}
+
+const { digest, importKey, sign, verify } = subtle;
+
+subtle.digest = async (algorithm, data) => {
+  const hash = nameOf(algorithm);
+  return host.hasHost() && HOST_HASHES.has(hash) ? host.digest(hash, view(data)) : digest(algorithm, data);
+};
+
+subtle.importKey = async (...args) => {
+  const [format, data, algorithm, , usages] = args as ConstructorParameters<typeof PublicKey>;
+  // The engine traps on RSA and EC keys at run time, and lacks RSA-PSS and Ed25519.
+  if (PublicKey.supports(algorithm)) return new PublicKey(...(args as ConstructorParameters<typeof PublicKey>));
+  const hash = nameOf(named(algorithm)?.hash);
+  const secret = format === 'raw' && nameOf(algorithm) === 'HMAC' && HOST_HASHES.has(hash) && copy(data);
+  const key = (await importKey(...args)) as object;
+  if (secret) hmacKeys.set(key, { hash, secret, usages: [...usages] });
+  return key;
+};
+
+subtle.sign = async (algorithm, key, data) => {
+  const found = hmacKey(algorithm, key, 'sign');
+  return found ? host.hmac(found.hash, found.secret, view(data)) : sign(algorithm, key, data);
+};
+
+subtle.verify = async (algorithm, key, signature, data) => {
+  if (key instanceof PublicKey) return key.verify(algorithm as Named, signature, data);
+  const found = hmacKey(algorithm, key, 'verify');
+  return found
+    ? host.verifyHmac(found.hash, found.secret, view(data), view(signature))
+    : verify(algorithm, key, signature, data);
+};

@@ -12,7 +12,9 @@ export type ErrorCode =
   | 'overloaded'
   | 'full'
   | 'not-a-counter'
-  | 'unavailable';
+  | 'unavailable'
+  | 'unsupported-algorithm'
+  | 'invalid-key';
 
 /** The node refused an edit, or a backend or store operation failed. */
 export class PikoError extends Error {

@@ -27,6 +27,9 @@ declare module 'piko:plugin/http@0.2.0' {
     appendHeader(name: string, value: Uint8Array): void;
     removeHeader(name: string): void;
     setBody(body: Uint8Array): void;
+    allowPartialBody(): void;
+    isBodyPartial(): boolean;
+    transformBody(): void;
   }
   export interface Request extends Message {
     method(): string;
@@ -54,7 +57,23 @@ declare module 'piko:plugin/http@0.2.0' {
     status(): number;
     setStatus(status: number): void;
     endpoint(): string;
+    errorCode(): string | undefined;
   }
+}
+
+declare module 'piko:plugin/body@0.2.0' {
+  import type { Header } from 'piko:plugin/http@0.2.0';
+  export function finish(): void;
+  export function trailers(): Header[];
+  export function setTrailer(name: string, value: Uint8Array): void;
+  export function removeTrailer(name: string): void;
+}
+
+declare module 'piko:plugin/crypto@0.2.0' {
+  export function digest(hash: string, data: Uint8Array): Uint8Array;
+  export function hmac(hash: string, key: Uint8Array, data: Uint8Array): Uint8Array;
+  export function verifyHmac(hash: string, key: Uint8Array, data: Uint8Array, tag: Uint8Array): boolean;
+  export function verify(algorithm: string, key: Uint8Array, data: Uint8Array, signature: Uint8Array): boolean;
 }
 
 declare module 'piko:plugin/fetch@0.2.0' {

@@ -1,6 +1,7 @@
 // The request and response that hooks read and edit. Both are valid only during their hook.
 
 import type * as host from 'piko:plugin/http@0.2.0';
+import { type Transform, registerTransform } from './body.ts';
 import { attempt } from './errors.ts';
 import { type Bytes, adopt, bytes, decodeHeaders, text } from './values.ts';
 
@@ -47,9 +48,26 @@ class Message<Raw extends host.Message> {
     attempt(`remove header ${name}`, () => this.raw.removeHeader(name));
   }
 
-  /** Replaces the body. Only in `onRequestBody` or `onResponseBody`. */
+  /** Replaces the bytes that `onRequestBody`, `onResponseBody` or `onLocalResponse` received. */
   setBody(body: Bytes): void {
     attempt('set body', () => this.raw.setBody(bytes(body)));
+  }
+
+  /** A verdict like `'read-body'`, but the body hook receives the first `max_body` bytes of a larger body. */
+  readStartOfBody(): 'read-body' {
+    attempt('read start of body', () => this.raw.allowPartialBody());
+    return 'read-body';
+  }
+
+  /** Whether the body hook received only the start of the body. */
+  get isBodyPartial(): boolean {
+    return this.raw.isBodyPartial();
+  }
+
+  /** Passes the body through `transform` as it streams. Only in this message's own hook or body hook. */
+  transformBody(transform: Transform): void {
+    attempt('transform body', () => this.raw.transformBody());
+    registerTransform(transform);
   }
 }
 
@@ -158,7 +176,7 @@ export class Request extends Message<host.Request> {
   }
 }
 
-/** The head of a service's response. */
+/** The head of a response. */
 export class ResponseHead extends Message<host.ResponseHead> {
   get status(): number {
     return this.raw.status();
@@ -172,5 +190,10 @@ export class ResponseHead extends Message<host.ResponseHead> {
   /** The endpoint that responded, which may be a fallback. */
   get endpoint(): string {
     return this.raw.endpoint();
+  }
+
+  /** A code such as `no_upstream` if the node or an agent generated the response. */
+  get errorCode(): string | undefined {
+    return this.raw.errorCode();
   }
 }

@@ -1,5 +1,6 @@
 // The SDK for Piko plugins, contract piko:plugin@0.2.0. A plugin's default export is `definePlugin({...})`.
 
+export type { Chunk, Transform } from './body.ts';
 export { PikoError, type ErrorCode } from './errors.ts';
 export type { Certificate, Claims, Protocol, Request, ResponseHead } from './http.ts';
 export { cache, count, fetch, fetchDetached, files, kv, log, metrics, router, secret } from './node.ts';

@@ -1,4 +1,4 @@
-// The node's services. For time and random numbers, use `Date`, `performance` and `crypto`.
+// The node's services. For time and random numbers, use `Date`, `performance`, `setTimeout` and `crypto`.
 
 import * as hostCache from 'piko:plugin/cache@0.2.0';
 import * as hostCounters from 'piko:plugin/counters@0.2.0';

@@ -53,6 +53,11 @@ export interface Plugin {
   onResponseBody?(request: Request, response: ResponseHead, body: Uint8Array): Awaitable<ResponseVerdict>;
   /** Receives a copy of the streaming body after `onResponse` returned `'observe-body'`, or without `onResponse`. */
   onResponseChunk?(request: Request, chunk: Uint8Array, end: boolean): Awaitable<void>;
+  /**
+   * Edits a response that the node, a policy or another plugin generated, also for a request that was rejected before
+   * this plugin saw it. Only a 502 or 504 can become a 2xx.
+   */
+  onLocalResponse?(request: Request, response: ResponseHead, body: Uint8Array): Awaitable<void>;
   /** Runs once for every request that the plugin saw, however it ended. */
   onComplete?(request: Request, completion: Completion): Awaitable<void>;
   /** Admits an agent's listener. */
@@ -61,6 +66,8 @@ export interface Plugin {
   onConnect?(connection: Request): Awaitable<Admission>;
   /** Runs after the plugin loads and then every `tick`, once per node. */
   onTick?(): Awaitable<void>;
+  /** Runs once per node, for up to 3 s, when a reload replaces or removes this version and at shutdown. */
+  onUnload?(): Awaitable<void>;
 }
 
 /** Returns its argument, typed as a plugin. */

@@ -1,19 +1,29 @@
-// ECDSA and Ed25519 verification.
+// ECDSA and Ed25519 verification. The node does it, except on P-521 or with a hash of another size than the curve.
 
 // This import comes first: @noble/curves probes for random numbers when it loads, and verifies without them.
 import { restoreRandom } from './no-random.ts';
-import { ed25519 } from '@noble/curves/ed25519.js';
 import { p256, p384, p521 } from '@noble/curves/nist.js';
-import { type Named, type Verifier, digest, hashName, invalidKey, unsupported } from './encoding.ts';
+import { type Verifier, digest, encodeSpki, hashName, hex, invalidKey, unhex, unsupported } from './encoding.ts';
+import { hasHost, hostVerifier } from './host.ts';
 
 restoreRandom();
-// No table for the base point: it adds megabytes to every plugin, or half a second to an instance's first verification.
-ed25519.Point.BASE.precompute(1);
+
+const EC_PUBLIC_KEY = '06072a8648ce3d0201';
+export const ED25519 = unhex('06032b6570');
 
 const CURVES = new Map([
-  ['P-256', { ecdsa: p256, size: 32, oid: '06082a8648ce3d030107' }],
-  ['P-384', { ecdsa: p384, size: 48, oid: '06052b81040022' }],
-  ['P-521', { ecdsa: p521, size: 66, oid: '06052b81040023' }],
+  ['P-256', { ecdsa: p256, size: 32, identifier: unhex(`${EC_PUBLIC_KEY}06082a8648ce3d030107`) }],
+  ['P-384', { ecdsa: p384, size: 48, identifier: unhex(`${EC_PUBLIC_KEY}06052b81040022`) }],
+  ['P-521', { ecdsa: p521, size: 66, identifier: unhex(`${EC_PUBLIC_KEY}06052b81040023`) }],
+]);
+
+/** The y coordinates of Ed25519's points of small order, for which anyone can sign. The last two are not reduced. */
+const SMALL_ORDER = new Set([
+  '00'.repeat(32),
+  `01${'00'.repeat(31)}`,
+  '26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05',
+  'c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a',
+  ...['ec', 'ed', 'ee'].map((low) => `${low}${'ff'.repeat(30)}7f`),
 ]);
 
 export function namedCurve(name = '') {
@@ -22,27 +32,31 @@ export function namedCurve(name = '') {
   return curve;
 }
 
-function checkPoint(decode: () => unknown): void {
+export function ecdsaVerifier(curveName: string | undefined, encoded: Uint8Array): Verifier {
+  const { ecdsa, size, identifier } = namedCurve(curveName);
+  let point = encoded;
   try {
-    decode();
+    const decoded = ecdsa.Point.fromBytes(encoded);
+    // The node takes only uncompressed points.
+    if (encoded.length <= 2 * size) point = decoded.toBytes(false);
   } catch {
     throw invalidKey('the point is not on the curve');
   }
-}
-
-export function ecdsaVerifier(curveName: string | undefined, point: Uint8Array): Verifier {
-  const { ecdsa, size } = namedCurve(curveName);
-  checkPoint(() => ecdsa.Point.fromBytes(point));
-  return async ({ hash }: Named, signature, data) => {
-    const hashed = await digest(hashName(hash), data);
+  const inHost = hostVerifier(`ES${8 * size}`, encodeSpki(identifier, point));
+  const inScript = async (hash: string, signature: Uint8Array, data: Uint8Array): Promise<boolean> =>
     // Web Crypto accepts both values of `s`, and signers produce both.
-    return signature.length === 2 * size && ecdsa.verify(signature, hashed, point, { prehash: false, lowS: false });
+    ecdsa.verify(signature, await digest(hash, data), point, { prehash: false, lowS: false });
+  return (algorithm, signature, data) => {
+    const hash = hashName(algorithm.hash);
+    // The node would also accept DER, which Web Crypto does not.
+    if (signature.length !== 2 * size) return false;
+    return hasHost() && hash === `SHA-${8 * size}` ? inHost(algorithm, signature, data) : inScript(hash, signature, data);
   };
 }
 
 export function ed25519Verifier(point: Uint8Array): Verifier {
-  checkPoint(() => ed25519.Point.fromBytes(point));
-  // ZIP 215 would accept keys of small order, for which anyone can sign.
-  return async (_, signature, data) =>
-    signature.length === 64 && ed25519.verify(signature, data, point, { zip215: false });
+  if (point.length !== 32) throw invalidKey('the point must have 32 bytes');
+  const y = point.slice();
+  y[31] &= 0x7f;
+  return SMALL_ORDER.has(hex(y)) ? () => false : hostVerifier('Ed25519', encodeSpki(ED25519, point));
 }

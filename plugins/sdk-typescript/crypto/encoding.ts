@@ -8,7 +8,7 @@ export interface Named {
   saltLength?: number;
 }
 
-export type Verifier = (algorithm: Named, signature: Uint8Array, data: Uint8Array) => Promise<boolean>;
+export type Verifier = (algorithm: Named, signature: Uint8Array, data: Uint8Array) => boolean | Promise<boolean>;
 
 export const invalidKey = (reason: string): Error => new DOMException(`invalid public key: ${reason}`, 'DataError');
 export const unsupported = (message: string): Error => new DOMException(message, 'NotSupportedError');
@@ -25,11 +25,25 @@ export function hashName(hash: Named['hash']): string {
 export const digest = async (hash: string, data: Uint8Array): Promise<Uint8Array> =>
   new Uint8Array(await crypto.subtle.digest(hash, data as Uint8Array<ArrayBuffer>));
 
-/** Copies a `BufferSource`, which its owner may change later. */
-export function copy(source: unknown): Uint8Array {
-  if (source instanceof ArrayBuffer) return new Uint8Array(source.slice(0));
-  if (ArrayBuffer.isView(source)) return new Uint8Array(source.buffer, source.byteOffset, source.byteLength).slice();
+/** The bytes of a `BufferSource`. */
+export function view(source: unknown): Uint8Array {
+  if (source instanceof Uint8Array) return source;
+  if (source instanceof ArrayBuffer) return new Uint8Array(source);
+  if (ArrayBuffer.isView(source)) return new Uint8Array(source.buffer, source.byteOffset, source.byteLength);
   throw new TypeError('expected an ArrayBuffer or a typed array');
+}
+
+/** Copies a `BufferSource`, which its owner may change later. */
+export const copy = (source: unknown): Uint8Array => new Uint8Array(view(source));
+
+export function concat(...parts: Uint8Array[]): Uint8Array {
+  const joined = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
+  let at = 0;
+  for (const part of parts) {
+    joined.set(part, at);
+    at += part.length;
+  }
+  return joined;
 }
 
 const HEX = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, '0'));
@@ -40,14 +54,17 @@ export function hex(bytes: Uint8Array): string {
   return text;
 }
 
+export const unhex = (text: string): Uint8Array =>
+  Uint8Array.from(text.match(/../g) ?? [], (digits) => parseInt(digits, 16));
+
+// The engine has this method of ES2026.
+const decoding = Uint8Array as unknown as { fromBase64(text: string, options: { alphabet: string }): Uint8Array };
+
 /** Decodes a base64url member of a JWK. */
 export function member(jwk: JsonWebKey, name: 'n' | 'e' | 'x' | 'y'): Uint8Array {
   const value = jwk[name];
   if (typeof value !== 'string' || !/^[\w-]+={0,2}$/.test(value)) throw invalidKey(`"${name}" must be base64url`);
-  const binary = atob(value.replaceAll('-', '+').replaceAll('_', '/'));
-  const bytes = new Uint8Array(binary.length);
-  for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);
-  return bytes;
+  return decoding.fromBase64(value, { alphabet: 'base64url' });
 }
 
 export const INTEGER = 0x02;
@@ -70,10 +87,23 @@ export function elements(der: Uint8Array, ...tags: number[]): Uint8Array[] {
   return contents;
 }
 
-/** Returns the key in a SubjectPublicKeyInfo. `algorithm` is the expected AlgorithmIdentifier's contents, in hex. */
-export function subjectPublicKey(spki: Uint8Array, algorithm: string): Uint8Array {
+/** Encodes a DER element of less than 64 KiB. */
+export function element(tag: number, ...parts: Uint8Array[]): Uint8Array {
+  const length = parts.reduce((sum, part) => sum + part.length, 0);
+  const head = [tag, length & 0xff];
+  if (length > 0xff) head.splice(1, 0, 0x82, length >> 8);
+  else if (length > 0x7f) head.splice(1, 0, 0x81);
+  return concat(new Uint8Array(head), ...parts);
+}
+
+/** Returns a SubjectPublicKeyInfo. `algorithm` is the AlgorithmIdentifier's contents. */
+export const encodeSpki = (algorithm: Uint8Array, key: Uint8Array): Uint8Array =>
+  element(SEQUENCE, element(SEQUENCE, algorithm), element(BIT_STRING, new Uint8Array(1), key));
+
+/** Returns the key in a SubjectPublicKeyInfo. `algorithm` is the expected AlgorithmIdentifier's contents. */
+export function subjectPublicKey(spki: Uint8Array, algorithm: Uint8Array): Uint8Array {
   const [identifier, bits] = elements(elements(spki, SEQUENCE)[0], SEQUENCE, BIT_STRING);
-  if (hex(identifier) !== algorithm) throw invalidKey('it is for another algorithm or curve');
+  if (hex(identifier) !== hex(algorithm)) throw invalidKey('it is for another algorithm or curve');
   if (bits[0] !== 0) throw invalidKey('malformed DER');
   return bits.subarray(1);
 }

@@ -1,13 +1,9 @@
 // `importKey` and `verify` of Web Crypto for public keys.
 
-import { ecdsaVerifier, ed25519Verifier, namedCurve } from './curves.ts';
-import { INTEGER, SEQUENCE, copy, elements, hashName, invalidKey, member, named } from './encoding.ts';
+import { ED25519, ecdsaVerifier, ed25519Verifier, namedCurve } from './curves.ts';
+import { INTEGER, SEQUENCE, concat, copy, elements, hashName, invalidKey, member, named } from './encoding.ts';
 import { type Named, type Verifier, subjectPublicKey, unsupported } from './encoding.ts';
-import { pkcs1Verifier, pssVerifier, rsaKey } from './rsa.ts';
-
-const RSA_ENCRYPTION = '06092a864886f70d0101010500';
-const EC_PUBLIC_KEY = '06072a8648ce3d0201';
-const ED25519 = '06032b6570';
+import { RSA_ENCRYPTION, pkcs1Verifier, pssVerifier, rsaKey } from './rsa.ts';
 
 /** Key data in one of the formats. */
 type Source = { format: 'jwk'; jwk: JsonWebKey } | { format: 'spki' | 'raw'; bytes: Uint8Array };
@@ -32,15 +28,15 @@ const rsa =
   };
 
 const ecdsa: Importer = (source, { namedCurve: crv }) => {
-  const { size, oid } = namedCurve(crv);
+  const { size, identifier } = namedCurve(crv);
   let point;
   if (source.format === 'jwk') {
     checkJwk(source.jwk, 'EC', crv, `ES${Math.min(8 * size, 512)}`);
     const [x, y] = [member(source.jwk, 'x'), member(source.jwk, 'y')];
     if (x.length !== size || y.length !== size) throw invalidKey(`"x" and "y" must have ${size} bytes`);
-    point = Uint8Array.of(4, ...x, ...y);
+    point = concat(Uint8Array.of(4), x, y);
   } else {
-    point = source.format === 'raw' ? source.bytes : subjectPublicKey(source.bytes, EC_PUBLIC_KEY + oid);
+    point = source.format === 'raw' ? source.bytes : subjectPublicKey(source.bytes, identifier);
   }
   return [{ namedCurve: crv }, ecdsaVerifier(crv, point)];
 };
@@ -74,10 +70,10 @@ function readSource(format: string, data: unknown): Source {
   throw unsupported('plugins cannot import private keys: pass a public key as jwk, spki or raw');
 }
 
-function findImporter(algorithm: string | Named): [string, Importer] | undefined {
-  const wanted = String(named(algorithm)?.name).toUpperCase();
-  return IMPORTERS.find(([name]) => name.toUpperCase() === wanted);
-}
+const BY_NAME = new Map(IMPORTERS.map((entry) => [entry[0].toUpperCase(), entry]));
+
+const findImporter = (algorithm: string | Named): [string, Importer] | undefined =>
+  BY_NAME.get(String(named(algorithm)?.name).toUpperCase());
 
 /** Stands in for `CryptoKey`, which scripts cannot construct. */
 export class PublicKey {

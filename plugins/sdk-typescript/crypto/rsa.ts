@@ -1,86 +1,54 @@
-// RSA verification (RFC 8017). All values are public, so nothing needs to run in constant time.
+// RSA verification. The node does it, except with a short modulus or a PSS salt of another size than the hash.
 
-import { type Verifier, digest, hex, invalidKey } from './encoding.ts';
+import { INTEGER, SEQUENCE, type Verifier, element, encodeSpki, invalidKey, unhex } from './encoding.ts';
+import { hasHost, hostVerifier } from './host.ts';
+import * as fallback from './rsa-fallback.ts';
 
+export const RSA_ENCRYPTION = unhex('06092a864886f70d0101010500');
+
+const MIN_HOST_BITS = 2048;
 // These bound the time that one verification takes.
 const MAX_MODULUS_BITS = 8192;
-const MAX_EXPONENT = 2n ** 33n;
+const MAX_EXPONENT = 2 ** 33;
+const ZERO = new Uint8Array(1);
 
-const DIGEST_INFO: Record<string, string> = {
-  'SHA-256': '3031300d060960864801650304020105000420',
-  'SHA-384': '3041300d060960864801650304020205000430',
-  'SHA-512': '3051300d060960864801650304020305000440',
-};
-
-export interface RsaKey {
-  n: bigint;
-  e: bigint;
-  bits: number;
+export interface RsaKey extends fallback.Key {
+  spki: Uint8Array;
 }
 
-const integer = (bytes: Uint8Array): bigint => BigInt(`0x0${hex(bytes)}`);
+function withoutLeadingZeros(bytes: Uint8Array): Uint8Array {
+  let at = 0;
+  while (bytes[at] === 0) at++;
+  return bytes.subarray(at);
+}
+
+const encodeInteger = (bytes: Uint8Array): Uint8Array =>
+  bytes[0] & 0x80 ? element(INTEGER, ZERO, bytes) : element(INTEGER, bytes);
 
 export function rsaKey(modulus: Uint8Array, exponent: Uint8Array): RsaKey {
-  const [n, e] = [integer(modulus), integer(exponent)];
-  const bits = n.toString(2).length;
-  if (n % 2n === 0n || bits > MAX_MODULUS_BITS) {
+  const n = withoutLeadingZeros(modulus);
+  const bits = 8 * n.length - (Math.clz32(n[0]) - 24);
+  if (!(n[n.length - 1] & 1) || bits > MAX_MODULUS_BITS) {
     throw invalidKey(`the modulus must be odd and have at most ${MAX_MODULUS_BITS} bits`);
   }
-  if (e % 2n === 0n || e < 3n || e > MAX_EXPONENT) throw invalidKey('the exponent must be odd, from 3 to 2^33');
-  return { n, e, bits };
+  const e = exponent.reduce((value, byte) => 256 * value + byte, 0);
+  if (e % 2 === 0 || e < 3 || e > MAX_EXPONENT) throw invalidKey('the exponent must be odd, from 3 to 2^33');
+  const integers = element(SEQUENCE, encodeInteger(n), encodeInteger(withoutLeadingZeros(exponent)));
+  return { n, e, bits, spki: encodeSpki(RSA_ENCRYPTION, integers) };
 }
 
-/** RSAVP1: returns the encoded message, or undefined if the signature is out of range. */
-function recover({ n, e, bits }: RsaKey, signature: Uint8Array): bigint | undefined {
-  if (signature.length !== Math.ceil(bits / 8)) return undefined;
-  const s = integer(signature);
-  if (s >= n) return undefined;
-  let message = s;
-  for (const bit of e.toString(2).slice(1)) {
-    message = (message * message) % n;
-    if (bit === '1') message = (message * s) % n;
-  }
-  return message;
+const suitsHost = (key: RsaKey): boolean => hasHost() && key.bits >= MIN_HOST_BITS;
+
+export function pkcs1Verifier(key: RsaKey, hash: string): Verifier {
+  const inHost = hostVerifier(`RS${hash.slice(-3)}`, key.spki);
+  const inScript = fallback.pkcs1Verifier(key, hash);
+  return (algorithm, signature, data) => (suitsHost(key) ? inHost : inScript)(algorithm, signature, data);
 }
 
-/** Compares the whole encoding, because parsing the padding is how forgeries get accepted. */
-export const pkcs1Verifier =
-  (key: RsaKey, hash: string): Verifier =>
-  async (_, signature, data) => {
-    const info = DIGEST_INFO[hash] + hex(await digest(hash, data));
-    const padding = Math.ceil(key.bits / 8) - info.length / 2 - 3;
-    return padding >= 8 && recover(key, signature) === BigInt(`0x0001${'ff'.repeat(padding)}00${info}`);
-  };
-
-async function mgf1(hash: string, seed: Uint8Array, length: number): Promise<bigint> {
-  let mask = '';
-  // The modulus is too small for the counter to exceed one byte.
-  for (let counter = 0; mask.length < 2 * length; counter++) {
-    mask += hex(await digest(hash, Uint8Array.of(...seed, 0, 0, 0, counter)));
-  }
-  return BigInt(`0x${mask.slice(0, 2 * length)}`);
+export function pssVerifier(key: RsaKey, hash: string): Verifier {
+  const inHost = hostVerifier(`PS${hash.slice(-3)}`, key.spki);
+  const inScript = fallback.pssVerifier(key, hash);
+  const hashLength = Number(hash.slice(-3)) / 8;
+  return (algorithm, signature, data) =>
+    (suitsHost(key) && algorithm.saltLength === hashLength ? inHost : inScript)(algorithm, signature, data);
 }
-
-/** The last `length` bytes of `value`. */
-function lowBytes(value: bigint, length: number): Uint8Array {
-  const digits = BigInt.asUintN(8 * length, value).toString(16).padStart(2 * length, '0');
-  return Uint8Array.from({ length }, (_, at) => parseInt(digits.slice(2 * at, 2 * at + 2), 16));
-}
-
-/** The encoding is `maskedDB || H || 0xbc`, where DB is `zeros || 0x01 || salt`. */
-export const pssVerifier =
-  (key: RsaKey, hash: string): Verifier =>
-  async ({ saltLength = NaN }, signature, data) => {
-    if (!Number.isInteger(saltLength) || saltLength < 0) throw new TypeError('RSA-PSS requires a saltLength in bytes');
-    const hashed = await digest(hash, data);
-    const dbBits = key.bits - 1 - 8 * (hashed.length + 1);
-    const encoded = recover(key, signature);
-    if (encoded === undefined || dbBits <= 8 * saltLength) return false;
-    if (encoded >> BigInt(key.bits - 1) !== 0n || (encoded & 0xffn) !== 0xbcn) return false;
-    const h = lowBytes(encoded >> 8n, hashed.length);
-    const maskedDb = encoded >> BigInt(8 * (hashed.length + 1));
-    const db = BigInt.asUintN(dbBits, maskedDb ^ (await mgf1(hash, h, Math.ceil(dbBits / 8))));
-    if (db >> BigInt(8 * saltLength) !== 1n) return false;
-    const salted = Uint8Array.of(...new Uint8Array(8), ...hashed, ...lowBytes(db, saltLength));
-    return hex(await digest(hash, salted)) === hex(h);
-  };

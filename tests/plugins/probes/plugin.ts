@@ -23,6 +23,57 @@ async function verify(request: piko.Request) {
   return ways[Number(request.header('x-way'))]().then(({ payload }) => payload.sub, (error) => error.message);
 }
 
+const encode = (value: string) => new TextEncoder().encode(value);
+const hex = (buffer: ArrayBuffer) => Array.from(new Uint8Array(buffer), (byte) => byte.toString(16).padStart(2, '0')).join('');
+const unbase64 = (value: string) => Uint8Array.from(atob(value), (char) => char.charCodeAt(0));
+
+// The node is not there at build time.
+const earlyDigest = crypto.subtle.digest('SHA-256', encode('data'));
+
+async function digests() {
+  const { subtle } = crypto;
+  const key = await subtle.importKey('raw', encode('key'), { name: 'HMAC', hash: 'SHA-256' }, false, ['sign', 'verify']);
+  const tag = await subtle.sign('HMAC', key, encode('data'));
+  const digest = hex(await subtle.digest('SHA-256', encode('data')));
+  return [
+    digest === hex(await earlyDigest) && digest, hex(tag), await subtle.verify('HMAC', key, tag, encode('data')),
+    await subtle.verify('HMAC', key, tag, encode('')), await subtle.digest('MD4', encode('data')).then(() => false, () => true),
+  ];
+}
+
+async function subtleVerify(request: piko.Request) {
+  const { algorithm, format, key, signature } = JSON.parse(request.header('x-case') ?? '');
+  const imported = await crypto.subtle.importKey(format as 'raw', unbase64(key), algorithm, false, ['verify']);
+  return Promise.all(['data', 'other'].map((data) => crypto.subtle.verify(algorithm, imported, unbase64(signature), encode(data))));
+}
+
+async function sleep() {
+  const start = performance.now();
+  await new Promise((resolve) => setTimeout(resolve, 1200));
+  return performance.now() - start >= 1199;
+}
+
+/** Holds back the last byte of each chunk, and reports the size of the body in a trailer. */
+function upper(): piko.Transform {
+  let [held, size] = ['', 0];
+  return (chunk, request) => {
+    size += chunk.data.length;
+    const data = (held + text(chunk.data)).toUpperCase();
+    if (request.path === '/abort') throw new Error('probe aborts');
+    if (request.path === '/finish') {
+      chunk.finish();
+      return 'finished';
+    }
+    if (chunk.end) {
+      chunk.setTrailer('x-size', `${size} ${chunk.trailers().length}`);
+      chunk.removeTrailer('x-old');
+      return data;
+    }
+    held = data.slice(-1);
+    return data.slice(0, -1);
+  };
+}
+
 function code(call: () => unknown) {
   try {
     call();
@@ -37,6 +88,9 @@ const probes: Record<string, (request: piko.Request) => unknown> = {
   '/print': () => console.log('probe output'),
   '/library': library,
   '/verify': verify,
+  '/crypto': digests,
+  '/subtle': subtleVerify,
+  '/sleep': sleep,
   '/throw': () => {
     throw new Error('probe error');
   },
@@ -74,6 +128,8 @@ export default piko.definePlugin({
     if (probe) return piko.respond(200, JSON.stringify((await probe(request)) ?? null));
     request.setState('path', request.path);
     if (request.path === '/upload') return 'read-body';
+    if (request.path === '/upload-start') return request.readStartOfBody();
+    if (request.path === '/upload-stream') request.transformBody(upper());
     if (request.path !== '/edit') return;
     request.setMethod('PUT');
     request.setPathWithQuery('/edited?a=b');
@@ -85,17 +141,22 @@ export default piko.definePlugin({
     request.appendResponseHeader('x-early', 'two');
     request.setLogField('probe', 'field-value');
   },
-  onRequestBody: (request, body) => request.setBody(text(body).toUpperCase()),
+  onRequestBody: (request, body) => request.setBody(request.isBodyPartial ? `${body.length},` : text(body).toUpperCase()),
   onResponse(request, response) {
     const path = text(request.state('path'));
     if (path === '/download') return 'read-body';
     if (path === '/observe') return 'observe-body';
+    if (path === '/download-start') return response.readStartOfBody();
+    if (path === '/download-stream' || path === '/finish' || path === '/abort') response.transformBody(upper());
     if (path !== '/edit') return;
     response.setStatus(response.status + 1);
     response.setHeader('x-late', `${response.endpoint} ${response.header('x-service')}`);
     response.removeHeader('x-service');
   },
-  onResponseBody: (_request, response, body) => response.setBody(`${body.length > 0} replaced`),
+  onResponseBody: (_request, response, body) => response.setBody(response.isBodyPartial ? `${body.length},` : `${body.length > 0} replaced`),
+  onLocalResponse(request, response, body) {
+    if (request.path === '/local') response.setBody(`${response.errorCode} ${body.length > 0}`);
+  },
   onResponseChunk(request, _chunk, end) {
     if (end) log.info(`observed ${request.path}`);
   },
@@ -108,4 +169,5 @@ export default piko.definePlugin({
   },
   onConnect: (connection) => piko.deny(`probe denies ${connection.protocol}`),
   onTick: () => log.info('ticked'),
+  onUnload: () => log.info('probe unloaded'),
 });

@@ -1,0 +1,32 @@
+// The node's digests and signature verification.
+
+import * as host from 'piko:plugin/crypto@0.2.0';
+import { attempt } from '../errors.ts';
+import { adopt } from '../values.ts';
+import type { Verifier } from './encoding.ts';
+
+let isAvailable = false;
+
+/** Top-level code runs at build time, where calling the node would abort the build. */
+export const hasHost = (): boolean => isAvailable;
+
+export function connectHost(): void {
+  isAvailable = true;
+}
+
+export const digest = (hash: string, data: Uint8Array): ArrayBufferLike =>
+  adopt(attempt('digest', () => host.digest(hash, data))).buffer;
+
+export const hmac = (hash: string, key: Uint8Array, data: Uint8Array): ArrayBufferLike =>
+  adopt(attempt('sign', () => host.hmac(hash, key, data))).buffer;
+
+export const verifyHmac = (hash: string, key: Uint8Array, data: Uint8Array, tag: Uint8Array): boolean =>
+  attempt('verify', () => host.verifyHmac(hash, key, data, tag));
+
+/** `algorithm` is a JOSE name, and `spki` a SubjectPublicKeyInfo. */
+export const hostVerifier =
+  (algorithm: string, spki: Uint8Array): Verifier =>
+  (_, signature, data) => {
+    if (!isAvailable) throw new Error(`cannot verify ${algorithm} at build time: do it in a hook`);
+    return attempt('verify', () => host.verify(algorithm, spki, data, signature));
+  };
