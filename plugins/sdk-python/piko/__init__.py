@@ -1,10 +1,11 @@
 """The SDK for Piko plugins, contract piko:plugin@0.2.0.
 
 Subclass `Plugin` in `plugin.py` and decorate it with `register`. Import every module at the top of a file: there is no
-file system at run time. For time and random numbers, use the standard library.
+file system at run time. For time, sleep and random numbers, use the standard library.
 """
 
-from . import cache, kv, log
+from . import cache, crypto, kv, log
+from ._body import Chunk, Transform
 from ._errors import Error
 from ._http import Certificate, Request, Response, ResponseHead
 from ._node import add_metric, endpoints, fetch, fetch_detached, file_size, read_file, secret, upstreams
@@ -28,6 +29,7 @@ __all__ = [
     "READ_BODY",
     "Admission",
     "Certificate",
+    "Chunk",
     "Completion",
     "Deny",
     "Error",
@@ -37,9 +39,11 @@ __all__ = [
     "Response",
     "ResponseHead",
     "ResponseVerdict",
+    "Transform",
     "Verdict",
     "add_metric",
     "cache",
+    "crypto",
     "endpoints",
     "fetch",
     "fetch_detached",

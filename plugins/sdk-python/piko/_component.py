@@ -1,7 +1,6 @@
 """The contract's exports. componentize-py finds each class by its interface's name."""
 
 import functools
-import importlib
 import random
 import sys
 from collections.abc import Callable
@@ -12,18 +11,27 @@ from wit_world import exports
 from wit_world.exports import lifecycle, listen_hook
 from wit_world.imports import http, types
 
+from ._body import Chunk, run_transform
 from ._errors import describe
 from ._http import Request, Response, ResponseHead, parse_claims
-from ._plugin import ALLOW, OBSERVE_BODY, READ_BODY, Completion, Deny, Listener, Plugin, registered
+from ._loader import load_plugin
+from ._plugin import ALLOW, OBSERVE_BODY, READ_BODY, Completion, Deny, Listener, Plugin
 from ._values import encode, encode_headers, string
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-importlib.import_module("plugin")
-if len(registered) != 1:
-    raise RuntimeError("plugin.py must decorate exactly one class with @piko.register")
+_plugin_type = load_plugin()
 _plugin: Plugin
+
+
+def _overrides(method: str) -> bool:
+    return getattr(_plugin_type, method) is not getattr(Plugin, method)
+
+
+_more_hooks = [name for name in ("on-local-response", "on-unload") if _overrides(name.replace("-", "_"))]
+if _more_hooks and not hasattr(exports, "MoreHooks"):
+    raise RuntimeError(f"{_more_hooks[0]} needs the world full-plugin: pass `-w full-plugin` in the Makefile")
 
 
 def _guard(hook: Callable[P, T]) -> Callable[P, T]:
@@ -78,7 +86,7 @@ class Lifecycle(exports.Lifecycle):
     def hooks(self) -> lifecycle.HookSet:
         hooks = lifecycle.HookSet(0)
         for name, hook in lifecycle.HookSet.__members__.items():
-            if getattr(registered[0], name.lower()) is not getattr(Plugin, name.lower()):
+            if _overrides(name.lower()):
                 hooks |= hook
         return hooks
 
@@ -87,7 +95,7 @@ class Lifecycle(exports.Lifecycle):
         global _plugin
         # Every instance starts from the same memory snapshot, which includes the generator's state.
         random.seed()
-        _plugin = registered[0](config)
+        _plugin = _plugin_type(config)
 
 
 class RequestHook(exports.RequestHook):
@@ -144,3 +152,27 @@ class TickHook(exports.TickHook):
     @_guard
     def on_tick(self) -> None:
         _plugin.on_tick()
+
+
+# These have no base class, so that a project whose Makefile names the world `plugin` builds too.
+class MoreHooks:
+    def more_hooks(self) -> list[str]:
+        return _more_hooks
+
+
+class TransformHook:
+    @_guard
+    def on_transform(self, req: http.Request, chunk: bytes, end: bool) -> bytes:
+        return run_transform(Request(req), Chunk(chunk, end))
+
+
+class LocalResponseHook:
+    @_guard
+    def on_local_response(self, req: http.Request, resp: http.ResponseHead, body: bytes) -> None:
+        _plugin.on_local_response(Request(req), ResponseHead(resp), body)
+
+
+class UnloadHook:
+    @_guard
+    def on_unload(self) -> None:
+        _plugin.on_unload()

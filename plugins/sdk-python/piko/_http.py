@@ -1,12 +1,13 @@
 """Requests and responses."""
 
 import json
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 from wit_world.imports import http, types
 
+from ._body import Transform, register_transform
 from ._errors import attempt
-from ._values import Data, Headers, decode, decode_headers, encode, pairs, string
+from ._values import Action, Data, Headers, decode, decode_headers, encode, pairs, string
 
 Certificate = types.Certificate
 Raw = TypeVar("Raw", bound=http.Request | http.ResponseHead)
@@ -72,8 +73,23 @@ class Message(Generic[Raw]):
         attempt(f"remove header {name}", self._raw.remove_header, string(name))
 
     def set_body(self, body: Data) -> None:
-        """Replace the body. Only in `on_request_body` or `on_response_body`."""
+        """Replace the bytes that `on_request_body`, `on_response_body` or `on_local_response` received."""
         attempt("set body", self._raw.set_body, encode(body))
+
+    def read_start_of_body(self) -> Literal[Action.READ_BODY]:
+        """Return a verdict like READ_BODY, but the body hook receives the first `max_body` bytes of a larger body."""
+        attempt("read start of body", self._raw.allow_partial_body)
+        return Action.READ_BODY
+
+    @property
+    def is_body_partial(self) -> bool:
+        """Whether the body hook received only the start of the body."""
+        return self._raw.is_body_partial()
+
+    def transform_body(self, transform: Transform) -> None:
+        """Pass the body through `transform` as it streams. Only in this message's own hook or body hook."""
+        attempt("transform body", self._raw.transform_body)
+        register_transform(transform)
 
 
 class Request(Message[http.Request]):
@@ -170,7 +186,7 @@ class Request(Message[http.Request]):
 
 
 class ResponseHead(Message[http.ResponseHead]):
-    """The head of a service's response. Valid only during its hook."""
+    """The head of a response. Valid only during its hook."""
 
     @property
     def status(self) -> int:
@@ -184,3 +200,8 @@ class ResponseHead(Message[http.ResponseHead]):
     def endpoint(self) -> str:
         """The endpoint that responded, which may be a fallback."""
         return self._raw.endpoint()
+
+    @property
+    def error_code(self) -> str | None:
+        """A code such as `no_upstream` if the node or an agent generated the response."""
+        return self._raw.error_code()

@@ -1,19 +1,12 @@
 """The hooks that a plugin implements, and their results."""
 
-import enum
 from dataclasses import dataclass
 from typing import Any, Final, Literal, TypeVar
 
 from wit_world.exports import complete_hook
 
 from ._http import Request, Response, ResponseHead
-
-
-class Action(enum.Enum):
-    READ_BODY = enum.auto()
-    OBSERVE_BODY = enum.auto()
-    ALLOW = enum.auto()
-
+from ._values import Action
 
 READ_BODY: Final = Action.READ_BODY
 OBSERVE_BODY: Final = Action.OBSERVE_BODY
@@ -78,6 +71,12 @@ class Plugin:
     def on_response_chunk(self, request: Request, chunk: bytes, end: bool) -> None:
         """Receives a copy of the streaming body after `on_response` returned OBSERVE_BODY, or without `on_response`."""
 
+    def on_local_response(self, request: Request, response: ResponseHead, body: bytes) -> None:
+        """Edits a response that the node, a policy or another plugin generated. Only a 502 or 504 can become a 2xx.
+
+        It also runs for a request that was rejected before this plugin saw it.
+        """
+
     def on_complete(self, request: Request, completion: Completion) -> None:
         """Runs once for every request that the plugin saw, however it ended."""
 
@@ -91,6 +90,9 @@ class Plugin:
 
     def on_tick(self) -> None:
         """Runs after the plugin loads and then every `tick`, once per node."""
+
+    def on_unload(self) -> None:
+        """Runs once per node, for up to 3 s, when a reload replaces or removes this version and at shutdown."""
 
 
 PluginType = TypeVar("PluginType", bound=type[Plugin])

@@ -1,10 +1,17 @@
 """Conversions between Python values and the contract's."""
 
+import enum
 import math
 from collections.abc import Iterable, Mapping
 
 Data = str | bytes
 Headers = Mapping[str, str] | Iterable[tuple[str, str]]
+
+
+class Action(enum.Enum):
+    READ_BODY = enum.auto()
+    OBSERVE_BODY = enum.auto()
+    ALLOW = enum.auto()
 
 
 def encode(value: Data) -> bytes:

@@ -1,14 +1,20 @@
 """A plugin for tests/plugins/templates that uses every hook and import. The probes of all languages behave alike."""
 
+import base64
+import collections
+import datetime
+import hashlib
 import hmac
 import json
 import random
 import re
 import time
 import uuid
+import zoneinfo
 
+import jwt
 import piko
-from piko import cache, kv, log
+from piko import cache, crypto, kv, log
 
 
 def code(call):
@@ -58,7 +64,74 @@ def fetch(_):
     return [response.status, response.header("X-Service"), response.json(), is_unknown]
 
 
-PROBES = {f"/{probe.__name__}": probe for probe in (library, throw, request, node, store, fetch)} | {
+def sleep(_):
+    start = time.monotonic()
+    time.sleep(1.2)
+    return time.monotonic() - start >= 1.2
+
+
+def digests(_):
+    tag = crypto.hmac("SHA-256", "key", "data")
+    values = [crypto.digest("SHA-256", "data").hex(), tag.hex()]
+    values += [crypto.verify_hmac("SHA-256", "key", data, tag) for data in ("data", "")]
+    return [*values, code(lambda: crypto.digest("MD4", "data")) == "unsupported-algorithm"]
+
+
+def signature(r):
+    case = json.loads(r.header("x-case"))
+    data, _, encoded = case["token"].rpartition(".")
+    try:
+        return crypto.verify(case["alg"], case["spki"], data, base64.urlsafe_b64decode(encoded + "=="))
+    except piko.Error as error:
+        return error.code
+
+
+def pyjwt(r):
+    case = json.loads(r.header("x-case"))
+    try:
+        return jwt.decode(case["token"], case[r.header("x-way")], algorithms=[case["alg"]])["sub"]
+    except jwt.PyJWTError as error:
+        return type(error).__name__
+
+
+def stdlib(r):
+    """Functions that import a module or read a file on first use, or that need OpenSSL."""
+    calls = {
+        "strptime": lambda: datetime.datetime.strptime("2 Jan 2026", "%d %b %Y").isoformat(),
+        "bom": lambda: json.loads(b"\xef\xbb\xbf1"),
+        "codecs": lambda: ["\xe4".encode(name).hex() for name in ("idna", "cp1252", "utf-8-sig", "utf-16-le")],
+        "counter": lambda: collections.Counter("abb").most_common(1),
+        "zone": lambda: datetime.datetime.fromtimestamp(0, zoneinfo.ZoneInfo("Asia/Tokyo")).hour,
+        "pbkdf2": lambda: hashlib.pbkdf2_hmac("sha256", b"password", b"salt", 10, 40).hex(),
+        "hs256": lambda: jwt.decode(jwt.encode({"sub": "alice"}, "k" * 32), "k" * 32, algorithms=["HS256"]),
+    }
+    return calls[r.header("x-way")]()
+
+
+class Upper:
+    """Holds back the last byte of each chunk, and reports the size of the body in a trailer."""
+
+    held, size = b"", 0
+
+    def __call__(self, request, chunk):
+        self.size += len(chunk.data)
+        data = (self.held + chunk.data).upper()
+        if request.path == "/finish":
+            chunk.finish()
+            return "finished"
+        if request.path == "/abort":
+            raise ValueError("probe aborts")
+        if chunk.end:
+            chunk.set_trailer("x-size", f"{self.size} {len(chunk.trailers())}")
+            chunk.remove_trailer("x-old")
+            return data
+        self.held = data[-1:]
+        return data[:-1]
+
+
+NAMED = (library, throw, request, node, store, fetch, sleep, signature, pyjwt, stdlib)
+PROBES = {f"/{probe.__name__}": probe for probe in NAMED} | {
+    "/crypto": digests,
     "/time": lambda _: int(time.time()),
     "/random": lambda _: [random.random(), str(uuid.uuid4())],
     "/print": lambda _: print("probe output"),
@@ -73,6 +146,10 @@ class Probe(piko.Plugin):
         request.set_state("path", request.path)
         if request.path == "/upload":
             return piko.READ_BODY
+        if request.path == "/upload-start":
+            return request.read_start_of_body()
+        if request.path == "/upload-stream":
+            request.transform_body(Upper())
         if request.path == "/edit":
             request.set_method("PUT")
             request.set_path_with_query("/edited?a=b")
@@ -85,10 +162,14 @@ class Probe(piko.Plugin):
             request.set_log_field("probe", "field-value")
 
     def on_request_body(self, request, body):
-        request.set_body(body.upper())
+        request.set_body(f"{len(body)}," if request.is_body_partial else body.upper())
 
     def on_response(self, request, response):
         path = request.state("path")
+        if path == b"/download-start":
+            return response.read_start_of_body()
+        if path in (b"/download-stream", b"/finish", b"/abort"):
+            response.transform_body(Upper())
         if path == b"/edit":
             response.set_status(response.status + 1)
             response.set_header("x-late", f"{response.endpoint} {response.header('x-service')}")
@@ -96,7 +177,11 @@ class Probe(piko.Plugin):
         return {b"/download": piko.READ_BODY, b"/observe": piko.OBSERVE_BODY}.get(path)
 
     def on_response_body(self, request, response, body):
-        response.set_body(f"{json.dumps(bool(body))} replaced")
+        response.set_body(f"{len(body)}," if response.is_body_partial else f"{json.dumps(bool(body))} replaced")
+
+    def on_local_response(self, request, response, body):
+        if request.path == "/local":
+            response.set_body(f"{response.error_code} {json.dumps(bool(body))}")
 
     def on_response_chunk(self, request, chunk, end):
         if end:
@@ -115,3 +200,6 @@ class Probe(piko.Plugin):
 
     def on_tick(self):
         log.info("ticked")
+
+    def on_unload(self):
+        log.info("probe unloaded")
