@@ -29,7 +29,7 @@ pub enum CompressConfig {
     /// With the default settings, or not at all.
     Enabled(bool),
     /// With these settings.
-    Settings(CompressSettings),
+    Custom(CompressSettings),
 }
 
 /// The settings of response compression.
@@ -82,12 +82,12 @@ impl CompressConfig {
     pub(crate) fn settings(&self) -> Option<CompressSettings> {
         match self {
             CompressConfig::Enabled(is_enabled) => is_enabled.then(CompressSettings::default),
-            CompressConfig::Settings(settings) => Some(settings.clone()),
+            CompressConfig::Custom(settings) => Some(settings.clone()),
         }
     }
 
     pub(super) fn validate(&self, key: &str) -> Result<(), Invalid> {
-        let CompressConfig::Settings(CompressSettings { encodings, types, .. }) = self else { return Ok(()) };
+        let CompressConfig::Custom(CompressSettings { encodings, types, .. }) = self else { return Ok(()) };
         for (name, is_empty) in [("encodings", encodings.is_empty()), ("types", types.is_empty())] {
             if is_empty {
                 return Err(Invalid::new(
@@ -125,7 +125,7 @@ impl<'de> Deserialize<'de> for CompressConfig {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<CompressConfig, A::Error> {
-                CompressSettings::deserialize(MapAccessDeserializer::new(map)).map(CompressConfig::Settings)
+                CompressSettings::deserialize(MapAccessDeserializer::new(map)).map(CompressConfig::Custom)
             }
         }
 
