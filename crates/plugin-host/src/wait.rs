@@ -146,11 +146,10 @@ impl Waits {
             return None;
         }
         let paused = clock.pause();
-        // The slow threads have no I/O or timer driver.
-        let output = match threads::is_slow() {
-            true => AbortOnDropHandle::new(shared.env.runtime.spawn(io)).await.ok(),
-            false => Some(io.await),
-        };
+        // In a task, because the pages that `io` would touch on the instance's stack stay resident. The slow threads
+        // have no I/O or timer driver.
+        let task = if threads::is_slow() { shared.env.runtime.spawn(io) } else { tokio::spawn(io) };
+        let output = AbortOnDropHandle::new(task).await.ok();
         clock.resume(paused);
         output
     }
