@@ -14,6 +14,7 @@ use crate::limits::{MAX_TIMEOUT, wall_timeout};
 use crate::shared::Cause;
 use crate::subject::Subject;
 use crate::threads::slow_thread_count;
+use crate::wait::Running;
 
 /// Minimum CPU timeout of `on-tick` and `on-unload`, which may handle large documents and delay no request.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,12 +34,6 @@ pub(crate) struct Admission {
     /// Calls of clients for which the breaker is open, one at a time.
     probes: FairQueue,
     pub(crate) breaker: Breaker,
-}
-
-/// The permits of a running call.
-pub(crate) struct Running {
-    _instance: OwnedSemaphorePermit,
-    _class: Option<OwnedSemaphorePermit>,
 }
 
 impl Admission {

@@ -1,8 +1,11 @@
 //! Idle instance list. A thread prefers the instance it used last, which is still in its core's cache.
 
+use std::sync::atomic::AtomicBool;
 use std::thread::{self, ThreadId};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 thread_local! {
     static THREAD: ThreadId = thread::current().id();
@@ -50,6 +53,27 @@ impl<T> Idle<T> {
     /// Drops all instances and rejects future ones.
     pub(crate) fn close(&self) {
         *self.0.lock() = None;
+    }
+}
+
+/// The CPU time of `init` above which a plugin gets [`DEFAULT_SPARES`].
+const SLOW_INIT: Duration = Duration::from_millis(20);
+const DEFAULT_SPARES: usize = 2;
+
+/// How many instances to keep idle, and the state of their preparation.
+pub(crate) struct Spares {
+    pub(crate) count: usize,
+    pub(crate) init_time: Duration,
+    pub(crate) is_preparing: AtomicBool,
+    /// Signals that an instance has become idle.
+    pub(crate) available: Notify,
+}
+
+impl Spares {
+    pub(crate) fn new(configured: Option<u32>, init_time: Duration) -> Spares {
+        let default = if init_time > SLOW_INIT { DEFAULT_SPARES } else { 0 };
+        let count = configured.map_or(default, |count| count as usize);
+        Spares { count, init_time, is_preparing: AtomicBool::new(false), available: Notify::new() }
     }
 }
 

@@ -15,10 +15,9 @@ use crate::engine::Runtime;
 use crate::exports::Exports;
 use crate::failure::Failed;
 use crate::hooks::{Hook, Hooks};
-use crate::idle::Idle;
+use crate::idle::{Idle, Spares};
 use crate::instance::{Factory, Instance};
 use crate::shared::Cause;
-use crate::spares::Spares;
 use crate::subject::Subject;
 use crate::wasi;
 
@@ -149,7 +148,7 @@ impl Pool {
             Some(running) => running,
             None => Box::pin(self.admission.admit(&subject)).await?,
         };
-        let mut instance = match subject.take_instance().or_else(|| self.idle.take()) {
+        let mut instance = match subject.take_instance::<Instance>().or_else(|| self.idle.take()) {
             Some(instance) => instance,
             None => Box::pin(self.create()).await?,
         };

@@ -23,3 +23,9 @@ impl Hook {
         hooks::Hook::from(self).name()
     }
 }
+
+impl From<Hook> for hooks::Hook {
+    fn from(hook: Hook) -> hooks::Hook {
+        hooks::Hook::at(hook as usize)
+    }
+}

@@ -1,34 +1,12 @@
 //! Instances that are initialized ahead of demand, so that no request waits for a slow `init`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
 
-use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::instance::Instance;
 use crate::pool::Pool;
-
-/// The CPU time of `init` above which a plugin gets [`DEFAULT_SPARES`].
-const SLOW_INIT: Duration = Duration::from_millis(20);
-const DEFAULT_SPARES: usize = 2;
-
-pub(crate) struct Spares {
-    pub(crate) count: usize,
-    init_time: Duration,
-    is_preparing: AtomicBool,
-    /// Signals that an instance has become idle.
-    pub(crate) available: Notify,
-}
-
-impl Spares {
-    pub(crate) fn new(configured: Option<u32>, init_time: Duration) -> Spares {
-        let default = if init_time > SLOW_INIT { DEFAULT_SPARES } else { 0 };
-        let count = configured.map_or(default, |count| count as usize);
-        Spares { count, init_time, is_preparing: AtomicBool::new(false), available: Notify::new() }
-    }
-}
 
 impl Pool {
     /// Takes an idle instance, and replaces it in the background. Waits for one for as long as `init` would take.

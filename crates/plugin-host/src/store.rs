@@ -1,6 +1,7 @@
 //! Per-instance store data: shared plugin state, the current request or response, and resource limits.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use prometheus::IntGauge;
 use wasmtime::ResourceLimiter;
@@ -11,7 +12,7 @@ use crate::limits::{MAX_CORE_INSTANCES, MAX_TABLE};
 use crate::overlay::HOSTCALL_OVERHEAD;
 use crate::shared::Shared;
 use crate::subject::Subject;
-use crate::wait::{WaitLimits, Waits};
+use crate::wait::{LimitExceeded, WaitLimits, Waits};
 use crate::wasi::state::WasiState;
 
 /// The data in the store of one instance.
@@ -29,6 +30,14 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// Returns at once in `init`.
+    pub(crate) async fn sleep_for(&mut self, duration: Duration) -> Result<(), LimitExceeded> {
+        if self.subject.hook.is_none() {
+            return Ok(());
+        }
+        self.waits.sleep((&self.wait_limits, &self.shared), &mut self.clock, duration).await
+    }
+
     /// Maximum bytes that the plugin may pass to the host at once. Checked before anything is copied.
     pub(crate) fn max_hostcall_bytes(&self) -> usize {
         self.limiter.max.min(self.max_output + HOSTCALL_OVERHEAD)

@@ -1,5 +1,6 @@
 //! The request or response of one call, with its edits. The caller applies them only if the call succeeds.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +13,6 @@ use crate::bindings::api::types::EditError;
 use crate::fairness::Client;
 use crate::head::{RequestHead, ResponseHead};
 use crate::hooks::Hook;
-use crate::instance::Instance;
 use crate::limits::BYTES_PER_TIMEOUT;
 use crate::overlay::HeaderOverlay;
 use crate::request_state::RequestState;
@@ -55,8 +55,9 @@ pub(crate) struct Changes {
     pub(crate) ends_body: bool,
     /// The response must not become a success.
     pub(crate) is_denial: bool,
-    /// The instance that transforms the body, between its calls. The mutex only makes it `Sync`.
-    pub(crate) instance: Option<Mutex<Box<Instance>>>,
+    /// The instance that transforms the body, between its calls. Its type is erased, since an instance in turn
+    /// holds a subject. The mutex only makes it `Sync`.
+    pub(crate) instance: Option<Mutex<Box<dyn Any + Send>>>,
 }
 
 /// Endpoints to try after the first one fails.
@@ -125,8 +126,8 @@ impl Subject {
         self.changes.as_ref().is_some_and(|changes| changes.transforms && !changes.ends_body)
     }
 
-    pub(crate) fn take_instance(&mut self) -> Option<Box<Instance>> {
-        Some(self.changes.as_mut()?.instance.take()?.into_inner())
+    pub(crate) fn take_instance<T: Any>(&mut self) -> Option<Box<T>> {
+        self.changes.as_mut()?.instance.take()?.into_inner().downcast().ok()
     }
 
     /// Fails in any other hook.

@@ -7,15 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::IntGauge;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::admission::Running;
 use crate::clock::CallClock;
 use crate::config::PluginConfig;
 use crate::fairness::{Client, FairLimit, FairPermit};
 use crate::limits::{MAX_STORE_OPERATIONS, MAX_WAITING_MEMORY};
 use crate::shared::Shared;
-use crate::store::State;
 use crate::threads;
 
 /// Shorter sleeps return at once. Language runtimes use them to yield.
@@ -59,6 +58,12 @@ pub(crate) struct Waits {
     pub(crate) dependency_failed: bool,
 }
 
+/// The permits of a running call.
+pub(crate) struct Running {
+    pub(crate) _instance: OwnedSemaphorePermit,
+    pub(crate) _class: Option<OwnedSemaphorePermit>,
+}
+
 struct Permit {
     _plugin: FairPermit,
     _node: FairPermit,
@@ -75,28 +80,6 @@ impl WaitLimits {
             detached,
             buffering,
         }
-    }
-}
-
-impl State {
-    /// Suspends the call. A stopped clock moves forward instead.
-    pub(crate) async fn sleep_for(&mut self, duration: Duration) -> Result<(), LimitExceeded> {
-        if self.subject.hook.is_none() {
-            return Ok(());
-        }
-        self.waits.slept = self.waits.slept.saturating_add(duration);
-        if self.waits.slept > self.wait_limits.max_sleep {
-            return Err(LimitExceeded::Sleep(self.wait_limits.max_sleep));
-        }
-        if self.shared.env.clock.advance(duration) || duration < MIN_SLEEP {
-            return Ok(());
-        }
-        // Lazy, so that the timer starts on a runtime that has them.
-        let sleep = async move { tokio::time::sleep(duration).await };
-        self.waits
-            .wait((&self.wait_limits, &self.shared), &mut self.clock, sleep)
-            .await
-            .ok_or(LimitExceeded::Waiting)
     }
 }
 
@@ -133,6 +116,25 @@ impl Waits {
         } else {
             Ok(())
         }
+    }
+
+    /// Suspends the call. A stopped clock moves forward instead.
+    pub(crate) async fn sleep(
+        &mut self,
+        (limits, shared): (&WaitLimits, &Shared),
+        clock: &mut CallClock,
+        duration: Duration,
+    ) -> Result<(), LimitExceeded> {
+        self.slept = self.slept.saturating_add(duration);
+        if self.slept > limits.max_sleep {
+            return Err(LimitExceeded::Sleep(limits.max_sleep));
+        }
+        if shared.env.clock.advance(duration) || duration < MIN_SLEEP {
+            return Ok(());
+        }
+        // Lazy, so that the timer starts on a runtime that has them.
+        let sleep = async move { tokio::time::sleep(duration).await };
+        self.wait((limits, shared), clock, sleep).await.ok_or(LimitExceeded::Waiting)
     }
 
     /// Waits for `io`. Returns `None` at once if too many calls are waiting.

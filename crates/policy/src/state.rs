@@ -86,12 +86,12 @@ impl PolicyState {
 
     /// Whether an entry has `compress`.
     pub fn may_compress(&self) -> bool {
-        self.steps().any(|(step, _)| step.as_compress().is_some())
+        self.steps().any(|(step, _)| step.sets_compression())
     }
 
     /// Applies `compress` to a final response head. Returns the encoder for its body if it is to be compressed.
     pub fn compress(&self, request: &RequestHeader, response: &mut ResponseHeader) -> Option<Encoder> {
-        self.steps().filter_map(|(step, _)| step.as_compress()).last()?.negotiate(request, response)
+        self.steps().filter(|(step, _)| step.sets_compression()).last()?.0.compress(request, response)
     }
 
     /// The filters for one body, if it has any.

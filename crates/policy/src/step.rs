@@ -8,18 +8,18 @@ use piko_login::Logins;
 use piko_store::StoreHandle;
 use piko_units::Invalid;
 use piko_wire::EndpointKey;
-use pingora_http::ResponseHeader;
+use pingora_http::{RequestHeader, ResponseHeader};
 use prometheus::IntCounterVec;
 
 use crate::auth::method::Loaded;
 use crate::body::{Body, BodyFilters};
 use crate::config::EndpointConfig;
 use crate::effects::Effects;
+use crate::encoder::Encoder;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::Destination;
 use crate::route::Route;
 use crate::rule::{Decision, Rule};
-use crate::steps::compress::Compress;
 
 /// One policy of one entry. Every hook does nothing by default.
 pub(crate) trait PolicyStep: Send + Sync {
@@ -52,8 +52,13 @@ pub(crate) trait PolicyStep: Send + Sync {
         None
     }
 
-    /// Compression is applied last, and only by the most specific entry.
-    fn as_compress(&self) -> Option<&Compress> {
+    /// Whether it decides on compression. Only the most specific entry does.
+    fn sets_compression(&self) -> bool {
+        false
+    }
+
+    /// Edits the final head of a response, and returns the encoder for its body if it is to be compressed.
+    fn compress(&self, _: &RequestHeader, _: &mut ResponseHeader) -> Option<Encoder> {
         None
     }
 

@@ -1,9 +1,9 @@
 //! A body on its way through the plugins. It does no I/O: the node pushes what it receives, and takes what is ready.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::HeaderMap;
 
-use super::transform::Transform;
+use super::transform::{Pending, Transform};
 use crate::failure::PluginError;
 
 /// The part of a body that is ready to be sent, and the transforms that the rest still has to pass.
@@ -18,24 +18,6 @@ pub struct BodyStream {
     /// By how many bytes edits have changed the length.
     growth: Option<i64>,
     is_transformed: bool,
-}
-
-/// Bytes that have not been passed on.
-#[derive(Default)]
-pub(super) struct Pending {
-    pub(super) data: BytesMut,
-    /// Set if they end the body, with its trailers if any.
-    pub(super) end: Option<Option<HeaderMap>>,
-}
-
-impl Pending {
-    fn push(&mut self, data: Bytes) {
-        match self.data.is_empty() {
-            // Does not copy an unshared buffer.
-            true => self.data = data.into(),
-            false => self.data.extend_from_slice(&data),
-        }
-    }
 }
 
 impl BodyStream {

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use parking_lot::Mutex;
 
-use super::stream::Pending;
 use crate::exports::handle;
 use crate::failure::{Failed, PluginError};
 use crate::head::RequestHead;
@@ -25,6 +24,24 @@ const MAX_CHUNK: usize = 64 << 10;
 type Call = BoxFuture<'static, Result<(Vec<u8>, Subject), Failed>>;
 /// The state that a request's transforms have written. They run beside each other and its other hooks.
 pub(super) type WrittenState = Arc<Mutex<RequestState>>;
+
+/// Bytes that have not been passed on.
+#[derive(Default)]
+pub(super) struct Pending {
+    pub(super) data: BytesMut,
+    /// Set if they end the body, with its trailers if any.
+    pub(super) end: Option<Option<HeaderMap>>,
+}
+
+impl Pending {
+    pub(super) fn push(&mut self, data: Bytes) {
+        match self.data.is_empty() {
+            // Does not copy an unshared buffer.
+            true => self.data = data.into(),
+            false => self.data.extend_from_slice(&data),
+        }
+    }
+}
 
 pub(super) struct Transform {
     pub(super) input: Pending,
@@ -108,8 +125,8 @@ impl Transform {
             subject.overlay = HeaderOverlay::new(Arc::new(trailers));
         }
         let changes = subject.changes();
-        (changes.transforms, changes.ends_body, changes.instance) =
-            (true, is_end, Some(Mutex::new(instance)));
+        (changes.transforms, changes.ends_body) = (true, is_end);
+        changes.instance = Some(Mutex::new(instance));
         let plugin = self.plugin.clone();
         Box::pin(
             async move { plugin.call(subject, |exports| exports.transform, (handle(), chunk, is_end)).await },

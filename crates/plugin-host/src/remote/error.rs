@@ -4,8 +4,6 @@ use std::path::PathBuf;
 
 use http::StatusCode;
 
-use super::transport::is_transient;
-
 /// The reason a remote source cannot be used. The text continues a sentence that starts with the source, and never
 /// contains credentials.
 #[derive(Debug, thiserror::Error)]
@@ -99,4 +97,9 @@ impl RemoteError {
             _ => false,
         }
     }
+}
+
+/// Whether the same request may succeed later.
+pub(super) fn is_transient(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)
 }

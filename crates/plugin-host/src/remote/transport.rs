@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, Response};
 use piko_net::http_client::{HttpClient, Limits, retry_after};
 use piko_net::tls::{ClientTlsConfig, LiveClientTls};
 use piko_units::Backoff;
 use url::{Host, Url};
 
-use super::error::RemoteError;
+use super::error::{RemoteError, is_transient};
 
 /// The largest component in bytes, as for a file.
 pub(super) const MAX_COMPONENT: usize = 128 << 20;
@@ -67,11 +67,6 @@ impl Transport {
             RemoteError::Transport(message.replace(", or set tls.server_name", ""))
         })
     }
-}
-
-/// Whether the same request may succeed later.
-pub(super) fn is_transient(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)
 }
 
 pub(super) fn request(method: Method, url: &Url, body: Bytes) -> Result<Request<Bytes>, RemoteError> {

@@ -48,18 +48,11 @@ impl PolicyStep for Compress {
         vec![&self.rule]
     }
 
-    fn as_compress(&self) -> Option<&Compress> {
-        Some(self)
+    fn sets_compression(&self) -> bool {
+        true
     }
-}
 
-impl Compress {
-    /// Edits the head of a response, and returns the encoder for its body if it is to be compressed.
-    pub(crate) fn negotiate(
-        &self,
-        request: &RequestHeader,
-        response: &mut ResponseHeader,
-    ) -> Option<Encoder> {
+    fn compress(&self, request: &RequestHeader, response: &mut ResponseHeader) -> Option<Encoder> {
         let settings = self.settings.as_ref()?;
         if response.status == StatusCode::NOT_MODIFIED {
             // It repeats the headers of the response that the client has (RFC 9110, section 15.4.5).

@@ -7,8 +7,8 @@ use piko_tunnel::stream::receive::StallWatch;
 use pingora_http::ResponseHeader;
 
 use super::attempt::Attempt;
+use super::copy::{copy_body, filter_head, observe};
 use super::error::AttemptError;
-use super::response::{copy_body, filter_head, observe};
 use crate::proxy::body_buffer::advance_response;
 use crate::proxy::context::HeldResponse;
 

@@ -3,6 +3,7 @@
 //! The request body and the response move independently, so neither direction waits for the other.
 
 mod attempt;
+mod copy;
 mod error;
 pub(super) mod headers;
 mod held;

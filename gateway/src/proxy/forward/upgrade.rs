@@ -15,10 +15,11 @@ use pingora_http::ResponseHeader;
 use tokio::time::sleep;
 
 use super::attempt::Attempt;
+use super::copy::filter_head;
 use super::error::AttemptError;
 use super::headers::switching_protocols;
 use super::request_body::send_filtered;
-use super::response::{filter_head, note_remote_agent};
+use super::response::note_remote_agent;
 use super::response_body::{Next, ResponseBody};
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;

@@ -9,7 +9,7 @@ use piko_wire::headers;
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
-use super::request::{anonymous_head, scheme};
+use super::head::{anonymous_head, scheme};
 use super::response::framed;
 use crate::proxy::context::RequestContext;
 use crate::proxy::local_reply::LocalReply;

@@ -1,6 +1,7 @@
 //! WASM plugins: hands the request and response to the plugin chain and applies its verdicts.
 
 pub(crate) mod error;
+mod head;
 pub(crate) mod local;
 pub(crate) mod request;
 pub(crate) mod response;

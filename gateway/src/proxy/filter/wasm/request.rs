@@ -5,9 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use piko_auth::Claims;
-use piko_plugin_host::{
-    Answer, BodyError, BodyStream, Exchange, Outcome, Protocol, ReadBody, RequestHead, Rewrite,
-};
+use piko_plugin_host::{Answer, BodyError, BodyStream, Exchange, Outcome, ReadBody, RequestHead, Rewrite};
 use piko_policy::head::{edit_headers, set_target};
 use piko_policy::{Destination, Failure, Stop};
 use piko_wire::EndpointKey;
@@ -17,9 +15,8 @@ use pingora_proxy::Session;
 use smol_str::{SmolStr, ToSmolStr as _};
 
 use super::error::failure;
+use super::head::{anonymous_head, scheme};
 use crate::downstream::client::Client;
-use crate::downstream::exchange;
-use crate::downstream::head::forwarded;
 use crate::proxy::admitted::{Fallbacks, Pending};
 use crate::proxy::body_buffer::fill_request;
 use crate::proxy::context::RequestContext;
@@ -114,31 +111,6 @@ async fn call(
     (outcome, body_failure)
 }
 
-/// The request as plugins see it, without the identity of a token.
-pub(super) fn anonymous_head(
-    session: &Session,
-    ctx: &RequestContext,
-    scheme: &'static str,
-    endpoint: Option<SmolStr>,
-    headers: Arc<HeaderMap>,
-) -> RequestHead {
-    RequestHead {
-        method: session.req_header().method.clone(),
-        target: String::from_utf8_lossy(session.req_header().raw_path()).into(),
-        authority: ctx.head.host().unwrap_or_default().into(),
-        scheme: SmolStr::new_static(scheme),
-        client: ctx.client_info.address(),
-        connection: (ctx.head.protocol() == piko_wire::Protocol::Tcp).then_some(Protocol::Tcp),
-        tls: exchange::tls_of(session.req_header()).cloned(),
-        claims: None,
-        tenant: None,
-        endpoint,
-        via: ctx.via().to_vec(),
-        headers,
-        state: None,
-    }
-}
-
 fn apply(
     gateway: &Gateway,
     rewrite: Rewrite,
@@ -220,15 +192,6 @@ impl ClientBody<'_> {
         }
         let limit = self.ctx.policy.as_ref().and_then(|state| state.max_length());
         fill_request(self.body(), &client, (max, limit), timeouts.request_body).await
-    }
-}
-
-/// `http` or `https`, as the client sees it. A trusted proxy's `X-Forwarded-Proto` takes precedence.
-pub(super) fn scheme(session: &Session) -> &'static str {
-    match forwarded::is_forwarded_secure(&session.req_header().headers) {
-        Some(true) => "https",
-        Some(false) => "http",
-        None => forwarded::scheme(session),
     }
 }
 

@@ -1,0 +1,73 @@
+//! The steps of every relay: the filter of the head, and the copy of a body that nothing edits.
+
+use pingora_http::ResponseHeader;
+use pingora_proxy::ProxyHttp as _;
+
+use super::attempt::Attempt;
+use super::error::AttemptError;
+use super::response_body::{Next, ResponseBody};
+
+/// Passes a chunk to the plugins that observe the body.
+pub(super) fn observe(attempt: &Attempt<'_>, data: &[u8], end: bool) {
+    if let Some(plugins) = &attempt.ctx.plugins {
+        plugins.observe(data, end);
+    }
+}
+
+/// Marks the start of the response and runs the `response_filter` phase.
+pub(super) async fn filter_head(
+    attempt: &mut Attempt<'_>,
+    head: &mut ResponseHeader,
+) -> Result<(), AttemptError> {
+    attempt.gateway.close_if_draining(attempt.client);
+    attempt.ctx.first_byte = Some(attempt.ctx.started.elapsed());
+    attempt.gateway.response_filter(attempt.session, head, attempt.ctx).await.map_err(AttemptError::filter)
+}
+
+pub(super) async fn copy_body(
+    attempt: &Attempt<'_>,
+    mut body: ResponseBody,
+    mut ended: bool,
+) -> Result<(), AttemptError> {
+    let client = attempt.client;
+    let stalled = body.stalled();
+    // Data that arrived with the head shares its write.
+    let mut next = if ended { None } else { body.next_now() };
+    loop {
+        let mut truncated = None;
+        match next {
+            None => {}
+            Some(Ok(Next::Data(data, end))) => {
+                observe(attempt, &data, end);
+                client.queue(data, end).map_err(AttemptError::Client)?;
+                ended = end;
+                // A large frame usually follows a small one (see `FrameSize::next`), and the two share a write.
+                if !ended
+                    && client.has_room()
+                    && let Some(more) = body.next_now()
+                {
+                    next = Some(more);
+                    continue;
+                }
+            }
+            Some(Ok(Next::End(trailers))) => {
+                observe(attempt, &[], true);
+                client.queue_end(trailers).map_err(AttemptError::Client)?;
+                ended = true;
+            }
+            Some(Err(error)) => truncated = Some(error),
+        }
+        tokio::select! {
+            biased;
+            flushed = client.flush(attempt.gateway.timeouts.write) => flushed.map_err(AttemptError::Client)?,
+            () = stalled.wait() => return Err(AttemptError::stalled()),
+        }
+        if let Some(error) = truncated {
+            return Err(AttemptError::body(&error));
+        }
+        if ended {
+            return Ok(());
+        }
+        next = Some(body.next().await);
+    }
+}
