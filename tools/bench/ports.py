@@ -21,9 +21,9 @@ from functools import partial
 from many_certificates import write_certificates
 from parts import PIKO, Node, certificate, cpu, free_port, get, scratch, start, stop_all, wait_for
 from peers import is_listening, start_rathole
-from plugins import capture, compare, run
+from plugins import capture, run
 from report import Rounds
-from targets import Row, printed_rows
+from targets import Row, compare, printed_rows
 
 CONNECTIONS = 64
 CERTIFICATES = 10_000

@@ -35,15 +35,24 @@ const TABLE: [(Hook, &str, Option<HookSet>); Hook::COUNT] = [
     (Hook::Unload, "on-unload", None),
 ];
 
+impl From<crate::Hook> for Hook {
+    fn from(hook: crate::Hook) -> Hook {
+        TABLE[hook as usize].0
+    }
+}
+
+impl crate::Hook {
+    /// The function's name, such as `on-request`.
+    pub fn name(self) -> &'static str {
+        Hook::from(self).name()
+    }
+}
+
 impl Hook {
     pub(crate) const COUNT: usize = 12;
 
     pub(crate) fn all() -> impl Iterator<Item = Hook> {
         TABLE.iter().map(|(hook, ..)| *hook)
-    }
-
-    pub(crate) fn at(index: usize) -> Hook {
-        TABLE[index].0
     }
 
     /// The function's name, such as `on-request`.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, Response};
+use http::Response;
 use piko_auth::Claims;
 use piko_plugin_host::{Answer, BodyError, BodyStream, Exchange, Outcome, ReadBody, RequestHead, Rewrite};
 use piko_policy::head::{edit_headers, set_target};
