@@ -41,7 +41,9 @@ fn file_with_every_key_parses() {
         "hmac_secret_key",
         "jwks",
         "plugins",
+        "external_account.hmac_key",
         "cluster.secret",
+        "cluster.previous_secret",
         "cluster.insecure",
     ];
     let known = |path: &String| {
