@@ -84,6 +84,11 @@ impl PolicyState {
         self.steps().filter_map(|(step, _)| step.max_length()).min()
     }
 
+    /// Drops the headers that belong to a denial, such as its challenge.
+    pub fn clear_error_headers(&mut self) {
+        self.effects.error_headers.clear();
+    }
+
     /// Whether an entry has `compress`.
     pub fn may_compress(&self) -> bool {
         self.steps().any(|(step, _)| step.sets_compression())

@@ -28,6 +28,7 @@ async fn a_denial_can_be_edited_but_not_lifted() {
             ];
             let response = get(s.node.proxy, "/", &headers).await.unwrap();
             assert_eq!((response.status, response.header("x-edit")), (expected, is_edited), "{action}");
+            assert_eq!(response.header("x-piko-error"), if expected == status { code } else { "" });
             let body = format!("Some({code:?}) Some({endpoint:?}) None true");
             assert_eq!(response.text() == body, action != "panic", "{}", response.text());
             s.logged(&format!("completed {action}: {expected}")).await;

@@ -28,7 +28,12 @@ pub(crate) async fn run(
         headers: Arc::new(reply.head.headers.clone()),
     };
     let edited = exchange.on_local_response(|| rejected_head(session, ctx), head, reply.body.clone()).await;
-    let (head, body) = framed(edited, reply.head.version);
+    let (mut head, body) = framed(edited, reply.head.version);
+    // It is no longer the node's error, and must not reveal which one it was.
+    if head.status != reply.head.status {
+        head.remove_header(&headers::ERROR);
+        ctx.policy.iter_mut().for_each(|state| state.clear_error_headers());
+    }
     reply.head = head;
     body.into_iter().for_each(|body| reply.body = body);
     ctx.plugins = Some(exchange);
