@@ -189,7 +189,7 @@ bench-features: piko
 	tools/setup bench
 	python3 tools/bench $(if $(ONLY),--only $(ONLY),--write)
 
-# Plugin calls and waiting plugins against their targets; BASELINE=path/to/older/piko adds that comparison. About two minutes.
+# Plugin calls and waiting plugins against their targets; BASELINE=path/to/older/piko adds that comparison. About three minutes.
 bench-plugins: piko
 	tools/setup bench
 	python3 tools/bench/plugins.py $(if $(BASELINE),--baseline "$(BASELINE)")

@@ -201,7 +201,7 @@ def measure_waiting(count: int, seconds: int) -> Iterator[Row]:
     yield compare("Waiting plugin, against a slow service (requests/s)", rates, "api", "slow", ",.0f", "")
     yield compare("p99 of another endpoint meanwhile (ms)", latencies, "api", "slow", ".2f", "≤ 2")
     growth_kib = (during.rss_kib - before.rss_kib) / during.instances
-    yield "Memory per waiting call (KiB)", f"{growth_kib:,.0f}", "", "", ""
+    yield "Memory per waiting call (KiB)", f"{growth_kib:,.0f}", "", "", "≤ 100"
 
 
 def main() -> None:
