@@ -233,7 +233,7 @@ impl Registrations {
             warn!(node.id = %self.node_id, endpoint, code, reason = reason.as_str(), "listener refused");
         }
         let refusal = || (code.to_owned(), reason.clone());
-        // The node has not decided yet, so whoever waits for the listener keeps waiting.
+        // A failed plugin call is retried, so the listener stays pending for its caller.
         let is_decided = code != PLUGIN_FAILED;
         if entry.required && is_decided {
             self.first_refusal.get_or_insert_with(refusal);

@@ -67,12 +67,12 @@ impl Session {
             authorization: None,
         };
         if let Some(challenge) = challenge {
-            session.answer(challenge).await?;
+            session.log_in(challenge).await?;
         }
         Ok(session)
     }
 
-    async fn answer(&mut self, challenge: Challenge) -> Result<(), RemoteError> {
+    async fn log_in(&mut self, challenge: Challenge) -> Result<(), RemoteError> {
         self.challenge = Some(challenge);
         self.credentials = Credentials::find(&self.reference).await?;
         self.authorization = self.authenticate().await?;
@@ -107,7 +107,7 @@ impl Session {
             } else if self.challenge.is_none()
                 && let Some(challenge) = self.own_challenge(&call).await?
             {
-                self.answer(challenge).await?;
+                self.log_in(challenge).await?;
                 response = self.send_once(&call).await?;
             }
         }

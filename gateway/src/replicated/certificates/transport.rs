@@ -18,7 +18,7 @@ const RATE_LIMIT_DELAY: Duration = Duration::from_hours(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transient {
     RateLimited(Duration),
-    /// The authority is unreachable, failing or still at work. The delay may be zero.
+    /// The authority is unreachable, failing or still processing the order. The delay may be zero.
     Unavailable(Duration),
 }
 

@@ -35,7 +35,9 @@ pub(crate) async fn run(
         ctx.policy.iter_mut().for_each(|state| state.clear_error_headers());
     }
     reply.head = head;
-    body.into_iter().for_each(|body| reply.body = body);
+    if let Some(body) = body {
+        reply.body = body;
+    }
     ctx.plugins = Some(exchange);
 }
 

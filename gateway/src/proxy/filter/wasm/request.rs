@@ -56,9 +56,9 @@ pub(crate) async fn run(
             fallbacks.endpoints.retain(|name| !exchange.skips_guard_of(name));
         }
     }
-    // A changed request may match a route, whose target may have further plugins.
     // An empty body that was only read must not gain a length.
     pending.body.take_if(|body| matches!(ctx.head.body, Framing::Absent) && !body.is_transformed());
+    // A changed request may match a route, whose target may have further plugins.
     ctx.plugins = (is_changed || exchange.is_needed()).then(|| Box::new(exchange));
     let (endpoint, rewrite) = match outcome {
         Outcome::Next { endpoint, rewrite, .. } => (endpoint, rewrite),
