@@ -147,12 +147,11 @@ async fn agent_drains_when_its_terminal_closes() {
         format!("exec env --default-signal=HUP {program} agent http site 1 {url} 2>{}", log.display());
     let mut terminal =
         Program::start(Path::new("script"), &["-q", "-c", &agent, "/dev/null"].map(str::to_owned));
-    node.upstreams(1).await;
+    let logged = |text| std::fs::read_to_string(&log).is_ok_and(|log| log.contains(text)).then_some(());
+    // The node counts an upstream before the agent has its confirmation. Until then, there is nothing to drain.
+    eventually("the agent connects", || async { logged("\"connected\"") }).await;
     terminal.kill();
-    eventually("the agent drains", || async {
-        std::fs::read_to_string(&log).unwrap().contains("shutting down: draining requests").then_some(())
-    })
-    .await;
+    eventually("the agent drains", || async { logged("shutting down: draining requests") }).await;
 }
 
 /// Exiting with 0 on SIGHUP would look deliberate to systemd, which would not restart the agent.
