@@ -17,6 +17,7 @@
 
 #![forbid(unsafe_code)]
 
+mod client_prefix;
 pub mod conn;
 pub mod dial;
 pub mod fd_limit;
@@ -34,6 +35,7 @@ pub mod stats;
 pub mod tls;
 pub mod udp;
 
+pub use client_prefix::client_prefix;
 pub use conn::{Conn, ConnLimits};
 pub use limiter::{Limiter, LimiterConfig, Permit};
 pub use port::{AcceptedConnection, Placement, Port, Rejections};

@@ -1,7 +1,7 @@
 //! Limits that one client cannot use up for the others.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -13,10 +13,7 @@ pub(crate) struct Client(Option<IpAddr>);
 
 impl Client {
     pub(crate) fn of(address: Option<IpAddr>) -> Client {
-        Client(address.map(|address| match address.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
-            address => address,
-        }))
+        Client(address.map(piko_net::client_prefix))
     }
 }
 

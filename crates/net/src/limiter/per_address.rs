@@ -1,9 +1,11 @@
 //! Per-address connection limit, so that one public address cannot fill a port.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use parking_lot::Mutex;
+
+use crate::client_prefix;
 
 /// Number of table shards, to reduce lock contention between workers.
 const SHARDS: usize = 16;
@@ -64,22 +66,17 @@ fn shard(address: IpAddr) -> usize {
     usize::from(last) % SHARDS
 }
 
-/// Returns the key that a connection counts against: a public IPv4 address, or the /64 of a public IPv6 address, which
-/// is the smallest allocation to one customer. Returns `None` for loopback, private, link-local and carrier-grade NAT
-/// addresses.
+/// Returns the key that a connection counts against: the [`client_prefix`] of a public address. Returns `None` for
+/// loopback, private, link-local and carrier-grade NAT addresses.
 pub(super) fn limit_key(address: IpAddr) -> Option<IpAddr> {
-    match address.to_canonical() {
+    let is_internal = match address.to_canonical() {
         IpAddr::V4(v4) => {
             let carrier = v4.octets()[0] == 100 && v4.octets()[1] & 0xc0 == 64; // RFC 6598
-            let internal = v4.is_loopback() || v4.is_private() || v4.is_link_local() || carrier;
-            (!internal).then_some(IpAddr::V4(v4))
+            v4.is_loopback() || v4.is_private() || v4.is_link_local() || carrier
         }
-        IpAddr::V6(v6) => {
-            let internal = v6.is_loopback() || v6.is_unique_local() || v6.is_unicast_link_local();
-            let [a, b, c, d, ..] = v6.segments();
-            (!internal).then_some(IpAddr::V6(Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0)))
-        }
-    }
+        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unique_local() || v6.is_unicast_link_local(),
+    };
+    (!is_internal).then(|| client_prefix(address))
 }
 
 #[cfg(test)]

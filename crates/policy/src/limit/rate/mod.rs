@@ -130,7 +130,7 @@ impl RateLimiter {
                 self.header.as_ref().and_then(|name| only_value(subject.headers, name))
             }
         };
-        match (value, subject.client.map(|client| client.to_canonical())) {
+        match (value, subject.client.map(piko_net::client_prefix)) {
             (Some(value), _) if !value.is_empty() => Counter::Value(value),
             (_, Some(IpAddr::V4(address))) => Counter::V4(address.octets()),
             (_, Some(IpAddr::V6(address))) => Counter::V6(((address.to_bits() >> 64) as u64).to_be_bytes()),
