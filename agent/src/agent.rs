@@ -133,7 +133,7 @@ impl Agent {
         server: Option<InProcess>,
     ) -> Result<Agent, AgentError> {
         config.check_usable().map_err(AgentError::Config)?;
-        let listeners = config.resolve().map_err(AgentError::Config)?;
+        let listeners = config.resolve_all().map_err(AgentError::Config)?;
         let metrics = Arc::new(Metrics::new());
         let inspector = inspector(&config.inspect)?;
         let ring = config.inspect.is_recording().then(|| Arc::new(Ring::new(&config.inspect)));
@@ -143,11 +143,12 @@ impl Agent {
             ring: ring.clone(),
             threads: threads.map_or(1, NonZero::get),
             server,
+            inspector: inspector.as_ref().and_then(|listener| listener.local_addr().ok()),
         };
         Ok(Agent {
             registry: Registry::new(factory.all(&listeners)?),
             factory,
-            listeners,
+            listeners: listeners.iter().map(|resolved| resolved.listener.clone()).collect(),
             cluster: Arc::new(Cluster::new(&config.connect)?),
             settings: Settings {
                 stalled: metrics.stalled.clone(),

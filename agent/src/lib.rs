@@ -18,12 +18,14 @@ mod local;
 mod local_server;
 mod maintenance;
 mod metrics;
+mod pool_map;
 mod public_url;
 mod registry;
 mod run;
 mod serve;
 mod service;
 mod service_factory;
+mod socks;
 mod supervisor;
 #[cfg(test)]
 mod tests;

@@ -36,9 +36,16 @@ fn spawn(service: &Arc<Service>, unhealthy: &watch::Sender<UnhealthyEndpoints>) 
         let pool = pool.clone();
         tasks.spawn(async move { pool.evict_idle().await });
     }
-    if let Target::HttpStreams(pools) = &service.target {
-        let pools = pools.clone();
-        tasks.spawn(async move { pools.evict_idle().await });
+    match &service.target {
+        Target::HttpStreams(clients) => {
+            let clients = clients.clone();
+            tasks.spawn(async move { clients.pools.evict_idle().await });
+        }
+        Target::HttpPorts(ports) => {
+            let ports = ports.clone();
+            tasks.spawn(async move { ports.pools.evict_idle().await });
+        }
+        _ => {}
     }
     if let Some(config) = service.health.clone() {
         tasks.spawn(health::probe(service.clone(), config, unhealthy.clone()));

@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16};
 use std::time::Duration;
 
-use http::{HeaderMap, Method};
+use http::Method;
 use piko_service::client::connect::ConnectFor;
+use piko_service::client::destinations::Destinations;
 use piko_service::client::error::Failure;
 use piko_service::client::pool::Pool;
+use piko_service::client::request::ServiceRequest;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::control::ListenerPolicy;
-use piko_wire::{EndpointId, Protocol};
+use piko_wire::{DestinationAddr, EndpointId, Protocol};
 
 use crate::config::{Address, Health, ProxyProtocol};
 use crate::failure_log::FailureLog;
@@ -20,7 +22,8 @@ use crate::local::client_pools::ClientPools;
 use crate::local::handler::Handler;
 use crate::metrics::{Metrics, RequestCount};
 use crate::serve::basic_auth::BasicAuth;
-use crate::serve::rewrite::RequestRewriter;
+use crate::serve::port_pools::PortPools;
+use crate::serve::rewrite::{RequestRewriter, ResponseRewriter};
 use crate::serve::routes::{self, ServiceRoute};
 
 /// The address in logs of a service in this process.
@@ -81,6 +84,22 @@ impl Service {
         routes::select(&self.routes, path)
     }
 
+    /// Rewrites a request for the service of `route`, or else of `pool`.
+    pub(crate) fn rewrite(
+        &self,
+        request: &mut ServiceRequest,
+        route: Option<&ServiceRoute>,
+        pool: Option<&Pool>,
+    ) -> Result<Option<Box<ResponseRewriter>>, Failure> {
+        match (route.map(|route| &route.rewriter).or(self.rewriter.as_ref()), &self.target, pool) {
+            (Some(rewriter), Target::HttpPorts(_), Some(pool)) => {
+                rewriter.at(pool.authority()).apply(request)
+            }
+            (Some(rewriter), ..) => rewriter.apply(request),
+            (None, ..) => Ok(None),
+        }
+    }
+
     /// The connection pools of the listener and its routes.
     pub(crate) fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let own = match &self.target {
@@ -94,6 +113,10 @@ impl Service {
 pub(crate) enum Target {
     Http(Arc<Pool>),
     Tcp(Address),
+    /// The ports of one host, of which the client names one.
+    HttpPorts(Arc<PortPools>),
+    /// Addresses, of which the client names one.
+    TcpDestinations(Arc<Destinations>),
     /// HTTP/1.1 connections that the embedding program accepts.
     HttpStreams(Arc<ClientPools>),
     /// Byte streams of a custom transport.
@@ -105,18 +128,24 @@ pub(crate) enum Target {
 impl Target {
     pub(crate) fn protocol(&self) -> Protocol {
         match self {
-            Target::Http(_) | Target::HttpStreams(_) | Target::Handler(_) => Protocol::Http,
-            Target::Tcp(_) | Target::TcpStreams(_) => Protocol::Tcp,
+            Target::Http(_) | Target::HttpPorts(_) | Target::HttpStreams(_) | Target::Handler(_) => {
+                Protocol::Http
+            }
+            Target::Tcp(_) | Target::TcpDestinations(_) | Target::TcpStreams(_) => Protocol::Tcp,
         }
     }
 
-    /// The pool that takes a request with these headers to an HTTP service.
-    pub(crate) fn pool(&self, headers: &HeaderMap) -> Option<Arc<Pool>> {
+    /// The pool that takes a recorded request to an HTTP service.
+    pub(crate) fn pool(&self, request: &ServiceRequest) -> Option<Arc<Pool>> {
+        let headers = &request.headers;
         match self {
+            Target::HttpPorts(ports) => {
+                ports.get(DestinationAddr::split_port_host(request.host()?)?.0.ok().as_ref()).ok()
+            }
             Target::Http(pool) => Some(pool.clone()),
             Target::HttpStreams(pools) => Some(pools.get(headers)),
             Target::Handler(handler) => Some(Arc::new(handler.over_http1(headers))),
-            Target::Tcp(_) | Target::TcpStreams(_) => None,
+            Target::Tcp(_) | Target::TcpDestinations(_) | Target::TcpStreams(_) => None,
         }
     }
 }

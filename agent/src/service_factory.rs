@@ -1,5 +1,6 @@
 //! Construction of services from validated listeners.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16};
@@ -7,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16};
 use http::uri::{Authority, Scheme};
 use piko_net::tls::{ClientTlsConfig, LiveClientTls};
 use piko_service::client::connect::Connect;
+use piko_service::client::destinations::Destinations;
 use piko_service::client::pool::Pool;
 use piko_telemetry::access_log::{AccessLog, Side};
 use piko_telemetry::traces::Traces;
@@ -15,13 +17,16 @@ use piko_units::Invalid;
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
 
-use crate::config::{HttpAddr, HttpClientConfig, HttpScheme, Listener, Route, ServiceAddr, policy_for_nodes};
+use crate::config::{
+    HttpAddr, HttpClientConfig, HttpScheme, Listener, ResolvedListener, Route, ServiceAddr, policy_for_nodes,
+};
 use crate::error::AgentError;
 use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
 use crate::local::IN_PROCESS_BUFFER;
 use crate::metrics::Metrics;
 use crate::serve::basic_auth::BasicAuth;
+use crate::serve::port_pools::PortPools;
 use crate::serve::rewrite::RequestRewriter;
 use crate::serve::routes::ServiceRoute;
 use crate::service::{IN_PROCESS, Service, Target};
@@ -35,6 +40,8 @@ pub(crate) struct ServiceFactory {
     /// The number of worker threads.
     pub(crate) threads: usize,
     pub(crate) server: Option<InProcess>,
+    /// The inspector's address, which is never a destination.
+    pub(crate) inspector: Option<SocketAddr>,
 }
 
 /// The accept queue of an HTTP/1.1 server in this process.
@@ -62,7 +69,7 @@ fn connect_to<T: Send + 'static>(
 
 impl ServiceFactory {
     /// Builds the services of all listeners. Those with the same address and connection settings share a pool.
-    pub(crate) fn all(&self, listeners: &[Listener]) -> Result<Vec<Arc<Service>>, AgentError> {
+    pub(crate) fn all(&self, listeners: &[ResolvedListener]) -> Result<Vec<Arc<Service>>, AgentError> {
         let mut pools = Pools { threads: self.threads, pools: Vec::new() };
         listeners.iter().map(|listener| self.build(listener, None, &mut pools).map(Arc::new)).collect()
     }
@@ -87,19 +94,37 @@ impl ServiceFactory {
         Ok(Some(Target::Http(Arc::new(pool))))
     }
 
+    /// The target of a listener whose clients name the address.
+    fn destinations(&self, listener: &ResolvedListener) -> Option<Target> {
+        let destinations = Arc::new(Destinations::new(listener.allowed.clone()?, self.inspector));
+        Some(match listener.service {
+            ServiceAddr::Tcp(_) => Target::TcpDestinations(destinations),
+            ServiceAddr::Http(_) => Target::HttpPorts(Arc::new(PortPools::new(
+                destinations,
+                listener.http_client.clone(),
+                self.threads,
+            ))),
+        })
+    }
+
     /// Builds the service of one listener. `target` replaces its address.
-    pub(crate) fn one(&self, listener: &Listener, target: Option<Target>) -> Result<Service, AgentError> {
+    pub(crate) fn one(
+        &self,
+        listener: &ResolvedListener,
+        target: Option<Target>,
+    ) -> Result<Service, AgentError> {
         self.build(listener, target, &mut Pools { threads: self.threads, pools: Vec::new() })
     }
 
     fn build(
         &self,
-        listener: &Listener,
+        listener: &ResolvedListener,
         target: Option<Target>,
         pools: &mut Pools,
     ) -> Result<Service, AgentError> {
         let target = if target.is_some() { target } else { self.in_process(listener)? };
-        let addr = if target.is_some() { IN_PROCESS.into() } else { listener.service.to_string() };
+        let addr = if target.is_some() { IN_PROCESS.into() } else { listener.shown_addr() };
+        let target = target.or_else(|| self.destinations(listener));
         let (target, rewriter) = match &listener.service {
             ServiceAddr::Tcp(address) => (target.unwrap_or_else(|| Target::Tcp(address.clone())), None),
             ServiceAddr::Http(addr) => (
@@ -120,7 +145,8 @@ impl ServiceFactory {
             rewriter,
             upgrades: listener.upgrades.clone(),
             basic_auth: listener.basic_auth.as_ref().map(|basic_auth| BasicAuth::new(basic_auth.expose())),
-            policy: policy_for_nodes(&listener.allow_ips, &listener.logins).map(Box::new),
+            policy: policy_for_nodes(&listener.allow_ips, &listener.logins, listener.allowed.is_some())
+                .map(Box::new),
             priority: listener.priority,
             udp: listener.udp,
             hosts: listener.hosts.clone(),

@@ -50,7 +50,8 @@ pub(crate) fn policy_settings(config: &ProxyConfig) -> Settings<'_> {
         domains: Domains::new(
             &config.domains,
             config.tenants().map(|(id, tenant)| (id, &tenant.domains[..])),
-        ),
+        )
+        .with_port_hosts(config.port_hosts),
         hosts: Arc::new(ReservationTable::configured(config)),
         anonymous_forward: config.anonymous_forward,
         keys: KeyScope::new(&config.auth, config.tenants().map(|(id, tenant)| (id, &tenant.auth))),

@@ -29,6 +29,9 @@ pub(crate) struct Args {
     /// Explain a TCP connection, as made by `piko forward`. Implied by a tcp:// or udp:// URL.
     #[arg(long)]
     tcp: bool,
+    /// The destination of a TCP connection, as in `piko forward tcp --to`. Implies --tcp.
+    #[arg(long, value_name = "HOST:PORT")]
+    to: Option<String>,
     /// Request method.
     #[arg(long, short = 'X', value_name = "METHOD")]
     method: Option<String>,
@@ -60,12 +63,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let text = args.target.as_str();
     let target = Target::parse(text)?;
     let admin = Admin::new(args.admin)?;
-    let tcp = args.tcp || target.tcp;
+    let tcp = args.tcp || target.tcp || args.to.is_some();
     let mut query = vec![target.query(), ("protocol", if tcp { "tcp" } else { "http" })];
     // Not a value of `protocol`, which nodes of release 0.3.0 would refuse.
     query.extend(Url::parse(text).is_ok_and(|url| url.scheme() == "udp").then_some(("udp", "true")));
     let path = args.path.or_else(|| raw_path(text));
     let optional = [
+        ("destination", &args.to),
         ("method", &args.method),
         ("path", &path),
         ("client_ip", &args.client_ip),
@@ -131,6 +135,9 @@ fn render(request: &str, explained: &Value) -> String {
     if let Some(endpoint) = explained["endpoint"].as_str() {
         let wildcard = explained["listener"].as_str().map(|listener| format!(", served by {listener}"));
         line("endpoint", format!("{endpoint}{}", wildcard.unwrap_or_default()));
+    }
+    if let Some(destination) = explained["destination"].as_str() {
+        line("to", destination.to_owned());
     }
     let policy = &explained["policy"];
     for step in policy["steps"].as_array().into_iter().flatten() {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Subcommand;
-use piko_agent::config::{ForwardConfig, PortConfig};
+use piko_agent::config::{ForwardConfig, PortConfig, ProxyPortConfig};
 use piko_agent::{Dialer, Forwarder};
 use piko_config::{ConfigError, Flags};
 use piko_units::ConfigSpec as _;
@@ -16,19 +16,36 @@ use crate::commands::support::exit::BadConfig;
 use crate::commands::support::process;
 use crate::signal;
 
-/// Forward local TCP and UDP ports to endpoints.
+/// Forward local TCP and UDP ports, or run a local proxy, to endpoints.
 #[derive(Subcommand)]
 #[command(after_help = "Example: piko forward tcp 5432 my-database")]
 pub(crate) enum Command {
     /// Forward one local TCP port.
     #[command(
         after_help = "Examples: piko forward tcp 5432 my-database --connect.url https://gateway.example.com\n          \
+                      piko forward tcp 5432 site --to db.corp.example:5432\n          \
                       ssh -o ProxyCommand='piko forward tcp - %h' me@my-machine"
     )]
     Tcp {
         /// Address to listen on: 5432, 127.0.0.1:5432 or :5432. `-` forwards standard input and output instead.
         addr: String,
         endpoint: String,
+        /// Connect to this address behind the endpoint, whose listener has `destinations`. The agent resolves the host.
+        #[arg(long, value_name = "HOST:PORT")]
+        to: Option<String>,
+        #[command(flatten)]
+        flags: Flags<ForwardConfig>,
+    },
+    /// Run a local SOCKS5 and HTTP proxy to the destinations behind endpoints.
+    #[command(
+        after_help = "Examples: piko forward proxy 1080 site --connect.url https://gateway.example.com\n          \
+                            curl -x socks5h://localhost:1080 https://wiki.corp.example"
+    )]
+    Proxy {
+        /// Address to listen on: 1080, 127.0.0.1:1080, :1080 or unix:/run/piko.sock.
+        addr: String,
+        /// If omitted, each client sends an endpoint as its user name, and a token as its password.
+        endpoint: Option<String>,
         #[command(flatten)]
         flags: Flags<ForwardConfig>,
     },
@@ -48,8 +65,14 @@ pub(crate) enum Command {
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let (mut destination, mut proxy) = (None, None);
     let (flags, port) = match command {
-        Command::Tcp { addr, endpoint, flags } => {
+        Command::Proxy { addr, endpoint, flags } => {
+            proxy = Some(ProxyPortConfig::new(addr, endpoint));
+            (flags, None)
+        }
+        Command::Tcp { addr, endpoint, to, flags } => {
+            destination = to;
             (flags, Some(PortConfig { addr, endpoint_id: endpoint, udp: false }))
         }
         Command::Udp { addr, endpoint, flags } => {
@@ -71,9 +94,13 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
             let message = format!("the port comes first: piko forward {protocol} {endpoint_id} {addr}");
             return Err(BadConfig(message).into());
         }
-        config.ports = vec![port];
-        config.validate().map_err(ConfigError::Invalid)?;
+        (config.ports, config.proxies) = (vec![port], Vec::new());
+        config.destinations = destination.into_iter().enumerate().collect();
     }
+    if let Some(proxy) = proxy {
+        (config.ports, config.proxies) = (Vec::new(), vec![proxy]);
+    }
+    config.validate().map_err(ConfigError::Invalid)?;
     process::init(&config.log, &flags, &config);
     if piped {
         return process::block_on_current_thread(pipe(config))?;
@@ -90,6 +117,14 @@ async fn serve(config: ForwardConfig) -> anyhow::Result<ExitCode> {
             let _ = writeln!(std::io::stderr(), "  {addr} → {endpoint} via {}", config.connect().shown_url());
         }
     }
+    for (addr, proxy) in forwarder.proxies().into_iter().zip(&config.proxies) {
+        info!(port.addr = %addr, endpoint = proxy.endpoint_id, "proxying");
+        if process::on_terminal() {
+            let (endpoint, url) =
+                (proxy.endpoint_id.as_deref().unwrap_or("any endpoint"), config.connect().shown_url());
+            let _ = writeln!(std::io::stderr(), "  {addr} (SOCKS5, HTTP) → {endpoint} via {url}");
+        }
+    }
     forwarder.run(signals.first).await;
     Ok(ExitCode::SUCCESS)
 }
@@ -101,7 +136,11 @@ async fn pipe(config: ForwardConfig) -> anyhow::Result<ExitCode> {
     let signals = signal::shutdown().or_hangup();
     let port = config.resolve().map_err(ConfigError::Invalid)?.pop().context("an endpoint")?;
     let dialer = Dialer::new(&config.connect())?.keep_alive();
-    let remote = dialer.dial(&port.endpoint).await.context("failed to run forward")?;
+    let remote = match config.destinations.get(&0) {
+        Some(destination) => dialer.dial_to(&port.endpoint, destination).await,
+        None => dialer.dial(&port.endpoint).await,
+    };
+    let remote = remote.context("failed to run forward")?;
     let (from_remote, mut to_remote) = split(remote);
     let up = async {
         // Keep reading after a failed write: the remote side may still send an error message.

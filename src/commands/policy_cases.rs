@@ -48,6 +48,8 @@ struct Case {
     /// `[METHOD] URL`, or `[METHOD] PATH` together with `endpoint`.
     request: String,
     endpoint: Option<String>,
+    /// The destination of a TCP connection.
+    to: Option<String>,
     client_ip: Option<IpAddr>,
     #[serde(default)]
     headers: BTreeMap<String, String>,
@@ -122,7 +124,7 @@ impl Case {
             (request.path, request.host) = (raw_path(target), Some(host.clone()).filter(|_| !request.tcp));
             endpoint = endpoint.or(request.tcp.then_some(host));
         }
-        request.method = Some(method.to_owned());
+        (request.method, request.destination) = (Some(method.to_owned()), self.to.clone());
         request.headers = self.headers.clone().into_iter().collect();
         (request.client_ip, request.via, request.claims) =
             (self.client_ip, self.via.clone(), self.claims.clone());

@@ -1,26 +1,89 @@
 //! The configuration of `piko forward`: local ports, and the endpoints behind them.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use piko_net::tls::ClientTlsConfig;
 use piko_telemetry::log::LogConfig;
-use piko_units::{BindAddr, ConfigSpec, HumanDuration, Invalid, InvalidValue, Secret, text_or_number};
-use piko_wire::EndpointId;
+use piko_units::{BindAddr, ConfigSpec, HumanDuration, Invalid, Secret, text_or_number};
+use piko_wire::{DestinationAddr, EndpointId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::local_addr::LocalAddr;
+use super::proxy_port::ProxyPortConfig;
 use super::{ConnectConfig, ExtraHeaders, Transport};
 
 /// A forwarder's configuration.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
+#[serde(from = "ForwardFile", into = "ForwardFile")]
+#[schemars(with = "ForwardFile")]
 pub struct ForwardConfig {
-    /// Local ports, as `{addr, endpoint_id}`. Can only be set in the file.
+    /// Local ports.
     pub ports: Vec<PortConfig>,
+    /// The `to` of each port that has one, by its position in `ports`: a `HOST:PORT` behind its endpoint.
+    pub destinations: BTreeMap<usize, String>,
+    /// Local SOCKS5 and HTTP proxies.
+    pub proxies: Vec<ProxyPortConfig>,
     /// The connection to the cluster.
     pub connect: ForwardConnectConfig,
     /// Logging to stderr.
     pub log: LogConfig,
+}
+
+/// A forwarder's configuration.
+// As it is written. `PortConfig` is frozen, and cannot gain `to`.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(inline)]
+struct ForwardFile {
+    /// Local ports, as `{addr, endpoint_id}`. Can only be set in the file.
+    ports: Vec<PortEntry>,
+    /// Local SOCKS5 and HTTP proxies, whose clients name destinations. Can only be set in the file.
+    proxies: Vec<ProxyPortConfig>,
+    /// The connection to the cluster.
+    connect: ForwardConnectConfig,
+    /// Logging to stderr.
+    log: LogConfig,
+}
+
+/// A local port.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct PortEntry {
+    /// Listen address: `5432` or `localhost:5432` (127.0.0.1 and ::1), `127.0.0.1:5432`, or `:5432` for all addresses.
+    #[serde(deserialize_with = "text_or_number")]
+    #[schemars(extend("type" = ["string", "integer"]))]
+    addr: String,
+    /// The endpoint to forward connections to.
+    endpoint_id: String,
+    /// The `HOST:PORT` to connect to, if the endpoint's listener has `destinations`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    to: Option<String>,
+    /// Forward UDP datagrams instead of TCP connections.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    udp: bool,
+}
+
+impl From<ForwardFile> for ForwardConfig {
+    fn from(ForwardFile { ports, proxies, connect, log }: ForwardFile) -> ForwardConfig {
+        let destinations =
+            ports.iter().enumerate().filter_map(|(i, port)| Some((i, port.to.clone()?))).collect();
+        let port = |PortEntry { addr, endpoint_id, udp, .. }| PortConfig { addr, endpoint_id, udp };
+        ForwardConfig { ports: ports.into_iter().map(port).collect(), destinations, proxies, connect, log }
+    }
+}
+
+impl From<ForwardConfig> for ForwardFile {
+    fn from(ForwardConfig { ports, mut destinations, proxies, connect, log }: ForwardConfig) -> ForwardFile {
+        let entry = |(i, PortConfig { addr, endpoint_id, udp })| PortEntry {
+            addr,
+            endpoint_id,
+            to: destinations.remove(&i),
+            udp,
+        };
+        ForwardFile { ports: ports.into_iter().enumerate().map(entry).collect(), proxies, connect, log }
+    }
 }
 
 /// A local port.
@@ -42,11 +105,6 @@ impl PortConfig {
     /// Creates a TCP port.
     pub fn new(addr: impl Into<String>, endpoint_id: impl Into<String>) -> Self {
         PortConfig { addr: addr.into(), endpoint_id: endpoint_id.into(), udp: false }
-    }
-
-    /// Whether the address stands for both loopback addresses.
-    pub(crate) fn is_localhost(&self) -> bool {
-        self.addr.strip_prefix("localhost:").unwrap_or(&self.addr).parse::<u16>().is_ok()
     }
 }
 
@@ -106,11 +164,8 @@ impl ForwardConfig {
     pub fn resolve(&self) -> Result<Vec<Port>, Invalid> {
         let port = |(i, port): (usize, &PortConfig)| {
             let key = |name: &str| format!("ports[{i}].{name}");
-            let text = match port.addr.parse::<u16>() {
-                Ok(number) => format!("127.0.0.1:{number}"),
-                Err(_) => port.addr.clone(),
-            };
-            let addr = text.parse().map_err(|e: InvalidValue| Invalid::new(key("addr"), e.to_string()))?;
+            let addr = LocalAddr::parse(&key("addr"), &port.addr)?.addr;
+            self.destination(i)?;
             let endpoint = port.endpoint_id.parse();
             let endpoint = endpoint
                 .map_err(|e| Invalid::new(key("endpoint_id"), format!("{:?}: {e}", port.endpoint_id)))?;
@@ -125,6 +180,17 @@ impl ForwardConfig {
         self.ports.iter().enumerate().map(port).collect()
     }
 
+    /// Validates and returns the `to` of the port at position `i`.
+    pub(crate) fn destination(&self, i: usize) -> Result<Option<DestinationAddr>, Invalid> {
+        let (key, Some(text)) = (format!("ports[{i}].to"), self.destinations.get(&i)) else {
+            return Ok(None);
+        };
+        if self.ports.get(i).is_some_and(|port| port.udp) {
+            return Err(Invalid::new(key, "does not apply to UDP; remove it"));
+        }
+        parse_destination(&key, text).map(Some)
+    }
+
     /// Converts the `connect` section to the agent's type.
     pub fn connect(&self) -> ConnectConfig {
         let ForwardConnectConfig { url, token, token_file, timeout, headers, transport, proxy_url, tls } =
@@ -135,14 +201,20 @@ impl ForwardConfig {
     }
 }
 
+pub(crate) fn parse_destination(key: &str, text: &str) -> Result<DestinationAddr, Invalid> {
+    text.parse().map_err(|e| Invalid::new(key, format!("{text:?} {e}")))
+}
+
 impl ConfigSpec for ForwardConfig {
     fn validate(&self) -> Result<(), Invalid> {
         self.resolve()?;
+        self.proxies.iter().enumerate().try_for_each(|(i, proxy)| proxy.resolve(i).map(drop))?;
         self.connect().validate()?;
         self.log.validate()
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.connect().warnings()
+        let proxies = self.proxies.iter().enumerate().filter_map(|(i, proxy)| proxy.warning(i));
+        self.connect().warnings().into_iter().chain(proxies).collect()
     }
 }

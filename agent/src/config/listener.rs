@@ -31,9 +31,13 @@ pub struct ListenerConfig {
     /// Service address: `4000`, `host:port`, `unix:/run/app.sock`, or for HTTP a URL: `http://…`, `https://…`, or
     /// `h2c://host:port` for HTTP/2 without TLS, as gRPC services use. Append a path to prefix every request with it:
     /// `http://localhost:8080/app`, `unix:/run/app.sock:/app`. With `file:///srv/www`, `piko agent` serves a directory.
-    #[serde(deserialize_with = "text_or_number")]
+    #[serde(default, deserialize_with = "text_or_number", skip_serializing_if = "String::is_empty")]
     #[schemars(example = "localhost:4000", extend("type" = ["string", "integer"]))]
     pub addr: String,
+    /// In place of `addr`, the addresses that clients may name: `db.example.com:5432`, `*.example.com:443`,
+    /// `10.1.0.0/16:8000-8099` or `[fd00::/8]:*`. An HTTP listener has one host, as in `localhost:3000-9999`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub destinations: Vec<String>,
     /// `http`, `tcp` or `udp`.
     #[serde(default)]
     #[schemars(with = "ListenerProtocol")]
@@ -174,6 +178,7 @@ impl ListenerConfig {
         ListenerConfig {
             endpoint_id: endpoint_id.into(),
             addr: addr.into(),
+            destinations: Vec::new(),
             protocol,
             udp: false,
             hosts: Vec::new(),
@@ -250,7 +255,7 @@ impl HttpClientConfig {
 pub struct Listener {
     /// The endpoint.
     pub endpoint: EndpointId,
-    /// The service.
+    /// The service. Its port is 0 if the listener has `destinations`.
     pub service: ServiceAddr,
     /// Whether `service` is a UDP address.
     pub udp: bool,

@@ -127,7 +127,7 @@ pub(super) fn validate(
             return Err(Invalid::new(format!("{key}.logins[{i}].allow_emails[{j}]"), message));
         }
     }
-    let encoded = for_nodes(allow_ips, logins).and_then(|policy| serde_json::to_vec(&policy).ok());
+    let encoded = for_nodes(allow_ips, logins, false).and_then(|policy| serde_json::to_vec(&policy).ok());
     if encoded.is_some_and(|encoded| encoded.len() > MAX_POLICY) {
         let message = format!(
             "allow_ips and logins exceed {} KiB; use ranges and patterns, or the nodes' proxy.endpoints",
@@ -139,14 +139,19 @@ pub(super) fn validate(
 }
 
 /// The policy that nodes must enforce, or `None` if the listener has no such rules.
-pub(crate) fn for_nodes(allow_ips: &[String], logins: &[LoginConfig]) -> Option<ListenerPolicy> {
+pub(crate) fn for_nodes(
+    allow_ips: &[String],
+    logins: &[LoginConfig],
+    destinations: bool,
+) -> Option<ListenerPolicy> {
     let login = |login: &LoginConfig| ListenerLogin {
         name: login.name.clone(),
         allow_emails: login.allow_emails.clone(),
     };
-    (!allow_ips.is_empty() || !logins.is_empty()).then(|| ListenerPolicy {
+    (!allow_ips.is_empty() || !logins.is_empty() || destinations).then(|| ListenerPolicy {
         allow_ips: allow_ips.to_vec(),
         logins: logins.iter().map(login).collect(),
+        destinations,
         unknown: serde_json::Map::new(),
     })
 }

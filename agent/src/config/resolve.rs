@@ -1,6 +1,7 @@
 //! Validation and merging of `listeners` and `endpoints`.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use piko_telemetry::access_log::Side;
 use piko_tunnel::limits::MAX_LISTENERS;
@@ -10,12 +11,18 @@ use piko_wire::EndpointId;
 use super::address::{Protocol, ServiceAddr, directory, parse_addr};
 use super::listener::{HostHeader, Listener, ListenerConfig};
 use super::policy::{self, check_basic_auth};
-use super::{AgentConfig, exposure, route};
+use super::resolved::ResolvedListener;
+use super::{AgentConfig, destinations, exposure, route};
 
 impl AgentConfig {
     /// Validates and returns the listeners from both `listeners` and `endpoints`.
     pub fn resolve(&self) -> Result<Vec<Listener>, Invalid> {
-        let mut listeners: Vec<Listener> = Vec::new();
+        Ok(self.resolve_all()?.into_iter().map(|resolved| resolved.listener).collect())
+    }
+
+    /// Like [`AgentConfig::resolve`], with the listeners' `destinations`.
+    pub fn resolve_all(&self) -> Result<Vec<ResolvedListener>, Invalid> {
+        let mut listeners: Vec<ResolvedListener> = Vec::new();
         let mut positions: HashMap<EndpointId, usize> = HashMap::new();
         let long = self.listeners.iter().enumerate().map(|(i, l)| (format!("listeners[{i}]"), l.clone()));
         let short = self.endpoints.iter().enumerate().map(|(i, text)| {
@@ -52,13 +59,20 @@ impl AgentConfig {
     }
 
     /// Validates the listener at `key`, and fills in the agent's defaults.
-    pub(crate) fn resolve_listener(&self, key: &str, config: ListenerConfig) -> Result<Listener, Invalid> {
+    pub(crate) fn resolve_listener(
+        &self,
+        key: &str,
+        config: ListenerConfig,
+    ) -> Result<ResolvedListener, Invalid> {
         let endpoint: EndpointId = config.endpoint_id.parse().map_err(|e| {
             Invalid::new(format!("{key}.endpoint_id"), format!("{:?}: {e}", config.endpoint_id))
         })?;
-        let service = directory(&config.addr, config.protocol)
-            .unwrap_or_else(|| parse_addr(&config.addr, config.protocol).map_err(|e| e.to_string()))
-            .map_err(|message| Invalid::new(format!("{key}.addr"), message))?;
+        let (allowed, service) = match config.destinations.is_empty() {
+            true => (None, service(&config).map_err(|message| Invalid::new(format!("{key}.addr"), message))?),
+            false => {
+                destinations::resolve(key, &config).map(|(list, service)| (Some(Arc::new(list)), service))?
+            }
+        };
         let remote_port = exposure::resolve(key, &config, &service)?;
         let access_log = config.access_log.unwrap_or_else(|| self.access_log.clone());
         access_log.validate(&format!("{key}.access_log"), Side::Agent)?;
@@ -86,7 +100,7 @@ impl AgentConfig {
         let health = config.health.as_ref();
         let health = health.map(|health| health.resolve(&format!("{key}.health"), &service, host.as_ref()));
         let health = health.transpose()?;
-        Ok(Listener {
+        let listener = Listener {
             endpoint,
             service,
             udp: config.udp,
@@ -106,17 +120,30 @@ impl AgentConfig {
             routes,
             priority: config.priority,
             health,
-        })
+        };
+        Ok(ResolvedListener { listener, destinations: config.destinations, allowed })
     }
 }
 
+fn service(config: &ListenerConfig) -> Result<ServiceAddr, String> {
+    if config.addr.is_empty() {
+        return Err("is missing; set a service address such as localhost:4000, or destinations".into());
+    }
+    directory(&config.addr, config.protocol)
+        .unwrap_or_else(|| parse_addr(&config.addr, config.protocol).map_err(|e| e.to_string()))
+}
+
 /// Describes a conflict between two listeners on one endpoint. Ignoring either could silently drop its `basic_auth`.
-fn conflict_message(one: &Listener, other: &Listener) -> String {
+fn conflict_message(one: &ResolvedListener, other: &ResolvedListener) -> String {
     let endpoint = &one.endpoint;
-    if one.service == other.service {
+    if one.shown_addr() == other.shown_addr() {
         return format!("endpoint {endpoint} has two listeners with different keys; keep one of them");
     }
-    format!("endpoint {endpoint} has two services, {} and {}; keep one of them", one.service, other.service)
+    format!(
+        "endpoint {endpoint} has two services, {} and {}; keep one of them",
+        one.shown_addr(),
+        other.shown_addr()
+    )
 }
 
 #[cfg(test)]

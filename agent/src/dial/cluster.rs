@@ -1,6 +1,7 @@
 //! The cluster as a dial target: its URL, credentials, TLS settings and forward proxy.
 
 use piko_net::tls::LiveClientTls;
+use piko_wire::TenantId;
 use tokio::sync::watch;
 
 use super::proxy_env;
@@ -16,6 +17,13 @@ pub(crate) struct Cluster {
     /// Reloaded when its files change.
     tls: Option<LiveClientTls>,
     pub(crate) lost: LostTunnels,
+}
+
+/// What a client of `piko forward proxy` sends in place of the configured values.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Credentials {
+    pub(crate) tenant: Option<TenantId>,
+    pub(crate) token: Option<String>,
 }
 
 impl Cluster {
@@ -57,8 +65,25 @@ impl Cluster {
 
     /// Connects to any node of the cluster.
     pub(crate) async fn dial(&self, purpose: &Purpose) -> Result<NodeConnection, AgentError> {
+        self.dial_as(purpose, &Credentials::default()).await
+    }
+
+    /// Like [`Cluster::dial`], on behalf of a client.
+    pub(crate) async fn dial_as(
+        &self,
+        purpose: &Purpose,
+        client: &Credentials,
+    ) -> Result<NodeConnection, AgentError> {
         let mut options = self.options.clone();
-        options.token = self.tokens.fetch().await?;
+        options.tenant_id = client.tenant.as_ref().map(TenantId::to_string).or(options.tenant_id);
+        options.token = match &client.token {
+            Some(token) => {
+                // It would take precedence, so that any token would do.
+                options.headers.remove(piko_wire::headers::AUTHORIZATION);
+                Some(token.clone())
+            }
+            None => self.tokens.fetch().await?,
+        };
         if let Some(tls) = &self.tls {
             options.tls = Some(tls.current().config);
         }

@@ -120,7 +120,7 @@ async fn handshake(
     websocket: bool,
 ) -> Result<NodeConnection, DialError> {
     let limit = purpose.timeout();
-    let forwards = matches!(purpose, Purpose::Tcp(_) | Purpose::Udp(_));
+    let forwards = matches!(purpose, Purpose::Tcp(..) | Purpose::Udp(_));
     let (io, addr) = connect(options, purpose).await?;
     let name = options.url.to_string();
     let exchange = async {

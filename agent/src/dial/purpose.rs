@@ -4,17 +4,21 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use piko_tunnel::handshake::{
     BUNDLE, LANES, TCP_PATH, TUNNEL_PATH, UPGRADE_TOKEN, WS_PROTOCOL, WS_TCP_PROTOCOL,
 };
 use piko_tunnel::limits::MAX_LANES;
 use piko_wire::headers::{TCP_UPGRADE_TOKEN, UDP_UPGRADE_TOKEN};
-use piko_wire::{EndpointId, NodeId};
+use piko_wire::{DestinationAddr, EndpointId, NodeId};
 use rand::seq::SliceRandom as _;
 
 /// Timeout for connecting, including TLS, and separately for the response. Short, because a retry may reach another
 /// node.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The characters of a destination that a path cannot have (RFC 3986, section 3.3).
+const BRACKETS: &AsciiSet = &CONTROLS.add(b'[').add(b']');
 
 /// The purpose of a connection to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,8 +30,8 @@ pub(crate) enum Purpose {
     },
     /// An extra lane of a tunnel's bundle, on the upstream port.
     Lane(Bundle),
-    /// One TCP connection to an endpoint, on the proxy port.
-    Tcp(EndpointId),
+    /// One TCP connection to an endpoint, or to a destination behind it, on the proxy port.
+    Tcp(EndpointId, Option<DestinationAddr>),
     /// One UDP flow to an endpoint, on the proxy port.
     Udp(EndpointId),
 }
@@ -38,7 +42,7 @@ impl Purpose {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => TUNNEL_TIMEOUT,
             // The caller applies `connect.timeout` to the whole dial. A node may wait for an agent to reconnect.
-            Purpose::Tcp(_) | Purpose::Udp(_) => Duration::MAX,
+            Purpose::Tcp(..) | Purpose::Udp(_) => Duration::MAX,
         }
     }
 
@@ -56,14 +60,18 @@ impl Purpose {
     pub(super) fn path(&self) -> String {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => TUNNEL_PATH.to_owned(),
-            Purpose::Tcp(endpoint) | Purpose::Udp(endpoint) => format!("{TCP_PATH}{endpoint}"),
+            Purpose::Tcp(endpoint, None) | Purpose::Udp(endpoint) => format!("{TCP_PATH}{endpoint}"),
+            // In the path, which an earlier node refuses. It would ignore a header.
+            Purpose::Tcp(endpoint, Some(destination)) => {
+                format!("{TCP_PATH}{endpoint}/{}", utf8_percent_encode(&destination.to_string(), BRACKETS))
+            }
         }
     }
 
     pub(super) fn upgrade(&self) -> &'static str {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => UPGRADE_TOKEN,
-            Purpose::Tcp(_) => TCP_UPGRADE_TOKEN,
+            Purpose::Tcp(..) => TCP_UPGRADE_TOKEN,
             Purpose::Udp(_) => UDP_UPGRADE_TOKEN,
         }
     }
@@ -72,7 +80,7 @@ impl Purpose {
     pub(super) fn subprotocol(&self) -> &'static str {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => WS_PROTOCOL,
-            Purpose::Tcp(_) | Purpose::Udp(_) => WS_TCP_PROTOCOL,
+            Purpose::Tcp(..) | Purpose::Udp(_) => WS_TCP_PROTOCOL,
         }
     }
 }

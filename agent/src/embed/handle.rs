@@ -14,7 +14,7 @@ use super::options::ListenOptions;
 use super::registration::Registration;
 use super::running::{Running, State};
 use crate::agent::Event;
-use crate::config::{Listener, Protocol, ServiceAddr};
+use crate::config::{Protocol, ResolvedListener, ServiceAddr};
 use crate::error::AgentError;
 use crate::local::body::Body;
 use crate::local::client_pools::ClientPools;
@@ -53,7 +53,8 @@ impl Handle {
         }
     }
 
-    /// Proxies an endpoint to a service at `addr`: `8000`, `host:8000`, `unix:/run/app.sock` or, for HTTP, a URL.
+    /// Proxies an endpoint to a service at `addr`: `8000`, `host:8000`, `unix:/run/app.sock` or, for HTTP, a URL. It
+    /// must be empty for a [`ListenerConfig`](crate::config::ListenerConfig) with `destinations`.
     ///
     /// # Errors
     /// See [Adding listeners](Handle#adding-listeners).
@@ -118,7 +119,7 @@ impl Handle {
 
     async fn register(
         &self,
-        listener: &Listener,
+        listener: &ResolvedListener,
         target: Option<Target>,
     ) -> Result<Registration, AgentError> {
         Registration::open(&self.0, self.0.factory.one(listener, target)?).await

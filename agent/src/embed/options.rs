@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use piko_units::{HumanDuration, Invalid};
 
-use crate::config::{AgentConfig, Listener, ListenerConfig, Protocol};
+use crate::config::{AgentConfig, ListenerConfig, Protocol, ResolvedListener};
 
 /// The name of a listener in errors.
 const KEY: &str = "listener";
@@ -65,7 +65,7 @@ impl ListenOptions {
     }
 
     /// Validates the settings for a service at `addr`.
-    pub(super) fn resolve(self, addr: &str, defaults: &AgentConfig) -> Result<Listener, Invalid> {
+    pub(super) fn resolve(self, addr: &str, defaults: &AgentConfig) -> Result<ResolvedListener, Invalid> {
         if self.restricted && self.config.allow_ips.is_empty() {
             let message = "is empty, which would allow everyone; add an item, or do not set it";
             return Err(Invalid::new(format!("{KEY}.allow_ips"), message));
@@ -74,10 +74,14 @@ impl ListenOptions {
     }
 
     /// Validates the settings for a service in this process.
-    pub(super) fn resolve_in_process(self, defaults: &AgentConfig) -> Result<Listener, Invalid> {
-        let ListenerConfig { udp, proxy_protocol, health, .. } = &self.config;
-        let unsupported =
-            [("udp", *udp), ("proxy_protocol", proxy_protocol.is_some()), ("health", health.is_some())];
+    pub(super) fn resolve_in_process(self, defaults: &AgentConfig) -> Result<ResolvedListener, Invalid> {
+        let ListenerConfig { udp, proxy_protocol, health, destinations, .. } = &self.config;
+        let unsupported = [
+            ("udp", *udp),
+            ("proxy_protocol", proxy_protocol.is_some()),
+            ("health", health.is_some()),
+            ("destinations", !destinations.is_empty()),
+        ];
         if let Some((name, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {
             let message = "needs a service with an address; use `forward`, or remove it";
             return Err(Invalid::new(format!("{KEY}.{name}"), message));

@@ -106,6 +106,8 @@ pub(crate) fn for_refusal(status: StatusCode, message: &str, by_node: bool, forw
         400 if has("missing endpoint") => {
             " (that port is for clients; agents connect to the upstream port, 8001 by default)"
         }
+        400 if forwards && has("invalid endpoint") => " (nodes up to 0.3.0 do not support destinations)",
+        400 if has("invalid destination") => " (name one with --to HOST:PORT, or use `piko forward proxy`)",
         401 if has("missing authorization") => {
             " (the node requires a token: set connect.token-file; create one with `piko token new`)"
         }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use piko_tunnel::io::BoxIo;
-use piko_wire::EndpointId;
+use piko_wire::{DestinationAddr, EndpointId};
 
-use crate::config::ConnectConfig;
+use crate::config::{ConnectConfig, parse_destination};
 use crate::dial::Purpose;
-use crate::dial::cluster::Cluster;
+use crate::dial::cluster::{Cluster, Credentials};
 use crate::error::{AgentError, DialError};
 
 /// Opens TCP connections to endpoints, through the proxy port of the cluster.
@@ -40,16 +40,39 @@ impl Dialer {
     /// # Errors
     /// If the cluster or the endpoint is unreachable, or access is denied.
     pub async fn dial(&self, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
-        self.open(Purpose::Tcp(endpoint.clone()), endpoint).await
+        self.dial_as(endpoint, None, &Credentials::default()).await
+    }
+
+    /// Like [`Dialer::dial`], to `HOST:PORT` behind a listener with `destinations`. The agent resolves the host.
+    ///
+    /// # Errors
+    /// Also if the destination is invalid, or has the code `destination_not_allowed`.
+    pub async fn dial_to(&self, endpoint: &EndpointId, destination: &str) -> Result<BoxIo, AgentError> {
+        let destination = parse_destination("destination", destination).map_err(AgentError::Config)?;
+        self.dial_as(endpoint, Some(destination), &Credentials::default()).await
+    }
+
+    pub(super) async fn dial_as(
+        &self,
+        endpoint: &EndpointId,
+        destination: Option<DestinationAddr>,
+        client: &Credentials,
+    ) -> Result<BoxIo, AgentError> {
+        self.open(Purpose::Tcp(endpoint.clone(), destination), endpoint, client).await
     }
 
     /// Opens a stream for the framed datagrams of one UDP flow.
     pub(super) async fn dial_udp(&self, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
-        self.open(Purpose::Udp(endpoint.clone()), endpoint).await
+        self.open(Purpose::Udp(endpoint.clone()), endpoint, &Credentials::default()).await
     }
 
-    async fn open(&self, purpose: Purpose, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
-        match tokio::time::timeout(self.timeout, self.cluster.dial(&purpose)).await {
+    async fn open(
+        &self,
+        purpose: Purpose,
+        endpoint: &EndpointId,
+        client: &Credentials,
+    ) -> Result<BoxIo, AgentError> {
+        match tokio::time::timeout(self.timeout, self.cluster.dial_as(&purpose, client)).await {
             Ok(dialed) => Ok(dialed?.io),
             Err(_) => Err(DialError::Late(endpoint.to_string(), self.timeout).into()),
         }

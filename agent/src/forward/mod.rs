@@ -1,55 +1,50 @@
-//! TCP and UDP forwarding to endpoints: [`Forwarder`] for `piko forward`, and [`Dialer`] for programs.
+//! Forwarding to endpoints: [`Forwarder`] for `piko forward`, and [`Dialer`] for programs.
 
 mod dialer;
+mod listen;
+mod proxy;
 mod udp;
+#[cfg(unix)]
+mod unix;
 
-use std::io;
-use std::net::{Ipv6Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use piko_net::limiter::ConnState;
-use piko_net::socket::{SILENCE, set_keepalive};
-use piko_net::{AcceptedConnection, Counts, LimiterConfig, Placement, Port as NetPort, Rejections};
 use piko_service::io::abort::AbortOnDrop;
 use piko_service::io::copy::copy_bidirectional;
-use piko_wire::EndpointId;
+use piko_wire::{DestinationAddr, EndpointId};
 use tokio::net::UdpSocket;
-use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::config::ForwardConfig;
+use crate::config::{ForwardConfig, LocalAddr, ProxyAddr};
+use crate::dial::cluster::Credentials;
 use crate::error::AgentError;
 pub use dialer::Dialer;
-
-/// Concurrent connections per port; further ones are closed. Bounds the resources that a runaway local program can
-/// consume here and on the node.
-const LIMITS: LimiterConfig = LimiterConfig { max: 10_000, address_share: 1.0, reserve: 0 };
-/// Time to wait for aborted connections to close.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+use listen::{LocalListener, bind_udp, bind_udp_on_ipv6_loopback};
+use proxy::Proxy;
 
 /// Bound local ports, which forward once [`Forwarder::run`] is called.
 pub struct Forwarder {
     dialer: Arc<Dialer>,
-    ports: Vec<BoundPort>,
+    ports: Vec<(LocalListener, Arc<Remote>)>,
+    proxies: Vec<(LocalListener, Arc<Proxy>)>,
     udp_ports: Vec<BoundUdpPort>,
+}
+
+/// Where the connections of a TCP port go.
+struct Remote {
+    endpoint: EndpointId,
+    destination: Option<DestinationAddr>,
 }
 
 struct BoundUdpPort {
     endpoint: EndpointId,
     socket: UdpSocket,
+    is_localhost: bool,
     /// The same port on `::1`, for a port on `localhost`.
     ipv6: Option<UdpSocket>,
-}
-
-struct BoundPort {
-    endpoint: EndpointId,
-    listener: TcpListener,
-    /// The same port on `::1`, for a port on `localhost`.
-    ipv6: Option<TcpListener>,
 }
 
 impl Forwarder {
@@ -59,50 +54,80 @@ impl Forwarder {
     /// If the configuration is invalid, or a port cannot be bound.
     pub async fn bind(config: &ForwardConfig) -> Result<Forwarder, AgentError> {
         let wanted = config.resolve().map_err(AgentError::Config)?;
-        if wanted.is_empty() {
+        if wanted.is_empty() && config.proxies.is_empty() {
             return Err(AgentError::NoPorts);
         }
         let dialer = Arc::new(Dialer::new(&config.connect())?.keep_alive());
-        let (mut ports, mut udp_ports) = (Vec::new(), Vec::new());
-        for (i, port) in wanted.into_iter().enumerate() {
-            let (key, addr) = (format!("ports[{i}].addr"), port.addr.to_string());
+        let (mut ports, mut proxies, mut udp_ports) = (Vec::new(), Vec::new(), Vec::new());
+        for (i, (port, text)) in wanted.into_iter().zip(&config.ports).enumerate() {
+            let (key, addr, endpoint) = (format!("ports[{i}].addr"), port.addr.to_string(), port.endpoint);
+            let local = LocalAddr::parse(&key, &text.addr).map_err(AgentError::Config)?;
             let failed = move |source| AgentError::Bind { key, addr, source };
             if port.udp {
-                let socket = bind_udp(port.addr.socket()).await.map_err(failed)?;
-                udp_ports.push(BoundUdpPort { endpoint: port.endpoint, socket, ipv6: None });
+                let socket = bind_udp(local.addr.socket()).await.map_err(failed)?;
+                udp_ports.push(BoundUdpPort {
+                    endpoint,
+                    socket,
+                    is_localhost: local.is_localhost,
+                    ipv6: None,
+                });
             } else {
-                let listener = listen(port.addr.socket()).await.map_err(failed)?;
-                ports.push(BoundPort { endpoint: port.endpoint, listener, ipv6: None });
+                let destination = config.destination(i).map_err(AgentError::Config)?;
+                let listener = LocalListener::bind(&ProxyAddr::Tcp(local)).await.map_err(failed)?;
+                ports.push((listener, Arc::new(Remote { endpoint, destination })));
             }
+        }
+        for (i, proxy) in config.proxies.iter().enumerate() {
+            let (addr, endpoint) = proxy.resolve(i).map_err(AgentError::Config)?;
+            let failed = |source| AgentError::Bind {
+                key: format!("proxies[{i}].addr"),
+                addr: proxy.addr.clone(),
+                source,
+            };
+            let listener = LocalListener::bind(&addr).await.map_err(failed)?;
+            proxies.push((listener, Arc::new(Proxy::new(dialer.clone(), endpoint, addr.is_local()))));
         }
         // Last, so that a port that is configured on `[::1]` takes precedence.
-        let (udp_configs, tcp_configs): (Vec<_>, Vec<_>) = config.ports.iter().partition(|port| port.udp);
-        for (port, config) in ports.iter_mut().zip(tcp_configs) {
-            if config.is_localhost() {
-                port.ipv6 = listen_on_ipv6_loopback(&port.listener).await;
-            }
+        for (listener, _) in &mut ports {
+            listener.add_ipv6_loopback().await;
         }
-        for (port, config) in udp_ports.iter_mut().zip(udp_configs) {
-            if let (true, Ok(ipv4)) = (config.is_localhost(), port.socket.local_addr()) {
-                port.ipv6 = bind_udp(SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.port()))).await.ok();
-            }
+        for (listener, _) in &mut proxies {
+            listener.add_ipv6_loopback().await;
         }
-        Ok(Forwarder { dialer, ports, udp_ports })
+        for port in udp_ports.iter_mut().filter(|port| port.is_localhost) {
+            port.ipv6 = bind_udp_on_ipv6_loopback(&port.socket).await;
+        }
+        Ok(Forwarder { dialer, ports, proxies, udp_ports })
     }
 
     /// The bound address and endpoint of each port, TCP before UDP. A port on `localhost` is listed once, as 127.0.0.1.
     pub fn ports(&self) -> Vec<(SocketAddr, EndpointId)> {
-        let tcp = |port: &BoundPort| Some((port.listener.local_addr().ok()?, port.endpoint.clone()));
+        let tcp = self
+            .ports
+            .iter()
+            .filter_map(|(listener, remote)| Some((listener.addr()?, remote.endpoint.clone())));
         let udp = |port: &BoundUdpPort| Some((port.socket.local_addr().ok()?, port.endpoint.clone()));
-        self.ports.iter().filter_map(tcp).chain(self.udp_ports.iter().filter_map(udp)).collect()
+        tcp.chain(self.udp_ports.iter().filter_map(udp)).collect()
+    }
+
+    /// The bound address of each proxy, in the order of the configuration: `127.0.0.1:1080` or `unix:/run/piko.sock`.
+    pub fn proxies(&self) -> Vec<String> {
+        self.proxies.iter().map(|(listener, _)| listener.to_string()).collect()
     }
 
     /// Forwards until `stop` is canceled, then aborts open connections, since raw TCP has no request boundary to drain
     /// to.
     pub async fn run(self, stop: CancellationToken) {
         let mut ports = JoinSet::new();
-        for port in self.ports {
-            ports.spawn(accept(port, self.dialer.clone(), stop.clone()));
+        for (listener, remote) in self.ports {
+            let (dialer, stop, endpoint) = (self.dialer.clone(), stop.clone(), remote.endpoint.clone());
+            ports.spawn(async move {
+                listener.serve(stop, move |near| forward(near, remote.clone(), dialer.clone())).await;
+                info!(%endpoint, "port closed");
+            });
+        }
+        for (listener, proxy) in self.proxies {
+            ports.spawn(listener.serve(stop.clone(), move |near| proxy.clone().serve(near)));
         }
         for port in self.udp_ports {
             for socket in std::iter::once(port.socket).chain(port.ipv6) {
@@ -113,62 +138,17 @@ impl Forwarder {
     }
 }
 
-async fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
-    let listener = tokio::net::TcpListener::bind(addr).await?;
-    set_keepalive(&listener, SILENCE)?;
-    listener.into_std()
-}
-
-async fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind(addr).await?;
-    piko_net::udp::prepare(&socket)?;
-    Ok(socket)
-}
-
-/// Listens on `::1` at the port of `ipv4`, since clients resolve `localhost` to either. As with `ssh -L`, one is enough.
-async fn listen_on_ipv6_loopback(ipv4: &TcpListener) -> Option<TcpListener> {
-    let addr = SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.local_addr().ok()?.port()));
-    let report = |error: &io::Error| match error.kind() {
-        io::ErrorKind::AddrInUse => {
-            warn!(port.addr = %addr, "address in use: clients of localhost may reach another listener; use 127.0.0.1");
-        }
-        _ => debug!(port.addr = %addr, %error, "no IPv6 loopback"),
-    };
-    listen(addr).await.inspect_err(report).ok()
-}
-
-async fn accept(port: BoundPort, dialer: Arc<Dialer>, stop: CancellationToken) {
-    let open = NetPort::new(LIMITS, Arc::new(Counts::new("forward")), Rejections::default());
-    let (endpoint, cancel) = (port.endpoint.clone(), stop.clone());
-    let serve = move |accepted| {
-        let (dialer, endpoint, cancel) = (dialer.clone(), endpoint.clone(), cancel.clone());
-        async move {
-            cancel.run_until_cancelled(forward(accepted, &endpoint, &dialer)).await;
-        }
-    };
-    let mut listeners = std::iter::once(port.listener).chain(port.ipv6);
-    let started = listeners
-        .try_for_each(|listener| open.accept(listener, &Handle::current(), Placement::here, serve.clone()));
-    match started {
-        Ok(()) => stop.cancelled().await,
-        Err(e) => warn!(endpoint = %port.endpoint, error = %e, "cannot accept connections"),
-    }
-    open.drain(Instant::now() + STOP_TIMEOUT).await;
-    info!(endpoint = %port.endpoint, "port closed");
-}
-
-async fn forward(accepted: AcceptedConnection, endpoint: &EndpointId, dialer: &Dialer) {
-    let AcceptedConnection { stream, from, permit } = accepted;
-    let near = AbortOnDrop::new(Box::new(stream));
-    // A TCP connection may be silent for days, so it must never be evicted as idle.
-    permit.set(ConnState::Busy);
-    debug!(endpoint = %endpoint, client.addr = %from, "connection opened");
-    match dialer.dial(endpoint).await {
+async fn forward(near: AbortOnDrop, remote: Arc<Remote>, dialer: Arc<Dialer>) {
+    let Remote { endpoint, destination } = &*remote;
+    match dialer.dial_as(endpoint, destination.clone(), &Credentials::default()).await {
         Ok(far) => {
             let ended = copy_bidirectional(near, far, std::future::pending(), false).await;
-            debug!(endpoint = %endpoint, ?ended, "connection ended");
+            debug!(%endpoint, ?ended, "connection ended");
         }
-        Err(e) => warn!(endpoint = %endpoint, error = %e, "connection refused"),
+        Err(e) => {
+            let destination = destination.as_ref().map(tracing::field::display);
+            warn!(%endpoint, destination, error = %e, "connection refused");
+        }
     }
 }
 

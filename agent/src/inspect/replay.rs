@@ -76,7 +76,7 @@ impl Replays {
         let id = recorded.id();
         let on = slot.handle().clone();
         on.spawn(async move {
-            if let Some(pool) = service.target.pool(&service_request.headers) {
+            if let Some(pool) = service.target.pool(&service_request) {
                 let failure = match timeout(
                     REPLAY_TIMEOUT,
                     send_request(&service, &pool, &recorded, (service_request, body)),
@@ -169,10 +169,7 @@ async fn send_request(
     recorded.tap(Direction::Up).on_data(&body);
     let route = service.route(service_request.path.path())?;
     let pool = route.map_or(pool, |route| &route.pool);
-    let response_rewrite = match route.map(|route| &route.rewriter).or(service.rewriter.as_ref()) {
-        Some(rewriter) => rewriter.apply(&mut service_request)?,
-        None => None,
-    };
+    let response_rewrite = service.rewrite(&mut service_request, route, Some(pool))?;
     let (method, timeout) =
         (service_request.method.clone(), service_request.response_timeout(service.timeout));
     let exchange = Box::pin(pool.send(&service_request, body.into(), &|_, _| {}));

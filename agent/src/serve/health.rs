@@ -84,8 +84,8 @@ async fn check(service: &Service, question: &Question) -> Result<(), String> {
             .await
             .map(drop)
             .map_err(|failure| failure.row().message.to_owned()),
-        // Validation rejects health checks for services in this process.
-        (_, Target::HttpStreams(_) | Target::TcpStreams(_) | Target::Handler(_)) => Ok(()),
+        // Validation rejects health checks for destinations, and for services in this process.
+        _ => Ok(()),
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod basic_auth;
 pub(crate) mod health;
 pub(crate) mod http;
+pub(crate) mod port_pools;
 pub(crate) mod rewrite;
 pub(crate) mod routes;
 pub(crate) mod tcp;

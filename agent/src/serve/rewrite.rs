@@ -77,6 +77,12 @@ impl Origin {
 }
 
 impl RequestRewriter {
+    /// The same rules for a service at another address.
+    pub(crate) fn at(&self, addr: &Authority) -> RequestRewriter {
+        let host = if self.host == self.addr { Some(addr) } else { self.host.as_ref() };
+        RequestRewriter { host: host.cloned(), addr: Some(addr.clone()), ..self.clone() }
+    }
+
     /// Rewrites a request for the service. If `Host` changes, so does every header from which a service derives its own
     /// origin, and so do `Origin` and `Referer` if they name the public one. Those of other sites stay as they are, so the
     /// service's CSRF check works as it would without a tunnel.

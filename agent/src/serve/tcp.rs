@@ -8,6 +8,7 @@ use h2::Reason;
 use h2::server::SendResponse;
 use http::{HeaderMap, Request, StatusCode};
 use piko_service::client::connect::{self, ConnectFor};
+use piko_service::client::destinations::Destinations;
 use piko_service::client::error::{Failure, NoResponse, classify_connect, reply};
 use piko_service::limits::CONNECT_TIMEOUT;
 use piko_service::relay::tcp;
@@ -15,7 +16,7 @@ use piko_telemetry::access_line;
 use piko_telemetry::access_log::{Field, ms};
 use piko_telemetry::traces::Context;
 use piko_tunnel::stream::receive::Receiver;
-use piko_wire::headers;
+use piko_wire::{DestinationAddr, headers};
 
 use super::http::CLIENT_GONE;
 use crate::config::Address;
@@ -26,6 +27,8 @@ use crate::service::Service;
 pub(crate) enum Destination<'a> {
     Socket(&'a Address),
     Custom(&'a ConnectFor),
+    /// The address that the client named, if the listener allows it.
+    Named(&'a Destinations, &'a DestinationAddr),
 }
 
 /// Connects to the service and copies in both directions.
@@ -43,8 +46,13 @@ pub(crate) async fn serve(
         match destination {
             Destination::Socket(address) => connect::raw(address, service.proxy_protocol, client).await,
             Destination::Custom(connect) => connect(client).await.map_err(|e| classify_connect(&e)),
+            Destination::Named(all, named) => Ok(all.raw(named, service.proxy_protocol, client).await?.0),
         }
     };
+    let named = if let Destination::Named(_, named) = destination { Some(named.to_string()) } else { None };
+    let log = &service.access_log;
+    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
+    let request_id = log.show(Field::RequestId, || header(headers::REQUEST_ID)).flatten();
     let service_io = match tcp::connect(connecting, limit, &mut respond).await {
         Ok(stream) => stream,
         Err(NoResponse::ClientGone) => return counted.done(CLIENT_GONE),
@@ -52,7 +60,14 @@ pub(crate) async fn serve(
             return respond.send_reset(Reason::REFUSED_STREAM);
         }
         Err(NoResponse::Failed(failure)) => {
-            service.log_failure(failure, &service.addr);
+            service.log_failure(failure, named.as_ref().unwrap_or(&service.addr));
+            // The owner of the network must be able to see every address that was tried.
+            if named.is_some() && !log.config.disable {
+                access_line!(
+                    log.config.level.as_str(), endpoint = %service.endpoint, destination = named, request_id,
+                    error = failure.row().code, "connection failed"
+                );
+            }
             counted.done(reply(
                 &mut respond,
                 request.method(),
@@ -62,21 +77,19 @@ pub(crate) async fn serve(
             return;
         }
     };
-    let log = &service.access_log;
-    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
-    let request_id = log.show(Field::RequestId, || header(headers::REQUEST_ID)).flatten();
     let trace_id =
         log.show(Field::TraceId, || Context::trace_id(request.headers()).map(str::to_owned)).flatten();
     if !log.config.disable {
         access_line!(
-            log.config.level.as_str(), endpoint = %service.endpoint, request_id, trace_id, "connection opened"
+            log.config.level.as_str(), endpoint = %service.endpoint, destination = named, request_id, trace_id,
+            "connection opened"
         );
     }
     let bytes = tcp::copy(request, &mut respond, service_io, &service.endpoint).await;
     counted.done(StatusCode::OK);
     if !log.config.disable {
         access_line!(
-            log.config.level.as_str(), endpoint = %service.endpoint, request_id, trace_id,
+            log.config.level.as_str(), endpoint = %service.endpoint, destination = named, request_id, trace_id,
             bytes_in = log.show(Field::BytesIn, || bytes.up),
             bytes_out = log.show(Field::BytesOut, || bytes.down),
             duration_ms = log.show(Field::DurationMs, || ms(started.elapsed())),

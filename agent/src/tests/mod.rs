@@ -39,12 +39,13 @@ pub(crate) fn factory() -> ServiceFactory {
         ring: None,
         threads: 1,
         server: None,
+        inspector: None,
     }
 }
 
 /// The services of a configuration.
 pub(crate) fn services(config: &AgentConfig) -> Vec<Arc<Service>> {
-    factory().all(&config.resolve().unwrap()).unwrap()
+    factory().all(&config.resolve_all().unwrap()).unwrap()
 }
 
 /// A tunnel to an in-process agent.

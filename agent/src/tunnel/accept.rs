@@ -16,7 +16,7 @@ use piko_tunnel::limits::BUSY;
 use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::failure::Row;
-use piko_wire::{Protocol, grpc, headers};
+use piko_wire::{DestinationAddr, Protocol, grpc, headers};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -114,6 +114,15 @@ fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, str
                 client_pool = pools.get(request.headers());
                 Backend::Pool(&client_pool)
             }
+            Target::HttpPorts(ports) if !connect => {
+                match ports.get(DestinationAddr::of(request.headers()).as_ref()) {
+                    Ok(pool) => {
+                        client_pool = pool;
+                        Backend::Pool(&client_pool)
+                    }
+                    Err(failure) => Backend::Refused(failure),
+                }
+            }
             _ if connect => return boxed(|| serve_connect(request, respond, &service, end_flows)).await,
             _ => return refuse(&request, respond, &service, Failure::NotHttp),
         };
@@ -130,8 +139,16 @@ async fn serve_connect(
     service: &Service,
     end_flows: Option<CancellationToken>,
 ) {
+    let named;
     let destination = match (&service.target, end_flows, is_udp_flow(&request)) {
         (Target::Tcp(address), None, false) => Destination::Socket(address),
+        (Target::TcpDestinations(all), None, false) => {
+            named = DestinationAddr::of(request.headers());
+            match &named {
+                Some(named) => Destination::Named(all, named),
+                None => return refuse(&request, respond, service, Failure::InvalidDestination),
+            }
+        }
         (Target::TcpStreams(connect), None, false) => Destination::Custom(connect),
         (Target::Tcp(address), Some(stop), true) => {
             return Box::pin(serve::udp::serve(request, respond, (service, address), stop)).await;

@@ -184,8 +184,10 @@ impl Registrations {
     fn check_policy(&self, service: &Service, policy_enforced: bool, priority: u8) -> Result<(), String> {
         let (node_id, endpoint) = (&self.node_id, &service.endpoint);
         if service.policy.is_some() && !policy_enforced {
+            let has_destinations = service.policy.as_ref().is_some_and(|policy| policy.destinations);
+            let keys = if has_destinations { "the destinations" } else { "allow_ips and logins" };
             return Err(format!(
-                "node {node_id} did not confirm allow_ips and logins of {endpoint}, so the service would be \
+                "node {node_id} did not confirm {keys} of {endpoint}, so the service would be \
                  unprotected; upgrade the node"
             ));
         }

@@ -322,7 +322,7 @@ mod tests {
         // More than one configuration may have.
         let resolved = (0..LISTENERS).flat_map(|i| {
             let listeners = vec![ListenerConfig::new(format!("e{i}"), "1", Protocol::Tcp)];
-            AgentConfig { listeners, ..AgentConfig::default() }.resolve().unwrap()
+            AgentConfig { listeners, ..AgentConfig::default() }.resolve_all().unwrap()
         });
         let services = crate::tests::factory().all(&resolved.collect::<Vec<_>>()).unwrap();
         let mut listeners = Registry::new(services).follow();

@@ -48,6 +48,12 @@ pub(crate) fn backend(proxy: &Section, headers: &mut Headers, agent: &mut Agent)
             header_rules(&plugin, headers);
             Backend::Http(service.with("tls", tls).with("host_header", plugin.text("hostHeaderRewrite")))
         }
+        "socks5" | "http_proxy" => {
+            return Err(format!(
+                "the plugin {kind:?} reaches any address; list the allowed ones in a TCP listener's `destinations`, and \
+                 run `piko forward proxy` beside the clients (docs/guides/customer-networks.md)"
+            ));
+        }
         other => return Err(format!("the plugin {other:?} has no equivalent")),
     };
     if kind.starts_with("https") || kind == "tls2raw" {

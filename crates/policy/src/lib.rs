@@ -6,6 +6,7 @@
 //! its response is kept in a [`PolicyState`]. The crate opens no port, and sees the cluster only through [`Endpoints`].
 
 mod auth;
+mod authorize;
 mod body;
 pub mod config;
 mod cors;
@@ -33,6 +34,7 @@ mod steps;
 mod tests;
 
 pub use auth::request::{is_identity_header, remove_identity};
+pub use authorize::authorize;
 pub use body::{Body, BodyFilter, BodyFilters};
 pub use effects::Step;
 pub use encoder::Encoder;
@@ -46,7 +48,7 @@ pub use matcher::pattern::PatternMap;
 pub use protocols::{PluginHooks, Served};
 pub use request::{PolicyRequest, Stop};
 pub use resolve::destination::{Destination, Endpoints, Liveness, RequestedName};
-pub use resolve::domains::{Domains, normal_domain, parse_name};
+pub use resolve::domains::{Domains, normal_domain, parse_name, parse_tcp_target};
 pub use resolve::{CustomDomains, RequestHead, Resolution, Selector, Token, resolve};
 pub use rule::Decision;
 pub use set::{PolicyLoader, PolicySet, Settings};

@@ -184,6 +184,13 @@ impl PolicySet {
         }
     }
 
+    /// Whether the endpoint's clients need a token, or must pass `access.any_of`.
+    pub(crate) fn authenticates(&self, endpoint: &EndpointKey) -> bool {
+        let has_any_of = |matched: &Matched<'_>| matched.entry.steps().any(|step| step.authenticates());
+        self.keys.needs_token(endpoint.tenant.as_ref())
+            || self.policy(endpoint).entries.iter().any(has_any_of)
+    }
+
     /// `proxy.logins`, unless it is empty or the set is for simulations.
     pub fn logins(&self) -> Option<&Logins> {
         self.logins.as_ref()

@@ -5,17 +5,19 @@ use std::net::IpAddr;
 
 use futures_util::FutureExt as _;
 use piko_tunnel::handshake::TCP_PATH;
-use piko_wire::{EndpointKey, Protocol, TenantId, framing, headers};
+use piko_wire::{DestinationAddr, EndpointKey, Protocol, TenantId, framing, headers};
 use pingora_http::RequestHeader;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use crate::authorize::authorize;
 use crate::effects::Step;
 use crate::evaluate::Evaluation;
 use crate::failure::Failure;
+use crate::head::edit_headers;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::{Destination, Endpoints};
-use crate::resolve::domains::parse_name;
+use crate::resolve::domains::{parse_name, parse_tcp_target};
 use crate::resolve::{CustomDomains, RequestHead, Selector, Token, resolve};
 use crate::set::PolicySet;
 use crate::state::PolicyState;
@@ -35,6 +37,8 @@ pub struct SimulatedRequest {
     pub path: Option<String>,
     /// A TCP connection rather than an HTTP request.
     pub tcp: bool,
+    /// The `HOST:PORT` that the client names behind the endpoint. Implies `tcp`.
+    pub destination: Option<String>,
     /// The client's address. Without it, IP lists are skipped.
     pub client_ip: Option<IpAddr>,
     /// Request headers.
@@ -97,6 +101,8 @@ pub struct Simulated {
     pub requested: Option<Destination>,
     /// Where an allowed request goes.
     pub destination: Option<Destination>,
+    /// The address that the client names behind the endpoint.
+    pub addr: Option<DestinationAddr>,
     /// The node's error, unless the request is allowed or a policy responds to it.
     pub failure: Option<Failure>,
     /// The decision, for display.
@@ -133,7 +139,18 @@ impl Simulation<'_> {
         let mut head = head(request)?;
         let in_path =
             request.path.as_deref().filter(|_| head.method == http::Method::GET).and_then(tcp_endpoint);
-        let (is_tcp, endpoint) = (request.tcp || in_path.is_some(), in_path.or(endpoint));
+        let mut addr = None;
+        let in_path = in_path.map(|target| match parse_tcp_target(target) {
+            Ok((name, named @ Some(_))) => {
+                addr = named;
+                &target[..name.as_str().len()]
+            }
+            _ => target,
+        });
+        if let Some(text) = &request.destination {
+            addr = Some(text.parse().map_err(|e| format!("the destination {text:?} {e}"))?);
+        }
+        let (is_tcp, endpoint) = (request.tcp || in_path.is_some() || addr.is_some(), in_path.or(endpoint));
         // TLS for such a name never reaches HTTP.
         let server_name = endpoint.filter(|_| is_tcp).or(request.host.as_deref());
         let public = port.or_else(|| self.hosts.tls_endpoint(server_name?));
@@ -170,22 +187,37 @@ impl Simulation<'_> {
         let protocol = if is_tcp || public.is_some() { Protocol::Tcp } else { Protocol::Http };
         let mut state = PolicyState::default();
         state.effects.trace = Some(Vec::new());
-        let result = bound.map_err(Stop::Fail).and_then(|(token, destination)| {
-            if !self.set.has_policies() {
-                let found = destination.ok_or(Failure::MissingEndpoint)?;
-                return if token.permits(&found) { Ok(found) } else { Err(Failure::NotPermitted.into()) };
+        let addr = addr.or(resolution.port);
+        edit_headers(&mut head, |map| {
+            map.remove(headers::DESTINATION);
+            addr.iter().for_each(|addr| addr.write(map));
+        });
+        let result = bound.map_err(Stop::Fail).and_then(|(token, mut destination)| {
+            if self.set.has_policies() {
+                let mut policy_request = self.request(&mut head, host, protocol, &token, request);
+                let mut evaluation = Evaluation::new(self.set, &mut policy_request, &mut state);
+                evaluation.assumed = Some(Assumed { via, claims: &request.claims });
+                destination = evaluation.start(destination).now_or_never().ok_or(Failure::Internal)??;
             }
-            let mut policy_request = self.request(&mut head, host, protocol, &token, request);
-            let mut evaluation = Evaluation::new(self.set, &mut policy_request, &mut state);
-            evaluation.assumed = Some(Assumed { via, claims: &request.claims });
-            let found = evaluation.start(destination).now_or_never().ok_or(Failure::Internal)??;
-            let found = found.ok_or(Failure::MissingEndpoint)?;
-            if state.permits(&found.endpoint, &head) { Ok(found) } else { Err(Failure::NotPermitted.into()) }
+            let found = destination.ok_or(Failure::MissingEndpoint)?;
+            let state = self.set.has_policies().then_some(&state);
+            authorize(&token, state, &found, &head)?;
+            Ok(found)
         });
         let failure = if let Err(Stop::Fail(failure)) = result { Some(failure) } else { None };
         let verdict = verdict(&result, &head, state);
         let (takes_token, destination) = (public.is_none(), result.ok());
-        Ok(Simulated { selection, tenant, protocol, takes_token, requested, destination, failure, verdict })
+        Ok(Simulated {
+            selection,
+            tenant,
+            protocol,
+            takes_token,
+            requested,
+            destination,
+            addr,
+            failure,
+            verdict,
+        })
     }
 
     fn request<'r>(

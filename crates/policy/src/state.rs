@@ -51,6 +51,11 @@ impl PolicyState {
         self.effects.is_permitted && self.covers(endpoint, head)
     }
 
+    /// Whether a method of `any_of` has verified the client.
+    pub(crate) fn has_identity(&self) -> bool {
+        self.effects.identity.is_some()
+    }
+
     /// Whether the request is still the one that was last checked.
     pub(crate) fn covers(&self, endpoint: &EndpointKey, head: &RequestHeader) -> bool {
         self.checked.as_ref().zip(self.checked_target.as_ref()).is_some_and(|((checked, method), uri)| {

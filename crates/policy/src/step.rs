@@ -62,6 +62,11 @@ pub(crate) trait PolicyStep: Send + Sync {
         None
     }
 
+    /// Whether every client must authenticate to pass it.
+    fn authenticates(&self) -> bool {
+        false
+    }
+
     /// Its key, if a client could bypass it by sending HTTP over a TCP connection.
     fn http_only(&self) -> Option<&'static str> {
         None

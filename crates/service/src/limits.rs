@@ -11,6 +11,12 @@ use piko_tunnel::limits::{MAX_FRAME, MAX_MESSAGE_HEADERS, MAX_STREAMS};
 /// Time to connect, including TLS. TCP's own limit is two minutes, and a listener's `timeout` may be longer or
 /// disabled.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a connection attempt to a destination counts as stalled. Linux resends a lost SYN after a second.
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_secs(1);
+/// Stalled attempts per destination. Each holds one of the endpoint's permits at a node, which other destinations need.
+pub(crate) const MAX_STALLED_PER_DESTINATION: usize = 32;
+/// Stalled attempts per listener, as in a scan of addresses that do not respond.
+pub(crate) const MAX_STALLED_PER_LISTENER: usize = 256;
 /// Concurrent streams across all tunnels and lanes. A reset stream counts until its task ends, so a node that rapidly
 /// opens and resets streams cannot exhaust memory.
 pub const MAX_ACTIVE_STREAMS: usize = 2 * MAX_STREAMS as usize;

@@ -35,6 +35,10 @@ pub struct ListenerPolicy {
     /// Logins, of which any one is enough. Empty requires none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<ListenerLogin>,
+    /// Clients name an address behind the listener, so the node must authenticate those of a TCP listener. The list
+    /// itself stays with the agent.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub destinations: bool,
     /// Rules from a later version. A node must refuse the listener if there are any.
     #[serde(flatten)]
     pub unknown: serde_json::Map<String, serde_json::Value>,

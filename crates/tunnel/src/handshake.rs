@@ -16,7 +16,8 @@ pub const CONTROL_PATH: &str = "/piko/v1/control";
 pub const INSPECT_PATH: &str = "/piko/v1/inspect/";
 /// The protocol named in `Upgrade` (RFC 9110, section 7.8).
 pub const UPGRADE_TOKEN: &str = "piko-tunnel";
-/// The path prefix on the proxy port where clients request a TCP connection. The endpoint follows.
+/// The path prefix on the proxy port where clients request a TCP connection. The endpoint follows, and then
+/// `/HOST:PORT` if the client names a destination.
 pub const TCP_PATH: &str = "/_piko/v1/tcp/";
 /// The `Sec-WebSocket-Protocol` of a tunnel over WebSocket.
 pub const WS_PROTOCOL: &str = "piko-tunnel.v1";

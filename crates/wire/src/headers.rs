@@ -12,6 +12,8 @@ use crate::header_kind::{HeaderKind, HeaderKinds};
 pub const ENDPOINT: HeaderName = HeaderName::from_static("x-piko-endpoint");
 /// Client to node: a token for the node, when `Authorization` is meant for the service.
 pub const AUTHORIZATION: HeaderName = HeaderName::from_static("x-piko-authorization");
+/// Node to agent, and to policies and plugins: the [`crate::DestinationAddr`] that the client named.
+pub const DESTINATION: HeaderName = HeaderName::from_static("x-piko-destination");
 /// Node to agent: this is an upgrade request, and its body is the upgraded byte stream.
 pub const UPGRADE: HeaderName = HeaderName::from_static("x-piko-upgrade");
 /// Node to agent: the length of an upgrade request's own body, which comes first on the stream. The remaining bytes
@@ -62,10 +64,11 @@ pub fn keep_unindexed(headers: &mut HeaderMap) {
 }
 
 /// Headers used only between nodes and agents. They are dropped from client and service messages.
-pub static PRIVATE: [HeaderName; 13] = [
+pub static PRIVATE: [HeaderName; 14] = [
     ENDPOINT,
     AUTHORIZATION,
     LISTENER,
+    DESTINATION,
     UPGRADE,
     UPGRADE_BODY,
     UPGRADED,

@@ -17,6 +17,9 @@ pub const LISTENER: HeaderName = HeaderName::from_static("x-piko-listener");
 /// The tenant whose endpoint a stream is for; in a handshake, the tenant whose keys verify the token.
 pub const TENANT_ID: HeaderName = HeaderName::from_static("x-piko-tenant-id");
 
+/// Between nodes, a destination follows the endpoint in [`LISTENER`]. Earlier nodes cannot parse such a value, so they
+/// fail the stream instead of sending it to a listener's fixed address.
+pub(crate) const RELAY_SEPARATOR: char = '/';
 /// Maximum length of a tenant ID, in bytes. Gossip repeats it in each of the tenant's endpoint names.
 const MAX_TENANT_LEN: usize = 64;
 /// Prefix of a TCP route's text form.
@@ -92,13 +95,18 @@ impl EndpointKey {
 
     /// Parses the endpoint from the headers of a peer's stream. Returns `None` if they are missing or invalid.
     pub fn of_stream(headers: &HeaderMap) -> Option<Self> {
-        let endpoint = headers.get(LISTENER)?.to_str().ok()?.parse().ok()?;
+        let endpoint = split_relayed(headers.get(LISTENER)?.to_str().ok()?).0.parse().ok()?;
         let tenant = match headers.get(TENANT_ID) {
             Some(id) => Some(id.to_str().ok()?.parse().ok()?),
             None => None,
         };
         Some(EndpointKey { tenant, endpoint })
     }
+}
+
+/// Splits the value of [`LISTENER`] into the endpoint and the destination.
+pub(crate) fn split_relayed(listener: &str) -> (&str, Option<&str>) {
+    listener.split_once(RELAY_SEPARATOR).map_or((listener, None), |(endpoint, rest)| (endpoint, Some(rest)))
 }
 
 impl RouteKey {

@@ -1,6 +1,7 @@
 //! Wire types and rules shared by nodes and agents.
 //!
 //! - [`EndpointId`], [`TenantId`], [`NodeId`] and [`Protocol`], and the routing keys built from them.
+//! - [`DestinationAddr`] and [`DestinationList`]: the addresses that clients name, and those that are allowed.
 //! - [`headers`]: hop-by-hop rules and the private `x-piko-*` headers.
 //! - [`header_kind`]: the classification of header names that those rules use.
 //! - [`framing`]: request body framing and upgrade validation.
@@ -14,6 +15,7 @@
 //! Names are validated when parsed, so a value of these types is always valid. This crate does no I/O and needs no
 //! runtime.
 
+mod destination;
 mod endpoint;
 pub mod failure;
 pub mod framing;
@@ -32,6 +34,7 @@ mod route;
 mod test_headers;
 mod text;
 
+pub use destination::{DestinationAddr, DestinationHost, DestinationList, InvalidDestination};
 pub use endpoint::{EndpointId, InvalidEndpoint, MAX_ENDPOINT_LEN};
 pub use key::{EndpointKey, InvalidTenant, LISTENER, RouteKey, TENANT_ID, TenantId};
 pub use node::{InvalidNode, NodeId};

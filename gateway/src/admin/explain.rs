@@ -44,5 +44,6 @@ fn parse(query: Option<&str>) -> Result<SimulatedRequest, String> {
     (request.host, request.method, request.path, request.via) =
         (value("host"), value("method"), value("path"), value("via"));
     (request.tcp, request.client_ip, request.headers, request.claims) = (tcp, client_ip, headers, claims);
+    request.destination = value("destination");
     Ok(request)
 }

@@ -62,6 +62,9 @@ pub struct ProxyConfig {
     /// `my-endpoint`. Empty: the first label of any host selects the endpoint.
     #[schemars(example = ["example.com"])]
     pub domains: Vec<String>,
+    /// Read a host such as `3000--box.example.com` as port 3000 of the endpoint `box`, whose listener has
+    /// `destinations`. Such a host then never selects an endpoint named `3000--box`.
+    pub port_hosts: bool,
     /// Public URL of this port, which agents display: `https://*.example.com`, where `*` is the endpoint (see
     /// `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port, using `https` if
     /// this port has a certificate. Without either setting, agents display no URL.
@@ -197,6 +200,7 @@ impl Default for ProxyConfig {
             endpoint_grace: HumanDuration::secs(1),
             agent_host: String::new(),
             anonymous_forward: true,
+            port_hosts: false,
             ports: PublicPortsConfig::default(),
             limits: LimitsConfig::default(),
             connections: ConnectionsConfig::default(),

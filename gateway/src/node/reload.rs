@@ -31,6 +31,7 @@ pub(crate) const RELOADABLE: &[&str] = &[
     "proxy.certificates",
     "proxy.domains",
     "proxy.agent_host",
+    "proxy.port_hosts",
     "proxy.ports",
     "proxy.endpoints",
     "proxy.error_pages",

@@ -34,6 +34,17 @@ pub(super) async fn admit(
     let mut state = PolicyState::default();
     let (result, cookies) = (decision.apply(&mut head.headers, &mut state), state.into_cookies());
     let Err(stop) = result else { return Some(cookies) };
+    deny(stop, cookies, head, respond);
+    None
+}
+
+/// Sends the response to a request that the listener does not get.
+pub(super) fn deny(
+    stop: Stop,
+    cookies: Vec<(HeaderName, HeaderValue)>,
+    head: &request::Parts,
+    respond: &mut SendResponse<Bytes>,
+) {
     let mut response = match stop {
         Stop::Respond(response) => *response,
         Stop::Fail(failure) => {
@@ -59,5 +70,4 @@ pub(super) async fn admit(
     {
         let _ = stream.send_data(body, true);
     }
-    None
 }

@@ -16,7 +16,7 @@ use piko_tunnel::FrameSize;
 use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::classify::{overload_reason, tunnel_lost_reason};
 use piko_tunnel::stream::receive::Receiver;
-use piko_wire::{EndpointKey, NodeId, Protocol, RouteId, headers};
+use piko_wire::{DestinationAddr, EndpointKey, NodeId, Protocol, RouteId, headers};
 use smol_str::ToSmolStr as _;
 use tracing::debug;
 
@@ -28,8 +28,7 @@ use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use crate::route::retry::{FailurePoint, RetryFacts};
 use crate::route::transport::{RequestSender, StreamError, Transport};
 use crate::route::{Criteria, InFlight, RemoteRetry, Router};
-use piko_policy::AsSent;
-use piko_policy::Failure;
+use piko_policy::{AsSent, Failure, ListenerGuard};
 
 /// A relayed stream in the retry loop.
 struct Relay<'a> {
@@ -43,6 +42,7 @@ struct Relay<'a> {
     body: Option<Receiver>,
     repeatable: bool,
     key: Option<Key>,
+    destination: Option<Box<DestinationAddr>>,
     remote_retry: RemoteRetry,
     attempts: Attempts,
 }
@@ -67,6 +67,9 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         }
         return;
     }
+    let Ok(destination) = DestinationAddr::take_relayed(&mut head.headers) else {
+        return respond.send_reset(Reason::PROTOCOL_ERROR);
+    };
     // The agent has no use for the affinity key. Nodes of earlier releases send only the NTLM connection.
     let key = head.headers.remove(headers::AFFINITY).and_then(|key| Key::read(&key));
     let key = key.or_else(|| head.headers.get(headers::CLIENT).map(|name| Key::of(name.as_bytes())));
@@ -79,6 +82,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         frame_size,
         repeatable: head.method.is_idempotent() && body.is_end_stream(),
         key,
+        destination: destination.map(Box::new),
         remote_retry: RemoteRetry::take(&mut head.headers, bodiless),
         head: Some(head),
         body: Some(body),
@@ -147,6 +151,13 @@ impl Dispatch for Relay<'_> {
             let admit = last_hop::admit(guard, self.last_hop, (&mut head, route.protocol), self.respond);
             let Some(response_headers) = Box::pin(admit).await else { return Ok(()) };
             attempt.response_headers = response_headers;
+        }
+        let guard = attempt.upstream.policy().map(|guard| &**guard);
+        if let Some(destination) = &self.destination
+            && let Err(failure) = ListenerGuard::pass_destination(guard, destination, &mut head.headers)
+        {
+            last_hop::deny(failure.into(), Vec::new(), &head, self.respond);
+            return Ok(());
         }
         AsSent::remove(&mut head.headers);
         if self.last_hop.policies.has_logins() {

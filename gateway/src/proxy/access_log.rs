@@ -49,6 +49,7 @@ pub(crate) fn log(
     let path = log.show(Field::Path, || request.uri.path());
     let status = log.show(Field::Status, || status);
     let endpoint = ctx.endpoint.as_ref().filter(|_| log.show(Field::Endpoint, || ()).is_some());
+    let destination = endpoint.and(ctx.head.destination.as_deref()).map(tracing::field::display);
     let upstream = ctx.attempts.last.as_ref().map(|target| match target.kind() {
         Kind::Agent { agent_id, .. } => agent_id.as_str(),
         Kind::Node { id } => id.as_str(),
@@ -78,7 +79,7 @@ pub(crate) fn log(
     let response_headers = response.and_then(|head| log.config.response_headers.show(&head.headers));
     access_line!(
         log.config.level.as_str(), target: "piko::access", method, host, path, status,
-        endpoint = endpoint.map(tracing::field::display), upstream, agent, plugin, plugin_fields, rule, enforced, user, client, request_id, trace_id, error, gone_s,
+        endpoint = endpoint.map(tracing::field::display), destination, upstream, agent, plugin, plugin_fields, rule, enforced, user, client, request_id, trace_id, error, gone_s,
         tries, bytes_in, bytes_out, duration_ms, queue_ms, first_byte_ms, scheme, protocol, user_agent, request_headers,
         response_headers, "request"
     );

@@ -113,9 +113,11 @@ impl InFlight {
         self.local.as_ref()?.probe
     }
 
-    /// Records the outcome for outlier detection. Only the first call counts.
+    /// Records the outcome for outlier detection. Only the first call counts. The failure of one destination says
+    /// nothing about a listener's others.
     pub(crate) fn record(&self, outcome: Outcome) {
         if let Some(local) = &self.local
+            && !self.policy().is_some_and(|guard| guard.has_destinations())
             && !local.recorded.swap(true, Relaxed)
         {
             local.registry.record(&local.upstream, outcome, local.successes_at_send, local.probe.is_some());

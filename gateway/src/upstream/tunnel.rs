@@ -12,7 +12,7 @@ use piko_tunnel::control::{
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::node;
 use piko_tunnel::{SessionError, limits};
-use piko_wire::{EndpointKey, RouteId};
+use piko_wire::{EndpointKey, RouteId, RouteKey};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -294,10 +294,14 @@ impl Listeners<'_> {
         }
     }
 
-    fn guard(&self, policy: Option<&ListenerPolicy>) -> Result<Option<Arc<ListenerGuard>>, Refusal> {
+    fn guard(
+        &self,
+        policy: Option<&ListenerPolicy>,
+        route: &RouteKey,
+    ) -> Result<Option<Arc<ListenerGuard>>, Refusal> {
         let snapshot = self.shared.snapshot.load();
         policy.inspect(|policy| snapshot.trust_warning.log_once(&policy.allow_ips));
-        let compile = |policy| ListenerGuard::new(policy, &snapshot.policies);
+        let compile = |policy| ListenerGuard::new(policy, route, &snapshot.policies);
         policy
             .map(|policy| compile(policy).map(Arc::new))
             .transpose()
@@ -313,7 +317,11 @@ impl Listeners<'_> {
         plugin_allowed: bool,
     ) -> Result<Message, Refusal> {
         let Listen { endpoint, protocol, request } = listen;
-        let options = ListenerOptions { priority, policy: self.guard(policy)?, ..ListenerOptions::default() };
+        let options = ListenerOptions {
+            priority,
+            policy: self.guard(policy, &endpoint.by(protocol))?,
+            ..ListenerOptions::default()
+        };
         if self.open.contains_key(&id) {
             return Err(("duplicate_listener", format!("listener {id} is already open")));
         }

@@ -289,6 +289,7 @@ async fn serve(config: AgentConfig, qr: bool, threads: NonZero<usize>) -> anyhow
     let url = config.connect.shown_url();
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
+    let lines = config.resolve_all().map_err(ConfigError::Invalid)?.iter().map(Line::new).collect();
     let (to_directory, incoming) = mpsc::channel(1);
     let agent =
         Agent::with_file_server(config, threads, &traces, to_directory).context("failed to run agent")?;
@@ -298,7 +299,6 @@ async fn serve(config: AgentConfig, qr: bool, threads: NonZero<usize>) -> anyhow
     }
     let instance = format!("{:016x}", rand::random::<u64>());
     let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-agent", &instance));
-    let lines = agent.listeners().iter().map(Line::new).collect();
     let screen = Screen::new(lines, url, agent.inspector(), qr);
     let announced = RefCell::new(None);
     let on_event = move |event: Event| {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use piko_agent::config::{Listener, ServiceAddr};
+use piko_agent::config::{ResolvedListener, ServiceAddr};
 use piko_agent::{Event, Public};
 use qrcode::QrCode;
 use qrcode::render::unicode::Dense1x2;
@@ -31,16 +31,29 @@ pub(super) struct Line {
     service: String,
     tcp: bool,
     udp: bool,
+    /// Clients name the address.
+    has_destinations: bool,
 }
 
 impl Line {
-    pub(super) fn new(listener: &Listener) -> Line {
+    pub(super) fn new(listener: &ResolvedListener) -> Line {
         let tcp = matches!(listener.service, ServiceAddr::Tcp(_));
         let service = match listener.directory() {
             Some(directory) => directory.components().as_path().display().to_string(),
-            None => listener.service.to_string(),
+            None => listener.shown_addr(),
         };
-        Line { endpoint: listener.endpoint.to_string(), service, tcp, udp: listener.udp }
+        Line {
+            endpoint: listener.endpoint.to_string(),
+            service,
+            tcp,
+            udp: listener.udp,
+            has_destinations: !listener.destinations().is_empty(),
+        }
+    }
+
+    /// The endpoint's URL, as clients must write it.
+    fn with_port(&self, url: String) -> String {
+        if self.has_destinations { url.replacen("://", "://PORT--", 1) } else { url }
     }
 }
 
@@ -85,6 +98,7 @@ impl Screen {
         if let Some(reason) = refused {
             return format!("  {endpoint} refused: {reason}\n");
         }
+        let url = url.map(|url| line.with_port(url));
         let scheme = if line.udp { "udp" } else { "tcp" };
         let address = address.map(|address| match address.starts_with(':') {
             true => format!("{scheme}://{}{address}", self.host()),
@@ -106,12 +120,12 @@ impl Screen {
     /// An example command to reach a listener. Assumes the default proxy port if the node advertises no URL.
     fn example_command(
         &self,
-        Line { endpoint, tcp, udp, .. }: &Line,
+        line @ Line { endpoint, tcp, udp, has_destinations, .. }: &Line,
         public: &BTreeMap<String, Public>,
     ) -> String {
         let advertised = public.get(endpoint).cloned().unwrap_or_default();
         if let Some(url) = advertised.url {
-            return format!("curl {url}");
+            return format!("curl {}", line.with_port(url));
         }
         let (proxy, caveat) = match advertised.proxy {
             Some(proxy) => (proxy, ""),
@@ -120,6 +134,12 @@ impl Screen {
         match tcp {
             true if *udp => {
                 format!("piko forward udp 127.0.0.1:9000 {endpoint} --connect.url {proxy}{caveat}")
+            }
+            true if *has_destinations => {
+                format!("piko forward proxy 1080 {endpoint} --connect.url {proxy}{caveat}")
+            }
+            false if *has_destinations => {
+                format!("curl {proxy} -H \"Host: PORT--{endpoint}.DOMAIN\"{caveat}")
             }
             true => format!("piko forward tcp 127.0.0.1:9000 {endpoint} --connect.url {proxy}{caveat}"),
             false => format!("curl {proxy} -H \"x-piko-endpoint: {endpoint}\"{caveat}"),

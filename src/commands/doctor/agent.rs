@@ -115,7 +115,7 @@ fn version(report: &mut Report, theirs: Option<&str>) {
 }
 
 async fn services(report: &mut Report, config: &AgentConfig) {
-    let Ok(listeners) = config.resolve() else { return };
+    let Ok(listeners) = config.resolve_all() else { return };
     if listeners.is_empty() {
         report.skip("services", "no listeners are configured".to_owned());
     }
@@ -123,6 +123,10 @@ async fn services(report: &mut Report, config: &AgentConfig) {
         let name = format!("service of {}", listener.endpoint);
         if listener.udp {
             report.skip(&name, "a UDP service cannot be checked without sending it data".to_owned());
+            continue;
+        }
+        if !listener.destinations().is_empty() {
+            report.skip(&name, format!("clients name an address within {}", listener.shown_addr()));
             continue;
         }
         match listener.directory().map(|path| (path.display(), path.is_dir())) {
@@ -134,7 +138,8 @@ async fn services(report: &mut Report, config: &AgentConfig) {
         }
         for route in &listener.routes {
             let path = if route.path.is_empty() { "/" } else { &route.path };
-            let routed = Listener { service: ServiceAddr::Http(route.service.clone()), ..listener.clone() };
+            let routed =
+                Listener { service: ServiceAddr::Http(route.service.clone()), ..Listener::clone(listener) };
             service(report, &format!("route {path} of {}", listener.endpoint), &routed).await;
         }
     }

@@ -1,6 +1,7 @@
 # Every key of Piko's own server configuration, and ours.
 proxy:
   anonymous_forward: false
+  port_hosts: true
   bind_addr: 10.15.104.25:8000
   advertise_addr: 1.2.3.4:8000
   timeout: 20s

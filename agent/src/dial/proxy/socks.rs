@@ -6,14 +6,7 @@ use std::net::IpAddr;
 use piko_tunnel::io::BoxIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-const VERSION: u8 = 5;
-const NO_AUTHENTICATION: u8 = 0;
-const PASSWORD: u8 = 2;
-const PASSWORD_VERSION: u8 = 1;
-const CONNECT: u8 = 1;
-const IPV4: u8 = 1;
-const DOMAIN: u8 = 3;
-const IPV6: u8 = 4;
+use crate::socks::{CONNECT, DOMAIN, IPV4, IPV6, NO_AUTHENTICATION, PASSWORD, PASSWORD_VERSION, VERSION};
 
 /// Negotiates the authentication method and authenticates. The proxy may choose none although there are credentials.
 pub(super) async fn authenticate(io: &mut BoxIo, credentials: Option<&(String, String)>) -> Result<()> {

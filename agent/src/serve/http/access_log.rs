@@ -9,14 +9,16 @@ use piko_service::relay::exchange::ResponseSummary;
 use piko_telemetry::access_line;
 use piko_telemetry::access_log::{Field, ms};
 use piko_telemetry::traces::Context;
+use piko_wire::headers::DESTINATION;
 
-use crate::service::Service;
+use crate::service::{Service, Target};
 
 /// Request data captured for the log line before the request is forwarded.
 pub(super) struct Line {
     started: Instant,
     path: Option<String>,
     host: Option<HeaderValue>,
+    destination: Option<HeaderValue>,
     user_agent: Option<HeaderValue>,
     request_headers: Option<String>,
     trace_id: Option<String>,
@@ -33,6 +35,9 @@ impl Line {
             started: Instant::now(),
             path: log.show(Field::Path, || request.uri().path().to_owned()),
             host: log.show(Field::Host, || headers.get(header::HOST).cloned()).flatten(),
+            destination: matches!(service.target, Target::HttpPorts(_))
+                .then(|| log.show(Field::Endpoint, || headers.get(DESTINATION).cloned())?)
+                .flatten(),
             user_agent: log.show(Field::UserAgent, || headers.get(header::USER_AGENT).cloned()).flatten(),
             request_headers: log.config.request_headers.show(headers),
             trace_id: log.show(Field::TraceId, || Context::trace_id(headers).map(str::to_owned)).flatten(),
@@ -56,6 +61,7 @@ impl Line {
             log.config.level.as_str(),
             target: "piko::access",
             endpoint = log.show(Field::Endpoint, || service.endpoint.as_str()),
+            destination = text(self.destination.as_ref()),
             method = log.show(Field::Method, || method.as_str()),
             host = text(self.host.as_ref()),
             path = self.path,

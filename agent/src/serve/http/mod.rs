@@ -22,7 +22,7 @@ use super::basic_auth;
 use super::routes::ServiceRoute;
 use crate::inspect::capture::RecordedRequest;
 use crate::local::handler::Handler;
-use crate::service::Service;
+use crate::service::{Service, Target};
 use access_log::Line;
 use context::ListenerContext;
 use trace::Spans;
@@ -38,6 +38,8 @@ pub(crate) const CLIENT_GONE: StatusCode = match StatusCode::from_u16(499) {
 pub(crate) enum Backend<'a> {
     Pool(&'a Pool),
     Handler(&'a Handler),
+    /// Nowhere, because the listener does not have the port that the request names.
+    Refused(Failure),
 }
 
 /// Serves one stream. The request to the service is canceled if the client disconnects or the tunnel closes.
@@ -72,14 +74,14 @@ pub(crate) async fn serve(
     let mut route: Option<&ServiceRoute> = None;
     let head = head.and_then(|mut head| {
         route = service.route(head.path.path())?;
-        let response_rewriter = match route.map(|route| &route.rewriter).or(service.rewriter.as_ref()) {
-            Some(rewriter) => rewriter.apply(&mut head)?,
-            None => None,
-        };
-        Ok((response_rewriter, head))
+        let pool = if let Backend::Pool(pool) = backend { Some(pool) } else { None };
+        Ok((service.rewrite(&mut head, route, pool)?, head))
     });
-    let (backend, addr) =
-        route.map_or((backend, &service.addr), |route| (Backend::Pool(&route.pool), &route.addr));
+    let (backend, addr) = match (route, backend, &service.target) {
+        (Some(route), ..) => (Backend::Pool(&route.pool), route.addr.as_str()),
+        (None, Backend::Pool(pool), Target::HttpPorts(_)) => (backend, pool.authority().as_str()),
+        (None, ..) => (backend, service.addr.as_str()),
+    };
     if let Some(recording) = &recording
         && (unauthorized || head.is_err())
         && !stream.is_end_stream()
@@ -92,6 +94,7 @@ pub(crate) async fn serve(
         Ok((response_rewriter, head)) => {
             let (respond, ctx) = (&mut respond, ctx(response_rewriter));
             match (backend, head.upgrade.is_some()) {
+                (Backend::Refused(failure), _) => Err(failure.into()),
                 (Backend::Pool(pool), false) => plain::serve(head, stream, respond, ctx, pool).await,
                 (Backend::Pool(pool), true) => {
                     Box::pin(upgrade::serve(head, stream, respond, ctx, pool)).await
@@ -120,7 +123,7 @@ pub(crate) async fn serve(
                     return respond.send_reset(Reason::REFUSED_STREAM);
                 }
                 Backend::Pool(pool) => Box::pin(pool.diagnose(failure)).await,
-                Backend::Handler(_) => failure,
+                Backend::Handler(_) | Backend::Refused(_) => failure,
             };
             service.log_failure(failure, addr);
             let about = (grpc.as_ref(), request_id.as_ref());

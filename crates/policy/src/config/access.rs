@@ -1,6 +1,7 @@
 //! Access rules: `proxy.endpoints.NAME.access`.
 
 use piko_units::Invalid;
+use piko_wire::DestinationList;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,10 @@ pub struct AccessConfig {
     /// Authentication methods, of which one must succeed. They replace `proxy.auth` for this endpoint.
     #[serde(deserialize_with = "not_null", skip_serializing_if = "Option::is_none")]
     pub any_of: Option<Vec<AuthMethodConfig>>,
+    /// Destinations that clients may name, written like a listener's `destinations`, which also apply. Names are not
+    /// resolved, and for HTTP only the port is compared. Omitted: all.
+    #[serde(deserialize_with = "not_null", skip_serializing_if = "Option::is_none")]
+    pub allow_destinations: Option<Vec<String>>,
     /// `false`: only count and log the requests that these rules would deny. `proxy.auth` then still applies.
     pub enforce: bool,
 }
@@ -75,7 +80,13 @@ pub struct AuthProviders<'a> {
 
 impl Default for AccessConfig {
     fn default() -> Self {
-        AccessConfig { allow_ips: None, deny_ips: Vec::new(), any_of: None, enforce: true }
+        AccessConfig {
+            allow_ips: None,
+            deny_ips: Vec::new(),
+            any_of: None,
+            allow_destinations: None,
+            enforce: true,
+        }
     }
 }
 
@@ -83,6 +94,14 @@ impl AccessConfig {
     pub(super) fn validate(&self, key: &str, providers: &AuthProviders<'_>) -> Result<(), Invalid> {
         self.allow_ips.iter().try_for_each(|ips| check_allowed(ips, &format!("{key}.allow_ips")))?;
         Networks::parse(&self.deny_ips).map_err(|e| Invalid::new(format!("{key}.deny_ips"), e))?;
+        if let Some(items) = &self.allow_destinations {
+            let key = format!("{key}.allow_destinations");
+            if items.is_empty() {
+                return Err(Invalid::new(key, "is empty; list at least one destination, or remove the key"));
+            }
+            DestinationList::parse(items)
+                .map_err(|(i, e)| Invalid::new(format!("{key}[{i}]"), format!("{:?} {e}", items[i])))?;
+        }
         if self.any_of.as_ref().is_some_and(Vec::is_empty) {
             return Err(Invalid::new(format!("{key}.any_of"), "is empty; add a method, or remove the key"));
         }

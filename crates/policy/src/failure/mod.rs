@@ -7,6 +7,7 @@ mod convert;
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
+use piko_wire::failure::Failure as AgentFailure;
 use piko_wire::grpc;
 
 use piko_auth::Denied;
@@ -38,6 +39,10 @@ pub enum Failure {
     MissingEndpoint,
     /// The endpoint name is invalid.
     InvalidEndpoint,
+    /// The destination that the client named is invalid.
+    InvalidDestination,
+    /// A policy does not allow the destination, or the listener has a fixed address.
+    DestinationNotAllowed,
     /// `Host` is missing from an HTTP/1.1 request, or is not a valid authority.
     InvalidHost,
     /// The request is malformed.
@@ -124,6 +129,12 @@ pub struct Reply {
     pub grpc: grpc::Code,
 }
 
+/// The status, code and message of a failure that agents report too.
+const fn of_agent(failure: AgentFailure) -> (StatusCode, &'static str, &'static str) {
+    let row = failure.row();
+    (row.status, row.code, row.message)
+}
+
 impl Failure {
     /// All failures.
     pub const ALL: &[Failure] = &[
@@ -145,6 +156,8 @@ impl Failure {
         Failure::AmbiguousPath,
         Failure::MissingEndpoint,
         Failure::InvalidEndpoint,
+        Failure::InvalidDestination,
+        Failure::DestinationNotAllowed,
         Failure::InvalidHost,
         Failure::BadRequest,
         Failure::TargetTooLong,
@@ -217,6 +230,8 @@ impl Failure {
             // The same message as in Piko in Go; clients may match on it.
             Failure::MissingEndpoint => (StatusCode::BAD_REQUEST, "missing_endpoint", "missing endpoint id"),
             Failure::InvalidEndpoint => (StatusCode::BAD_REQUEST, "invalid_endpoint", "invalid endpoint id"),
+            Failure::InvalidDestination => of_agent(AgentFailure::InvalidDestination),
+            Failure::DestinationNotAllowed => of_agent(AgentFailure::DestinationNotAllowed),
             Failure::InvalidHost => (StatusCode::BAD_REQUEST, "invalid_host", "missing or invalid host"),
             Failure::BadRequest => (StatusCode::BAD_REQUEST, "bad_request", "malformed request"),
             Failure::TargetTooLong => {

@@ -2,7 +2,7 @@
 
 use http::HeaderMap;
 use piko_tunnel::control::ListenerPolicy;
-use piko_wire::Protocol;
+use piko_wire::{DestinationAddr, Protocol, RouteKey};
 
 use super::as_sent::AsSent;
 use crate::auth::denial::Denial;
@@ -28,6 +28,8 @@ pub struct ListenerGuard {
     allow_ips: Option<Networks>,
     /// Names in `proxy.logins`, of which one must have an allowed user.
     logins: Vec<(String, ClaimRules)>,
+    /// Clients name an address behind the listener.
+    has_destinations: bool,
 }
 
 /// The result of a listener's policy, not yet applied to the request.
@@ -46,7 +48,7 @@ impl ListenerGuard {
     ///
     /// # Errors
     /// Tells the agent why this node cannot enforce it.
-    pub fn new(policy: &ListenerPolicy, set: &PolicySet) -> Result<ListenerGuard, String> {
+    pub fn new(policy: &ListenerPolicy, route: &RouteKey, set: &PolicySet) -> Result<ListenerGuard, String> {
         if let Some(key) = policy.unknown.keys().next() {
             return Err(format!("this node does not support the policy key {key:.64?}; upgrade it"));
         }
@@ -59,7 +61,23 @@ impl ListenerGuard {
                 "a listener has at most {MAX_LOGINS} logins, and {MAX_ITEMS} addresses and emails"
             ));
         }
-        let mut guard = ListenerGuard { allow_ips: None, logins: Vec::new() };
+        match route.protocol {
+            Protocol::Tcp if policy.destinations && !set.authenticates(&route.endpoint) => {
+                return Err(format!(
+                    "anyone could reach the destinations of {}; the node's operator must set proxy.auth, or \
+                     access.any_of for the endpoint",
+                    route.endpoint
+                ));
+            }
+            Protocol::Http if policy.destinations && !set.domains.port_hosts => {
+                return Err(
+                    "destinations of an HTTP listener need proxy.port_hosts: true on the nodes".into()
+                );
+            }
+            _ => {}
+        }
+        let mut guard =
+            ListenerGuard { allow_ips: None, logins: Vec::new(), has_destinations: policy.destinations };
         if !policy.allow_ips.is_empty() {
             guard.allow_ips = Some(Networks::parse(&policy.allow_ips)?);
         }
@@ -75,6 +93,27 @@ impl ListenerGuard {
             guard.logins.push((login.name.clone(), ClaimRules::new(&claims.into_iter().collect())));
         }
         Ok(guard)
+    }
+
+    /// Whether clients name an address behind the listener.
+    pub fn has_destinations(&self) -> bool {
+        self.has_destinations
+    }
+
+    /// Adds a destination to the stream for a listener with this guard.
+    ///
+    /// # Errors
+    /// If the listener has a fixed address, which an earlier agent would dial instead.
+    pub fn pass_destination(
+        guard: Option<&ListenerGuard>,
+        destination: &DestinationAddr,
+        headers: &mut HeaderMap,
+    ) -> Result<(), Failure> {
+        if !guard.is_some_and(ListenerGuard::has_destinations) {
+            return Err(Failure::DestinationNotAllowed);
+        }
+        destination.write(headers);
+        Ok(())
     }
 
     /// Decides on a request for `host`.

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::HeaderMap;
-use piko_wire::{EndpointId, TenantId, headers};
+use percent_encoding::percent_decode_str;
+use piko_wire::{DestinationAddr, EndpointId, TenantId, headers};
 
 use super::destination::RequestedName;
 use crate::failure::Failure;
@@ -17,6 +18,8 @@ pub struct Domains {
     owners: Arc<HashMap<String, Option<TenantId>>>,
     /// `proxy.domains` is set, so hosts outside these domains do not name an endpoint.
     restricted: bool,
+    /// `proxy.port_hosts`.
+    pub(crate) port_hosts: bool,
 }
 
 impl Domains {
@@ -27,7 +30,13 @@ impl Domains {
         for (tenant, domains) in tenants {
             owners.extend(domains.iter().map(|domain| (normal_domain(domain), Some(tenant.clone()))));
         }
-        Domains { owners: Arc::new(owners), restricted: !domains.is_empty() }
+        Domains { owners: Arc::new(owners), restricted: !domains.is_empty(), port_hosts: false }
+    }
+
+    /// Reads a host of the form `PORT--NAME` as a port of the endpoint `NAME`.
+    #[must_use]
+    pub fn with_port_hosts(self, port_hosts: bool) -> Self {
+        Domains { port_hosts, ..self }
     }
 
     /// Whether `proxy.domains` is set.
@@ -109,6 +118,34 @@ pub(super) fn find<'h>(
         }
         None => authority.and_then(|host| domains.requested(host)).ok_or(Failure::MissingEndpoint),
     }
+}
+
+/// Splits the port off a name from a host of the form `PORT--NAME`.
+pub(super) fn split_port(
+    name: RequestedName<'_>,
+) -> Result<(RequestedName<'_>, Option<DestinationAddr>), Failure> {
+    let (RequestedName::Subdomain(host) | RequestedName::Host(host)) = name else { return Ok((name, None)) };
+    let Some((port, rest)) = DestinationAddr::split_port_host(host) else { return Ok((name, None)) };
+    let name = if matches!(name, RequestedName::Host(_)) {
+        RequestedName::Host(rest)
+    } else {
+        RequestedName::Subdomain(rest)
+    };
+    Ok((name, Some(port.map_err(|_| Failure::InvalidDestination)?)))
+}
+
+/// Parses what follows `TCP_PATH`: `NAME`, or `NAME/HOST:PORT`.
+///
+/// # Errors
+/// If either part is invalid.
+pub fn parse_tcp_target(text: &str) -> Result<(EndpointId, Option<DestinationAddr>), Failure> {
+    let text = text.trim_end_matches('/');
+    let Some((name, destination)) = text.split_once('/') else { return Ok((parse_name(text)?, None)) };
+    let destination = percent_decode_str(destination).decode_utf8_lossy();
+    // Without a port, it is more likely `TENANT/NAME`.
+    let invalid =
+        if destination.contains(':') { Failure::InvalidDestination } else { Failure::InvalidEndpoint };
+    Ok((parse_name(name)?, Some(destination.parse().map_err(|_| invalid)?)))
 }
 
 /// Parses a requested endpoint name. Wildcards are only valid for listeners.

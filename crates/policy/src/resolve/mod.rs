@@ -8,7 +8,7 @@ pub(crate) mod domains;
 
 use http::HeaderMap;
 use piko_auth::{AdmittedRequest, Denied};
-use piko_wire::{EndpointId, EndpointKey, TENANT_ID, TenantId};
+use piko_wire::{DestinationAddr, EndpointId, EndpointKey, TENANT_ID, TenantId};
 
 use self::destination::{Destination, Endpoints, RequestedName};
 use self::domains::Domains;
@@ -55,6 +55,8 @@ pub struct Resolution<'h> {
     pub(crate) name: Result<RequestedName<'h>, Failure>,
     /// The name is that of a custom domain, and so valid only in `tenant`.
     pub(crate) is_custom_domain: bool,
+    /// The port in a host of the form `PORT--NAME`.
+    pub port: Option<DestinationAddr>,
 }
 
 /// The result of `proxy.auth`, which policies may use, replace or skip.
@@ -85,7 +87,14 @@ pub fn resolve<'h>(domains: &Domains, custom: &dyn CustomDomains, head: RequestH
     );
     let owner = owner.filter(|_| is_by_host);
     let name = owner.map_or(name, |key| Ok(RequestedName::Exact(key.endpoint.clone())));
-    Resolution { head, tenant, name, is_custom_domain: owner.is_some() }
+    let (name, port) = match name {
+        Ok(name) if domains.port_hosts => match domains::split_port(name) {
+            Ok((name, port)) => (Ok(name), port),
+            Err(failure) => (Err(failure), None),
+        },
+        name => (name, None),
+    };
+    Resolution { head, tenant, name, is_custom_domain: owner.is_some(), port }
 }
 
 impl Resolution<'_> {
@@ -153,6 +162,8 @@ impl Resolution<'_> {
     pub(crate) fn describe(&self, domains: &Domains) -> String {
         let host = self.head.host.unwrap_or_default();
         match (&self.name, self.head.selector) {
+            _ if self.port.is_some() => format!("the host {host} is PORT--NAME (proxy.port_hosts)"),
+            (Err(Failure::InvalidDestination), _) => "the port in PORT--NAME is invalid".to_owned(),
             (Ok(RequestedName::Exact(id)), Selector::Public(_)) => {
                 format!("the host {host} is a custom domain of {id}")
             }
@@ -185,6 +196,11 @@ impl Token {
     /// Whether the token, or the lack of a need for one, permits the destination.
     pub fn permits(&self, destination: &Destination) -> bool {
         self.status.is_ok() && destination.all_permitted(|endpoint| self.admitted.permits(endpoint))
+    }
+
+    /// Whether the client has a token, and that permits the destination.
+    pub(crate) fn authenticates(&self, destination: &Destination) -> bool {
+        self.admitted.claims.is_some() && self.permits(destination)
     }
 
     pub(crate) fn claims(&self) -> Option<&crate::matcher::claims::Claims> {

@@ -67,6 +67,10 @@ impl PolicyStep for AnyOf {
         }
     }
 
+    fn authenticates(&self) -> bool {
+        self.enforce
+    }
+
     /// The service may trust the identity headers, which a TCP client could forge.
     fn http_only(&self) -> Option<&'static str> {
         self.methods.iter().any(|(_, method)| !matches!(method, Method::Ips(_))).then_some("access.any_of")

@@ -4,6 +4,7 @@ mod any_of;
 mod bandwidth;
 pub(crate) mod compress;
 mod cors;
+mod destinations;
 mod headers;
 mod internal;
 mod ip_lists;
@@ -35,6 +36,8 @@ pub(crate) const STEPS: &[Stage] = &[
     per_entry::<any_of::AnyOf>(),
     // `proxy.auth`, unless one of the last two has replaced it.
     Stage::Once(&token::RequireToken),
+    // `access.allow_destinations`, which anonymous clients must not be able to probe.
+    per_entry::<destinations::AllowDestinations>(),
     // Any other `rate_limit`, which anonymous clients must not use up.
     per_entry::<rate_limit::RateLimit<{ !rate_limit::BY_ADDRESS }>>(),
     // The routes' redirects and fixed responses.

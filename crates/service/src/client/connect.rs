@@ -78,7 +78,13 @@ pub fn timed_out() -> Failure {
 }
 
 /// Records the connect time on drop, so that canceled attempts count too.
-struct ConnectTimer(Instant);
+pub(super) struct ConnectTimer(Instant);
+
+impl ConnectTimer {
+    pub(super) fn start() -> ConnectTimer {
+        ConnectTimer(Instant::now())
+    }
+}
 
 impl Drop for ConnectTimer {
     fn drop(&mut self) {
@@ -108,7 +114,12 @@ enum Destination {
     },
     Unix(PathBuf),
     Custom(Connect),
+    Checked(CheckedConnect),
 }
+
+/// Connects to an address that a client named, if it is allowed.
+type CheckedConnect =
+    Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<TcpStream, Failure>> + Send>> + Send + Sync>;
 
 struct Tls {
     name: ServerName<'static>,
@@ -143,7 +154,14 @@ impl Connector {
     }
 
     pub(crate) fn custom(connect: Connect) -> Connector {
-        let destination = Destination::Custom(connect);
+        Connector::plain(Destination::Custom(connect))
+    }
+
+    pub(super) fn checked(connect: CheckedConnect) -> Connector {
+        Connector::plain(Destination::Checked(connect))
+    }
+
+    fn plain(destination: Destination) -> Connector {
         Connector { destination, tls: None, prior_knowledge: false, http1_required: AtomicBool::new(false) }
     }
 
@@ -167,7 +185,7 @@ impl Connector {
     }
 
     async fn connect_with_timeout(&self, http1: bool) -> Result<ServiceConnection, Failure> {
-        let _timer = ConnectTimer(Instant::now());
+        let _timer = ConnectTimer::start();
         let connected = timeout(CONNECT_TIMEOUT, self.connect_inner(http1)).await;
         connected.unwrap_or(Err(Failure::Timeout))
     }
@@ -183,6 +201,7 @@ impl Connector {
     async fn connect_inner(&self, http1: bool) -> Result<ServiceConnection, Failure> {
         let stream: TcpStream = match &self.destination {
             Destination::Tcp { host, port, keepalive } => dial(host, *port, *keepalive).await?,
+            Destination::Checked(connect) => connect().await?,
             Destination::Unix(path) => {
                 let io = unix(path).await.map_err(|e| {
                     debug!(service = %path.display(), error = %e, "failed to connect to the service");
@@ -210,17 +229,25 @@ impl Connector {
 }
 
 async fn dial(host: &str, port: u16, keepalive: Option<Duration>) -> Result<TcpStream, Failure> {
-    let failed = |failure: fn(&io::Error) -> Failure| {
-        move |error: io::Error| {
-            debug!(host, port, %error, "failed to connect to the service");
-            failure(&error)
-        }
-    };
+    open(resolve(host, port).await?, keepalive).await
+}
+
+pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Failure> {
     let resolving = |now| ATTEMPTS.try_with(|attempts| attempts.resolving.set(now)).unwrap_or_default();
     resolving(true);
-    let found = dns::lookup(host, port).await.map_err(failed(|_| classify_lookup()))?;
+    let found = dns::lookup(host, port).await.map_err(|error| {
+        debug!(host, port, %error, "failed to connect to the service");
+        classify_lookup()
+    })?;
     resolving(false);
-    let stream = dial::connect(found, keepalive).await.map_err(failed(classify_connect))?;
+    Ok(found)
+}
+
+pub(super) async fn open(addrs: Vec<SocketAddr>, keepalive: Option<Duration>) -> Result<TcpStream, Failure> {
+    let stream = dial::connect(addrs.iter().copied(), keepalive).await.map_err(|error| {
+        debug!(?addrs, %error, "failed to connect to the service");
+        classify_connect(&error)
+    })?;
     loopback::send_unpaced(&stream);
     Ok(stream)
 }
@@ -252,16 +279,22 @@ pub async fn raw(
     proxy_protocol: Option<ProxyProtocol>,
     client: Option<SocketAddr>,
 ) -> Result<BoxIo, Failure> {
-    let _timer = ConnectTimer(Instant::now());
-    let mut io: BoxIo = match address {
-        Address::Unix(path) => unix(path).await.map_err(|e| classify_connect(&e))?,
-        Address::Tcp { host, port } => Box::new(dial(host, *port, Some(SILENCE)).await?),
+    let _timer = ConnectTimer::start();
+    let (io, port): (BoxIo, _) = match address {
+        Address::Unix(path) => (unix(path).await.map_err(|e| classify_connect(&e))?, 0),
+        Address::Tcp { host, port } => (Box::new(dial(host, *port, Some(SILENCE)).await?), *port),
     };
+    announce(io, proxy_protocol, client, port).await
+}
+
+/// Sends the PROXY protocol header, if configured.
+pub(super) async fn announce(
+    mut io: BoxIo,
+    proxy_protocol: Option<ProxyProtocol>,
+    client: Option<SocketAddr>,
+    port: u16,
+) -> Result<BoxIo, Failure> {
     if let Some(version) = proxy_protocol {
-        let port = match address {
-            Address::Tcp { port, .. } => *port,
-            Address::Unix(_) => 0,
-        };
         io.write_all(&version.header(client, port)).await.map_err(|e| classify_connect(&e))?;
     }
     Ok(io)

@@ -2,6 +2,7 @@
 
 pub mod body;
 pub mod connect;
+pub mod destinations;
 pub mod error;
 pub(crate) mod h1;
 pub(crate) mod h2;

@@ -50,6 +50,7 @@ impl FailureClass {
             | Failure::NoRoute
             | Failure::Dns
             | Failure::NoDescriptors
+            | Failure::DestinationOverloaded
             | Failure::TlsUntrusted
             | Failure::Tls
             | Failure::SpeaksNoTls => FailureClass::NotReached,
@@ -64,6 +65,8 @@ impl FailureClass {
             | Failure::NotTcp
             | Failure::NotHttp
             | Failure::PathOutside
+            | Failure::InvalidDestination
+            | Failure::DestinationNotAllowed
             | Failure::ResponseHeaders
             | Failure::UnexpectedUpgrade
             | Failure::ConnectionAuth => FailureClass::Unrelated,

@@ -20,6 +20,12 @@ pub enum Failure {
     NotHttp,
     /// The path escapes the listener's base path.
     PathOutside,
+    /// The listener has `destinations`, and the client named none.
+    InvalidDestination,
+    /// The listener's `destinations` do not include the one that the client named.
+    DestinationNotAllowed,
+    /// Too many connection attempts to the destination, or to all of the listener's, have stalled.
+    DestinationOverloaded,
     /// The connection to the service was refused.
     Refused,
     /// There is no route to the service.
@@ -71,13 +77,16 @@ pub struct Row {
 
 impl Failure {
     /// All failures.
-    pub const ALL: [Failure; 23] = [
+    pub const ALL: [Failure; 26] = [
         Failure::Framing(BadFraming::Length),
         Failure::Framing(BadFraming::UpgradeWithBody),
         Failure::Framing(BadFraming::UpgradeBodyTooLarge),
         Failure::NotTcp,
         Failure::NotHttp,
         Failure::PathOutside,
+        Failure::InvalidDestination,
+        Failure::DestinationNotAllowed,
+        Failure::DestinationOverloaded,
         Failure::Refused,
         Failure::NoRoute,
         Failure::Dns,
@@ -128,6 +137,21 @@ impl Failure {
             Failure::PathOutside => {
                 row(bad_request, "path_outside_service", "the path escapes the service's base path", "")
             }
+            Failure::InvalidDestination => {
+                row(bad_request, "invalid_destination", "missing or invalid destination", "")
+            }
+            Failure::DestinationNotAllowed => row(
+                StatusCode::FORBIDDEN,
+                "destination_not_allowed",
+                "destination not allowed",
+                "if clients should reach it, add it to the listener's destinations",
+            ),
+            Failure::DestinationOverloaded => row(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "destination_overloaded",
+                "too many connection attempts have stalled",
+                "check that the destination is up, and that no firewall drops the agent's packets",
+            ),
             Failure::Refused => row(
                 bad_gateway,
                 "service_refused",

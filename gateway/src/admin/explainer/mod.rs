@@ -38,8 +38,17 @@ impl Explainer {
     ) -> Result<Explanation, String> {
         let snapshot = self.snapshot.load();
         let (policies, hosts) = (&*snapshot.policies, snapshot.reservations.load());
-        let Simulated { selection, tenant, protocol, takes_token, requested, destination, failure, verdict } =
-            Simulation { set: policies, hosts: &**hosts, endpoints: &*self.router }.run(endpoint, request)?;
+        let Simulated {
+            selection,
+            tenant,
+            protocol,
+            takes_token,
+            requested,
+            destination,
+            addr,
+            failure,
+            verdict,
+        } = Simulation { set: policies, hosts: &**hosts, endpoints: &*self.router }.run(endpoint, request)?;
         let requested = requested.map(|requested| requested.endpoint);
         let has_rules = requested.as_ref().is_some_and(|endpoint| policies.policy(endpoint).has_rules());
         let mut explanation = Explanation {
@@ -48,6 +57,7 @@ impl Explainer {
             rule: selection,
             endpoint: requested.as_ref().map(EndpointKey::to_string),
             listener: None,
+            destination: addr.as_ref().map(ToString::to_string),
             protocol: match protocol {
                 Protocol::Http => "http",
                 Protocol::Tcp if is_udp => "udp",
@@ -63,6 +73,11 @@ impl Explainer {
         if !self.phase.borrow().is_ready() {
             let note =
                 "this node is not ready (starting, drained or shutting down), so load balancers skip it";
+            explanation.notes.push(note.to_owned());
+        }
+        if addr.is_some() && failure.is_none() {
+            let note =
+                "the destination must also be in the listener's `destinations`, which only the agent knows";
             explanation.notes.push(note.to_owned());
         }
         let name = endpoint.filter(|_| request.tcp).or(request.host.as_deref());

@@ -23,6 +23,9 @@ pub(crate) struct Explanation {
     /// The wildcard listener that matches, if it differs from the endpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) listener: Option<String>,
+    /// The address that the client names behind the endpoint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) destination: Option<String>,
     pub(super) protocol: &'static str,
     /// The error that the client would get if the request is not served.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,5 +1,6 @@
 //! Comparison of `access` rules.
 
+use piko_wire::DestinationList;
 use wildmatch::WildMatch;
 
 use super::report::{NOT_ENFORCED, REMOVED, Report};
@@ -28,6 +29,15 @@ pub(super) fn compare(
         (None, _) => {}
     }
     report.add_if(!includes(&after.deny_ips, &before.deny_ips), "access.deny_ips", "denies fewer addresses");
+    match (&before.allow_destinations, &after.allow_destinations) {
+        (Some(_), None) => report.add("access.allow_destinations", REMOVED),
+        (Some(old), Some(new)) => {
+            let lists = DestinationList::parse(old).ok().zip(DestinationList::parse(new).ok());
+            let is_wider = lists.is_none_or(|(old, new)| !old.includes(&new));
+            report.add_if(is_wider, "access.allow_destinations", "allows more destinations");
+        }
+        (None, _) => {}
+    }
     match (&before.any_of, &after.any_of) {
         (Some(_), None) => report.add("access.any_of", REMOVED),
         (None, Some(_)) => report.add_if(had_tokens, "access.any_of", "is new, and replaces proxy.auth"),

@@ -5,12 +5,12 @@ use piko_tunnel::handshake::TCP_PATH;
 use piko_wire::framing;
 pub(crate) use piko_wire::framing::Framing;
 use piko_wire::headers::{self, TCP_UPGRADE_TOKEN};
-use piko_wire::{EndpointId, Protocol};
+use piko_wire::{DestinationAddr, EndpointId, Protocol};
 use pingora_http::RequestHeader;
 
 use super::origin;
 use piko_policy::Failure;
-use piko_policy::{Selector, parse_name};
+use piko_policy::{Selector, parse_tcp_target};
 
 /// The parts of a request head that affect routing and framing.
 #[derive(Debug, Default)]
@@ -23,6 +23,8 @@ pub(crate) struct ParsedHead {
     pub(crate) body: Framing,
     /// The requested protocol upgrade.
     pub(crate) upgrade: Option<Upgrade>,
+    /// The address that the client names behind the endpoint.
+    pub(crate) destination: Option<Box<DestinationAddr>>,
     /// Header list size: names, values and 32 bytes per header (RFC 9113, section 6.5.2).
     pub(crate) header_bytes: usize,
 }
@@ -62,12 +64,14 @@ impl ParsedHead {
         } else {
             framing(head, protocols.as_ref())?
         };
-        let upgrade = upgrade(head, protocols, authority.as_ref())?;
+        let mut destination = None;
+        let upgrade = upgrade(head, protocols, authority.as_ref(), &mut destination)?;
         Ok(ParsedHead {
             authority,
             empty_host,
             body,
             upgrade,
+            destination,
             header_bytes: headers::list_size(&head.headers),
         })
     }
@@ -82,6 +86,12 @@ impl ParsedHead {
 
     pub(crate) fn is_udp_flow(&self) -> bool {
         matches!(self.upgrade, Some(Upgrade::Tcp(_, TcpEncoding::Datagrams)))
+    }
+
+    /// Drops the port of `PORT--NAME`, for a request that goes to another endpoint. A TCP connection keeps its
+    /// destination, and fails there unless that is allowed.
+    pub(crate) fn forget_port(&mut self) {
+        self.destination.take_if(|destination| destination.host.is_none());
     }
 
     /// The host as the client wrote it, with its port.
@@ -193,11 +203,12 @@ pub(crate) fn protocols(head: &RequestHeader) -> Option<HeaderValue> {
     if requested { framing::upgrades(&head.headers) } else { None }
 }
 
-/// The upgrade to forward, if any.
+/// The upgrade to forward, if any. Sets `destination` if a TCP connection names one.
 fn upgrade(
     head: &RequestHeader,
     protocols: Option<HeaderValue>,
     authority: Option<&uri::Authority>,
+    destination: &mut Option<Box<DestinationAddr>>,
 ) -> Result<Option<Upgrade>, Failure> {
     let get = head.method == Method::GET;
     let Some(endpoint) = head.uri.path().strip_prefix(TCP_PATH).filter(|_| get) else {
@@ -216,7 +227,11 @@ fn upgrade(
     } else {
         return Err(Failure::UpgradeRequired);
     };
-    let endpoint = parse_name(endpoint.trim_end_matches('/'))?;
+    let (endpoint, named) = parse_tcp_target(endpoint)?;
+    if named.is_some() && encoding == TcpEncoding::Datagrams {
+        return Err(Failure::InvalidDestination);
+    }
+    *destination = named.map(Box::new);
     Ok(Some(Upgrade::Tcp(endpoint, encoding)))
 }
 

@@ -70,11 +70,12 @@ pub(crate) fn parse_head(
     Ok(())
 }
 
-/// Removes identity headers, and applies the policy for underscores. CGI, WSGI and PHP map `X_Tenant` and `X-Tenant` to
+/// Removes identity headers and the destination, and applies the policy for underscores. CGI, WSGI and PHP map `X_Tenant` and `X-Tenant` to
 /// one name, so a client could otherwise spoof a header that a plugin or this node sets.
 fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result<(), Failure> {
     let underscored = |name: &HeaderName| policy != UnderscoreHeaders::Pass && name.as_str().contains('_');
-    let spoofed = |name: &&HeaderName| underscored(name) || is_identity_header(name);
+    let spoofed =
+        |name: &&HeaderName| underscored(name) || is_identity_header(name) || **name == headers::DESTINATION;
     if !head.headers.keys().any(|name| spoofed(&name)) {
         return Ok(());
     }

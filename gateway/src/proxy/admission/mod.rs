@@ -2,8 +2,9 @@
 
 pub(super) mod head;
 
+use piko_policy::head::edit_headers;
 use piko_policy::{
-    AsSent, Destination, Evaluation, Failure, PolicyRequest, RequestHead, Selector, Stop, resolve,
+    AsSent, Destination, Evaluation, Failure, PolicyRequest, RequestHead, Selector, Stop, authorize, resolve,
 };
 use piko_tunnel::boxed::boxed;
 use piko_wire::framing::Framing;
@@ -29,6 +30,8 @@ pub(super) struct Admission<'a> {
     routes_seen: Option<usize>,
     /// The endpoint of a TCP connection before the plugins.
     dialed: Option<EndpointKey>,
+    /// The endpoint in a host of the form `PORT--NAME`. The port means nothing at another one.
+    port_owner: Option<EndpointKey>,
 }
 
 impl<'a> Admission<'a> {
@@ -62,6 +65,7 @@ impl<'a> Admission<'a> {
         if bound.is_err() && snapshot.plugins.current().is_some() {
             ctx.requested = resolution.requested(&*gateway.router).map(|endpoint| endpoint.to_smolstr());
         }
+        let port = resolution.port;
         let (token, destination) = bound?;
         let is_secure = ctx.client_info.is_secure(&head.headers);
         let as_sent =
@@ -69,8 +73,16 @@ impl<'a> Admission<'a> {
         if let Some(name) = &token.admitted.consumed_header {
             session.req_header_mut().remove_header(name);
         }
+        let port_owner =
+            port.as_ref().and(destination.as_ref()).map(|destination| destination.endpoint.clone());
+        if let Some(port) = port {
+            ctx.head.destination = Some(Box::new(port));
+        }
+        if let Some(addr) = &ctx.head.destination {
+            edit_headers(session.req_header_mut(), |headers| addr.write(headers));
+        }
         let pending = Pending { token, destination, body: None, fallbacks: Fallbacks::default() };
-        Ok(Admission { gateway, session, ctx, pending, as_sent, routes_seen: None, dialed: None })
+        Ok(Admission { gateway, session, ctx, pending, as_sent, routes_seen: None, dialed: None, port_owner })
     }
 
     /// Runs the policy steps and follows the routes.
@@ -98,15 +110,16 @@ impl<'a> Admission<'a> {
     pub(super) fn authorize(mut self) -> Result<Admitted, Failure> {
         let destination = self.pending.destination.take().ok_or(Failure::MissingEndpoint)?;
         let Pending { token, fallbacks, .. } = &self.pending;
-        let is_permitted = match &self.ctx.policy {
-            // The steps have checked the token wherever it applies, and fallbacks that are not permitted are gone.
-            Some(state) => state.permits(&destination.endpoint, self.session.req_header()),
-            None => {
-                token.permits(&destination) && fallbacks.destinations.iter().all(|next| token.permits(next))
-            }
-        };
-        if !is_permitted || self.skips_plugin(&destination) {
+        let state = self.ctx.policy.as_deref();
+        authorize(token, state, &destination, self.session.req_header())?;
+        // With policies, the fallbacks that are not permitted are gone.
+        let has_forbidden_fallback =
+            state.is_none() && !fallbacks.destinations.iter().all(|next| token.permits(next));
+        if has_forbidden_fallback || self.skips_plugin(&destination) {
             return Err(Failure::NotPermitted);
+        }
+        if self.port_owner.as_ref() != Some(&destination.endpoint) {
+            self.ctx.head.forget_port();
         }
         if std::iter::once(&destination)
             .chain(&fallbacks.destinations)

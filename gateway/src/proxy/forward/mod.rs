@@ -174,6 +174,7 @@ impl Forward<'_> {
                 return false;
             }
         }
+        ctx.head.forget_port();
         self.admitted.route.endpoint = next.listener();
         (ctx.listener, ctx.endpoint) = (Some(next.listener()), Some(next.endpoint));
         (ctx.attempts, ctx.endpoint_metrics, ctx.gone) = (Attempts::default(), None, None);

@@ -19,7 +19,7 @@ use super::{last_hop, response, upgrade};
 use crate::route::Kind;
 use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
 use crate::route::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
-use piko_policy::{Body, Failure};
+use piko_policy::{Body, Failure, ListenerGuard};
 
 pub(super) async fn run(
     attempt: &mut Attempt<'_>,
@@ -61,6 +61,15 @@ fn add_hop_headers(
         attempt.admitted.as_sent.write(head);
     }
     let map = &mut head.headers;
+    match &attempt.ctx.head.destination {
+        Some(destination) if is_relayed => destination.write_relayed(map),
+        Some(destination) => ListenerGuard::pass_destination(
+            attempt.upstream.policy().map(|guard| &**guard),
+            destination,
+            map,
+        )?,
+        None => {}
+    }
     if let Some(id) = attempt.ctx.ntlm_connection() {
         map.insert(headers::CLIENT, id.clone());
     }

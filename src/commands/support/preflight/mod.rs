@@ -74,7 +74,10 @@ impl Preflight {
             preflight.client_tls.push((format!("listeners[{i}].tls"), listener.tls.clone()));
         }
         let short = config.listeners.len();
-        for (i, listener) in config.resolve().unwrap_or_default().iter().enumerate() {
+        for (i, listener) in config.resolve_all().unwrap_or_default().iter().enumerate() {
+            if !listener.destinations().is_empty() {
+                continue;
+            }
             let key = match i.checked_sub(short) {
                 None => format!("listeners[{i}].addr"),
                 Some(i) => format!("endpoints[{i}]"),

@@ -43,6 +43,9 @@ pub(super) fn request(
     ] {
         fields.insert(name, HeaderValue::from_bytes(value.as_bytes()).ok()?);
     }
+    if let Some(destination) = original.head.headers.get(headers::DESTINATION) {
+        fields.insert("x-forwarded-destination", destination.clone());
+    }
     if let Some(client) = original.client {
         let client = HeaderValue::try_from(client.to_string()).ok()?;
         fields.insert("x-forwarded-for", client.clone());

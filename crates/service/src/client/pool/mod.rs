@@ -121,6 +121,11 @@ impl Pool {
         Pool::new(origin, Connector::custom(connect), idle, threads)
     }
 
+    /// The service's host and port.
+    pub fn authority(&self) -> &Authority {
+        &self.authority
+    }
+
     /// Whether the failure means that the service takes no new work; see [`Connect`].
     pub fn is_going_away(&self, failure: Failure) -> bool {
         failure == Failure::Refused && self.connector.is_custom()

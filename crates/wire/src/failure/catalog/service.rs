@@ -4,6 +4,32 @@ use super::entry::{Entry, Owner};
 
 pub(super) const ENTRIES: &[Entry] = &[
     Entry {
+        code: "invalid_destination",
+        statuses: &[400],
+        owner: Owner::Client,
+        meaning: "The destination is not a valid `HOST:PORT`, or the listener has `destinations` and the client named \
+            none.",
+        hint: "For TCP, use `piko forward tcp --to HOST:PORT` or `piko forward proxy`. For HTTP, use the host \
+            `PORT--NAME`.",
+    },
+    Entry {
+        code: "destination_not_allowed",
+        statuses: &[403],
+        owner: Owner::Client,
+        meaning: "The destination is not in the listener's `destinations` or the endpoint's \
+            `access.allow_destinations`, or the listener has a fixed `addr`.",
+        hint: "`piko explain --to HOST:PORT` shows the node's decision, and the agent logs its own. Give a SOCKS \
+            client `socks5h://`, so that it sends names instead of addresses.",
+    },
+    Entry {
+        code: "destination_overloaded",
+        statuses: &[503],
+        owner: Owner::Service,
+        meaning: "Too many connection attempts to this destination, or to all of the listener's, have been pending \
+            for more than a second.",
+        hint: "Check from the agent's host that the destination is up, and that no firewall drops its packets.",
+    },
+    Entry {
         code: "service_refused",
         statuses: &[502],
         owner: Owner::Service,

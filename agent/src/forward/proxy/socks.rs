@@ -1,0 +1,119 @@
+//! The server side of SOCKS5 (RFC 1928): the CONNECT command, with a user name and password (RFC 1929) if the proxy
+//! has no endpoint.
+
+use std::io::{ErrorKind, Result};
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use piko_service::io::abort::AbortOnDrop;
+use piko_service::io::copy::copy_bidirectional;
+use piko_wire::DestinationAddr;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use super::session::{Access, HANDSHAKE_TIMEOUT, Session};
+use crate::error::{AgentError, DialError};
+use crate::socks::{
+    CONNECT, DOMAIN, IPV4, IPV6, NO_ACCEPTABLE_METHOD, NO_AUTHENTICATION, PASSWORD, PASSWORD_VERSION, VERSION,
+};
+
+/// RFC 1928, section 6.
+#[derive(Clone, Copy)]
+enum Reply {
+    Succeeded = 0,
+    GeneralFailure = 1,
+    NotAllowed = 2,
+    NetworkUnreachable = 3,
+    HostUnreachable = 4,
+    ConnectionRefused = 5,
+    TtlExpired = 6,
+    CommandNotSupported = 7,
+    AddressTypeNotSupported = 8,
+}
+
+/// Serves a client whose version byte has been read.
+pub(super) async fn serve(mut client: AbortOnDrop, access: &Access) -> Result<()> {
+    let handshake = async {
+        let session = authenticate(&mut client, access).await?;
+        Result::Ok((session, read_request(&mut client).await?))
+    };
+    let (session, destination) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+    match access.dial(&session, &destination).await {
+        Ok(far) => {
+            client.write_all(&Reply::Succeeded.encode()).await?;
+            copy_bidirectional(client, far, std::future::pending(), false).await
+        }
+        Err(error) => refuse(&mut client, &Reply::of(&error).encode()).await,
+    }
+}
+
+async fn authenticate(client: &mut AbortOnDrop, access: &Access) -> Result<Session> {
+    let methods = read_prefixed(client).await?;
+    if let Some(session) = access.session(None).filter(|_| methods.contains(&NO_AUTHENTICATION)) {
+        return client.write_all(&[VERSION, NO_AUTHENTICATION]).await.map(|()| session);
+    }
+    if !methods.contains(&PASSWORD) {
+        return refuse(client, &[VERSION, NO_ACCEPTABLE_METHOD]).await;
+    }
+    client.write_all(&[VERSION, PASSWORD]).await?;
+    let (version, user, password) =
+        (client.read_u8().await?, read_prefixed(client).await?, read_prefixed(client).await?);
+    let login = str::from_utf8(&user).ok().zip(str::from_utf8(&password).ok());
+    // Only a node can verify the token, so an invalid one fails the request instead.
+    match access.session(login).filter(|_| version == PASSWORD_VERSION) {
+        Some(session) => client.write_all(&[PASSWORD_VERSION, 0]).await.map(|()| session),
+        None => refuse(client, &[PASSWORD_VERSION, 1]).await,
+    }
+}
+
+async fn read_request(client: &mut AbortOnDrop) -> Result<DestinationAddr> {
+    let [version, command, _, kind] = client.read_u32().await?.to_be_bytes();
+    let host = match kind {
+        IPV4 => Ipv4Addr::from(client.read_u32().await?).to_string(),
+        IPV6 => Ipv6Addr::from(client.read_u128().await?).to_string(),
+        // Chromium sends IP addresses this way too.
+        DOMAIN => String::from_utf8_lossy(&read_prefixed(client).await?).into_owned(),
+        _ => return refuse(client, &Reply::AddressTypeNotSupported.encode()).await,
+    };
+    let port = client.read_u16().await?;
+    let host = if host.starts_with('[') { host } else { piko_service::bracketed(&host) };
+    match format!("{host}:{port}").parse() {
+        _ if version != VERSION || command != CONNECT => {
+            refuse(client, &Reply::CommandNotSupported.encode()).await
+        }
+        Ok(destination) => Ok(destination),
+        Err(_) => refuse(client, &Reply::NotAllowed.encode()).await,
+    }
+}
+
+async fn read_prefixed(client: &mut AbortOnDrop) -> Result<Vec<u8>> {
+    let mut bytes = vec![0; client.read_u8().await?.into()];
+    client.read_exact(&mut bytes).await?;
+    Ok(bytes)
+}
+
+/// Sends a last message. Always fails.
+async fn refuse<T>(client: &mut AbortOnDrop, message: &[u8]) -> Result<T> {
+    client.write_all(message).await?;
+    client.shutdown().await?;
+    Err(ErrorKind::PermissionDenied.into())
+}
+
+impl Reply {
+    fn of(error: &AgentError) -> Reply {
+        match (error.code(), error) {
+            ("service_refused", _) => Reply::ConnectionRefused,
+            ("service_dns" | "service_no_route", _) => Reply::HostUnreachable,
+            ("service_timeout" | "upstream_timeout" | "connect_timeout", _) => Reply::TtlExpired,
+            ("no_upstream" | "endpoint_unknown" | "connect_failed", _) => Reply::NetworkUnreachable,
+            (_, AgentError::Dial(DialError::Refused { status, .. })) if status.is_client_error() => {
+                Reply::NotAllowed
+            }
+            _ => Reply::GeneralFailure,
+        }
+    }
+
+    /// The bound address is the agent's, which clients have no use for.
+    fn encode(self) -> [u8; 10] {
+        [VERSION, self as u8, 0, IPV4, 0, 0, 0, 0, 0, 0]
+    }
+}

@@ -1,0 +1,169 @@
+//! Connections to the addresses that clients name, within a listener's `destinations`.
+//!
+//! A name is resolved once, and only the addresses that the list permits are dialed. A later DNS answer has no effect.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use piko_net::ProxyProtocol;
+use piko_net::socket::SILENCE;
+use piko_tunnel::io::BoxIo;
+use piko_wire::{DestinationAddr, DestinationHost, DestinationList};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::connect::{self, ConnectTimer, Connector};
+use super::error::{Failure, classify_connect};
+use crate::limits::{
+    CONNECT_TIMEOUT, MAX_STALLED_PER_DESTINATION, MAX_STALLED_PER_LISTENER, STALL_THRESHOLD,
+};
+
+/// The destinations of one listener.
+pub struct Destinations {
+    list: Arc<DestinationList>,
+    /// The agent's inspector, which a port range may include by accident. It shows and replays other listeners' requests.
+    inspector: Option<SocketAddr>,
+    /// The number of stalled attempts, by destination.
+    stalled: Mutex<HashMap<DestinationAddr, usize>>,
+}
+
+/// Counts an attempt as stalled until dropped.
+struct Stalled<'a>(&'a Destinations, &'a DestinationAddr);
+
+impl Destinations {
+    /// `inspector` is never dialed, whatever the list says.
+    pub fn new(list: Arc<DestinationList>, inspector: Option<SocketAddr>) -> Destinations {
+        Destinations { list, inspector, stalled: Mutex::default() }
+    }
+
+    /// The allow list.
+    pub fn list(&self) -> &Arc<DestinationList> {
+        &self.list
+    }
+
+    /// Like [`connect::raw`], for a destination. Also returns the address that was dialed.
+    pub async fn raw(
+        &self,
+        destination: &DestinationAddr,
+        proxy_protocol: Option<ProxyProtocol>,
+        client: Option<SocketAddr>,
+    ) -> Result<(BoxIo, IpAddr), Failure> {
+        let _timer = ConnectTimer::start();
+        let stream = self.connect(destination, Some(SILENCE)).await?;
+        let ip = stream.peer_addr().map_err(|e| classify_connect(&e))?.ip();
+        Ok((connect::announce(Box::new(stream), proxy_protocol, client, destination.port).await?, ip))
+    }
+
+    /// A connector for the HTTP/1.1 service at a destination.
+    pub fn connector(
+        self: Arc<Self>,
+        destination: DestinationAddr,
+        keepalive: Option<Duration>,
+    ) -> Connector {
+        Connector::checked(Box::new(move || {
+            let (destinations, destination) = (self.clone(), destination.clone());
+            Box::pin(async move { destinations.connect(&destination, keepalive).await })
+        }))
+    }
+
+    async fn connect(
+        &self,
+        destination: &DestinationAddr,
+        keepalive: Option<Duration>,
+    ) -> Result<TcpStream, Failure> {
+        if self.stalled.lock().get(destination).is_some_and(|count| *count >= MAX_STALLED_PER_DESTINATION) {
+            return Err(Failure::DestinationOverloaded);
+        }
+        let mut attempt = pin!(async { connect::open(self.resolve(destination).await?, keepalive).await });
+        if let Ok(result) = timeout(STALL_THRESHOLD, &mut attempt).await {
+            return result;
+        }
+        let _stalled = Stalled::enter(self, destination).ok_or(Failure::DestinationOverloaded)?;
+        timeout(CONNECT_TIMEOUT - STALL_THRESHOLD, attempt).await.map_err(|_| connect::timed_out())?
+    }
+
+    /// Returns the permitted addresses of a destination, of which there is at least one.
+    async fn resolve(&self, destination: &DestinationAddr) -> Result<Vec<SocketAddr>, Failure> {
+        let (list, port) = (&self.list, destination.port);
+        let mut found = match &destination.host {
+            None => return Err(Failure::InvalidDestination),
+            Some(DestinationHost::Ip(ip)) => vec![SocketAddr::new(*ip, port)],
+            Some(DestinationHost::Name(name)) if list.matches(destination) => {
+                connect::resolve(name, port).await?
+            }
+            // The error must not reveal whether a name outside the list exists.
+            Some(DestinationHost::Name(name)) if list.has_network_on(port) => {
+                connect::resolve(name, port).await.unwrap_or_default()
+            }
+            Some(DestinationHost::Name(_)) => Vec::new(),
+        };
+        found.retain(|addr| list.permits(destination, addr.ip()) && !self.is_inspector(addr));
+        if found.is_empty() { Err(Failure::DestinationNotAllowed) } else { Ok(found) }
+    }
+
+    fn is_inspector(&self, addr: &SocketAddr) -> bool {
+        let ip = addr.ip().to_canonical();
+        self.inspector.is_some_and(|own| {
+            own.port() == addr.port() && (own.ip() == ip || own.ip().is_unspecified() || ip.is_unspecified())
+        })
+    }
+}
+
+impl<'a> Stalled<'a> {
+    fn enter(destinations: &'a Destinations, destination: &'a DestinationAddr) -> Option<Stalled<'a>> {
+        let mut stalled = destinations.stalled.lock();
+        let (own, all) = (stalled.get(destination).copied().unwrap_or(0), stalled.values().sum::<usize>());
+        (own < MAX_STALLED_PER_DESTINATION && all < MAX_STALLED_PER_LISTENER).then(|| {
+            stalled.insert(destination.clone(), own + 1);
+            Stalled(destinations, destination)
+        })
+    }
+}
+
+impl Drop for Stalled<'_> {
+    fn drop(&mut self) {
+        let Stalled(destinations, destination) = *self;
+        let mut stalled = destinations.stalled.lock();
+        match stalled.get_mut(destination) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(stalled.remove(destination)),
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    fn destinations(item: &str, inspector: Option<SocketAddr>) -> Destinations {
+        Destinations::new(Arc::new(DestinationList::parse(&[item.into()]).unwrap()), inspector)
+    }
+
+    #[tokio::test]
+    async fn the_inspector_is_never_a_destination() {
+        let all = destinations("127.0.0.1:*", "127.0.0.1:4040".parse().ok());
+        assert_eq!(
+            all.resolve(&"127.0.0.1:4040".parse().unwrap()).await,
+            Err(Failure::DestinationNotAllowed)
+        );
+        assert!(all.resolve(&"127.0.0.1:4041".parse().unwrap()).await.is_ok());
+    }
+
+    #[test]
+    fn stalled_attempts_are_limited_per_destination_and_listener() {
+        let all = destinations("*:*", None);
+        let addrs: Vec<DestinationAddr> =
+            (1..=20).map(|port| format!("db:{port}").parse().unwrap()).collect();
+        let enter = |addr| (0..100).filter_map(|_| Stalled::enter(&all, addr)).collect::<Vec<_>>();
+        let held: Vec<_> = addrs.iter().map(enter).collect();
+        assert_eq!(held[0].len(), MAX_STALLED_PER_DESTINATION);
+        assert_eq!(held.iter().flatten().count(), MAX_STALLED_PER_LISTENER);
+        drop(held);
+        assert!(all.stalled.lock().is_empty());
+    }
+}

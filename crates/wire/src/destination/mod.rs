@@ -1,0 +1,10 @@
+//! Destinations: addresses behind a listener that the client names.
+
+mod addr;
+mod list;
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests;
+
+pub use addr::{DestinationAddr, DestinationHost, InvalidDestination};
+pub use list::DestinationList;
