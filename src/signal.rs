@@ -1,24 +1,31 @@
 //! Signal handling. The first SIGTERM or SIGINT starts a graceful shutdown, and the second exits immediately. SIGHUP
-//! reloads a node and gracefully stops other commands. The Windows equivalents are Ctrl+C or closing the window, and
+//! reloads a node or an agent's file, and a closed terminal gracefully stops all but a node. The Windows equivalents are Ctrl+C or closing the window, and
 //! Ctrl+Break.
 
 use std::io::{IsTerminal as _, stderr, stdin, stdout};
+use std::sync::Arc;
+use std::time::Duration;
 
 #[cfg(unix)]
-pub(crate) use unix::{hangup, ignore_early_hangups};
+pub(crate) use unix::{hangup, has_terminal, ignore_early_hangups};
 #[cfg(unix)]
-use unix::{has_terminal, interrupt, terminate};
+use unix::{interrupt, terminate};
 
 #[cfg(windows)]
 pub(crate) use tokio::signal::windows::ctrl_break as hangup;
 #[cfg(windows)]
 use tokio::signal::windows::{ctrl_c as interrupt, ctrl_close as terminate};
+use tokio::sync::Notify;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 #[cfg(windows)]
 fn has_terminal() -> bool {
     true
 }
+
+/// A shell sends SIGHUP to its jobs just before it exits, which takes their terminal away.
+const TERMINAL_CLOSE_DELAY: Duration = Duration::from_millis(200);
 
 /// Shutdown signals as cancellation tokens.
 #[derive(Debug, Clone)]
@@ -44,12 +51,33 @@ impl Shutdown {
                         return first.cancel();
                     }
                     tracing::warn!(
-                        "ignoring SIGHUP: only nodes can reload; restart this process to change its configuration"
+                        "ignoring SIGHUP: only a configuration file of a node or agent can be reloaded; restart this process to \
+                         change its configuration"
                     );
                 }
             });
         }
         self
+    }
+
+    /// Like [`Shutdown::or_hangup`], but every other SIGHUP is a reload request. Those during a reload count as one.
+    pub(crate) fn with_reloads(self) -> (Shutdown, Arc<Notify>) {
+        let (first, requests) = (self.first.clone(), Arc::new(Notify::new()));
+        let (at_terminal, notify) = (!outlives_terminal() && has_terminal(), requests.clone());
+        if let Ok(mut hangup) = hangup() {
+            tokio::spawn(async move {
+                while hangup.recv().await.is_some() {
+                    if at_terminal {
+                        sleep(TERMINAL_CLOSE_DELAY).await;
+                        if !has_terminal() {
+                            return first.cancel();
+                        }
+                    }
+                    notify.notify_one();
+                }
+            });
+        }
+        (self, requests)
     }
 }
 
@@ -102,7 +130,7 @@ mod unix {
     }
 
     /// Whether the process has a controlling terminal (tty(4)).
-    pub(super) fn has_terminal() -> bool {
+    pub(crate) fn has_terminal() -> bool {
         std::fs::File::open("/dev/tty").is_ok()
     }
 

@@ -21,6 +21,7 @@ use crate::inspect::api;
 use crate::inspect::ring::Ring;
 use crate::metrics::Metrics;
 use crate::public_url::Public;
+use crate::reconcile::Reconciler;
 use crate::registry::Registry;
 use crate::service_factory::{InProcess, ServiceFactory};
 use crate::threads::ThreadSlot;
@@ -54,10 +55,11 @@ pub enum Event {
     },
 }
 
-/// An agent with a fixed set of listeners, not yet connected. See [`Agent::builder`] for one that a program controls.
+/// An agent with the listeners of a configuration, not yet connected. See [`Agent::builder`] for one that a program controls.
 pub struct Agent {
     pub(crate) listeners: Vec<Listener>,
     pub(crate) registry: Registry,
+    reconciler: Reconciler,
     pub(crate) factory: ServiceFactory,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) settings: Settings,
@@ -144,11 +146,14 @@ impl Agent {
             threads: threads.map_or(1, NonZero::get),
             server,
             inspector: inspector.as_ref().and_then(|listener| listener.local_addr().ok()),
+            grace: config.grace_period.into(),
         };
+        let registry = Registry::new(factory.all(&listeners)?);
         Ok(Agent {
-            registry: Registry::new(factory.all(&listeners)?),
-            factory,
             listeners: listeners.iter().map(|resolved| resolved.listener.clone()).collect(),
+            reconciler: Reconciler::new(registry.clone(), factory.clone(), listeners),
+            registry,
+            factory,
             cluster: Arc::new(Cluster::new(&config.connect)?),
             settings: Settings {
                 stalled: metrics.stalled.clone(),
@@ -172,7 +177,12 @@ impl Agent {
         self.inspector.as_ref().and_then(|listener| listener.local_addr().ok())
     }
 
-    /// The listeners that the agent registers.
+    /// A handle that changes the listeners, also while the agent runs.
+    pub fn reconciler(&self) -> Reconciler {
+        self.reconciler.clone()
+    }
+
+    /// The listeners that the agent was created with.
     pub fn listeners(&self) -> &[Listener] {
         &self.listeners
     }

@@ -7,6 +7,7 @@ pub mod checkup;
 pub mod config;
 mod datagram;
 mod dial;
+mod drain;
 mod embed;
 mod error;
 mod failure_log;
@@ -20,6 +21,7 @@ mod maintenance;
 mod metrics;
 mod pool_map;
 mod public_url;
+mod reconcile;
 mod registry;
 mod run;
 mod serve;
@@ -41,6 +43,7 @@ pub use local::body::Body;
 pub use local::client_addr::ClientAddr;
 pub use local::handler::BoxError;
 pub use public_url::Public;
+pub use reconcile::{ListenerChanges, Reconciler};
 #[doc(hidden)] // For the Python and Node.js packages.
 pub use tunnel::registrations::MIN_RETRY_DELAY;
 

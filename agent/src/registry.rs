@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use piko_tunnel::limits::MAX_LISTENERS;
 use piko_units::Invalid;
+use piko_wire::EndpointId;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::error::AgentError;
 use crate::public_url::Public;
@@ -32,7 +34,7 @@ pub(crate) struct Entry {
     /// The listener ID on every tunnel.
     pub(crate) id: u64,
     pub(crate) service: Arc<Service>,
-    /// The listener is in the configuration. A node that refuses it is of no use to the agent.
+    /// The agent started with the listener. A node that refuses it is of no use to the agent.
     pub(crate) required: bool,
     pub(crate) status: watch::Sender<Status>,
 }
@@ -48,10 +50,10 @@ pub(crate) struct Status {
 
 impl Registry {
     /// Creates the set with the listeners of the configuration, whose endpoints are distinct.
-    pub(crate) fn new(services: Vec<Arc<Service>>) -> Registry {
+    pub(crate) fn new(services: Vec<Service>) -> Registry {
         let mut entries = Entries::default();
         for service in services {
-            entries.insert(service, true);
+            entries.insert(Arc::new(service), true);
         }
         Registry(watch::Sender::new(entries))
     }
@@ -78,6 +80,25 @@ impl Registry {
         });
         // Dropped outside the lock: the program's service may own another listener.
         removed.is_some()
+    }
+
+    /// Removes listeners and adds others in one step. Each new one replaces any that its endpoint has.
+    pub(crate) fn apply(&self, removed: &[EndpointId], services: Vec<Service>) {
+        self.0.send_if_modified(|entries| {
+            let is_modified = !removed.is_empty() || !services.is_empty();
+            for endpoint in removed {
+                entries.ids.get(endpoint.as_str()).copied().and_then(|id| entries.remove(id));
+            }
+            for service in services {
+                if let Some(previous) =
+                    entries.ids.get(service.endpoint.as_str()).copied().and_then(|id| entries.take(id))
+                {
+                    previous.service.replaced_at.get_or_init(Instant::now);
+                }
+                entries.insert(Arc::new(service), false);
+            }
+            is_modified
+        });
     }
 
     /// Removes all listeners, and accepts no more.
@@ -127,10 +148,15 @@ impl Entries {
         self.by_id.entry(id).or_insert(Arc::new(entry))
     }
 
-    fn remove(&mut self, id: u64) -> Option<Arc<Entry>> {
+    fn take(&mut self, id: u64) -> Option<Arc<Entry>> {
         let entry = self.by_id.remove(&id)?;
         self.ids.remove(entry.service.endpoint.as_str());
         self.removals += 1;
+        Some(entry)
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Arc<Entry>> {
+        let entry = self.take(id)?;
         entry.service.removed.store(true, Relaxed);
         entry.status.send_modify(|status| status.removed = true);
         Some(entry)

@@ -1,7 +1,7 @@
 //! The runtime state of a listener's service: address, timeout, policies and connection pool.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::Method;
@@ -14,8 +14,10 @@ use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::control::ListenerPolicy;
 use piko_wire::{DestinationAddr, EndpointId, Protocol};
+use tokio::time::Instant;
 
 use crate::config::{Address, Health, ProxyProtocol};
+use crate::drain::{Drain, Scope};
 use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
 use crate::local::client_pools::ClientPools;
@@ -28,6 +30,9 @@ use crate::serve::routes::{self, ServiceRoute};
 
 /// The address in logs of a service in this process.
 pub(crate) const IN_PROCESS: &str = "in-process";
+
+/// How long a replaced listener serves the streams that a node has admitted under its policy.
+pub(crate) const MAX_OVERLAP: Duration = Duration::from_secs(10);
 
 /// The destination of one listener's streams.
 pub(crate) struct Service {
@@ -66,9 +71,26 @@ pub(crate) struct Service {
     pub(crate) inspect: Option<Arc<Ring>>,
     /// The listener was removed, although some tunnels may not have noticed yet.
     pub(crate) removed: AtomicBool,
+    /// When another listener took the endpoint over.
+    pub(crate) replaced_at: OnceLock<Instant>,
+    pub(crate) drain: Drain,
 }
 
 impl Service {
+    /// Whether it takes no new streams, whatever a node sends.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.removed.load(Relaxed) || self.replaced_at.get().is_some_and(|at| at.elapsed() > MAX_OVERLAP)
+    }
+
+    /// Takes over the public port and the open connections of the endpoint's previous listener.
+    pub(crate) fn succeed(&mut self, previous: &Service) {
+        if (self.remote_port, self.udp) == (previous.remote_port, previous.udp) {
+            self.granted_port.store(previous.granted_port.load(Relaxed), Relaxed);
+        }
+        self.drain = previous.drain.clone();
+        self.drain.set_scope(self.target.scope(&self.addr, &self.routes));
+    }
+
     /// Counts a request as in flight until the result is finished or dropped.
     pub(crate) fn count(&self, method: &Method) -> RequestCount<'_> {
         self.metrics.begin(self.endpoint.as_str(), method)
@@ -132,6 +154,17 @@ impl Target {
                 Protocol::Http
             }
             Target::Tcp(_) | Target::TcpDestinations(_) | Target::TcpStreams(_) => Protocol::Tcp,
+        }
+    }
+
+    /// What a listener with this target, address and routes reaches.
+    pub(crate) fn scope(&self, addr: &str, routes: &[ServiceRoute]) -> Scope {
+        match self {
+            Target::HttpPorts(ports) => Scope::Destinations(ports.destinations.list().clone()),
+            Target::TcpDestinations(all) => Scope::Destinations(all.list().clone()),
+            _ => {
+                Scope::Addrs(routes.iter().map(|route| route.addr.clone()).chain([addr.to_owned()]).collect())
+            }
         }
     }
 

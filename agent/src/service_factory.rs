@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use http::uri::{Authority, Scheme};
 use piko_net::tls::{ClientTlsConfig, LiveClientTls};
@@ -20,6 +21,7 @@ use tokio::sync::mpsc;
 use crate::config::{
     HttpAddr, HttpClientConfig, HttpScheme, Listener, ResolvedListener, Route, ServiceAddr, policy_for_nodes,
 };
+use crate::drain::Drain;
 use crate::error::AgentError;
 use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
@@ -42,6 +44,8 @@ pub(crate) struct ServiceFactory {
     pub(crate) server: Option<InProcess>,
     /// The inspector's address, which is never a destination.
     pub(crate) inspector: Option<SocketAddr>,
+    /// How long connections may outlive their address in the configuration.
+    pub(crate) grace: Duration,
 }
 
 /// The accept queue of an HTTP/1.1 server in this process.
@@ -69,9 +73,9 @@ fn connect_to<T: Send + 'static>(
 
 impl ServiceFactory {
     /// Builds the services of all listeners. Those with the same address and connection settings share a pool.
-    pub(crate) fn all(&self, listeners: &[ResolvedListener]) -> Result<Vec<Arc<Service>>, AgentError> {
+    pub(crate) fn all(&self, listeners: &[ResolvedListener]) -> Result<Vec<Service>, AgentError> {
         let mut pools = Pools { threads: self.threads, pools: Vec::new() };
-        listeners.iter().map(|listener| self.build(listener, None, &mut pools).map(Arc::new)).collect()
+        listeners.iter().map(|listener| self.build(listener, None, &mut pools)).collect()
     }
 
     /// The connections to a server in this process, if the listener has one.
@@ -123,7 +127,7 @@ impl ServiceFactory {
         pools: &mut Pools,
     ) -> Result<Service, AgentError> {
         let target = if target.is_some() { target } else { self.in_process(listener)? };
-        let addr = if target.is_some() { IN_PROCESS.into() } else { listener.shown_addr() };
+        let addr: String = if target.is_some() { IN_PROCESS.into() } else { listener.shown_addr() };
         let target = target.or_else(|| self.destinations(listener));
         let (target, rewriter) = match &listener.service {
             ServiceAddr::Tcp(address) => (target.unwrap_or_else(|| Target::Tcp(address.clone())), None),
@@ -133,7 +137,9 @@ impl ServiceFactory {
             ),
         };
         let routes = listener.routes.iter().map(|route| service_route(listener, route, pools));
+        let routes: Vec<_> = routes.collect::<Result<_, _>>()?;
         Ok(Service {
+            drain: Drain::new(target.scope(&addr, &routes), self.grace),
             endpoint: listener.endpoint.clone(),
             addr,
             proxy_protocol: listener.proxy_protocol,
@@ -151,12 +157,13 @@ impl ServiceFactory {
             udp: listener.udp,
             hosts: listener.hosts.clone(),
             remote_port: listener.remote_port,
-            routes: routes.collect::<Result<_, _>>()?,
+            routes,
             health: listener.health.clone(),
             inspect: self.ring.clone(),
             target,
             granted_port: AtomicU16::new(0),
             removed: AtomicBool::new(false),
+            replaced_at: OnceLock::new(),
         })
     }
 }

@@ -105,7 +105,10 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().flat_map(switch).collect();
     // The first SIGHUP may arrive while the arguments and configuration are still being read.
     #[cfg(unix)]
-    if args.get(1).is_some_and(|command| command == "server") {
+    if args
+        .get(1)
+        .is_some_and(|command| command == "server" || command == "agent" && !crate::signal::has_terminal())
+    {
         crate::signal::ignore_early_hangups();
     }
     #[cfg(not(feature = "server"))]

@@ -155,6 +155,9 @@ async fn forward(near: AbortOnDrop, remote: Arc<Remote>, dialer: Arc<Dialer>) {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
+    use std::net::{Ipv6Addr, TcpListener};
+    use std::time::Duration;
+
     use piko_test_support::within;
     use piko_units::HumanDuration;
     use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -260,7 +263,11 @@ mod tests {
             let mut config = ForwardConfig { ports, ..ForwardConfig::default() };
             config.connect.url = format!("http://{}", node.local_addr().unwrap());
             let forwarder = Forwarder::bind(&config).await.unwrap();
-            assert_eq!(forwarder.ports[0].ipv6.is_some(), both && has_ipv6, "{addr}");
+            assert_eq!(
+                matches!(forwarder.ports[0].0, LocalListener::Tcp { ipv6: Some(_), .. }),
+                both && has_ipv6,
+                "{addr}"
+            );
             let [(ipv4, _)] = forwarder.ports()[..] else { panic!("one port is configured") };
             let ipv6 = (both && has_ipv6).then(|| SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.port())));
             let _running = AbortOnDropHandle::new(tokio::spawn(forwarder.run(CancellationToken::new())));

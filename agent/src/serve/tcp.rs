@@ -42,11 +42,16 @@ pub(crate) async fn serve(
     let counted = service.count(request.method());
     let limit = service.timeout.unwrap_or(CONNECT_TIMEOUT);
     let client = client(request.headers());
+    let mut dialed = None;
     let connecting = async {
         match destination {
             Destination::Socket(address) => connect::raw(address, service.proxy_protocol, client).await,
             Destination::Custom(connect) => connect(client).await.map_err(|e| classify_connect(&e)),
-            Destination::Named(all, named) => Ok(all.raw(named, service.proxy_protocol, client).await?.0),
+            Destination::Named(all, named) => {
+                let (io, ip) = all.raw(named, service.proxy_protocol, client).await?;
+                dialed = Some((named, ip));
+                Ok(io)
+            }
         }
     };
     let named = if let Destination::Named(_, named) = destination { Some(named.to_string()) } else { None };
@@ -85,7 +90,11 @@ pub(crate) async fn serve(
             "connection opened"
         );
     }
-    let bytes = tcp::copy(request, &mut respond, service_io, &service.endpoint).await;
+    let expired = service.drain.expired(|scope| match dialed {
+        Some((named, ip)) => scope.has_destination(|list| list.permits(named, ip)),
+        None => scope.has_addr(&service.addr),
+    });
+    let bytes = tcp::copy(request, &mut respond, service_io, &service.endpoint, expired).await;
     counted.done(StatusCode::OK);
     if !log.config.disable {
         access_line!(

@@ -40,12 +40,13 @@ pub(crate) fn factory() -> ServiceFactory {
         threads: 1,
         server: None,
         inspector: None,
+        grace: std::time::Duration::from_secs(60),
     }
 }
 
 /// The services of a configuration.
 pub(crate) fn services(config: &AgentConfig) -> Vec<Arc<Service>> {
-    factory().all(&config.resolve_all().unwrap()).unwrap()
+    factory().all(&config.resolve_all().unwrap()).unwrap().into_iter().map(Arc::new).collect()
 }
 
 /// A tunnel to an in-process agent.
@@ -91,7 +92,7 @@ impl Tunnel {
             }
         }
         let services = Services::default();
-        all.into_iter().for_each(|service| services.insert(service));
+        all.into_iter().for_each(|service| services.insert(0, service));
         let streams = Streams::new(None);
         let serving = streams.clone();
         let settings = piko_tunnel::Settings::from(&config.tunnel);

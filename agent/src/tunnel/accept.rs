@@ -81,7 +81,9 @@ impl Streams {
 /// Serves one stream in a task tracked by `streams`.
 pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) {
     let endpoint = incoming.request.headers().get(headers::LISTENER).and_then(|value| value.to_str().ok());
-    if let Some(service) = endpoint.and_then(|endpoint| services.get(endpoint)) {
+    if let Some(service) = endpoint
+        .and_then(|endpoint| services.get(endpoint, || headers::tagged_listener(incoming.request.headers())))
+    {
         return spawn_for(incoming, service, streams);
     }
     match (&streams.recordings, query::parse_query(&incoming.request)) {
@@ -151,7 +153,15 @@ async fn serve_connect(
         }
         (Target::TcpStreams(connect), None, false) => Destination::Custom(connect),
         (Target::Tcp(address), Some(stop), true) => {
-            return Box::pin(serve::udp::serve(request, respond, (service, address), stop)).await;
+            // A flow has no end to wait for, and its client's next datagram opens another.
+            let stop = stop.child_token();
+            let drain = async {
+                service.drain.started(|scope| scope.has_addr(&service.addr)).await;
+                stop.cancel();
+                std::future::pending().await
+            };
+            let flow = Box::pin(serve::udp::serve(request, respond, (service, address), stop.clone()));
+            return tokio::select! { () = flow => {} () = drain => {} };
         }
         // Raw bytes to an HTTP service would bypass the request rules. The node rejects these mismatches too.
         _ => return refuse(&request, respond, service, Failure::NotTcp),

@@ -1,6 +1,6 @@
 //! The state of a tunnel's listeners: which ones the node knows, what it granted, and the retries of those it refused.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -15,10 +15,13 @@ use super::services::Services;
 use crate::error::AgentError;
 use crate::public_url::{Public, printable};
 use crate::registry::{Changes, Entry, Follower};
-use crate::service::Service;
+use crate::service::{MAX_OVERLAP, Service};
 
 /// Minimum delay before a retry, since a node limits how often listeners change.
 pub const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long streams for a replaced listener may arrive after the node has confirmed its successor.
+const LATE_STREAMS: Duration = Duration::from_secs(1);
 
 /// The listeners of one tunnel.
 pub(crate) struct Registrations {
@@ -35,6 +38,8 @@ pub(crate) struct Registrations {
     /// Refused listeners that await `retry_at`.
     refused: Vec<Arc<Entry>>,
     retry_at: Option<Instant>,
+    /// When replaced listeners are dropped.
+    overlap_until: Option<Instant>,
     backoff: Backoff,
     /// The code and message of the first refusal of a listener from the configuration.
     first_refusal: Option<(String, String)>,
@@ -53,6 +58,7 @@ impl Registrations {
             claiming: HashMap::new(),
             refused: Vec::new(),
             retry_at: None,
+            overlap_until: None,
             backoff: Backoff::new(MIN_RETRY_DELAY, Duration::from_secs(15)),
             first_refusal: None,
             public: BTreeMap::new(),
@@ -92,26 +98,39 @@ impl Registrations {
                 self.retry_at = None;
                 std::mem::take(&mut self.refused).into_iter().map(|entry| self.request(entry)).collect()
             }
+            () = sleep_until(self.overlap_until.unwrap_or_else(Instant::now)), if self.overlap_until.is_some() => {
+                self.overlap_until = None;
+                self.services.drop_replaced();
+                Vec::new()
+            }
         }
     }
 
     fn apply(&mut self, Changes { removed, added }: Changes) -> Vec<Message> {
         let mut messages = Vec::with_capacity(removed.len() + added.len());
-        for entry in removed {
-            let (id, endpoint) = (entry.id, entry.service.endpoint.as_str());
+        let successors: HashSet<_> = added.iter().map(|entry| &entry.service.endpoint).collect();
+        let mut replaced = HashMap::new();
+        for entry in &removed {
+            let (id, endpoint) = (entry.id, &entry.service.endpoint);
             self.pending.remove(&id);
             self.claiming.remove(&id);
             self.refused.retain(|refused| refused.id != id);
-            self.public.remove(endpoint);
-            self.services.remove(endpoint);
-            messages.push(Message::Unlisten { id });
+            self.public.remove(endpoint.as_str());
+            if entry.service.replaced_at.get().is_some() && successors.contains(endpoint) {
+                replaced.insert(endpoint, id);
+                self.overlap_until = Some(Instant::now() + MAX_OVERLAP);
+            } else {
+                self.services.remove(endpoint.as_str());
+                messages.push(Message::Unlisten { id });
+            }
         }
         for entry in added {
             // A node routes to a listener before its confirmation arrives.
-            if entry.service.policy.is_none() {
-                self.services.insert(entry.service.clone());
-            }
+            self.services.insert(entry.id, entry.service.clone());
+            let previous = replaced.remove(&entry.service.endpoint);
             messages.push(self.request(entry));
+            // Also if the node refuses the new listener, which may have been meant to restrict access.
+            messages.extend(previous.map(|id| Message::Unlisten { id }));
         }
         messages
     }
@@ -147,8 +166,10 @@ impl Registrations {
                     self.report(&entry, Public::default(), INVALID_POLICY, &message);
                     return Ok(None);
                 }
-                if entry.service.policy.is_some() {
-                    self.services.insert(entry.service.clone());
+                self.services.confirm(entry.service.endpoint.as_str(), id);
+                if self.pending.is_empty() {
+                    self.overlap_until =
+                        self.overlap_until.map(|until| until.min(Instant::now() + LATE_STREAMS));
                 }
                 let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
                 let public = Public::from_node(url.as_deref(), proxy.as_deref());

@@ -2,27 +2,70 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::RwLock;
 
 use crate::service::Service;
 
-/// Services by endpoint, shared by a tunnel and its lanes. One with a policy is here only once the tunnel's node has
-/// confirmed that it enforces the policy.
+/// Services by endpoint, shared by a tunnel and its lanes. A stream reaches only a service whose policy the tunnel's
+/// node has enforced on it. During a reload, that may be a replaced one.
 #[derive(Clone, Default)]
-pub(crate) struct Services(Arc<RwLock<HashMap<String, Arc<Service>>>>);
+pub(crate) struct Services(Arc<RwLock<HashMap<String, Vec<Version>>>>);
+
+/// One listener of an endpoint. The newest is last.
+struct Version {
+    id: u64,
+    service: Arc<Service>,
+    /// The node has confirmed that it enforces the policy.
+    is_confirmed: bool,
+}
 
 impl Services {
-    pub(crate) fn get(&self, endpoint: &str) -> Option<Arc<Service>> {
-        self.0.read().get(endpoint).filter(|service| !service.removed.load(Relaxed)).cloned()
+    /// `tag` returns the ID of the listener whose policy the stream has passed. It is `None` if that listener has no
+    /// policy, or if the node is of release 0.3.0.
+    pub(crate) fn get(&self, endpoint: &str, tag: impl FnOnce() -> Option<u64>) -> Option<Arc<Service>> {
+        let all = self.0.read();
+        let versions = all.get(endpoint)?;
+        let newest = versions.last().filter(|newest| !newest.service.is_gone())?;
+        if newest.service.policy.is_none() {
+            return Some(newest.service.clone());
+        }
+        let mut live = versions.iter().rev().filter(|version| !version.service.is_gone());
+        let found = match tag() {
+            Some(id) => {
+                let passed = versions.iter().find(|version| version.id == id)?;
+                live.find(|version| version.id == id || version.service.policy == passed.service.policy)
+            }
+            None => {
+                let unguarded = live.clone().find(|version| version.service.policy.is_none());
+                unguarded.or_else(|| live.find(|version| version.is_confirmed))
+            }
+        };
+        found.map(|version| version.service.clone())
     }
 
-    pub(crate) fn insert(&self, service: Arc<Service>) {
-        self.0.write().insert(service.endpoint.to_string(), service);
+    /// Adds a listener, in front of any that it replaces.
+    pub(crate) fn insert(&self, id: u64, service: Arc<Service>) {
+        let mut all = self.0.write();
+        let versions = all.entry(service.endpoint.to_string()).or_insert_with(|| Vec::with_capacity(1));
+        versions.push(Version { id, service, is_confirmed: false });
+    }
+
+    pub(crate) fn confirm(&self, endpoint: &str, id: u64) {
+        let mut all = self.0.write();
+        if let Some(version) = all.get_mut(endpoint).into_iter().flatten().find(|version| version.id == id) {
+            version.is_confirmed = true;
+        }
     }
 
     pub(crate) fn remove(&self, endpoint: &str) {
         self.0.write().remove(endpoint);
+    }
+
+    /// Keeps only the newest listener of each endpoint.
+    pub(crate) fn drop_replaced(&self) {
+        for versions in self.0.write().values_mut() {
+            versions.drain(..versions.len().saturating_sub(1));
+        }
     }
 }

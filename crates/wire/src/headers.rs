@@ -26,7 +26,7 @@ pub const ERROR: HeaderName = HeaderName::from_static("x-piko-error");
 /// Node to agent or node: an unguessable ID that the node generates for the client's connection. Sent from the first
 /// request that uses connection-based authentication (see [`crate::ntlm`]).
 pub const CLIENT: HeaderName = HeaderName::from_static("x-piko-client");
-/// Node to node, on a response: the ID of the agent that served it. The original Piko marks forwarded requests with
+/// Node to agent: see [`listener_tag`]. Node to node, on a response: the ID of the agent that served it. The original Piko marks forwarded requests with
 /// this header, so it is dropped from client requests.
 pub const FORWARD: HeaderName = HeaderName::from_static("x-piko-forward");
 
@@ -80,6 +80,17 @@ pub static PRIVATE: [HeaderName; 14] = [
     AFFINITY,
     FINAL_ATTEMPT,
 ];
+
+/// The value of [`FORWARD`] that tells an agent which of its listeners' policies a stream has passed. During a reload, an
+/// endpoint has two. Earlier agents would pass a new header on to their services.
+pub fn listener_tag(id: u64) -> HeaderValue {
+    HeaderValue::try_from(format!("listener={id}")).expect("digits are valid in a header")
+}
+
+/// Reads a [`listener_tag`].
+pub fn tagged_listener(headers: &HeaderMap) -> Option<u64> {
+    headers.get(FORWARD)?.to_str().ok()?.strip_prefix("listener=")?.parse().ok()
+}
 
 /// Whether a client's header stops at this node: hop-by-hop headers (RFC 9110, section 7.6.1), private headers, and
 /// those that the node regenerates (`Host`, `TE` and the body length).

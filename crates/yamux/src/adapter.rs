@@ -92,7 +92,7 @@ impl Adapter {
         }
         let connecting = async { (self.connect)().await.map_err(|e| classify_connect(&e)) };
         let service_io = tcp::connect(connecting, CONNECT_TIMEOUT, respond).await?;
-        tcp::copy(request, respond, service_io, &self.endpoint).await;
+        tcp::copy(request, respond, service_io, &self.endpoint, std::future::pending()).await;
         Ok(())
     }
 }

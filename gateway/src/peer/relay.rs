@@ -152,14 +152,14 @@ impl Dispatch for Relay<'_> {
             let Some(response_headers) = Box::pin(admit).await else { return Ok(()) };
             attempt.response_headers = response_headers;
         }
+        AsSent::remove(&mut head.headers);
         let guard = attempt.upstream.policy().map(|guard| &**guard);
-        if let Some(destination) = &self.destination
-            && let Err(failure) = ListenerGuard::pass_destination(guard, destination, &mut head.headers)
+        if let Err(failure) =
+            ListenerGuard::address_stream(guard, self.destination.as_deref(), &mut head.headers)
         {
             last_hop::deny(failure.into(), Vec::new(), &head, self.respond);
             return Ok(());
         }
-        AsSent::remove(&mut head.headers);
         if self.last_hop.policies.has_logins() {
             piko_login::strip_cookies(&mut head.headers);
         }

@@ -297,11 +297,12 @@ impl Listeners<'_> {
     fn guard(
         &self,
         policy: Option<&ListenerPolicy>,
+        id: u64,
         route: &RouteKey,
     ) -> Result<Option<Arc<ListenerGuard>>, Refusal> {
         let snapshot = self.shared.snapshot.load();
         policy.inspect(|policy| snapshot.trust_warning.log_once(&policy.allow_ips));
-        let compile = |policy| ListenerGuard::new(policy, route, &snapshot.policies);
+        let compile = |policy| ListenerGuard::new(policy, id, route, &snapshot.policies);
         policy
             .map(|policy| compile(policy).map(Arc::new))
             .transpose()
@@ -319,7 +320,7 @@ impl Listeners<'_> {
         let Listen { endpoint, protocol, request } = listen;
         let options = ListenerOptions {
             priority,
-            policy: self.guard(policy, &endpoint.by(protocol))?,
+            policy: self.guard(policy, id, &endpoint.by(protocol))?,
             ..ListenerOptions::default()
         };
         if self.open.contains_key(&id) {

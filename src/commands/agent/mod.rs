@@ -1,6 +1,7 @@
 //! The `piko agent` command. Supports both `agent http my-endpoint 4000` and the original Piko's
 //! `--endpoints my-endpoint/localhost:4000`.
 
+mod checks;
 #[cfg_attr(not(unix), path = "no_directory.rs")]
 mod directory;
 #[cfg(unix)]
@@ -8,6 +9,7 @@ mod file;
 #[cfg(unix)]
 mod lookup;
 mod name;
+mod reload;
 mod screen;
 #[cfg(unix)]
 mod validators;
@@ -31,6 +33,7 @@ use tracing::warn;
 use crate::commands::support::process::BASIC_AUTH_VARIABLE;
 use crate::commands::support::{process, secrets};
 use crate::{signal, traces};
+use reload::ConfigFile;
 use screen::{Line, Screen};
 
 /// Default inspector address for `agent http`.
@@ -167,7 +170,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             | Command::Start(flags),
         ) => flags.with_parent(&args.flags),
     };
-    let mut config = process::load(&flags)?;
+    let (mut config, started_with) = process::load_with_keys(&flags)?;
     let listener = match &args.command {
         None | Some(Command::Start(_)) => None,
         Some(Command::Tcp { what, proxy_protocol, remote_port, host, listener, .. }) => {
@@ -194,17 +197,19 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Some(http.listener()?)
         }
     };
+    let has_file = listener.is_none() && flags.path().is_some();
     if let Some(listener) = listener {
         config.listeners = vec![listener];
         config.endpoints.clear();
         config.validate().map_err(ConfigError::Invalid)?;
     }
     if !matches!(args.command, Some(Command::Http(_))) {
-        reject_unused_basic_auth(&config)?;
+        checks::reject_unused_basic_auth(&config)?;
     }
     process::init(&config.log, &flags, &config);
     let qr = matches!(&args.command, Some(Command::Http(http)) if http.qr);
-    process::block_on_current_thread(serve(config, qr, process::threads()?))?
+    let file = has_file.then_some(ConfigFile { flags, started_with });
+    process::block_on_current_thread(serve(config, file, qr, process::threads()?))?
 }
 
 /// Resolves the positional arguments. The endpoint name is generated if omitted, and `--serve` replaces the address.
@@ -219,20 +224,6 @@ fn endpoint_and_addr(what: &[String], directory: Option<&str>) -> anyhow::Result
         ([endpoint, addr, ..], None) => (endpoint.clone(), addr.clone()),
         ([], None) => unreachable!("clap requires one"),
     })
-}
-
-/// Fails if `PIKO_BASIC_AUTH` is set but would be ignored, since the user would believe the services are protected.
-fn reject_unused_basic_auth(config: &AgentConfig) -> Result<(), ConfigError> {
-    if std::env::var_os(BASIC_AUTH_VARIABLE).is_none() {
-        return Ok(());
-    }
-    let listeners = config.resolve().map_err(ConfigError::Invalid)?;
-    if listeners.iter().all(|listener| listener.basic_auth.is_some()) {
-        return Ok(());
-    }
-    let message = "only applies to `piko agent http`, so these listeners would be unprotected; unset it and set \
-        basic_auth on each listener in the configuration file";
-    Err(ConfigError::Invalid(Invalid::new(BASIC_AUTH_VARIABLE, message)))
 }
 
 impl ListenerArgs {
@@ -284,24 +275,36 @@ impl HttpArgs {
     }
 }
 
-async fn serve(config: AgentConfig, qr: bool, threads: NonZero<usize>) -> anyhow::Result<ExitCode> {
-    let signals = signal::shutdown().or_hangup();
+async fn serve(
+    config: AgentConfig,
+    file: Option<ConfigFile>,
+    qr: bool,
+    threads: NonZero<usize>,
+) -> anyhow::Result<ExitCode> {
+    let (signals, reload_requests) = match file {
+        Some(_) => signal::shutdown().with_reloads(),
+        None => (signal::shutdown().or_hangup(), Default::default()),
+    };
     let url = config.connect.shown_url();
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
-    let lines = config.resolve_all().map_err(ConfigError::Invalid)?.iter().map(Line::new).collect();
+    let lines = checks::listeners(&config)?.iter().map(Line::new).collect();
     let (to_directory, incoming) = mpsc::channel(1);
     let agent =
         Agent::with_file_server(config, threads, &traces, to_directory).context("failed to run agent")?;
-    for listener in agent.listeners() {
-        let origin = format!("{}: the directory", listener.endpoint);
-        listener.directory().into_iter().try_for_each(|path| directory::check(&origin, path))?;
-    }
     let instance = format!("{:016x}", rand::random::<u64>());
     let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-agent", &instance));
-    let screen = Screen::new(lines, url, agent.inspector(), qr);
-    let announced = RefCell::new(None);
-    let on_event = move |event: Event| {
+    let screen = RefCell::new(Screen::new(lines, url, agent.inspector(), qr));
+    let (announced, reconciler) = (RefCell::new(None), agent.reconciler());
+    let reloads = async {
+        loop {
+            reload_requests.notified().await;
+            if let Some(listeners) = file.as_ref().and_then(|file| file.reload(&reconciler)) {
+                screen.borrow_mut().lines = listeners.iter().map(Line::new).collect();
+            }
+        }
+    };
+    let on_event = |event: Event| {
         if process::on_terminal() {
             let is_repeat = match &event {
                 Event::Connected { public, .. } => {
@@ -311,7 +314,7 @@ async fn serve(config: AgentConfig, qr: bool, threads: NonZero<usize>) -> anyhow
                 Event::Failed { .. } | Event::Disconnected { .. } => false,
             };
             // There is nowhere to report a failed write to stderr.
-            let _ = std::io::stderr().write_all(screen.render(&event, is_repeat).as_bytes());
+            let _ = std::io::stderr().write_all(screen.borrow().render(&event, is_repeat).as_bytes());
         }
     };
     let shutdown_notice = async {
@@ -324,6 +327,7 @@ async fn serve(config: AgentConfig, qr: bool, threads: NonZero<usize>) -> anyhow
     tokio::select! {
         result = agent.run(signals.first.clone(), on_event) => result.context("failed to run agent")?,
         () = shutdown_notice => {}
+        () = reloads => {}
         never = directory::serve(incoming) => match never {},
         () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
     }

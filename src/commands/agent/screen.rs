@@ -16,7 +16,7 @@ pub(super) const SHUTTING_DOWN: &str =
 
 /// Renders agent events for a terminal.
 pub(super) struct Screen {
-    lines: Vec<Line>,
+    pub(super) lines: Vec<Line>,
     /// The connect URL, in a form that is safe to display.
     url: String,
     /// The inspector's listen address.
@@ -189,7 +189,13 @@ mod tests {
     use super::*;
 
     fn screen(tcp: bool, url: &str) -> Screen {
-        let line = Line { endpoint: "db".into(), service: "localhost:1".into(), tcp, udp: false };
+        let line = Line {
+            endpoint: "db".into(),
+            service: "localhost:1".into(),
+            tcp,
+            udp: false,
+            has_destinations: false,
+        };
         Screen::new(vec![line], url.into(), None, false)
     }
 

@@ -42,6 +42,24 @@ pub(crate) enum Backend<'a> {
     Refused(Failure),
 }
 
+/// Aborts an upgrade once a reload has taken its address away, and the grace period has passed.
+async fn until_expired(
+    service: &Service,
+    addr: &str,
+    upgraded: impl Future<Output = Result<ResponseSummary, NoResponse>>,
+) -> Result<ResponseSummary, NoResponse> {
+    let named = addr.parse().ok();
+    let expired = service.drain.expired(|scope| {
+        scope.has_addr(addr)
+            || scope.has_destination(|list| named.as_ref().is_some_and(|named| list.matches(named)))
+    });
+    tokio::select! {
+        biased;
+        served = upgraded => served,
+        () = expired => Ok(StatusCode::SWITCHING_PROTOCOLS.into()),
+    }
+}
+
 /// Serves one stream. The request to the service is canceled if the client disconnects or the tunnel closes.
 pub(crate) async fn serve(
     request: Request<Receiver>,
@@ -97,7 +115,8 @@ pub(crate) async fn serve(
                 (Backend::Refused(failure), _) => Err(failure.into()),
                 (Backend::Pool(pool), false) => plain::serve(head, stream, respond, ctx, pool).await,
                 (Backend::Pool(pool), true) => {
-                    Box::pin(upgrade::serve(head, stream, respond, ctx, pool)).await
+                    Box::pin(until_expired(service, addr, upgrade::serve(head, stream, respond, ctx, pool)))
+                        .await
                 }
                 (Backend::Handler(handler), false) => {
                     direct::serve(head, stream, respond, ctx, handler).await

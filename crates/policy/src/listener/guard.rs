@@ -1,7 +1,8 @@
 //! The policy that an agent has attached to a listener. It can only narrow access.
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use piko_tunnel::control::ListenerPolicy;
+use piko_wire::headers::{FORWARD, listener_tag};
 use piko_wire::{DestinationAddr, Protocol, RouteKey};
 
 use super::as_sent::AsSent;
@@ -30,6 +31,7 @@ pub struct ListenerGuard {
     logins: Vec<(String, ClaimRules)>,
     /// Clients name an address behind the listener.
     has_destinations: bool,
+    tag: HeaderValue,
 }
 
 /// The result of a listener's policy, not yet applied to the request.
@@ -44,11 +46,16 @@ impl ListenerGuard {
         Failure::IdentityProviderUnavailable,
     ];
 
-    /// Compiles an agent's policy.
+    /// Compiles the policy of an agent's listener `id`.
     ///
     /// # Errors
     /// Tells the agent why this node cannot enforce it.
-    pub fn new(policy: &ListenerPolicy, route: &RouteKey, set: &PolicySet) -> Result<ListenerGuard, String> {
+    pub fn new(
+        policy: &ListenerPolicy,
+        id: u64,
+        route: &RouteKey,
+        set: &PolicySet,
+    ) -> Result<ListenerGuard, String> {
         if let Some(key) = policy.unknown.keys().next() {
             return Err(format!("this node does not support the policy key {key:.64?}; upgrade it"));
         }
@@ -76,8 +83,12 @@ impl ListenerGuard {
             }
             _ => {}
         }
-        let mut guard =
-            ListenerGuard { allow_ips: None, logins: Vec::new(), has_destinations: policy.destinations };
+        let mut guard = ListenerGuard {
+            allow_ips: None,
+            logins: Vec::new(),
+            has_destinations: policy.destinations,
+            tag: listener_tag(id),
+        };
         if !policy.allow_ips.is_empty() {
             guard.allow_ips = Some(Networks::parse(&policy.allow_ips)?);
         }
@@ -100,19 +111,25 @@ impl ListenerGuard {
         self.has_destinations
     }
 
-    /// Adds a destination to the stream for a listener with this guard.
+    /// Tells the agent which policy a stream has passed, and the destination that its client named.
     ///
     /// # Errors
-    /// If the listener has a fixed address, which an earlier agent would dial instead.
-    pub fn pass_destination(
+    /// If there is a destination and the listener has a fixed address, which an earlier agent would dial instead.
+    pub fn address_stream(
         guard: Option<&ListenerGuard>,
-        destination: &DestinationAddr,
+        destination: Option<&DestinationAddr>,
         headers: &mut HeaderMap,
     ) -> Result<(), Failure> {
-        if !guard.is_some_and(ListenerGuard::has_destinations) {
-            return Err(Failure::DestinationNotAllowed);
+        match destination {
+            Some(destination) if guard.is_some_and(ListenerGuard::has_destinations) => {
+                destination.write(headers)
+            }
+            Some(_) => return Err(Failure::DestinationNotAllowed),
+            None => {}
         }
-        destination.write(headers);
+        if let Some(guard) = guard {
+            headers.insert(FORWARD, guard.tag.clone());
+        }
         Ok(())
     }
 

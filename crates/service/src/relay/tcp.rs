@@ -40,12 +40,14 @@ pub async fn connect(
     }
 }
 
-/// Accepts the client's connection and copies in both directions; see [`copy_bidirectional`].
+/// Accepts the client's connection and copies in both directions until `abort` completes; see
+/// [`copy_bidirectional`].
 pub async fn copy(
     request: Request<Receiver>,
     respond: &mut SendResponse<Bytes>,
     service_io: BoxIo,
     endpoint: &EndpointId,
+    abort: impl Future<Output = ()>,
 ) -> ByteCounts {
     let (up, down) = (AtomicU64::new(0), AtomicU64::new(0));
     let service_io = InspectReader::new(AbortOnDrop::new(service_io), |data| count(&down, data));
@@ -61,7 +63,11 @@ pub async fn copy(
             false => Box::new(client_io),
         };
         // Logged only at debug level: both peers have seen how the connection ended.
-        let ended = copy_bidirectional(client_io, service_io, gone, false).await;
+        let ended = tokio::select! {
+            biased;
+            ended = copy_bidirectional(client_io, service_io, gone, false) => ended,
+            () = abort => Err(std::io::ErrorKind::ConnectionAborted.into()),
+        };
         debug!(%endpoint, ?ended, "connection ended");
     }
     ByteCounts { up: up.load(Relaxed), down: down.load(Relaxed) }

@@ -61,14 +61,11 @@ fn add_hop_headers(
         attempt.admitted.as_sent.write(head);
     }
     let map = &mut head.headers;
-    match &attempt.ctx.head.destination {
-        Some(destination) if is_relayed => destination.write_relayed(map),
-        Some(destination) => ListenerGuard::pass_destination(
-            attempt.upstream.policy().map(|guard| &**guard),
-            destination,
-            map,
-        )?,
-        None => {}
+    match (attempt.ctx.head.destination.as_deref(), is_relayed) {
+        (destination, true) => destination.into_iter().for_each(|destination| destination.write_relayed(map)),
+        (destination, false) => {
+            ListenerGuard::address_stream(attempt.upstream.policy().map(|guard| &**guard), destination, map)?
+        }
     }
     if let Some(id) = attempt.ctx.ntlm_connection() {
         map.insert(headers::CLIENT, id.clone());
