@@ -134,7 +134,9 @@ impl Reader {
             return crate::json::line(event);
         }
         let mut words = vec![plain(&event["timestamp"]), format!("{:<18}", plain(&event["type"]))];
-        let data = event["data"].as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+        let data = event["data"].as_object().into_iter().flatten().filter(|(_, value)| {
+            !value.is_null() && value.as_object().is_none_or(|labels| !labels.is_empty())
+        });
         words.extend(data.map(|(name, value)| format!("{}={}", name.escape_default(), plain(value))));
         format!("{} node={}\n", words.join(" "), plain(&event["node"]))
     }

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use super::{
-    agent, cert, cluster, config, doctor, drain, events, explain, forward, init, migrate, plugin, reload,
-    requests, server, shell, status, token, tunnels,
+    agent, agents, cert, cluster, config, doctor, drain, events, explain, forward, init, migrate, plugin,
+    reload, requests, server, shell, status, token, tunnels,
 };
 #[cfg(unix)]
 use super::{bench, demo, service, top};
@@ -21,6 +21,7 @@ pub(super) enum Command {
     Status(status::Args),
     #[cfg(unix)]
     Top(top::Args),
+    Agents(agents::Args),
     Explain(explain::Args),
     Events(events::Args),
     Requests(requests::Args),
@@ -63,6 +64,7 @@ pub(super) fn dispatch(command: Command, piko: fn() -> clap::Command) -> anyhow:
         Command::Status(args) => status::run(args),
         #[cfg(unix)]
         Command::Top(args) => top::run(args),
+        Command::Agents(args) => agents::run(args),
         Command::Explain(args) => explain::run(args),
         Command::Events(args) => events::run(args),
         Command::Requests(args) => requests::run(args),

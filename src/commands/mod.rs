@@ -13,6 +13,8 @@ mod service;
 mod shell;
 mod support;
 
+#[cfg(feature = "server")]
+mod agents;
 #[cfg(all(unix, feature = "server"))]
 mod bench;
 #[cfg(feature = "server")]

@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 
 use piko_net::tls::ClientTlsConfig;
+use piko_tunnel::agent_info::{check_labels, check_name};
 use piko_units::{HumanDuration, Invalid, Secret};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::headers::ExtraHeaders;
+use super::labels::Labels;
 use super::url::{ServerUrl, shown};
 
 /// The supported URL schemes of a forward proxy.
@@ -28,6 +30,13 @@ pub struct ConnectConfig {
     pub token: Secret,
     /// File that contains the token. When it changes, open tunnels switch to the new token.
     pub token_file: Option<PathBuf>,
+    /// Program and arguments that print a token, run without a shell. It runs before each connection, and again before
+    /// a JWT expires. Open tunnels switch to the new token.
+    pub token_command: Vec<String>,
+    /// The agent's name in `piko agents` and in events. It grants no access. Default: the host name.
+    pub name: String,
+    /// Labels to find the agent by, as `{region: eu}` or `[region=eu]`. They grant no access.
+    pub labels: Labels,
     /// The tenant whose keys verify the token.
     pub tenant_id: String,
     /// Time limit for the first connection. After that, the agent reconnects indefinitely.
@@ -66,6 +75,9 @@ impl Default for ConnectConfig {
             url: "http://localhost:8001".into(),
             token: Secret::default(),
             token_file: None,
+            token_command: Vec::new(),
+            name: String::new(),
+            labels: Labels::default(),
             tenant_id: String::new(),
             timeout: HumanDuration::secs(30),
             tunnels: 2,
@@ -105,7 +117,7 @@ impl ConnectConfig {
     pub(super) fn warnings(&self) -> Vec<String> {
         let Ok(url) = self.parsed_url() else { return Vec::new() };
         let mut all = Vec::new();
-        let token = !self.token.is_empty() || self.token_file.is_some();
+        let token = !self.token.is_empty() || self.token_file.is_some() || !self.token_command.is_empty();
         if token && url.is_in_clear() {
             let url = self.shown_url();
             all.push(format!(
@@ -150,6 +162,12 @@ impl ConnectConfig {
         if self.tunnels == 0 {
             return Err(invalid_tunnels());
         }
+        if !self.token_command.is_empty() && (!self.token.is_empty() || self.token_file.is_some()) {
+            let message = "cannot be set together with connect.token or connect.token_file";
+            return Err(Invalid::new("connect.token_command", message));
+        }
+        check_name(&self.name).map_err(|message| Invalid::new("connect.name", message))?;
+        check_labels(&self.labels.0).map_err(|message| Invalid::new("connect.labels", message))?;
         self.parsed_proxy_url()?;
         if url.scheme() == "https" { self.tls.validate("connect.tls") } else { Ok(()) }
     }

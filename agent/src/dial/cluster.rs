@@ -1,9 +1,11 @@
 //! The cluster as a dial target: its URL, credentials, TLS settings and forward proxy.
 
 use piko_net::tls::LiveClientTls;
+use piko_tunnel::agent_info::AgentInfo;
 use piko_wire::TenantId;
 use tokio::sync::watch;
 
+use super::describe::describe;
 use super::proxy_env;
 use super::token::{Source, Tokens};
 use super::{DialOptions, LostTunnels, NodeConnection, Purpose};
@@ -17,6 +19,7 @@ pub(crate) struct Cluster {
     /// Reloaded when its files change.
     tls: Option<LiveClientTls>,
     pub(crate) lost: LostTunnels,
+    info: AgentInfo,
 }
 
 /// What a client of `piko forward proxy` sends in place of the configured values.
@@ -49,7 +52,7 @@ impl Cluster {
             proxy,
             prefer_websocket: false,
         };
-        Ok(Cluster { options, tokens, tls, lost: LostTunnels::default() })
+        Ok(Cluster { options, tokens, tls, lost: LostTunnels::default(), info: describe(connect) })
     }
 
     /// Makes `connect.transport: auto` try WebSocket first.
@@ -88,6 +91,9 @@ impl Cluster {
             options.tls = Some(tls.current().config);
         }
         let is_tunnel = matches!(purpose, Purpose::Tunnel { .. });
+        if is_tunnel {
+            self.info.write(&mut options.headers);
+        }
         let lost = if is_tunnel { self.lost.write(&mut options.headers) } else { Vec::new() };
         let dialed = super::dial(&options, purpose).await;
         // A node acts on the report before it refuses a second tunnel.

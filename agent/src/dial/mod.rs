@@ -1,11 +1,13 @@
 //! Connections to a node: TCP, TLS, and the agent's side of the upgrade handshake.
 
 pub(crate) mod cluster;
+mod describe;
 mod lost;
 pub(crate) mod proxy;
 pub(crate) mod proxy_env;
 mod purpose;
 pub(crate) mod token;
+mod token_command;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

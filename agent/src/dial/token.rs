@@ -1,4 +1,4 @@
-//! The source of the agent's token: the configuration, a file, or the embedding program.
+//! The source of the agent's token: the configuration, a file, a command, or the embedding program.
 
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use piko_units::{Invalid, file};
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
+use super::token_command;
 use crate::config::ConnectConfig;
 use crate::error::AgentError;
 
@@ -24,6 +25,9 @@ const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_REFRESH_DELAY: Duration = Duration::from_secs(1);
 /// Maximum interval between refreshes. It also limits the effect of a clock that jumps, as after a suspend.
 const MAX_REFRESH_DELAY: Duration = Duration::from_secs(3600);
+
+/// How long the output of `connect.token_command` is reused. Short, so that a refused token is soon replaced.
+const COMMAND_REUSE: Duration = Duration::from_secs(2);
 
 /// A function of the embedding program that fetches a token.
 pub(crate) type Provider = Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
@@ -60,6 +64,9 @@ impl Tokens {
     pub(crate) fn new(connect: &ConnectConfig) -> Result<Tokens, AgentError> {
         let source = match &connect.token_file {
             Some(path) => read(path).map(|_| Source::File(path.clone()))?,
+            None if !connect.token_command.is_empty() => {
+                Source::Provider(command_provider(&connect.token_command), None)
+            }
             None => Source::Configured(
                 parse(connect.token.expose())
                     .map_err(|message| AgentError::Config(Invalid::new("connect.token", message)))?,
@@ -123,6 +130,25 @@ impl Tokens {
             }
         }
     }
+}
+
+/// Runs the command once for a burst of connections.
+fn command_provider(command: &[String]) -> Provider {
+    let shared = Arc::new((command.to_vec(), Mutex::new(None::<(String, Instant)>)));
+    Arc::new(move || {
+        let shared = shared.clone();
+        Box::pin(async move {
+            let (command, mut last) = (&shared.0, shared.1.lock().await);
+            if let Some((token, _)) = last.as_ref().filter(|(_, until)| Instant::now() < *until) {
+                return Ok(token.clone());
+            }
+            let token = token_command::run(command).await?;
+            let reuse = refresh_delay(token.trim(), SystemTime::now())
+                .map_or(COMMAND_REUSE, |delay| COMMAND_REUSE.min(delay / 2));
+            *last = Some((token.clone(), Instant::now() + reuse));
+            Ok(token)
+        })
+    })
 }
 
 async fn call(provider: &Provider) -> Result<Option<String>, String> {

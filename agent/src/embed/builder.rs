@@ -81,6 +81,18 @@ impl Builder {
         self
     }
 
+    /// The agent's name in `piko agents` and in events. The default is the host name.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.config.connect.name = name.into();
+        self
+    }
+
+    /// Adds a label to find the agent by.
+    pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.config.connect.labels.0.insert(key.into(), value.into());
+        self
+    }
+
     /// A PEM file of certificates to trust instead of the system's.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.config.connect.tls.root_cas = Some(path.into());

@@ -16,6 +16,7 @@
 //!
 //! Routing, configuration loading and metrics are outside this crate.
 
+pub mod agent_info;
 pub mod boxed;
 mod compat;
 mod config;

@@ -1,5 +1,6 @@
 //! The admin port: health checks, metrics, status API, events, admin commands and the cluster page.
 
+mod agents;
 mod authorize;
 mod command;
 mod commands;
@@ -13,6 +14,7 @@ mod hints;
 mod hosts;
 mod overview;
 mod page;
+mod peers;
 mod query;
 mod rates;
 mod reload;

@@ -4,26 +4,21 @@
 //! priority over busier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use http::Method;
 use piko_wire::{EndpointKey, NodeId};
 use serde::Serialize;
 use serde_json::Value;
-use tokio::time::timeout;
 
 use super::hints;
-use super::query::{Search, target};
+use super::peers;
+use super::query::Search;
 use super::rates::{Failures, Rate};
 use super::state::State;
 use super::stats;
 use super::stats::NodeStats;
 use crate::cluster::{NodeView, Status};
-use crate::peer::query;
 
-/// Timeout for other nodes, kept short for interactive use.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum endpoint rows and tunnel rows. The busiest are kept.
 const MAX_ROWS: usize = 500;
 
@@ -94,14 +89,7 @@ pub(super) async fn fetch_stats(state: &State, node: &NodeView, query: Option<&s
     if node.identity.id == state.table.local_id() {
         return Some(stats::collect(state, query));
     }
-    if node.status != Status::Active {
-        return None;
-    }
-    let path = target("/status/figures", query);
-    let request = query::query(&state.links, &node.identity.id, &Method::GET, &path);
-    let response = timeout(QUERY_TIMEOUT, request).await.ok()?.ok()?;
-    // Earlier versions do not have this route.
-    serde_json::from_slice(&response.body).ok().filter(|_| response.status.is_success())
+    peers::fetch(state, node, "/status/figures", query).await
 }
 
 fn merge(

@@ -12,8 +12,8 @@ use super::query::value;
 use super::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
 use super::state::State;
 use super::{
-    authorize, commands, endpoint, event_stream, events, explain, forward, overview, page, requests, scrape,
-    stats, view,
+    agents, authorize, commands, endpoint, event_stream, events, explain, forward, overview, page, requests,
+    scrape, stats, view,
 };
 use crate::events::LOCAL_PATH;
 
@@ -91,6 +91,10 @@ async fn dispatch(request: &Request<Incoming>, state: &State) -> AdminResponse {
     if request.method() == Method::GET && request.uri().path() == "/status/overview" {
         return json(&overview::collect(state, request.uri().query()).await);
     }
+    // With `?forward=` and this node's ID, only its own agents are listed, as for any other node.
+    if request.uri().path() == agents::PATH && value(request.uri().query(), "forward").is_none() {
+        return agents::collect(request.uri().query(), state).await;
+    }
     if request.method() == Method::GET && request.uri().path() == "/status/endpoint" {
         return endpoint::handle(state, request.uri().query()).await;
     }
@@ -129,6 +133,7 @@ async fn serve_status(method: &Method, path: &str, query: Option<&str>, state: &
     };
     match path {
         "/status/explain" => return explain::explain(query, &state.explainer),
+        agents::PATH => return agents::local(query, state),
         "/status/figures" => return json(&stats::collect(state, query)),
         _ => {}
     }

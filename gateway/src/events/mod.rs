@@ -4,6 +4,7 @@
 //! cluster, and queues it for its `webhooks`. `endpoints` decides which node publishes an endpoint's transitions,
 //! and `handover` moves undelivered events to another node at shutdown. `spool` keeps the rest for the next start.
 
+mod agent;
 mod cursor;
 mod debounce;
 mod delivery;
@@ -15,6 +16,7 @@ mod record;
 mod spool;
 mod webhooks;
 
+pub(crate) use agent::{AgentEvent, AgentIdentity, TunnelUsage};
 pub(crate) use cursor::Cursor;
 pub(crate) use endpoints::EndpointWatcher;
 pub(crate) use handover::Handover;

@@ -1,6 +1,5 @@
 //! Events and their JSON form.
 
-use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use piko_cluster::Transition;
@@ -9,38 +8,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::agent::AgentEvent;
 use crate::config::EventType;
 
 /// Something that happened on this node.
 #[derive(Debug, Clone)]
 pub(crate) enum Event {
-    AgentConnected {
-        agent_id: String,
-        addr: SocketAddr,
-        tenant: Option<String>,
-        subject: Option<String>,
-    },
-    AgentDisconnected {
-        agent_id: String,
-        addr: SocketAddr,
-        tenant: Option<String>,
-        subject: Option<String>,
-        reason: String,
-    },
-    TokenRevoked {
-        id: Option<String>,
-        subject: Option<String>,
-        tenant: Option<String>,
-    },
-    CertificateIssued {
-        name: String,
-        expires_at: i64,
-    },
-    CertificateFailed {
-        name: String,
-        error: String,
-        retry_at: i64,
-    },
+    AgentConnected(Box<AgentEvent>),
+    AgentDisconnected(Box<AgentEvent>),
+    TokenRevoked { id: Option<String>, subject: Option<String>, tenant: Option<String> },
+    CertificateIssued { name: String, expires_at: i64 },
+    CertificateFailed { name: String, error: String, retry_at: i64 },
 }
 
 /// An event as webhooks and the admin API present it.
@@ -59,16 +37,8 @@ pub(crate) struct Record {
 impl Record {
     pub(super) fn of_event(event: Event, node: &NodeId) -> Record {
         let (kind, data) = match event {
-            Event::AgentConnected { agent_id, addr, tenant, subject } => (
-                EventType::AgentConnected,
-                json!({ "agent_id": agent_id, "addr": addr, "tenant": tenant, "subject": subject }),
-            ),
-            Event::AgentDisconnected { agent_id, addr, tenant, subject, reason } => (
-                EventType::AgentDisconnected,
-                json!({
-                    "agent_id": agent_id, "addr": addr, "tenant": tenant, "subject": subject, "reason": reason,
-                }),
-            ),
+            Event::AgentConnected(data) => (EventType::AgentConnected, json!(data)),
+            Event::AgentDisconnected(data) => (EventType::AgentDisconnected, json!(data)),
             Event::TokenRevoked { id, subject, tenant } => {
                 (EventType::TokenRevoked, json!({ "token_id": id, "subject": subject, "tenant": tenant }))
             }

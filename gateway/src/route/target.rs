@@ -70,6 +70,12 @@ impl std::fmt::Display for TargetId {
     }
 }
 
+impl From<TargetId> for u64 {
+    fn from(id: TargetId) -> u64 {
+        id.0
+    }
+}
+
 impl std::str::FromStr for TargetId {
     type Err = std::num::ParseIntError;
 

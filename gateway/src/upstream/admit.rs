@@ -6,7 +6,7 @@ use piko_auth::Claims;
 use piko_plugin_host::{Chain, ListenOutcome, Listener};
 use piko_wire::{EndpointKey, Protocol};
 
-use super::shared::Agent;
+use super::agent::Agent;
 use crate::replicated::reservations::ReservationRequest;
 
 /// What a listener asks for.

@@ -17,6 +17,7 @@ use piko_tunnel::session::node;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
+use super::traffic::Traffic;
 use crate::metrics::Metrics;
 use crate::route::lane;
 use crate::route::target::Target;
@@ -30,6 +31,7 @@ pub(super) struct Bundles(Mutex<HashMap<BundleName, Bundle>>);
 #[derive(Clone)]
 pub(super) struct Bundle {
     target: Weak<Target>,
+    traffic: Arc<Traffic>,
     /// Cancelled when the first tunnel ends.
     ended: CancellationToken,
     /// Cancelled when the lanes must not finish their streams: the node stops, or the token is revoked.
@@ -85,10 +87,21 @@ impl BundleName {
 
 impl Bundles {
     /// Accepts lanes for `target` until the guard is dropped.
-    pub(super) fn open(&self, name: BundleName, target: &Arc<Target>, stop: &CancellationToken) -> Open<'_> {
+    pub(super) fn open(
+        &self,
+        name: BundleName,
+        target: &Arc<Target>,
+        traffic: &Arc<Traffic>,
+        stop: &CancellationToken,
+    ) -> Open<'_> {
         let aborted = stop.child_token();
         let ended = aborted.child_token();
-        let bundle = Bundle { target: Arc::downgrade(target), ended: ended.clone(), aborted };
+        let bundle = Bundle {
+            target: Arc::downgrade(target),
+            traffic: traffic.clone(),
+            ended: ended.clone(),
+            aborted,
+        };
         self.0.lock().insert(name, bundle);
         Open { bundles: self, name, ended }
     }
@@ -148,6 +161,7 @@ impl Bundle {
             Some(Err(error)) => return debug!(%error, "lane handshake failed"),
             None => return,
         };
+        self.traffic.add(opener.windows());
         let lane = workers::current().and_then(|worker| self.target.upgrade()?.add_lane(worker, opener));
         // Another connection became this worker's lane first.
         let Some(lane) = lane else { return };

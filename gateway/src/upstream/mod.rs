@@ -1,6 +1,7 @@
 //! The upstream port, where agents open tunnels and register listeners.
 
 mod admit;
+mod agent;
 mod changes;
 mod grant;
 mod handshake;
@@ -13,6 +14,7 @@ mod reports;
 mod serve;
 mod shared;
 mod timer;
+mod traffic;
 mod tunnel;
 mod tunnels;
 mod yamux;

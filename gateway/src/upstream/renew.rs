@@ -6,7 +6,8 @@ use piko_tunnel::control::{Message, NOT_PERMITTED};
 use tracing::{debug, info};
 
 use super::admit::{self, Listen};
-use super::shared::{Agent, Shared};
+use super::agent::Agent;
+use super::shared::Shared;
 use crate::replicated::reservations::Permissions;
 
 /// An open listener, which the new token must permit.

@@ -13,6 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::limiter::{ConnState, StateHandle};
 use piko_net::socket::limit_unsent;
 use piko_net::{AcceptedConnection, ConnLimits, Port};
+use piko_tunnel::agent_info::AgentInfo;
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, TRACES, YAMUX_PATH};
 use piko_tunnel::limits;
 use piko_wire::headers;
@@ -22,11 +23,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
+use super::agent::Agent;
 use super::handshake::{Rejection, authenticate, raw};
-use super::lanes::BundleName;
 use super::rebalance;
 use super::replaced::Reporter;
-use super::shared::{Agent, Shared, UpstreamOptions};
+use super::shared::{Shared, UpstreamOptions};
 use super::{tunnel, yamux};
 use crate::cluster::Table;
 use crate::events::Events;
@@ -269,9 +270,12 @@ async fn handle_handshake(
     // An admitted connection must not be evicted.
     watch.set(ConnState::Busy);
     let agent_header = |name| agent_header(request.headers(), name);
-    let id = agent_header(AGENT_ID).unwrap_or_else(|| addr.to_string());
-    let agent =
-        Agent { addr, id, version: agent_header(AGENT_VERSION), admitted, bundle: BundleName::random() };
+    let agent = Arc::new(Agent {
+        id: agent_header(AGENT_ID).unwrap_or_else(|| addr.to_string()),
+        version: agent_header(AGENT_VERSION),
+        info: AgentInfo::read(request.headers()),
+        ..Agent::new(addr, admitted)
+    });
     let upgrade = hyper::upgrade::on(&mut request);
     let mut headers = handshake::accepted(kind, request.headers(), shared.options.node_id.as_str());
     if shared.options.traces {

@@ -1,6 +1,5 @@
 //! Options and shared state of the upstream port.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,18 +8,16 @@ use piko_wire::{EndpointKey, NodeId};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::grant::Grant;
-use super::lanes::BundleName;
 use super::reloads::Reloads;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
 use crate::config::RebalanceConfig;
-use crate::events::{Event, Events};
+use crate::events::Events;
 use crate::metrics::Metrics;
 use crate::replicated::reservations::{Refusal, Reservations};
 use crate::replicated::revocation::Revocations;
 use crate::route::registry::Registry;
-use crate::route::target::{Kind, Targets, agent_key};
+use crate::route::target::Targets;
 use crate::runtime::tls::Acceptor;
 use crate::runtime::workers::Workers;
 use crate::snapshot::Current;
@@ -74,51 +71,5 @@ impl Shared {
             return Err(("too_many_listeners", format!("a tenant has at most {max} endpoints on a node")));
         }
         Ok(())
-    }
-}
-
-/// An authenticated agent.
-pub(super) struct Agent {
-    pub(super) addr: SocketAddr,
-    pub(super) id: String,
-    /// The version that it reports.
-    pub(super) version: Option<String>,
-    /// The tenant and endpoints that its token grants.
-    pub(super) admitted: Grant,
-    /// The name under which it adds lanes.
-    pub(super) bundle: BundleName,
-}
-
-impl Agent {
-    pub(super) fn kind(&self) -> Kind {
-        let (agent_id, version) = (self.id.clone(), self.version.clone());
-        Kind::Agent { addr: self.addr, agent_id, key: agent_key(&self.id), version }
-    }
-
-    pub(super) fn connected(&self) -> Event {
-        Event::AgentConnected {
-            agent_id: self.id.clone(),
-            addr: self.addr,
-            tenant: self.tenant(),
-            subject: self.subject(),
-        }
-    }
-
-    pub(super) fn disconnected(&self, reason: String) -> Event {
-        Event::AgentDisconnected {
-            agent_id: self.id.clone(),
-            addr: self.addr,
-            tenant: self.tenant(),
-            subject: self.subject(),
-            reason,
-        }
-    }
-
-    fn tenant(&self) -> Option<String> {
-        self.admitted.tenant.as_ref().map(ToString::to_string)
-    }
-
-    fn subject(&self) -> Option<String> {
-        Some(self.admitted.claims()?.subject()?.to_owned())
     }
 }

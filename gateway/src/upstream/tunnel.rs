@@ -17,11 +17,12 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::admit::{self, Listen};
+use super::agent::Agent;
 use super::changes::Changes;
 use super::grant::TokenEnd;
 use super::renew::{Admitted, renew};
 use super::reports::Reports;
-use super::shared::{Agent, Shared};
+use super::shared::Shared;
 use super::timer::sleep;
 use super::tunnels::Entry;
 use crate::config::Public;
@@ -40,7 +41,7 @@ const MAX_LOGGED_NAMES: usize = 8;
 const MAX_PER_ENDPOINT: usize = 16;
 
 /// Runs one tunnel from the handshake to its end.
-pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
+pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
     let handshake = node::handshake(io, &shared.options.tunnel);
     let (opener, driver, control) = tokio::select! {
         done = handshake => match done {
@@ -55,8 +56,9 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
     };
     shared.metrics.upstream.handshake_accepted();
     let _open = shared.metrics.upstream.tunnel_opened();
+    agent.traffic.add(opener.windows());
     let target = shared.targets.add(agent.kind(), opener);
-    let bundle = shared.options.tunnels.bundles.open(agent.bundle, &target, &shared.abort);
+    let bundle = shared.options.tunnels.bundles.open(agent.bundle, &target, &agent.traffic, &shared.abort);
     shared.events.publish(agent.connected());
     let (mut sender, mut receiver) = control.split();
     let mut listeners = Listeners {
@@ -68,7 +70,7 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
         reports: Reports::default(),
         changes: Changes::default(),
         retries_admission: false,
-        entry: shared.options.tunnels.enter(target.id()),
+        entry: shared.options.tunnels.enter(target.id(), agent),
     };
     let leave = listeners.entry.leave.clone();
     let reason = tokio::select! {
@@ -191,8 +193,8 @@ impl Listeners<'_> {
             // Writing to a string does not fail.
             let _ = write!(endpoints, " and {more} more");
         }
-        let Agent { addr, id, version, .. } = self.agent;
-        info!(agent.addr = %addr, agent.id = id, agent.version = version, endpoints, "agent connected");
+        let Agent { addr, id, version, info, .. } = self.agent;
+        info!(agent.addr = %addr, agent.id = id, agent.name = info.name, agent.version = version, endpoints, "agent connected");
     }
 
     async fn handle(&mut self, message: Box<Message>) -> Result<Option<Message>, SessionError> {

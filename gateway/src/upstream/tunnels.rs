@@ -1,6 +1,7 @@
-//! Registry of open tunnels, for draining. A drained agent connects to another node before it disconnects.
+//! Registry of open tunnels, for draining and the inventory. A drained agent connects to another node before it disconnects.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -8,6 +9,7 @@ use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::agent::Agent;
 use super::lanes::Bundles;
 use crate::route::target::TargetId;
 
@@ -23,6 +25,7 @@ pub(crate) struct Tunnels {
 }
 
 struct Tunnel {
+    agent: Arc<Agent>,
     listeners: usize,
     /// When cancelled, the tunnel's task tells the agent to drain.
     leave: CancellationToken,
@@ -37,9 +40,9 @@ pub(super) struct Entry<'a> {
 }
 
 impl Tunnels {
-    pub(super) fn enter(&self, id: TargetId) -> Entry<'_> {
+    pub(super) fn enter(&self, id: TargetId, agent: &Arc<Agent>) -> Entry<'_> {
         let leave = CancellationToken::new();
-        self.open.lock().insert(id, Tunnel { listeners: 0, leave: leave.clone() });
+        self.open.lock().insert(id, Tunnel { agent: agent.clone(), listeners: 0, leave: leave.clone() });
         Entry { tunnels: self, id, leave }
     }
 
@@ -71,6 +74,11 @@ impl Tunnels {
     /// The number of open tunnels, including draining ones.
     pub(crate) fn count(&self) -> usize {
         self.open.lock().len()
+    }
+
+    /// The ID, the agent and the number of listeners of each open tunnel.
+    pub(crate) fn agents(&self) -> Vec<(TargetId, Arc<Agent>, usize)> {
+        self.open.lock().iter().map(|(id, tunnel)| (*id, tunnel.agent.clone(), tunnel.listeners)).collect()
     }
 
     /// Drains one tunnel. Returns `false` if it does not exist.
@@ -114,12 +122,18 @@ impl Drop for Entry<'_> {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderMap;
+    use piko_auth::AdmittedRequest;
+
     use super::*;
+    use crate::upstream::grant::Grant;
 
     #[test]
     fn shedding_skips_tunnels_with_too_many_listeners() {
         let tunnels = Tunnels::default();
-        let (small, large) = (tunnels.enter(TargetId::test(1)), tunnels.enter(TargetId::test(2)));
+        let grant = Grant::new(AdmittedRequest::anonymous(None), &HeaderMap::new());
+        let agent = Arc::new(Agent::new(([127, 0, 0, 1], 1).into(), grant));
+        let [small, large] = [1, 2].map(|id| tunnels.enter(TargetId::test(id), &agent));
         small.set_listeners(2);
         large.set_listeners(10);
         assert_eq!(tunnels.shed(5), 2);

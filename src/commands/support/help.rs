@@ -11,7 +11,7 @@ const INDENT: usize = 15;
 /// The command groups in `piko --help`. Some commands are unavailable on Windows or in the agent-only build.
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["server", "agent", "forward", "demo"]),
-    ("Inspect", &["status", "top", "explain", "events", "requests", "replay", "doctor"]),
+    ("Inspect", &["status", "top", "agents", "explain", "events", "requests", "replay", "doctor"]),
     ("Operate", &["reload", "drain", "tunnels"]),
     ("Set up", &["init", "config", "token", "cert", "cluster", "service", "plugin", "migrate"]),
     ("Shell", &["completions", "man"]),

@@ -94,6 +94,11 @@ impl Windows {
         self.stalled.load(Relaxed)
     }
 
+    /// The bytes that this tunnel has received and sent so far.
+    pub fn own_bytes(&self) -> [u64; 2] {
+        self.moved.by_direction().map(|(_, bytes)| bytes)
+    }
+
     /// Byte totals of all tunnels that share these settings, as of each tunnel's last PING.
     pub fn moved(&self) -> &Arc<ByteCounters> {
         &self.all_moved

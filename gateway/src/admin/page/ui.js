@@ -16,6 +16,8 @@ let token = "";
 let guarded = null;
 let overview = null;
 let certificates = [];
+// The current page of agents, and the cursors of the pages up to it.
+let agents = null, cursors = [];
 // Sequence number of the latest refresh, used to discard stale responses.
 let turn = 0;
 // The filter that the overview was fetched with, and when it arrived.
@@ -43,6 +45,10 @@ const rate = (value) => value === 0 ? "0" : value < 0.1 ? "< 0.1" : value < 10 ?
 const ms = (value) => value === null ? "–" : `${value < 10 ? value.toFixed(1) : Math.round(value)} ms`;
 const utc = (seconds) => seconds ? `${new Date(1000 * seconds).toISOString().slice(0, 16).replace("T", " ")} UTC` : "–";
 const isExpired = (certificate) => Boolean(certificate.expires_at) && 1000 * certificate.expires_at < Date.now();
+const size = (bytes) => {
+  const power = Math.min(4, Math.floor(Math.log2(bytes || 1) / 10));
+  return `${(bytes / 1024 ** power).toFixed(power && 1)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+};
 const known = (value) => value ?? "no response";
 const number = (title, text, look) => ({ title, text, look, class: "number" });
 
@@ -87,6 +93,23 @@ const PARTS = {
       { title: "Nodes", text: (one) => one.nodes.join(", ") || "–" },
     ],
     none: "No endpoints. To start an agent: piko agent http my-endpoint 4000",
+  },
+  agents: {
+    key: (agent) => JSON.stringify([agent.name, agent.tenant, agent.subject, agent.agent_id]),
+    columns: [
+      { title: "Name", text: (agent) => agent.name ?? "–" },
+      { title: "Tenant", text: (agent) => agent.tenant ?? "–" },
+      { title: "Subject", text: (agent) => agent.subject ?? "–" },
+      { title: "Labels", text: (agent) => Object.entries(agent.labels).map((label) => label.join("=")).join(", ") },
+      { title: "Version", text: (agent) => agent.version ?? "–" },
+      { title: "Platform", text: (agent) => agent.platform ?? "–" },
+      { title: "ID", text: (agent) => agent.agent_id },
+      number("Tunnels", (agent) => agent.tunnels.length),
+      { title: "Connected", text: (agent) => utc(Date.parse(agent.connected_at) / 1000) },
+      number("Bytes in", (agent) => size(agent.bytes_in)),
+      number("Bytes out", (agent) => size(agent.bytes_out)),
+    ],
+    none: "",
   },
   tunnels: {
     key: (tunnel) => `${tunnel.node} ${tunnel.id}`,
@@ -228,20 +251,37 @@ function showCertificates() {
   $("certificates").hidden = $("certificates-link").hidden = certificates.length === 0;
 }
 
-/** Behind a load balancer, an older node without this route may respond. */
-async function fetchCertificates() {
+/** The nodes filter and page the agents, of which there may be thousands. */
+function showAgents() {
+  overview.agents = agents?.agents ?? [];
+  draw("agents");
+  const empty = found !== filter() ? "Searching…" : found ? "No rows match the filter." : "No agent is connected.";
+  const missing = agents?.unresponsive.length ? ` No response from ${agents.unresponsive.join(", ")}.` : "";
+  $("agents").querySelector(".hint").textContent =
+    agents ? ($("agents").querySelector("table").hidden ? empty : "") + missing : "This node is too old to list agents.";
+  $("agents-previous").disabled = cursors.length === 0;
+  $("agents-next").disabled = !agents?.next;
+  $("agents-pages").hidden = cursors.length === 0 && !agents?.next;
+}
+
+/** Behind a load balancer, an older node without the route may respond. */
+async function fetchOptional(path) {
   try {
-    return (await ask("status/certificates")).map((one, index) => ({ ...one, index }));
+    return await ask(path);
   } catch (error) {
-    if (error.status === 404) return [];
+    if (error.status === 404) return null;
     throw error;
   }
 }
+
+const fetchCertificates = async () => (await fetchOptional("status/certificates") ?? []).map((one, index) => ({ ...one, index }));
+const fetchAgents = (find) => fetchOptional(`status/cluster/agents?${new URLSearchParams({ find, limit: 50, after: cursors.at(-1) ?? "" })}`);
 
 function show() {
   draw("nodes");
   draw("errors");
   draw("endpoints", overview.more_endpoints);
+  showAgents();
   draw("tunnels", overview.more_tunnels);
   draw("plugins");
   showCertificates();
@@ -268,10 +308,11 @@ async function refresh(wait) {
       return;
     }
     const wanted = filter();
-    const [told, listed] = await Promise.all([ask(`status/overview?find=${encodeURIComponent(wanted)}`), fetchCertificates()]);
+    const [told, listed, page] =
+      await Promise.all([ask(`status/overview?find=${encodeURIComponent(wanted)}`), fetchCertificates(), fetchAgents(wanted)]);
     await wait?.();
     if (mine !== turn) return;
-    [overview, certificates, found, came] = [told, listed, wanted, new Date()];
+    [overview, certificates, agents, found, came] = [told, listed, page, wanted, new Date()];
     $("login").hidden = true;
     show();
   } catch (error) {
@@ -301,9 +342,15 @@ $("login").addEventListener("submit", (event) => {
 });
 $("filter").addEventListener("input", () => {
   if (!overview) return;
+  cursors = [];
   show();
   clearTimeout(typing);
   typing = setTimeout(() => refresh(), 300);
+});
+$("agents-previous").addEventListener("click", () => { cursors.pop(); refresh(); });
+$("agents-next").addEventListener("click", () => {
+  if (cursors.at(-1) !== agents.next) cursors.push(agents.next);
+  refresh();
 });
 addEventListener("keydown", (event) => {
   if (event.key !== "/" || event.target.closest?.("input, dialog") || event.ctrlKey || event.metaKey || event.altKey) return;

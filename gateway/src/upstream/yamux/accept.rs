@@ -19,9 +19,9 @@ use piko_yamux::Bridge;
 use super::listener::{self, Listener};
 use super::tunnel::Tunnel;
 use crate::downstream::head::origin::is_cross_origin;
+use crate::upstream::agent::Agent;
 use crate::upstream::handshake::{Rejection, authenticate, raw};
-use crate::upstream::lanes::BundleName;
-use crate::upstream::shared::{Agent, Shared};
+use crate::upstream::shared::Shared;
 
 /// Registers the listener, starts its tunnel and returns the headers of the 101.
 pub(in crate::upstream) async fn accept(
@@ -39,7 +39,7 @@ pub(in crate::upstream) async fn accept(
     }
     // An admitted connection must not be evicted.
     watch.set(ConnState::Busy);
-    let agent = Agent { addr, id: addr.to_string(), version: None, admitted, bundle: BundleName::random() };
+    let agent = Arc::new(Agent::new(addr, admitted));
     // Subscribe first, so that no reload during the handshake is missed.
     let reloads = shared.reloads.subscribe();
     let served = listener::served(&endpoint, &shared);
@@ -65,6 +65,7 @@ pub(in crate::upstream) async fn accept(
     shared
         .check_tenant_limit(&endpoint)
         .map_err(|(code, message)| Rejection::new(StatusCode::TOO_MANY_REQUESTS, code, message))?;
+    agent.traffic.add(opener.windows());
     let mut listener = Listener::new(endpoint, shared.targets.add(agent.kind(), opener), round_trip);
     listener.register(&protocols, &shared);
     shared.metrics.upstream.handshake_accepted();

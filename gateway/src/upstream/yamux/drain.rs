@@ -10,7 +10,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::listener::{Listener, Routing};
-use crate::upstream::shared::{Agent, Shared};
+use crate::upstream::agent::Agent;
+use crate::upstream::shared::Shared;
 
 /// How long new requests are held back to let the tunnel become idle. It leaves the agent time to reconnect within the
 /// default `proxy.endpoint_grace`, for which those requests wait.

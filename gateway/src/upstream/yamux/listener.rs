@@ -15,8 +15,9 @@ use crate::replicated::reservations::ReservationRequest;
 use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::Target;
 use crate::upstream::admit::{Listen, on_listen};
+use crate::upstream::agent::Agent;
 use crate::upstream::handshake::Rejection;
-use crate::upstream::shared::{Agent, Shared};
+use crate::upstream::shared::Shared;
 use piko_policy::Served;
 
 /// Delay before a failed `on-listen` is called again for an open tunnel.

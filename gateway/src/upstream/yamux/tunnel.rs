@@ -15,13 +15,14 @@ use tracing::info;
 
 use super::drain::serve_until_idle;
 use super::listener::{self, Listener};
-use crate::upstream::shared::{Agent, Shared};
+use crate::upstream::agent::Agent;
+use crate::upstream::shared::Shared;
 use crate::upstream::timer::sleep;
 use crate::upstream::tunnel::draining;
 
 /// The node's end of the in-memory session, and the task at its other end.
 pub(super) struct Tunnel {
-    pub(super) agent: Agent,
+    pub(super) agent: Arc<Agent>,
     pub(super) listener: Listener,
     pub(super) reloads: watch::Receiver<()>,
     pub(super) driver: Driver<DuplexStream>,
@@ -34,7 +35,7 @@ impl Tunnel {
     pub(super) async fn run(self, shared: Arc<Shared>) {
         let Tunnel { agent, mut listener, mut reloads, driver, control, bridge, in_flight } = self;
         let _open = shared.metrics.upstream.tunnel_opened();
-        let entry = shared.options.tunnels.enter(listener.target.id());
+        let entry = shared.options.tunnels.enter(listener.target.id(), &agent);
         entry.set_listeners(1);
         shared.events.publish(agent.connected());
         log_connected(&listener, &agent, &shared);

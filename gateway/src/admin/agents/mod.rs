@@ -1,0 +1,133 @@
+//! The inventory: `GET /status/cluster/agents`.
+//!
+//! Nothing is gossiped for it. Each node returns its first page after the cursor, and the first rows of their union are
+//! the cluster's page.
+
+mod query;
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use http::StatusCode;
+use piko_wire::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::peers;
+use super::response::{AdminResponse, error, json};
+use super::state::State;
+use crate::cluster::Status;
+use crate::events::{AgentIdentity, TunnelUsage};
+use query::{AgentQuery, Key};
+
+pub(super) const PATH: &str = "/status/cluster/agents";
+
+#[derive(Serialize, Deserialize)]
+struct Page {
+    agents: Vec<AgentRow>,
+    /// The value of `after` for the next page. `None` on the last one.
+    next: Option<String>,
+    /// The nodes that did not respond, whose tunnels are missing.
+    unresponsive: Vec<NodeId>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct AgentRow {
+    #[serde(flatten)]
+    agent: AgentIdentity,
+    /// That of its oldest tunnel.
+    connected_at: String,
+    /// The sums of its open tunnels.
+    bytes_in: u64,
+    bytes_out: u64,
+    tunnels: Vec<TunnelRow>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct TunnelRow {
+    node: NodeId,
+    /// As in `piko tunnels` on that node.
+    id: u64,
+    listeners: usize,
+    #[serde(flatten)]
+    usage: TunnelUsage,
+}
+
+/// The first rows by key, of any number that are added.
+struct Rows {
+    rows: BTreeMap<Key, AgentRow>,
+    limit: usize,
+    has_more: bool,
+}
+
+/// The page of this node's agents, for other nodes and for `?forward=`.
+pub(super) fn local(query: Option<&str>, state: &State) -> AdminResponse {
+    match AgentQuery::parse(query) {
+        Ok(query) => json(&local_rows(&query, state).into_page(Vec::new())),
+        Err(message) => error(StatusCode::BAD_REQUEST, "bad_query", &message),
+    }
+}
+
+/// The page of the whole cluster.
+pub(super) async fn collect(query: Option<&str>, state: &State) -> AdminResponse {
+    let parsed = match AgentQuery::parse(query) {
+        Ok(parsed) => parsed,
+        Err(message) => return error(StatusCode::BAD_REQUEST, "bad_query", &message),
+    };
+    let mut others = state.table.nodes();
+    others.retain(|node| node.identity.id != state.table.local_id() && node.status != Status::Left);
+    let own = async {
+        let _guard = state.query_lock.lock().await;
+        local_rows(&parsed, state)
+    };
+    let (pages, mut rows) =
+        tokio::join!(join_all(others.iter().map(|node| peers::fetch(state, node, PATH, query))), own);
+    let mut missing = Vec::new();
+    for (node, page) in others.into_iter().zip(pages) {
+        match page {
+            Some(Page { agents, next, .. }) => {
+                rows.has_more |= next.is_some();
+                agents.into_iter().for_each(|row| rows.add(query::key(&row.agent), row));
+            }
+            None => missing.push(node.identity.id.clone()),
+        }
+    }
+    json(&rows.into_page(missing))
+}
+
+fn local_rows(query: &AgentQuery, state: &State) -> Rows {
+    let (mut rows, node) =
+        (Rows { rows: BTreeMap::new(), limit: query.limit, has_more: false }, state.table.local_id());
+    for (id, tunnel, listeners) in state.tunnels.agents() {
+        let agent = tunnel.identity();
+        let key = query::key(&agent);
+        if query.after.as_ref().is_none_or(|after| key > *after) && query.matches(&agent) {
+            let usage = tunnel.usage();
+            let (connected_at, bytes_in, bytes_out) =
+                (usage.connected_at.clone(), usage.bytes_in, usage.bytes_out);
+            let tunnels = vec![TunnelRow { node: node.clone(), id: id.into(), listeners, usage }];
+            rows.add(key, AgentRow { agent, connected_at, bytes_in, bytes_out, tunnels });
+        }
+    }
+    rows
+}
+
+impl Rows {
+    fn add(&mut self, key: Key, mut row: AgentRow) {
+        if let Some(known) = self.rows.remove(&key) {
+            row.connected_at = row.connected_at.min(known.connected_at);
+            row.bytes_in = row.bytes_in.saturating_add(known.bytes_in);
+            row.bytes_out = row.bytes_out.saturating_add(known.bytes_out);
+            row.tunnels.splice(..0, known.tunnels);
+        }
+        self.rows.insert(key, row);
+        if self.rows.len() > self.limit {
+            self.rows.pop_last();
+            self.has_more = true;
+        }
+    }
+
+    fn into_page(self, unresponsive: Vec<NodeId>) -> Page {
+        let next = self.rows.last_key_value().filter(|_| self.has_more).map(|(key, _)| query::cursor(key));
+        Page { agents: self.rows.into_values().collect(), next, unresponsive }
+    }
+}

@@ -1,0 +1,76 @@
+//! An authenticated agent, for the lifetime of one of its tunnels.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use piko_tunnel::agent_info::AgentInfo;
+
+use super::grant::Grant;
+use super::lanes::BundleName;
+use super::traffic::Traffic;
+use crate::events::{AgentEvent, AgentIdentity, Event, TunnelUsage};
+use crate::route::target::{Kind, agent_key};
+
+pub(crate) struct Agent {
+    pub(super) addr: SocketAddr,
+    pub(super) id: String,
+    /// The version that it reports.
+    pub(super) version: Option<String>,
+    pub(super) info: AgentInfo,
+    /// The tenant and endpoints that its token grants.
+    pub(super) admitted: Grant,
+    /// The name under which it adds lanes.
+    pub(super) bundle: BundleName,
+    pub(super) traffic: Arc<Traffic>,
+    pub(super) connected_at: SystemTime,
+}
+
+impl Agent {
+    /// An agent that has reported nothing about itself.
+    pub(super) fn new(addr: SocketAddr, admitted: Grant) -> Agent {
+        Agent {
+            addr,
+            id: addr.to_string(),
+            version: None,
+            info: AgentInfo::default(),
+            admitted,
+            bundle: BundleName::random(),
+            traffic: Arc::default(),
+            connected_at: SystemTime::now(),
+        }
+    }
+
+    pub(super) fn kind(&self) -> Kind {
+        let (agent_id, version) = (self.id.clone(), self.version.clone());
+        Kind::Agent { addr: self.addr, agent_id, key: agent_key(&self.id), version }
+    }
+
+    pub(crate) fn identity(&self) -> AgentIdentity {
+        AgentIdentity {
+            info: self.info.clone(),
+            agent_id: self.id.clone(),
+            tenant: self.admitted.tenant.as_ref().map(ToString::to_string),
+            subject: self.admitted.claims().and_then(|claims| Some(claims.subject()?.to_owned())),
+            version: self.version.clone(),
+        }
+    }
+
+    pub(crate) fn usage(&self) -> TunnelUsage {
+        let [bytes_in, bytes_out] = self.traffic.bytes();
+        let connected_at = humantime::format_rfc3339_seconds(self.connected_at).to_string();
+        TunnelUsage { addr: self.addr, connected_at, bytes_in, bytes_out }
+    }
+
+    pub(super) fn connected(&self) -> Event {
+        Event::AgentConnected(self.event(None))
+    }
+
+    pub(super) fn disconnected(&self, reason: String) -> Event {
+        Event::AgentDisconnected(self.event(Some(reason)))
+    }
+
+    fn event(&self, reason: Option<String>) -> Box<AgentEvent> {
+        Box::new(AgentEvent { agent: self.identity(), tunnel: self.usage(), reason })
+    }
+}
