@@ -239,6 +239,13 @@ async fn the_proxy_speaks_socks_and_http() {
     }
     curl(&format!("-x socks5h://{token}:site@{any} http://{first}")).await;
     assert!(!any_program.log().contains(&token));
+    // PySocks writes the length as a character.
+    for length in [200, 255, 700] {
+        let mut client = TcpStream::connect(any).await.unwrap();
+        let password = format!("{}{}", char::from_u32(length).unwrap(), "a".repeat(length as usize));
+        client.write_all(&[b"\x05\x01\x02\x01\x04site", password.as_bytes()].concat()).await.unwrap();
+        assert_eq!(within("the replies", client.read_u32()).await.unwrap().to_be_bytes(), [5, 2, 1, 0]);
+    }
     // A web page cannot use the proxy.
     assert_eq!(get(fixed, "/", &[("host", &first)]).await.unwrap().status, 400);
 

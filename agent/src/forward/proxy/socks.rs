@@ -56,7 +56,7 @@ async fn authenticate(client: &mut AbortOnDrop, access: &Access) -> Result<Sessi
     }
     client.write_all(&[VERSION, PASSWORD]).await?;
     let (version, user, password) =
-        (client.read_u8().await?, read_prefixed(client).await?, read_prefixed(client).await?);
+        (client.read_u8().await?, read_prefixed(client).await?, read_password(client).await?);
     let login = str::from_utf8(&user).ok().zip(str::from_utf8(&password).ok());
     // Only a node can verify the token, so an invalid one fails the request instead.
     match access.session(login).filter(|_| version == PASSWORD_VERSION) {
@@ -89,6 +89,21 @@ async fn read_prefixed(client: &mut AbortOnDrop) -> Result<Vec<u8>> {
     let mut bytes = vec![0; client.read_u8().await?.into()];
     client.read_exact(&mut bytes).await?;
     Ok(bytes)
+}
+
+/// PySocks encodes a length of 128 or more in UTF-8. Tokens are ASCII, so its second byte cannot be the first of one.
+async fn read_password(client: &mut AbortOnDrop) -> Result<Vec<u8>> {
+    let (length, mut password) = match client.read_u8().await? {
+        lead @ 0xc2..=0xdf => match client.read_u8().await? {
+            next @ 0x80..=0xbf => (usize::from(lead & 0x1f) << 6 | usize::from(next & 0x3f), Vec::new()),
+            first => (lead.into(), vec![first]),
+        },
+        length => (length.into(), Vec::new()),
+    };
+    let start = password.len();
+    password.resize(length, 0);
+    client.read_exact(&mut password[start..]).await?;
+    Ok(password)
 }
 
 /// Sends a last message. Always fails.
