@@ -40,13 +40,22 @@ impl Shutdown {
     /// Also shuts down gracefully when the terminal closes (SIGHUP). Without a terminal, SIGHUP is a reload request,
     /// which is logged and ignored. Not for nodes, which do reload.
     pub(crate) fn or_hangup(self) -> Shutdown {
+        self.on_hangup(has_terminal())
+    }
+
+    /// Also shuts down gracefully on any SIGHUP, with which ssh ends its `ProxyCommand`.
+    pub(crate) fn or_any_hangup(self) -> Shutdown {
+        self.on_hangup(true)
+    }
+
+    fn on_hangup(self, shuts_down: bool) -> Shutdown {
         if !outlives_terminal()
             && let Ok(mut hangup) = hangup()
         {
-            let (first, at_terminal) = (self.first.clone(), has_terminal());
+            let first = self.first.clone();
             tokio::spawn(async move {
                 while hangup.recv().await.is_some() {
-                    if at_terminal {
+                    if shuts_down {
                         // Stop listening: both the kernel and the shell may send it.
                         return first.cancel();
                     }

@@ -133,7 +133,7 @@ async fn serve(config: ForwardConfig) -> anyhow::Result<ExitCode> {
 async fn pipe(config: ForwardConfig) -> anyhow::Result<ExitCode> {
     /// Linux's pipe capacity in bytes. Each stdio read and write goes through another thread, so small ones are slow.
     const CHUNK_SIZE: usize = 64 << 10;
-    let signals = signal::shutdown().or_hangup();
+    let signals = signal::shutdown().or_any_hangup();
     let port = config.resolve().map_err(ConfigError::Invalid)?.pop().context("an endpoint")?;
     let dialer = Dialer::new(&config.connect())?.keep_alive();
     let remote = match config.destinations.get(&0) {
