@@ -10,6 +10,13 @@ connect:
   token: ""
   # File that contains the token. When it changes, open tunnels switch to the new token.
   token_file: null
+  # Program and arguments that print a token, run without a shell. It runs before each connection, and again before
+  # a JWT expires. Open tunnels switch to the new token.
+  token_command: []
+  # The agent's name in `piko agents` and in events. It grants no access. Default: the host name.
+  name: ""
+  # Labels to find the agent by, as `{region: eu}` or `[region=eu]`. They grant no access.
+  labels: []
   # The tenant whose keys verify the token.
   tenant_id: ""
   # Time limit for the first connection. After that, the agent reconnects indefinitely.

@@ -1,5 +1,7 @@
 # Local ports, as `{addr, endpoint_id}`. Can only be set in the file.
 ports: []
+# Local SOCKS5 and HTTP proxies, whose clients name destinations. Can only be set in the file.
+proxies: []
 
 connect:
   # URL of the cluster's proxy port, usually behind a load balancer. A path is used as a prefix.

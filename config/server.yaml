@@ -24,6 +24,9 @@ proxy:
   # Domains whose subdomains select an endpoint: with `example.com`, `my-endpoint.example.com` selects
   # `my-endpoint`. Empty: the first label of any host selects the endpoint.
   domains: []
+  # Read a host such as `3000--box.example.com` as port 3000 of the endpoint `box`, whose listener has
+  # `destinations`. Such a host then never selects an endpoint named `3000--box`.
+  port_hosts: false
   # Public URL of this port, which agents display: `https://*.example.com`, where `*` is the endpoint (see
   # `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port, using `https` if
   # this port has a certificate. Without either setting, agents display no URL.

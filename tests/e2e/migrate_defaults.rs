@@ -48,6 +48,18 @@ fn frp_plugins_become_listeners() {
     assert_eq!(snippet(&outcome), yaml("certificates: [{cert: a.crt, key: a.key}]"));
 }
 
+#[test]
+fn frp_proxy_plugins_are_a_loss_that_points_to_destinations() {
+    for plugin in ["socks5", "http_proxy"] {
+        let file = format!("proxies: [{{name: a, localPort: 1}}, {{name: b, plugin: {{type: {plugin}}}}}]");
+        let (outcome, _) = migrate("frpc.yaml", &file);
+        assert_eq!(yaml(&outcome.stdout)["listeners"].as_sequence().unwrap().len(), 1, "{outcome:?}");
+        for word in ["proxies.b", plugin, "`destinations`", "customer-networks.md"] {
+            assert!(outcome.stderr.contains(word), "{word}: {outcome:?}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn static_files_of_frp_are_served_with_their_login() {
     let (dir, other) = (WorkDir::with(&[("a.txt", "first")]), WorkDir::with(&[("a.txt", "second")]));

@@ -1,3 +1,3 @@
-# line 3: listeners[0].addr: is missing; set a value, such as "localhost:4000"
+# line 3: listeners[0].addr: is missing; set a service address such as localhost:4000, or destinations
 listeners:
   - endpoint_id: a
