@@ -20,4 +20,8 @@ if "ISOLATED" not in os.environ:
     unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
     sys.exit(subprocess.call([*unshare, sys.executable, *sys.argv], env=os.environ | {"ISOLATED": "1"}))
 os.environ["PIKO"] = os.path.abspath(sys.argv[1])
-unittest.main(module=None, warnings="ignore", argv=[sys.argv[0], "discover", "--start-directory", os.path.dirname(__file__), *sys.argv[2:]])
+unittest.main(
+    module=None,
+    warnings="ignore",
+    argv=[sys.argv[0], "discover", "--start-directory", os.path.dirname(__file__), *sys.argv[2:]],
+)

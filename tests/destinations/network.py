@@ -32,7 +32,9 @@ def sh(command, check=True, **options):
 
 def start(name, command):
     with (WORK / f"{name}.log").open("a") as log:
-        return subprocess.Popen(shlex.split(command), cwd=WORK, env=ENV, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        return subprocess.Popen(
+            shlex.split(command), cwd=WORK, env=ENV, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+        )
 
 
 def log(name):
@@ -61,15 +63,23 @@ def token(name, flags):
 
 
 def start_node(index, proxy):
-    ports = {name: {"bind_addr": f":{proxy + i}"} for i, name in enumerate(("proxy", "upstream", "admin", "gossip", "peer"))}
+    ports = {
+        name: {"bind_addr": f":{proxy + i}"} for i, name in enumerate(("proxy", "upstream", "admin", "gossip", "peer"))
+    }
     for port, key in (("proxy", "clients"), ("upstream", "agents"), ("admin", "admin")):
         ports[port]["auth"] = {"hmac_secret_key": (WORK / f"{key}.key").read_text().strip()}
-    ports["proxy"] |= {"port_hosts": True, "endpoints": {"box": {"access": {"any_of": [{"ips": ["127.0.0.1", "::1"]}]}}}}
+    ports["proxy"] |= {
+        "port_hosts": True,
+        "endpoints": {"box": {"access": {"any_of": [{"ips": ["127.0.0.1", "::1"]}]}}},
+    }
     cluster = {name: {"bind_addr": "127.0.0.1" + ports.pop(name)["bind_addr"]} for name in ("gossip", "peer")}
     cluster |= {"secret_file": "cluster.key", "join": ["127.0.0.1:8003"][:index]}
     (WORK / f"node-{index}.yaml").write_text(json.dumps(ports | {"cluster": cluster}))
     start(f"node-{index}", f"{PIKO} server --config.path node-{index}.yaml")
-    eventually("the node is ready", lambda: sh(f'curl -fw 1 -H "Authorization: Bearer $(cat admin.token)" localhost:{proxy + 2}/ready'))
+    eventually(
+        "the node is ready",
+        lambda: sh(f'curl -fw 1 -H "Authorization: Bearer $(cat admin.token)" localhost:{proxy + 2}/ready'),
+    )
 
 
 class Customer:
@@ -93,7 +103,11 @@ class Customer:
         self.start_postgresql()
         token(f"{name}-agent", f"--key-file agents.key --tenant {name} --subject {name}-hq --endpoints site")
         self.token = token(f"{name}-client", f"--key-file clients.key --tenant {name} --endpoints site")
-        self.connect = {"url": f"http://192.0.2.{4 * index + 1}:8001", "token_file": f"{name}-agent.token", "tunnels": 1}
+        self.connect = {
+            "url": f"http://192.0.2.{4 * index + 1}:8001",
+            "token_file": f"{name}-agent.token",
+            "tunnels": 1,
+        }
         self.destinations = ["db.corp.example:5432", "*.corp.example:80", "10.1.0.0/24:22", "10.1.0.7:*", "10.1.0.99:*"]
         self.write_config(self.destinations)
         mounts = f"mount --bind {self.hosts} /etc/hosts"
@@ -101,7 +115,9 @@ class Customer:
         eventually("the agent connects", lambda: '"connected"' in log(name))
 
     def start_ssh(self):
-        options = f"HostKey={WORK}/ssh AuthorizedKeysFile={WORK}/ssh.pub StrictModes=no PidFile=none SetEnv=SITE={self.name}"
+        options = (
+            f"HostKey={WORK}/ssh AuthorizedKeysFile={WORK}/ssh.pub StrictModes=no PidFile=none SetEnv=SITE={self.name}"
+        )
         start(f"{self.name}-ssh", f"{self.inside} /usr/sbin/sshd -D -e -f /dev/null -o {' -o '.join(options.split())}")
 
     def start_postgresql(self):

@@ -29,7 +29,11 @@ class ProgramsTest(unittest.TestCase):
     def test_ssh(self):
         for customer, own, _ in ROUTES:
             direct = f"{PIKO} forward tcp - site --to %h:%p --connect.token-file {customer.name}-client.token"
-            for command in (f"nc.openbsd -X 5 -x localhost:{own} %h %p", f"nc.openbsd -X connect -x localhost:{own} %h %p", direct):
+            for command in (
+                f"nc.openbsd -X 5 -x localhost:{own} %h %p",
+                f"nc.openbsd -X connect -x localhost:{own} %h %p",
+                direct,
+            ):
                 remote = "'echo $SITE $(wc -c)'"
                 output = sh(f"head -c 5000000 /dev/zero | {SSH} -o ProxyCommand='{command}' 10.1.0.5 {remote}")
                 self.assertEqual(output, f"{customer.name} 5000000")
