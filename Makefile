@@ -1,4 +1,4 @@
-.PHONY: piko agent agent-image test-agent test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-openapi test-ports test-kubernetes bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
+.PHONY: piko agent agent-image test-agent test-arm test-destinations bench-destinations test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-openapi test-ports test-kubernetes bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -20,6 +20,12 @@ test-agent: agent
 	tools/setup test
 	cargo build --workspace --bin piko
 	python3 tests/agent-only bin/piko-agent target/debug/piko
+
+# Builds the agent for aarch64 and armv7, and runs its tests under qemu-user.
+test-arm:
+	tools/setup test arm
+	cargo build --workspace --bin piko
+	tests/arm target/debug/piko
 
 # Runs `cargo install` of both builds from the git URL of HEAD, and `cargo package` of the agent. Compiles from scratch.
 test-install:
@@ -107,6 +113,13 @@ test-ports:
 	tools/setup build ports
 	cargo build --workspace --bin piko
 	python3 tests/ports target/debug/piko
+
+# Runs curl, ssh, psql, requests, Chromium and Vite through destinations in two networks. Needs root, and npm once.
+test-destinations:
+	tools/setup build destinations
+	cargo build --workspace --bin piko
+	test -d .cache/vite/node_modules/vite || npm install --silent --prefix .cache/vite vite@6
+	python3 tests/destinations target/debug/piko
 
 # Installs the chart and the Kustomize base on a real cluster. Needs root; see tests/kubernetes/README.md.
 test-kubernetes:
@@ -203,6 +216,11 @@ bench-policies: piko
 bench-ports: piko
 	tools/setup bench-ports
 	python3 tools/bench/ports.py
+
+# Destinations, agent reloads and the inventory against their targets. About two minutes.
+bench-destinations: piko
+	tools/setup bench-ports
+	python3 tools/bench/destinations.py
 
 # Go agents and in-process serving against their targets; GO_PIKO=path/to/piko adds the former. About 90 seconds.
 bench-agents: piko
