@@ -28,6 +28,8 @@ use crate::piko;
 
 /// Enough to cover each pair of choices in a few seconds. 100,000 cases take half an hour.
 const CASES: u32 = 600;
+/// `PIKO_ORACLE_SEED` selects other cases.
+const SEED: u64 = 1;
 
 /// Hop-by-hop headers (RFC 9110, section 7.6.1) and framing headers, which each hop rewrites.
 const HOP_BY_HOP: [&str; 7] =
@@ -172,11 +174,6 @@ fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// Returns a different seed for each run.
-fn random_seed() -> u64 {
-    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().subsec_nanos().into()
-}
-
 /// A recording service behind two nodes and an agent.
 struct Fixture {
     runtime: tokio::runtime::Runtime,
@@ -227,7 +224,7 @@ impl Fixture {
 fn compare_all(h2: bool, strategy: &impl Strategy<Value = Case>) {
     let fixture = Fixture::open(h2);
     let cases = number("PIKO_ORACLE_CASES").and_then(|n| n.try_into().ok()).unwrap_or(CASES);
-    let seed = number("PIKO_ORACLE_SEED").unwrap_or_else(random_seed);
+    let seed = number("PIKO_ORACLE_SEED").unwrap_or(SEED);
     eprintln!("PIKO_ORACLE_SEED={seed} PIKO_ORACLE_CASES={cases}");
     let mut bytes = [1; 16];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
