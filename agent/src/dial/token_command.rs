@@ -17,10 +17,10 @@ struct Running(Child);
 /// Runs the program and returns its output. Errors have neither that nor the arguments, which may be secret.
 pub(super) async fn run(command: &[String]) -> Result<String, String> {
     let Some((program, args)) = command.split_first() else { return Ok(String::new()) };
-    let failed = |what: &dyn std::fmt::Display| format!("connect.token_command: {program:?}: {what}");
+    let hint = if program.contains(' ') { "; list the program and each argument as items" } else { "" };
+    let failed = |what: &dyn std::fmt::Display| format!("connect.token_command: {program:?}: {what}{hint}");
     let child = Command::new(program).args(args).stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-    let child =
-        child.map_err(|e| failed(&format_args!("{e}; list the program and each argument as items")))?;
+    let child = child.map_err(|e| failed(&e))?;
     let (status, output) = finish(Running(child)).await.map_err(|e| failed(&e))?;
     match String::from_utf8(output) {
         _ if !status.success() => Err(failed(&status)),
