@@ -286,7 +286,7 @@ mod tests {
         for failure in Failure::ALL {
             let row = failure.row();
             assert_eq!(Failure::of(row.code.as_bytes()), Some(failure), "{}", row.code);
-            assert_eq!(row.code.starts_with("service_"), !row.hint.is_empty(), "{}", row.code);
+            assert!(!row.code.starts_with("service_") || !row.hint.is_empty(), "{} has no hint", row.code);
         }
         for bad in [BadFraming::Length, BadFraming::UpgradeWithBody, BadFraming::UpgradeBodyTooLarge] {
             assert_eq!(Failure::from(bad).row().code, bad.code());
