@@ -71,6 +71,12 @@ impl Recovery {
         })
         .await;
         failing.respond_with(0);
+        // Until then, a node refuses what the others send before they hear of the ejection.
+        eventually("both upstreams are half-open", || async {
+            let rows = [ejected(&nodes[0]).await, ejected(&nodes[1]).await].concat();
+            rows.iter().all(|row| row["tried_in_secs"] == 0).then_some(())
+        })
+        .await;
         Recovery { nodes, good, _rest: (bad, [healthy, failing]) }
     }
 }
