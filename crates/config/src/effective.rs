@@ -73,7 +73,7 @@ fn redact_all(value: &mut Json) {
 }
 
 /// Redacts the userinfo and the query of every URL.
-fn redact_urls(value: &mut Json) {
+pub fn redact_urls(value: &mut Json) {
     match value {
         Json::Object(fields) => fields.values_mut().for_each(redact_urls),
         Json::Array(items) => items.iter_mut().for_each(redact_urls),

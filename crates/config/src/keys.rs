@@ -39,7 +39,7 @@ pub(crate) fn of<T: ConfigSpec>() -> Vec<Key> {
 }
 
 /// The JSON Schema with all `$ref`s inlined.
-pub(crate) fn inlined<T: ConfigSpec>() -> Json {
+pub(crate) fn inlined<T: schemars::JsonSchema>() -> Json {
     let mut settings = SchemaSettings::draft2020_12();
     settings.inline_subschemas = true;
     settings.into_generator().into_root_schema_for::<T>().to_value()

@@ -18,6 +18,7 @@ mod expand;
 mod file;
 mod flags;
 pub mod foreign;
+mod fragment;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod include;
@@ -39,9 +40,10 @@ mod warnings;
 
 pub use changes::FileKeys;
 pub use check::{CheckResult, check_all};
-pub use effective::{effective, redacted};
+pub use effective::{effective, redact_urls, redacted};
 pub use error::ConfigError;
 pub use flags::Flags;
+pub use fragment::Fragment;
 pub use input::limits;
 pub use input::yaml::scalar_text;
 pub use line_index::Position;

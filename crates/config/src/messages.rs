@@ -51,7 +51,12 @@ pub(crate) fn explain<T: ConfigSpec>(error: &TypeError) -> String {
 }
 
 /// Rewrites a type error for users. Messages from Piko's own types are kept.
-pub(crate) fn invalid<T: ConfigSpec>(TypeError { key, message }: &TypeError) -> Invalid {
+pub(crate) fn invalid<T: ConfigSpec>(error: &TypeError) -> Invalid {
+    invalid_in(&keys::inlined::<T>(), error)
+}
+
+/// Like [`invalid`], for the type that has this schema.
+pub(crate) fn invalid_in(schema: &Json, TypeError { key, message }: &TypeError) -> Invalid {
     let quoted = |start: &str| message.strip_prefix(start)?.split_once('`');
     if let Some((unknown, known)) = quoted("unknown field `") {
         return Invalid::new(below(key, unknown), format!("{UNKNOWN}{}", nearest(unknown, known)));
@@ -61,13 +66,13 @@ pub(crate) fn invalid<T: ConfigSpec>(TypeError { key, message }: &TypeError) -> 
     }
     if let Some((missing, _)) = quoted("missing field `") {
         let key = below(key, missing);
-        return Invalid::new(&key, format!("is missing; set a value{}", example::<T>(&key)));
+        return Invalid::new(&key, format!("is missing; set a value{}", example(schema, &key)));
     }
     let mismatch = message.strip_prefix("invalid type: ").or_else(|| message.strip_prefix("invalid value: "));
     match mismatch.and_then(|mismatch| mismatch.rsplit_once(", expected ")) {
         Some((actual, expected)) => Invalid::new(
             key,
-            format!("expected {}, not {}", describe_expected::<T>(key, expected), describe_actual(actual)),
+            format!("expected {}, not {}", describe_expected(schema, key, expected), describe_actual(actual)),
         ),
         None => Invalid::new(key, message),
     }
@@ -107,7 +112,7 @@ fn describe_actual(actual: &str) -> String {
 }
 
 /// Describes the expected type, given its name from serde or from one of Piko's types.
-fn describe_expected<T: ConfigSpec>(path: &str, expected: &str) -> String {
+fn describe_expected(schema: &Json, path: &str, expected: &str) -> String {
     let plain = match expected {
         "a boolean" => return "true or false".to_owned(),
         "a map" => return "keys and values".to_owned(),
@@ -119,13 +124,12 @@ fn describe_expected<T: ConfigSpec>(path: &str, expected: &str) -> String {
         "f32" | "f64" => "a number",
         custom => return custom.to_owned(),
     };
-    format!("{plain}{}", example::<T>(path))
+    format!("{plain}{}", example(schema, path))
 }
 
 /// `, such as …`: the schema's example for a key, else its default.
-fn example<T: ConfigSpec>(key: &str) -> String {
-    let schema = keys::inlined::<T>();
-    let at = key.split('.').map(keys::part).fold(&schema, |at, (name, index)| {
+fn example(schema: &Json, key: &str) -> String {
+    let at = key.split('.').map(keys::part).fold(schema, |at, (name, index)| {
         let at = keys::field(at, name);
         if index.is_some() { &at["items"] } else { at }
     });

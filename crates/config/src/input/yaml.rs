@@ -41,6 +41,15 @@ pub(crate) fn parse(text: &str, budget: &Budget) -> Result<Value, Error> {
     Ok(root)
 }
 
+/// Parses JSON, which the YAML parser reads slowly and not in every spelling. Returns `None` for other text.
+pub(crate) fn parse_json(text: &str, budget: &Budget) -> Option<Result<Value, Exceeded>> {
+    let (exceeded, mut json) = (Cell::new(None), serde_json::Deserializer::from_str(text));
+    match (Builder { budget, exceeded: &exceeded, depth: 0 }).deserialize(&mut json) {
+        Ok(root) => json.end().ok().map(|()| Ok(root)),
+        Err(_) => exceeded.get().map(Err),
+    }
+}
+
 pub(crate) fn position_of(e: &serde_yaml::Error) -> Option<Position> {
     e.location().map(|at| Position { line: at.line(), column: at.column() })
 }

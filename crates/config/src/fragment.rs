@@ -1,0 +1,116 @@
+//! Configuration that arrives over the network. It is read like a file's, but can name no file and no variable.
+
+use std::cell::RefCell;
+use std::marker::PhantomData;
+use std::path::PathBuf;
+
+use piko_units::{Invalid, reference_in};
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde_json::Value as Json;
+use serde_yaml::Value;
+
+use crate::input::limits::Budget;
+use crate::input::yaml;
+use crate::typed::{deserialize, scalars};
+use crate::{keys, messages};
+
+/// Reads values of the type `T`.
+pub struct Fragment<T> {
+    schema: Json,
+    of: PhantomData<fn() -> T>,
+}
+
+impl<T: JsonSchema> Default for Fragment<T> {
+    fn default() -> Self {
+        Fragment { schema: keys::inlined::<T>(), of: PhantomData }
+    }
+}
+
+impl<T: DeserializeOwned> Fragment<T> {
+    /// Parses JSON or YAML within the input limits. Scalars are interpreted by the types of their keys, but not checked.
+    ///
+    /// # Errors
+    /// The position of a syntax error, or the limit that the text exceeds.
+    pub fn parse(&self, text: &[u8]) -> Result<Json, String> {
+        let text = str::from_utf8(text).map_err(|_| "is not UTF-8 text")?.trim_start_matches('\u{FEFF}');
+        let mut value = match yaml::parse_json(text, &Budget::default()) {
+            Some(parsed) => parsed.map_err(|limit| limit.to_string())?,
+            None => yaml::parse(text, &Budget::default()).map_err(describe)?,
+        };
+        yaml::merge(&mut value, "")
+            .map_err(|key| format!("{key}: must be a mapping or a list of mappings"))?;
+        scalars::coerce(&mut value, &self.schema);
+        serde_json::to_value(value).map_err(|e| e.to_string())
+    }
+
+    /// Checks the types of a value from [`Fragment::parse`].
+    ///
+    /// # Errors
+    /// If a key is unknown, has the wrong type, or names a file or a variable.
+    pub fn read(&self, json: &Json) -> Result<T, Invalid> {
+        // The text of a fixed response may be a script.
+        let has_variable =
+            |key: &str, text: &str| reference_in(text).is_some() && !key.ends_with(".respond.body");
+        if let Some((key, _)) = keys::strings(json, &has_variable).into_iter().next() {
+            return Err(Invalid::new(
+                key,
+                "names a variable, which only a configuration file can; write its value",
+            ));
+        }
+        let value: Value = serde_yaml::to_value(json).map_err(|e| Invalid::new("", e.to_string()))?;
+        let file_key = RefCell::new(None);
+        let refuse = |key: &str, _: &str| {
+            file_key.borrow_mut().get_or_insert_with(|| key.to_owned());
+            PathBuf::new()
+        };
+        let read = deserialize::from_value(&value, Some(&refuse));
+        match file_key.into_inner() {
+            Some(key) => {
+                Err(Invalid::new(key, "names a file, which only a configuration file can; set it there"))
+            }
+            None => read.map_err(|error| messages::invalid_in(&self.schema, &error)),
+        }
+    }
+}
+
+fn describe(error: yaml::Error) -> String {
+    let (message, at) = match error {
+        yaml::Error::Syntax(error) => (messages::without_location(&error), yaml::position_of(&error)),
+        yaml::Error::Limit(limit, at) => (limit.to_string(), at),
+    };
+    at.map_or_else(|| message.clone(), |at| format!("line {}, column {}: {message}", at.line, at.column))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+    use serde_json::json;
+
+    use super::*;
+
+    #[derive(Debug, Default, Deserialize, JsonSchema)]
+    #[serde(deny_unknown_fields, default)]
+    struct Example {
+        name: String,
+        file: Option<PathBuf>,
+    }
+
+    #[test]
+    fn json_and_yaml_are_read_like_a_file() {
+        let fragment = Fragment::<Example>::default();
+        for (text, name) in [("name: 1.10", "1.10"), ("\u{FEFF}{\t\"name\": \"\\ud83d\\ude00\"}", "😀")] {
+            assert_eq!(fragment.parse(text.as_bytes()), Ok(json!({ "name": name })));
+        }
+        assert!(fragment.parse(br#"{"name": "a", "name": "b"}"#).unwrap_err().contains("duplicate"));
+        assert!(fragment.parse(&[b'['; 100_000]).unwrap_err().contains("nested deeper"));
+    }
+
+    #[test]
+    fn files_and_variables_are_refused() {
+        let error = |json| Fragment::<Example>::default().read(&json).unwrap_err();
+        assert!(error(json!({ "file": "/etc/passwd" })).message.contains("names a file"));
+        assert!(error(json!({ "name": "${HOME}" })).message.contains("names a variable"));
+        assert_eq!(error(json!({ "nmae": "a" })), Invalid::new("nmae", "unknown key; did you mean `name`?"));
+    }
+}
