@@ -1,5 +1,6 @@
 //! The store's operations.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use redis::{Cmd, cmd};
@@ -26,6 +27,14 @@ if wait > 0 then return wait end
 local ttl = math.ceil((arrival - now) / 1000) + 1
 redis.call('SET', KEYS[1], string.format('%.0f', arrival), 'PX', string.format('%.0f', ttl))
 return 0";
+
+/// Changes a hash if the field `ARGV[1]` has the value `ARGV[2]`. Pairs of field and value follow. An empty value stands
+/// for a missing field.
+const UPDATE_HASH: &str = "if (redis.call('HGET', KEYS[1], ARGV[1]) or '') ~= ARGV[2] then return 0 end
+for i = 3, #ARGV, 2 do
+  if ARGV[i + 1] == '' then redis.call('HDEL', KEYS[1], ARGV[i]) else redis.call('HSET', KEYS[1], ARGV[i], ARGV[i + 1]) end
+end
+return 1";
 
 /// A configured store.
 pub struct Store {
@@ -78,6 +87,27 @@ impl Store {
         let micros = interval.as_nanos().div_ceil(1000) as u64;
         let wait: u64 = self.connection.query(self.script(RATE_LIMIT, key).arg(micros).arg(burst)).await?;
         Ok((wait > 0).then_some(Duration::from_micros(wait)))
+    }
+
+    /// Reads some fields of a hash.
+    pub async fn hash_fields(&self, key: &str, fields: &[&str]) -> Result<Vec<Option<String>>, StoreError> {
+        self.connection.query(self.keyed(cmd("HMGET"), key).arg(fields)).await
+    }
+
+    /// Reads a whole hash.
+    pub async fn hash(&self, key: &str) -> Result<HashMap<String, String>, StoreError> {
+        self.connection.query(&self.keyed(cmd("HGETALL"), key)).await
+    }
+
+    /// Sets fields of a hash, provided that one field has the `expected` value. An empty value stands for a missing
+    /// field. Returns whether it had.
+    pub async fn update_hash(
+        &self,
+        key: &str,
+        expected: (&str, &str),
+        fields: &[(&str, String)],
+    ) -> Result<bool, StoreError> {
+        self.connection.query(self.script(UPDATE_HASH, key).arg(expected).arg(fields)).await
     }
 
     fn script(&self, source: &str, key: &str) -> Cmd {
