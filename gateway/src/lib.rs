@@ -2,20 +2,22 @@
 //!
 //! A node has five ports: **proxy** for clients (`proxy`, Pingora's `ProxyHttp` lifecycle), **upstream** for agents
 //! (`upstream`), **admin** for operators and probes (`admin`), and **gossip** (`cluster`) and **peer** (`peer`) for
-//! other nodes. They all read one `snapshot` of the configuration. `piko-policy` and `plugins` admit a request, and `route`
-//! selects its upstream: a local agent's tunnel, or the link to a node that has one. Traffic runs on the [`Workers`]
-//! threads. `node` assembles the components and stops them in order.
+//! other nodes. They all read one `snapshot` of the configuration, which `dynamic` extends by an `overlay`.
+//! `piko-policy` and `plugins` admit a request, and `route` selects its upstream: a local agent's tunnel, or the link to a
+//! node that has one. Traffic runs on the [`Workers`] threads. `node` assembles the components and stops them in order.
 
 mod admin;
 mod cluster;
 mod compat;
 pub mod config;
 mod downstream;
+mod dynamic;
 mod events;
 mod ingress;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.
 pub mod node;
+mod overlay;
 mod peer;
 mod plugins;
 mod proxy;

@@ -9,6 +9,7 @@ use piko_policy::{Domains, PolicySet, Settings};
 
 use crate::config::{Addresses, Config, ListenerTrustWarning, ProxyConfig, TrustedProxies};
 use crate::downstream::pages::Pages;
+use crate::overlay::Overlay;
 use crate::plugins::LiveChain;
 use crate::replicated::reservations::ReservationTable;
 use crate::route::limiter::Limiter;
@@ -18,8 +19,9 @@ pub(crate) type Current = Arc<ArcSwap<Snapshot>>;
 
 #[derive(Clone)]
 pub(crate) struct Snapshot {
-    /// As loaded last. Only its reloadable keys are in effect.
+    /// [`Overlay::config`], as loaded last. Only its reloadable keys are in effect.
     pub(crate) config: Arc<Config>,
+    pub(crate) overlay: Arc<Overlay>,
     pub(crate) guards: Guards,
     pub(crate) policies: Arc<PolicySet>,
     pub(crate) plugins: LiveChain,
@@ -46,6 +48,8 @@ pub(crate) struct Guards {
 pub(crate) fn policy_settings(config: &ProxyConfig) -> Settings<'_> {
     Settings {
         endpoints: &config.endpoints,
+        dynamic: &[],
+        required: &[],
         logins: &config.logins,
         domains: Domains::new(
             &config.domains,
@@ -55,5 +59,16 @@ pub(crate) fn policy_settings(config: &ProxyConfig) -> Settings<'_> {
         hosts: Arc::new(ReservationTable::configured(config)),
         anonymous_forward: config.anonymous_forward,
         keys: KeyScope::new(&config.auth, config.tenants().map(|(id, tenant)| (id, &tenant.auth))),
+    }
+}
+
+/// Like [`policy_settings`], with the dynamic entries.
+pub(crate) fn overlay_settings(overlay: &Overlay) -> Settings<'_> {
+    let file = overlay.file();
+    Settings {
+        endpoints: &file.proxy.endpoints,
+        dynamic: &overlay.policies,
+        required: &file.dynamic.required,
+        ..policy_settings(&overlay.config.proxy)
     }
 }

@@ -14,6 +14,7 @@ use super::{agent, config, doctor, forward, migrate, requests, shell, token};
 /// The commands that only the full build has. tests/agent-only checks that none is missing.
 const SERVER_COMMANDS: &[&[&str]] = &[
     &["agents"],
+    &["apply"],
     &["bench"],
     &["cert"],
     &["cluster"],

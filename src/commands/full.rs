@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use super::{
-    agent, agents, cert, cluster, config, doctor, drain, events, explain, forward, init, migrate, plugin,
-    reload, requests, server, shell, status, token, tunnels,
+    agent, agents, apply, cert, cluster, config, doctor, drain, events, explain, forward, init, migrate,
+    plugin, reload, requests, server, shell, status, token, tunnels,
 };
 #[cfg(unix)]
 use super::{bench, demo, service, top};
@@ -34,6 +34,7 @@ pub(super) enum Command {
     Config(config::Command),
     Init(init::Args),
     Reload(reload::Args),
+    Apply(apply::Args),
     Drain(drain::Args),
     Tunnels(tunnels::Args),
     #[command(subcommand)]
@@ -74,6 +75,7 @@ pub(super) fn dispatch(command: Command, piko: fn() -> clap::Command) -> anyhow:
         Command::Demo(args) => demo::run(&args),
         Command::Config(command) => config::run(command),
         Command::Init(args) => init::run(args),
+        Command::Apply(args) => apply::run(args),
         Command::Reload(args) => reload::run(args),
         Command::Drain(args) => drain::run(args),
         Command::Tunnels(args) => tunnels::run(args),

@@ -15,6 +15,8 @@ mod support;
 
 #[cfg(feature = "server")]
 mod agents;
+#[cfg(feature = "server")]
+mod apply;
 #[cfg(all(unix, feature = "server"))]
 mod bench;
 #[cfg(feature = "server")]

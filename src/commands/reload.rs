@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use hyper::Method;
+use serde_json::Value;
 
 use crate::commands::client::admin::{Admin, AdminArgs};
 use crate::commands::support::process;
@@ -25,10 +26,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         "" => "reloaded\n".to_owned(),
         keys => format!("reloaded; these keys need a restart: {keys}\n"),
     };
-    for guard in response["weakened_guards"].as_array().into_iter().flatten() {
-        let [key, change] = ["key", "change"].map(|field| guard[field].as_str().unwrap_or_default());
-        let tenant = guard["tenant"].as_str().map(|id| format!(" (tenant {id})")).unwrap_or_default();
-        output += &piko_config::escape(&format!("warning: weakened a guard: {key} {change}{tenant}"));
+    for warning in weakened_guards(&response) {
+        output += &piko_config::escape(&warning);
         output.push('\n');
     }
     for port in response["port_errors"].as_array().into_iter().flatten() {
@@ -40,4 +39,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     process::print(output.as_bytes())?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// A warning for each guard that a response lists as weakened.
+pub(super) fn weakened_guards(response: &Value) -> impl Iterator<Item = String> {
+    response["weakened_guards"].as_array().into_iter().flatten().map(|guard| {
+        let [key, change] = ["key", "change"].map(|field| guard[field].as_str().unwrap_or_default());
+        let tenant = guard["tenant"].as_str().map(|id| format!(" (tenant {id})")).unwrap_or_default();
+        format!("warning: weakened a guard: {key} {change}{tenant}")
+    })
 }

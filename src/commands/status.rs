@@ -56,6 +56,8 @@ enum Subject {
     Plugins,
     /// List a node's certificates with their source, state and expiry.
     Certificates,
+    /// Show each node's revision, digest of policies and invalid entries.
+    Config,
     /// Inspect gossip membership.
     #[command(subcommand)]
     Gossip(GossipSubject),
@@ -135,6 +137,7 @@ impl Subject {
             Subject::Upstream(UpstreamSubject::Agents) => of("upstream agents", "upstream/agents", None),
             Subject::Upstream(UpstreamSubject::Health) => of("upstream health", "upstream/health", None),
             Subject::Certificates => of("certificates", "certificates", Some("certificates")),
+            Subject::Config => of("config", "config", None),
             Subject::Plugins => of("plugins", "plugins", Some("plugins")),
             Subject::Gossip(GossipSubject::Nodes) => of("gossip nodes", "gossip/nodes", Some("nodes")),
             Subject::Gossip(GossipSubject::Node { id }) => {
@@ -170,6 +173,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 "no endpoints are registered\n".to_owned()
             }
             (Output::Table, Some("certificates")) => table(&with_timestamps(response), Look::of_stdout()),
+            (Output::Table, _) if matches!(args.subject, Subject::Config) => {
+                table(&response["nodes"], Look::of_stdout())
+            }
             (Output::Table, _) => table(&response, Look::of_stdout()),
             (Output::Yaml, Some(list)) => serde_yaml::to_string(&serde_json::json!({ list: response }))?,
             (Output::Yaml, None) => serde_yaml::to_string(&response)?,

@@ -47,6 +47,17 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
         &["open_links", "no_other_node", "no_such_tunnel", "starting", "not_forwarded", "bad_query"],
     ),
     ("acme_renewal.rs", &["no_such_certificate"]),
+    (
+        "dynamic/",
+        &[
+            "policy_unavailable",
+            "config_read_only",
+            "defined_in_file",
+            "no_such_entry",
+            "precondition_failed",
+            "document_too_large",
+        ],
+    ),
     ("admin_auth.rs", &["insufficient_scope"]),
     ("reload.rs", &["open_port", "configuration_refused"]),
     (

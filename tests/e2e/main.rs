@@ -34,6 +34,7 @@ mod custom_domains;
 mod dependency_pitfalls;
 mod destinations;
 mod doctor;
+mod dynamic;
 mod edge;
 mod egress_proxy;
 mod endpoint_names;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use piko_test_support::client::{HttpResponse, get, send};
 use piko_test_support::eventually;
 use piko_test_support::program::{Node, agent, run};
+use piko_test_support::redis::Redis;
 use piko_test_support::service::Service;
 use serde_json::{Value, json};
 
@@ -144,7 +145,11 @@ async fn every_operation_responds_as_described() {
     let routes = json!({ "routes": [{ "path": "/", "endpoint": "shop" }] });
     let plugin =
         json!({ "name": "routes", "path": "builtin:path-router", "endpoints": ["other"], "config": routes });
-    let settings = json!({ "admin": { "auth": { "hmac_secret_key": KEY } }, "plugins": [plugin] });
+    let redis = Redis::start().await;
+    let (admin, store) =
+        (json!({ "auth": { "hmac_secret_key": KEY } }), json!({ "url": redis.url(), "timeout": "10s" }));
+    let settings =
+        json!({ "admin": admin, "plugins": [plugin], "store": store, "dynamic": { "store": true } });
     std::fs::write(&config, settings.to_string()).unwrap();
     let node = Node::start(piko(), &[], &["--config.path", config.to_str().unwrap()]);
     let fetch = |path: &'static str| {
@@ -176,7 +181,8 @@ async fn every_operation_responds_as_described() {
             if operation["responses"]["200"]["content"].get("text/event-stream").is_some() {
                 continue;
             }
-            let response = send(node.admin, &method, &target, &auth, Bytes::new()).await.unwrap();
+            let body = if operation["requestBody"].is_null() { "" } else { "{}" };
+            let response = send(node.admin, &method, &target, &auth, body.into()).await.unwrap();
             // The only node cannot be drained, and has no certificate.
             let expected = match operation["operationId"].as_str() {
                 Some("drain") => 409,

@@ -34,7 +34,7 @@ const SECTIONS: [(&str, &str, &[&str]); 11] = [
     ("Cluster", "", &["piko_cluster_"]),
     ("Gossip", "Traffic counters cover table replication, not membership probes.", &["piko_gossip_"]),
     ("Plugins", "", &["piko_plugin_"]),
-    ("Policies and store", "", &["piko_policy_", "piko_store_"]),
+    ("Policies and store", "", &["piko_config_", "piko_policy_", "piko_store_"]),
     ("Events", "", &["piko_events_"]),
     ("Agent", "Exported by agents. All sections above apply to nodes.", &["piko_agent_"]),
     (
@@ -47,7 +47,7 @@ const SECTIONS: [(&str, &str, &[&str]); 11] = [
 /// For a metric that is declared in several of these directories, the first declaration is used.
 const SOURCES: [&str; 6] = [
     "gateway/src/metrics",
-    "crates/policy/src/set.rs",
+    "crates/policy/src/loader.rs",
     "crates/store/src/handle.rs",
     "crates/plugin-host/src",
     "crates/telemetry/src",

@@ -52,6 +52,8 @@ pub struct JwksConfig {
     pub stale_ttl: HumanDuration,
     /// Timeout for one fetch.
     pub timeout: HumanDuration,
+    /// Follow the endpoint's redirects.
+    pub follow_redirects: bool,
     /// File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
     pub token_file: Option<PathBuf>,
     /// TLS settings for the endpoint, such as a private CA.
@@ -66,6 +68,7 @@ impl Default for JwksConfig {
             // Long enough to ride out a weekend outage.
             stale_ttl: HumanDuration::secs(72 * 3600),
             timeout: HumanDuration::secs(5),
+            follow_redirects: true,
             token_file: None,
             tls: ClientTlsConfig::default(),
         }

@@ -48,14 +48,24 @@ impl Guard {
         auth: &AuthConfig,
         tenants: impl IntoIterator<Item = (TenantId, &'c AuthConfig)>,
     ) -> Result<Guard, KeyError> {
-        let mut guard = Guard::new(auth)?;
+        Guard::new(auth)?.with_tenants(tenants)
+    }
+
+    /// Adds tenants with keys of their own. Requests of other tenants are authenticated as before.
+    ///
+    /// # Errors
+    /// As [`Guard::new`].
+    pub fn with_tenants<'c>(
+        mut self,
+        tenants: impl IntoIterator<Item = (TenantId, &'c AuthConfig)>,
+    ) -> Result<Guard, KeyError> {
         for (id, auth) in tenants {
             if let Some(verifier) = Verifier::new(auth)? {
-                guard.scope.own_keys.insert(id.clone());
-                guard.tenants.insert(id, verifier);
+                self.scope.own_keys.insert(id.clone());
+                self.tenants.insert(id, verifier);
             }
         }
-        Ok(guard)
+        Ok(self)
     }
 
     /// Creates the guard of the upstream port. If any tenant has keys, every agent must belong to such a tenant.

@@ -106,6 +106,19 @@ impl Logins {
         Ok(Logins { logins, key, hosts: None, owners: None })
     }
 
+    /// The same logins with other filters. Reads no file.
+    #[must_use]
+    pub fn with_filters(&self, filter: impl Fn(&str) -> Arc<dyn ClaimFilter>) -> Logins {
+        let logins =
+            self.logins.iter().map(|(name, login)| (name.clone(), Arc::new(login.with_filter(filter(name)))));
+        Logins {
+            logins: logins.collect(),
+            key: self.key,
+            hosts: self.hosts.clone(),
+            owners: self.owners.clone(),
+        }
+    }
+
     /// Restricts logins to the hosts that `allowed` accepts. It receives them in lowercase, without a port.
     ///
     /// Clients choose the Host header, and the recipient of a handover can turn it into a session. `allowed` must

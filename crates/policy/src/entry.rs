@@ -1,15 +1,22 @@
 //! One compiled entry of `proxy.endpoints`.
 
-use piko_units::{HumanDuration, Invalid};
+use std::sync::Arc;
+
+use piko_units::{HumanDuration, Invalid, fold_name};
 use piko_wire::{EndpointKey, TenantId};
 
-use crate::config::{Affinity, EndpointProtocol};
+use crate::config::{Affinity, EndpointProtocol, LoginRuleConfig, target_patterns};
 use crate::rule::Rule;
 use crate::step::{PolicyStep, Source};
-use crate::steps::{STEPS, Stage};
+use crate::steps::closed::Closed;
+use crate::steps::{CLOSED, STEPS, Stage};
 
+#[derive(Default)]
 pub(crate) struct Entry {
     pub(crate) pattern: String,
+    /// Patterns for the endpoints that its routes lead to, folded.
+    pub(crate) route_targets: Vec<String>,
+    pub(crate) login_rules: Vec<LoginRuleConfig>,
     /// By position in [`STEPS`].
     steps: Box<[Option<Box<dyn PolicyStep>>]>,
     pub(crate) internal: Option<Rule>,
@@ -21,6 +28,22 @@ pub(crate) struct Entry {
     pub(crate) protocol: Option<EndpointProtocol>,
     /// It has a public port, or selects the endpoint by SNI.
     pub(crate) is_for_tcp: bool,
+    pub(crate) is_dynamic: bool,
+}
+
+/// A compiled entry from a dynamic source. Its clones share their rate limits.
+#[derive(Clone)]
+pub struct DynamicEntry(pub(crate) Arc<Entry>);
+
+impl DynamicEntry {
+    pub(crate) fn new(entry: Entry) -> DynamicEntry {
+        DynamicEntry(Arc::new(Entry { is_dynamic: true, ..entry }))
+    }
+
+    /// An entry that denies every request for the endpoints that match. `piko explain` shows the reason.
+    pub fn closed(pattern: &str, reason: &str) -> DynamicEntry {
+        DynamicEntry::new(Entry::closed(pattern, reason))
+    }
 }
 
 impl Entry {
@@ -31,8 +54,11 @@ impl Entry {
         };
         let steps = STEPS.iter().map(compile).collect::<Result<_, _>>()?;
         let Source { pattern, config, .. } = *source;
+        let targets = target_patterns(pattern, &config.routes);
         Ok(Entry {
             pattern: pattern.to_owned(),
+            route_targets: targets.map(|target| fold_name(&target).into_owned()).collect(),
+            login_rules: config.auth_methods().filter_map(|method| method.login.clone()).collect(),
             steps,
             internal: config.internal.then(|| source.rule("internal", "hidden from clients".into())),
             timeout: config.timeout,
@@ -45,7 +71,15 @@ impl Entry {
             covers_tenants: !pattern.parse().is_ok_and(|key: EndpointKey| key.tenant.is_none()),
             protocol: config.protocol,
             is_for_tcp: config.port.is_some() || config.tls.is_some(),
+            is_dynamic: false,
         })
+    }
+
+    /// An entry that denies every request. `reason` must have no secrets.
+    pub(crate) fn closed(pattern: &str, reason: &str) -> Entry {
+        let mut steps: Box<[Option<Box<dyn PolicyStep>>]> = STEPS.iter().map(|_| None).collect();
+        steps[CLOSED] = Some(Box::new(Closed(Rule::new(pattern, "closed", reason.to_owned()))));
+        Entry { pattern: pattern.to_owned(), steps, ..Entry::default() }
     }
 
     pub(crate) fn step(&self, position: usize) -> Option<&dyn PolicyStep> {

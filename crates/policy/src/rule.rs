@@ -44,6 +44,13 @@ impl Rule {
         Rule { name: format!("{pattern}.{key}").into(), summary, counters: Default::default() }
     }
 
+    pub(crate) fn forget(&self, metric: &IntCounterVec) {
+        for decision in [Decision::Allowed, Decision::Denied, Decision::NotEnforced] {
+            // Fails for a series that was never used.
+            let _ = metric.remove_label_values(&[self.name.as_str(), decision.as_str()]);
+        }
+    }
+
     pub(crate) fn count(&self, decision: Decision, metric: &IntCounterVec) {
         let create = || metric.with_label_values(&[self.name.as_str(), decision.as_str()]);
         self.counters[decision as usize].get_or_init(create).inc();

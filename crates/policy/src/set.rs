@@ -4,30 +4,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use piko_auth::{AdmittedRequest, Denied, KeyScope};
-use piko_login::{ClaimFilter, LoginConfig, Logins, RefreshOwners};
-use piko_store::StoreHandle;
-use piko_telemetry::metrics::counters;
-use piko_units::{Invalid, fold_name};
+use piko_login::{LoginConfig, Logins};
+use piko_units::fold_name;
 use piko_wire::EndpointKey;
-use prometheus::{IntCounterVec, Registry};
+use prometheus::IntCounterVec;
 use smol_str::ToSmolStr as _;
 
-use crate::auth::method::Loaded;
-use crate::auth::session_claims::SessionClaims;
-use crate::config::{EndpointConfig, target_patterns};
+use crate::config::EndpointConfig;
 use crate::endpoint::{EndpointPolicy, Matched};
-use crate::entry::Entry;
+use crate::entry::{DynamicEntry, Entry};
 use crate::matcher::pattern::PatternMap;
 use crate::protocols::{self, PluginHooks, Served};
 use crate::resolve::destination::Destination;
 use crate::resolve::domains::Domains;
 use crate::resolve::{CustomDomains, Selector};
-use crate::step::Source;
 
 /// The validated settings of the proxy port that admission depends on.
 pub struct Settings<'c> {
-    /// `proxy.endpoints`.
+    /// `proxy.endpoints` of the file.
     pub endpoints: &'c BTreeMap<String, EndpointConfig>,
+    /// The entries from a dynamic source.
+    pub dynamic: &'c [DynamicEntry],
+    /// `dynamic.required`.
+    pub required: &'c [String],
     /// `proxy.logins`.
     pub logins: &'c BTreeMap<String, LoginConfig>,
     /// `proxy.domains`, and those of the tenants.
@@ -42,9 +41,13 @@ pub struct Settings<'c> {
 
 /// Immutable: a reload builds a new one.
 pub struct PolicySet {
+    /// The entries of the file, which an update of the dynamic ones reuses.
+    pub(crate) file_entries: Vec<Arc<Entry>>,
     entries: PatternMap<Arc<Entry>>,
     /// The entries whose patterns have uppercase letters, by the folded pattern.
     folded: PatternMap<Vec<Arc<Entry>>>,
+    /// By folded pattern, what closes an endpoint that lacks an entry.
+    required: PatternMap<Arc<Entry>>,
     /// The endpoints that routes lead to, folded.
     route_targets: PatternMap<()>,
     has_rules: bool,
@@ -61,92 +64,25 @@ pub struct PolicySet {
     pub(crate) decisions: IntCounterVec,
 }
 
-/// The parts of a node that outlive its policies.
-pub struct PolicyLoader {
-    /// Seals login sessions.
-    session_key: [u8; 32],
-    refresh_owners: Option<Arc<dyn RefreshOwners>>,
-    store: Arc<StoreHandle>,
-    decisions: IntCounterVec,
-}
-
-impl PolicyLoader {
-    /// Registers the metric of policy decisions.
-    pub fn new(session_key: [u8; 32], store: Arc<StoreHandle>, registry: &Registry) -> PolicyLoader {
-        let decisions = counters(
-            registry,
-            "piko_policy_decisions_total",
-            "Decisions of policy rules by result: allowed, denied, not_enforced",
-            &["rule", "result"],
-        );
-        PolicyLoader { session_key, refresh_owners: None, store, decisions }
-    }
-
-    /// Leaves the refresh of each login session to the node that owns it.
-    #[must_use]
-    pub fn with_refresh_owners(self, owners: Arc<dyn RefreshOwners>) -> PolicyLoader {
-        PolicyLoader { refresh_owners: Some(owners), ..self }
-    }
-
-    /// A loader for checks outside a node.
-    pub fn detached() -> PolicyLoader {
-        let registry = Registry::new();
-        PolicyLoader::new(rand::random(), Arc::new(StoreHandle::new(&registry)), &registry)
-    }
-
-    /// Compiles the policies and reads their files. Unchanged logins keep the state that they have in `previous`.
-    ///
-    /// # Errors
-    /// If a file cannot be used.
-    pub fn load(&self, settings: Settings<'_>, previous: Option<&PolicySet>) -> Result<PolicySet, Invalid> {
-        let mut loaded = Loaded::default();
-        let mut set = self.build(&settings, Some(&mut loaded))?;
-        set.wants_client_certs = loaded.has_client_certs();
-        if set.has_logins {
-            let Settings { endpoints, logins, domains, hosts, .. } = settings;
-            let filter =
-                |login: &str| -> Arc<dyn ClaimFilter> { Arc::new(SessionClaims::new(login, endpoints)) };
-            let logins =
-                Logins::new(logins, self.session_key, filter, previous.and_then(|set| set.logins.as_ref()));
-            let logins = logins.map_err(|message| Invalid::new("proxy.logins", message))?;
-            let logins = logins.with_owners(self.refresh_owners.clone());
-            // Not the hosts that agents claim: their DNS records could lead a handover elsewhere. Without domains, any
-            // host would pass. Logins with a `callback` need them.
-            set.logins = Some(match domains.is_restricted() {
-                true => logins
-                    .with_hosts(Arc::new(move |host| domains.serves(host) || hosts.endpoint(host).is_some())),
-                false => logins,
-            });
+impl PolicySet {
+    pub(crate) fn new(
+        file_entries: Vec<Arc<Entry>>,
+        settings: &Settings<'_>,
+        decisions: IntCounterVec,
+    ) -> PolicySet {
+        let entries = file_entries.iter().chain(settings.dynamic.iter().map(|entry| &entry.0));
+        let mut folded = BTreeMap::<_, Vec<_>>::new();
+        for entry in entries.clone().filter(|entry| fold_name(&entry.pattern) != entry.pattern) {
+            folded.entry(fold_name(&entry.pattern)).or_default().push(entry.clone());
         }
-        Ok(set)
-    }
-
-    /// Compiles the policies for simulations. Opens no file, so secrets need not be present.
-    ///
-    /// # Errors
-    /// If a value is invalid.
-    pub fn compile(&self, settings: &Settings<'_>) -> Result<PolicySet, Invalid> {
-        self.build(settings, None)
-    }
-
-    fn build(&self, settings: &Settings<'_>, mut loaded: Option<&mut Loaded>) -> Result<PolicySet, Invalid> {
-        let (mut entries, mut folded, mut targets) =
-            (Vec::new(), BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
-        for (pattern, config) in settings.endpoints {
-            let mut source = Source { pattern, config, store: &self.store, loaded: loaded.as_deref_mut() };
-            let entry = Arc::new(Entry::new(&mut source)?);
-            if fold_name(pattern) != *pattern {
-                folded.entry(fold_name(pattern)).or_default().push(entry.clone());
-            }
-            targets.extend(
-                target_patterns(pattern, &config.routes).map(|target| fold_name(&target).into_owned()),
-            );
-            entries.push((pattern.as_str(), entry));
-        }
-        Ok(PolicySet {
-            has_rules: entries.iter().any(|(_, entry)| entry.has_rules()),
-            entries: PatternMap::new(entries.into_iter()),
+        let targets: BTreeSet<_> = entries.clone().flat_map(|entry| &entry.route_targets).collect();
+        let required: Vec<_> = settings.required.iter().map(|pattern| fold_name(pattern)).collect();
+        let close = |pattern| Arc::new(Entry::closed(pattern, "dynamic.required demands an entry"));
+        PolicySet {
+            has_rules: !required.is_empty() || entries.clone().any(|entry| entry.has_rules()),
+            entries: PatternMap::new(entries.map(|entry| (entry.pattern.as_str(), entry.clone()))),
             folded: PatternMap::new(folded.iter().map(|(pattern, entries)| (&**pattern, entries.clone()))),
+            required: PatternMap::new(required.iter().map(|pattern| (&**pattern, close(pattern)))),
             route_targets: PatternMap::new(targets.iter().map(|target| (target.as_str(), ()))),
             has_logins: !settings.logins.is_empty(),
             anonymous_forward: settings.anonymous_forward,
@@ -154,12 +90,11 @@ impl PolicyLoader {
             domains: settings.domains.clone(),
             keys: settings.keys.clone(),
             wants_client_certs: false,
-            decisions: self.decisions.clone(),
-        })
+            decisions,
+            file_entries,
+        }
     }
-}
 
-impl PolicySet {
     /// Whether any request may have a rule or a login to pass. If not, the token alone decides.
     pub fn has_policies(&self) -> bool {
         self.has_rules || self.has_logins
@@ -220,7 +155,7 @@ impl PolicySet {
 
     /// A host reaches every spelling of a name, so the entries of all spellings match.
     fn lookup(&self, endpoint: &EndpointKey, is_lowercase_exact: bool) -> EndpointPolicy<'_> {
-        if self.entries.is_empty() {
+        if self.entries.is_empty() && self.required.is_empty() {
             return EndpointPolicy::default();
         }
         let name = endpoint.to_smolstr();
@@ -236,6 +171,14 @@ impl PolicySet {
             if !entries.iter().any(|known| Arc::ptr_eq(known.entry, other.entry)) {
                 entries.push(other);
             }
+        }
+        // The file's patterns are a floor for all endpoints, not the policy of one.
+        let is_own = |matched: &Matched<'_>| {
+            matched.is_exact && (matched.entry.is_dynamic || matched.entry.pattern == name)
+        };
+        if !self.required.is_empty() && !entries.iter().any(is_own) {
+            let closed = self.required.matching(&lowercase).pop();
+            entries.splice(..0, closed.map(|entry| Matched { entry, is_exact: true }));
         }
         EndpointPolicy { entries, has_tenant: endpoint.tenant.is_some() }
     }

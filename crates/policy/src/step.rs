@@ -28,6 +28,11 @@ pub(crate) trait PolicyStep: Send + Sync {
         Vec::new()
     }
 
+    /// The rules that its decisions are counted under.
+    fn counted_rules(&self) -> Vec<&Rule> {
+        self.rules()
+    }
+
     /// Decides on a request. It runs again whenever a route or a plugin changes the endpoint, the path or the method.
     fn check<'a>(&'a self, _: &'a mut Context<'_>, _: &'a mut Visit) -> Check<'a> {
         Check::Ready(Ok(()))

@@ -14,7 +14,7 @@ use super::query::value;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
 use crate::config::EventType;
-use crate::events::{CAPACITY, Cursor, LOCAL_PATH, Page, Record, Selection};
+use crate::events::{CAPACITY, CONFIG_CHANGED, Cursor, LOCAL_PATH, Page, Record, Selection};
 use crate::peer::query;
 
 /// Timeout for other nodes, kept short because a slow one delays the events of all.
@@ -39,11 +39,12 @@ pub(super) fn parse_selection(query: Option<&str>) -> Result<Selection, String> 
     let limit = value(query, "limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse::<usize>().ok());
     let limit = limit.filter(|limit| *limit <= CAPACITY);
     let limit = limit.ok_or_else(|| format!("limit must be a number from 0 to {CAPACITY}"))?;
+    let known = [&EventType::ALL.map(EventType::as_str)[..], &[CONFIG_CHANGED]].concat();
     let mut types = Vec::new();
     let pairs = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes());
     for (_, name) in pairs.filter(|(key, _)| key == "type") {
-        let Some(kind) = EventType::ALL.into_iter().find(|kind| name == kind.as_str()) else {
-            return Err(format!("type must be one of {}", EventType::ALL.map(EventType::as_str).join(", ")));
+        let Some(kind) = known.iter().copied().find(|kind| name == *kind) else {
+            return Err(format!("type must be one of {}", known.join(", ")));
         };
         if !types.contains(&kind) {
             types.push(kind);
@@ -97,7 +98,7 @@ pub(super) async fn collect(selection: &Selection, state: &State) -> Batch {
 fn local_target(selection: &Selection) -> String {
     let mut parameters = vec![format!("limit={}", selection.limit)];
     parameters.extend(selection.after.iter().map(|cursor| format!("after={cursor}")));
-    parameters.extend(selection.types.iter().map(|kind| format!("type={}", kind.as_str())));
+    parameters.extend(selection.types.iter().map(|kind| format!("type={kind}")));
     format!("{LOCAL_PATH}?{}", parameters.join("&"))
 }
 

@@ -4,6 +4,8 @@ mod agents;
 mod authorize;
 mod command;
 mod commands;
+mod config_api;
+mod config_status;
 mod endpoint;
 mod event_stream;
 mod events;
@@ -46,7 +48,6 @@ pub use command::{AdminCommand, ReloadReport, ReloadResult};
 pub(crate) use explainer::Explainer;
 pub(crate) use hosts::Hosts;
 pub(crate) use rates::History;
-pub(crate) use reload::log_weakened_guards;
 pub(crate) use routes::handle_peer_request;
 pub(crate) use state::{State, Subscribers};
 
@@ -111,7 +112,7 @@ async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
             // A read-only request stays evictable. Otherwise clients that queue for `/metrics` could hold every
             // connection, and probes would be refused.
             watch.set(if request.method().is_safe() { ConnState::Idle } else { ConnState::Busy });
-            let response = routes::handle(&request, &state, probes_only, &stop).await;
+            let response = routes::handle(request, &state, probes_only, &stop).await;
             // From here on, a client that does not read may be evicted: see `Limiter`. Event streams have their own
             // limit.
             watch.set(if event_stream::is_stream(&response) { ConnState::Busy } else { ConnState::Idle });

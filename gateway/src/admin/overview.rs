@@ -44,6 +44,7 @@ struct NodeRow {
     /// `null` if the node did not respond.
     version: Value,
     phase: Value,
+    digest: Option<String>,
     tunnels: Value,
     requests: Value,
     per_s: f64,
@@ -122,7 +123,7 @@ fn merge(
                 row.nodes.insert(id.clone());
             }
         }
-        let NodeStats { node: mut now, endpoints: rates, errors: failures, tunnels, plugins } =
+        let NodeStats { node: mut now, digest, endpoints: rates, errors: failures, tunnels, plugins } =
             node_stats.unwrap_or_default();
         // The `sum` of no floats is -0.0.
         let per_s = rates.values().fold(0.0, |sum, rate| sum + rate.per_s);
@@ -158,6 +159,7 @@ fn merge(
             status: node.status.as_str(),
             version: take("version"),
             phase: take("phase"),
+            digest,
             tunnels: take("tunnels"),
             requests: take("requests"),
             per_s,

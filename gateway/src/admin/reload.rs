@@ -6,12 +6,10 @@ use http::StatusCode;
 use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
-use tracing::warn;
 
 use super::command::{AdminCommand, ReloadReport};
 use super::response::{AdminResponse, error, json};
 use super::state::State;
-use crate::config::Config;
 use crate::config::weakened::{WeakenedGuard, weakened_guards};
 use crate::replicated::reservations::{Record, Reservations};
 use crate::runtime::phase::Phase;
@@ -29,16 +27,9 @@ struct ReloadResponse {
     port_errors: Vec<Record>,
 }
 
-/// Logs the guards that a reload has weakened.
-pub(crate) fn log_weakened_guards(before: &Config, after: &Config) {
-    for WeakenedGuard { key, endpoint, tenant, change } in weakened_guards(before, after) {
-        warn!(key, endpoint, tenant, "reload weakened a guard: {key} {change}");
-    }
-}
-
 /// Has the program reload. The response also covers a reload by signal that overlaps with this one.
 pub(super) async fn handle(state: &State) -> AdminResponse {
-    let before = state.snapshot.load().config.clone();
+    let before = state.snapshot.load().overlay.file().clone();
     // The program stops reading commands during shutdown, so the reply might never arrive.
     let mut phase = state.lifecycle.watch();
     let done = async {
@@ -56,7 +47,7 @@ pub(super) async fn handle(state: &State) -> AdminResponse {
     match done {
         Some(Ok(report)) => json(&ReloadResponse {
             report,
-            weakened_guards: weakened_guards(&before, &state.snapshot.load().config),
+            weakened_guards: weakened_guards(&before, state.snapshot.load().overlay.file()),
             port_errors: port_errors(&state.reservations.local).await,
         }),
         Some(Err(reason)) => error(StatusCode::UNPROCESSABLE_ENTITY, "configuration_refused", &reason),

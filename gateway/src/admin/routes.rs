@@ -12,8 +12,8 @@ use super::query::value;
 use super::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
 use super::state::State;
 use super::{
-    agents, authorize, commands, endpoint, event_stream, events, explain, forward, overview, page, requests,
-    scrape, stats, view,
+    agents, authorize, commands, config_api, config_status, endpoint, event_stream, events, explain, forward,
+    overview, page, requests, scrape, stats, view,
 };
 use crate::events::LOCAL_PATH;
 
@@ -24,14 +24,18 @@ const OPENAPI: &[u8] = include_bytes!("openapi.json");
 
 /// Handles a request. `probes_only` is set for connections that use the probe reserve, and `stop` ends event streams.
 pub(super) async fn handle(
-    request: &Request<Incoming>,
+    request: Request<Incoming>,
     state: &Arc<State>,
     probes_only: bool,
     stop: &CancellationToken,
 ) -> BoxedResponse {
-    if let Some(response) = early_response(request, state, probes_only).await {
+    if let Some(response) = early_response(&request, state, probes_only).await {
         return boxed(response);
     }
+    if let Some(resource) = config_api::Resource::of(request.uri().path()) {
+        return boxed(config_api::handle(resource, request, state).await);
+    }
+    let request = &request;
     // Every node serves the events of the whole cluster, so these routes ignore `?forward=`.
     match (request.method(), request.uri().path()) {
         (&Method::GET, event_stream::PATH) => event_stream::open(request, state, stop),
@@ -95,6 +99,9 @@ async fn dispatch(request: &Request<Incoming>, state: &State) -> AdminResponse {
     if request.uri().path() == agents::PATH && value(request.uri().query(), "forward").is_none() {
         return agents::collect(request.uri().query(), state).await;
     }
+    if request.uri().path() == config_status::PATH && value(request.uri().query(), "forward").is_none() {
+        return json(&config_status::collect(state).await);
+    }
     if request.method() == Method::GET && request.uri().path() == "/status/endpoint" {
         return endpoint::handle(state, request.uri().query()).await;
     }
@@ -110,6 +117,11 @@ pub(crate) async fn handle_peer_request(
 ) -> AdminResponse {
     if commands::is_command(method, path) {
         return commands::handle_peer_request(method, path, query, state).await;
+    }
+    if let Some(dynamic) = &state.dynamic
+        && let Some(synced) = dynamic.handle_peer_request(method, path).await
+    {
+        return json(&synced);
     }
     match requests::parse(method, path, query) {
         Some(_) if !state.links_authenticated => commands::open_links(),
@@ -166,6 +178,7 @@ fn local(path: &str, state: &State) -> Option<AdminResponse> {
         "/status/upstream/health" => json(&view::ejected(&state.registry)),
         "/status/proxy/endpoints" => json(&view::endpoint_addresses(&state.registry)),
         "/status/revocations" => super::revocations::list(state),
+        config_status::PATH => json(&config_status::local(state)),
         "/status/claims" => json(&state.reservations.local.status()),
         "/status/certificates" => json(&state.proxy_certificates.status()),
         "/status/plugins" => json(&state.plugins.status()),

@@ -12,6 +12,7 @@ pub(super) fn metrics(state: &State) -> prometheus::Result<Vec<u8>> {
     registered(state);
     tunnels(state);
     links(state);
+    config(state);
     for (port, certificate) in &state.certificates {
         // A port that has only ACME certificates has no default one.
         if let Some(expires) = tls::expires(certificate) {
@@ -38,6 +39,16 @@ fn registered(state: &State) {
         let entries = gauges.entries.with_label_values(&[id.as_str(), "false", "false"]);
         // Plus the two addresses, which `/status/gossip` also lists as entries.
         entries.set(*size as i64 + 2);
+    }
+}
+
+fn config(state: &State) {
+    let metrics = &state.config_metrics;
+    metrics.digest.set(state.digest() as i64);
+    metrics.errors.set(state.snapshot.load().overlay.errors.len() as i64);
+    if let Some(dynamic) = &state.dynamic {
+        let is_up = dynamic.error().is_none() && !state.snapshot.load().overlay.is_waiting();
+        metrics.source_up.with_label_values::<&str>(&[]).set(is_up.into());
     }
 }
 

@@ -12,8 +12,9 @@ use super::explainer::Explainer;
 use super::hosts::Hosts;
 use super::rates::History;
 use crate::cluster::Table;
+use crate::dynamic::Dynamic;
 use crate::events::Events;
-use crate::metrics::Metrics;
+use crate::metrics::{ConfigMetrics, Metrics};
 use crate::plugins::Plugins;
 use crate::replicated::Replicator;
 use crate::replicated::certificates::Certificates;
@@ -60,6 +61,11 @@ pub(crate) struct State {
     /// The allowed `Host` values.
     pub(crate) hosts: Hosts,
     pub(crate) snapshot: Current,
+    /// The source of dynamic policies, if there is one.
+    pub(crate) dynamic: Option<Arc<Dynamic>>,
+    /// From the cluster secret.
+    pub(crate) digest_key: Option<[u8; 32]>,
+    pub(crate) config_metrics: ConfigMetrics,
     /// Sends commands to the program that runs the node.
     pub(crate) commands: mpsc::Sender<AdminCommand>,
     /// The links to other nodes, for `?forward=`.
@@ -86,6 +92,11 @@ pub(super) struct AdminAuth {
 }
 
 impl State {
+    /// The digest of this node's policies.
+    pub(super) fn digest(&self) -> u64 {
+        self.snapshot.load().overlay.digest(self.digest_key.as_ref())
+    }
+
     pub(super) fn auth(&self) -> AdminAuth {
         let snapshot = self.snapshot.load();
         AdminAuth { guard: snapshot.guards.operators.clone(), open_probes: snapshot.config.admin.open_probes }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::query::Search;
 use super::rates::{Failures, Rate, rates};
 use super::state::State;
-use super::view;
+use super::{config_status, view};
 
 /// Maximum tunnels listed, busiest first.
 const MAX_TUNNELS: usize = 200;
@@ -21,6 +21,8 @@ const MAX_TUNNELS: usize = 200;
 pub(super) struct NodeStats {
     /// Same as `/status/node`.
     pub(super) node: Value,
+    /// The digest of its policies. `None` from an older node.
+    pub(super) digest: Option<String>,
     pub(super) endpoints: BTreeMap<String, Rate>,
     pub(super) errors: BTreeMap<String, Failures>,
     pub(super) tunnels: Vec<Value>,
@@ -41,6 +43,7 @@ pub(super) fn collect(state: &State, query: Option<&str>) -> NodeStats {
     let json = |value: Result<Value, _>| value.unwrap_or_default();
     NodeStats {
         node: json(serde_json::to_value(view::node_status(state))),
+        digest: Some(config_status::digest(state)),
         endpoints,
         errors,
         tunnels: tunnels.iter().map(|tunnel| json(serde_json::to_value(tunnel))).collect(),

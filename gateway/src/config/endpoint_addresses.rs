@@ -1,61 +1,139 @@
-//! Validation of the custom domains and public ports in `proxy.endpoints`.
+//! The owners of the domains, custom domains and public ports that a configuration names. Each has only one.
 
 use std::collections::HashMap;
 
 use piko_units::Invalid;
-use piko_wire::EndpointKey;
+use piko_wire::{EndpointKey, TenantId};
 
 use super::hosts::{parent_domains, parse_host};
 use super::proxy::ProxyConfig;
-use piko_policy::config::EndpointConfig;
+use piko_policy::config::{EndpointConfig, TlsMode};
 use piko_policy::normal_domain;
 
-/// A port of the node itself: its key, its number, and whether it also uses UDP.
-pub(super) type NodePort = (&'static str, u16, bool);
+/// The ports of the node itself: the key, the number, and whether it also uses UDP.
+type NodePorts = [(&'static str, u16, bool); 5];
 
-pub(super) fn validate(proxy: &ProxyConfig, node_ports: &[NodePort]) -> Result<(), Invalid> {
-    let (mut hosts, mut ports) = (HashMap::new(), HashMap::new());
-    for (name, endpoint) in &proxy.endpoints {
+/// A refused claim changes nothing.
+pub(crate) struct AddressClaims<'c> {
+    proxy: &'c ProxyConfig,
+    node_ports: NodePorts,
+    agent_host: String,
+    /// `None` owns `proxy.domains`.
+    domains: HashMap<String, Option<&'c str>>,
+    hosts: HashMap<String, &'c str>,
+    ports: HashMap<(u16, bool), &'c str>,
+}
+
+impl<'c> AddressClaims<'c> {
+    pub(super) fn of(proxy: &'c ProxyConfig, node_ports: NodePorts) -> Result<AddressClaims<'c>, Invalid> {
+        let mut claims = AddressClaims {
+            proxy,
+            node_ports,
+            agent_host: normal_domain(&proxy.agent_host),
+            domains: proxy.domains.iter().map(|domain| (normal_domain(domain), None)).collect(),
+            hosts: HashMap::new(),
+            ports: HashMap::new(),
+        };
+        proxy.tenants.iter().try_for_each(|(id, tenant)| claims.add_tenant(id, &tenant.domains))?;
+        proxy.endpoints.iter().try_for_each(|(name, endpoint)| claims.add_endpoint(name, endpoint))?;
+        Ok(claims)
+    }
+
+    /// The hosts, with their endpoints.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = (&str, &'c str)> {
+        self.hosts.iter().map(|(host, name)| (host.as_str(), *name))
+    }
+
+    /// The owner of a domain, if it is one. The inner `None` is the default tenant.
+    pub(crate) fn domain_owner(&self, domain: &str) -> Option<Option<&'c str>> {
+        self.domains.get(domain).copied()
+    }
+
+    pub(crate) fn port_count(&self) -> usize {
+        self.ports.len()
+    }
+
+    pub(crate) fn add_tenant(&mut self, id: &'c str, domains: &[String]) -> Result<(), Invalid> {
+        let mut own = HashMap::new();
+        for domain in domains {
+            let normal = normal_domain(domain);
+            if let Some(other) = self.domain_owner(&normal).or(own.insert(normal, Some(id))) {
+                let other = other.map_or_else(|| "proxy.domains".into(), domains_key);
+                return Err(Invalid::new(domains_key(id), format!("{domain:?} is also listed in {other}")));
+            }
+        }
+        self.domains.extend(own);
+        Ok(())
+    }
+
+    pub(crate) fn add_endpoint(&mut self, name: &'c str, endpoint: &EndpointConfig) -> Result<(), Invalid> {
         let invalid =
             |key: &str, message: String| Invalid::new(format!("proxy.endpoints.{name}.{key}"), message);
-        let Some(first) = first_key(endpoint) else { continue };
+        let Some(first) = first_key(endpoint) else { return Ok(()) };
         let exact = name.parse::<EndpointKey>().ok().filter(|key| !key.endpoint.is_wildcard());
         let Some(exact) = exact else {
             return Err(invalid(first, "needs the name of one endpoint, not a pattern".into()));
         };
+        let mut own = HashMap::new();
         for (i, host) in endpoint.hosts.iter().enumerate() {
-            let key = format!("hosts[{i}]");
-            let host = parse_host(host).map_err(|message| invalid(&key, message))?;
-            check_owner(proxy, &exact, &host).map_err(|message| invalid(&key, message))?;
-            if let Some(other) = hosts.insert(host.clone(), name) {
-                return Err(invalid(&key, format!("{host} is already a host of proxy.endpoints.{other}")));
+            let invalid = |message| invalid(&format!("hosts[{i}]"), message);
+            let host = parse_host(host).map_err(invalid)?;
+            self.check_owner(&exact, &host).map_err(invalid)?;
+            if let Some(other) = self.hosts.get(&host).or(own.get(&host)) {
+                return Err(invalid(format!("{host} is already a host of proxy.endpoints.{other}")));
             }
+            own.insert(host, name);
         }
         if endpoint.udp && endpoint.tls.is_some() {
             return Err(invalid("tls", "does not apply to UDP; remove tls or udp".into()));
         }
-        if endpoint.tls == Some(super::TlsMode::Terminate) && !proxy.has_tls() {
-            return Err(invalid(
-                "tls",
-                "terminate needs a certificate; set proxy.tls, proxy.certificates or proxy.acme".into(),
-            ));
+        if endpoint.tls == Some(TlsMode::Terminate) && !self.proxy.has_tls() {
+            let message = "terminate needs a certificate; set proxy.tls, proxy.certificates or proxy.acme";
+            return Err(invalid("tls", message.into()));
         }
-        let port = match endpoint.port {
+        match endpoint.port {
             None if endpoint.udp => return Err(invalid("udp", "needs port".into())),
-            None => continue,
-            Some(0) => return Err(invalid("port", "must be from 1 to 65535".into())),
-            Some(port) => port,
-        };
-        let own = node_ports.iter().find(|(_, number, udp)| *number == port && (*udp || !endpoint.udp));
-        // On an address of its own, the number is free.
-        if let Some((key, ..)) = own.filter(|_| proxy.ports.bind_ip.is_empty()) {
-            return Err(invalid("port", format!("{port} is the port of {key}; choose another")));
+            None => {}
+            Some(port) => {
+                self.check_port(port, endpoint.udp).map_err(|message| invalid("port", message))?;
+                self.ports.insert((port, endpoint.udp), name);
+            }
         }
-        if let Some(other) = ports.insert((port, endpoint.udp), name) {
-            return Err(invalid("port", format!("{port} is already the port of proxy.endpoints.{other}")));
+        self.hosts.extend(own);
+        Ok(())
+    }
+
+    fn check_port(&self, port: u16, udp: bool) -> Result<(), String> {
+        if port == 0 {
+            return Err("must be from 1 to 65535".into());
+        }
+        let own = self.node_ports.iter().find(|(_, number, uses_udp)| *number == port && (*uses_udp || !udp));
+        // On an address of its own, the number is free.
+        if let Some((key, ..)) = own.filter(|_| self.proxy.ports.bind_ip.is_empty()) {
+            return Err(format!("{port} is the port of {key}; choose another"));
+        }
+        let other = self.ports.get(&(port, udp));
+        other.map_or(Ok(()), |other| Err(format!("{port} is already the port of proxy.endpoints.{other}")))
+    }
+
+    fn check_owner(&self, endpoint: &EndpointKey, host: &str) -> Result<(), String> {
+        if host == self.agent_host {
+            return Err(format!("{host} is proxy.agent_host; choose another name"));
+        }
+        match std::iter::once(host)
+            .chain(parent_domains(host))
+            .find_map(|domain| self.domain_owner(domain)?)
+        {
+            Some(id) if endpoint.tenant.as_ref().map(TenantId::as_str) != Some(id) => {
+                Err(format!("{host} belongs to {}; use an endpoint of that tenant", domains_key(id)))
+            }
+            _ => Ok(()),
         }
     }
-    Ok(())
+}
+
+fn domains_key(tenant: &str) -> String {
+    format!("proxy.tenants.{tenant}.domains")
 }
 
 fn first_key(endpoint: &EndpointConfig) -> Option<&'static str> {
@@ -66,19 +144,4 @@ fn first_key(endpoint: &EndpointConfig) -> Option<&'static str> {
         ("udp", endpoint.udp),
     ];
     keys.into_iter().find(|(_, is_set)| *is_set).map(|(key, _)| key)
-}
-
-fn check_owner(proxy: &ProxyConfig, endpoint: &EndpointKey, host: &str) -> Result<(), String> {
-    if host == normal_domain(&proxy.agent_host) {
-        return Err(format!("{host} is proxy.agent_host; choose another name"));
-    }
-    let owner = std::iter::once(host).chain(parent_domains(host)).find_map(|domain| {
-        proxy.tenants().find(|(_, tenant)| tenant.domains.iter().any(|own| normal_domain(own) == domain))
-    });
-    match owner {
-        Some((id, _)) if endpoint.tenant.as_ref() != Some(&id) => {
-            Err(format!("{host} belongs to proxy.tenants.{id}.domains; use an endpoint of that tenant"))
-        }
-        _ => Ok(()),
-    }
 }

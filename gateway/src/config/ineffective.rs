@@ -26,18 +26,19 @@ pub(super) fn check_auth(key: &str, auth: &AuthConfig) -> Result<(), Invalid> {
     }
 }
 
-/// Rejects a pattern that no endpoint can match, such as a list in one item or a URL.
 pub(super) fn check_plugin_patterns(plugins: &[PluginConfig]) -> Result<(), Invalid> {
     for (i, plugin) in plugins.iter().enumerate() {
         for (j, pattern) in plugin.endpoints.iter().enumerate() {
-            if let Err(reason) = pattern.replace(['*', '?'], "x").parse::<EndpointKey>() {
-                let message = format!(
-                    "{pattern:?} matches no endpoint ({reason}); write one name or pattern per item, such as shop \
-                     or acme/*"
-                );
-                return Err(Invalid::new(format!("plugins[{i}].endpoints[{j}]"), message));
-            }
+            check_pattern(&format!("plugins[{i}].endpoints[{j}]"), pattern)?;
         }
     }
     Ok(())
+}
+
+/// Rejects a pattern that no endpoint can match, such as a list in one item or a URL.
+pub(super) fn check_pattern(key: &str, pattern: &str) -> Result<(), Invalid> {
+    pattern.replace(['*', '?'], "x").parse::<EndpointKey>().map(drop).map_err(|reason| {
+        let fix = "write one name or pattern per item, such as shop or acme/*";
+        Invalid::new(key, format!("{pattern:?} matches no endpoint ({reason}); {fix}"))
+    })
 }

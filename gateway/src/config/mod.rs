@@ -5,6 +5,7 @@ mod addresses;
 mod advertise;
 mod cluster;
 mod connections;
+mod dynamic;
 mod endpoint_addresses;
 mod events;
 #[cfg(any(test, fuzzing))]
@@ -23,7 +24,7 @@ mod values;
 mod warnings;
 pub(crate) mod weakened;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use piko_plugin_host::PluginConfig;
 use piko_store::StoreConfig;
@@ -40,6 +41,8 @@ pub(crate) use addresses::Addresses;
 pub use advertise::advertised;
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
+pub use dynamic::DynamicConfig;
+pub(crate) use endpoint_addresses::AddressClaims;
 pub use events::{EventType, EventsConfig, WebhookConfig};
 pub use health::HealthConfig;
 pub(crate) use hosts::parent_domains;
@@ -88,6 +91,8 @@ pub struct Config {
     pub data_dir: Option<PathBuf>,
     /// Optional Redis or Valkey server, for state that all nodes share. See docs/operate/store.md.
     pub store: StoreConfig,
+    /// Policies and tenants from a URL or the admin API. See docs/guides/configuration-api.md.
+    pub dynamic: DynamicConfig,
     /// Webhooks for endpoint, agent and token events. See docs/guides/events.md.
     pub events: EventsConfig,
     /// Prometheus metrics.
@@ -116,6 +121,7 @@ impl Default for Config {
             plugin_cache_dir: None,
             data_dir: None,
             store: StoreConfig::default(),
+            dynamic: DynamicConfig::default(),
             events: EventsConfig::default(),
             metrics: MetricsConfig::default(),
             traces: TracesConfig::default(),
@@ -123,6 +129,24 @@ impl Default for Config {
             grace_period: HumanDuration::secs(60),
             shutdown_delay: HumanDuration::secs(0),
         }
+    }
+}
+
+impl Config {
+    pub(crate) fn data_dir(&self) -> Option<&Path> {
+        self.data_dir.as_deref().filter(|path| !path.as_os_str().is_empty())
+    }
+
+    /// Validates the domains, hosts and ports of the file, and returns their owners.
+    pub(crate) fn address_claims(&self) -> Result<AddressClaims<'_>, Invalid> {
+        let node_ports = [
+            ("proxy.bind_addr", self.proxy.bind_addr.socket().port(), false),
+            ("upstream.bind_addr", self.upstream.bind_addr.socket().port(), false),
+            ("admin.bind_addr", self.admin.bind_addr.socket().port(), false),
+            ("cluster.gossip.bind_addr", self.cluster.gossip_bind().socket().port(), true),
+            ("cluster.peer.bind_addr", self.cluster.peer_bind().socket().port(), false),
+        ];
+        AddressClaims::of(&self.proxy, node_ports)
     }
 }
 
@@ -176,17 +200,7 @@ impl ConfigSpec for Config {
             return Err(Invalid::new(key, "must be more than 0"));
         }
         self.proxy.validate()?;
-        for (id, tenant) in &self.proxy.tenants {
-            ineffective::check_auth(&format!("proxy.tenants.{id}.auth"), &tenant.auth)?;
-        }
-        let node_ports = [
-            ("proxy.bind_addr", self.proxy.bind_addr.socket().port(), false),
-            ("upstream.bind_addr", self.upstream.bind_addr.socket().port(), false),
-            ("admin.bind_addr", self.admin.bind_addr.socket().port(), false),
-            ("cluster.gossip.bind_addr", self.cluster.gossip_bind().socket().port(), true),
-            ("cluster.peer.bind_addr", self.cluster.peer_bind().socket().port(), false),
-        ];
-        endpoint_addresses::validate(&self.proxy, &node_ports)?;
+        self.address_claims()?;
         if !self.proxy.agent_host.is_empty() {
             let invalid = |message| Err(Invalid::new("proxy.agent_host", message));
             if !self.proxy.has_tls() {
@@ -199,8 +213,7 @@ impl ConfigSpec for Config {
                 return invalid("cannot enforce upstream.tls.client_cas; remove one of them");
             }
         }
-        if self.proxy.acme.is_enabled() && self.data_dir.as_ref().is_none_or(|dir| dir.as_os_str().is_empty())
-        {
+        if self.proxy.acme.is_enabled() && self.data_dir().is_none() {
             let message = "needs data_dir, such as /var/lib/piko, to keep certificates across restarts";
             return Err(Invalid::new("proxy.acme.email", message));
         }
@@ -217,6 +230,7 @@ impl ConfigSpec for Config {
         PluginConfig::validate(&self.plugins)?;
         ineffective::check_plugin_patterns(&self.plugins)?;
         self.store.validate()?;
+        self.dynamic.validate()?;
         self.events.validate("events")?;
         self.tunnel.validate()?;
         self.health.validate()?;
@@ -224,6 +238,7 @@ impl ConfigSpec for Config {
     }
 
     fn validate_complete(&self) -> Result<(), Invalid> {
+        self.dynamic.validate_complete(!self.store.url.is_empty())?;
         ineffective::check_auth("proxy.auth", &self.proxy.auth)?;
         ineffective::check_auth("upstream.auth", &self.upstream.auth)?;
         ineffective::check_auth("admin.auth", &self.admin.auth)
@@ -238,6 +253,7 @@ impl ConfigSpec for Config {
         warnings
             .chain(warnings::of_anonymous_forward(&self.proxy, has_agent_keys))
             .chain(self.events.warnings())
+            .chain(self.dynamic.warning(self.data_dir().is_some()))
             .chain(warnings::of_policies(&self.proxy, &self.plugins))
             .collect()
     }

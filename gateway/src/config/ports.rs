@@ -161,20 +161,30 @@ impl UpstreamConfig {
         self.rebalance.validate()?;
         let mut ids = HashSet::new();
         for (i, tenant) in self.tenants.iter().enumerate() {
-            let key = |name: &str| format!("upstream.tenants[{i}].{name}");
-            if tenant.id.is_empty() {
-                return Err(Invalid::new(key("id"), "missing tenant id"));
-            }
-            if let Err(e) = tenant.id.parse::<TenantId>() {
-                return Err(Invalid::new(key("id"), format!("{:?}: {e}", tenant.id)));
-            }
+            tenant.validate(&format!("upstream.tenants[{i}]"))?;
             if !ids.insert(&tenant.id) {
-                return Err(Invalid::new(key("id"), format!("{:?} is a duplicate", tenant.id)));
+                return Err(Invalid::new(
+                    format!("upstream.tenants[{i}].id"),
+                    format!("{:?} is a duplicate", tenant.id),
+                ));
             }
-            tenant.auth.validate(&key("auth"))?;
-            if !tenant.auth.is_enabled() {
-                return Err(Invalid::new(key("auth"), "has no key; a tenant's agents need tokens"));
-            }
+        }
+        Ok(())
+    }
+}
+
+impl TenantConfig {
+    pub(crate) fn validate(&self, key: &str) -> Result<(), Invalid> {
+        let key = |name: &str| format!("{key}.{name}");
+        if self.id.is_empty() {
+            return Err(Invalid::new(key("id"), "missing tenant id"));
+        }
+        if let Err(e) = self.id.parse::<TenantId>() {
+            return Err(Invalid::new(key("id"), format!("{:?}: {e}", self.id)));
+        }
+        self.auth.validate(&key("auth"))?;
+        if !self.auth.is_enabled() {
+            return Err(Invalid::new(key("auth"), "has no key; a tenant's agents need tokens"));
         }
         Ok(())
     }

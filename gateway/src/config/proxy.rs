@@ -14,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::acme::{AcmeConfig, CertificateConfig};
+use super::ineffective::check_auth;
 use super::values::{TrustedProxies, bind, check_domain};
 use super::{ConnectionsConfig, LimitsConfig, PublicPortsConfig, PublicUrl};
 use piko_policy::config::{AuthProviders, EndpointConfig};
@@ -257,7 +258,8 @@ impl ProxyConfig {
         self.auth.validate("proxy.auth")?;
         self.validate_tls()?;
         self.access_log.validate("proxy.access_log", Side::Node)?;
-        self.validate_tenants()?;
+        self.domains.iter().try_for_each(|domain| check_domain("proxy.domains", domain))?;
+        self.tenants.iter().try_for_each(|(id, tenant)| tenant.validate(id))?;
         self.logins.iter().try_for_each(|(name, login)| login.validate(&format!("proxy.logins.{name}")))?;
         if let Some((name, _)) =
             self.logins.iter().find(|(_, login)| login.callback.is_some() && self.domains.is_empty())
@@ -265,13 +267,7 @@ impl ProxyConfig {
             let message = "needs proxy.domains, which limits the hosts that a login is handed over to";
             return Err(Invalid::new(format!("proxy.logins.{name}.callback"), message));
         }
-        let logins: Vec<_> = self.logins.keys().map(String::as_str).collect();
-        let providers = AuthProviders {
-            logins: &logins,
-            has_token_keys: self.requires_tokens(),
-            has_tls: self.has_tls(),
-        };
-        piko_policy::config::validate(&self.endpoints, &providers, self.http.passes_underscores())?;
+        self.validate_endpoints(&self.endpoints, self.requires_tokens())?;
         TrustedProxies::parse(&self.trusted_proxies)?;
         if self.proxy_protocol && self.trusted_proxies.is_empty() {
             let message = "applies only to proxy.trusted_proxies, which is empty";
@@ -328,24 +324,24 @@ impl ProxyConfig {
         self.tenants.iter().filter_map(|(id, tenant)| Some((id.parse().ok()?, tenant)))
     }
 
-    fn validate_tenants(&self) -> Result<(), Invalid> {
-        self.domains.iter().try_for_each(|domain| check_domain("proxy.domains", domain))?;
-        let mut owners: BTreeMap<_, _> =
-            self.domains.iter().map(|domain| (normal_domain(domain), "proxy.domains".to_owned())).collect();
-        for (id, tenant) in &self.tenants {
-            let key = format!("proxy.tenants.{id}");
-            if let Err(e) = id.parse::<TenantId>() {
-                return Err(Invalid::new(key, e.to_string()));
-            }
-            tenant.auth.validate(&format!("{key}.auth"))?;
-            for domain in &tenant.domains {
-                let key = format!("{key}.domains");
-                check_domain(&key, domain)?;
-                if let Some(other) = owners.insert(normal_domain(domain), key.clone()) {
-                    return Err(Invalid::new(key, format!("{domain:?} is also listed in {other}")));
-                }
-            }
-        }
-        Ok(())
+    /// Validates policies for this port. `has_token_keys` is whether it or any tenant has keys.
+    pub(crate) fn validate_endpoints(
+        &self,
+        endpoints: &BTreeMap<String, EndpointConfig>,
+        has_token_keys: bool,
+    ) -> Result<(), Invalid> {
+        let logins: Vec<_> = self.logins.keys().map(String::as_str).collect();
+        let providers = AuthProviders { logins: &logins, has_token_keys, has_tls: self.has_tls() };
+        piko_policy::config::validate(endpoints, &providers, self.http.passes_underscores())
+    }
+}
+
+impl ProxyTenantConfig {
+    pub(crate) fn validate(&self, id: &str) -> Result<(), Invalid> {
+        let key = format!("proxy.tenants.{id}");
+        id.parse::<TenantId>().map_err(|e| Invalid::new(&key, e.to_string()))?;
+        self.auth.validate(&format!("{key}.auth"))?;
+        check_auth(&format!("{key}.auth"), &self.auth)?;
+        self.domains.iter().try_for_each(|domain| check_domain(&format!("{key}.domains"), domain))
     }
 }

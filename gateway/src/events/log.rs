@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::cursor::Cursor;
 use super::record::{Record, unix_millis};
-use crate::config::EventType;
 
 /// Events retained per node: a few megabytes.
 pub(crate) const CAPACITY: usize = 10_000;
@@ -19,7 +18,7 @@ pub(crate) struct Selection {
     /// `None` starts at the oldest retained event.
     pub(crate) after: Option<Cursor>,
     /// Empty selects all types.
-    pub(crate) types: Vec<EventType>,
+    pub(crate) types: Vec<&'static str>,
     /// If more events match, the latest are returned.
     pub(crate) limit: usize,
 }
@@ -64,7 +63,9 @@ impl Log {
         });
         let skip = usize::try_from(start.saturating_sub(self.first)).unwrap_or(usize::MAX);
         let unread = self.entries.range(skip.min(self.entries.len())..).map(|(_, record)| record);
-        let selected = unread.rev().filter(|record| EventType::selects(&selection.types, &record.kind));
+        let selected = unread
+            .rev()
+            .filter(|record| selection.types.is_empty() || selection.types.contains(&&*record.kind));
         let mut events: Vec<_> = selected.take(selection.limit).cloned().collect();
         events.reverse();
         let position = self.first + self.entries.len() as u64;
@@ -91,8 +92,8 @@ mod tests {
             (page.missed, page.events.len())
         };
         assert_eq!(read(2, vec![]), (3, CAPACITY));
-        assert_eq!(read(CAPACITY as u64, vec![EventType::TokenRevoked]), (0, 5));
-        assert_eq!(read(CAPACITY as u64, vec![EventType::AgentConnected]), (0, 0));
+        assert_eq!(read(CAPACITY as u64, vec!["token.revoked"]), (0, 5));
+        assert_eq!(read(CAPACITY as u64, vec!["agent.connected"]), (0, 0));
         assert_eq!(read(u64::MAX, vec![]), (0, 0));
     }
 }

@@ -16,10 +16,31 @@ use crate::config::EventType;
 pub(crate) enum Event {
     AgentConnected(Box<AgentEvent>),
     AgentDisconnected(Box<AgentEvent>),
-    TokenRevoked { id: Option<String>, subject: Option<String>, tenant: Option<String> },
-    CertificateIssued { name: String, expires_at: i64 },
-    CertificateFailed { name: String, error: String, retry_at: i64 },
+    TokenRevoked {
+        id: Option<String>,
+        subject: Option<String>,
+        tenant: Option<String>,
+    },
+    CertificateIssued {
+        name: String,
+        expires_at: i64,
+    },
+    CertificateFailed {
+        name: String,
+        error: String,
+        retry_at: i64,
+    },
+    /// `changes` are entries with their actions.
+    ConfigChanged {
+        revision: String,
+        subject: Option<String>,
+        changes: Vec<(String, &'static str)>,
+        more_changes: usize,
+    },
 }
+
+/// Not an [`EventType`], which is released and exhaustive.
+pub(crate) const CONFIG_CHANGED: &str = "config.changed";
 
 /// An event as webhooks and the admin API present it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,6 +57,7 @@ pub(crate) struct Record {
 
 impl Record {
     pub(super) fn of_event(event: Event, node: &NodeId) -> Record {
+        let id = rand::random::<[u8; 16]>();
         let (kind, data) = match event {
             Event::AgentConnected(data) => (EventType::AgentConnected, json!(data)),
             Event::AgentDisconnected(data) => (EventType::AgentDisconnected, json!(data)),
@@ -48,8 +70,16 @@ impl Record {
             Event::CertificateFailed { name, error, retry_at } => {
                 (EventType::CertificateFailed, json!({ "name": name, "error": error, "retry_at": retry_at }))
             }
+            Event::ConfigChanged { revision, subject, changes, more_changes } => {
+                let changes: Vec<_> = changes
+                    .iter()
+                    .map(|(entry, action)| json!({ "entry": entry, "action": action }))
+                    .collect();
+                let data = json!({ "revision": revision, "subject": subject, "changes": changes, "more_changes": more_changes });
+                return Record::new(&id, CONFIG_CHANGED, node, data);
+            }
         };
-        Record::new(&rand::random::<[u8; 16]>(), kind, node, data)
+        Record::new(&id, kind.as_str(), node, data)
     }
 
     /// The ID derives from the table change that caused the transition, so every node computes the same one.
@@ -58,13 +88,13 @@ impl Record {
         let kind = if *online { EventType::EndpointOnline } else { EventType::EndpointOffline };
         let digest = Sha256::digest(format!("{} {endpoint} {epoch} {version}", kind.as_str()));
         let data = json!({ "endpoint": endpoint.endpoint, "tenant": endpoint.tenant });
-        Record::new(&digest[..16], kind, node, data)
+        Record::new(&digest[..16], kind.as_str(), node, data)
     }
 
-    fn new(id: &[u8], kind: EventType, node: &NodeId, data: Value) -> Record {
+    fn new(id: &[u8], kind: &str, node: &NodeId, data: Value) -> Record {
         Record {
             id: format!("evt_{}", hex::encode(id)),
-            kind: kind.as_str().to_owned(),
+            kind: kind.to_owned(),
             timestamp: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             node: node.clone(),
             data,

@@ -105,11 +105,15 @@ impl Proxy {
         Ok(Proxy { port, public_ports, close_idle, stop, parts, apps })
     }
 
-    /// Releases the previous snapshot, and updates the public ports. Requests use a new snapshot without this call, also on
-    /// open connections. Those keep their original connection-level limits.
-    pub(crate) fn reload(&self) {
-        self.apps.iter().for_each(|app| drop(app.worker.load()));
-        self.public_ports.reload(&self.parts.snapshot.load().config.proxy);
+    /// Returns the function that releases the previous snapshot, and updates the public ports. Requests use a new snapshot
+    /// without it, also on open connections. Those keep their original connection-level limits.
+    pub(crate) fn reloader(&self) -> Box<dyn Fn() + Send + Sync> {
+        let (apps, public_ports, snapshot) =
+            (self.apps.clone(), self.public_ports.clone(), self.parts.snapshot.clone());
+        Box::new(move || {
+            apps.iter().for_each(|app| drop(app.worker.load()));
+            public_ports.reload(&snapshot.load().config.proxy);
+        })
     }
 
     /// Stops accepting, waits up to `grace` for in-flight requests, then aborts the rest. Returns the number of aborted

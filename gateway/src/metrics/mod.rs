@@ -3,6 +3,7 @@
 //! `make docs` generates `docs/reference/metrics.md` from the declarations, so names and help must be string literals.
 
 mod certificates;
+mod config;
 mod endpoints;
 mod events;
 mod gauge_guard;
@@ -18,6 +19,7 @@ use prometheus::{Encoder as _, IntCounter, IntGauge, IntGaugeVec, Registry, Text
 use tokio::runtime::Handle;
 
 pub(crate) use certificates::CertificateMetrics;
+pub(crate) use config::ConfigMetrics;
 pub(crate) use endpoints::{EndpointMetrics, EndpointRequest, Totals};
 pub(crate) use events::EventMetrics;
 pub(crate) use gauge_guard::GaugeGuard;

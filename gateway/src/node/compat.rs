@@ -25,9 +25,11 @@ impl Node {
     /// Returns an error if a plugin fails to load. The current chain then stays in place.
     #[deprecated(note = "use `Node::reload`, which applies every reloadable setting")]
     pub async fn reload_plugins(&self, plugins: &[PluginConfig]) -> Result<ReloadCounts, HostError> {
-        let compiler = self.compiler.lock().await;
+        let compiler = self.reloader.compiler.lock().await;
         let counts = compiler.plugins.load(plugins, When::Reload).await?;
-        self.publish(Snapshot { plugins: compiler.plugins.live(), ..Snapshot::clone(&self.snapshot.load()) });
+        let running = self.admin.snapshot.load_full();
+        self.reloader
+            .switch(Snapshot { plugins: compiler.plugins.live(), ..Snapshot::clone(&running) }, &running);
         Ok(counts)
     }
 }

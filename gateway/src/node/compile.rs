@@ -1,4 +1,5 @@
-//! The compilation of a configuration into a [`Snapshot`], at startup and on reload.
+//! The compilation of a configuration into a [`Snapshot`], at startup, on reload, and when the dynamic
+//! document changes.
 
 use std::sync::Arc;
 
@@ -6,17 +7,18 @@ use piko_plugin_host::{ReloadCounts, When};
 use piko_policy::PolicyLoader;
 
 use super::error::{StartError, setting};
-use crate::config::{Addresses, Config, ListenerTrustWarning, ProxyConfig, TrustedProxies};
+use crate::config::{Addresses, ListenerTrustWarning, ProxyConfig, TrustedProxies};
 use crate::downstream::pages::Pages;
 use crate::metrics::Metrics;
+use crate::overlay::Overlay;
 use crate::plugins::Plugins;
 use crate::replicated::reservations::Reservations;
 use crate::route::limiter::Limiter;
-use crate::snapshot::{Guards, Snapshot, policy_settings};
+use crate::snapshot::{Guards, Snapshot, overlay_settings};
 
 /// The parts of a node that outlive its snapshots.
 pub(super) struct Compiler {
-    pub(super) policies: PolicyLoader,
+    pub(super) policies: Arc<PolicyLoader>,
     pub(super) plugins: Arc<Plugins>,
     pub(super) reservations: Arc<Reservations>,
     pub(super) metrics: Arc<Metrics>,
@@ -27,37 +29,58 @@ impl Compiler {
     /// the snapshot, since `previous` no longer follows plugin files and agents' claims.
     pub(super) async fn compile(
         &self,
-        config: Config,
+        overlay: Arc<Overlay>,
         guards: Guards,
         previous: Option<&Snapshot>,
     ) -> Result<(Snapshot, ReloadCounts), StartError> {
-        let proxy = &config.proxy;
+        let (config, proxy) = (&overlay.config, &overlay.config.proxy);
         let policies =
-            self.policies.load(policy_settings(proxy), previous.map(|previous| &*previous.policies));
+            self.policies.load(overlay_settings(&overlay), previous.map(|previous| &*previous.policies));
         let policies = Arc::new(policies.map_err(setting)?);
         let pages = Arc::new(Pages::load(proxy.error_pages.dir.as_deref())?);
         let trusted_proxies = TrustedProxies::parse(&proxy.trusted_proxies).map_err(setting)?;
         let counts =
             self.plugins.load(&config.plugins, previous.map_or(When::Start, |_| When::Reload)).await?;
         self.reservations.reload(proxy);
-        // Requests in flight keep counting toward the concurrency limits, unless the limits changed.
-        let limiter = match previous.filter(|previous| has_same_limits(&previous.config.proxy, proxy)) {
-            Some(previous) => previous.limiter.clone(),
-            None => Arc::new(Limiter::new(proxy.limits, self.metrics.clone())),
-        };
         let snapshot = Snapshot {
             guards,
             policies,
             plugins: self.plugins.live(),
             reservations: self.reservations.live(),
-            limiter,
+            limiter: self.limiter(proxy, previous),
             pages,
             trusted_proxies,
             addresses: Arc::new(Addresses::new(proxy)),
             trust_warning: Arc::new(ListenerTrustWarning::new(proxy)),
-            config: Arc::new(config),
+            config: config.clone(),
+            overlay,
         };
         Ok((snapshot, counts))
+    }
+
+    /// Like [`Compiler::compile`], for an overlay on the running file. It reads no file.
+    pub(super) fn update(&self, overlay: Arc<Overlay>, guards: Guards, running: &Snapshot) -> Snapshot {
+        let proxy = &overlay.config.proxy;
+        running.overlay.removed_in(&overlay).for_each(|entry| self.policies.forget(entry));
+        self.reservations.reload(proxy);
+        Snapshot {
+            guards,
+            policies: Arc::new(self.policies.update(overlay_settings(&overlay), &running.policies)),
+            reservations: self.reservations.live(),
+            limiter: self.limiter(proxy, Some(running)),
+            addresses: Arc::new(Addresses::new(proxy)),
+            config: overlay.config.clone(),
+            overlay,
+            ..running.clone()
+        }
+    }
+
+    /// Requests in flight keep counting toward the concurrency limits, unless the limits changed.
+    fn limiter(&self, proxy: &ProxyConfig, previous: Option<&Snapshot>) -> Arc<Limiter> {
+        match previous.filter(|previous| has_same_limits(&previous.config.proxy, proxy)) {
+            Some(previous) => previous.limiter.clone(),
+            None => Arc::new(Limiter::new(proxy.limits, self.metrics.clone())),
+        }
     }
 }
 

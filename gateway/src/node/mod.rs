@@ -6,6 +6,7 @@ mod error;
 mod membership;
 mod ports;
 pub(crate) mod reload;
+mod reloader;
 mod shared;
 mod shutdown;
 mod sockets;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::FutureExt as _;
 use piko_plugin_host::ReloadCounts;
 use piko_store::StoreHandle;
 use piko_telemetry::traces::Traces;
@@ -26,24 +28,25 @@ use crate::admin::{self, Admin};
 use crate::cluster::Cluster;
 use crate::cluster::trust::{LinkAuth, Purpose};
 use crate::config::Config;
+use crate::dynamic::{Dynamic, DynamicParts, LocalCopy, Publisher};
 use crate::events::{Events, Handover, PreparedWebhooks, Spool};
-use crate::metrics::Metrics;
+use crate::metrics::{ConfigMetrics, Metrics};
+use crate::overlay::Overlay;
 use crate::peer::refresh::SessionOwners;
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::replicated::certificates::{CertificateParts, CertificateSource, Certificates};
 use crate::replicated::reservations::Reservations;
 use crate::replicated::revocation::Revocations;
 use crate::replicated::{LinkedPeers, Replicator};
-use crate::route::Router;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::tls::{Acceptor, NodeTls};
 use crate::runtime::workers::Workers;
-use crate::snapshot::{Current, Guards, Snapshot};
+use crate::snapshot::Guards;
 use crate::upstream::{Tunnels, UpstreamOptions};
-use piko_net::tls::ServerTls;
 use piko_policy::PolicyLoader;
 use ports::Ports;
+use reloader::Reloader;
 use shutdown::Parts;
 
 use compile::Compiler;
@@ -59,12 +62,7 @@ pub struct Node {
     delay: Duration,
     grace: Duration,
     cluster: Arc<Cluster>,
-    router: Arc<Router>,
-    store: Arc<StoreHandle>,
-    snapshot: Current,
-    /// Held for the whole of a reload.
-    compiler: Mutex<Compiler>,
-    proxy_tls: Option<ServerTls>,
+    reloader: Arc<Reloader>,
     admin: Arc<admin::State>,
     commands: Mutex<mpsc::Receiver<admin::AdminCommand>>,
     parts: Parts,
@@ -75,10 +73,12 @@ impl Node {
     /// stays bound. Several nodes may share `workers`. Request spans are sent to `traces`.
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
         // Find all configuration errors before binding a port.
-        let data_dir = config.data_dir.as_deref().filter(|path| !path.as_os_str().is_empty());
-        let data_dir = data_dir.map(DataDir::open).transpose()?;
+        let config = Arc::new(config);
+        let data_dir = config.data_dir().map(DataDir::open).transpose()?;
+        let dynamic = LocalCopy::load(&config.dynamic, data_dir.as_ref()).map_err(StartError::Setting)?;
+        let overlay = Arc::new(Overlay::at_start(config.clone()).map_err(error::setting)?);
         let revocations = Arc::new(Revocations::load(data_dir.as_ref())?);
-        let guards = Guards::new(&config, &[], &revocations)?;
+        let guards = Guards::new(&overlay, &[], &revocations)?;
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
         let previous_key = membership::previous_key(&config).await?;
@@ -96,17 +96,17 @@ impl Node {
         // Without a cluster key, login sessions are valid only on this node and until it restarts.
         let session_key = key.as_ref().map_or_else(rand::random, |key| key.key("login sessions", &[]));
         let session_owners = Arc::new(SessionOwners::default());
+        let loader = PolicyLoader::new(session_key, store.clone(), &metrics.registry());
         let compiler = Compiler {
-            policies: PolicyLoader::new(session_key, store.clone(), &metrics.registry())
-                .with_refresh_owners(session_owners.clone()),
+            policies: Arc::new(loader.with_refresh_owners(session_owners.clone())),
             plugins: plugins.clone(),
             reservations: reservations.clone(),
             metrics: metrics.clone(),
         };
         // Before binding, or clients would wait on a port that is not being served while plugins compile.
-        let (snapshot, _) = compiler.compile(config, guards, None).await?;
+        let (snapshot, _) = compiler.compile(overlay, guards, None).await?;
         tls.proxy.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
-        let (config, snapshot) = (snapshot.config.clone(), Arc::new(ArcSwap::from_pointee(snapshot)));
+        let snapshot = Arc::new(ArcSwap::from_pointee(snapshot));
 
         let sockets = Sockets::bind(&config)?;
         let bound = sockets.addrs(config.cluster.gossip_bind().socket())?;
@@ -143,7 +143,7 @@ impl Node {
         let peers = Arc::new(LinkedPeers { table: cluster.table(), links: shared.routing.links.clone() });
         let replicator = Replicator::new(revocations.clone(), peers.clone(), key.is_some());
         background.spawn(replicator.clone().run(background.stop.clone()));
-        let reservations = Replicator::new(shared.reservations.clone(), peers, true);
+        let reservations = Replicator::new(shared.reservations.clone(), peers.clone(), true);
         background.spawn(reservations.clone().run(background.stop.clone()));
         background.spawn(reservations.clone().announce_changes(background.stop.clone()));
         if let Some(listener) = &sockets.redirect {
@@ -162,6 +162,9 @@ impl Node {
             Certificates::start(source, certificate_parts, sockets.redirect, &background)?;
         proxy_certificates.apply(&config.proxy, certificates, &background);
 
+        let (snapshot, loader) = (shared.snapshot.clone(), compiler.policies.clone());
+        let dynamic = dynamic
+            .map(|copy| Dynamic::new(copy, DynamicParts { snapshot, loader, store: store.clone(), peers }));
         let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
         let (command_sender, commands) = admin::channel();
         let watchdog = shared.watchdog(&background, cluster.heartbeat());
@@ -189,6 +192,9 @@ impl Node {
             history: admin::History::default(),
             query_lock: Mutex::default(),
             gossip_addr: cluster.gossip_addr(),
+            dynamic: dynamic.clone(),
+            digest_key: key.as_ref().map(|key| key.key("policy digest", &[])),
+            config_metrics: ConfigMetrics::new(&shared.metrics.registry()),
             explainer: shared.explainer(lifecycle.watch()),
         });
 
@@ -220,16 +226,25 @@ impl Node {
             shared.proxy(sockets.proxy, ports.proxy, revocations, &tls, &upstream, lifecycle.watch())?;
 
         shared.events.resume();
+        let reloader = Arc::new(Reloader {
+            compiler: Mutex::new(compiler),
+            admin: state.clone(),
+            router: shared.routing.router.clone(),
+            store,
+            proxy_tls: tls.proxy.clone(),
+            background: background.clone(),
+            ports: [upstream.reloader(), proxy.reloader()],
+        });
+        if let Some(dynamic) = dynamic {
+            let polling = dynamic.run(Arc::downgrade(&(reloader.clone() as Arc<dyn Publisher>)));
+            background.spawn(background.stop.clone().run_until_cancelled_owned(polling).map(drop));
+        }
         let node = Node {
             id: cluster.table().local_id(),
             local: LocalAddrs { gossip: cluster.gossip_addr(), ..bound },
             delay: config.shutdown_delay.into(),
             grace: config.grace_period.into(),
-            router: shared.routing.router.clone(),
-            store,
-            snapshot: shared.snapshot.clone(),
-            compiler: Mutex::new(compiler),
-            proxy_tls: tls.proxy.clone(),
+            reloader,
             admin: state,
             commands: Mutex::new(commands),
             parts: Parts {
@@ -261,7 +276,8 @@ impl Node {
     /// lack of routes. On failure, shut the node down.
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
-        self.router.joined();
+        self.reloader.router.joined();
+        self.admin.dynamic.iter().for_each(|dynamic| dynamic.joined());
         tokio::join!(
             // A node without them would accept revoked tokens, and a rolling restart would lose them.
             self.admin.revocations.synchronize(),
@@ -271,11 +287,14 @@ impl Node {
         Ok(joined)
     }
 
-    /// Marks the node ready once the JWKS keys for clients and agents, if any, have been fetched. In a rolling restart,
-    /// this keeps the old nodes, which still have their keys, in service. After a reload, call it again to wait for the
+    /// Marks the node ready once it has its dynamic document and the JWKS keys for clients and agents, if any. In a rolling
+    /// restart, this keeps the old nodes, which still have them, in service. After a reload, call it again to wait for the
     /// new key sets instead.
     pub async fn mark_ready(&self) {
-        let guards = self.snapshot.load().guards.clone();
+        if let Some(dynamic) = &self.admin.dynamic {
+            dynamic.loaded().await;
+        }
+        let guards = self.admin.snapshot.load().guards.clone();
         guards.clients.wait_for_keys().await;
         guards.agents.wait_for_keys().await;
         self.parts.lifecycle.joined();
@@ -296,41 +315,12 @@ impl Node {
     /// # Errors
     /// Returns an error if a key, error page, policy or plugin is invalid. Nothing changes in that case.
     pub async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
-        let compiler = self.compiler.lock().await;
-        let running = self.snapshot.load_full();
-        let known = running.guards.key_sets();
-        let guards = Guards::new(&config, &known, &self.admin.revocations.local)?;
-        guards.check_auth_not_disabled(&running.guards).map_err(StartError::Opens)?;
-        let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
-        let store = self.store.load(&config.store).map_err(error::setting)?;
-        let certificates =
-            self.admin.proxy_certificates.prepare(&config.proxy).map_err(StartError::Setting)?;
-        guards.fetch_new_keys(&known, &self.parts.background).await?;
-        let (snapshot, counts) = compiler.compile(config, guards, Some(&running)).await?;
-        let config = snapshot.config.clone();
-        self.store.replace(store);
-        self.publish(snapshot);
-        self.admin.proxy_certificates.apply(&config.proxy, certificates, &self.parts.background);
-        admin::log_weakened_guards(&running.config, &config);
-        self.admin.events.reload(webhooks);
-        Ok(counts)
+        self.reloader.reload(config).await
     }
 
     /// Whether a changed key, given as a dotted path, has no effect yet after the last [`Node::reload`].
     pub fn needs_restart(&self, key: &str) -> bool {
         !reload::is_reloadable(key) || self.admin.proxy_certificates.needs_restart(key)
-    }
-
-    /// Switches every port to a snapshot at once. The services that run beside requests then follow.
-    fn publish(&self, snapshot: Snapshot) {
-        let snapshot = Arc::new(snapshot);
-        self.snapshot.store(snapshot.clone());
-        let config = &snapshot.config;
-        self.router.set_rules((&config.health).into());
-        self.proxy_tls.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
-        self.parts.upstream.reload();
-        self.parts.proxy.reload();
-        snapshot.guards.key_sets().iter().for_each(|keys| keys.renew());
     }
 
     /// This node's ID. Unless configured, it changes at every start.

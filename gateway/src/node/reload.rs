@@ -1,4 +1,4 @@
-//! Configuration reload. Everything fallible is prepared first and then swapped in, so a reload is atomic.
+//! The keys that a reload applies, and the ports' guards across it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use piko_units::ConfigSpec as _;
 use tokio::time::timeout;
 
 use super::error::{StartError, setting};
-use crate::config::Config;
+use crate::overlay::Overlay;
 use crate::replicated::revocation::Revocations;
 use crate::runtime::tasks::Tasks;
 use crate::snapshot::Guards;
@@ -21,6 +21,10 @@ const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const RELOADABLE: &[&str] = &[
     "admin.auth",
     "admin.open_probes",
+    "dynamic.allowed_endpoints",
+    "dynamic.allowed_urls",
+    "dynamic.interval",
+    "dynamic.required",
     "events",
     "health",
     "plugins",
@@ -70,10 +74,11 @@ impl Guards {
     /// # Errors
     /// Returns an error if a key is invalid or missing.
     pub(crate) fn new(
-        config: &Config,
+        overlay: &Overlay,
         known: &[Arc<Jwks>],
         revocations: &Revocations,
     ) -> Result<Guards, StartError> {
+        let config = &overlay.config;
         // A program that embeds a node may not have validated its configuration.
         config.validate_complete().map_err(setting)?;
         let ready = |mut guard: Guard| {
@@ -82,9 +87,11 @@ impl Guards {
             Arc::new(guard)
         };
         let tenants = config.proxy.tenants().map(|(id, tenant)| (id, &tenant.auth));
+        let agents = Guard::for_agents(&config.upstream.auth, config.upstream.tenants())?;
+        let dynamic = overlay.agent_tenants.iter().map(|(id, auth)| (id.clone(), auth));
         Ok(Guards {
             clients: ready(Guard::for_clients(&config.proxy.auth, tenants)?),
-            agents: ready(Guard::for_agents(&config.upstream.auth, config.upstream.tenants())?),
+            agents: ready(agents.with_tenants(dynamic)?),
             operators: ready(Guard::new(&config.admin.auth)?),
         })
     }
@@ -112,7 +119,15 @@ impl Guards {
         guards.into_iter().flat_map(|guard| guard.key_sets()).collect()
     }
 
-    /// Starts refreshing the key sets that are not in `known`, and waits for their first fetch.
+    /// Starts refreshing the key sets that are not in `known`, and returns them.
+    pub(crate) fn refresh_new_keys(&self, known: &[Arc<Jwks>], background: &Tasks) -> Vec<Arc<Jwks>> {
+        let is_new = |keys: &Arc<Jwks>| !known.iter().any(|known| Arc::ptr_eq(known, keys));
+        let new: Vec<_> = self.key_sets().into_iter().filter(is_new).collect();
+        new.iter().for_each(|keys| background.refresh_keys(keys.clone()));
+        new
+    }
+
+    /// Like [`Guards::refresh_new_keys`], and waits for their first fetch.
     ///
     /// # Errors
     /// Returns an error if a key set has no keys in time, because its port would reject every request.
@@ -121,9 +136,7 @@ impl Guards {
         known: &[Arc<Jwks>],
         background: &Tasks,
     ) -> Result<(), KeyError> {
-        let is_new = |keys: &Arc<Jwks>| !known.iter().any(|known| Arc::ptr_eq(known, keys));
-        let new: Vec<_> = self.key_sets().into_iter().filter(is_new).collect();
-        new.iter().for_each(|keys| background.refresh_keys(keys.clone()));
+        let new = self.refresh_new_keys(known, background);
         let _ = timeout(FIRST_FETCH_TIMEOUT, join_all(new.iter().map(|keys| keys.fetched_once()))).await;
         new.iter().try_for_each(|keys| keys.check())
     }
@@ -132,6 +145,11 @@ impl Guards {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Config;
+
+    fn overlay(config: &Config) -> Overlay {
+        Overlay::at_start(Arc::new(config.clone())).unwrap()
+    }
 
     #[test]
     fn every_reloadable_key_exists() {
@@ -155,11 +173,13 @@ mod tests {
     fn adding_a_tenant_keeps_existing_key_sets() {
         let mut config = Config::default();
         config.proxy.auth.jwks.endpoint = "file:///keys.json".into();
-        let before =
-            Guards::new(&config, &[], &Revocations::default()).expect("valid configuration").key_sets();
+        let before = Guards::new(&overlay(&config), &[], &Revocations::default())
+            .expect("valid configuration")
+            .key_sets();
         config.proxy.tenants.insert("acme".into(), crate::config::ProxyTenantConfig::default());
-        let after =
-            Guards::new(&config, &before, &Revocations::default()).expect("valid configuration").key_sets();
+        let after = Guards::new(&overlay(&config), &before, &Revocations::default())
+            .expect("valid configuration")
+            .key_sets();
         assert!(Arc::ptr_eq(&before[0], &after[0]));
     }
 
@@ -168,7 +188,7 @@ mod tests {
     fn reload_cannot_disable_authentication() {
         let guards = |yaml: &str| {
             let config: Config = serde_yaml::from_str(yaml).expect("valid YAML");
-            Guards::new(&config, &[], &Revocations::default()).expect("valid configuration")
+            Guards::new(&overlay(&config), &[], &Revocations::default()).expect("valid configuration")
         };
         let key = "{hmac_secret_key: 0123456789abcdef0123456789abcdef}";
         let opened =
@@ -192,7 +212,8 @@ mod tests {
     async fn unreachable_key_set_is_rejected() {
         let mut config = Config::default();
         config.proxy.auth.jwks.endpoint = "file:///no/such/keys.json".into();
-        let guards = Guards::new(&config, &[], &Revocations::default()).expect("valid configuration");
+        let guards =
+            Guards::new(&overlay(&config), &[], &Revocations::default()).expect("valid configuration");
         let kept = guards.fetch_new_keys(&[], &Tasks::default()).await;
         assert!(
             kept.is_err_and(|e| e.to_string().contains("no keys could be fetched from /no/such/keys.json"))

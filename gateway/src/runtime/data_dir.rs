@@ -137,6 +137,11 @@ impl<T: Serialize + DeserializeOwned> DataFile<T> {
     /// Replaces the file durably, unless its current contents are unreadable.
     pub(crate) fn write(&self, data: &T) -> Result<(), DataDirError> {
         self.read()?;
+        self.overwrite(data)
+    }
+
+    /// Replaces the file durably. The caller has read it since the node started.
+    pub(crate) fn overwrite(&self, data: &T) -> Result<(), DataDirError> {
         let temporary = self.path.with_extension("tmp");
         self.replace(&temporary, data).map_err(|error| {
             // Frees the space of a partial write. The file may not exist.

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Tasks that run as long as the node.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Tasks {
     pub(crate) stop: CancellationToken,
     tasks: TaskTracker,

@@ -29,7 +29,13 @@ pub(super) async fn authenticate(headers: &HeaderMap, shared: &Shared) -> Result
         let message = "this node is shutting down or drained";
         return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message));
     }
-    let guard = shared.snapshot.load().guards.agents.clone();
+    let snapshot = shared.snapshot.load_full();
+    // The tenant's key may be in the document. A 401 would make the agent give up.
+    if snapshot.overlay.is_waiting() {
+        let message = "this node has not loaded its policies yet";
+        return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "policy_unavailable", message));
+    }
+    let guard = &snapshot.guards.agents;
     match guard.admit(headers, None).await {
         Ok(admitted) => Ok(Grant::new(admitted, headers)),
         Err(denied) => Err(Rejection::new(denied.status(), denied.code(), denied.message())),

@@ -125,9 +125,10 @@ impl UpstreamPort {
         AgentHandoff { shared: self.shared.clone(), port: self.port.clone() }
     }
 
-    /// Applies a new snapshot to the protocols of Go agents.
-    pub(crate) fn reload(&self) {
-        self.shared.reloads.notify();
+    /// Returns the function that applies a new snapshot to the protocols of Go agents.
+    pub(crate) fn reloader(&self) -> Box<dyn Fn() + Send + Sync> {
+        let reloads = self.shared.reloads.clone();
+        Box::new(move || reloads.notify())
     }
 
     /// Stops accepting agents and tells connected ones to move to another node.

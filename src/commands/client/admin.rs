@@ -117,23 +117,42 @@ impl Admin {
         path: &str,
         query: &[(&str, &str)],
     ) -> anyhow::Result<Value> {
-        let body = self.bytes(method, path, query).await?;
+        self.send_body(method, path, query, Bytes::new()).await
+    }
+
+    /// Sends a request and parses the JSON response.
+    pub(crate) async fn send_body(
+        &self,
+        method: Method,
+        path: &str,
+        query: &[(&str, &str)],
+        body: Bytes,
+    ) -> anyhow::Result<Value> {
+        let body = self.bytes(method, path, query, body).await?;
         serde_json::from_slice(&body).context("response is not JSON; is this an admin port?")
     }
 
     /// Fetches `path` as text.
     pub(crate) async fn text(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<String> {
-        Ok(String::from_utf8_lossy(&self.bytes(Method::GET, path, query).await?).into_owned())
+        Ok(String::from_utf8_lossy(&self.bytes(Method::GET, path, query, Bytes::new()).await?).into_owned())
     }
 
     /// Fetches `path` without buffering the body. The timeout covers only the response head.
     pub(crate) async fn stream(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Incoming> {
-        self.with_timeout(self.request(Method::GET, path, query)).await
+        self.with_timeout(self.request(Method::GET, path, query, Bytes::new())).await
     }
 
-    async fn bytes(&self, method: Method, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Bytes> {
-        self.with_timeout(async { collect(self.request(method, path, query).await?, MAX_RESPONSE).await })
-            .await
+    async fn bytes(
+        &self,
+        method: Method,
+        path: &str,
+        query: &[(&str, &str)],
+        body: Bytes,
+    ) -> anyhow::Result<Bytes> {
+        self.with_timeout(async {
+            collect(self.request(method, path, query, body).await?, MAX_RESPONSE).await
+        })
+        .await
     }
 
     async fn with_timeout<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -144,7 +163,13 @@ impl Admin {
     }
 
     /// Returns the body of a successful response.
-    async fn request(&self, method: Method, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Incoming> {
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        query: &[(&str, &str)],
+        body: Bytes,
+    ) -> anyhow::Result<Incoming> {
         let url = &self.url;
         let invalid_url =
             || format!("{url:?} is not a valid admin URL; expected a URL like http://localhost:8002");
@@ -163,7 +188,7 @@ impl Admin {
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(Full::default()).with_context(invalid_url)?;
+        let request = request.body(Full::new(body)).with_context(invalid_url)?;
         let response = send(request, tls).await.map_err(|e| ClientError::unreachable(url, "the node", &e))?;
         let status = response.status();
         if !status.is_success() {

@@ -81,6 +81,7 @@ upstream:
       endpoint: file:///piko/jwks.json
       cache_ttl: 10m
       stale_ttl: 24h
+      follow_redirects: false
       timeout: 10s
     audience: my-audience
     issuer: my-issuer
@@ -139,6 +140,7 @@ tunnel:
 plugin_cache_dir: /var/cache/piko
 data_dir: /var/lib/piko
 store: {url: "rediss://primary", sentinels: ["redis://sentinel.internal:26379"], tls: {root_cas: ca.pem, cert: store.pem, key: store.key, server_name: store.internal}, timeout: 500ms, on_error: allow, prefix: gateway}
+dynamic: {url: "https://control.internal/piko", store: false, token_file: control.token, interval: 10s, tls: {root_cas: ca.pem}, required: ["*/*"], allowed_urls: ["https://auth.internal/"], allowed_endpoints: [auth]}
 events:
   webhooks: [{url: "https://hooks.internal/piko", secret: a secret of sufficient length}]
 metrics: {max_endpoints: 20}

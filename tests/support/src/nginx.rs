@@ -1,4 +1,4 @@
-//! NGINX running `docs/demo/config/nginx.conf`, rewritten to use free ports.
+//! NGINX, for example with `docs/demo/config/nginx.conf`, rewritten to use free ports.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,8 +12,7 @@ use crate::{eventually, free_addr};
 
 /// A running NGINX.
 pub struct Nginx {
-    child: Child,
-    _dir: TempDir,
+    _process: NginxProcess,
     /// Address for clients.
     pub proxy: SocketAddr,
     /// Address for agents.
@@ -25,7 +24,6 @@ pub struct Nginx {
 impl Nginx {
     /// Starts NGINX with `conf`, replacing `piko-N:800x` with the nodes' addresses and `listen 800x` with free ports.
     pub async fn start(conf: &Path, nodes: &[Node]) -> Nginx {
-        let dir = tempfile::tempdir().expect("create a temporary directory");
         let [proxy, upstream, admin] = std::array::from_fn(|_| free_addr());
         let mut text = std::fs::read_to_string(conf).expect("read the example configuration");
         for (n, node) in nodes.iter().enumerate() {
@@ -39,6 +37,20 @@ impl Nginx {
         for (port, addr) in [(8000, proxy), (8001, upstream), (8002, admin)] {
             text = text.replace(&format!("listen {port};"), &format!("listen {addr};"));
         }
+        Nginx { _process: NginxProcess::start(text, admin).await, proxy, upstream, admin }
+    }
+}
+
+/// NGINX with any configuration.
+pub struct NginxProcess {
+    child: Child,
+    _dir: TempDir,
+}
+
+impl NginxProcess {
+    /// Starts NGINX with the configuration `text`, and waits until it listens on `addr`.
+    pub async fn start(mut text: String, addr: SocketAddr) -> NginxProcess {
+        let dir = tempfile::tempdir().expect("create a temporary directory");
         let at = dir.path();
         let mut head = format!("daemon off; pid {0}/pid; error_log {0}/error.log;\n", at.display());
         // Under root, workers would run as another user, who cannot write to this directory.
@@ -57,13 +69,13 @@ impl Nginx {
             .stdin(Stdio::null())
             .spawn()
             .expect("nginx is installed; tools/setup test does that");
-        let nginx = Nginx { child, _dir: dir, proxy, upstream, admin };
-        eventually("nginx listens", || async { TcpStream::connect(nginx.admin).await.ok() }).await;
+        let nginx = NginxProcess { child, _dir: dir };
+        eventually("nginx listens", || async { TcpStream::connect(addr).await.ok() }).await;
         nginx
     }
 }
 
-impl Drop for Nginx {
+impl Drop for NginxProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -44,8 +44,8 @@ impl Source {
             return Ok((Source::File(path), name));
         }
         let tls = LiveClientTls::load(&config.tls).map_err(|e| KeyError::new("jwks.tls", e.to_string()))?;
-        let client =
-            Box::new(HttpClient::new(tls, Limits { timeout: config.timeout.get(), max_body: MAX_SIZE }));
+        let client = HttpClient::new(tls, Limits { timeout: config.timeout.get(), max_body: MAX_SIZE });
+        let client = Box::new(if config.follow_redirects { client } else { client.without_redirects() });
         let name = format!("{}{}", url.origin().ascii_serialization(), url.path());
         let url = url.as_str().parse().map_err(|_| KeyError::new("jwks.endpoint", "invalid URL"))?;
         Ok((Source::Http { url, token_file: config.token_file.clone(), client }, name))

@@ -39,6 +39,11 @@ impl Loaded {
     pub(crate) fn has_client_certs(&self) -> bool {
         !self.client_cert.is_empty()
     }
+
+    /// Forgets the auth services that no entry uses any more.
+    pub(crate) fn prune(&mut self) {
+        self.forward.retain(|_, method| Arc::strong_count(method) > 1);
+    }
 }
 
 impl Method {

@@ -1,12 +1,10 @@
 //! The claims that a login session keeps: those of the identity headers, and the values that rules accept.
 
-use std::collections::BTreeMap;
-
 use piko_login::ClaimFilter;
 use serde_json::Value;
 
 use super::request::MAX_GROUPS_LEN;
-use crate::config::EndpointConfig;
+use crate::config::LoginRuleConfig;
 use crate::matcher::claims::{ClaimRules, Claims, as_list};
 
 /// Kept whole. Listeners' rules, which the configuration does not show, use only `email`.
@@ -15,11 +13,9 @@ const IDENTITY: [&str; 3] = ["sub", "email", "email_verified"];
 pub(crate) struct SessionClaims(ClaimRules);
 
 impl SessionClaims {
-    /// For all rules that name `login`.
-    pub(crate) fn new(login: &str, endpoints: &BTreeMap<String, EndpointConfig>) -> SessionClaims {
-        let methods =
-            endpoints.values().filter_map(|endpoint| endpoint.access.as_ref()?.any_of.as_ref()).flatten();
-        let rules = methods.filter_map(|method| method.login.as_ref()).filter(|rule| rule.name == login);
+    /// For those of `rules` that name `login`.
+    pub(crate) fn new<'r>(login: &str, rules: impl Iterator<Item = &'r LoginRuleConfig>) -> SessionClaims {
+        let rules = rules.filter(|rule| rule.name == login);
         SessionClaims(ClaimRules::union(rules.map(|rule| &rule.claims)))
     }
 }

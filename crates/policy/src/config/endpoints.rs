@@ -7,7 +7,7 @@ use piko_wire::EndpointKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::access::{AccessConfig, AuthProviders};
+use super::access::{AccessConfig, AuthMethodConfig, AuthProviders};
 use super::affinity::AffinityConfig;
 use super::compress::CompressConfig;
 use super::cors::CorsConfig;
@@ -84,6 +84,11 @@ pub enum EndpointProtocol {
 }
 
 impl EndpointConfig {
+    /// The items of `access.any_of`.
+    pub fn auth_methods(&self) -> impl Iterator<Item = &AuthMethodConfig> {
+        self.access.iter().flat_map(|access| access.any_of.iter().flatten())
+    }
+
     fn validate(&self, key: &str, providers: &AuthProviders<'_>, underscores: bool) -> Result<(), Invalid> {
         let key = |name: &str| format!("{key}.{name}");
         self.affinity

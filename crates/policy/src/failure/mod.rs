@@ -31,6 +31,8 @@ pub enum Failure {
     AuthServiceUnavailable,
     /// The store of a rate limit is down.
     StoreUnavailable,
+    /// The endpoint's dynamic entry is invalid, missing although required, or not loaded yet.
+    PolicyUnavailable,
     /// A rate limit is exceeded.
     RateLimited,
     /// The endpoint has routes, and servers could read the path in different ways.
@@ -152,6 +154,7 @@ impl Failure {
         Failure::IdentityProviderUnavailable,
         Failure::AuthServiceUnavailable,
         Failure::StoreUnavailable,
+        Failure::PolicyUnavailable,
         Failure::RateLimited,
         Failure::AmbiguousPath,
         Failure::MissingEndpoint,
@@ -224,6 +227,9 @@ impl Failure {
             ),
             Failure::StoreUnavailable => {
                 (StatusCode::SERVICE_UNAVAILABLE, "store_unavailable", "the shared store is unavailable")
+            }
+            Failure::PolicyUnavailable => {
+                (StatusCode::SERVICE_UNAVAILABLE, "policy_unavailable", "the endpoint has no valid policy")
             }
             Failure::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "rate_limited", "too many requests"),
             Failure::AmbiguousPath => (StatusCode::BAD_REQUEST, "ambiguous_path", "the path is ambiguous"),

@@ -48,6 +48,10 @@ impl PolicyStep for AnyOf {
         self.methods.iter().map(|(rule, _)| rule).collect()
     }
 
+    fn counted_rules(&self) -> Vec<&Rule> {
+        [self.rules(), vec![&self.rule]].concat()
+    }
+
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
         // Also if another method or a public route admits the request.
         let reserved = self.methods.iter().flat_map(|(_, method)| method.reserved_headers());

@@ -2,6 +2,7 @@
 
 mod any_of;
 mod bandwidth;
+pub(crate) mod closed;
 pub(crate) mod compress;
 mod cors;
 mod destinations;
@@ -20,6 +21,8 @@ use crate::step::{Compile, PolicyStep, Source};
 /// A step runs for all entries that match the endpoint, from least to most specific, before the next one starts. The
 /// first denial ends the request. A route that forwards it starts over at the top.
 pub(crate) const STEPS: &[Stage] = &[
+    // At `CLOSED`. No key configures it.
+    Stage::PerEntry(|_| Ok(None)),
     // Decides nothing yet: a browser can read a denial only if it has CORS headers.
     per_entry::<cors::SelectCors>(),
     // Behind a wildcard listener, the host must not name another endpoint.
@@ -50,6 +53,9 @@ pub(crate) const STEPS: &[Stage] = &[
     per_entry::<headers::Headers>(),
     per_entry::<compress::Compress>(),
 ];
+
+/// The position of [`closed::Closed`] in [`STEPS`].
+pub(crate) const CLOSED: usize = 0;
 
 /// Compiles a step from an entry, unless the entry does not have it.
 type Compiler = fn(&mut Source<'_>) -> Result<Option<Box<dyn PolicyStep>>, Invalid>;

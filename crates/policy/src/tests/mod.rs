@@ -88,6 +88,8 @@ impl Fixture {
         let settings = Settings {
             anonymous_forward: true,
             endpoints: &endpoints,
+            dynamic: &[],
+            required: &[],
             logins: &BTreeMap::new(),
             domains: Domains::default(),
             hosts: Arc::new(Cluster::default()),

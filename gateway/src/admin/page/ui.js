@@ -52,6 +52,12 @@ const size = (bytes) => {
 const known = (value) => value ?? "no response";
 const number = (title, text, look) => ({ title, text, look, class: "number" });
 
+// Whether a node's policies differ from those of most nodes. Without a majority, all differ.
+function hasDrifted(node) {
+  const digests = overview.nodes.map((other) => other.digest).filter(Boolean);
+  return Boolean(node.digest) && digests.filter((digest) => digest === node.digest).length * 2 <= digests.length;
+}
+
 // Per section: the row key, the columns, the row's command, and the text for an empty table.
 const PARTS = {
   nodes: {
@@ -62,6 +68,8 @@ const PARTS = {
       { title: "Phase", text: (node) => node.status === "active" ? known(node.phase) : "–",
         look: (node) => node.phase === "serving" ? "good" : "bad" },
       { title: "Version", text: (node) => node.version ?? "–" },
+      { title: "Policies", text: (node) => (node.digest ?? "–") + (hasDrifted(node) ? " (differs)" : ""),
+        look: (node) => hasDrifted(node) ? "worst" : "" },
       number("Requests/s", (node) => rate(node.per_s)),
       number("In flight", (node) => node.requests ?? "–"),
       number("Tunnels", (node) => node.tunnels ?? "–"),

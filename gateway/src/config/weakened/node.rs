@@ -19,6 +19,12 @@ pub(super) fn compare(before: &Config, after: &Config, found: &mut Vec<WeakenedG
     let opens_probes = after.admin.open_probes && !before.admin.open_probes && before.admin.auth.is_enabled();
     Report::new(found, "admin").add_if(opens_probes, "open_probes", "was enabled");
 
+    let (before_dynamic, dynamic) = (&before.dynamic, &after.dynamic);
+    let mut report = Report::new(found, "dynamic");
+    for pattern in before_dynamic.required.iter().filter(|pattern| !covers(&dynamic.required, pattern)) {
+        report.add("required", format!("no longer includes {pattern}"));
+    }
+
     auth(&old.auth, &new.auth, Report::new(found, "proxy.auth"));
     auth(&before.upstream.auth, &after.upstream.auth, Report::new(found, "upstream.auth"));
     auth(&before.admin.auth, &after.admin.auth, Report::new(found, "admin.auth"));

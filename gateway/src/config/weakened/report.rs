@@ -1,6 +1,7 @@
 //! The description of a weakened guard.
 
 use serde::Serialize;
+use tracing::warn;
 
 /// One guard that admits more than before. It never contains a secret.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -15,6 +16,14 @@ pub(crate) struct WeakenedGuard {
     pub(crate) tenant: Option<String>,
     /// What happened to it, as the rest of a sentence that starts with the key.
     pub(crate) change: String,
+}
+
+impl WeakenedGuard {
+    /// `cause` is the subject of the message.
+    pub(crate) fn log(&self, cause: &str) {
+        let WeakenedGuard { key, endpoint, tenant, change } = self;
+        warn!(key, endpoint, tenant, "{cause} weakened a guard: {key} {change}");
+    }
 }
 
 pub(super) const REMOVED: &str = "was removed";

@@ -116,6 +116,13 @@ impl Certificates {
         }
     }
 
+    /// Follows a change of the tenants' domains.
+    pub(crate) fn set_names(&self, config: &ProxyConfig) {
+        let (Some(tls), Some(running)) = (&self.source.tls, self.acme.load_full()) else { return };
+        let CertificateParts { reservations, table, .. } = &self.parts;
+        running.names.store(Arc::new(Names::new(config, reservations.clone(), table.clone(), tls.clone())));
+    }
+
     fn start_acme(
         &self,
         authority: Authority,

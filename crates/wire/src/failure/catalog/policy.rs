@@ -57,6 +57,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         hint: "Check the node's log and the store. See `docs/operate/store.md`.",
     },
     Entry {
+        code: "policy_unavailable",
+        statuses: &[503],
+        owner: Owner::Cluster,
+        meaning: "The endpoint is closed: its dynamic entry or its tenant's is invalid, `dynamic.required` demands an \
+            entry that it lacks, or the node has not loaded the document yet.",
+        hint: "See `piko status config`, and `docs/guides/configuration-api.md`.",
+    },
+    Entry {
         code: "ambiguous_path",
         statuses: &[400],
         owner: Owner::Client,

@@ -1,0 +1,138 @@
+//! The compilation of policies, at startup, on reload and when a dynamic source changes.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use piko_login::{ClaimFilter, Logins, RefreshOwners};
+use piko_store::StoreHandle;
+use piko_telemetry::metrics::counters;
+use piko_units::Invalid;
+use prometheus::{IntCounterVec, Registry};
+
+use crate::auth::method::Loaded;
+use crate::auth::session_claims::SessionClaims;
+use crate::config::EndpointConfig;
+use crate::entry::{DynamicEntry, Entry};
+use crate::set::{PolicySet, Settings};
+use crate::step::Source;
+
+/// The parts of a node that outlive its policies.
+pub struct PolicyLoader {
+    /// Seals login sessions.
+    session_key: [u8; 32],
+    refresh_owners: Option<Arc<dyn RefreshOwners>>,
+    store: Arc<StoreHandle>,
+    decisions: IntCounterVec,
+    /// The auth services that dynamic entries share.
+    dynamic_methods: Mutex<Loaded>,
+}
+
+impl PolicyLoader {
+    /// Registers the metric of policy decisions.
+    pub fn new(session_key: [u8; 32], store: Arc<StoreHandle>, registry: &Registry) -> PolicyLoader {
+        let decisions = counters(
+            registry,
+            "piko_policy_decisions_total",
+            "Decisions of policy rules by result: allowed, denied, not_enforced",
+            &["rule", "result"],
+        );
+        PolicyLoader {
+            session_key,
+            refresh_owners: None,
+            store,
+            decisions,
+            dynamic_methods: Mutex::default(),
+        }
+    }
+
+    /// Leaves the refresh of each login session to the node that owns it.
+    #[must_use]
+    pub fn with_refresh_owners(self, owners: Arc<dyn RefreshOwners>) -> PolicyLoader {
+        PolicyLoader { refresh_owners: Some(owners), ..self }
+    }
+
+    /// A loader for checks outside a node.
+    pub fn detached() -> PolicyLoader {
+        let registry = Registry::new();
+        PolicyLoader::new(rand::random(), Arc::new(StoreHandle::new(&registry)), &registry)
+    }
+
+    /// Compiles the policies and reads their files. Unchanged logins keep the state that they have in `previous`.
+    ///
+    /// # Errors
+    /// If a file cannot be used.
+    pub fn load(&self, settings: Settings<'_>, previous: Option<&PolicySet>) -> Result<PolicySet, Invalid> {
+        let mut loaded = Loaded::default();
+        let mut set = self.build(&settings, Some(&mut loaded))?;
+        set.wants_client_certs = loaded.has_client_certs();
+        if set.has_logins {
+            let filter = |login: &str| claim_filter(login, &set, &settings);
+            let logins =
+                Logins::new(settings.logins, self.session_key, filter, previous.and_then(PolicySet::logins));
+            let logins = logins.map_err(|message| Invalid::new("proxy.logins", message))?;
+            set.logins = Some(restrict_hosts(logins.with_owners(self.refresh_owners.clone()), settings));
+        }
+        Ok(set)
+    }
+
+    /// Replaces what `running` has from a dynamic source. The file's entries keep their state, and no file is read.
+    pub fn update(&self, settings: Settings<'_>, running: &PolicySet) -> PolicySet {
+        self.dynamic_methods.lock().prune();
+        let mut set = PolicySet::new(running.file_entries.clone(), &settings, self.decisions.clone());
+        set.wants_client_certs = running.wants_client_certs;
+        let logins =
+            running.logins().map(|logins| logins.with_filters(|login| claim_filter(login, &set, &settings)));
+        set.logins = logins.map(|logins| restrict_hosts(logins, settings));
+        set
+    }
+
+    /// Compiles a validated entry that names no file.
+    ///
+    /// # Errors
+    /// If a value is invalid.
+    pub fn dynamic_entry(&self, pattern: &str, config: &EndpointConfig) -> Result<DynamicEntry, Invalid> {
+        let loaded = &mut *self.dynamic_methods.lock();
+        let entry = Entry::new(&mut Source { pattern, config, store: &self.store, loaded: Some(loaded) })?;
+        Ok(DynamicEntry::new(entry))
+    }
+
+    /// Removes the metrics of a deleted entry, which would otherwise pile up.
+    pub fn forget(&self, entry: &DynamicEntry) {
+        let entry = &entry.0;
+        let rules = entry.internal.iter().chain(entry.steps().flat_map(|step| step.counted_rules()));
+        rules.for_each(|rule| rule.forget(&self.decisions));
+    }
+
+    /// Compiles the policies for simulations. Opens no file, so secrets need not be present.
+    ///
+    /// # Errors
+    /// If a value is invalid.
+    pub fn compile(&self, settings: &Settings<'_>) -> Result<PolicySet, Invalid> {
+        self.build(settings, None)
+    }
+
+    fn build(&self, settings: &Settings<'_>, mut loaded: Option<&mut Loaded>) -> Result<PolicySet, Invalid> {
+        let mut entries = Vec::new();
+        for (pattern, config) in settings.endpoints {
+            let mut source = Source { pattern, config, store: &self.store, loaded: loaded.as_deref_mut() };
+            entries.push(Arc::new(Entry::new(&mut source)?));
+        }
+        Ok(PolicySet::new(entries, settings, self.decisions.clone()))
+    }
+}
+
+fn claim_filter(login: &str, set: &PolicySet, settings: &Settings<'_>) -> Arc<dyn ClaimFilter> {
+    let entries = set.file_entries.iter().chain(settings.dynamic.iter().map(|entry| &entry.0));
+    Arc::new(SessionClaims::new(login, entries.flat_map(|entry| &entry.login_rules)))
+}
+
+/// Not the hosts that agents claim: their DNS records could lead a handover elsewhere. Without domains, any host would
+/// pass. Logins with a `callback` need them.
+fn restrict_hosts(logins: Logins, Settings { domains, hosts, .. }: Settings<'_>) -> Logins {
+    match domains.is_restricted() {
+        true => {
+            logins.with_hosts(Arc::new(move |host| domains.serves(host) || hosts.endpoint(host).is_some()))
+        }
+        false => logins,
+    }
+}

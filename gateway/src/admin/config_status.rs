@@ -1,0 +1,94 @@
+//! `GET /status/config`: the policies that each node has in effect, and whether the nodes agree.
+
+use std::collections::HashSet;
+
+use futures_util::future::join_all;
+use piko_wire::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::peers;
+use super::state::State;
+use crate::cluster::Status;
+
+pub(super) const PATH: &str = "/status/config";
+/// Maximum errors listed for one node.
+const MAX_ERRORS: usize = 100;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ConfigStatus {
+    /// All nodes that responded have the same digest.
+    consistent: bool,
+    nodes: Vec<NodeConfig>,
+    /// Nodes that did not respond, or are too old to have this route.
+    unresponsive: Vec<NodeId>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct NodeConfig {
+    id: NodeId,
+    /// `file`, `url` or `store`.
+    source: String,
+    /// `None` without a document.
+    revision: Option<String>,
+    digest: String,
+    entries: usize,
+    /// Why the last poll failed.
+    source_error: Option<String>,
+    errors: Vec<EntryRow>,
+    more_errors: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EntryRow {
+    entry: String,
+    error: String,
+    closed: bool,
+}
+
+pub(super) fn digest(state: &State) -> String {
+    format!("{:012x}", state.digest())
+}
+
+/// This node alone.
+pub(super) fn local(state: &State) -> ConfigStatus {
+    let overlay = state.snapshot.load().overlay.clone();
+    let source = match &overlay.file().dynamic {
+        dynamic if dynamic.store => "store",
+        dynamic if dynamic.is_enabled() => "url",
+        _ => "file",
+    };
+    let errors = overlay.errors.iter().take(MAX_ERRORS);
+    let errors = errors.map(|(key, error)| EntryRow {
+        entry: key.to_string(),
+        error: error.message.clone(),
+        closed: error.closed,
+    });
+    let node = NodeConfig {
+        id: state.table.local_id(),
+        source: source.into(),
+        revision: overlay.revision(),
+        digest: digest(state),
+        entries: overlay.document.as_ref().map_or(0, |document| document.entries().count()),
+        source_error: state.dynamic.as_ref().and_then(|dynamic| dynamic.error()),
+        errors: errors.collect(),
+        more_errors: overlay.errors.len().saturating_sub(MAX_ERRORS),
+    };
+    ConfigStatus { consistent: true, nodes: vec![node], unresponsive: Vec::new() }
+}
+
+pub(super) async fn collect(state: &State) -> ConfigStatus {
+    let mut others = state.table.nodes();
+    others.retain(|node| node.identity.id != state.table.local_id() && node.status != Status::Left);
+    let responses =
+        join_all(others.iter().map(|node| peers::fetch::<ConfigStatus>(state, node, PATH, None))).await;
+    let mut status = local(state);
+    for (node, response) in others.iter().zip(responses) {
+        match response {
+            Some(response) => status.nodes.extend(response.nodes),
+            None => status.unresponsive.push(node.identity.id.clone()),
+        }
+    }
+    status.nodes.sort_by(|a, b| a.id.cmp(&b.id));
+    status.consistent = status.nodes.iter().map(|node| &node.digest).collect::<HashSet<_>>().len() == 1;
+    status
+}

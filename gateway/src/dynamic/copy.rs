@@ -1,0 +1,93 @@
+//! A node's copy of the document, and the file that keeps it across restarts.
+
+use std::sync::Arc;
+
+use piko_store::StoreHandle;
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+
+use super::store::StoreSource;
+use super::url::UrlSource;
+use crate::config::DynamicConfig;
+use crate::overlay::Document;
+use crate::runtime::data_dir::{DataDir, DataFile};
+
+const FILE: &str = "dynamic.json";
+const FORMAT: u32 = 1;
+
+pub(super) enum Source {
+    Url(Box<UrlSource>),
+    Store(StoreSource),
+}
+
+pub(crate) struct LocalCopy {
+    pub(super) source: Source,
+    /// `None` until it has been read from the source or the file.
+    pub(super) document: Option<Arc<Document>>,
+    /// Nothing suggests that a later document exists, so requests may be served with this one.
+    pub(super) is_current: bool,
+    file: Option<DataFile<Saved>>,
+    saved: Option<Arc<Document>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Saved {
+    from_store: bool,
+    document: Arc<Document>,
+}
+
+impl LocalCopy {
+    /// Reads the saved copy. Returns `None` if there is no source. The message of an error starts with its key.
+    pub(crate) fn load(
+        config: &DynamicConfig,
+        data_dir: Option<&DataDir>,
+    ) -> Result<Option<LocalCopy>, String> {
+        if !config.is_enabled() {
+            return Ok(None);
+        }
+        let file = data_dir.map(|dir| dir.file::<Saved>(FILE, FORMAT));
+        let saved = file.as_ref().map(DataFile::read).transpose().map_err(|e| e.to_string())?.flatten();
+        let is_foreign = saved.as_ref().is_some_and(|saved| saved.from_store != config.store);
+        let source = match config.store {
+            true => Source::Store(StoreSource::new(is_foreign)),
+            false => Source::Url(Box::new(
+                UrlSource::new(config).map_err(|e| format!("{}: {}", e.key, e.message))?,
+            )),
+        };
+        let document = saved.map(|saved| saved.document);
+        Ok(Some(LocalCopy {
+            source,
+            saved: document.clone().filter(|_| !is_foreign),
+            document,
+            is_current: false,
+            file,
+        }))
+    }
+
+    pub(super) async fn pull(&mut self, store: &StoreHandle) -> Result<(), String> {
+        match &mut self.source {
+            Source::Url(source) => source.pull(&mut self.document).await,
+            Source::Store(source) => {
+                source
+                    .pull(&*store.current().ok_or("dynamic.store: needs store.url")?, &mut self.document)
+                    .await
+            }
+        }
+    }
+
+    /// Writes the document to `data_dir`, unless it is there already.
+    pub(super) async fn save(&mut self) -> Result<(), String> {
+        let (Some(file), Some(document)) = (self.file.clone(), self.document.clone()) else { return Ok(()) };
+        if self.saved.as_ref().is_some_and(|saved| Arc::ptr_eq(saved, &document)) {
+            return Ok(());
+        }
+        let from_store = matches!(&self.source, Source::Store(source) if !source.is_foreign);
+        let saved = Saved { from_store, document: document.clone() };
+        spawn_blocking(move || file.overwrite(&saved))
+            .await
+            .map_err(|e| e.to_string())?
+            .map_err(|e| e.to_string())?;
+        self.saved = Some(document);
+        Ok(())
+    }
+}

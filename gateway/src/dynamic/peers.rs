@@ -1,0 +1,90 @@
+//! The request by which a node has the others read the store at once. It carries no entry.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::{Method, StatusCode};
+use piko_wire::NodeId;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::cluster::Status;
+use crate::peer::query::query;
+use crate::replicated::LinkedPeers;
+
+pub(super) const PATH: &str = "/dynamic/sync";
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A node's state after it has read the store.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Synced {
+    pub(super) revision: u64,
+    pub(super) error: Option<String>,
+}
+
+pub(super) struct Reply {
+    id: NodeId,
+    is_active: bool,
+    /// An error if the node did not respond.
+    result: Result<Synced, String>,
+}
+
+/// The result of a write on one node.
+#[derive(Serialize)]
+pub(crate) struct NodeResult {
+    id: NodeId,
+    applied: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+impl NodeResult {
+    pub(super) fn new(id: NodeId, error: Option<String>) -> NodeResult {
+        NodeResult { id, applied: error.is_none(), error }
+    }
+}
+
+impl Reply {
+    pub(super) fn confirm(self, revision: u64) -> NodeResult {
+        let error = match self.result {
+            Ok(synced) if synced.revision >= revision => synced.error,
+            Ok(synced) => synced.error.or_else(|| Some("it reads another store or prefix".into())),
+            Err(error) => Some(error),
+        };
+        NodeResult::new(self.id, error)
+    }
+}
+
+pub(super) async fn sync_all(peers: &LinkedPeers) -> Vec<Reply> {
+    let mut others = peers.table.nodes();
+    others.retain(|node| node.identity.id != peers.table.local_id() && node.status != Status::Left);
+    join_all(others.into_iter().map(|node| async move {
+        let (id, is_active) = (node.identity.id.clone(), node.status == Status::Active);
+        let result = if is_active { sync(peers, &id).await } else { Err("the node is unreachable".into()) };
+        Reply { id, is_active, result }
+    }))
+    .await
+}
+
+async fn sync(peers: &LinkedPeers, node: &NodeId) -> Result<Synced, String> {
+    let response = timeout(TIMEOUT, query(&peers.links, node, &Method::POST, PATH)).await;
+    let response =
+        response.map_err(|_| format!("no response within {TIMEOUT:?}"))?.map_err(|e| e.to_string())?;
+    match response.status {
+        StatusCode::NOT_FOUND => Ok(Synced { revision: 0, error: Some("it has no dynamic.store".into()) }),
+        status => serde_json::from_slice(&response.body).map_err(|_| format!("it responded with {status}")),
+    }
+}
+
+/// Checks that no node has a later document than a starting one. If that has none at all, every node must say so.
+pub(super) fn check_not_ahead(replies: &[Reply], revision: u64) -> Result<(), String> {
+    replies.iter().try_for_each(|Reply { id, is_active, result }| match result {
+        Ok(synced) if synced.revision > revision => {
+            Err(format!("node {id} has a later document than the store"))
+        }
+        Err(error) if revision == 0 && *is_active => {
+            Err(format!("the store is empty, and node {id} may have entries: {error}"))
+        }
+        _ => Ok(()),
+    })
+}

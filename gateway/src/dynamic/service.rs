@@ -1,0 +1,172 @@
+//! The task that keeps a node's document in step with its source, and puts it into effect.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use piko_policy::PolicyLoader;
+use piko_store::StoreHandle;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::copy::LocalCopy;
+use super::peers;
+use crate::overlay::{Document, Overlay};
+use crate::replicated::LinkedPeers;
+use crate::snapshot::Current;
+
+/// Maximum interval between polls while the node is not ready.
+const STARTUP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Puts an overlay into effect.
+#[async_trait]
+pub(crate) trait Publisher: Send + Sync {
+    /// If the file was reloaded meanwhile, the overlay's document is applied to the new one.
+    async fn publish(&self, overlay: Arc<Overlay>) -> Result<(), String>;
+}
+
+/// The node components that a dynamic source uses.
+pub(crate) struct DynamicParts {
+    pub(crate) snapshot: Current,
+    pub(crate) loader: Arc<PolicyLoader>,
+    pub(crate) store: Arc<StoreHandle>,
+    pub(crate) peers: Arc<LinkedPeers>,
+}
+
+pub(crate) struct Dynamic {
+    pub(super) parts: DynamicParts,
+    /// Held from a read of the source until its result is in effect.
+    pub(super) copy: Mutex<LocalCopy>,
+    pub(super) uses_store: bool,
+    /// The admin port's. Workers only wait for it.
+    pub(super) runtime: Handle,
+    /// Weak, because it holds the ports, and they hold this.
+    publisher: OnceLock<Weak<dyn Publisher>>,
+    joined: Notify,
+    is_loaded: watch::Sender<bool>,
+    error: parking_lot::Mutex<Option<String>>,
+}
+
+impl Dynamic {
+    pub(crate) fn new(copy: LocalCopy, parts: DynamicParts) -> Arc<Dynamic> {
+        let uses_store = parts.snapshot.load().config.dynamic.store;
+        Arc::new(Dynamic {
+            parts,
+            copy: Mutex::new(copy),
+            uses_store,
+            runtime: Handle::current(),
+            publisher: OnceLock::new(),
+            joined: Notify::new(),
+            is_loaded: watch::Sender::new(false),
+            error: parking_lot::Mutex::default(),
+        })
+    }
+
+    /// Polls the source. Never returns.
+    pub(crate) async fn run(self: Arc<Self>, publisher: Weak<dyn Publisher>) {
+        self.publisher.get_or_init(|| publisher);
+        if self.uses_store {
+            self.joined.notified().await;
+        }
+        let interval = || self.parts.snapshot.load().config.dynamic.interval.get();
+        while !self.start().await {
+            sleep(interval().min(STARTUP_INTERVAL)).await;
+        }
+        loop {
+            sleep(interval()).await;
+            // The error has been logged, and the next poll is the retry.
+            let _ = self.sync(&mut *self.copy.lock().await).await;
+        }
+    }
+
+    /// Call it after joining the cluster. The store may have lost entries that only other nodes still have.
+    pub(crate) fn joined(&self) {
+        self.joined.notify_one();
+    }
+
+    /// Waits until a document is in effect.
+    pub(crate) async fn loaded(&self) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.is_loaded.subscribe().wait_for(|is_loaded| *is_loaded).await;
+    }
+
+    /// Why the last poll failed.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.lock().clone()
+    }
+
+    /// Reads the source, and returns whether the node has a document to serve with: that, or else its saved copy.
+    async fn start(&self) -> bool {
+        let others = if self.uses_store { peers::sync_all(&self.parts.peers).await } else { Vec::new() };
+        let mut copy = self.copy.lock().await;
+        let pulled = copy.pull(&self.parts.store).await;
+        let revision = copy.document.as_ref().map(|document| document.revision);
+        let result = match revision.map(|revision| peers::check_not_ahead(&others, revision)) {
+            Some(Ok(())) => {
+                copy.is_current = true;
+                self.settle(&mut copy, None).await.and(pulled)
+            }
+            Some(Err(ahead)) => pulled.and(Err(ahead)),
+            None => pulled,
+        };
+        self.report(&result);
+        *self.is_loaded.borrow()
+    }
+
+    /// Reads the source, and applies what has changed.
+    pub(super) async fn sync(&self, copy: &mut LocalCopy) -> Result<(), String> {
+        let pulled = copy.pull(&self.parts.store).await;
+        let result = self.settle(copy, None).await.and(pulled);
+        // Before that, the error says why the node is not ready.
+        if copy.is_current {
+            self.report(&result);
+        }
+        result
+    }
+
+    /// Puts the copy's document into effect and saves it. `overlay` is the result of [`Dynamic::compile`], if known.
+    pub(super) async fn settle(
+        &self,
+        copy: &mut LocalCopy,
+        overlay: Option<Arc<Overlay>>,
+    ) -> Result<(), String> {
+        let Some(document) = copy.document.clone().filter(|_| copy.is_current) else { return Ok(()) };
+        if !self.overlay().document.as_ref().is_some_and(|applied| Arc::ptr_eq(applied, &document)) {
+            let overlay = match overlay {
+                Some(overlay) => overlay,
+                None => self.compile(document).await?,
+            };
+            let publisher = self.publisher.get().and_then(Weak::upgrade).ok_or("the node is not running")?;
+            publisher.publish(overlay).await?;
+            self.is_loaded.send_replace(true);
+        }
+        copy.save().await
+    }
+
+    /// The overlay that would result from a document.
+    pub(super) async fn compile(&self, document: Arc<Document>) -> Result<Arc<Overlay>, String> {
+        let (running, loader) = (self.overlay(), self.parts.loader.clone());
+        let compiled = spawn_blocking(move || running.with_document(document, &loader)).await;
+        compiled.map_err(|e| e.to_string())?.map(Arc::new).map_err(|e| format!("{}: {}", e.key, e.message))
+    }
+
+    pub(super) fn overlay(&self) -> Arc<Overlay> {
+        self.parts.snapshot.load().overlay.clone()
+    }
+
+    /// Logs only a change, so that an outage takes two lines.
+    fn report(&self, result: &Result<(), String>) {
+        let error = result.as_ref().err();
+        if std::mem::replace(&mut *self.error.lock(), error.cloned()).as_ref() == error {
+            return;
+        }
+        match (error, *self.is_loaded.borrow()) {
+            (Some(error), true) => warn!(error, "dynamic: keeping the last good document"),
+            (Some(error), false) => warn!(error, "dynamic: not ready until a document is loaded"),
+            (None, _) => info!("dynamic: the source is available again"),
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! `dynamic.store`: the document as one hash in the shared store, changed only by compare-and-set.
+//!
+//! A field is an entry's key, and its value `REVISION JSON`, without the JSON for a tombstone. A node merges what it reads
+//! with its own copy, and writes back what the store has lost. So neither an empty server nor a stale replica removes an
+//! entry.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use piko_store::{Store, StoreError};
+use tracing::warn;
+
+use crate::overlay::{Document, EntryKey, Record};
+
+const KEY: &str = "config";
+/// A random value that every write replaces. Revisions would repeat after a failover.
+const VERSION: &str = ".version";
+/// The version before the last write, if [`CHANGES`] has all of that write.
+const PREVIOUS: &str = ".previous";
+const CHANGES: &str = ".changes";
+const HORIZON: &str = ".horizon";
+/// Maximum size of [`CHANGES`] in bytes. Every poll reads it.
+const MAX_CHANGES: usize = 32 << 10;
+/// Attempts to refill the store while other nodes do the same.
+const MAX_REFILLS: usize = 3;
+
+pub(super) struct StoreSource {
+    /// The version at which the store had exactly this node's document. Empty for a missing hash.
+    version: Option<String>,
+    /// The document came from another source. It may fill an empty store, but is not merged into any other.
+    pub(super) is_foreign: bool,
+}
+
+impl StoreSource {
+    pub(super) fn new(is_foreign: bool) -> StoreSource {
+        StoreSource { version: None, is_foreign }
+    }
+
+    /// Brings `document` and the store up to date with each other. `document` may advance despite an error.
+    pub(super) async fn pull(
+        &mut self,
+        store: &Store,
+        document: &mut Option<Arc<Document>>,
+    ) -> Result<(), String> {
+        if let Some(current) = document.as_mut()
+            && self.follow(store, current).await?
+        {
+            return Ok(());
+        }
+        for _ in 0..MAX_REFILLS {
+            self.version = None;
+            let mut fields = store.hash(KEY).await.map_err(unavailable)?;
+            let version = fields.remove(VERSION).unwrap_or_default();
+            let stored = decode(&fields)?;
+            let own = document.as_deref().filter(|_| !self.is_foreign || version.is_empty());
+            let merged = Arc::new(own.map_or_else(|| stored.clone(), |own| own.merge(&stored)));
+            self.is_foreign &= version.is_empty();
+            *document = Some(merged.clone());
+            if *merged == stored {
+                self.version = Some(version);
+                return Ok(());
+            }
+            if self.commit(store, &version, &stored, &merged).await? {
+                let entries = merged.differences(&stored).count();
+                warn!(
+                    entries,
+                    "dynamic.store: the store lacked entries; restored them from this node's copy"
+                );
+                return Ok(());
+            }
+        }
+        Err("dynamic.store: the store lacks entries, and keeps changing".into())
+    }
+
+    /// Returns whether the store is at most one write ahead, and applies that write.
+    async fn follow(&mut self, store: &Store, document: &mut Arc<Document>) -> Result<bool, String> {
+        let Some(known) = &self.version else { return Ok(false) };
+        let fields = store.hash_fields(KEY, &[VERSION, PREVIOUS, CHANGES]).await.map_err(unavailable)?;
+        let Ok([version, previous, changes]) = <[_; 3]>::try_from(fields) else { return Ok(false) };
+        if version.as_deref().unwrap_or_default() == known {
+            return Ok(true);
+        }
+        let changes = changes.filter(|_| previous.as_ref() == Some(known));
+        let Some(changes) = changes.and_then(|json| serde_json::from_str(&json).ok()) else {
+            return Ok(false);
+        };
+        let changes = decode(&changes)?;
+        let next = Arc::make_mut(document);
+        next.revision = next.revision.max(changes.revision);
+        next.records.extend(changes.records);
+        self.version = version;
+        Ok(true)
+    }
+
+    /// Replaces `current`, which [`StoreSource::pull`] has just returned. Returns `false` if another node wrote first.
+    pub(super) async fn push(
+        &mut self,
+        store: &Store,
+        current: &Document,
+        next: &Document,
+    ) -> Result<bool, String> {
+        let Some(version) = self.version.clone() else { return Ok(false) };
+        self.commit(store, &version, current, next).await
+    }
+
+    async fn commit(
+        &mut self,
+        store: &Store,
+        version: &str,
+        stored: &Document,
+        next: &Document,
+    ) -> Result<bool, String> {
+        let records = next
+            .differences(stored)
+            .map(|(key, record, _)| (key.as_str(), record.map(encode).unwrap_or_default()));
+        let mut fields: Vec<_> = records.collect();
+        let is_small =
+            fields.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() <= MAX_CHANGES;
+        let only_sets = next.horizon == stored.horizon && fields.iter().all(|(_, value)| !value.is_empty());
+        let changes = (is_small && only_sets).then(|| fields.iter().cloned().collect::<HashMap<_, _>>());
+        let changes = changes.and_then(|changes| serde_json::to_string(&changes).ok());
+        let next_version = hex::encode(rand::random::<[u8; 16]>());
+        fields.extend([
+            (VERSION, next_version.clone()),
+            (PREVIOUS, version.to_owned()),
+            (CHANGES, changes.unwrap_or_default()),
+            (HORIZON, next.horizon.to_string()),
+        ]);
+        let is_written = store.update_hash(KEY, (VERSION, version), &fields).await.map_err(unavailable)?;
+        if is_written {
+            (self.version, self.is_foreign) = (Some(next_version), false);
+        }
+        Ok(is_written)
+    }
+}
+
+fn unavailable(error: StoreError) -> String {
+    format!("dynamic.store: {error}")
+}
+
+fn encode(Record { revision, json }: &Record) -> String {
+    format!("{revision} {}", json.as_deref().unwrap_or_default())
+}
+
+/// Ignores fields that are not entries, since a later version may add some.
+fn decode(fields: &HashMap<String, String>) -> Result<Document, String> {
+    let horizon = fields.get(HORIZON).and_then(|horizon| horizon.parse().ok()).unwrap_or_default();
+    let mut document = Document { horizon, ..Document::default() };
+    for (key, value) in fields.iter().filter_map(|(key, value)| Some((EntryKey::parse(key)?, value))) {
+        let parts = value.split_once(' ').and_then(|(revision, json)| Some((revision.parse().ok()?, json)));
+        let (revision, json) = parts.ok_or_else(|| {
+            format!("dynamic.store: the field {key} of the hash `{KEY}` was not written by a node; delete the hash")
+        })?;
+        document.revision = document.revision.max(revision);
+        document.records.insert(key, Record { revision, json: (!json.is_empty()).then(|| json.into()) });
+    }
+    Ok(document)
+}

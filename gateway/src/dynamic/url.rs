@@ -1,0 +1,102 @@
+//! `dynamic.url`: a document that an HTTP server provides.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
+use piko_net::http_client::{HttpClient, Limits};
+use piko_net::tls::LiveClientTls;
+use piko_units::Invalid;
+use piko_units::file::read_secret;
+use sha2::{Digest as _, Sha256};
+use tokio::task::spawn_blocking;
+use url::Url;
+
+use crate::config::DynamicConfig;
+use crate::overlay::{Document, MAX_DOCUMENT_BYTES, parse_document};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT: HeaderValue = HeaderValue::from_static("application/json, application/yaml, */*;q=0.1");
+
+pub(super) struct UrlSource {
+    url: Uri,
+    token_file: Option<PathBuf>,
+    client: HttpClient,
+    etag: Option<HeaderValue>,
+    /// The hash of the last body, and the result of reading it.
+    last: Option<(Vec<u8>, Result<(), String>)>,
+}
+
+impl UrlSource {
+    pub(super) fn new(config: &DynamicConfig) -> Result<UrlSource, Invalid> {
+        let url = Url::parse(config.url.expose()).ok().and_then(|url| url.as_str().parse().ok());
+        let tls = LiveClientTls::load(&config.tls).map_err(|e| Invalid::new("dynamic.tls", e.to_string()))?;
+        Ok(UrlSource {
+            url: url.ok_or_else(|| Invalid::new("dynamic.url", "is not a valid URL"))?,
+            token_file: config.token_file.clone(),
+            client: HttpClient::new(tls, Limits { timeout: TIMEOUT, max_body: MAX_DOCUMENT_BYTES }),
+            etag: None,
+            last: None,
+        })
+    }
+
+    /// Replaces `document` with the server's. On an error it stays as it is.
+    pub(super) async fn pull(&mut self, document: &mut Option<Arc<Document>>) -> Result<(), String> {
+        let response = self.fetch().await.map_err(|error| format!("dynamic.url: {error}"))?;
+        if let Some(response) = response {
+            let etag = usable_etag(&response);
+            let hash = Sha256::digest(response.body()).to_vec();
+            if self.last.as_ref().is_none_or(|(last, _)| *last != hash) {
+                let current = document.clone().unwrap_or_default();
+                let read = spawn_blocking(move || replace(current, response.body())).await;
+                let result = read.map_err(|e| e.to_string())?.map(|next| *document = Some(next));
+                self.last = Some((hash, result.map_err(|error| format!("dynamic.url: {error}"))));
+            }
+            self.etag = etag;
+        }
+        self.last.as_ref().map_or(Ok(()), |(_, result)| result.clone())
+    }
+
+    /// Returns `None` if the document is not modified.
+    async fn fetch(&self) -> Result<Option<Response<Bytes>>, String> {
+        let mut request = Request::new(Bytes::new());
+        request.uri_mut().clone_from(&self.url);
+        request.headers_mut().insert(header::ACCEPT, ACCEPT);
+        request.headers_mut().extend(self.etag.clone().map(|etag| (header::IF_NONE_MATCH, etag)));
+        if let Some(path) = self.token_file.clone() {
+            let bearer = spawn_blocking(move || bearer(&path)).await.map_err(|e| e.to_string())??;
+            request.headers_mut().insert(header::AUTHORIZATION, bearer);
+        }
+        let response = self.client.send(request).await.map_err(|e| e.to_string())?;
+        match response.status() {
+            StatusCode::OK => Ok(Some(response)),
+            StatusCode::NOT_MODIFIED if self.etag.is_some() => Ok(None),
+            status => Err(format!("the server responded with {status}")),
+        }
+    }
+}
+
+fn bearer(path: &std::path::Path) -> Result<HeaderValue, String> {
+    let invalid = |problem: &str| format!("dynamic.token_file: {}: {problem}", path.display());
+    let token = read_secret(path).map_err(|e| invalid(&e.to_string()))?;
+    let bearer = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+    let mut bearer = bearer.map_err(|_| invalid("expected one line with a token"))?;
+    bearer.set_sensitive(true);
+    Ok(bearer)
+}
+
+/// NGINX and Apache derive an ETag from a file's size and its modification time in seconds. Within that second, the file
+/// can change again under the same tag (RFC 9110, section 8.8.2.2).
+fn usable_etag(response: &Response<Bytes>) -> Option<HeaderValue> {
+    let [etag, modified, date] =
+        [header::ETAG, header::LAST_MODIFIED, header::DATE].map(|name| response.headers().get(name));
+    etag.filter(|_| modified.is_none() || modified != date).cloned()
+}
+
+fn replace(current: Arc<Document>, text: &[u8]) -> Result<Arc<Document>, String> {
+    let mut edits = parse_document(text)?;
+    current.delete_others(&mut edits);
+    Ok(current.edit(edits)?.map_or(current, Arc::new))
+}

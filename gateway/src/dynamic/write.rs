@@ -1,0 +1,149 @@
+//! A write through the configuration API: checked against the latest document, stored, and applied on every node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Method;
+use serde::Serialize;
+use tokio::time::sleep;
+
+use super::copy::Source;
+use super::peers::{self, NodeResult, Synced};
+use super::service::Dynamic;
+use crate::config::weakened::WeakenedGuard;
+use crate::overlay::{Document, Edits, EntryError, EntryKey, KeyChange, Overlay, diff, restore_secrets};
+
+/// Attempts of one write while other nodes write too.
+const MAX_ATTEMPTS: u64 = 20;
+
+#[derive(Debug)]
+pub(crate) enum WriteError {
+    /// The node has no document yet.
+    Starting,
+    /// The write may or may not have been stored.
+    Store(String),
+    NoSuchEntry,
+    PreconditionFailed,
+    TooLarge(String),
+    Invalid(Vec<EntryError>),
+}
+
+#[derive(Serialize)]
+pub(crate) struct Written {
+    /// Of the document. A dry run leaves it as it is.
+    pub(crate) revision: String,
+    dry_run: bool,
+    pub(crate) changes: Vec<Change>,
+    weakened_guards: Vec<WeakenedGuard>,
+    /// Empty after a dry run.
+    nodes: Vec<NodeResult>,
+    #[serde(skip)]
+    pub(crate) document: Arc<Document>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Change {
+    pub(crate) entry: EntryKey,
+    /// `created`, `updated` or `deleted`.
+    pub(crate) action: &'static str,
+    keys: Vec<KeyChange>,
+}
+
+impl Dynamic {
+    /// Stores what `edit` returns for the latest document. It is refused as a whole if it makes any entry invalid. Do not
+    /// cancel it.
+    pub(crate) async fn write(
+        &self,
+        edit: impl Fn(&Document) -> Result<Edits, WriteError>,
+        dry_run: bool,
+    ) -> Result<Written, WriteError> {
+        for attempt in 1..=MAX_ATTEMPTS {
+            let Some(mut written) = self.try_write(&edit, dry_run).await? else {
+                sleep(Duration::from_millis(rand::random_range(0..10 * attempt))).await;
+                continue;
+            };
+            // Also without a change, so that a client can repeat a write until every node confirms it.
+            if !dry_run {
+                let replies = peers::sync_all(&self.parts.peers).await.into_iter();
+                written.nodes.extend(replies.map(|reply| reply.confirm(written.document.revision)));
+            }
+            return Ok(written);
+        }
+        Err(WriteError::Store("other nodes keep writing at the same time".into()))
+    }
+
+    /// Returns `None` if another node wrote first.
+    async fn try_write(
+        &self,
+        edit: &impl Fn(&Document) -> Result<Edits, WriteError>,
+        dry_run: bool,
+    ) -> Result<Option<Written>, WriteError> {
+        let copy = &mut *self.copy.lock().await;
+        if !copy.is_current {
+            return Err(WriteError::Starting);
+        }
+        copy.pull(&self.parts.store).await.map_err(WriteError::Store)?;
+        let mut result = self.settle(copy, None).await;
+        let (running, current) = (self.overlay(), copy.document.clone().unwrap_or_default());
+        let mut edits = edit(&current)?;
+        restore_secrets(&mut edits, &current)
+            .map_err(|message| WriteError::Invalid(vec![EntryError { message, closed: true }]))?;
+        let (mut changes, mut weakened_guards, mut document) = (Vec::new(), Vec::new(), current.clone());
+        if let Some(next) = current.edit(edits).map_err(WriteError::TooLarge)?.map(Arc::new) {
+            let overlay = self.compile(next.clone()).await.map_err(WriteError::Store)?;
+            changes = describe(&current, &next);
+            check_no_new_errors(&running, &overlay, &changes)?;
+            weakened_guards = overlay.weakened_since(&running);
+            if !dry_run {
+                let (Source::Store(source), Some(store)) = (&mut copy.source, self.parts.store.current())
+                else {
+                    return Err(WriteError::Starting);
+                };
+                if !source.push(&store, &current, &next).await.map_err(WriteError::Store)? {
+                    return Ok(None);
+                }
+                (copy.document, document) = (Some(next.clone()), next);
+                result = self.settle(copy, Some(overlay)).await;
+            }
+        }
+        let own = (!dry_run).then(|| NodeResult::new(self.parts.peers.table.local_id(), result.err()));
+        let (revision, nodes) = (document.revision.to_string(), own.into_iter().collect());
+        Ok(Some(Written { revision, dry_run, changes, weakened_guards, nodes, document }))
+    }
+
+    /// Handles another node's request to read the store. Returns `None` for any other peer request.
+    pub(crate) async fn handle_peer_request(self: &Arc<Self>, method: &Method, path: &str) -> Option<Synced> {
+        if (method, path) != (&Method::POST, peers::PATH) || !self.uses_store {
+            return None;
+        }
+        let this = self.clone();
+        let synced = self.runtime.spawn(async move {
+            let copy = &mut *this.copy.lock().await;
+            let error = this.sync(copy).await.err();
+            Synced { revision: copy.document.as_ref().map_or(0, |document| document.revision), error }
+        });
+        synced.await.ok()
+    }
+}
+
+fn describe(current: &Document, next: &Document) -> Vec<Change> {
+    let changes = next.differences(current).filter_map(|(key, after, before)| {
+        let [before, after] = [before, after].map(|record| record?.json.as_deref());
+        let action = match (before, after) {
+            (None, None) => return None,
+            (None, Some(_)) => "created",
+            (Some(_), Some(_)) => "updated",
+            (Some(_), None) => "deleted",
+        };
+        Some(Change { entry: key.clone(), action, keys: diff(before, after) })
+    });
+    changes.collect()
+}
+
+/// An entry that a reload has made invalid does not block writes to others. `changes` is sorted.
+fn check_no_new_errors(running: &Overlay, next: &Overlay, changes: &[Change]) -> Result<(), WriteError> {
+    let is_written = |key| changes.binary_search_by(|change| change.entry.cmp(key)).is_ok();
+    let new = next.errors.iter().filter(|(key, _)| is_written(*key) || !running.errors.contains_key(*key));
+    let new: Vec<_> = new.map(|(_, error)| error.clone()).collect();
+    if new.is_empty() { Ok(()) } else { Err(WriteError::Invalid(new)) }
+}

@@ -1,0 +1,116 @@
+//! The replacement of a running node's snapshot, after a reload of the file or a change of the dynamic document.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use piko_net::tls::ServerTls;
+use piko_plugin_host::ReloadCounts;
+use piko_store::StoreHandle;
+use tokio::sync::Mutex;
+use tracing::{info, warn};
+
+use super::compile::Compiler;
+use super::error::{StartError, setting};
+use crate::admin;
+use crate::config::Config;
+use crate::config::weakened::weakened_guards;
+use crate::dynamic::Publisher;
+use crate::events::PreparedWebhooks;
+use crate::overlay::Overlay;
+use crate::route::Router;
+use crate::runtime::tasks::Tasks;
+use crate::snapshot::{Guards, Snapshot};
+
+/// Invalid entries that are logged for one change. `/status/config` counts all.
+const MAX_LOGGED_ERRORS: usize = 20;
+
+pub(super) struct Reloader {
+    /// Held for the whole of a change.
+    pub(super) compiler: Mutex<Compiler>,
+    pub(super) admin: Arc<admin::State>,
+    pub(super) router: Arc<Router>,
+    pub(super) store: Arc<StoreHandle>,
+    pub(super) proxy_tls: Option<ServerTls>,
+    pub(super) background: Tasks,
+    /// Tell the upstream and proxy ports of a new snapshot.
+    pub(super) ports: [Box<dyn Fn() + Send + Sync>; 2],
+}
+
+impl Reloader {
+    /// Everything fallible is prepared first and then swapped in, so a reload is atomic.
+    pub(super) async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
+        let compiler = self.compiler.lock().await;
+        let running = self.admin.snapshot.load_full();
+        let (before, config) = (running.overlay.file(), Arc::new(config));
+        // The file may have lost policies that only the new source has.
+        if (&before.dynamic.url, before.dynamic.store) != (&config.dynamic.url, config.dynamic.store) {
+            return Err(StartError::Setting("dynamic: a change of url or store needs a restart".into()));
+        }
+        let overlay = Overlay::new(config.clone(), running.overlay.document.clone(), &compiler.policies);
+        let overlay = Arc::new(overlay.map_err(setting)?);
+        let known = running.guards.key_sets();
+        let guards = Guards::new(&overlay, &known, &self.admin.revocations.local)?;
+        guards.check_auth_not_disabled(&running.guards).map_err(StartError::Opens)?;
+        let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
+        let store = self.store.load(&config.store).map_err(setting)?;
+        let certificates =
+            self.admin.proxy_certificates.prepare(&config.proxy).map_err(StartError::Setting)?;
+        guards.fetch_new_keys(&known, &self.background).await?;
+        let (snapshot, counts) = compiler.compile(overlay, guards, Some(&running)).await?;
+        self.store.replace(store);
+        let snapshot = self.switch(snapshot, &running);
+        snapshot.guards.key_sets().iter().for_each(|keys| keys.renew());
+        self.admin.proxy_certificates.apply(&snapshot.config.proxy, certificates, &self.background);
+        weakened_guards(before, &config).iter().for_each(|guard| guard.log("reload"));
+        self.admin.events.reload(webhooks);
+        Ok(counts)
+    }
+
+    /// Switches every port to a snapshot at once. The services that run beside requests then follow.
+    pub(super) fn switch(&self, snapshot: Snapshot, previous: &Snapshot) -> Arc<Snapshot> {
+        let snapshot = Arc::new(snapshot);
+        self.admin.snapshot.store(snapshot.clone());
+        self.router.set_rules((&snapshot.config.health).into());
+        self.proxy_tls.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
+        self.ports.iter().for_each(|notify| notify());
+        let errors = snapshot.overlay.errors.iter();
+        let new = errors.filter(|(key, error)| previous.overlay.errors.get(key) != Some(error));
+        for (entry, error) in new.take(MAX_LOGGED_ERRORS) {
+            warn!(%entry, error = error.message, closed = error.closed, "dynamic: an entry is not in effect");
+        }
+        snapshot
+    }
+}
+
+#[async_trait]
+impl Publisher for Reloader {
+    async fn publish(&self, mut overlay: Arc<Overlay>) -> Result<(), String> {
+        let compiler = self.compiler.lock().await;
+        let running = self.admin.snapshot.load_full();
+        if !Arc::ptr_eq(overlay.file(), running.overlay.file()) {
+            let again = running
+                .overlay
+                .with_document(overlay.document.clone().unwrap_or_default(), &compiler.policies);
+            overlay = Arc::new(again.map_err(|invalid| setting(invalid).to_string())?);
+        }
+        let mut guards = running.guards.clone();
+        if !overlay.has_same_tenants(&running.overlay) {
+            let known = running.guards.key_sets();
+            guards =
+                Guards::new(&overlay, &known, &self.admin.revocations.local).map_err(|e| e.to_string())?;
+            // Not awaited: one tenant's key server must not delay the others' entries.
+            guards.refresh_new_keys(&known, &self.background);
+            self.admin.proxy_certificates.set_names(&overlay.config.proxy);
+        }
+        self.switch(compiler.update(overlay.clone(), guards, &running), &running);
+        overlay.weakened_since(&running.overlay).iter().for_each(|guard| guard.log("a dynamic entry"));
+        let entries = overlay.document.as_ref().map(|document| document.entries().count());
+        info!(
+            revision = overlay.revision(),
+            entries,
+            errors = overlay.errors.len(),
+            "dynamic: document applied"
+        );
+        Ok(())
+    }
+}

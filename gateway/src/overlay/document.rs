@@ -1,0 +1,213 @@
+//! The dynamic document: entries with revisions, which copies merge without losing a write or reviving an entry.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+
+/// Maximum size of a document in bytes, as text and as the sum of its entries.
+pub(crate) const MAX_DOCUMENT_BYTES: usize = piko_config::limits::MAX_BYTES;
+const MAX_ENTRIES: usize = 50_000;
+/// Above this number, the older half is dropped.
+const MAX_TOMBSTONES: usize = if cfg!(test) { 4 } else { 10_000 };
+
+const ENDPOINTS: &str = "endpoints/";
+const TENANTS: &str = "tenants/";
+
+/// `endpoints/NAME` or `tenants/ID`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) struct EntryKey(Arc<str>);
+
+/// The latest write of one entry.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) revision: u64,
+    /// With sorted keys. `None` is a tombstone.
+    pub(crate) json: Option<Arc<str>>,
+}
+
+/// Entries to write, or with `None` to delete.
+pub(crate) type Edits = BTreeMap<EntryKey, Option<Arc<str>>>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Document {
+    /// The highest of its records' revisions, or 0.
+    pub(crate) revision: u64,
+    /// Tombstones up to this revision have been dropped.
+    pub(crate) horizon: u64,
+    pub(crate) records: BTreeMap<EntryKey, Record>,
+}
+
+impl EntryKey {
+    pub(super) fn endpoint(name: &str) -> EntryKey {
+        EntryKey([ENDPOINTS, name].concat().into())
+    }
+
+    pub(super) fn tenant(id: &str) -> EntryKey {
+        EntryKey([TENANTS, id].concat().into())
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<EntryKey> {
+        let name = text.strip_prefix(ENDPOINTS).or(text.strip_prefix(TENANTS))?;
+        (!name.is_empty()).then(|| EntryKey(text.into()))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    pub(super) fn is_tenant(&self) -> bool {
+        self.0.starts_with(TENANTS)
+    }
+
+    /// The endpoint's name or pattern, or the tenant's ID.
+    pub(super) fn name(&self) -> &str {
+        self.0.split_once('/').map_or("", |(_, name)| name)
+    }
+}
+
+impl fmt::Display for EntryKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Document {
+    /// An entry's revision and JSON.
+    pub(crate) fn get(&self, key: &EntryKey) -> Option<(u64, &Arc<str>)> {
+        self.records.get(key).and_then(|record| Some((record.revision, record.json.as_ref()?)))
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (&EntryKey, &Arc<str>)> {
+        self.records.iter().filter_map(|(key, record)| Some((key, record.json.as_ref()?)))
+    }
+
+    /// Adds the deletion of every entry that `edits` does not name.
+    pub(crate) fn delete_others(&self, edits: &mut Edits) {
+        for (key, _) in self.entries() {
+            edits.entry(key.clone()).or_default();
+        }
+    }
+
+    /// The document after one write, or `None` if that changes nothing.
+    ///
+    /// # Errors
+    /// If it would exceed a limit.
+    pub(crate) fn edit(&self, mut edits: Edits) -> Result<Option<Document>, String> {
+        edits.retain(|key, json| self.get(key).map(|(_, json)| json) != json.as_ref());
+        if edits.is_empty() {
+            return Ok(None);
+        }
+        // The clock orders this write after any that the store has lost, and that this node never saw.
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let revision = now.max(self.revision.saturating_add(1));
+        let mut next = Document { revision, ..self.clone() };
+        next.records.extend(edits.into_iter().map(|(key, json)| (key, Record { revision, json })));
+        next.drop_old_tombstones();
+        let sizes = next.entries().map(|(key, json)| key.0.len() + json.len());
+        let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
+        if count > MAX_ENTRIES || bytes > MAX_DOCUMENT_BYTES {
+            let limit = format!("{MAX_ENTRIES} entries and {} MiB", MAX_DOCUMENT_BYTES >> 20);
+            return Err(format!(
+                "the document would have {count} entries in {bytes} bytes; the limit is {limit}"
+            ));
+        }
+        Ok(Some(next))
+    }
+
+    fn drop_old_tombstones(&mut self) {
+        let tombstones = self.records.values().filter(|record| record.json.is_none());
+        let mut revisions: Vec<_> = tombstones.map(|record| record.revision).collect();
+        if revisions.len() > MAX_TOMBSTONES {
+            let middle = revisions.len() / 2;
+            // Not those of the latest write, which other copies have yet to see.
+            let horizon = (*revisions.select_nth_unstable(middle).1).min(self.revision - 1);
+            self.horizon = self.horizon.max(horizon);
+            self.records.retain(|_, record| record.json.is_some() || record.revision > horizon);
+        }
+    }
+
+    /// Takes the later write of each entry. One that the other copy lacks from before its horizon was deleted.
+    pub(crate) fn merge(&self, other: &Document) -> Document {
+        let records = self.join(other).filter_map(|(key, own, theirs)| {
+            let record = match (own, theirs) {
+                (Some(only), None) if only.revision <= other.horizon => None,
+                (None, Some(only)) if only.revision <= self.horizon => None,
+                _ => own.max(theirs),
+            };
+            Some((key.clone(), record?.clone()))
+        });
+        let (revision, horizon) = (self.revision.max(other.revision), self.horizon.max(other.horizon));
+        Document { revision, horizon, records: records.collect() }
+    }
+
+    /// The keys whose records differ, with the record in `self` and in `other`.
+    pub(crate) fn differences<'d>(&'d self, other: &'d Document) -> impl Iterator<Item = Pair<'d>> {
+        self.join(other).filter(|(_, own, theirs)| own != theirs)
+    }
+
+    fn join<'d>(&'d self, other: &'d Document) -> impl Iterator<Item = Pair<'d>> {
+        let (mut own, mut theirs) = (self.records.iter().peekable(), other.records.iter().peekable());
+        std::iter::from_fn(move || {
+            let order = match (own.peek(), theirs.peek()) {
+                (Some((a, _)), Some((b, _))) => a.cmp(b),
+                (Some(_), None) => Ordering::Less,
+                _ => Ordering::Greater,
+            };
+            let (own, theirs) = (own.next_if(|_| order.is_le()), theirs.next_if(|_| order.is_ge()));
+            Some((own.or(theirs)?.0, own.map(|(_, record)| record), theirs.map(|(_, record)| record)))
+        })
+    }
+}
+
+type Pair<'d> = (&'d EntryKey, Option<&'d Record>, Option<&'d Record>);
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn write(document: &Document, name: u8, value: Option<u8>) -> Document {
+        let edit = (EntryKey::endpoint(&name.to_string()), value.map(|value| value.to_string().into()));
+        document.edit([edit].into()).unwrap().unwrap_or_else(|| document.clone())
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        /// An empty store and a stale replica are both earlier copies.
+        #[test]
+        fn an_earlier_copy_neither_removes_nor_revives_an_entry(writes: Vec<(u8, Option<u8>)>) {
+            let mut history = vec![Document::default()];
+            for (name, value) in writes {
+                history.push(write(history.last().unwrap(), name % 12, value));
+            }
+            let latest = history.last().unwrap();
+            for earlier in &history {
+                prop_assert_eq!(&latest.merge(earlier), latest);
+                prop_assert_eq!(&earlier.merge(latest), latest);
+            }
+        }
+    }
+
+    #[test]
+    fn writes_on_both_sides_of_a_failover_are_kept() {
+        let base = write(&Document::default(), 0, Some(0));
+        let merged = write(&base, 1, Some(1)).merge(&write(&write(&base, 2, Some(2)), 0, None));
+        let names: Vec<_> = merged.entries().map(|(key, _)| key.name()).collect();
+        assert_eq!(names, ["1", "2"]);
+    }
+
+    #[test]
+    fn the_number_of_entries_is_limited() {
+        let edits = (0..=MAX_ENTRIES).map(|i| (EntryKey::endpoint(&i.to_string()), Some("{}".into())));
+        assert!(
+            Document::default().edit(edits.collect()).unwrap_err().contains("the limit is 50000 entries")
+        );
+    }
+}

@@ -1,0 +1,116 @@
+//! The text form of the document and its entries.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use piko_auth::AuthConfig;
+use piko_config::Fragment;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::document::{Document, Edits, EntryKey};
+use super::redaction::redacted;
+use crate::config::{Config, EndpointConfig, ProxyTenantConfig};
+
+/// Longer than any valid name.
+const MAX_NAME: usize = 512;
+
+/// A document is a part of a configuration file.
+static DOCUMENT: LazyLock<Fragment<Config>> = LazyLock::new(Fragment::default);
+pub(super) static ENDPOINT: LazyLock<Fragment<EndpointConfig>> = LazyLock::new(Fragment::default);
+pub(super) static TENANT: LazyLock<Fragment<TenantEntry>> = LazyLock::new(Fragment::default);
+
+/// What `proxy.tenants` and `upstream.tenants` have for one tenant.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct TenantEntry {
+    pub(super) proxy: Option<ProxyTenantConfig>,
+    pub(super) upstream: Option<AgentSettings>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct AgentSettings {
+    pub(super) auth: AuthConfig,
+}
+
+/// Splits a document into its entries, which are not checked yet.
+///
+/// # Errors
+/// If anything outside an entry is wrong. A misspelled or empty section would otherwise delete its entries.
+pub(crate) fn parse_document(text: &[u8]) -> Result<Edits, String> {
+    let root = DOCUMENT.parse(text)?;
+    let mut root = section(Some(root), "the document")?;
+    let mut proxy = section(root.remove("proxy"), "proxy")?;
+    let mut upstream = section(root.remove("upstream"), "upstream")?;
+    let endpoints = section(proxy.remove("endpoints"), "proxy.endpoints")?;
+    let mut entries: BTreeMap<_, _> =
+        endpoints.into_iter().map(|(name, entry)| (EntryKey::endpoint(&name), entry)).collect();
+    for (id, tenant) in section(proxy.remove("tenants"), "proxy.tenants")? {
+        entries.insert(EntryKey::tenant(&id), json!({ "proxy": tenant }));
+    }
+    let Value::Array(tenants) = upstream.remove("tenants").unwrap_or(json!([])) else {
+        return Err("upstream.tenants: expected a list; for none, write []".into());
+    };
+    for (i, mut tenant) in tenants.into_iter().enumerate() {
+        let Some(Value::String(id)) = tenant.as_object_mut().and_then(|tenant| tenant.remove("id")) else {
+            return Err(format!("upstream.tenants[{i}].id: is missing"));
+        };
+        let entry = entries.entry(EntryKey::tenant(&id)).or_default();
+        if !std::mem::replace(&mut entry["upstream"], tenant).is_null() {
+            return Err(format!("upstream.tenants[{i}].id: {id:.MAX_NAME$} is a duplicate"));
+        }
+    }
+    for (prefix, rest) in [("", root), ("proxy.", proxy), ("upstream.", upstream)] {
+        if let Some(key) = rest.keys().next() {
+            let known = "a document has only proxy.endpoints, proxy.tenants and upstream.tenants";
+            return Err(format!("{prefix}{key:.MAX_NAME$}: unknown key; {known}"));
+        }
+    }
+    if let Some(key) = entries.keys().find(|key| !(1..=MAX_NAME).contains(&key.name().len())) {
+        return Err(format!("{:.MAX_NAME$}: a name has 1 to {MAX_NAME} bytes", key.as_str()));
+    }
+    Ok(entries.into_iter().map(|(key, entry)| (key, Some(canonical(entry)))).collect())
+}
+
+fn section(value: Option<Value>, key: &str) -> Result<Map<String, Value>, String> {
+    match value {
+        None => Ok(Map::new()),
+        Some(Value::Object(fields)) => Ok(fields),
+        Some(_) => Err(format!("{key}: expected keys and values; for none, write {{}}")),
+    }
+}
+
+/// Parses one entry, which is not checked yet.
+pub(crate) fn parse_entry(key: &EntryKey, text: &[u8]) -> Result<Edits, String> {
+    let entry = if key.is_tenant() { TENANT.parse(text) } else { ENDPOINT.parse(text) };
+    Ok([(key.clone(), Some(canonical(entry?)))].into())
+}
+
+pub(super) fn canonical(mut entry: Value) -> Arc<str> {
+    entry.sort_all_objects();
+    entry.to_string().into()
+}
+
+/// The document in the form that [`parse_document`] reads, with secrets redacted.
+pub(crate) fn render(document: &Document) -> Value {
+    let (mut endpoints, mut clients, mut agents) = (Map::new(), Map::new(), Vec::new());
+    for (key, json) in document.entries() {
+        let (name, mut entry) = (key.name().to_owned(), redacted(json));
+        if !key.is_tenant() {
+            endpoints.insert(name, entry);
+            continue;
+        }
+        let mut take = |part| entry.get_mut(part).map(Value::take);
+        let (proxy, upstream) = (take("proxy"), take("upstream"));
+        if proxy.is_some() || upstream.is_none() {
+            clients.insert(name.clone(), proxy.unwrap_or(json!({})));
+        }
+        if let Some(Value::Object(settings)) = upstream {
+            agents
+                .push(Value::Object([("id".to_owned(), name.into())].into_iter().chain(settings).collect()));
+        }
+    }
+    json!({ "proxy": { "endpoints": endpoints, "tenants": clients }, "upstream": { "tenants": agents } })
+}

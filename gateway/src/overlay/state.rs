@@ -1,0 +1,120 @@
+//! An overlay, and what it reports.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, OnceLock};
+
+use piko_auth::AuthConfig;
+use piko_policy::DynamicEntry;
+use piko_units::Invalid;
+use piko_wire::TenantId;
+
+use super::digest;
+use super::document::{Document, EntryKey};
+use super::entry::Endpoint;
+use super::format::TenantEntry;
+use super::scope::Scope;
+use crate::config::Config;
+
+/// Maximum characters of an error message, which may quote an entry.
+const MAX_MESSAGE: usize = 1000;
+
+/// Immutable: a reload or another document builds a new one.
+pub(crate) struct Overlay {
+    /// The file, with the dynamic `proxy.tenants`. Of dynamic endpoints it has only the addresses and `in_flight`.
+    pub(crate) config: Arc<Config>,
+    /// `None` while the node waits for it. Empty without a source.
+    pub(crate) document: Option<Arc<Document>>,
+    pub(crate) policies: Vec<DynamicEntry>,
+    /// The dynamic `upstream.tenants`. Unlike the file's, they leave `upstream.auth` in effect for other agents.
+    pub(crate) agent_tenants: Vec<(TenantId, AuthConfig)>,
+    pub(crate) errors: BTreeMap<EntryKey, EntryError>,
+    pub(super) scope: Arc<Scope>,
+    pub(super) endpoints: HashMap<EntryKey, Arc<Checked<Endpoint>>>,
+    pub(super) tenants: HashMap<EntryKey, Arc<Checked<TenantEntry>>>,
+    pub(super) digest: OnceLock<u64>,
+}
+
+/// An entry, and the result of the checks that hold for as long as it and the file are unchanged.
+pub(super) struct Checked<T> {
+    pub(super) json: Arc<str>,
+    pub(super) result: Result<T, Invalid>,
+}
+
+/// Why an entry is not in effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct EntryError {
+    pub(crate) message: String,
+    /// Its endpoints are closed. Otherwise the file's entry applies.
+    pub(crate) closed: bool,
+}
+
+impl EntryError {
+    pub(super) fn invalid(Invalid { key, message }: &Invalid) -> EntryError {
+        EntryError { message: format!("{key:.MAX_MESSAGE$}: {message:.MAX_MESSAGE$}"), closed: true }
+    }
+
+    pub(super) fn in_file(key: &str) -> EntryError {
+        EntryError {
+            message: format!("{key}: is set in the file, which wins; change it there"),
+            closed: false,
+        }
+    }
+}
+
+impl Overlay {
+    /// An overlay that has none of the document's entries yet.
+    pub(super) fn of_file(scope: Arc<Scope>, document: Option<Arc<Document>>) -> Overlay {
+        let closed =
+            document.is_none().then(|| DynamicEntry::closed("*", "the dynamic document is not loaded yet"));
+        Overlay {
+            config: scope.file.clone(),
+            document,
+            policies: closed.into_iter().collect(),
+            agent_tenants: Vec::new(),
+            errors: BTreeMap::new(),
+            scope,
+            endpoints: HashMap::new(),
+            tenants: HashMap::new(),
+            digest: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn file(&self) -> &Arc<Config> {
+        &self.scope.file
+    }
+
+    /// Whether the node lacks its document, and serves nothing.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.document.is_none()
+    }
+
+    /// Whether the ports' keys are the same in both.
+    pub(crate) fn has_same_tenants(&self, other: &Overlay) -> bool {
+        self.agent_tenants == other.agent_tenants && self.config.proxy.tenants == other.config.proxy.tenants
+    }
+
+    /// The compiled entries that `next` no longer has.
+    pub(crate) fn removed_in<'o>(&'o self, next: &'o Overlay) -> impl Iterator<Item = &'o DynamicEntry> {
+        let removed = self.changed_keys(next).filter(|key| !next.endpoints.contains_key(key));
+        removed.filter_map(|key| Some(&self.endpoints.get(key)?.result.as_ref().ok()?.compiled))
+    }
+
+    pub(super) fn changed_keys<'o>(&'o self, other: &'o Overlay) -> impl Iterator<Item = &'o EntryKey> {
+        let documents = self.document.as_deref().zip(other.document.as_deref());
+        documents.into_iter().flat_map(|(own, theirs)| own.differences(theirs)).map(|(key, ..)| key)
+    }
+
+    /// The digest of the file's policies and the document. `key` is the same in every call.
+    pub(crate) fn digest(&self, key: Option<&[u8; 32]>) -> u64 {
+        *self.digest.get_or_init(|| self.scope.digest.with(self.file(), self.document.as_deref(), key))
+    }
+
+    /// Names the document as all nodes do. The revisions of a polled one are this node's own.
+    pub(crate) fn revision(&self) -> Option<String> {
+        let document = self.document.as_ref().filter(|_| self.file().dynamic.is_enabled())?;
+        Some(match self.file().dynamic.store {
+            true => document.revision.to_string(),
+            false => format!("{:012x}", digest::truncate(&digest::of_document(document))),
+        })
+    }
+}

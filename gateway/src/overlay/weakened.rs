@@ -1,0 +1,41 @@
+//! The guards that a change of the document removes or weakens.
+
+use super::document::EntryKey;
+use super::state::Overlay;
+use crate::config::weakened::{WeakenedGuard, weakened_guards};
+use crate::config::{Config, TenantConfig};
+
+impl Overlay {
+    /// Lists what `self` admits that `before` did not. Both have the same file.
+    pub(crate) fn weakened_since(&self, before: &Overlay) -> Vec<WeakenedGuard> {
+        let changed: Vec<_> = self.changed_keys(before).filter(|key| !self.closes(key)).collect();
+        weakened_guards(&before.excerpt(&changed), &self.excerpt(&changed))
+    }
+
+    fn closes(&self, key: &EntryKey) -> bool {
+        match self.document.as_ref().and_then(|document| document.get(key)) {
+            Some(_) => self.errors.get(key).is_some_and(|error| error.closed),
+            None if key.is_tenant() => self.scope.closes_deleted_tenant(key.name()),
+            None => self.scope.requires(key.name()),
+        }
+    }
+
+    /// A configuration with only these entries.
+    fn excerpt(&self, keys: &[&EntryKey]) -> Config {
+        let mut config = Config::default();
+        config.proxy.auth = self.file().proxy.auth.clone();
+        for key in keys {
+            let name = key.name().to_owned();
+            if let Some(Ok(entry)) = self.endpoints.get(key).map(|checked| &checked.result) {
+                config.proxy.endpoints.insert(name, entry.config.clone());
+            } else if let Some(Ok(entry)) = self.tenants.get(key).map(|checked| checked.result.clone()) {
+                config.proxy.tenants.extend(entry.proxy.map(|clients| (name.clone(), clients)));
+                config
+                    .upstream
+                    .tenants
+                    .extend(entry.upstream.map(|agents| TenantConfig { id: name, auth: agents.auth }));
+            }
+        }
+        config
+    }
+}

@@ -1,0 +1,112 @@
+//! Tenants that are added and removed at run time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+
+use super::*;
+
+const SHARED: &str = "the-shared-secret-of-32-bytes-0000";
+const AGENTS: &str = "the-secret-of-acmes-agents-0000000";
+const CLIENTS: &str = "the-secret-of-acmes-clients-000000";
+
+#[tokio::test]
+async fn the_first_tenant_locks_out_no_other_agent_and_a_deleted_one_stays_closed() {
+    let redis = Redis::start().await;
+    let cluster =
+        Cluster::with_store(2, &redis, json!({ "upstream": { "auth": { "hmac_secret_key": SHARED } } }))
+            .await;
+    let node = &cluster.nodes[1];
+    let tenant = json!({
+        "proxy": { "domains": ["acme.example"], "auth": { "hmac_secret_key": CLIENTS } },
+        "upstream": { "auth": { "hmac_secret_key": AGENTS } },
+    });
+    let written = call(node, "PUT /config/tenants/acme", &tenant.to_string()).await;
+    call(node, "PUT /config/endpoints/acme/shop", "{hosts: [www.example.org]}").await;
+
+    let claims = json!({ "piko": { "endpoints": ["shop", "blog"] } });
+    let _shared = cluster.agent(&["blog"], &["--connect.token", &token(SHARED, claims.clone())]);
+    let _own = cluster
+        .agent(&["shop"], &["--connect.tenant-id=acme", "--connect.token", &token(AGENTS, claims.clone())]);
+    reaches(node, "blog", "200").await;
+    let bearer = format!("Bearer {}", token(CLIENTS, claims));
+    let with_token =
+        async || outcome_with(node, &[("host", "shop.acme.example"), ("authorization", &bearer)]).await;
+    eventually("the tenant is served", || async { (with_token().await == "200").then_some(()) }).await;
+    assert_eq!(outcome_with(node, &[("host", "www.example.org")]).await, "missing_authorization");
+
+    let mut read = call(node, "GET /config/tenants/acme", "").await;
+    let shown = [
+        written.to_string(),
+        read.to_string(),
+        call(node, "GET /config", "").await.to_string(),
+        node.program.log(),
+    ]
+    .concat();
+    assert!(!shown.contains(AGENTS) && !shown.contains(CLIENTS), "{shown}");
+    read["proxy"]["domains"] = json!(["acme.example", "acme.test"]);
+    assert_eq!(
+        call(node, "PUT /config/tenants/acme", &read.to_string()).await["changes"][0]["keys"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
+    assert_eq!(with_token().await, "200", "the redacted keys were kept");
+
+    call(node, "DELETE /config/tenants/acme", "").await;
+    assert_eq!(outcome_with(node, &[("host", "www.example.org")]).await, "policy_unavailable");
+    assert_eq!(outcome(node, "blog").await, "200");
+}
+
+/// Responds to every request with `head`, and counts them.
+async fn server(head: String) -> (String, Arc<AtomicUsize>) {
+    let (listener, requests) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<AtomicUsize>::default());
+    let (url, counted) = (format!("http://{}/", listener.local_addr().unwrap()), requests.clone());
+    tokio::spawn(async move {
+        while let Ok((mut connection, _)) = listener.accept().await {
+            let _ = connection.read(&mut [0; 4096]).await;
+            counted.fetch_add(1, Relaxed);
+            let _ = connection
+                .write_all(
+                    format!("HTTP/1.1 {head}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").as_bytes(),
+                )
+                .await;
+        }
+    });
+    (url, requests)
+}
+
+#[tokio::test]
+async fn an_entry_makes_a_node_call_only_allowed_urls() {
+    let (other, calls_to_other) = server("200 OK".into()).await;
+    let (allowed, calls) = server(format!("302 Found\r\nlocation: {other}")).await;
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, json!({ "dynamic": { "allowed_urls": [allowed] } })).await;
+    let node = &cluster.nodes[0];
+    let tenant = |url: &str| {
+        json!({ "proxy": { "domains": ["acme.example"], "auth": { "jwks": { "endpoint": url } } } })
+            .to_string()
+    };
+    let endpoint =
+        |url: &str| json!({ "access": { "any_of": [{ "forward_auth": { "url": url } }] } }).to_string();
+    assert_eq!(call_with(node, "PUT /config/tenants/acme", &[], &tenant(&other)).await.status, 422);
+    assert_eq!(call_with(node, "PUT /config/endpoints/shop", &[], &endpoint(&other)).await.status, 422);
+
+    call(node, "PUT /config/tenants/acme", &tenant(&allowed)).await;
+    eventually("the key set fails", || async {
+        node.program.log().contains("responded with 302").then_some(())
+    })
+    .await;
+    call(node, "PUT /config/endpoints/shop", &endpoint(&allowed)).await;
+    assert_eq!(outcome(node, "shop").await, "302");
+    assert_eq!((calls.load(Relaxed) >= 2, calls_to_other.load(Relaxed)), (true, 0));
+
+    assert_eq!(cluster.reload(0, |config| config["dynamic"]["allowed_urls"] = json!([])).await.status, 200);
+    assert_eq!(outcome(node, "shop").await, "policy_unavailable");
+    assert_eq!(outcome_with(node, &[("host", "blog.acme.example")]).await, "policy_unavailable");
+    call(node, "PUT /config/endpoints/blog", "{}").await;
+}

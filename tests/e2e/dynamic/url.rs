@@ -1,0 +1,152 @@
+//! `dynamic.url`.
+
+use std::net::SocketAddr;
+
+use piko_test_support::free_addr;
+use piko_test_support::nginx::NginxProcess;
+
+use super::*;
+
+/// NGINX with one file, behind a bearer token.
+struct Origin {
+    addr: SocketAddr,
+    dir: TempDir,
+    nginx: Option<NginxProcess>,
+}
+
+impl Origin {
+    fn new(document: &str) -> Origin {
+        let origin = Origin { addr: free_addr(), dir: tempfile::tempdir().unwrap(), nginx: None };
+        origin.write("token", "the-token-of-the-nodes\n");
+        origin.write("piko.yaml", document);
+        origin
+    }
+
+    async fn start(&mut self) {
+        let (addr, root) = (self.addr, self.dir.path().display());
+        let config = format!(
+            "events {{}} http {{ server {{ listen {addr}; root {root}; access_log {root}/access.log;
+               if ($http_authorization != 'Bearer the-token-of-the-nodes') {{ return 401; }} }} }}"
+        );
+        self.nginx = Some(NginxProcess::start(config, addr).await);
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.dir.path().join("next"), text).unwrap();
+        std::fs::rename(self.dir.path().join("next"), self.dir.path().join(name)).unwrap();
+    }
+
+    fn serve(&self, endpoints: &str) {
+        self.write("piko.yaml", &document(endpoints));
+    }
+
+    fn config(&self) -> Value {
+        let (url, token_file) =
+            (format!("http://{}/piko.yaml?key=a-secret-query", self.addr), self.dir.path().join("token"));
+        json!({ "dynamic": { "url": url, "token_file": token_file, "interval": "50ms" } })
+    }
+}
+
+fn document(endpoints: &str) -> String {
+    format!("proxy: {{endpoints: {{{endpoints}}}}}")
+}
+
+#[tokio::test]
+async fn nodes_follow_the_document_and_keep_the_last_good_one() {
+    let mut origin = Origin::new(&document(&format!("shop: {PRIVATE}")));
+    origin.start().await;
+    let cluster = Cluster::start(2, origin.config()).await;
+    let (_agent, node) = (cluster.agent(&["shop", "blog"], &[]), &cluster.nodes[1]);
+    assert_eq!(outcome(node, "shop").await, "access_denied", "a ready node has the document");
+    reaches(node, "blog", "200").await;
+    eventually("a poll is conditional", || async {
+        std::fs::read_to_string(origin.dir.path().join("access.log")).ok()?.contains(" 304 ").then_some(())
+    })
+    .await;
+    assert_eq!(
+        call_with(node, "PUT /config/endpoints/shop", &[], "{}").await.header("x-piko-error"),
+        "config_read_only"
+    );
+
+    // Of the same size, and often within one second, so NGINX gives them the same ETag.
+    for (closed, open) in [("blog", "shop"), ("shop", "blog"), ("blog", "shop"), ("shop", "blog")] {
+        origin.serve(&format!("{closed}: {PRIVATE}"));
+        reaches(node, closed, "access_denied").await;
+        assert_eq!(outcome(node, open).await, "200");
+    }
+    for (text, error) in [
+        (String::new(), "the document: expected keys"),
+        ("proxy:\n  endpoints:\n".into(), "proxy.endpoints: expected keys"),
+        ("<html>Sign in</html>".into(), "the document: expected keys"),
+        ("proxy: {endpoints: {shop: {".into(), "line "),
+        ("proxy: {endpionts: {}}".into(), "proxy.endpionts: unknown key"),
+        ("#".repeat((16 << 20) + 1), "larger than"),
+    ] {
+        origin.write("piko.yaml", &text);
+        source_error(node, error).await;
+        assert_eq!(outcome(node, "shop").await, "access_denied", "{error}");
+    }
+    origin.write("token", "expired");
+    source_error(node, "401").await;
+    origin.nginx = None;
+    source_error(node, "refused").await;
+    assert_eq!(outcome(node, "shop").await, "access_denied");
+
+    origin.write("token", "the-token-of-the-nodes");
+    origin.write("piko.yaml", "{}");
+    origin.start().await;
+    reaches(node, "shop", "200").await;
+    eventually("the change is logged", || async {
+        node.program.log().contains("weakened a guard: proxy.endpoints.shop.access").then_some(())
+    })
+    .await;
+    let log = node.program.log();
+    assert!(!log.contains("a-secret-query") && !log.contains("the-token-of-the-nodes"), "{log}");
+}
+
+#[tokio::test]
+async fn an_invalid_entry_closes_only_its_own_endpoint() {
+    let mut origin = Origin::new(&document(&format!("shop: {{acess: {{}}}}, wiki: {PRIVATE}, fixed: {{}}")));
+    origin.start().await;
+    let mut config = origin.config();
+    config["proxy"] = json!({ "endpoints": { "fixed": { "access": { "deny_ips": ["127.0.0.1"] } } } });
+    let cluster = Cluster::start(1, config).await;
+    let (_agent, node) = (cluster.agent(&["shop", "blog", "wiki", "fixed"], &[]), &cluster.nodes[0]);
+    reaches(node, "blog", "200").await;
+    assert_eq!(outcome(node, "shop").await, "policy_unavailable");
+    assert_eq!(outcome_with(node, &[("host", "SHOP.example.com")]).await, "policy_unavailable");
+    assert_eq!([outcome(node, "wiki").await, outcome(node, "fixed").await], ["access_denied"; 2]);
+    let errors = status(node).await["errors"].clone();
+    assert_eq!(errors[0]["closed"], false, "{errors}");
+    assert_eq!(errors[1]["error"], "proxy.endpoints.shop.acess: unknown key; did you mean `access`?");
+    assert!(call_with(node, "GET /metrics", &[], "").await.text().contains("\npiko_config_errors 2\n"));
+    origin.serve("shop: {}");
+    reaches(node, "shop", "200").await;
+}
+
+#[tokio::test]
+async fn a_node_is_ready_only_with_the_source_or_a_saved_copy() {
+    let mut origin = Origin::new(&document(&format!("shop: {PRIVATE}")));
+    let mut cluster = Cluster::new(origin.config()).await;
+    listening(cluster.add()).await;
+    let _agent = cluster.agent(&["shop", "blog"], &[]);
+    let node = &mut cluster.nodes[0];
+    source_error(node, "refused").await;
+    assert_eq!(get(node.admin, "/ready", &[]).await.unwrap().status, 503);
+    assert_eq!(outcome(node, "blog").await, "policy_unavailable");
+    origin.start().await;
+    node.ready().await;
+    reaches(node, "blog", "200").await;
+
+    let revision = status(node).await["revision"].clone();
+    origin.nginx = None;
+    // The next poll starts after the copy was saved.
+    source_error(node, "refused").await;
+    node.program.kill();
+    node.restart();
+    node.ready().await;
+    assert_eq!(outcome(node, "shop").await, "access_denied");
+    assert_eq!(status(node).await["revision"], revision);
+    let refused = cluster.reload(0, |config| config["dynamic"] = json!({})).await;
+    assert!(refused.text().contains("needs a restart"), "{}", refused.text());
+}
