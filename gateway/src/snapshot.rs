@@ -46,6 +46,10 @@ pub(crate) struct Guards {
 
 /// The part of the configuration that policies are compiled from.
 pub(crate) fn policy_settings(config: &ProxyConfig) -> Settings<'_> {
+    settings(config, Arc::new(ReservationTable::configured(config)))
+}
+
+fn settings(config: &ProxyConfig, hosts: Arc<ReservationTable>) -> Settings<'_> {
     Settings {
         endpoints: &config.endpoints,
         dynamic: &[],
@@ -56,19 +60,19 @@ pub(crate) fn policy_settings(config: &ProxyConfig) -> Settings<'_> {
             config.tenants().map(|(id, tenant)| (id, &tenant.domains[..])),
         )
         .with_port_hosts(config.port_hosts),
-        hosts: Arc::new(ReservationTable::configured(config)),
+        hosts,
         anonymous_forward: config.anonymous_forward,
         keys: KeyScope::new(&config.auth, config.tenants().map(|(id, tenant)| (id, &tenant.auth))),
     }
 }
 
 /// Like [`policy_settings`], with the dynamic entries.
-pub(crate) fn overlay_settings(overlay: &Overlay) -> Settings<'_> {
+pub(crate) fn overlay_settings(overlay: &Overlay, hosts: Arc<ReservationTable>) -> Settings<'_> {
     let file = overlay.file();
     Settings {
         endpoints: &file.proxy.endpoints,
         dynamic: &overlay.policies,
         required: &file.dynamic.required,
-        ..policy_settings(&overlay.config.proxy)
+        ..settings(&overlay.config.proxy, hosts)
     }
 }

@@ -16,10 +16,14 @@ pub fn parse_host(text: &str) -> Result<String, String> {
         (1..=MAX_LABEL).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
-    // A character has at most four bytes. Longer input is not worth converting.
-    if name.len() <= 4 * MAX_NAME
-        && let Ok(ascii) = idna::domain_to_ascii_cow(name.as_bytes(), AsciiDenyList::URL)
-    {
+    // Most names need no conversion. A character has at most four bytes, so longer input is not worth one.
+    let is_plain = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-'));
+    let ascii = match name.len() {
+        _ if is_plain && !name.contains("xn--") => Some(name.into()),
+        length if length > 4 * MAX_NAME => None,
+        _ => idna::domain_to_ascii_cow(name.as_bytes(), AsciiDenyList::URL).ok(),
+    };
+    if let Some(ascii) = ascii {
         let name = ascii.strip_suffix('.').unwrap_or(&ascii);
         let is_address = name.rsplit('.').next().is_some_and(|last| last.parse::<u64>().is_ok());
         if star.len() + name.len() <= MAX_NAME && name.split('.').all(is_label) && !is_address {

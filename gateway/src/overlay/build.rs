@@ -112,19 +112,11 @@ impl<'b> Builder<'b> {
         }
         let added = checked.result.clone().and_then(|entry| self.insert_tenant(id, entry));
         if let Err(invalid) = added {
-            self.close(key, &format!("{id}/*"), &invalid);
-            // Its domains must not fall to the default tenant, or to another.
-            let domains = serde_json::from_value(written()["proxy"]["domains"].clone()).unwrap_or_default();
-            let closed = |domains| ProxyTenantConfig { domains, auth: UNKNOWN_KEY.clone() };
-            let [(_, has_clients), (_, has_agents)] = parts;
-            let is_added = |builder: &mut Self, tenant: ProxyTenantConfig| {
-                tenant.validate(id).is_ok()
-                    && builder.insert_tenant(id, TenantEntry { proxy: Some(tenant), upstream: None }).is_ok()
-            };
-            let _ = has_clients || is_added(self, closed(domains)) || is_added(self, closed(Vec::new()));
-            self.overlay
-                .agent_tenants
-                .extend(id.parse().ok().filter(|_| !has_agents).map(|id| (id, UNKNOWN_KEY.clone())));
+            self.overlay.errors.insert(key.clone(), EntryError::invalid(&invalid));
+            self.close_tenant(
+                key,
+                serde_json::from_value(written()["proxy"]["domains"].clone()).unwrap_or_default(),
+            );
         }
         self.overlay.tenants.insert(key.clone(), checked);
     }
@@ -137,6 +129,26 @@ impl<'b> Builder<'b> {
         }
         self.overlay.agent_tenants.extend(id.parse().ok().zip(entry.upstream.map(|agents| agents.auth)));
         Ok(())
+    }
+
+    /// Keeps its domains if they are not at fault, so that they fall neither to the default tenant nor to another.
+    fn close_tenant(&mut self, key: &'b EntryKey, domains: Vec<String>) {
+        let id = key.name();
+        // An ID such as `*` must not become a pattern.
+        let Ok(tenant) = id.parse() else { return };
+        self.close(key, &format!("{id}/*"));
+        if !self.scope.has_tenant("upstream", id) {
+            self.overlay.agent_tenants.push((tenant, UNKNOWN_KEY.clone()));
+        }
+        for domains in [domains, Vec::new()].into_iter().filter(|_| !self.scope.has_tenant("proxy", id)) {
+            let clients = ProxyTenantConfig { domains, auth: UNKNOWN_KEY.clone() };
+            let is_valid = clients.validate(id).is_ok();
+            if is_valid
+                && self.insert_tenant(id, TenantEntry { proxy: Some(clients), upstream: None }).is_ok()
+            {
+                break;
+            }
+        }
     }
 
     /// Its agents stay connected, and their hosts and ports would otherwise be served without a token.
@@ -158,7 +170,8 @@ impl<'b> Builder<'b> {
             Ok(())
         });
         if let Err(invalid) = added {
-            self.close(key, name, &invalid);
+            self.overlay.errors.insert(key.clone(), EntryError::invalid(&invalid));
+            self.close(key, name);
             // Its hosts must not fall to another endpoint. They are kept if they are not at fault.
             let written = serde_json::from_str::<Value>(&checked.json).unwrap_or_default();
             let hosts = serde_json::from_value(written["hosts"].clone()).unwrap_or_default();
@@ -189,8 +202,7 @@ impl<'b> Builder<'b> {
         Ok(())
     }
 
-    fn close(&mut self, key: &EntryKey, pattern: &str, invalid: &Invalid) {
+    fn close(&mut self, key: &EntryKey, pattern: &str) {
         self.overlay.policies.push(DynamicEntry::closed(pattern, &format!("{key} is invalid")));
-        self.overlay.errors.insert(key.clone(), EntryError::invalid(invalid));
     }
 }

@@ -163,6 +163,12 @@ impl Document {
     }
 }
 
+/// The form of [`Record::json`].
+pub(super) fn canonical(mut entry: serde_json::Value) -> Arc<str> {
+    entry.sort_all_objects();
+    entry.to_string().into()
+}
+
 type Pair<'d> = (&'d EntryKey, Option<&'d Record>, Option<&'d Record>);
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The text form of the document and its entries.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use piko_auth::AuthConfig;
 use piko_config::Fragment;
@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::document::{Document, Edits, EntryKey};
+use super::document::{Document, Edits, EntryKey, canonical};
 use super::redaction::redacted;
 use crate::config::{Config, EndpointConfig, ProxyTenantConfig};
 
@@ -86,11 +86,6 @@ fn section(value: Option<Value>, key: &str) -> Result<Map<String, Value>, String
 pub(crate) fn parse_entry(key: &EntryKey, text: &[u8]) -> Result<Edits, String> {
     let entry = if key.is_tenant() { TENANT.parse(text) } else { ENDPOINT.parse(text) };
     Ok([(key.clone(), Some(canonical(entry?)))].into())
-}
-
-pub(super) fn canonical(mut entry: Value) -> Arc<str> {
-    entry.sort_all_objects();
-    entry.to_string().into()
 }
 
 /// The document in the form that [`parse_document`] reads, with secrets redacted.

@@ -6,8 +6,7 @@ use piko_units::Secret;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::document::{Document, Edits};
-use super::format::canonical;
+use super::document::{Document, Edits, canonical};
 
 /// One key that a write changes. A side on which it is not set is left out.
 #[derive(Debug, Serialize)]

@@ -113,6 +113,15 @@ fn the_earlier_entry_keeps_a_host_and_an_invalid_one_keeps_its_own() {
 }
 
 #[test]
+fn an_invalid_tenant_closes_only_itself_and_keeps_its_domains() {
+    let text = "proxy: {tenants: {'*': {}, acme: {domains: [acme.example], typo: 1}}}";
+    let overlay = overlay(FILE, document(&Document::default(), text));
+    assert_eq!((overlay.errors.len(), overlay.policies.len(), overlay.agent_tenants.len()), (2, 1, 1));
+    let acme = &overlay.config.proxy.tenants["acme"];
+    assert!(acme.domains == ["acme.example"] && acme.auth.is_enabled());
+}
+
+#[test]
 fn secrets_are_hidden_and_survive_a_round_trip() {
     let text = json!({
         "proxy": {

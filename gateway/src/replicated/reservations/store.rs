@@ -39,7 +39,7 @@ pub(crate) struct Reservations {
 
 #[derive(Default)]
 struct State {
-    configured: ReservationTable,
+    configured: Arc<ReservationTable>,
     /// The table as requests see it. Each configuration has its own, so that the two change together.
     live: Arc<ArcSwap<ReservationTable>>,
     local: BTreeMap<(EndpointKey, Resource), Local>,
@@ -78,8 +78,8 @@ pub(crate) struct Lease {
 
 impl Reservations {
     pub(crate) fn new(proxy: &ProxyConfig) -> Arc<Reservations> {
-        let configured = ReservationTable::configured(proxy);
-        let table = Arc::new(configured.clone());
+        let configured = Arc::new(ReservationTable::configured(proxy));
+        let table = configured.clone();
         Arc::new(Reservations {
             state: Mutex::new(State {
                 configured,
@@ -125,8 +125,7 @@ impl Reservations {
     }
 
     /// Replaces the configured claims, which displace those of agents.
-    pub(crate) fn reload(&self, proxy: &ProxyConfig) {
-        let configured = ReservationTable::configured(proxy);
+    pub(crate) fn reload(&self, configured: Arc<ReservationTable>) {
         let mut state = self.state.lock();
         (state.configured, state.live) = (configured, Arc::default());
         self.rebuild(&mut state);

@@ -122,10 +122,11 @@ fn agents_cannot_claim_what_belongs_to_others() {
 fn a_reload_displaces_an_agent() {
     let reservations = Reservations::new(&ProxyConfig::default());
     let _held = acquire(&reservations, "web", host("a.test")).unwrap();
-    reservations.reload(&config(json!({ "endpoints": { "shop": { "hosts": ["a.test"] } } })));
+    let configured = config(json!({ "endpoints": { "shop": { "hosts": ["a.test"] } } }));
+    reservations.reload(ReservationTable::configured(&configured).into());
     assert_eq!(owner(&reservations.table(), "a.test"), "shop");
     assert_eq!(serde_json::to_value(reservations.status()).unwrap()[1]["state"], "conflict");
-    reservations.reload(&ProxyConfig::default());
+    reservations.reload(Default::default());
     assert_eq!(owner(&reservations.table(), "a.test"), "web");
 }
 
