@@ -1,4 +1,4 @@
-.PHONY: piko agent agent-image test-agent test-arm test-destinations bench-destinations test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-openapi test-ports test-kubernetes bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
+.PHONY: piko agent agent-image test-agent test-arm test-destinations bench-destinations bench-dynamic test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-openapi test-ports test-kubernetes bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -158,6 +158,7 @@ test-login:
 
 # Calls every operation of the admin API with a generated client. Needs PyPI once.
 test-openapi:
+	tools/setup test
 	cargo build --workspace --bin piko
 	python3 -m venv .cache/openapi
 	.cache/openapi/bin/pip install --quiet openapi-python-client==0.29.1
@@ -221,6 +222,11 @@ bench-ports: piko
 bench-destinations: piko
 	tools/setup bench-ports
 	python3 tools/bench/destinations.py
+
+# A write through the configuration API against a full reload. About a minute.
+bench-dynamic: piko
+	tools/setup test bench-ports
+	python3 tools/bench/dynamic.py
 
 # Go agents and in-process serving against their targets; GO_PIKO=path/to/piko adds the former. About 90 seconds.
 bench-agents: piko

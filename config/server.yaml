@@ -163,6 +163,8 @@ proxy:
       stale_ttl: 72h
       # Timeout for one fetch.
       timeout: 5s
+      # Follow the endpoint's redirects.
+      follow_redirects: true
       # File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
       token_file: null
       tls:
@@ -276,6 +278,8 @@ upstream:
       stale_ttl: 72h
       # Timeout for one fetch.
       timeout: 5s
+      # Follow the endpoint's redirects.
+      follow_redirects: true
       # File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
       token_file: null
       tls:
@@ -359,6 +363,8 @@ admin:
       stale_ttl: 72h
       # Timeout for one fetch.
       timeout: 5s
+      # Follow the endpoint's redirects.
+      follow_redirects: true
       # File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
       token_file: null
       tls:
@@ -541,6 +547,34 @@ store:
   on_error: deny
   # Prefix of all keys, so that clusters can share a server.
   prefix: piko
+
+dynamic:
+  # The `http` or `https` URL of a YAML or JSON document to poll. Credentials in it are sent as basic auth.
+  url: ""
+  # Keep the document in `store`, and accept changes from the admin API and `piko apply`.
+  store: false
+  # File with a bearer token for `url`. Read for every request.
+  token_file: null
+  # Interval between polls. With `store`, a write reaches the other nodes at once.
+  interval: 5s
+  tls:
+    # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
+    root_cas: null
+    # PEM file with a client certificate, for servers that require one.
+    cert: null
+    # PEM file with the client certificate's private key.
+    key: null
+    # The name that the server's certificate must match. If empty, the host being connected to.
+    server_name: ""
+    # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
+    insecure_skip_verify: false
+  # Endpoints or patterns that are not served without a dynamic entry, or an entry in the file that names them.
+  required: []
+  # URL prefixes that dynamic entries may use in `forward_auth.url` and `jwks.endpoint`. Default: none.
+  allowed_urls: []
+  # Endpoints or patterns that dynamic entries may use in `forward_auth.endpoint`, or route to although the file
+  # makes them `internal`. Default: none.
+  allowed_endpoints: []
 
 events:
   # Receivers of signed events: `{url, secret_file}`. Use the same list on every node. Configuration file only.

@@ -238,3 +238,28 @@ tests:
             exp_annotations:
               summary: Agent x has no tunnel
               runbook: docs/operate/alerts.md#pikoagentdisconnected
+
+  - name: policies that drift
+    interval: 1m
+    input_series:
+      - {series: 'piko_build_info{job="piko",instance="a",version="1"}', values: '1x40'}
+      - {series: 'piko_build_info{job="piko",instance="b",version="1"}', values: '1x40'}
+      - {series: 'piko_config_digest{job="piko",instance="a"}', values: '281474976710655x40'}
+      - {series: 'piko_config_digest{job="piko",instance="b"}', values: '281474976710655x15 281474976710654x25'}
+      - {series: 'piko_config_source_up{job="piko",instance="b"}', values: '1x15 0x25'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: PikoPoliciesDiffer, exp_alerts: []}
+      - eval_time: 30m
+        alertname: PikoPoliciesDiffer
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: piko, version: "1"}
+            exp_annotations:
+              summary: Nodes have had 2 different sets of policies for 10 minutes
+              runbook: docs/operate/alerts.md#pikopoliciesdiffer
+      - eval_time: 30m
+        alertname: PikoDynamicConfigFails
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: piko, instance: b}
+            exp_annotations:
+              summary: b cannot read its dynamic source, or has entries that are not in effect
+              runbook: docs/operate/alerts.md#pikodynamicconfigfails

@@ -52,6 +52,25 @@ groups:
           summary: "Nodes have run {{ $value }} versions for two hours: an upgrade is incomplete"
           runbook: docs/operate/alerts.md#pikoversionsmixed
 
+      # Digests are comparable only within a version.
+      - alert: PikoPoliciesDiffer
+        expr: >-
+          count by (job, version) (count_values by (job, version) ("digest",
+            piko_config_digest * on (job, instance) group_left (version) piko_build_info{job="piko"})) > 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Nodes have had {{ $value }} different sets of policies for 10 minutes"
+          runbook: docs/operate/alerts.md#pikopoliciesdiffer
+
+      - alert: PikoDynamicConfigFails
+        expr: piko_config_source_up == 0 or piko_config_errors > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read its dynamic source, or has entries that are not in effect"
+          runbook: docs/operate/alerts.md#pikodynamicconfigfails
+
       # The first metric has the earliest of all the proxy port's certificates. 0 means that one could not be read.
       - alert: PikoCertificateExpires
         expr: >-
