@@ -45,6 +45,7 @@ fn file_with_every_key_parses() {
         "cluster.secret",
         "cluster.previous_secret",
         "cluster.insecure",
+        "dynamic.store",
     ];
     let known = |path: &String| {
         known.iter().any(|known| path.contains(known))
@@ -89,6 +90,7 @@ fn every_key_has_an_equivalent_flag() {
             Value::Array(items) if items.iter().any(Value::is_object) => continue,
             // Secrets serialize redacted, and the placeholder is not a valid secret.
             _ if path == "store.url" || path == "store.sentinels" => "rediss://store.internal".into(),
+            _ if path == "dynamic.url" => "https://control.internal".into(),
             Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
             Value::String(text) if text == "********" => "a-secret-key-of-at-least-32-bytes".into(),
             Value::String(text) => text.clone(),
