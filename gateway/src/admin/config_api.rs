@@ -225,7 +225,7 @@ fn refusal(reason: WriteError) -> AdminResponse {
         WriteError::PreconditionFailed => error(
             StatusCode::PRECONDITION_FAILED,
             "precondition_failed",
-            "it has changed since it was read; read it again",
+            "If-Match or If-None-Match does not hold; read it again",
         ),
         WriteError::TooLarge(message) => error(StatusCode::PAYLOAD_TOO_LARGE, "document_too_large", &message),
         WriteError::Invalid(errors) => {
