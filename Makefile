@@ -1,4 +1,4 @@
-.PHONY: piko agent agent-image test-agent test-arm test-destinations bench-destinations test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-openapi test-ports test-kubernetes bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
+.PHONY: piko agent agent-image test-agent test-arm test-destinations bench-destinations test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-openapi test-ports test-docker test-kubernetes bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -36,7 +36,7 @@ test-install:
 # Runs a local cluster until Ctrl-C.
 demo:
 	tools/setup build
-	cargo run --profile demo --bin piko -- demo
+	cargo run --profile demo --no-default-features --features server --bin piko -- demo
 
 # Rebuilds plugins/dist. Needs: rustup target add wasm32-unknown-unknown
 plugins:
@@ -127,6 +127,12 @@ test-kubernetes:
 	tests/kubernetes/setup
 	cargo build --workspace --bin piko
 	python3 tests/kubernetes target/debug/piko $(if $(ONLY),--only $(ONLY))
+
+# Follows the Compose guide with a Docker engine of its own. Needs root.
+test-docker:
+	tools/setup build docker
+	cargo build --workspace --bin piko
+	python3 tests/docker target/debug/piko
 
 # Runs earlier releases with the current build. Builds them from Git history, which takes minutes the first time,
 # unless PIKO_RELEASE_<commit>=PATH names a binary.

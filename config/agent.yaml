@@ -3,6 +3,13 @@ listeners: []
 # Shorthand for HTTP listeners: `my-endpoint/localhost:4000`.
 endpoints: []
 
+discovery:
+  # Publish containers that have `piko.*` labels, while they run and are healthy. Only in the file; `{}` for the defaults.
+  docker: null
+  # Publish LoadBalancer Services and Ingresses of one class. The agent uses the kubeconfig if there is one,
+  # or else its pod's service account. Only in the file; `{}` for the defaults.
+  kubernetes: null
+
 connect:
   # URL of the cluster's upstream port, usually behind a load balancer. A path is used as a prefix.
   url: "http://localhost:8001"
@@ -60,7 +67,8 @@ http_client:
   disable_compression: false
 
 server:
-  # Serve `/metrics`, `/health` and `/ready`. `/ready` returns 503 while no tunnel is open.
+  # Serve `/metrics`, `/health` and `/ready`. `/ready` returns 503 while no tunnel is open, and until a node has
+  # responded to the first listeners from `discovery`.
   enabled: false
   # Listen address.
   bind_addr: ":5000"

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
+use piko_units::Invalid;
 use piko_wire::NodeId;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
@@ -120,7 +121,8 @@ impl Agent {
         traces: &Traces,
         server: mpsc::Sender<(PathBuf, DuplexStream)>,
     ) -> Result<Agent, AgentError> {
-        Agent::build(&config, Some(threads), traces, Some(InProcess::Files(server)))?.with_listeners()
+        let agent = Agent::build(&config, Some(threads), traces, Some(InProcess::Files(server)))?;
+        if config.discovery.is_enabled() { Ok(agent) } else { agent.with_listeners() }
     }
 
     /// Without a handle, an agent cannot get listeners later.
@@ -135,6 +137,12 @@ impl Agent {
         server: Option<InProcess>,
     ) -> Result<Agent, AgentError> {
         config.check_usable().map_err(AgentError::Config)?;
+        if config.discovery.is_enabled() && !matches!(server, Some(InProcess::Files(_))) {
+            return Err(AgentError::Config(Invalid::new(
+                "discovery",
+                "only `piko agent` discovers listeners",
+            )));
+        }
         let listeners = config.resolve_all().map_err(AgentError::Config)?;
         let metrics = Arc::new(Metrics::new());
         let inspector = inspector(&config.inspect)?;
@@ -151,7 +159,7 @@ impl Agent {
         let registry = Registry::new(factory.all(&listeners)?);
         Ok(Agent {
             listeners: listeners.iter().map(|resolved| resolved.listener.clone()).collect(),
-            reconciler: Reconciler::new(registry.clone(), factory.clone(), listeners),
+            reconciler: Reconciler::new(registry.clone(), factory.clone(), config, listeners),
             registry,
             factory,
             cluster: Arc::new(Cluster::new(&config.connect)?),

@@ -12,6 +12,8 @@ pub(crate) enum Scope {
     /// Those of its service and routes, as configured. Empty if the listener was removed.
     Addrs(Vec<String>),
     Destinations(Arc<DestinationList>),
+    /// Any replica. A connection may have failed over to another than it names, and ends when its replica stops.
+    Replicas,
 }
 
 /// The current scope of an endpoint, shared by its listener and all that this has replaced.
@@ -23,7 +25,11 @@ pub(crate) struct Drain {
 
 impl Scope {
     pub(crate) fn has_addr(&self, addr: &str) -> bool {
-        matches!(self, Scope::Addrs(all) if all.iter().any(|own| own == addr))
+        match self {
+            Scope::Addrs(all) => all.iter().any(|own| own == addr),
+            Scope::Destinations(_) => false,
+            Scope::Replicas => true,
+        }
     }
 
     pub(crate) fn has_destination(&self, is_in: impl Fn(&DestinationList) -> bool) -> bool {

@@ -7,6 +7,8 @@ pub mod checkup;
 pub mod config;
 mod datagram;
 mod dial;
+#[doc(hidden)] // For `piko agent`; not part of the stable API.
+pub mod discovery;
 mod drain;
 mod embed;
 mod error;

@@ -42,6 +42,9 @@ pub(crate) struct Metrics {
     /// Tunnel bytes, counted by the tunnel sessions.
     pub(crate) moved: Arc<ByteCounters>,
     bytes: IntCounterVec,
+    pub(crate) discovery_up: IntGaugeVec,
+    pub(crate) discovered: IntGaugeVec,
+    pub(crate) discovery_errors: IntGaugeVec,
     rtt: GaugeVec,
     /// The node and round-trip time of each tunnel, by tunnel ID.
     round_trips: Mutex<BTreeMap<u64, (NodeId, RoundTrip)>>,
@@ -84,6 +87,24 @@ impl Metrics {
                 "piko_agent_tunnel_bytes_total",
                 "Bytes received from and sent to nodes over tunnels, including framing",
                 &["direction"],
+            ),
+            discovery_up: gauges(
+                r,
+                "piko_agent_discovery_up",
+                "1 while the source of listeners is reachable",
+                &["source"],
+            ),
+            discovered: gauges(
+                r,
+                "piko_agent_discovered_listeners",
+                "Listeners from the source",
+                &["source"],
+            ),
+            discovery_errors: gauges(
+                r,
+                "piko_agent_discovery_errors",
+                "Containers, Services and Ingresses that are invalid or in conflict",
+                &["source"],
             ),
             rtt: fractions(
                 r,
@@ -178,14 +199,20 @@ pub(crate) fn serve(
     listener: std::net::TcpListener,
     metrics: Arc<Metrics>,
     threads: Arc<Threads>,
+    has_discovered: impl Fn() -> bool + Clone + Send + Sync + 'static,
 ) -> std::io::Result<LocalServer> {
     local_server::serve(listener, "metrics", move |request| {
-        let response = respond(&request, &metrics, &threads);
+        let response = respond(&request, &metrics, &threads, &has_discovered);
         async move { response }
     })
 }
 
-fn respond(request: &Request<Incoming>, metrics: &Metrics, threads: &Threads) -> Response<Full<Bytes>> {
+fn respond(
+    request: &Request<Incoming>,
+    metrics: &Metrics,
+    threads: &Threads,
+    has_discovered: impl Fn() -> bool,
+) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::default());
     match request.uri().path() {
         "/metrics" => match metrics.render(threads) {
@@ -198,7 +225,7 @@ fn respond(request: &Request<Incoming>, metrics: &Metrics, threads: &Threads) ->
         },
         "/health" => {}
         // Rolling updates check this before stopping old agents, so an agent with an invalid token cannot replace them.
-        "/ready" if metrics.has_tunnel() => {}
+        "/ready" if metrics.has_tunnel() && has_discovered() => {}
         "/ready" => *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE,
         _ => *response.status_mut() = StatusCode::NOT_FOUND,
     }

@@ -1,4 +1,4 @@
-//! The reconciler, which makes a running agent's listeners match a list.
+//! The reconciler, which makes a running agent's listeners match those of its file and its other sources.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -6,11 +6,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use piko_wire::EndpointId;
+use tracing::info;
 
 use crate::config::{AgentConfig, ResolvedListener};
+use crate::discovery::listing::{Listing, Outcome, Source};
+use crate::discovery::sources::Sources;
 use crate::drain::Scope;
 use crate::error::AgentError;
 use crate::registry::Registry;
+use crate::service::Service;
 use crate::service_factory::ServiceFactory;
 
 /// Changes the listeners of an [`Agent`](crate::Agent), also while it runs. Cheap to clone.
@@ -24,6 +28,11 @@ struct State {
     registry: Registry,
     factory: ServiceFactory,
     applied: HashMap<EndpointId, ResolvedListener>,
+    file: Vec<ResolvedListener>,
+    /// The file's defaults for listeners.
+    defaults: AgentConfig,
+    sources: Sources,
+    has_discovered: bool,
 }
 
 /// The endpoints whose listeners a [`Reconciler`] has changed.
@@ -43,10 +52,22 @@ impl Reconciler {
     pub(crate) fn new(
         registry: Registry,
         factory: ServiceFactory,
+        config: &AgentConfig,
         listeners: Vec<ResolvedListener>,
     ) -> Reconciler {
-        let applied = listeners.into_iter().map(|listener| (listener.endpoint.clone(), listener)).collect();
-        Reconciler(Arc::new(Mutex::new(State { registry, factory, applied })))
+        let applied =
+            listeners.iter().map(|listener| (listener.endpoint.clone(), listener.clone())).collect();
+        let (defaults, sources) = (defaults(config), Sources::new(config));
+        sources.export(&factory.metrics);
+        Reconciler(Arc::new(Mutex::new(State {
+            registry,
+            factory,
+            applied,
+            file: listeners,
+            defaults,
+            sources,
+            has_discovered: false,
+        })))
     }
 
     /// Applies `listeners` and `endpoints`, with their defaults from `timeout`, `http_client` and `access_log`. It may
@@ -55,24 +76,86 @@ impl Reconciler {
     /// # Errors
     /// If a listener is invalid, or one of its files cannot be read. Nothing has changed then.
     pub fn reload(&self, config: &AgentConfig) -> Result<ListenerChanges, AgentError> {
-        let wanted = config.resolve_all().map_err(AgentError::Config)?;
-        self.0.lock().apply(wanted.iter())
+        let file = config.resolve_all().map_err(AgentError::Config)?;
+        let mut state = self.0.lock();
+        let new: Vec<_> = file.iter().filter(|listener| is_new(&state.applied, listener)).cloned().collect();
+        // The only step that can fail.
+        let services = state.factory.all(&new)?;
+        (state.file, state.defaults) = (file, defaults(config));
+        Ok(state.apply(services.into_iter().zip(new).collect()))
+    }
+
+    /// Replaces the listeners of a source. One that is invalid or in conflict is logged and left out.
+    #[doc(hidden)]
+    pub fn update(&self, source: Source, listing: Listing) {
+        let mut state = self.0.lock();
+        if !state.sources.update(source, listing) {
+            return state.sources.export(&state.factory.metrics);
+        }
+        let changes = state.apply(Vec::new());
+        for (endpoints, change) in
+            [(changes.added, "added"), (changes.changed, "changed"), (changes.removed, "removed")]
+        {
+            for endpoint in endpoints {
+                let service = state.applied.get(&endpoint).map(ResolvedListener::shown_addr);
+                info!(source = source.as_str(), %endpoint, service, "discovery: listener {change}");
+            }
+        }
+    }
+
+    /// Records that a source cannot be read, until its next update. Its listeners stay.
+    #[doc(hidden)]
+    pub fn unreachable(&self, source: Source, error: &str) {
+        let mut state = self.0.lock();
+        state.sources.unreachable(source, error);
+        state.sources.export(&state.factory.metrics);
+    }
+
+    /// Whether every source has been read, and a node has responded to each of its listeners. Once true, it stays true.
+    pub(crate) fn has_discovered(&self) -> bool {
+        let mut state = self.0.lock();
+        let is_decided = |endpoint| state.outcome(endpoint) != Outcome::Pending;
+        let has_discovered =
+            state.has_discovered || state.sources.endpoints().is_some_and(|mut all| all.all(is_decided));
+        state.has_discovered = has_discovered;
+        has_discovered
+    }
+
+    /// The state of each listener in the source's last update, in its order.
+    #[doc(hidden)]
+    pub fn outcomes(&self, source: Source) -> Vec<Outcome> {
+        let state = self.0.lock();
+        let outcome = |result: &Result<EndpointId, String>| match result {
+            Ok(endpoint) => state.outcome(endpoint),
+            Err(reason) => Outcome::Refused(reason.clone()),
+        };
+        state.sources.results(source).iter().map(outcome).collect()
     }
 }
 
+fn defaults(config: &AgentConfig) -> AgentConfig {
+    let (access_log, http_client) = (config.access_log.clone(), config.http_client.clone());
+    AgentConfig { timeout: config.timeout, access_log, http_client, ..AgentConfig::default() }
+}
+
+fn is_new(applied: &HashMap<EndpointId, ResolvedListener>, listener: &ResolvedListener) -> bool {
+    applied.get(&listener.endpoint) != Some(listener)
+}
+
 impl State {
-    /// The endpoints in `wanted` are distinct.
-    fn apply<'a>(
-        &mut self,
-        wanted: impl Iterator<Item = &'a ResolvedListener> + Clone,
-    ) -> Result<ListenerChanges, AgentError> {
-        let endpoints: HashSet<_> = wanted.clone().map(|listener| &listener.endpoint).collect();
-        let new: Vec<_> = wanted
-            .filter(|listener| self.applied.get(&listener.endpoint) != Some(listener))
-            .cloned()
-            .collect();
-        // The only step that can fail.
-        let mut services = self.factory.all(&new)?;
+    /// Applies the file and the sources. `new` has the file's listeners that differ from the applied ones.
+    fn apply(&mut self, mut new: Vec<(Service, ResolvedListener)>) -> ListenerChanges {
+        let discovered = self.sources.merge(&self.file, &self.defaults, |listener| {
+            if is_new(&self.applied, listener) {
+                new.push((
+                    self.factory.one(listener, None).map_err(|error| error.to_string())?,
+                    listener.clone(),
+                ));
+            }
+            Ok(())
+        });
+        let endpoints: HashSet<_> =
+            self.file.iter().chain(&discovered).map(|listener| &listener.endpoint).collect();
 
         let mut changes = ListenerChanges::default();
         changes.removed.extend(
@@ -84,7 +167,8 @@ impl State {
         for entry in changes.removed.iter().filter_map(|endpoint| self.registry.get(endpoint.as_str())) {
             entry.service.drain.set_scope(Scope::Addrs(Vec::new()));
         }
-        for (service, listener) in services.iter_mut().zip(new) {
+        let mut services = Vec::with_capacity(new.len());
+        for (mut service, listener) in new {
             match self.registry.get(service.endpoint.as_str()) {
                 Some(previous) => {
                     service.succeed(&previous.service);
@@ -93,9 +177,21 @@ impl State {
                 None => changes.added.push(service.endpoint.clone()),
             }
             self.applied.insert(service.endpoint.clone(), listener);
+            services.push(service);
         }
         self.registry.apply(&changes.removed, services);
-        Ok(changes)
+        self.sources.export(&self.factory.metrics);
+        changes
+    }
+
+    fn outcome(&self, endpoint: &EndpointId) -> Outcome {
+        let Some(entry) = self.registry.get(endpoint.as_str()) else { return Outcome::Pending };
+        let status = entry.status.borrow();
+        match (&status.public.refused, &status.first_response) {
+            (Some(reason), _) => Outcome::Refused(reason.clone()),
+            (None, Some(_)) => Outcome::Published(status.public.clone()),
+            (None, None) => Outcome::Pending,
+        }
     }
 }
 

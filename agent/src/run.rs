@@ -55,8 +55,11 @@ impl Agent {
         }
         let addr = &self.server.bind_addr;
         let bound = TcpListener::bind(addr.socket()).await.and_then(TcpListener::into_std);
-        let serving =
-            bound.and_then(|listener| metrics::serve(listener, self.metrics.clone(), threads.clone()));
+        let reconciler = self.reconciler();
+        let has_discovered = move || reconciler.has_discovered();
+        let serving = bound.and_then(|listener| {
+            metrics::serve(listener, self.metrics.clone(), threads.clone(), has_discovered)
+        });
         let serving = serving.map_err(|source| AgentError::Bind {
             key: "server.bind_addr".into(),
             addr: addr.to_string(),

@@ -9,6 +9,7 @@ use piko_service::client::connect::ConnectFor;
 use piko_service::client::destinations::Destinations;
 use piko_service::client::error::Failure;
 use piko_service::client::pool::Pool;
+use piko_service::client::replicas::Replica;
 use piko_service::client::request::ServiceRequest;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
@@ -16,7 +17,7 @@ use piko_tunnel::control::ListenerPolicy;
 use piko_wire::{DestinationAddr, EndpointId, Protocol};
 use tokio::time::Instant;
 
-use crate::config::{Address, Health, ProxyProtocol};
+use crate::config::{Address, Health, ProxyProtocol, Rules};
 use crate::drain::{Drain, Scope};
 use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
@@ -26,6 +27,7 @@ use crate::metrics::{Metrics, RequestCount};
 use crate::serve::basic_auth::BasicAuth;
 use crate::serve::port_pools::PortPools;
 use crate::serve::rewrite::{RequestRewriter, ResponseRewriter};
+use crate::serve::round_robin::RoundRobin;
 use crate::serve::routes::{self, ServiceRoute};
 
 /// The address in logs of a service in this process.
@@ -65,6 +67,8 @@ pub(crate) struct Service {
     pub(crate) granted_port: AtomicU16,
     /// Paths that go to other services than `target`.
     pub(crate) routes: Vec<ServiceRoute>,
+    /// If set, they select among `routes`.
+    pub(crate) rules: Option<Arc<Rules>>,
     pub(crate) target: Target,
     pub(crate) health: Option<Health>,
     /// The inspector's recordings, if enabled.
@@ -101,9 +105,13 @@ impl Service {
         self.failure_log.log(failure, &self.endpoint, addr);
     }
 
-    /// The route for a path: see [`routes::select`].
-    pub(crate) fn route(&self, path: &str) -> Result<Option<&ServiceRoute>, Failure> {
-        routes::select(&self.routes, path)
+    /// The route for a request: see [`routes::select`] and [`Rules::select`].
+    pub(crate) fn route(&self, request: &ServiceRequest) -> Result<Option<&ServiceRoute>, Failure> {
+        let path = request.path.path();
+        match &self.rules {
+            Some(rules) => rules.select(request.host(), path).map(|index| self.routes.get(index)),
+            None => routes::select(&self.routes, path),
+        }
     }
 
     /// Rewrites a request for the service of `route`, or else of `pool`.
@@ -114,7 +122,7 @@ impl Service {
         pool: Option<&Pool>,
     ) -> Result<Option<Box<ResponseRewriter>>, Failure> {
         match (route.map(|route| &route.rewriter).or(self.rewriter.as_ref()), &self.target, pool) {
-            (Some(rewriter), Target::HttpPorts(_), Some(pool)) => {
+            (Some(rewriter), Target::HttpPorts(_) | Target::HttpReplicas(_), Some(pool)) => {
                 rewriter.at(pool.authority()).apply(request)
             }
             (Some(rewriter), ..) => rewriter.apply(request),
@@ -125,16 +133,23 @@ impl Service {
     /// The connection pools of the listener and its routes.
     pub(crate) fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let own = match &self.target {
-            Target::Http(pool) => Some(pool),
-            _ => None,
+            Target::Http(pool) => std::slice::from_ref(pool),
+            Target::HttpReplicas(pools) => pools.all(),
+            _ => &[],
         };
-        own.into_iter().chain(self.routes.iter().map(|route| &route.pool))
+        own.iter().chain(self.routes.iter().map(|route| &route.pool))
     }
 }
 
 pub(crate) enum Target {
     Http(Arc<Pool>),
     Tcp(Address),
+    /// Replicas, which take turns by request.
+    HttpReplicas(RoundRobin<Arc<Pool>>),
+    /// Replicas, which take turns by connection.
+    TcpReplicas(RoundRobin<Replica>),
+    /// Replicas, which take turns by flow.
+    UdpReplicas(RoundRobin<Address>),
     /// The ports of one host, of which the client names one.
     HttpPorts(Arc<PortPools>),
     /// Addresses, of which the client names one.
@@ -150,10 +165,16 @@ pub(crate) enum Target {
 impl Target {
     pub(crate) fn protocol(&self) -> Protocol {
         match self {
-            Target::Http(_) | Target::HttpPorts(_) | Target::HttpStreams(_) | Target::Handler(_) => {
-                Protocol::Http
-            }
-            Target::Tcp(_) | Target::TcpDestinations(_) | Target::TcpStreams(_) => Protocol::Tcp,
+            Target::Http(_)
+            | Target::HttpReplicas(_)
+            | Target::HttpPorts(_)
+            | Target::HttpStreams(_)
+            | Target::Handler(_) => Protocol::Http,
+            Target::Tcp(_)
+            | Target::TcpReplicas(_)
+            | Target::UdpReplicas(_)
+            | Target::TcpDestinations(_)
+            | Target::TcpStreams(_) => Protocol::Tcp,
         }
     }
 
@@ -162,6 +183,8 @@ impl Target {
         match self {
             Target::HttpPorts(ports) => Scope::Destinations(ports.destinations.list().clone()),
             Target::TcpDestinations(all) => Scope::Destinations(all.list().clone()),
+            Target::HttpReplicas(_) | Target::TcpReplicas(_) => Scope::Replicas,
+            Target::UdpReplicas(all) => Scope::Addrs(all.all().iter().map(Address::to_string).collect()),
             _ => {
                 Scope::Addrs(routes.iter().map(|route| route.addr.clone()).chain([addr.to_owned()]).collect())
             }
@@ -176,9 +199,14 @@ impl Target {
                 ports.get(DestinationAddr::split_port_host(request.host()?)?.0.ok().as_ref()).ok()
             }
             Target::Http(pool) => Some(pool.clone()),
+            Target::HttpReplicas(pools) => Some(pools.next().clone()),
             Target::HttpStreams(pools) => Some(pools.get(headers)),
             Target::Handler(handler) => Some(Arc::new(handler.over_http1(headers))),
-            Target::Tcp(_) | Target::TcpDestinations(_) | Target::TcpStreams(_) => None,
+            Target::Tcp(_)
+            | Target::TcpReplicas(_)
+            | Target::UdpReplicas(_)
+            | Target::TcpDestinations(_)
+            | Target::TcpStreams(_) => None,
         }
     }
 }

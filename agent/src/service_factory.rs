@@ -11,6 +11,7 @@ use piko_net::tls::{ClientTlsConfig, LiveClientTls};
 use piko_service::client::connect::Connect;
 use piko_service::client::destinations::Destinations;
 use piko_service::client::pool::Pool;
+use piko_service::client::replicas::Replica;
 use piko_telemetry::access_log::{AccessLog, Side};
 use piko_telemetry::traces::Traces;
 use piko_tunnel::io::BoxIo;
@@ -19,7 +20,8 @@ use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
 
 use crate::config::{
-    HttpAddr, HttpClientConfig, HttpScheme, Listener, ResolvedListener, Route, ServiceAddr, policy_for_nodes,
+    Address, HttpAddr, HttpClientConfig, HttpScheme, Listener, ResolvedListener, Route, ServiceAddr,
+    policy_for_nodes,
 };
 use crate::drain::Drain;
 use crate::error::AgentError;
@@ -30,6 +32,7 @@ use crate::metrics::Metrics;
 use crate::serve::basic_auth::BasicAuth;
 use crate::serve::port_pools::PortPools;
 use crate::serve::rewrite::RequestRewriter;
+use crate::serve::round_robin::RoundRobin;
 use crate::serve::routes::ServiceRoute;
 use crate::service::{IN_PROCESS, Service, Target};
 
@@ -111,6 +114,25 @@ impl ServiceFactory {
         })
     }
 
+    /// The target of a listener with replicas.
+    fn replicas(&self, listener: &ResolvedListener) -> Result<Option<Target>, AgentError> {
+        let replicas = Replica::all(&listener.replicas);
+        let address = |replica: &Replica| Address::from(replica.addr());
+        Ok(match &listener.service {
+            ServiceAddr::Tcp(_) if listener.udp => {
+                RoundRobin::new(replicas.iter().map(address).collect()).map(Target::UdpReplicas)
+            }
+            ServiceAddr::Tcp(_) => RoundRobin::new(replicas).map(Target::TcpReplicas),
+            ServiceAddr::Http(addr) => {
+                let pools = replicas.into_iter().map(|replica| {
+                    let key = PoolKey::new(listener, &HttpAddr { place: address(&replica), ..addr.clone() });
+                    pool(&key, listener, Some(replica), self.threads).map(Arc::new)
+                });
+                RoundRobin::new(pools.collect::<Result<_, _>>()?).map(Target::HttpReplicas)
+            }
+        })
+    }
+
     /// Builds the service of one listener. `target` replaces its address.
     pub(crate) fn one(
         &self,
@@ -128,7 +150,7 @@ impl ServiceFactory {
     ) -> Result<Service, AgentError> {
         let target = if target.is_some() { target } else { self.in_process(listener)? };
         let addr: String = if target.is_some() { IN_PROCESS.into() } else { listener.shown_addr() };
-        let target = target.or_else(|| self.destinations(listener));
+        let target = target.or_else(|| self.destinations(listener)).or(self.replicas(listener)?);
         let (target, rewriter) = match &listener.service {
             ServiceAddr::Tcp(address) => (target.unwrap_or_else(|| Target::Tcp(address.clone())), None),
             ServiceAddr::Http(addr) => (
@@ -158,6 +180,7 @@ impl ServiceFactory {
             hosts: listener.hosts.clone(),
             remote_port: listener.remote_port,
             routes,
+            rules: listener.rules.clone(),
             health: listener.health.clone(),
             inspect: self.ring.clone(),
             target,
@@ -197,6 +220,14 @@ struct PoolKey {
     client: HttpClientConfig,
 }
 
+impl PoolKey {
+    fn new(listener: &Listener, addr: &HttpAddr) -> PoolKey {
+        let tls = (addr.scheme == HttpScheme::Https).then(|| listener.tls.clone());
+        let addr = HttpAddr { prefix: String::new(), ..addr.clone() };
+        PoolKey { addr, tls, client: listener.http_client.clone() }
+    }
+}
+
 struct Pools {
     threads: usize,
     pools: Vec<(PoolKey, Arc<Pool>)>,
@@ -204,19 +235,22 @@ struct Pools {
 
 impl Pools {
     fn get(&mut self, listener: &Listener, addr: &HttpAddr) -> Result<Arc<Pool>, AgentError> {
-        let tls = (addr.scheme == HttpScheme::Https).then(|| listener.tls.clone());
-        let addr = HttpAddr { prefix: String::new(), ..addr.clone() };
-        let key = PoolKey { addr, tls, client: listener.http_client.clone() };
+        let key = PoolKey::new(listener, addr);
         if let Some((_, pool)) = self.pools.iter().find(|(known, _)| *known == key) {
             return Ok(pool.clone());
         }
-        let pool = Arc::new(pool(&key, listener, self.threads)?);
+        let pool = Arc::new(pool(&key, listener, None, self.threads)?);
         self.pools.push((key, pool.clone()));
         Ok(pool)
     }
 }
 
-fn pool(key: &PoolKey, listener: &Listener, threads: usize) -> Result<Pool, AgentError> {
+fn pool(
+    key: &PoolKey,
+    listener: &Listener,
+    replica: Option<Replica>,
+    threads: usize,
+) -> Result<Pool, AgentError> {
     let invalid = || AgentError::Service(ServiceAddr::Http(key.addr.clone()).to_string());
     // Loading the system's root certificates is slow, so do it only for TLS services.
     let tls = key.tls.as_ref().map(LiveClientTls::load).transpose();
@@ -224,6 +258,9 @@ fn pool(key: &PoolKey, listener: &Listener, threads: usize) -> Result<Pool, Agen
         tls.map_err(|source| AgentError::ServiceTls { endpoint: listener.endpoint.to_string(), source })?;
     let scheme = if tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
     let authority = key.addr.authority().ok_or_else(invalid)?;
-    let connector = key.client.connector(&key.addr, tls).ok_or_else(invalid)?;
+    let mut connector = key.client.connector(&key.addr, tls).ok_or_else(invalid)?;
+    if let Some(replica) = replica {
+        connector = connector.with_replica(replica);
+    }
     Ok(Pool::new((scheme, authority), connector, key.client.idle_limits(), threads))
 }

@@ -28,6 +28,7 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
     ("login.rs", &["login_failed", "identity_provider_unavailable"]),
     ("policy_limits.rs, routes.rs", &["rate_limited", "store_unavailable", "ambiguous_path"]),
     ("destinations.rs", &["destination_not_allowed", "destination_overloaded", "invalid_destination"]),
+    ("tests/kubernetes, and the agent's tests", &["no_matching_rule", "no_backend"]),
     ("sni.rs", &["misdirected_request"]),
     ("revocation.rs", &["revoked_token"]),
     ("not tested: it takes 40,000 revocations", &["too_many_revocations"]),

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import backend
 import cluster
+import discovery
 import lifecycle
 import outages
 import public
@@ -20,8 +21,9 @@ from support import ROOT, CheckError, run
 
 SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
-    for module in (lifecycle, public, outages)
-    for scenario in module.SCENARIOS
+    for scenario in (
+        lifecycle.SCENARIOS + public.SCENARIOS + outages.SCENARIOS + discovery.SCENARIOS + discovery.EXCLUSIVE
+    )
 }
 
 
@@ -73,13 +75,17 @@ def run_scenario(kubernetes, binary, name):
 
 def main():
     arguments = parse_arguments()
-    scratch = sandbox.enter([*cluster.PROGRAMS, "git", "pebble", "pebble-challtestsrv"], modules=["yaml"])
+    scratch = sandbox.enter([*cluster.PROGRAMS, "git", "pebble", "pebble-challtestsrv", "traefik"], modules=["yaml"])
     try:
         kubernetes = cluster.Cluster(scratch)
         binary = import_image(kubernetes, arguments.piko.resolve())
         backend.start(kubernetes)
+        names = dict.fromkeys(arguments.only)
+        exclusive = [name for name in names if SCENARIOS[name] in discovery.EXCLUSIVE]
+        shared = [name for name in names if name not in exclusive]
         with concurrent.futures.ThreadPoolExecutor(arguments.jobs) as pool:
-            passed = list(pool.map(lambda name: run_scenario(kubernetes, binary, name), dict.fromkeys(arguments.only)))
+            passed = list(pool.map(lambda name: run_scenario(kubernetes, binary, name), shared))
+        passed += [run_scenario(kubernetes, binary, name) for name in exclusive]
         kubernetes.daemons.ensure_running()
     except CheckError as error:
         sys.exit(f"the cluster failed: {error}")

@@ -43,6 +43,18 @@ class TcpServer(socketserver.ThreadingTCPServer):
     request_queue_size = 128
 
 
+def start_named(name):
+    """Starts an HTTP server that responds with `name`, and returns its port."""
+
+    class Named(HttpEcho):
+        def do_GET(self):
+            self.wfile.write(f"HTTP/1.1 200 OK\r\ncontent-length: {len(name)}\r\n\r\n{name}".encode())
+
+    server = TcpServer((NODE_IP, 0), Named)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return server.server_address[1]
+
+
 def start(cluster):
     """Starts the servers. The HTTP one is the guide's `web.default.svc:80`."""
     for server in (

@@ -1,5 +1,6 @@
 """A Kubernetes cluster of one node that runs real pods. It needs the sandbox, and knows nothing about Piko."""
 
+import contextlib
 import json
 import os
 import secrets
@@ -22,7 +23,7 @@ PROGRAMS = [
 NODE_IP = "10.77.0.1"
 API = f"https://{NODE_IP}:6443"
 POD_NETWORK = "10.88.0.0/16"
-SERVICE_NETWORK = "10.96.0.0/22"
+SERVICE_NETWORK = "10.96.0.0/20"
 PAUSE_IMAGE = "docker.io/library/pause:test"
 
 
@@ -57,10 +58,11 @@ class Cluster:
         path.chmod(0o600)
         return path
 
-    def get(self, path):
-        """Reads from the API. Polling with kubectl would use more CPU than the cluster."""
+    def get(self, path, post=None):
+        """Reads from the API, or creates `post`. Polling with kubectl would use more CPU than the cluster."""
         context = ssl.create_default_context(cafile=self.api_ca)
-        request = urllib.request.Request(API + path, headers={"authorization": f"Bearer {self.token}"})
+        headers = {"authorization": f"Bearer {self.token}", "content-type": "application/json"}
+        request = urllib.request.Request(API + path, post and json.dumps(post).encode(), headers)
         with urllib.request.urlopen(request, timeout=TIMEOUT, context=context) as response:
             return json.load(response)
 
@@ -113,6 +115,18 @@ class Cluster:
             f"--root-ca-file={self.api_ca}",
             f"--flex-volume-plugin-dir={self.scratch}/volume-plugins",
         )
+
+    @contextlib.contextmanager
+    def api_server_stopped(self):
+        process = self.daemons.running.pop("kube-apiserver")
+        process.kill()
+        process.wait()
+        try:
+            yield
+        finally:
+            self.daemons.start("kube-apiserver", *process.args)
+            ready = ["kubectl", f"--kubeconfig={self.admin}", "get", "--raw=/readyz"]
+            self.wait_for("the API server", lambda: run(*ready))
 
     def start_containerd(self):
         # All pods share this group. With the default weight, they would get less CPU than one thread of the API server.

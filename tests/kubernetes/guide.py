@@ -1,4 +1,4 @@
-"""The code blocks of the Kubernetes guide, so that the scenarios run what a reader would copy."""
+"""The code blocks of the Kubernetes guides, so that the scenarios run what a reader would copy."""
 
 import re
 
@@ -7,18 +7,18 @@ from support import ROOT, check
 GUIDE = ROOT / "docs/guides/kubernetes.md"
 
 
-def block(language, containing):
-    found = [text for text in re.findall(rf"```{language}\n(.*?)```", GUIDE.read_text(), re.S) if containing in text]
-    check(len(found) == 1, f"{GUIDE.name} has {len(found)} {language} blocks with {containing!r}; expected one")
+def block(language, containing, page):
+    found = [text for text in re.findall(rf"```{language}\n(.*?)```", page.read_text(), re.S) if containing in text]
+    check(len(found) == 1, f"{page.name} has {len(found)} {language} blocks with {containing!r}; expected one")
     return found[0]
 
 
-def commands(containing):
-    return block("shell", containing)
+def commands(containing, page=GUIDE):
+    return block("shell", containing, page)
 
 
-def values(containing):
+def values(containing, page=GUIDE):
     # Imported late, so that the sandbox can report that it is missing.
     import yaml
 
-    return yaml.safe_load(block("yaml", containing))
+    return yaml.safe_load(block("yaml", containing, page))

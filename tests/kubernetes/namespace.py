@@ -30,6 +30,9 @@ class Namespace:
     def get(self, resource, api="api/v1"):
         return self.cluster.get(f"/{api}/namespaces/{self.name}/{resource}")
 
+    def post(self, resource, content, api="api/v1"):
+        return self.cluster.get(f"/{api}/namespaces/{self.name}/{resource}", content)
+
     def apply(self, *objects):
         self.kubectl("apply", "--filename=-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
@@ -40,15 +43,18 @@ class Namespace:
     def cluster_ip(self, service):
         return self.get(f"services/{service}")["spec"]["clusterIP"]
 
-    def add_service(self, name, port, node_port):
+    def add_service(self, name, port, node_port, port_name=""):
         """A Service for a server of the test itself, which therefore needs no image."""
-        metadata = {"name": name, "labels": {"kubernetes.io/service-name": name}}
-        ports = [{"port": port, "targetPort": node_port}]
-        endpoints = {"addressType": "IPv4", "endpoints": [{"addresses": [NODE_IP]}], "ports": [{"port": node_port}]}
+        ports = [{"name": port_name, "port": port, "targetPort": node_port}]
         self.apply(
             {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"ports": ports}},
-            {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata, **endpoints},
+            self.endpoint_slice(name, [{"name": port_name, "port": node_port}]),
         )
+
+    def endpoint_slice(self, service, ports):
+        metadata = {"name": service, "labels": {"kubernetes.io/service-name": service}}
+        endpoints = {"addressType": "IPv4", "endpoints": [{"addresses": [NODE_IP]}], "ports": ports}
+        return {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata, **endpoints}
 
     def add_volume(self, claim):
         """A PersistentVolume for the claim of that name, in place of a provisioner."""

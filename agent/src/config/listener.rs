@@ -108,7 +108,7 @@ pub struct ListenerConfig {
 }
 
 /// Deserializes `listeners`, where `protocol` may be `udp`.
-pub(super) fn listeners<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<ListenerConfig>, D::Error> {
+pub(crate) fn listeners<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<ListenerConfig>, D::Error> {
     let all = Vec::<WithUdp<ListenerConfig>>::deserialize(deserializer)?;
     Ok(all
         .into_iter()

@@ -3,6 +3,7 @@
 mod address;
 mod connect;
 mod destinations;
+mod discovery;
 mod exposure;
 mod forward;
 mod headers;
@@ -16,6 +17,7 @@ mod proxy_port;
 mod resolve;
 mod resolved;
 mod route;
+mod rules;
 mod udp_protocol;
 mod url;
 
@@ -38,12 +40,14 @@ use serde::{Deserialize, Serialize};
 pub use address::{HttpAddr, HttpScheme, InvalidAddr, Protocol, ServiceAddr, parse_addr};
 pub use connect::{ConnectConfig, Transport};
 pub(crate) use connect::{PROXY_SCHEMES, PROXY_URL_FORMS};
+pub use discovery::{DiscoveryConfig, DockerConfig, KubernetesConfig};
 pub(crate) use forward::parse_destination;
 pub use forward::{ForwardConfig, ForwardConnectConfig, Port, PortConfig};
 pub use headers::ExtraHeaders;
 pub use health::{Health, HealthConfig, HttpHealthConfig, Question, TcpHealthConfig};
 pub use inspect::InspectConfig;
 pub use labels::Labels;
+pub(crate) use listener::listeners as deserialize_listeners;
 pub use listener::{HostHeader, HttpClientConfig, Listener, ListenerConfig};
 pub(crate) use local_addr::LocalAddr;
 pub use policy::LoginConfig;
@@ -52,6 +56,9 @@ pub(crate) use proxy_port::ProxyAddr;
 pub use proxy_port::ProxyPortConfig;
 pub use resolved::ResolvedListener;
 pub use route::{Route, RouteConfig};
+#[doc(hidden)]
+pub use rules::PathRule;
+pub(crate) use rules::Rules;
 pub use url::ServerUrl;
 pub(crate) use url::is_loopback;
 
@@ -64,6 +71,8 @@ pub struct AgentConfig {
     pub listeners: Vec<ListenerConfig>,
     /// Shorthand for HTTP listeners: `my-endpoint/localhost:4000`.
     pub endpoints: Vec<String>,
+    /// Further listeners, from Docker labels or Kubernetes objects. `listeners` and `endpoints` win a conflict.
+    pub discovery: DiscoveryConfig,
     /// The connection to the cluster.
     pub connect: ConnectConfig,
     /// Default time limit for a service's response headers. Does not apply to requests that accept `text/event-stream`,
@@ -91,7 +100,8 @@ pub struct AgentConfig {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ServerConfig {
-    /// Serve `/metrics`, `/health` and `/ready`. `/ready` returns 503 while no tunnel is open.
+    /// Serve `/metrics`, `/health` and `/ready`. `/ready` returns 503 while no tunnel is open, and until a node has
+    /// responded to the first listeners from `discovery`.
     pub enabled: bool,
     /// Listen address.
     pub bind_addr: BindAddr,
@@ -102,6 +112,7 @@ impl Default for AgentConfig {
         AgentConfig {
             listeners: Vec::new(),
             endpoints: Vec::new(),
+            discovery: DiscoveryConfig::default(),
             connect: ConnectConfig::default(),
             // Matches the node's default.
             timeout: HumanDuration::secs(60),
@@ -149,6 +160,7 @@ impl ConfigSpec for AgentConfig {
 
     fn validate(&self) -> Result<(), Invalid> {
         self.resolve()?;
+        self.discovery.validate()?;
         self.connect.validate()?;
         self.access_log.validate("access_log", Side::Agent)?;
         if self.grace_period.get().is_zero() {

@@ -121,7 +121,13 @@ impl AgentConfig {
             priority: config.priority,
             health,
         };
-        Ok(ResolvedListener { listener, destinations: config.destinations, allowed })
+        Ok(ResolvedListener {
+            listener,
+            destinations: config.destinations,
+            allowed,
+            replicas: Vec::new(),
+            rules: None,
+        })
     }
 }
 

@@ -69,7 +69,7 @@ pub(super) fn resolve(
 }
 
 /// Returns the path without its trailing slash, or `None` if it is not a plain prefix.
-fn parse_path(text: &str) -> Option<&str> {
+pub(super) fn parse_path(text: &str) -> Option<&str> {
     let path = text.strip_suffix('/').unwrap_or(text);
     let is_plain = |segment: &str| {
         let decoded = percent_decode_str(segment).decode_utf8_lossy();

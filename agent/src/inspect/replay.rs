@@ -167,7 +167,7 @@ async fn send_request(
     (mut service_request, body): (ServiceRequest, Bytes),
 ) -> Result<(), NoResponse> {
     recorded.tap(Direction::Up).on_data(&body);
-    let route = service.route(service_request.path.path())?;
+    let route = service.route(&service_request)?;
     let pool = route.map_or(pool, |route| &route.pool);
     let response_rewrite = service.rewrite(&mut service_request, route, Some(pool))?;
     let (method, timeout) =

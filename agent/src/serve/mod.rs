@@ -5,6 +5,7 @@ pub(crate) mod health;
 pub(crate) mod http;
 pub(crate) mod port_pools;
 pub(crate) mod rewrite;
+pub(crate) mod round_robin;
 pub(crate) mod routes;
 pub(crate) mod tcp;
 pub(crate) mod udp;

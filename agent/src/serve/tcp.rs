@@ -10,6 +10,7 @@ use http::{HeaderMap, Request, StatusCode};
 use piko_service::client::connect::{self, ConnectFor};
 use piko_service::client::destinations::Destinations;
 use piko_service::client::error::{Failure, NoResponse, classify_connect, reply};
+use piko_service::client::replicas::Replica;
 use piko_service::limits::CONNECT_TIMEOUT;
 use piko_service::relay::tcp;
 use piko_telemetry::access_line;
@@ -26,6 +27,7 @@ use crate::service::Service;
 #[derive(Clone, Copy)]
 pub(crate) enum Destination<'a> {
     Socket(&'a Address),
+    Replica(&'a Replica),
     Custom(&'a ConnectFor),
     /// The address that the client named, if the listener allows it.
     Named(&'a Destinations, &'a DestinationAddr),
@@ -46,6 +48,9 @@ pub(crate) async fn serve(
     let connecting = async {
         match destination {
             Destination::Socket(address) => connect::raw(address, service.proxy_protocol, client).await,
+            Destination::Replica(replica) => {
+                connect::raw_replica(replica, service.proxy_protocol, client).await
+            }
             Destination::Custom(connect) => connect(client).await.map_err(|e| classify_connect(&e)),
             Destination::Named(all, named) => {
                 let (io, ip) = all.raw(named, service.proxy_protocol, client).await?;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod client_gone;
+mod discovery;
 mod framing;
 mod hints;
 mod http2;
@@ -83,7 +84,10 @@ impl Tunnel {
     }
 
     async fn with(config: AgentConfig) -> Tunnel {
-        let all = services(&config);
+        Tunnel::serving(&config, services(&config)).await
+    }
+
+    async fn serving(config: &AgentConfig, all: Vec<Arc<Service>>) -> Tunnel {
         let mut tasks = JoinSet::new();
         for service in &all {
             if let Target::Http(pool) = &service.target {

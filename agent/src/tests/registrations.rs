@@ -88,8 +88,10 @@ async fn a_refusal_after_a_reconnect_keeps_the_tunnel_and_is_retried() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_reaches_the_listener_whose_policy_it_has_passed() {
     let registry = Registry::default();
-    let (reconciler, mut tunnel) =
-        (Reconciler::new(registry.clone(), factory(), Vec::new()), tunnel(&registry));
+    let (reconciler, mut tunnel) = (
+        Reconciler::new(registry.clone(), factory(), &AgentConfig::default(), Vec::new()),
+        tunnel(&registry),
+    );
     let reload = |port: &str, allow_ips: &[&str]| {
         let allow_ips = allow_ips.iter().map(|ip| ip.to_string()).collect();
         let listeners = vec![ListenerConfig { allow_ips, ..ListenerConfig::new("e", port, Protocol::Tcp) }];

@@ -23,6 +23,7 @@ use tokio_util::task::TaskTracker;
 
 use super::rate::RateDetector;
 use super::services::Services;
+use crate::config::Address;
 use crate::inspect::query;
 use crate::inspect::ring::Ring;
 use crate::serve;
@@ -111,6 +112,7 @@ fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, str
         let client_pool;
         let backend = match &service.target {
             Target::Http(pool) if !connect => Backend::Pool(pool),
+            Target::HttpReplicas(pools) if !connect => Backend::Pool(pools.next()),
             Target::Handler(handler) if !connect => Backend::Handler(handler),
             Target::HttpStreams(pools) if !connect => {
                 client_pool = pools.get(request.headers());
@@ -144,6 +146,7 @@ async fn serve_connect(
     let named;
     let destination = match (&service.target, end_flows, is_udp_flow(&request)) {
         (Target::Tcp(address), None, false) => Destination::Socket(address),
+        (Target::TcpReplicas(replicas), None, false) => Destination::Replica(replicas.next()),
         (Target::TcpDestinations(all), None, false) => {
             named = DestinationAddr::of(request.headers());
             match &named {
@@ -153,20 +156,35 @@ async fn serve_connect(
         }
         (Target::TcpStreams(connect), None, false) => Destination::Custom(connect),
         (Target::Tcp(address), Some(stop), true) => {
-            // A flow has no end to wait for, and its client's next datagram opens another.
-            let stop = stop.child_token();
-            let drain = async {
-                service.drain.started(|scope| scope.has_addr(&service.addr)).await;
-                stop.cancel();
-                std::future::pending().await
-            };
-            let flow = Box::pin(serve::udp::serve(request, respond, (service, address), stop.clone()));
-            return tokio::select! { () = flow => {} () = drain => {} };
+            return serve_flow(request, respond, service, (address, &service.addr), stop).await;
+        }
+        (Target::UdpReplicas(replicas), Some(stop), true) => {
+            let address = replicas.next();
+            return serve_flow(request, respond, service, (address, &address.to_string()), stop).await;
         }
         // Raw bytes to an HTTP service would bypass the request rules. The node rejects these mismatches too.
         _ => return refuse(&request, respond, service, Failure::NotTcp),
     };
     serve::tcp::serve(request, respond, service, destination).await;
+}
+
+/// Serves a UDP flow while the listener has the address, which its scope lists as `name`.
+async fn serve_flow(
+    request: Request<Receiver>,
+    respond: SendResponse<Bytes>,
+    service: &Service,
+    (address, name): (&Address, &str),
+    stop: CancellationToken,
+) {
+    // A flow has no end to wait for, and its client's next datagram opens another.
+    let stop = stop.child_token();
+    let drain = async {
+        service.drain.started(|scope| scope.has_addr(name)).await;
+        stop.cancel();
+        std::future::pending().await
+    };
+    let flow = Box::pin(serve::udp::serve(request, respond, (service, address), stop.clone()));
+    tokio::select! { () = flow => {} () = drain => {} }
 }
 
 /// Responds with an error to a stream that does not match the listener's protocol.

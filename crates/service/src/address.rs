@@ -1,6 +1,7 @@
 //! The socket address of a service.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// The socket address of a service.
@@ -15,6 +16,12 @@ pub enum Address {
     },
     /// A Unix socket path.
     Unix(PathBuf),
+}
+
+impl From<SocketAddr> for Address {
+    fn from(addr: SocketAddr) -> Address {
+        Address::Tcp { host: addr.ip().to_string(), port: addr.port() }
+    }
 }
 
 impl fmt::Display for Address {

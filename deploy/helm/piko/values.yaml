@@ -115,6 +115,15 @@ agent:
   # - endpoint_id: my-endpoint
   #   addr: my-service.default.svc:80
   listeners: []
+  # Publish LoadBalancer Services and Ingresses: see docs/guides/kubernetes-services.md.
+  discovery:
+    enabled: false
+    # Their loadBalancerClass and ingressClassName. The chart creates the IngressClass, so each release needs its own.
+    class: piko
+    # The namespaces that the agent watches and has access to. Empty: all.
+    namespaces: []
+    # The nodes' public host name or IP address, for status.loadBalancer. Empty: the host of url.
+    address: ""
   # Other keys of config/agent.yaml.
   config: {}
   # A Secret with the agent's token.

@@ -23,7 +23,7 @@ pub(super) fn reject_unused_basic_auth(config: &AgentConfig) -> Result<(), Confi
         return Ok(());
     }
     let listeners = config.resolve().map_err(ConfigError::Invalid)?;
-    if listeners.iter().all(|listener| listener.basic_auth.is_some()) {
+    if !config.discovery.is_enabled() && listeners.iter().all(|listener| listener.basic_auth.is_some()) {
         return Ok(());
     }
     let message = "only applies to `piko agent http`, so these listeners would be unprotected; unset it and set \

@@ -4,6 +4,7 @@
 mod checks;
 #[cfg_attr(not(unix), path = "no_directory.rs")]
 mod directory;
+mod discovery;
 #[cfg(unix)]
 mod file;
 #[cfg(unix)]
@@ -22,7 +23,8 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use clap::ArgAction;
 use piko_agent::config::{
-    AgentConfig, HostHeader, ListenerConfig, LoginConfig, Protocol, ProxyProtocol, RouteConfig,
+    AgentConfig, DiscoveryConfig, HostHeader, ListenerConfig, LoginConfig, Protocol, ProxyProtocol,
+    RouteConfig,
 };
 use piko_agent::{Agent, Event};
 use piko_config::{ConfigError, Flags};
@@ -201,6 +203,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Some(listener) = listener {
         config.listeners = vec![listener];
         config.endpoints.clear();
+        config.discovery = DiscoveryConfig::default();
         config.validate().map_err(ConfigError::Invalid)?;
     }
     if !matches!(args.command, Some(Command::Http(_))) {
@@ -289,6 +292,7 @@ async fn serve(
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
     let lines = checks::listeners(&config)?.iter().map(Line::new).collect();
+    let sources = discovery::Sources::new(&config).await?;
     let (to_directory, incoming) = mpsc::channel(1);
     let agent =
         Agent::with_file_server(config, threads, &traces, to_directory).context("failed to run agent")?;
@@ -328,6 +332,7 @@ async fn serve(
         result = agent.run(signals.first.clone(), on_event) => result.context("failed to run agent")?,
         () = shutdown_notice => {}
         () = reloads => {}
+        never = sources.follow(&reconciler) => match never {},
         never = directory::serve(incoming) => match never {},
         () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
     }

@@ -34,6 +34,9 @@ listeners:
     proxy_protocol: v2
     timeout: 5s
 endpoints: [another/localhost:4002]
+discovery:
+  docker: {host: "tcp://socket-proxy:2375", network: web}
+  kubernetes: {class: piko, namespaces: [shop, blog], address: tunnel.example.com}
 connect:
   url: https://piko.example.com:8001
   token: my-token

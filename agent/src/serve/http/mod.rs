@@ -91,13 +91,15 @@ pub(crate) async fn serve(
     };
     let mut route: Option<&ServiceRoute> = None;
     let head = head.and_then(|mut head| {
-        route = service.route(head.path.path())?;
+        route = service.route(&head)?;
         let pool = if let Backend::Pool(pool) = backend { Some(pool) } else { None };
         Ok((service.rewrite(&mut head, route, pool)?, head))
     });
     let (backend, addr) = match (route, backend, &service.target) {
         (Some(route), ..) => (Backend::Pool(&route.pool), route.addr.as_str()),
-        (None, Backend::Pool(pool), Target::HttpPorts(_)) => (backend, pool.authority().as_str()),
+        (None, Backend::Pool(pool), Target::HttpPorts(_) | Target::HttpReplicas(_)) => {
+            (backend, pool.authority().as_str())
+        }
         (None, ..) => (backend, service.addr.as_str()),
     };
     if let Some(recording) = &recording

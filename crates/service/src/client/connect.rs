@@ -27,6 +27,7 @@ use tokio_rustls::TlsConnector;
 use tracing::debug;
 
 use super::error::{Failure, classify_connect, classify_tls};
+use super::replicas::Replica;
 use crate::address::Address;
 use crate::io::dns;
 use crate::io::tls::ServiceTls;
@@ -112,6 +113,10 @@ enum Destination {
         /// See [`piko_net::socket::set_keepalive`].
         keepalive: Option<Duration>,
     },
+    Replica {
+        replica: Replica,
+        keepalive: Option<Duration>,
+    },
     Unix(PathBuf),
     Custom(Connect),
     Checked(CheckedConnect),
@@ -130,6 +135,8 @@ struct Tls {
 pub struct ServiceConnection {
     pub(crate) io: BoxIo,
     pub(crate) http2: bool,
+    /// It reached another replica than the connector's own. Reusing it would keep traffic away from that one.
+    pub(crate) is_failover: bool,
 }
 
 impl Connector {
@@ -153,6 +160,18 @@ impl Connector {
         Some(Connector { destination, tls, prior_knowledge, http1_required: AtomicBool::new(false) })
     }
 
+    /// Connects to `replica` in place of the TCP address, and fails over to the other replicas.
+    pub fn with_replica(mut self, replica: Replica) -> Connector {
+        if let Destination::Tcp { keepalive, .. } = self.destination {
+            self.destination = Destination::Replica { replica, keepalive };
+        }
+        self
+    }
+
+    pub(crate) fn can_fail_over(&self) -> bool {
+        matches!(&self.destination, Destination::Replica { replica, .. } if replica.has_others())
+    }
+
     pub(crate) fn custom(connect: Connect) -> Connector {
         Connector::plain(Destination::Custom(connect))
     }
@@ -171,7 +190,7 @@ impl Connector {
 
     /// Connects within [`CONNECT_TIMEOUT`] and lets the service choose the protocol.
     pub async fn connect(&self) -> Result<ServiceConnection, Failure> {
-        self.connect_with_timeout(self.http1_required.load(Relaxed)).await
+        self.connect_with_timeout(self.http1_required.load(Relaxed), 0).await
     }
 
     /// Uses only HTTP/1.1 for all future connections.
@@ -181,12 +200,18 @@ impl Connector {
 
     /// Connects within [`CONNECT_TIMEOUT`] using HTTP/1.1, which upgrades require.
     pub(crate) async fn connect_http1(&self) -> Result<ServiceConnection, Failure> {
-        self.connect_with_timeout(true).await
+        self.connect_with_timeout(true, 0).await
     }
 
-    async fn connect_with_timeout(&self, http1: bool) -> Result<ServiceConnection, Failure> {
+    /// Like [`Connector::connect_http1`], but tries the next replica first.
+    pub(crate) async fn fail_over(&self) -> Result<ServiceConnection, Failure> {
+        self.connect_with_timeout(true, 1).await
+    }
+
+    /// `skip` is the number of replicas to try last.
+    async fn connect_with_timeout(&self, http1: bool, skip: usize) -> Result<ServiceConnection, Failure> {
         let _timer = ConnectTimer::start();
-        let connected = timeout(CONNECT_TIMEOUT, self.connect_inner(http1)).await;
+        let connected = timeout(CONNECT_TIMEOUT, self.connect_inner(http1, skip)).await;
         connected.unwrap_or(Err(Failure::Timeout))
     }
 
@@ -198,8 +223,14 @@ impl Connector {
         Some((dial(host, *port, *keepalive).await.ok()?, host.clone()))
     }
 
-    async fn connect_inner(&self, http1: bool) -> Result<ServiceConnection, Failure> {
+    async fn connect_inner(&self, http1: bool, skip: usize) -> Result<ServiceConnection, Failure> {
+        let mut is_failover = false;
         let stream: TcpStream = match &self.destination {
+            Destination::Replica { replica, keepalive } => {
+                let stream = open(replica.in_order(skip), *keepalive).await?;
+                is_failover = stream.peer_addr().ok() != Some(replica.addr());
+                stream
+            }
             Destination::Tcp { host, port, keepalive } => dial(host, *port, *keepalive).await?,
             Destination::Checked(connect) => connect().await?,
             Destination::Unix(path) => {
@@ -207,15 +238,19 @@ impl Connector {
                     debug!(service = %path.display(), error = %e, "failed to connect to the service");
                     classify_connect(&e)
                 })?;
-                return Ok(ServiceConnection { io, http2: false });
+                return Ok(ServiceConnection { io, http2: false, is_failover });
             }
             Destination::Custom(connect) => {
                 let io = connect().await.map_err(|e| classify_connect(&e))?;
-                return Ok(ServiceConnection { io, http2: false });
+                return Ok(ServiceConnection { io, http2: false, is_failover });
             }
         };
         let Some(tls) = &self.tls else {
-            return Ok(ServiceConnection { io: Box::new(stream), http2: self.prior_knowledge && !http1 });
+            return Ok(ServiceConnection {
+                io: Box::new(stream),
+                http2: self.prior_knowledge && !http1,
+                is_failover,
+            });
         };
         // The service picks the protocol by ALPN.
         let connector = tls.with_alpn(if http1 { &[HTTP1] } else { &[H2, HTTP1] });
@@ -224,7 +259,7 @@ impl Connector {
             classify_tls(&e)
         })?;
         let http2 = stream.get_ref().1.alpn_protocol() == Some(H2);
-        Ok(ServiceConnection { io: Box::new(ServiceTls(stream)), http2 })
+        Ok(ServiceConnection { io: Box::new(ServiceTls(stream)), http2, is_failover })
     }
 }
 
@@ -285,6 +320,17 @@ pub async fn raw(
         Address::Tcp { host, port } => (Box::new(dial(host, *port, Some(SILENCE)).await?), *port),
     };
     announce(io, proxy_protocol, client, port).await
+}
+
+/// Like [`raw`], for a replica. Fails over to the others.
+pub async fn raw_replica(
+    replica: &Replica,
+    proxy_protocol: Option<ProxyProtocol>,
+    client: Option<SocketAddr>,
+) -> Result<BoxIo, Failure> {
+    let _timer = ConnectTimer::start();
+    let stream = open(replica.in_order(0), Some(SILENCE)).await?;
+    announce(Box::new(stream), proxy_protocol, client, replica.addr().port()).await
 }
 
 /// Sends the PROXY protocol header, if configured.

@@ -10,6 +10,7 @@ pub mod head;
 mod keepalive;
 mod pinned;
 pub mod pool;
+pub mod replicas;
 pub mod request;
 pub mod response;
 mod sniff;

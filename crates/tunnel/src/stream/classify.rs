@@ -65,6 +65,8 @@ impl FailureClass {
             | Failure::NotTcp
             | Failure::NotHttp
             | Failure::PathOutside
+            | Failure::NoMatchingRule
+            | Failure::NoBackend
             | Failure::InvalidDestination
             | Failure::DestinationNotAllowed
             | Failure::ResponseHeaders

@@ -20,6 +20,10 @@ pub enum Failure {
     NotHttp,
     /// The path escapes the listener's base path.
     PathOutside,
+    /// No rule of the listener's Ingress matches the request.
+    NoMatchingRule,
+    /// The Ingress rule that matches has no usable backend.
+    NoBackend,
     /// The listener has `destinations`, and the client named none.
     InvalidDestination,
     /// The listener's `destinations` do not include the one that the client named.
@@ -77,13 +81,15 @@ pub struct Row {
 
 impl Failure {
     /// All failures.
-    pub const ALL: [Failure; 26] = [
+    pub const ALL: [Failure; 28] = [
         Failure::Framing(BadFraming::Length),
         Failure::Framing(BadFraming::UpgradeWithBody),
         Failure::Framing(BadFraming::UpgradeBodyTooLarge),
         Failure::NotTcp,
         Failure::NotHttp,
         Failure::PathOutside,
+        Failure::NoMatchingRule,
+        Failure::NoBackend,
         Failure::InvalidDestination,
         Failure::DestinationNotAllowed,
         Failure::DestinationOverloaded,
@@ -137,6 +143,15 @@ impl Failure {
             Failure::PathOutside => {
                 row(bad_request, "path_outside_service", "the path escapes the service's base path", "")
             }
+            Failure::NoMatchingRule => {
+                row(StatusCode::NOT_FOUND, "no_matching_rule", "no rule matches the host and path", "")
+            }
+            Failure::NoBackend => row(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "no_backend",
+                "the rule for this path has no backend",
+                "see the events of the Ingress: kubectl describe ingress",
+            ),
             Failure::InvalidDestination => {
                 row(bad_request, "invalid_destination", "missing or invalid destination", "")
             }

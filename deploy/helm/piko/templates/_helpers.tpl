@@ -91,7 +91,16 @@ The PROXY protocol is the exception: it needs a non-empty list, and the load bal
 {{- toYaml $config }}
 {{- end }}
 
+{{/* The agent's discovery.kubernetes as YAML, or nothing. The values are absent after `--reuse-values` from an earlier chart. */}}
+{{- define "piko.discovery" -}}
+{{- $given := .Values.agent.discovery | default dict }}
+{{- if and .Values.agent.enabled $given.enabled }}
+{{- toYaml (dict "class" ($given.class | default "piko") "namespaces" ($given.namespaces | default list) "address" ($given.address | default "")) }}
+{{- end }}
+{{- end }}
+
 {{- define "piko.agentConfig" -}}
+{{- if dig "discovery" "kubernetes" "" .Values.agent.config }}{{ fail "agent.config.discovery.kubernetes: set agent.discovery instead, so that the agent gets access" }}{{ end }}
 {{- if hasKey .Values.agent.config "grace_period" }}{{ fail "agent.config.grace_period: set agent.gracePeriodSeconds instead, so that Kubernetes waits as long" }}{{ end }}
 {{- $cert := dig "upstream" "tls" "cert" "" (fromYaml (include "piko.serverConfig" .)) }}
 {{- $url := printf "%s://%s-public:8001" (ternary "https" "http" (not (empty $cert))) (include "piko.name" .) }}
@@ -100,6 +109,7 @@ The PROXY protocol is the exception: it needs a non-empty list, and the load bal
 {{- if .Values.agent.tokenSecret.name }}{{ $_ := set $connect "token_file" "/secrets/token" }}{{ end }}
 {{- $config := dict "connect" $connect "listeners" .Values.agent.listeners
       "server" (dict "enabled" true "bind_addr" ":5000") "grace_period" (printf "%ds" (int .Values.agent.gracePeriodSeconds)) }}
+{{- with include "piko.discovery" . | fromYaml }}{{ $_ := set $config "discovery" (dict "kubernetes" .) }}{{ end }}
 {{- toYaml (mergeOverwrite $config (deepCopy .Values.agent.config)) }}
 {{- end }}
 

@@ -1,6 +1,7 @@
 {{- if .Values.agent.enabled }}
 {{- $agent := .Values.agent }}
-{{- if not $agent.listeners }}{{ fail "agent.listeners is empty: an agent without listeners has nothing to do" }}{{ end }}
+{{- $discovery := include "piko.discovery" . }}
+{{- if not (or $agent.listeners $discovery) }}{{ fail "agent.listeners is empty: an agent without listeners or agent.discovery has nothing to do" }}{{ end }}
 {{- if not (or $agent.url .Values.server.enabled) }}{{ fail "agent.url is empty, and this release has no nodes (server.enabled: false)" }}{{ end }}
 apiVersion: apps/v1
 kind: Deployment
@@ -29,7 +30,10 @@ spec:
         {{- end }}
     spec:
       terminationGracePeriodSeconds: {{ add $agent.gracePeriodSeconds 15 }}
-      automountServiceAccountToken: false
+      {{- if $discovery }}
+      serviceAccountName: {{ include "piko.name" . }}-agent
+      {{- end }}
+      automountServiceAccountToken: {{ not (empty $discovery) }}
       enableServiceLinks: false
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:

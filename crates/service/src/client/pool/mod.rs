@@ -6,6 +6,7 @@
 //! | An idle connection closed before the first response byte | on a new connection, if the request is retryable |
 //! | An HTTP/2 service refused the stream | on another connection, for any method, if the body can be replayed |
 //! | An HTTP/2 service requires HTTP/1.1 | likewise, over HTTP/1.1, which all later requests use too |
+//! | A replica closed a new connection before the first response byte | on the next replica, if the request is retryable |
 //! | A new connection failed, or the response has started | none: the client gets an error |
 //!
 //! A request with connection-based authentication, and all later requests on its client's connection, use a pinned
@@ -31,7 +32,6 @@ use std::time::Duration;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use piko_tunnel::boxed::boxed;
-use piko_tunnel::io::BoxIo;
 use tokio::time::Instant;
 
 use super::body::Body;
@@ -178,12 +178,17 @@ impl Pool {
     }
 
     async fn connect_and_send(&self, call: Call<'_>, body: Body) -> Result<ServiceResponse, NoResponse> {
-        let ServiceConnection { io, http2 } = self.connector.connect().await?;
-        if http2 {
-            let connection = self.slot().start(io).await?;
+        let new = self.connector.connect().await?;
+        if new.http2 {
+            let connection = self.start_http2(new).await?;
             return self.multiplexed(connection, call, body).await;
         }
-        self.send_first(io, call, body).await
+        self.send_first(new, call, body).await
+    }
+
+    async fn start_http2(&self, new: ServiceConnection) -> Result<SharedConnection, Failure> {
+        let unshared = h2::Slot::default();
+        if new.is_failover { &unshared } else { self.slot() }.start(new.io).await
     }
 
     /// Whether the idle connection may be about to close, and the request could not be retried if it did.
@@ -230,11 +235,9 @@ impl Pool {
             connection = match self.slot().live() {
                 Some(connection) => connection,
                 None => match self.connector.connect().await? {
-                    ServiceConnection { io, http2: true } => self.slot().start(io).await?,
+                    new if new.http2 => self.start_http2(new).await?,
                     // The service negotiated HTTP/1.1 this time.
-                    ServiceConnection { io, http2: false } => {
-                        return self.send_first(io, call, body).await;
-                    }
+                    new => return self.send_first(new, call, body).await,
                 },
             };
         }
@@ -269,12 +272,23 @@ impl Pool {
     }
 
     async fn send_on_new(&self, call: Call<'_>, body: Body) -> Result<ServiceResponse, NoResponse> {
-        let ServiceConnection { io, .. } = self.connector.connect_http1().await?;
-        self.send_first(io, call, body).await
+        self.send_first(self.connector.connect_http1().await?, call, body).await
     }
 
-    async fn send_first(&self, io: BoxIo, call: Call<'_>, body: Body) -> Result<ServiceResponse, NoResponse> {
-        let (response, conn) = self.exchange(H1Connection::new(io), call, body).await?;
+    async fn send_first(
+        &self,
+        new: ServiceConnection,
+        call: Call<'_>,
+        body: Body,
+    ) -> Result<ServiceResponse, NoResponse> {
+        let (response, conn) = match self.exchange(start_http1(new), call, body).await {
+            // A replica that stops resets the connections in its accept queue.
+            Err(error) if self.connector.can_fail_over() => {
+                let body = retry_body(error, call.head)?;
+                self.exchange(start_http1(self.connector.fail_over().await?), call, body).await?
+            }
+            result => result?,
+        };
         Ok((response, PooledConnection::Http1(conn)))
     }
 
@@ -357,6 +371,12 @@ impl Pool {
     pub async fn probe_connect(&self) -> Result<(), String> {
         self.connector.connect().await.map(drop).map_err(|failure| failure.row().message.to_owned())
     }
+}
+
+fn start_http1(new: ServiceConnection) -> Box<H1Connection> {
+    let mut conn = H1Connection::new(new.io);
+    conn.single_use = new.is_failover;
+    conn
 }
 
 /// Returns the body for another attempt after a reused HTTP/1.1 connection failed, if that is safe.

@@ -30,6 +30,20 @@ pub(super) const ENTRIES: &[Entry] = &[
         hint: "Check from the agent's host that the destination is up, and that no firewall drops its packets.",
     },
     Entry {
+        code: "no_matching_rule",
+        statuses: &[404],
+        owner: Owner::Client,
+        meaning: "No rule of the Kubernetes Ingress matches the host and path, and it has no `defaultBackend`.",
+        hint: "Compare the request with the rules' `path` and `pathType`. A wildcard host matches one label.",
+    },
+    Entry {
+        code: "no_backend",
+        statuses: &[503],
+        owner: Owner::Service,
+        meaning: "The path belongs to a Kubernetes Ingress that was refused, or whose Service or port does not exist.",
+        hint: "`kubectl describe ingress` shows the reason as an event.",
+    },
+    Entry {
         code: "service_refused",
         statuses: &[502],
         owner: Owner::Service,

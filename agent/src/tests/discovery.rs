@@ -1,0 +1,149 @@
+//! Discovered listeners: their merger with those of the file, and failover among replicas.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::task::JoinSet;
+
+use super::{Tunnel, factory};
+use crate::config::{AgentConfig, DockerConfig, HumanDuration, ListenerConfig, Protocol};
+use crate::discovery::{Discovered, Listing, Outcome, PathRule, Source};
+use crate::reconcile::Reconciler;
+use crate::registry::Registry;
+
+fn found(endpoint: &str, hosts: &[&str]) -> Discovered {
+    let hosts = hosts.iter().map(|host| host.to_string()).collect();
+    let config = ListenerConfig { hosts, ..ListenerConfig::new(endpoint, "10.0.0.1:80", Protocol::Http) };
+    Discovered::new(format!("container {endpoint}"), config)
+}
+
+async fn tunnel(found: Discovered) -> Tunnel {
+    let config = AgentConfig::default();
+    let service = factory().one(&found.resolve(&config).unwrap(), None).unwrap();
+    Tunnel::serving(&config, vec![Arc::new(service)]).await
+}
+
+/// A server that keeps its connections and responds with its name. Without one, it closes them after the request.
+fn replica(listener: TcpListener, name: &'static str, tasks: &mut JoinSet<()>) -> SocketAddr {
+    let addr = listener.local_addr().unwrap();
+    tasks.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((stream, _)) = listener.accept().await {
+            connections.spawn(async move {
+                let mut lines = BufReader::new(stream).lines();
+                while let Ok(Some(line)) = lines.next_line().await {
+                    match (line.is_empty(), name) {
+                        (false, _) => {}
+                        (true, "") => return,
+                        (true, _) => {
+                            let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{name}");
+                            lines.get_mut().write_all(response.as_bytes()).await.unwrap();
+                        }
+                    }
+                }
+            });
+        }
+    });
+    addr
+}
+
+async fn four_responses(tunnel: &Tunnel) -> String {
+    let mut bodies = String::new();
+    for _ in 0..4 {
+        bodies += &tunnel.get("/").await.body;
+    }
+    bodies
+}
+
+#[tokio::test]
+async fn replica_gets_its_share_once_it_listens() {
+    let (mut tasks, late) = (JoinSet::new(), TcpSocket::new_v4().unwrap());
+    late.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let early = replica(TcpListener::bind("127.0.0.1:0").await.unwrap(), "a", &mut tasks);
+    let tunnel =
+        tunnel(Discovered { replicas: vec![early, late.local_addr().unwrap()], ..found("e", &[]) }).await;
+    assert_eq!(four_responses(&tunnel).await, "aaaa");
+    replica(late.listen(8).unwrap(), "b", &mut tasks);
+    assert_eq!(four_responses(&tunnel).await, "abab");
+}
+
+#[tokio::test]
+async fn only_a_retryable_request_fails_over_after_it_was_sent() {
+    let (mut tasks, mut replicas) = (JoinSet::new(), Vec::new());
+    for name in ["", "b"] {
+        replicas.push(replica(TcpListener::bind("127.0.0.1:0").await.unwrap(), name, &mut tasks));
+    }
+    let tunnel = tunnel(Discovered { replicas, ..found("e", &[]) }).await;
+    assert_eq!(four_responses(&tunnel).await, "bbbb");
+    let post = http::Request::post("http://client.example/").body(()).unwrap();
+    assert_eq!(tunnel.request(post, None).await.status, 502);
+}
+
+#[tokio::test]
+async fn rules_leave_nothing_to_the_listeners_own_address() {
+    let mut tasks = JoinSet::new();
+    let addr = replica(TcpListener::bind("127.0.0.1:0").await.unwrap(), "a", &mut tasks).to_string();
+    let rule = |path, addr| PathRule { addr, ..PathRule::new(path, false).unwrap() };
+    let paths = vec![rule("/a", Some(addr.clone())), rule("/a/b", None)];
+    let found = Discovered::new(String::new(), ListenerConfig::new("e", addr, Protocol::Http));
+    let tunnel = tunnel(Discovered { paths, ..found }).await;
+    assert_eq!(tunnel.get("/a/c").await.body, "a");
+    assert_eq!(tunnel.get("/a/b").await.code(), (503, "no_backend"));
+    assert_eq!(tunnel.get("/b").await.code(), (404, "no_matching_rule"));
+}
+
+#[test]
+fn file_wins_and_a_bad_listener_affects_no_other() {
+    let (registry, factory) = (Registry::default(), factory());
+    let reconciler = Reconciler::new(registry.clone(), factory, &AgentConfig::default(), Vec::new());
+    let listeners = vec![
+        found("bad name", &[]),
+        found("A", &[]),
+        found("b", &["x.file.test"]),
+        found("c", &["c.test"]),
+        found("d", &["C.test."]),
+    ];
+    reconciler.update(Source::Docker, Listing { listeners, problems: Vec::new() });
+    let refusals = || {
+        let refusal = |outcome| if let Outcome::Refused(reason) = outcome { reason } else { String::new() };
+        reconciler.outcomes(Source::Docker).into_iter().skip(1).map(refusal).collect::<Vec<_>>()
+    };
+    let taken = "host c.test belongs to container c";
+    assert_eq!(refusals(), ["", "", "", taken]);
+
+    let unchanged = registry.get("c").unwrap().id;
+    let file = AgentConfig { listeners: vec![found("a", &["*.file.test"]).config], ..AgentConfig::default() };
+    assert_eq!(reconciler.reload(&file).unwrap().removed.len(), 2);
+    let by_file =
+        ["endpoint a", "host *.file.test"].map(|claim| format!("{claim} belongs to the agent's file"));
+    assert_eq!(refusals(), [&by_file[0], &by_file[1], "", taken]);
+    reconciler.unreachable(Source::Docker, "connection refused");
+    assert_eq!(registry.get("c").unwrap().id, unchanged);
+
+    reconciler.reload(&AgentConfig { timeout: HumanDuration::secs(7), ..AgentConfig::default() }).unwrap();
+    assert_eq!(registry.get("A").unwrap().service.timeout.unwrap().as_secs(), 7);
+    reconciler.update(Source::Docker, Listing::default());
+    assert!(registry.get("c").is_none());
+}
+
+/// Otherwise a rollout would stop the old agent before the new one serves.
+#[test]
+fn agent_is_ready_once_a_node_has_responded_to_its_first_listeners() {
+    let (registry, mut config) = (Registry::default(), AgentConfig::default());
+    config.discovery.docker = Some(DockerConfig::default());
+    let reconciler = Reconciler::new(registry.clone(), factory(), &config, Vec::new());
+    let update = |endpoints: &[&str]| {
+        let listeners = endpoints.iter().map(|endpoint| found(endpoint, &[])).collect();
+        reconciler.update(Source::Docker, Listing { listeners, problems: Vec::new() });
+    };
+    assert!(!reconciler.has_discovered());
+    update(&["granted", "refused", "bad name"]);
+    registry.get("granted").unwrap().status.send_modify(|status| status.first_response = Some(Ok(())));
+    assert!(!reconciler.has_discovered());
+    registry.get("refused").unwrap().status.send_modify(|status| status.public.refused = Some("no".into()));
+    assert!(reconciler.has_discovered());
+    update(&["later"]);
+    assert!(reconciler.has_discovered());
+}
