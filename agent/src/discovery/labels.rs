@@ -77,6 +77,8 @@ impl Syntax {
         for (name, value) in all.into_iter().filter(|(name, _)| is_for_piko(name)) {
             let Some(key) = name.strip_prefix(self.prefix).filter(|key| known().any(|own| own == *key))
             else {
+                // After a separator other than `=`, the name includes the value, which may be a password.
+                let name = name.trim_start().split_inclusive([':', ' ']).next().unwrap_or_default();
                 let expected = known().collect::<Vec<_>>().join(", ");
                 return Err(format!(
                     "unknown key {name:?}; after {:?}, expected one of {expected}",

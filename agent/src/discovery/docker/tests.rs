@@ -73,6 +73,7 @@ fn bad_label_is_named_and_fails_closed() {
         ("piko.rewrite_responses", "\"true\"", "piko.rewrite_responses: "),
         ("piko.endpoint", "\"shop\"", "endpoint: "),
         ("piko.basic_auth", "ada:hunter2${HOME}", "piko.basic_auth: "),
+        ("piko.basic_auth: ada:hunter2", "", "unknown key \"piko.basic_auth:\""),
         ("piko.basic_auth", "hunter2", "basic_auth: must be USER:PASSWORD"),
     ] {
         let reason = shop(json!({name: value}), json!({})).unwrap_err();
