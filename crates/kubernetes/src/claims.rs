@@ -3,7 +3,7 @@
 //! The age of objects cannot decide that, since an old object can be edited to name another's host. Nor can a replica's
 //! memory, which another replica does not share. So the record is a ConfigMap, which changes by compare-and-swap.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use piko_agent::discovery::Claim;
@@ -12,11 +12,35 @@ use crate::plan::{Object, Plan, Planned};
 
 /// Maximum size of the record, in bytes. A ConfigMap holds 1 MiB.
 pub(crate) const MAX_SIZE: usize = 1_000_000;
+/// Maximum listeners of a namespace: a quarter of an agent's. Otherwise one old Ingress with many hosts could displace
+/// the listeners of all other namespaces.
+pub(crate) const MAX_NAMESPACE_LISTENERS: usize = 2_500;
+/// Maximum size of a namespace's part of the record, for the same reason.
+const MAX_NAMESPACE_SIZE: usize = MAX_SIZE / 4;
 const KEY: &str = "claims";
 
 /// The `NAMESPACE/NAME` of each claim's holder. Stored as lines such as `host shop.example.org shop/web`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Claims(BTreeMap<String, String>);
+
+/// What one namespace has.
+#[derive(Default)]
+struct Usage {
+    listeners: usize,
+    /// Its bytes in the record.
+    size: usize,
+}
+
+impl Usage {
+    /// The limit that another listener would exceed, whose claims add `growth` bytes.
+    fn excess(&self, growth: usize) -> Option<String> {
+        if self.listeners >= MAX_NAMESPACE_LISTENERS {
+            return Some(format!("the namespace exceeds the limit of {MAX_NAMESPACE_LISTENERS} listeners"));
+        }
+        (growth > 0 && self.size + growth > MAX_NAMESPACE_SIZE)
+            .then(|| format!("the namespace's hosts and ports exceed {} kB", MAX_NAMESPACE_SIZE / 1000))
+    }
+}
 
 impl Claims {
     pub(crate) fn read(map: &ConfigMap) -> Claims {
@@ -35,20 +59,27 @@ impl Claims {
     pub(crate) fn assign(&self, plan: &mut Plan, max_size: usize, when_full: &str) -> Claims {
         let mut next = self.still_wanted(plan);
         let line_size = |claim: &str, holder: &str| claim.len() + holder.len() + 2;
-        let mut size: usize = next.0.iter().map(|(claim, holder)| line_size(claim, holder)).sum();
+        let mut usage: HashMap<String, Usage> = HashMap::new();
+        for (claim, holder) in &next.0 {
+            usage.entry(namespace(holder).to_owned()).or_default().size += line_size(claim, holder);
+        }
+        let mut size: usize = usage.values().map(|own| own.size).sum();
         plan.listeners.retain(|listener| {
             let object = &plan.objects[listener.objects[0]];
             let (claims, holder) = (claims(listener), holder(object));
+            let own = usage.entry(object.namespace.clone()).or_default();
             let new = claims.iter().map(Claim::to_string).filter(|claim| !next.0.contains_key(claim));
             let growth: usize = new.map(|claim| line_size(&claim, &holder)).sum();
-            let refusal = claims.iter().find_map(|claim| next.conflict(claim, &object.namespace));
-            if let Some(reason) =
-                refusal.or_else(|| (growth > 0 && size + growth > max_size).then(|| when_full.into()))
-            {
+            let refusal = claims
+                .iter()
+                .find_map(|claim| next.conflict(claim, &object.namespace))
+                .or_else(|| own.excess(growth))
+                .or_else(|| (growth > 0 && size + growth > max_size).then(|| when_full.into()));
+            if let Some(reason) = refusal {
                 listener.objects.iter().for_each(|index| plan.objects[*index].problems.push(reason.clone()));
                 return false;
             }
-            size += growth;
+            (size, own.size, own.listeners) = (size + growth, own.size + growth, own.listeners + 1);
             next.0.extend(claims.iter().map(|claim| (claim.to_string(), holder.clone())));
             true
         });
@@ -81,12 +112,8 @@ impl Claims {
 
 fn claims(listener: &Planned) -> Vec<Claim> {
     let mut claims = Claim::of(&listener.found.config);
-    claims.retain(|claim| match claim {
-        // A generated endpoint ends in its namespace. Names that the reconciler will refuse could break a line.
-        Claim::Endpoint(name) => !name.contains('.') && !name.contains(char::is_whitespace),
-        Claim::Host(name) => !name.contains(char::is_whitespace),
-        _ => true,
-    });
+    // A generated endpoint ends in its namespace.
+    claims.retain(|claim| !matches!(claim, Claim::Endpoint(name) if name.contains('.')));
     claims
 }
 

@@ -8,7 +8,7 @@ use piko_agent::config::AgentConfig;
 use piko_agent::discovery::Outcome;
 use serde_json::{Value, json};
 
-use crate::claims::{Claims, MAX_SIZE};
+use crate::claims::{Claims, MAX_NAMESPACE_LISTENERS, MAX_SIZE};
 use crate::plan::{Plan, plan};
 use crate::report::reports;
 
@@ -224,6 +224,33 @@ fn full_record_keeps_its_claims() {
     let mut plan = translate(&objects);
     held.assign(&mut plan, 0, "full");
     assert_eq!(describe(&plan), ["s.a a.test http://10.0.0.1", "Service b/s: full"]);
+}
+
+#[test]
+fn invalid_service_claims_nothing() {
+    let mut held = Claims::default();
+    let found = assign(&mut held, &[web("b/s", "a.test,x b/s\nhost c.test"), web("a/s", "a.test")]);
+    assert_eq!(found[0], "s.a a.test http://10.0.0.1");
+    assert!(found[1].starts_with("Service b/s: hosts[1]: "), "{found:?}");
+    assert_eq!(held.to_data()["claims"], "host a.test a/s\n");
+}
+
+#[test]
+fn one_namespace_cannot_crowd_out_the_others() {
+    for (domain, expected) in [
+        ("test".into(), "exceeds the limit of 2500 listeners"),
+        ("label.".repeat(30) + "test", "exceed 250 kB"),
+    ] {
+        let mut greedy = ingress("a/i", json!({}), "", &[("/", "one")]);
+        let http = greedy["spec"]["rules"][0]["http"].take();
+        let rule = |n| json!({"host": format!("{n}.{domain}"), "http": http});
+        greedy["spec"]["rules"] = (0..=MAX_NAMESPACE_LISTENERS).map(rule).collect();
+        let mut plan = translate(&[greedy, web("b/s", "b.test")]);
+        Claims::default().assign(&mut plan, MAX_SIZE, "full");
+        let listing = plan.listing();
+        assert_eq!(listing.listeners.last().unwrap().origin, "Service b/s");
+        assert!(listing.problems[0].reason.ends_with(expected), "{:?}", listing.problems[0]);
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use kube::ResourceExt as _;
+use piko_agent::config::AgentConfig;
 use piko_agent::discovery::{Discovered, Labels, Syntax};
 
 use super::types::{Object, ObjectKind, Plan, Planned};
@@ -84,7 +85,10 @@ fn listener(
     let name =
         if labels.is_http() { object.name.clone() } else { format!("{transport}-{number}.{}", object.name) };
     let config = labels.listener(&object.endpoint(&labels, &name)?, &addr(spec, port, &labels)?)?;
-    Ok(Discovered::new(object.to_string(), config))
+    let found = Discovered::new(object.to_string(), config);
+    // Validated here, so that an invalid Service claims nothing new.
+    found.resolve(&AgentConfig::default())?;
+    Ok(found)
 }
 
 /// A port's address at the cluster IP, behind which kube-proxy balances the ready pods.
