@@ -41,7 +41,7 @@ impl Kind {
         let has = |keys: &[&str]| keys.iter().any(|key| root.get(*key).is_some());
         let kinds = [
             (Kind::Forward, &["ports"][..]),
-            (Kind::Agent, &["listeners", "endpoints", "connect"]),
+            (Kind::Agent, &["listeners", "endpoints", "discovery", "connect"]),
             (Kind::Server, &["proxy", "upstream", "admin", "cluster"]),
         ];
         let old_agent = root["server"].get("url").is_some() || root["auth"].get("api_key").is_some();
@@ -75,6 +75,7 @@ mod tests {
             ("connect: {url: 'http://a'}\nports: [{addr: 1, endpoint_id: a}]", Kind::Forward),
             ("endpoints: [a/b:1]\nserver: {url: 'http://a'}", Kind::Agent),
             ("{\"connect\": {}}", Kind::Agent),
+            ("discovery: {docker: {}}", Kind::Agent),
             ("proxy: {}\n# connect:", Kind::Server),
             ("", Kind::DEFAULT),
         ] {
