@@ -58,7 +58,7 @@ fn tcp(endpoint: &str, service: &Service) -> Value {
 }
 
 /// The name of the service that responds, or else the status.
-async fn served_by(node: &Node, endpoint: &str) -> String {
+pub(crate) async fn served_by(node: &Node, endpoint: &str) -> String {
     let response = get(node.proxy, "/", &[("x-piko-endpoint", endpoint)]).await.unwrap();
     let echo: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     echo["name"].as_str().map_or_else(|| response.status.to_string(), str::to_owned)

@@ -16,7 +16,7 @@ use crate::tls::Files;
 use crate::walkthrough::shipped;
 
 /// Runs `piko doctor --json`. Returns the checks and the exit code.
-fn doctor(args: &[&str]) -> (Vec<Value>, Option<i32>) {
+pub(crate) fn doctor(args: &[&str]) -> (Vec<Value>, Option<i32>) {
     let output = run(piko(), &[&["doctor"], args, &["--json"]].concat());
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let checks = report["checks"].as_array().cloned().unwrap_or_default();
@@ -25,7 +25,7 @@ fn doctor(args: &[&str]) -> (Vec<Value>, Option<i32>) {
 }
 
 /// Returns the state, message and hint of the only check whose name starts with `name`.
-fn check(checks: &[Value], name: &str) -> (String, String) {
+pub(crate) fn check(checks: &[Value], name: &str) -> (String, String) {
     let found: Vec<_> =
         checks.iter().filter(|check| check["name"].as_str().unwrap().starts_with(name)).collect();
     let [one] = found[..] else { panic!("expected exactly one {name} check: {checks:#?}") };

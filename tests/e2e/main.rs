@@ -33,6 +33,7 @@ mod connection_limits;
 mod custom_domains;
 mod dependency_pitfalls;
 mod destinations;
+mod discovery;
 mod doctor;
 mod dynamic;
 mod edge;

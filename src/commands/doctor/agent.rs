@@ -3,6 +3,8 @@
 use piko_agent::AgentError;
 use piko_agent::checkup::{self, ReachedNode};
 use piko_agent::config::{AgentConfig, ConnectConfig, Listener, ServiceAddr, Transport};
+use piko_agent::discovery::Problem;
+use piko_agent::discovery::docker::Docker;
 use tokio::time::timeout;
 
 use super::report::Report;
@@ -24,6 +26,7 @@ pub(super) async fn check(config: &AgentConfig) -> Report {
     }
     tunnel(&mut report, &config.connect).await;
     services(&mut report, config).await;
+    discovery(&mut report, config).await;
     report
 }
 
@@ -114,9 +117,31 @@ fn version(report: &mut Report, theirs: Option<&str>) {
     }
 }
 
+async fn discovery(report: &mut Report, config: &AgentConfig) {
+    if config.discovery.kubernetes.is_some() {
+        report.skip("kubernetes", "see the agent's log, and the Events of each object".to_owned());
+    }
+    let Some(Ok(docker)) = config.discovery.docker.as_ref().map(Docker::new) else { return };
+    let listing = match docker.list().await {
+        Ok(listing) => listing,
+        Err(error) => {
+            return report.problem("docker", error, "check discovery.docker.host, and that the engine runs");
+        }
+    };
+    let invalid = listing
+        .listeners
+        .iter()
+        .filter_map(|found| found.resolve(config).err().map(|reason| Problem::new(&found.origin, &reason)));
+    let invalid: Vec<_> = invalid.collect();
+    report.good("docker", format!("listeners from labels: {}", listing.listeners.len() - invalid.len()));
+    for problem in listing.problems.iter().chain(&invalid) {
+        report.warn(&problem.origin, problem.reason.clone(), "correct its piko labels; it is not published");
+    }
+}
+
 async fn services(report: &mut Report, config: &AgentConfig) {
     let Ok(listeners) = config.resolve_all() else { return };
-    if listeners.is_empty() {
+    if listeners.is_empty() && !config.discovery.is_enabled() {
         report.skip("services", "no listeners are configured".to_owned());
     }
     for listener in &listeners {

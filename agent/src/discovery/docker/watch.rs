@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::containers::listing;
 use super::engine::{Engine, EngineError};
 use crate::config::DockerConfig;
-use crate::discovery::listing::Source;
+use crate::discovery::listing::{Listing, Source};
 use crate::reconcile::Reconciler;
 
 /// Events within this time cause one listing.
@@ -34,6 +34,19 @@ impl Docker {
     /// If `host` is invalid.
     pub fn new(config: &DockerConfig) -> Result<Docker, Invalid> {
         Ok(Docker { engine: Engine(config.address()?), network: config.network.clone() })
+    }
+
+    /// Lists the containers once.
+    ///
+    /// # Errors
+    /// If the engine is unreachable, or refuses a call.
+    pub async fn list(&self) -> Result<Listing, String> {
+        let containers = async {
+            self.engine.events().await?;
+            self.engine.containers().await
+        };
+        let containers = containers.await.map_err(|error| format!("{}: {error}", self.engine.0))?;
+        Ok(listing(containers, &self.network))
     }
 
     /// Keeps the reconciler's listeners in line with the containers.
