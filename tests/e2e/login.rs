@@ -1,4 +1,4 @@
-//! OpenID Connect login against a mock provider. `make test-login` uses a real browser and provider.
+//! OpenID Connect login against a mock provider. `make test SUITE=login` uses a real browser and provider.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
