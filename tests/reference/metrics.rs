@@ -1,7 +1,7 @@
 //! The metric reference, from the declarations in the sources.
 //!
 //! A scrape would omit labeled metrics without samples, and a Prometheus registry does not list its descriptors.
-//! `tests/e2e/metrics.rs` checks the page against a running node and agent.
+//! `tests/e2e/observability/metrics.rs` checks the page against a running node and agent.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """h2spec.py [H2SPEC]: runs h2spec (github.com/summerwind/h2spec) against the proxy port: by h2c, over two nodes, and by TLS.
 
-Debian has no package of it, so CI runs tests/e2e/h2_conformance.rs instead."""
+Debian has no package of it, so CI runs tests/e2e/proxy/h2_conformance.rs instead."""
 import re, shutil, subprocess, sys
 
 from parts import PIKO, ROOT, Node, agent, certificate, free_port, scratch, start, stop_all, wait_for

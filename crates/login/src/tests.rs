@@ -1,4 +1,4 @@
-//! Tests that need no provider. tests/e2e/login.rs covers the whole flow.
+//! Tests that need no provider. tests/e2e/access/login.rs covers the whole flow.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

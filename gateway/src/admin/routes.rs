@@ -19,7 +19,7 @@ use crate::events::LOCAL_PATH;
 
 /// Paths that are served even at the connection limit.
 const PROBES: [&str; 3] = ["/health", "/ready", "/metrics"];
-/// The OpenAPI description. `tests/e2e/openapi.rs` checks it against the routes.
+/// The OpenAPI description. `tests/e2e/admin/openapi.rs` checks it against the routes.
 const OPENAPI: &[u8] = include_bytes!("openapi.json");
 
 /// Handles a request. `probes_only` is set for connections that use the probe reserve, and `stop` ends event streams.

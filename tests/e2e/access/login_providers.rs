@@ -1,0 +1,159 @@
+//! What differs among identity providers: claims, logout, GitHub, and `piko doctor`.
+
+use piko_test_support::eventually;
+use piko_test_support::program::run;
+use serde_json::{Value, json};
+
+use crate::access::login::{Browser, PAGE, SHOP, Setup, setup};
+use crate::access::login_provider::CLIENT_SECRET;
+use crate::piko;
+
+const LOGOUT: &str = "http://shop.example.com/.piko/login/logout";
+
+/// Edits the `proxy` section, and reloads every node.
+async fn reload(setup: &Setup, edit: impl FnOnce(&mut Value)) {
+    let mut config: Value = serde_json::from_slice(&std::fs::read(&setup.file).unwrap()).unwrap();
+    edit(&mut config["proxy"]);
+    std::fs::write(&setup.file, config.to_string()).unwrap();
+    for node in &setup.nodes {
+        let reloads = || node.program.log().matches("\"reloaded\"").count();
+        let before = reloads();
+        node.program.signal("HUP");
+        eventually("the node reloads", || async { (reloads() > before).then_some(()) }).await;
+    }
+}
+
+async fn require(setup: &Setup, claims: Value) {
+    reload(setup, |proxy| proxy["endpoints"]["shop"]["access"]["any_of"][0]["login"]["claims"] = claims)
+        .await;
+}
+
+/// The headers that the service receives.
+async fn headers(browser: &mut Browser<'_>) -> Value {
+    let response = browser.get(SHOP, &[]).await;
+    assert_eq!(response.status, 200, "{}", response.text());
+    serde_json::from_slice::<Value>(&response.body).unwrap()["headers"].take()
+}
+
+#[tokio::test]
+async fn hundreds_of_groups_fit_a_default_nginx_buffer_and_follow_new_rules() {
+    let setup = setup(2).await;
+    let groups: Vec<_> = (0..400).map(|i| format!("engineering-platform-team-{i:03}-readers")).collect();
+    let quirks = json!({ "groups": ([groups.clone(), vec!["sales".into()]].concat()), "updated_at": "1", "email_verified": 1 });
+    setup.provider.state.lock().claims = quirks.as_object().unwrap().clone();
+    let mut browser = Browser::new(&setup);
+    let handover = browser.follow(SHOP, 3).await;
+    let response = browser.get(&handover, &PAGE).await;
+    assert!(
+        response.headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum::<usize>()
+            < 4000
+    );
+    let seen = headers(&mut browser).await;
+    assert!(seen["x-piko-auth-groups"][0].as_str().unwrap().starts_with("sales,engineering"));
+    assert_eq!(seen["x-piko-auth-groups-truncated"], json!(["true"]));
+
+    // The session has dropped this group, so the user logs in again instead of being denied.
+    require(&setup, json!({ "groups": [groups[399]] })).await;
+    assert_eq!(browser.follow(SHOP, 4).await, SHOP);
+    headers(&mut browser).await;
+    require(&setup, json!({ "groups": ["admins"] })).await;
+    assert_eq!(browser.follow(SHOP, 4).await, SHOP);
+    assert_eq!(browser.error(SHOP, &PAGE).await, "403 access_denied");
+}
+
+#[tokio::test]
+async fn logout_continues_as_the_provider_needs() {
+    let setup = setup(1).await;
+    let log_out = async |claims: Value| {
+        setup.provider.state.lock().claims = claims.as_object().unwrap().clone();
+        let mut browser = Browser::new(&setup);
+        browser.follow(SHOP, 4).await;
+        let response = browser.get(LOGOUT, &PAGE).await;
+        assert_eq!(browser.error(SHOP, &[]).await, "401 unauthenticated");
+        response
+    };
+    let roles: Vec<_> = (0..40).map(|i| format!("engineering-platform-team-{i:03}-readers")).collect();
+    assert!(log_out(json!({ "roles": roles })).await.header("location").contains("id_token_hint=ey"));
+    let random: Vec<_> = (0..400u64).map(|i| i.wrapping_mul(0x9e37_79b9_7f4a_7c15)).collect();
+    let page = log_out(json!({ "roles": random })).await;
+    assert!(page.status == 200 && page.text().contains("/logout?client_id=piko\""), "{}", page.text());
+
+    let bye = "https://example.org/";
+    let cognito = format!(
+        "http://{}/logout?client_id=piko&logout_uri=https%3A%2F%2Fexample.org%2F",
+        setup.provider.addr
+    );
+    for (mode, expected) in [("cognito", cognito.as_str()), ("local", bye)] {
+        reload(&setup, |proxy| {
+            proxy["logins"]["staff"]["logout"] = mode.into();
+            proxy["logins"]["staff"]["logout_redirect"] = bye.into();
+        })
+        .await;
+        assert_eq!(log_out(json!({})).await.header("location"), expected);
+    }
+}
+
+#[tokio::test]
+async fn github_admits_by_email_organization_and_team() {
+    let setup = setup(2).await;
+    let (state, base_url) = (&setup.provider.state, format!("http://{}", setup.provider.addr));
+    let login = json!({ "provider": "github", "base_url": base_url, "client_id": "piko", "client_secret": CLIENT_SECRET });
+    reload(&setup, |proxy| proxy["logins"]["staff"] = login).await;
+    let status = async |claims: Value| {
+        require(&setup, claims).await;
+        let mut browser = Browser::new(&setup);
+        browser.follow(SHOP, 3).await;
+        browser.get(SHOP, &[]).await.status
+    };
+    let email = json!({ "email": ["*@example.com"] });
+    assert_eq!(
+        status(json!({ "orgs": ["acme"], "teams": ["Acme/team-149"], "login": ["octocat"] })).await,
+        200
+    );
+    assert_eq!(status(json!({ "teams": ["other/team-1"] })).await, 403);
+    assert_eq!(status(email.clone()).await, 200);
+
+    let mut browser = Browser::new(&setup);
+    let callback = browser.follow(SHOP, 2).await;
+    let mut replay = browser.clone();
+    browser.follow(&callback, 1).await;
+    let seen = headers(&mut browser).await;
+    assert_eq!(
+        (&seen["x-piko-auth-user"], &seen["x-piko-auth-email"]),
+        (&json!(["1"]), &json!(["octocat@example.com"]))
+    );
+    assert_eq!(replay.error(&callback, &PAGE).await, "400 login_failed");
+
+    state.lock().github.has_unverified_email = true;
+    assert_eq!(status(email).await, 403);
+    eventually("the reason is logged", || async {
+        setup.nodes.iter().any(|node| node.program.log().contains("is not verified")).then_some(())
+    })
+    .await;
+    state.lock().github.hides_emails = true;
+    assert_eq!(status(json!({ "orgs": ["Acme"] })).await, 200);
+    state.lock().github.is_throttled = true;
+    let callback = replay.follow(SHOP, 2).await;
+    assert_eq!(replay.error(&callback, &PAGE).await, "503 identity_provider_unavailable");
+}
+
+#[tokio::test]
+async fn doctor_checks_discovery_and_prints_the_callback() {
+    let setup = setup(1).await;
+    reload(&setup, |proxy| {
+        proxy["logins"]["own"]["issuer"] = format!("http://{}/", setup.provider.addr).into();
+        proxy["domains"] = json!(["localhost"]);
+    })
+    .await;
+    let (config, admin) =
+        (setup.file.display().to_string(), format!("--admin.bind-addr={}", setup.nodes[0].admin));
+    let doctor = move || run(piko(), &["doctor", "server", "--config.path", &config, &admin]);
+    let report = String::from_utf8(tokio::task::spawn_blocking(doctor).await.unwrap().stdout).unwrap();
+    let line =
+        |name: &str| report.lines().find(|line| line.contains(&format!("login {name}:"))).expect(&report);
+    assert!(
+        line("staff").starts_with("ok")
+            && line("staff").ends_with("http://login.example.com/.piko/login/callback")
+    );
+    assert!(line("own").starts_with("PROBLEM") && line("own").contains("use exactly that"), "{report}");
+}

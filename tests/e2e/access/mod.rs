@@ -1,0 +1,16 @@
+//! Tokens, tenants, logins and other guards.
+
+mod admission;
+mod admission_property;
+mod anonymous_forward;
+mod auth;
+mod client_cert;
+mod forward_auth;
+pub(crate) mod login;
+pub(crate) mod login_github;
+pub(crate) mod login_provider;
+mod login_providers;
+pub(crate) mod methods;
+mod revocation;
+mod tenants;
+mod tokens;

@@ -1,0 +1,11 @@
+//! The admin port and the commands that use it.
+
+mod auth;
+mod commands;
+mod endpoint_view;
+mod events;
+mod explain;
+mod inventory;
+mod openapi;
+mod status;
+mod top;

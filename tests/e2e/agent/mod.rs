@@ -1,0 +1,13 @@
+//! The agent, its services, and the Rust library.
+
+mod cli;
+pub(crate) mod destinations;
+mod discovery;
+mod egress_proxy;
+mod in_process;
+mod inspect;
+pub(crate) mod library;
+mod library_services;
+mod reload;
+mod service_connect;
+mod services;

@@ -1,0 +1,12 @@
+//! Commands, configuration files and migration.
+
+mod commands;
+mod config;
+pub(crate) mod config_input;
+mod doctor;
+mod init_package;
+pub(crate) mod migrate;
+mod migrate_defaults;
+mod migrate_go;
+mod migrate_policies;
+pub(crate) mod walkthrough;

@@ -1,0 +1,57 @@
+//! Rebalancing: a node with more than its share of agents sheds some without losing requests.
+
+use piko_test_support::client::get;
+use piko_test_support::eventually;
+use piko_test_support::nginx::Nginx;
+use piko_test_support::program::{Node, agent, cluster};
+use piko_test_support::service::Service;
+
+use crate::cli::walkthrough::shipped;
+use crate::piko;
+
+async fn upstreams(nodes: &[Node]) -> Vec<u64> {
+    let mut all = Vec::new();
+    for node in nodes {
+        all.push(node.metric("piko_upstreams_connected_upstreams").await as u64);
+    }
+    all
+}
+
+#[tokio::test]
+async fn agents_on_one_node_are_rebalanced() {
+    let flags = [
+        "--upstream.rebalance.threshold=0.2",
+        "--upstream.rebalance.shed-rate=0.5",
+        "--upstream.rebalance.min-conns=2",
+        "--cluster.abort-if-join-fails=false",
+    ];
+    let mut nodes = cluster(piko(), 3, &flags).await;
+    let service = Service::start("one").await;
+    // Through the load balancer, a shed agent eventually reconnects to another node.
+    let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
+    let endpoint = format!("my-endpoint/{}", service.addr);
+    // One tunnel each, because an agent with two is already on two nodes.
+    let one = ["--connect.tunnels=1"];
+    let _agents: Vec<_> = (0..9).map(|_| agent(piko(), nginx.upstream, &endpoint, &one)).collect();
+    eventually("all agents are connected", || async {
+        (upstreams(&nodes).await.iter().sum::<u64>() == 9).then_some(())
+    })
+    .await;
+    // Stop two nodes so that all agents move to the third, then restart them empty.
+    for node in &mut nodes[1..] {
+        node.program.signal("TERM");
+        assert!(node.program.ended("the node stops").await.success());
+    }
+    nodes[0].upstreams(9).await;
+    for node in &mut nodes[1..] {
+        node.restart();
+        node.ready().await;
+    }
+    eventually("every node has its share", || async {
+        let response = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+        (upstreams(&nodes).await == [3, 3, 3]).then_some(())
+    })
+    .await;
+    assert!(nodes[0].program.log().contains("rebalancing"), "{}", nodes[0].program.log());
+}

@@ -1,0 +1,8 @@
+//! Error codes, logs, metrics and traces.
+
+mod codes;
+mod errors;
+mod logs;
+mod metrics;
+mod outbound;
+mod traces;

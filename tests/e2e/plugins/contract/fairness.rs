@@ -1,0 +1,58 @@
+//! No client, and no hook in the background, can fail another client's requests.
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::streams::{CHUNKED, Streams};
+use crate::plugins::probe::{Probe, read_until};
+
+const OTHER: (&str, &str) = ("x-forwarded-for", "192.0.2.7");
+
+#[tokio::test]
+async fn large_bodies_that_time_out_leave_small_requests_alone() {
+    let s = Streams::one(json!({"timeout": "50ms", "max_instances": 4})).await;
+    let body = vec![b'x'; 20 << 10];
+    let large = join_all((0..12).map(|_| s.send("/", &[("x-a-request", "read loop")], &body)));
+    let small = async {
+        while s.node.status("/status/plugins").await[0]["errors"]["deadline"] != 12 {
+            assert_eq!(s.send("/", &[("x-a-request", "read")], b"small").await.status, 200);
+        }
+    };
+    let (large, ()) = tokio::join!(large, small);
+    assert!(large.iter().all(|response| response.status == 503));
+    assert_eq!(s.node.status("/status/plugins").await[0]["state"], "active");
+}
+
+#[tokio::test]
+async fn a_client_that_holds_every_stream_leaves_some_for_others() {
+    let s = Streams::one(json!({"max_waiting": 4})).await;
+    let mut held = Vec::new();
+    for _ in 0..4 {
+        held.push(s.exchange("x-a-response: same\r\n", 200, CHUNKED).await);
+    }
+    s.shows("/waiting", 4).await;
+    assert_eq!(s.send("/", &[("x-a-response", "same")], b"").await.status, 503);
+    assert_eq!(s.send("/", &[("x-a-response", "same"), OTHER], b"").await.status, 200);
+}
+
+#[tokio::test]
+async fn failing_ticks_and_other_requests_neither_reject_nor_skip_completion() {
+    let p = Probe::start(json!({"config": "on-tick panic tick", "tick": "100ms"})).await;
+    let mut client = p.open("GET /sse", "x-tag: healthy\r\n").await;
+    read_until(&mut client, "\r\n\r\n").await;
+    join_all((0..16).map(|_| p.get("/", &[("x-on-request", "panic request")]))).await;
+    assert_eq!(p.node.status("/status/plugins").await[0]["state"], "failing");
+    drop(client);
+    p.logged("completed healthy").await;
+    while p.failures("trap").await < 16 + 10 {
+        assert_eq!(p.get("/", &[OTHER]).await.status, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_slow_init_runs_ahead_of_demand() {
+    let s = Streams::start(&[("slow", json!({"spare_instances": 2}))], json!({})).await;
+    s.shows("/instances", 2).await;
+    let _held = s.exchange("x-slow-response: same\r\n", 200, CHUNKED).await;
+    s.shows("/instances", 3).await;
+}

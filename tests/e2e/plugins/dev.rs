@@ -1,0 +1,61 @@
+//! `piko plugin dev`, with a build command that copies a committed component.
+
+use std::net::SocketAddr;
+
+use piko_test_support::client::get;
+use piko_test_support::eventually;
+use piko_test_support::program::{Program, run};
+
+use crate::piko;
+use crate::plugins::hooks::component;
+
+async fn printed(dev: &Program, text: &str) {
+    eventually(text, || async { dev.log().contains(text).then_some(()) }).await;
+}
+
+#[tokio::test]
+async fn rebuilds_on_change_and_keeps_the_old_version_on_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
+    let build = |name| format!("cp '{}' out.wasm", component(name).display());
+    write("build.sh", &build("api-key"));
+    write("cases.yaml", "plugin: out.wasm");
+    write("dev.yaml", "config: {keys: [{key: first, tenant: acme}]}");
+    let args = ["plugin", "dev", dir.path().to_str().unwrap(), "--port=0", "--build=sh build.sh"];
+    let mut dev = Program::start(piko(), &args.map(String::from));
+    printed(&dev, "loaded version 1").await;
+    let log = dev.log();
+    let addr: SocketAddr =
+        log.split("curl http://").nth(1).unwrap().split('/').next().unwrap().parse().unwrap();
+    let with_key = |key| async move { get(addr, "/a", &[("x-api-key", key)]).await.unwrap() };
+
+    assert_eq!(with_key("wrong").await.status, 401);
+    printed(&dev, "GET /a -> 401, the plugin responded").await;
+    assert!(with_key("first").await.text().contains(r#""x-tenant": "acme""#));
+    printed(&dev, "GET /a -> 200, forwarded to app").await;
+
+    write("dev.yaml", "config: {keys: [{key: second, tenant: acme}]}");
+    printed(&dev, "loaded version 2").await;
+    assert_eq!(with_key("first").await.status, 401);
+
+    write("build.sh", "echo junk > out.wasm; echo 'syntax error' >&2; exit 1");
+    printed(&dev, "keeping version 2").await;
+    assert!(dev.log().contains("syntax error"));
+    assert_eq!(with_key("second").await.status, 200);
+
+    write("build.sh", &build("maintenance"));
+    printed(&dev, "loaded version 3").await;
+    assert_eq!(with_key("second").await.status, 503);
+
+    write("dev.yaml", "confg: {}");
+    printed(&dev, "dev.yaml: unknown field `confg`").await;
+    dev.signal("INT");
+    assert!(dev.ended("the command exits").await.success());
+}
+
+#[test]
+fn a_directory_without_a_project_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = run(piko(), &["plugin", "dev", dir.path().to_str().unwrap()]);
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("pass --build"));
+}

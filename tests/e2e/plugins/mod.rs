@@ -1,0 +1,12 @@
+//! WebAssembly plugins and their tools.
+
+mod builtins;
+mod contract;
+mod dev;
+mod faults;
+pub(crate) mod hooks;
+mod limits;
+pub(crate) mod probe;
+mod registry;
+mod setup;
+mod tools;

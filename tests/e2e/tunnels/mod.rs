@@ -1,0 +1,11 @@
+//! Tunnels, and the TCP and UDP traffic in them.
+
+mod go_access;
+pub(crate) mod go_tunnels;
+mod lanes;
+pub(crate) mod protocol;
+pub(crate) mod public_ports;
+mod stream_close;
+pub(crate) mod tcp;
+mod tunnel_replacement;
+mod udp;
