@@ -83,6 +83,7 @@ fn describe(error: yaml::Error) -> String {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use serde::Deserialize;
     use serde_json::json;

@@ -72,6 +72,7 @@ fn walk(path: &str, default: &Json, schema: &Json, keys: &mut Vec<Key>) {
             Json::Array(_) if schema["items"]["properties"].is_object() => Shape::Structs,
             Json::Array(_) => Shape::List,
             Json::Object(_) => Shape::Structs,
+            Json::Null if schema["properties"].is_object() => Shape::Structs,
             _ => Shape::Text,
         };
         let schema = if shape == Shape::Structs { schema.clone() } else { Json::Null };

@@ -172,6 +172,7 @@ pub(super) fn canonical(mut entry: serde_json::Value) -> Arc<str> {
 type Pair<'d> = (&'d EntryKey, Option<&'d Record>, Option<&'d Record>);
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;

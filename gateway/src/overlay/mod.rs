@@ -11,6 +11,7 @@ mod redaction;
 mod scope;
 mod state;
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests;
 mod weakened;
 
