@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::agent_reload::served_by;
-use crate::destinations::config;
-use crate::doctor::{check, doctor};
+use crate::agent::destinations::config;
+use crate::agent::reload::served_by;
+use crate::cli::doctor::{check, doctor};
 use crate::piko;
 
 struct Engine {

@@ -3,7 +3,7 @@
 mod commands;
 mod config;
 pub(crate) mod config_input;
-mod doctor;
+pub(crate) mod doctor;
 mod init_package;
 pub(crate) mod migrate;
 mod migrate_defaults;

@@ -1,7 +1,5 @@
 //! Network partitions and recovery.
 
-#![allow(clippy::print_stderr, reason = "reports why the test is skipped")]
-
 use std::path::Path;
 
 use piko_test_support::eventually;
@@ -86,7 +84,7 @@ fn drop_udp(lan: &Lan, host: usize, lose: bool) {
 async fn healed_partition_merges_changes_from_both_sides() {
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
-        Err(why) => return eprintln!("skipped: cannot create network namespaces: {why}"),
+        Err(why) => return piko_test_support::skip(&format!("cannot create network namespaces: {why}")),
     };
     let nodes = nodes(&lan, 3);
     for host in 1..=3 {
@@ -125,7 +123,7 @@ async fn healed_partition_merges_changes_from_both_sides() {
 async fn requests_detour_around_a_broken_link() {
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
-        Err(why) => return eprintln!("skipped: cannot create network namespaces: {why}"),
+        Err(why) => return piko_test_support::skip(&format!("cannot create network namespaces: {why}")),
     };
     let nodes = nodes(&lan, 3);
     for host in 1..=3 {
@@ -173,7 +171,7 @@ async fn requests_detour_around_a_broken_link() {
 async fn cluster_works_when_udp_is_blocked() {
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
-        Err(why) => return eprintln!("skipped: cannot create network namespaces: {why}"),
+        Err(why) => return piko_test_support::skip(&format!("cannot create network namespaces: {why}")),
     };
     let mut nodes = nodes(&lan, 3);
     for host in 1..=3 {
@@ -221,7 +219,7 @@ async fn cluster_works_when_udp_is_blocked() {
 async fn nodes_find_each_other_without_ipv4() {
     let lan = match Lan::make(2) {
         Ok(lan) => lan,
-        Err(why) => return eprintln!("skipped: cannot create network namespaces: {why}"),
+        Err(why) => return piko_test_support::skip(&format!("cannot create network namespaces: {why}")),
     };
     for host in 1..=2 {
         let own = format!("fd00:213::{host}/64");

@@ -3,8 +3,6 @@
 //! `make versions` builds each release and passes its path in `PIKO_LAST_RELEASE`. With
 //! `PIKO_LAST_RELEASE_JOINS=false` the nodes stay apart, and only agents cross versions.
 
-#![allow(clippy::print_stderr, reason = "reports why the test is skipped")]
-
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -18,7 +16,7 @@ use crate::piko;
 #[tokio::test]
 async fn last_release_interoperates_with_the_current_build() {
     let Some(last) = std::env::var_os("PIKO_LAST_RELEASE").map(PathBuf::from) else {
-        eprintln!("skipped: PIKO_LAST_RELEASE is not set; `make versions` builds a release and sets it");
+        piko_test_support::skip("PIKO_LAST_RELEASE is not set; `make versions` builds a release and sets it");
         return;
     };
     let old = Node::start(&last, &[], &[]);

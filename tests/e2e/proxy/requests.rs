@@ -116,10 +116,9 @@ async fn only_hosts_under_the_configured_domains_name_endpoints() {
 }
 
 #[tokio::test]
-#[allow(clippy::print_stderr, reason = "reports why the test is skipped")]
 async fn dual_stack_port_reports_ipv4_clients_as_ipv4() {
     if std::net::TcpListener::bind("[::]:0").is_err() {
-        return eprintln!("not run: this machine has no IPv6");
+        return piko_test_support::skip("this machine has no IPv6");
     }
     let v4 = free_addr();
     let mut path = Path::start(&[&format!("--proxy.bind-addr=[::]:{}", v4.port())]).await;

@@ -39,6 +39,13 @@ where
     }
 }
 
+/// Reports that the current test cannot run here. `make test` lists these lines at its end.
+pub fn skip(reason: &str) {
+    let line = format!("\nSKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or_default());
+    // Unlike `eprintln!`, this is not captured.
+    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).expect("write to stderr");
+}
+
 /// Waits for `work`.
 ///
 /// # Panics
