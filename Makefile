@@ -2,8 +2,8 @@
 
 piko: ## Build bin/piko, with its debug symbols in bin/piko.debug
 	tools/setup build
-	cargo build --release --bin piko
-	tools/split target/release/piko bin/piko
+	tools/pgo --release
+	tools/split $(or $(CARGO_TARGET_DIR),target)/pgo/release/piko bin/piko
 
 help: ## List the targets and suites
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand --tabs=14
@@ -25,6 +25,10 @@ agent-image: ## Build piko-agent:latest in the local container engine
 
 dist: ## Build all release artifacts into dist/
 	tools/dist
+
+profile: ## Regenerate the optimization profile of the release builds
+	tools/setup build bench
+	tools/profile/update
 
 plugins: ## Rebuild plugins/dist; needs `rustup target add wasm32-unknown-unknown`
 	tools/setup build

@@ -9,8 +9,8 @@ RUN apt-get update \
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --release --locked --bin piko \
-    && tools/split target/release/piko /tmp/piko && tools/rootfs /tmp/piko /rootfs \
+    tools/pgo --release \
+    && tools/split target/pgo/release/piko /tmp/piko && tools/rootfs /tmp/piko /rootfs \
     && chown 65534:65534 /rootfs/var/cache/piko /rootfs/var/lib/piko
 
 # No shell or packages. The root file system can be read-only: only /var/cache/piko is written, for compiled plugins.

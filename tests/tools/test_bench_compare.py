@@ -35,7 +35,7 @@ def run_with(rates):
         "versions": {results.PIKO: "1.0.0"},
         "skipped": [],
         "instructions": {"node": 50_000, "agent": 39_000},
-        "loads": dict.fromkeys(("small-1", "small-64", "small-256", "realistic", "fixed-rate"), load),
+        "loads": dict.fromkeys(("small-1", "small-4", "small-64", "small-256", "realistic", "fixed-rate"), load),
     }
 
 
@@ -66,11 +66,11 @@ class CompareTest(unittest.TestCase):
         self.assertGreater(sample["p50"], 400_000)
 
     def test_targets_are_met_within_five_percent(self):
-        run = run_with({results.PIKO: 100, results.NGINX: 100, results.FRP: 60, results.GO_PIKO: 10})
+        run = run_with({results.PIKO: 100, results.NGINX: 100, results.RATHOLE: 104})
         statuses = [goal.status for goal in results.goals(run)]
-        self.assertEqual(statuses, ["met, within 5%", "missed", "missed", "met", "met", "missed"])
+        self.assertEqual(statuses, ["met", "not measured", "missed", "missed", "missed", "met", "met, within 5%"])
 
-    def test_the_tunnel_target_needs_both_tunnels(self):
+    def test_a_target_needs_its_baseline(self):
         run = run_with({results.PIKO: 100, results.NGINX: 100, results.GO_PIKO: 10})
         self.assertEqual(results.goals(run)[-1].status, "not measured")
 

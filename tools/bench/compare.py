@@ -2,7 +2,7 @@
 """Compare Piko with two NGINX hops and with other tunnels. Prints Markdown, and saves the raw results as JSON.
 
 docs/benchmarks.md describes the method. These variables are optional: GO_PIKO and RATHOLE (paths of binaries), FRP (the
-directory of frps and frpc), PIKO_PGO (path of a build by tools/pgo), and PIKO (a binary other than bin/piko).
+directory of frps and frpc), PIKO_PLAIN (path of a build with PIKO_PGO=off), and PIKO (a binary other than bin/piko).
 All traffic is on loopback.
 """
 
@@ -26,7 +26,7 @@ import parts
 import peers
 import systems
 from measure import Plan, measure_realistic, measure_small
-from results import FRP, FRP_TCP, GO_PIKO, NGINX, PIKO, PIKO_PGO, RATHOLE, Results
+from results import FRP, FRP_TCP, GO_PIKO, NGINX, PIKO, PIKO_PLAIN, RATHOLE, Results, goals
 from workloads import REALISTIC, SMALL, Workload, start_service
 
 Systems = dict[str, Callable[[Workload], systems.Configurations]]
@@ -59,8 +59,8 @@ def find_systems(results: Results) -> Systems:
     versions = results["versions"]
     found: Systems = {PIKO: partial(systems.piko, parts.PIKO)}
     versions[PIKO] = version(parts.PIKO)
-    if path := find_optional(results, PIKO_PGO, "PIKO_PGO"):
-        found[PIKO_PGO] = partial(systems.piko, path)
+    if path := find_optional(results, PIKO_PLAIN, "PIKO_PLAIN"):
+        found[PIKO_PLAIN] = partial(systems.piko, path)
     found[NGINX] = systems.nginx_hops
     versions["NGINX"] = version(parts.NGINX, "-v")
     if path := find_optional(results, GO_PIKO, "GO_PIKO"):
@@ -144,8 +144,14 @@ def main() -> None:
     # After a failure the logs stay, to be read.
     shutil.rmtree(parts.scratch)
     print(page.render(results)[0])
+    for goal in goals(results):
+        print(f"{goal.label}: target {goal.bound} {goal.limit:g}, {goal.status}")
     if options.write:
-        if not (results["default_build"] and results["instructions"] and len(results["loads"]) == 5):
+        if not (
+            results["default_build"]
+            and results["instructions"]
+            and {"small-256", "fixed-rate"} <= results["loads"].keys()
+        ):
             sys.exit("--write publishes a complete run of bin/piko only, and these results are not from one")
         page.write(results, PAGE)
 

@@ -16,7 +16,7 @@ from workloads import Target
 
 #: Running targets, by system and configuration.
 Running = dict[str, dict[str, Target]]
-SMALL_CONNECTIONS = (1, 64, 256)
+SMALL_CONNECTIONS = (1, 4, 16, 64, 256)
 REALISTIC_CONNECTIONS = 64
 #: Requests per second of the open loop. Its client is Python, which must stay far from its own limit.
 MAX_OFFERED = 2000

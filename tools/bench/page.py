@@ -4,10 +4,10 @@ from pathlib import Path
 
 from charts import Panel, bar_chart
 from report import table
-from results import BYTE_FORWARDERS, NGINX, PIKO, PIKO_PGO, Load, Metric, Results, goals, ratio, value
+from results import BYTE_FORWARDERS, NGINX, PIKO, Load, Metric, Results, goals, ratio, value
 
 BEGIN, END = "<!-- begin: written by make bench -->\n", "<!-- end: written by make bench -->\n"
-HIGHLIGHTED = {PIKO, PIKO_PGO}
+HIGHLIGHTED = {PIKO}
 
 
 def render(results: Results) -> tuple[str, dict[str, str]]:
@@ -40,13 +40,12 @@ def write(results: Results, page: Path) -> None:
 
 def summary(results: Results) -> list[str]:
     build = "built by `make piko`" if results["default_build"] else "a custom build"
-    rows = [
-        (goal.label, goal.result[1] if goal.result else "–", f"{goal.bound} {goal.limit:,g}", goal.status)
-        for goal in goals(results)
-    ]
+    rows = [(goal.label, goal.result[1]) for goal in goals(results) if goal.result]
     notes = []
     if counts := results["instructions"]:
-        notes.append(f"The node executes {counts['node']:,.0f} of the instructions, the agent {counts['agent']:,.0f}.")
+        notes.append(
+            f"A GET takes {counts['node']:,.0f} instructions in the node, and {counts['agent']:,.0f} in the agent."
+        )
     failed: dict[str, int] = {}
     for load in results["loads"].values():
         for system, samples in load["samples"].items():
@@ -60,7 +59,7 @@ def summary(results: Results) -> list[str]:
         "",
         f"Piko {results['versions'][PIKO]}, {build}, on {results['hardware']}. Measured on {results['date']}.",
         "",
-        *table(("Measurement", "Result", "Target", "Status"), rows),
+        *table(("Measurement", "Ratio"), rows),
         "",
         " ".join(notes),
     ]

@@ -6,7 +6,7 @@ from typing import Literal, TypedDict
 
 from report import Rounds
 
-PIKO, PIKO_PGO, NGINX = "Piko", "Piko, PGO build", "Two NGINX hops"
+PIKO, PIKO_PLAIN, NGINX = "Piko", "Piko, no profile", "Two NGINX hops"
 GO_PIKO, FRP, FRP_TCP, RATHOLE = "Go Piko", "frp", "frp, TCP", "rathole"
 #: These forward bytes and do not parse HTTP.
 BYTE_FORWARDERS = (FRP_TCP, RATHOLE)
@@ -48,7 +48,7 @@ class Results(TypedDict):
     skipped: list[str]
     #: Per GET, by process.
     instructions: dict[str, float]
-    #: `small-1`, `small-64`, `small-256`, `realistic` and `fixed-rate`.
+    #: `small-N` for each number of connections, `realistic` and `fixed-rate`.
     loads: dict[str, Load]
 
 
@@ -84,20 +84,17 @@ class Goal:
 def goals(results: Results) -> list[Goal]:
     loads = results["loads"]
 
-    def against_nginx(name: str, metric: Metric) -> tuple[float, str] | None:
-        return ratio(loads[name], PIKO, NGINX, metric) if name in loads else None
+    def against(baseline: str, name: str, metric: Metric) -> tuple[float, str] | None:
+        is_measured = name in loads and baseline in loads[name]["samples"]
+        return ratio(loads[name], PIKO, baseline, metric) if is_measured else None
 
-    count = sum(results["instructions"].values())
-    against_tunnels = None
-    if (load := loads.get("realistic")) and {FRP, GO_PIKO} <= load["samples"].keys():
-        best = max((FRP, GO_PIKO), key=lambda system: value(load, system, "rate"))
-        number, text = ratio(load, PIKO, best, "rate")
-        against_tunnels = number, f"{text} ({best})"
+    rates = [
+        Goal(f"Requests/s ÷ two NGINX hops, {count} connections", "≥", limit, against(NGINX, f"small-{count}", "rate"))
+        for count, limit in ((4, 0.9), (16, 0.9), (64, 1.15), (256, 1.15))
+    ]
     return [
-        Goal("Instructions per GET, node plus agent", "≤", 85_000, (count, f"{count:,.0f}") if count else None),
-        Goal("Requests/s ÷ two NGINX hops, 64 connections", "≥", 1.1, against_nginx("small-64", "rate")),
-        Goal("Requests/s ÷ two NGINX hops, 256 connections", "≥", 1.1, against_nginx("small-256", "rate")),
-        Goal("CPU per request ÷ two NGINX hops, 64 connections", "≤", 1.1, against_nginx("small-64", "cpu")),
-        Goal("p50 latency ÷ two NGINX hops, one connection", "≤", 1.25, against_nginx("small-1", "p50")),
-        Goal("Realistic request, requests/s ÷ the best of frp and Go Piko", "≥", 2, against_tunnels),
+        *rates,
+        Goal("CPU per request ÷ two NGINX hops, 64 connections", "≤", 0.95, against(NGINX, "small-64", "cpu")),
+        Goal("p50 latency ÷ two NGINX hops, one connection", "≤", 1.15, against(NGINX, "small-1", "p50")),
+        Goal("Realistic request, requests/s ÷ rathole", "≥", 1.0, against(RATHOLE, "realistic", "rate")),
     ]
