@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
@@ -27,7 +28,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::commands::support::process;
+use crate::commands::support::{process, secrets};
 
 /// Fixtures for `make bench`.
 #[derive(Subcommand)]
@@ -40,13 +41,7 @@ pub(crate) enum Command {
         bind: SocketAddr,
     },
     /// Open idle tunnels, each with one listener.
-    Tunnels {
-        /// URL of an upstream port.
-        #[arg(long, value_name = "url")]
-        url: String,
-        #[arg(long, value_name = "tunnels", default_value = "1000")]
-        tunnels: u32,
-    },
+    Tunnels(TunnelsArgs),
     /// Measure the milliseconds from `listening` on one node to the first response through another: p50 and p99.
     Routable {
         /// URL of an upstream port.
@@ -70,24 +65,45 @@ pub(crate) enum Command {
     },
 }
 
+#[derive(clap::Args)]
+pub(crate) struct TunnelsArgs {
+    /// URL of an upstream port.
+    #[arg(long, value_name = "url")]
+    url: String,
+    #[arg(long, value_name = "tunnels", default_value = "1000")]
+    tunnels: u32,
+    /// Number of the first endpoint, so that several processes can share the load.
+    #[arg(long, value_name = "number", default_value = "0")]
+    first: u32,
+    /// PEM file of root certificates for an https URL.
+    #[arg(long, value_name = "FILE")]
+    root_cas: Option<PathBuf>,
+    /// File with a token that permits every endpoint.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<String>,
+}
+
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Origin { bind } => process::block_on(origin(bind))??,
-        Command::Tunnels { url, tunnels: count } => process::block_on(tunnels(&url, count))??,
+        Command::Tunnels(args) => process::block_on(tunnels(args))??,
         Command::Routable { url, proxy, service } => process::block_on(routable(&url, proxy, service))??,
         Command::Plain { bind, service } => process::block_on(plain(bind, service))??,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs `count` agents, each with its own endpoint, until the process is killed.
-async fn tunnels(url: &str, count: u32) -> anyhow::Result<()> {
+/// Runs agents, each with its own endpoint, until the process is killed.
+async fn tunnels(args: TunnelsArgs) -> anyhow::Result<()> {
+    let token = args.token_file.as_deref().map(secrets::read).transpose()?.unwrap_or_default();
     let stop = CancellationToken::new();
     let mut agents = JoinSet::new();
-    for n in 0..count {
+    for n in args.first..args.first.saturating_add(args.tunnels) {
         let endpoints = vec![format!("idle-{n}/localhost:1")];
         let mut config = AgentConfig { endpoints, ..AgentConfig::default() };
-        config.connect.url = url.to_owned();
+        config.connect.url.clone_from(&args.url);
+        config.connect.tls.root_cas.clone_from(&args.root_cas);
+        config.connect.token = token.trim().to_owned().into();
         // The only node would refuse a second tunnel, and the agent would retry it every 30 seconds.
         config.connect.tunnels = 1;
         agents.spawn(Agent::new(config)?.run(stop.clone(), |_| {}));

@@ -21,7 +21,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from parts import HEADERS, PIKO, Node, agent, cpu, free_port, get, rss, scratch, start, stop, stop_all, wait_for
+from plugins import run
 from report import table
+from workloads import certificate
 
 Row = tuple[str, str]
 Process = subprocess.Popen[bytes]
@@ -29,6 +31,8 @@ Process = subprocess.Popen[bytes]
 LISTENERS_PER_AGENT = 10_000
 #: HAProxy needs two descriptors per tunnel, and a source address has about 28,000 ports.
 TUNNELS_PER_BALANCER = 5_000
+#: One process with more agents delays its own handshakes past the node's timeout.
+TUNNELS_PER_GENERATOR = 1_000
 SPARE_DESCRIPTORS = 2_000
 #: Two rounds of PINGs and of memberlist's state exchange.
 IDLE_SECONDS = 20
@@ -200,13 +204,29 @@ listen nodes
         return sum(map(int, re.findall(r"^nodes,FRONTEND,(?:[^,]*,){5}(\d+)", self.command("show stat"), re.MULTILINE)))
 
 
-def measure_tunnels(count: int) -> Iterator[Row]:
-    flags = [f"--upstream.connections.max={count + SPARE_DESCRIPTORS // 4}"]
+def credentials() -> tuple[list[str], list[str]]:
+    """Return the flags of nodes and of agents for TLS and RS256 tokens."""
+    (cert, key), private, token = certificate(), scratch / "rsa.key", scratch / "token"
+    run("openssl", "genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048", "-out", private)
+    public = run("openssl", "pkey", "-pubout", "-in", private)
+    token.write_text(run(PIKO, "token", "new", f"--key-file={private}"))
+    auth = [f"--upstream.auth.rsa-public-key={public}", "--upstream.auth.allow-all-endpoints=true"]
+    tls = [f"--upstream.tls.cert={cert}", f"--upstream.tls.key={key}"]
+    return auth + tls, [f"--root-cas={cert}", f"--token-file={token}"]
+
+
+def measure_tunnels(count: int, is_secure: bool = False) -> Iterator[Row]:
+    flags, agent_flags = credentials() if is_secure else ([], [])
+    flags.append(f"--upstream.connections.max={count + SPARE_DESCRIPTORS // 4}")
     survivor = Node("survivor", flags=flags)
     node = Node("node", join=survivor, flags=flags)
     balancer = Balancer(node, survivor, count)
     empty = mib(node.process)
-    start("agents", PIKO, "bench", "tunnels", "--url", f"http://127.0.0.1:{balancer.port}", "--tunnels", count)
+    url = f"--url={'https' if is_secure else 'http'}://127.0.0.1:{balancer.port}"
+    generators: list[Process] = []
+    for first in range(0, count, TUNNELS_PER_GENERATOR):
+        share = [f"--first={first}", f"--tunnels={min(TUNNELS_PER_GENERATOR, count - first)}"]
+        generators.append(start(f"agents-{first}", PIKO, "bench", "tunnels", url, *share, *agent_flags))
 
     def are_connected() -> bool:
         if metric(node, "piko_port_cut_total", 'reason="full"'):
@@ -215,14 +235,17 @@ def measure_tunnels(count: int) -> Iterator[Row]:
 
     wait("all agents are connected", are_connected)
     time.sleep(PURGE_SECONDS)
-    yield f"{count:,} idle tunnels: CPU of their node", f"{idle_cpu([node.process]):.1f} % of a core"
+    yield (
+        f"{count:,} idle tunnels{' with TLS and RS256' * is_secure}: CPU of their node",
+        f"{idle_cpu([node.process]):.1f} % of a core",
+    )
     if metric(node, "piko_upstream_tunnels") != count:
         sys.exit(f"idle tunnels were closed; logs are in {scratch}")
     used = mib(node.process)
     yield "RSS of that node", f"{used:,.0f} MiB, {(used - empty) * 1024 / count:.1f} KiB per tunnel"
 
     balancer.fail_over()
-    connections = balancer.connections()
+    connections, generated = balancer.connections(), sum(map(cpu, generators))
     # Time, CPU seconds and RSS of the survivor.
     samples: list[tuple[float, float, float]] = [(time.monotonic(), cpu(survivor.process), mib(survivor.process))]
     stop(node.process)
@@ -237,6 +260,7 @@ def measure_tunnels(count: int) -> Iterator[Row]:
     peak_cpu = max((after[1] - before[1]) / (after[0] - before[0]) for before, after in itertools.pairwise(samples))
     yield "Node killed: time until all agents are on the survivor", f"{seconds:.1f} s"
     yield "CPU of the survivor", f"{1000 * used / count:.2f} ms per tunnel, peak {100 * peak_cpu:.0f} % of a core"
+    yield "CPU of the agents", f"{1000 * (sum(map(cpu, generators)) - generated) / count:.2f} ms per tunnel"
     yield "Peak RSS of the survivor", f"{max(sample[2] for sample in samples):,.0f} MiB"
     yield "Failed connection attempts", f"{balancer.connections() - connections - count:,}"
 
@@ -261,7 +285,12 @@ def measure_nodes(count: int) -> Iterator[Row]:
     yield "Heartbeats and link lists sent per node", f"{rate / 1024:.1f} KiB/s"
 
 
-PARTS = {"endpoints": measure_endpoints, "tunnels": measure_tunnels, "nodes": measure_nodes}
+PARTS: dict[str, Callable[[int], Iterator[Row]]] = {
+    "endpoints": measure_endpoints,
+    "tunnels": measure_tunnels,
+    "tls": partial(measure_tunnels, is_secure=True),
+    "nodes": measure_nodes,
+}
 
 
 def main() -> None:
@@ -277,7 +306,7 @@ def main() -> None:
     if not PIKO.is_file():
         parser.error(f"{PIKO} does not exist; `make piko` builds bin/piko")
     descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    if "tunnels" in selected:
+    if {"tunnels", "tls"} & set(selected):
         if not HAPROXY:
             parser.error("haproxy is not installed; run `tools/setup bench`")
         needed = max(options.tunnels, 3 * min(options.tunnels, TUNNELS_PER_BALANCER)) + SPARE_DESCRIPTORS
@@ -287,7 +316,7 @@ def main() -> None:
     rows: list[Row] = []
     try:
         for name in selected:
-            for row in PARTS[name](getattr(options, name)):
+            for row in PARTS[name](options.tunnels if name == "tls" else getattr(options, name)):
                 print(": ".join(row), file=sys.stderr)
                 rows.append(row)
             stop_all()
