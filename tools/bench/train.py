@@ -26,7 +26,7 @@ def guarded(origin):
     node = Node("node-guarded", config={"proxy": {"auth": {"hmac_secret_key": KEY}, "endpoints": {"shop": policy}}})
     policies.serve("guarded", node, origin, ["shop"])
     (parts.scratch / "key").write_text(KEY)
-    token = subprocess.check_output([parts.PIKO, "token", "new", "--endpoint=shop", f"--key-file={parts.scratch}/key"], text=True)
+    token = subprocess.check_output([parts.PIKO, "token", "new", "--endpoints=shop", f"--key-file={parts.scratch}/key"], text=True)
     policies.wrk(node, [{"Host": "shop.example.com", "Authorization": f"Bearer {token.strip()}"}], 5)
 
 

@@ -11,7 +11,7 @@ pub(crate) const AUTH_KEYS: [&str; 4] =
     ["hmac_secret_key", "rsa_public_key", "ecdsa_public_key", "jwks.endpoint"];
 
 /// Keys and sections in which an empty value can remove a restriction.
-const GUARDS: [&str; 15] = [
+const GUARDS: [&str; 16] = [
     "access",
     "allow_ips",
     "auth",
@@ -20,6 +20,7 @@ const GUARDS: [&str; 15] = [
     "bind_addr",
     "bind_ip",
     "certificates",
+    "dynamic",
     "logins",
     "max_body",
     "plugins",
