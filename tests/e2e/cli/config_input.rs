@@ -177,6 +177,7 @@ fn an_empty_variable_or_flag_cannot_disable_a_guard() {
     let server = format!(
         "proxy: {{endpoints: {{a: {{internal: true}}}}, tenants: {{acme: {{}}}}}}\n\
          plugins: [{{name: a, path: 'builtin:api-key'}}]\n\
+         dynamic: {{url: 'http://127.0.0.1:1/'}}\n\
          upstream: {{auth: {{hmac_secret_key: {KEY}, audience: agents}}}}\n"
     );
     let old = format!("auth: {{token_hmac_secret_key: {KEY}}}\n");
@@ -184,6 +185,7 @@ fn an_empty_variable_or_flag_cannot_disable_a_guard() {
     let dir = WorkDir::with(&[("server.yaml", &server), ("old.yaml", &old), ("agent.yaml", agent)]);
     for (kind, file, variable, value) in [
         ("server", "server.yaml", "PIKO_PLUGINS", ""),
+        ("server", "server.yaml", "PIKO_DYNAMIC_URL", ""),
         ("server", "server.yaml", "PIKO_PROXY_ENDPOINTS", " "),
         ("server", "server.yaml", "PIKO_PROXY_TENANTS", "null"),
         ("server", "server.yaml", "PIKO_UPSTREAM_AUTH_AUDIENCE", ""),
