@@ -6,6 +6,7 @@ loopback. The tunnels need HAProxy.
 """
 
 import argparse
+import base64
 import http.client
 import itertools
 import json
@@ -209,7 +210,14 @@ def credentials() -> tuple[list[str], list[str]]:
     (cert, key), private, token = certificate(), scratch / "rsa.key", scratch / "token"
     run("openssl", "genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048", "-out", private)
     public = run("openssl", "pkey", "-pubout", "-in", private)
-    token.write_text(run(PIKO, "token", "new", f"--key-file={private}"))
+
+    def encode(part: bytes) -> bytes:
+        return base64.urlsafe_b64encode(part).rstrip(b"=")
+
+    # `piko token new` makes no token without endpoints.
+    signed = encode(b'{"alg":"RS256"}') + b"." + encode(b'{"sub":"agent"}')
+    signature = subprocess.check_output(["openssl", "dgst", "-sha256", "-sign", private], input=signed)
+    token.write_bytes(signed + b"." + encode(signature))
     auth = [f"--upstream.auth.rsa-public-key={public}", "--upstream.auth.allow-all-endpoints=true"]
     tls = [f"--upstream.tls.cert={cert}", f"--upstream.tls.key={key}"]
     return auth + tls, [f"--root-cas={cert}", f"--token-file={token}"]
