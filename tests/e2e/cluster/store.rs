@@ -27,10 +27,15 @@ async fn wait_until_shared(nodes: &[Node], key: &str) {
     .await;
 }
 
-fn assert_password_is_hidden(node: &Node) {
-    let log = node.program.log();
-    assert!(log.contains("store is available again"), "{log}");
-    assert!(!log.contains(Redis::PASSWORD), "{log}");
+async fn assert_password_is_hidden(nodes: &[Node]) {
+    for node in nodes {
+        // Another thread writes the log.
+        let log = eventually("the recovery is logged", || async {
+            Some(node.program.log()).filter(|log| log.contains("store is available again"))
+        })
+        .await;
+        assert!(!log.contains(Redis::PASSWORD), "{log}");
+    }
 }
 
 #[tokio::test]
@@ -83,7 +88,7 @@ async fn outage_with_deny_fails_only_requests_that_need_the_store() {
     }
     redis.restart().await;
     wait_until_shared(&nodes, "return").await;
-    nodes.iter().for_each(assert_password_is_hidden);
+    assert_password_is_hidden(&nodes).await;
 }
 
 #[tokio::test]
@@ -98,7 +103,7 @@ async fn outage_with_allow_counts_on_each_node() {
     wait_until_shared(&nodes, "return").await;
     assert_eq!(eval(nodes[0].proxy, "counter-add fresh").await, "1");
     assert_eq!(eval(nodes[1].proxy, "counter-add fresh").await, "2");
-    nodes.iter().for_each(assert_password_is_hidden);
+    assert_password_is_hidden(&nodes).await;
 }
 
 #[tokio::test]
@@ -169,5 +174,5 @@ async fn nodes_follow_a_sentinel_failover() {
     primary.stop();
     wait_until_shared(&nodes, "after").await;
     assert_eq!(eval(nodes[0].proxy, "kv-get before").await, "shared");
-    nodes.iter().for_each(assert_password_is_hidden);
+    assert_password_is_hidden(&nodes).await;
 }
