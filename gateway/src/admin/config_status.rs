@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::peers;
 use super::state::State;
-use crate::cluster::Status;
 
 pub(super) const PATH: &str = "/status/config";
 /// Maximum errors listed for one node.
@@ -77,8 +76,7 @@ pub(super) fn local(state: &State) -> ConfigStatus {
 }
 
 pub(super) async fn collect(state: &State) -> ConfigStatus {
-    let mut others = state.table.nodes();
-    others.retain(|node| node.identity.id != state.table.local_id() && node.status != Status::Left);
+    let others = state.table.other_members();
     let responses =
         join_all(others.iter().map(|node| peers::fetch::<ConfigStatus>(state, node, PATH, None))).await;
     let mut status = local(state);

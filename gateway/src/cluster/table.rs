@@ -150,6 +150,13 @@ impl Table {
         nodes
     }
 
+    /// Like [`Table::nodes`], without this node and those that have left.
+    pub(crate) fn other_members(&self) -> Vec<NodeView> {
+        let (mut nodes, local) = (self.nodes(), self.local_id());
+        nodes.retain(|node| node.identity.id != local && node.status != piko_cluster::Status::Left);
+        nodes
+    }
+
     /// The ID, status and number of table entries of every known node, this one included.
     pub(crate) fn table_sizes(&self) -> Vec<(NodeId, Status, usize)> {
         self.read(State::table_sizes)

@@ -56,8 +56,7 @@ impl Reply {
 }
 
 pub(super) async fn sync_all(peers: &LinkedPeers) -> Vec<Reply> {
-    let mut others = peers.table.nodes();
-    others.retain(|node| node.identity.id != peers.table.local_id() && node.status != Status::Left);
+    let others = peers.table.other_members();
     join_all(others.into_iter().map(|node| async move {
         let (id, is_active) = (node.identity.id.clone(), node.status == Status::Active);
         let result = if is_active { sync(peers, &id).await } else { Err("the node is unreachable".into()) };

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::peers;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
-use crate::cluster::Status;
 use crate::events::{AgentIdentity, TunnelUsage};
 use query::{AgentQuery, Key};
 
@@ -73,8 +72,7 @@ pub(super) async fn collect(query: Option<&str>, state: &State) -> AdminResponse
         Ok(parsed) => parsed,
         Err(message) => return error(StatusCode::BAD_REQUEST, "bad_query", &message),
     };
-    let mut others = state.table.nodes();
-    others.retain(|node| node.identity.id != state.table.local_id() && node.status != Status::Left);
+    let others = state.table.other_members();
     let own = async {
         let _guard = state.query_lock.lock().await;
         local_rows(&parsed, state)
