@@ -7,18 +7,16 @@ loopback.
 
 import argparse
 import json
-import re
 import signal
 import statistics
-import subprocess
 import time
 from collections.abc import Iterator
 from functools import partial
 
 from parts import PIKO, Node, free_port, scratch, start, stop_all, wait_for
 from peers import is_listening
-from plugins import capture, run
-from ports import Load, iperf3, measure, start_origin, wrk
+from plugins import run
+from ports import Load, iperf3, measure, start_origin, steady_load, wrk
 from scale import SPARE_DESCRIPTORS, has_upstreams, wait
 from targets import Row, printed_rows
 
@@ -69,26 +67,16 @@ def measure_reloads() -> Iterator[Row]:
 
     agent = start("agent", PIKO, "agent", write(0))
     wait_for("the agent listens", lambda: node.tunnels() == LISTENERS)
-    url = f"http://127.0.0.1:{node.proxy}/"
-    commands = [["wrk", "-t1", "-c16", "-d60s", "-H", f"x-piko-endpoint: e{n}", url] for n in (0, 1)]
-    loads = [subprocess.Popen(command, stdout=subprocess.PIPE, text=True) for command in commands]
 
     def has_reloaded(times: int) -> bool:
         return bool((scratch / "agent.log").read_text().count('"changed":"e0"') == times)
 
-    try:
+    with steady_load(node.proxy, [f"x-piko-endpoint: e{n}" for n in (0, 1)], 16) as failed:
         for version in range(1, RELOADS + 1):
             write(version)
             agent.send_signal(signal.SIGHUP)
             wait_for("the agent has reloaded", partial(has_reloaded, version))
-    finally:
-        for load in loads:
-            load.send_signal(signal.SIGINT)
-    outputs = [load.communicate()[0] for load in loads]
-    errors = " ".join(re.findall(r"(?:Socket errors|3xx responses):(.*)", "".join(outputs)))
-    failed = sum(map(int, re.findall(r"\d+", errors)))
-    total = sum(int(capture(r"(\d+) requests in", output)[1]) for output in outputs)
-    yield f"Failed requests in {RELOADS} reloads of {LISTENERS:,} listeners", f"{failed} of {total:,}", "", "", "0"
+    yield f"Failed requests in {RELOADS} reloads of {LISTENERS:,} listeners", failed[0], "", "", "0"
 
 
 def measure_inventory(count: int) -> Iterator[Row]:

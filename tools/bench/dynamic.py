@@ -8,20 +8,17 @@ loopback.
 import argparse
 import http.client
 import json
-import re
-import signal
 import statistics
-import subprocess
 import time
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from report import Rounds
 from parts import PIKO, Node, agent, cpu, free_port, get, rss, scratch, start, wait_for
 from peers import is_listening
-from plugins import capture, run
-from ports import start_origin
+from plugins import run
+from ports import start_origin, steady_load
+from report import Rounds
 from targets import Row, compare, printed_rows
 
 ENTRIES = 10_000
@@ -88,23 +85,12 @@ def measure(count: int) -> Iterator[Row]:
     agent("agent", nodes[0].upstream, *(f"e{n}/127.0.0.1:{origin}" for n in (0, 1)))
     proxy = nodes[1].proxy
     wait_for("the agent listens", lambda: all(get(proxy, "/", {"x-piko-endpoint": f"e{n}"})[0] == 200 for n in (0, 1)))
-    commands = [
-        ["wrk", "-t1", "-c8", "-d600s", "-H", f"Host: e{n}.example.org", f"http://127.0.0.1:{proxy}/"] for n in (0, 1)
-    ]
-    loads = [subprocess.Popen(command, stdout=subprocess.PIPE, text=True) for command in commands]
-    try:
+    with steady_load(proxy, [f"Host: e{n}.example.org" for n in (0, 1)], 8) as failed:
         memory = rss(nodes[0].process)
         times = [write() for _ in range(WRITES)]
-    finally:
-        for load in loads:
-            load.send_signal(signal.SIGINT)
-    outputs = [load.communicate()[0] for load in loads]
-    errors = " ".join(re.findall(r"(?:Socket errors|3xx responses):(.*)", "".join(outputs)))
-    failed = sum(map(int, re.findall(r"\d+", errors)))
-    total = sum(int(capture(r"(\d+) requests in", output)[1]) for output in outputs)
     spread = f"{statistics.median(times):.0f} / {max(times):.0f}"
     yield "A `PUT` under load, until three nodes confirm it (median / maximum, ms)", spread, "", "", "≤ 1,000"
-    yield f"Failed requests during {WRITES} writes", f"{failed} of {total:,}", "", "", "0"
+    yield f"Failed requests during {WRITES} writes", failed[0], "", "", "0"
     yield (
         "A node's memory after them, against before (MiB)",
         f"{rss(nodes[0].process) >> 10}",

@@ -6,13 +6,16 @@ than bin/piko. All traffic is on loopback.
 """
 
 import argparse
+import contextlib
 import json
 import os
 import random
 import re
 import shutil
+import signal
 import socket
 import ssl
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -31,6 +34,24 @@ CERTIFICATES = 10_000
 SERVER_NAME = "localhost"
 #: Returns one figure.
 Load = Callable[[], float]
+
+
+@contextlib.contextmanager
+def steady_load(port: int, headers: list[str], connections: int) -> Iterator[list[str]]:
+    """Run one wrk for each header during the block. Afterwards the list holds the count of failed requests, as text."""
+    commands = [["wrk", "-t1", f"-c{connections}", "-d600s", "-H", one, f"http://127.0.0.1:{port}/"] for one in headers]
+    loads = [subprocess.Popen(command, stdout=subprocess.PIPE, text=True) for command in commands]
+    result: list[str] = []
+    try:
+        yield result
+    finally:
+        for load in loads:
+            load.send_signal(signal.SIGINT)
+    outputs = [load.communicate()[0] for load in loads]
+    errors = " ".join(re.findall(r"(?:Socket errors|3xx responses):(.*)", "".join(outputs)))
+    failed = sum(map(int, re.findall(r"\d+", errors)))
+    total = sum(int(capture(r"(\d+) requests in", output)[1]) for output in outputs)
+    result.append(f"{failed} of {total:,}")
 
 
 def start_origin() -> tuple[int, int]:
