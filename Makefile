@@ -72,9 +72,9 @@ versions: ## Run earlier releases with this build; PIKO_RELEASE_<commit>=PATH sa
 	tools/setup build
 	tests/versions
 
-# Each suite used to be a target, such as test-login, bench-quick or image-test.
+# Aliases of suites, such as test-login, bench-quick and image-test.
 SUITES := $(addprefix test-,$(shell tests/run --names)) $(addprefix bench-,$(shell tools/bench/run --names))
-FORMER := $(SUITES) alerts chart image-test million package-test pages simulation
-.PHONY: $(FORMER)
-$(FORMER):
+ALIASES := $(SUITES) alerts chart image-test million package-test pages simulation
+.PHONY: $(ALIASES)
+$(ALIASES):
 	@$(MAKE) $(if $(filter bench-% million,$@),bench,test) SUITE=$(patsubst test-%,%,$(patsubst bench-%,%,$(@:-test=)))
