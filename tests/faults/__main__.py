@@ -6,7 +6,7 @@ Everything runs in a network namespace of its own, is bounded in time, and ends 
 """
 import argparse, asyncio, collections, re, subprocess, sys
 
-import guard_cases, lab, probes
+import guard_cases, lab, page, probes
 from cases import CASES
 from peers import PEERS
 
@@ -63,10 +63,10 @@ def main():
     if unknown:
         parser.error(f"no such case: {', '.join(sorted(unknown))}; there are {', '.join(name for name, *_ in CASES)}")
     lab.enter()
-    table, failed = ["| Fault | Pass criterion | Piko | NGINX | HAProxy |", "|---|---|---|---|---|"], []
+    table, failed = {}, []
     for name, good, row in rows(options.only):
         print(f"{'ok  ' if good else 'FAIL'} {name}: {' | '.join(cell for cell in row if cell)}", flush=True)
-        table.append("| " + " | ".join(cell.replace("|", "\\|") for cell in row) + " |")
+        table[name] = row
         if not good:
             failed.append(name)
     print(f"probes denied: {dict(denied)}")
@@ -74,7 +74,7 @@ def main():
         version = subprocess.run([lab.PIKO, "--version"], capture_output=True, text=True).stdout.strip()
         text = REPORT.read_text()
         part = f"{BEGIN}One run of {version} on {lab.os.cpu_count()} cores, with the [policies and plugins](#policies-and-plugins) below in every case.\n"
-        part += f"The nodes correctly denied {denied.total():,} probes.\n\n" + "\n".join(table) + f"\n{END}"
+        part += f"The nodes correctly denied {denied.total():,} probes.\n\n{page.sections(table)}\n{END}"
         REPORT.write_text(re.sub(re.escape(BEGIN) + ".*?" + re.escape(END), lambda _: part, text, flags=re.S))
     if failed:
         print(f"not met: {', '.join(failed)}; the cases alone: make chaos ONLY={','.join(failed)}", file=sys.stderr)
