@@ -52,7 +52,25 @@ pub(crate) struct Record {
     /// RFC 3339 with a fixed width, so that it sorts as text.
     pub(crate) timestamp: String,
     node: NodeId,
-    data: Value,
+    data: JsonText,
+}
+
+/// A JSON value, kept as text. As a tree, an agent's event takes 2 KiB, and the log retains thousands.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(from = "Value", into = "Value")]
+struct JsonText(Box<str>);
+
+impl From<Value> for JsonText {
+    fn from(value: Value) -> JsonText {
+        JsonText(value.to_string().into())
+    }
+}
+
+impl From<JsonText> for Value {
+    fn from(text: JsonText) -> Value {
+        // The text was written from a value, so it parses.
+        serde_json::from_str(&text.0).unwrap_or_default()
+    }
 }
 
 impl Record {
@@ -97,16 +115,15 @@ impl Record {
             kind: kind.to_owned(),
             timestamp: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             node: node.clone(),
-            data,
+            data: data.into(),
         }
     }
 
     /// The endpoint, agent or certificate that the event is about. Events with the same key are delivered in order.
-    pub(super) fn ordering_key(&self) -> &str {
-        ["endpoint", "agent_id", "name"]
-            .into_iter()
-            .find_map(|field| self.data[field].as_str())
-            .unwrap_or_default()
+    pub(super) fn ordering_key(&self) -> String {
+        let data = Value::from(self.data.clone());
+        let key = ["endpoint", "agent_id", "name"].into_iter().find_map(|field| data[field].as_str());
+        key.unwrap_or_default().to_owned()
     }
 }
 
