@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use http::header::RETRY_AFTER;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use parking_lot::Mutex;
 use reqwest::redirect::{Action, Attempt, Policy};
 use reqwest::{Client, Url};
@@ -154,6 +154,17 @@ fn head_of(received: &mut reqwest::Response) -> Response<()> {
     *response.status_mut() = received.status();
     *response.headers_mut() = std::mem::take(received.headers_mut());
     response
+}
+
+/// The `Authorization` value for the content of a token file (RFC 6750, section 2.1).
+///
+/// # Errors
+/// If the content is not one line of text.
+pub fn bearer(token: &str) -> Result<HeaderValue, &'static str> {
+    let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+    let mut value = value.map_err(|_| "expected one line with a token")?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 /// The delay that `Retry-After` asks for, in seconds or as a date (RFC 9110, section 10.2.3).

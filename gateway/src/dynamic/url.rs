@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
-use piko_net::http_client::{HttpClient, Limits};
+use piko_net::http_client::{HttpClient, Limits, bearer};
 use piko_net::tls::LiveClientTls;
 use piko_units::Invalid;
 use piko_units::file::read_secret;
@@ -66,7 +66,7 @@ impl UrlSource {
         request.headers_mut().insert(header::ACCEPT, ACCEPT);
         request.headers_mut().extend(self.etag.clone().map(|etag| (header::IF_NONE_MATCH, etag)));
         if let Some(path) = self.token_file.clone() {
-            let bearer = spawn_blocking(move || bearer(&path)).await.map_err(|e| e.to_string())??;
+            let bearer = spawn_blocking(move || read_token(&path)).await.map_err(|e| e.to_string())??;
             request.headers_mut().insert(header::AUTHORIZATION, bearer);
         }
         let response = self.client.send(request).await.map_err(|e| e.to_string())?;
@@ -78,13 +78,10 @@ impl UrlSource {
     }
 }
 
-fn bearer(path: &std::path::Path) -> Result<HeaderValue, String> {
+fn read_token(path: &std::path::Path) -> Result<HeaderValue, String> {
     let invalid = |problem: &str| format!("dynamic.token_file: {}: {problem}", path.display());
     let token = read_secret(path).map_err(|e| invalid(&e.to_string()))?;
-    let bearer = HeaderValue::try_from(format!("Bearer {}", token.trim()));
-    let mut bearer = bearer.map_err(|_| invalid("expected one line with a token"))?;
-    bearer.set_sensitive(true);
-    Ok(bearer)
+    bearer(&token).map_err(invalid)
 }
 
 /// NGINX and Apache derive an ETag from a file's size and its modification time in seconds. Within that second, the file

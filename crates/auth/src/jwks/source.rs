@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Uri, header};
-use piko_net::http_client::{HttpClient, Limits};
+use http::{Request, Uri, header};
+use piko_net::http_client::{HttpClient, Limits, bearer};
 use piko_net::tls::LiveClientTls;
 use piko_units::file;
 use url::Url;
@@ -61,10 +61,7 @@ impl Source {
         if let Some(path) = token_file {
             let invalid = |problem: &str| format!("jwks.token_file: {}: {problem}", path.display());
             let token = read(path.clone()).await.map_err(|e| invalid(&e))?;
-            let bearer = HeaderValue::try_from(format!("Bearer {}", token.trim()));
-            let mut bearer = bearer.map_err(|_| invalid("expected one line with a token"))?;
-            bearer.set_sensitive(true);
-            request.headers_mut().insert(header::AUTHORIZATION, bearer);
+            request.headers_mut().insert(header::AUTHORIZATION, bearer(&token).map_err(invalid)?);
         }
         let response = client.send(request).await.map_err(|e| e.to_string())?;
         if !response.status().is_success() {
