@@ -54,6 +54,7 @@ fn settings(config: &ProxyConfig, hosts: Arc<ReservationTable>) -> Settings<'_> 
         endpoints: &config.endpoints,
         dynamic: &[],
         required: &[],
+        known_tenants: None,
         logins: &config.logins,
         domains: Domains::new(
             &config.domains,
@@ -73,6 +74,7 @@ pub(crate) fn overlay_settings(overlay: &Overlay, hosts: Arc<ReservationTable>) 
         endpoints: &file.proxy.endpoints,
         dynamic: &overlay.policies,
         required: &file.dynamic.required,
+        known_tenants: overlay.known_tenants(),
         ..settings(&overlay.config.proxy, hosts)
     }
 }

@@ -1,12 +1,12 @@
 //! The compiled policies of one configuration.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use piko_auth::{AdmittedRequest, Denied, KeyScope};
 use piko_login::{LoginConfig, Logins};
 use piko_units::fold_name;
-use piko_wire::EndpointKey;
+use piko_wire::{EndpointKey, TenantId};
 use prometheus::IntCounterVec;
 use smol_str::ToSmolStr as _;
 
@@ -27,6 +27,8 @@ pub struct Settings<'c> {
     pub dynamic: &'c [DynamicEntry],
     /// `dynamic.required`.
     pub required: &'c [String],
+    /// If set, the endpoints of any other tenant are closed.
+    pub known_tenants: Option<HashSet<TenantId>>,
     /// `proxy.logins`.
     pub logins: &'c BTreeMap<String, LoginConfig>,
     /// `proxy.domains`, and those of the tenants.
@@ -48,6 +50,8 @@ pub struct PolicySet {
     folded: PatternMap<Vec<Arc<Entry>>>,
     /// By folded pattern, what closes an endpoint that lacks an entry.
     required: PatternMap<Arc<Entry>>,
+    /// The tenants that are served, and what closes the endpoints of the others.
+    known_tenants: Option<(HashSet<TenantId>, Arc<Entry>)>,
     /// The endpoints that routes lead to, folded.
     route_targets: PatternMap<()>,
     has_rules: bool,
@@ -78,11 +82,15 @@ impl PolicySet {
         let targets: BTreeSet<_> = entries.clone().flat_map(|entry| &entry.route_targets).collect();
         let required: Vec<_> = settings.required.iter().map(|pattern| fold_name(pattern)).collect();
         let close = |pattern| Arc::new(Entry::closed(pattern, "dynamic.required demands an entry"));
+        let unknown_tenant = || Arc::new(Entry::closed("*/*", "the tenant has no entry"));
         PolicySet {
-            has_rules: !required.is_empty() || entries.clone().any(|entry| entry.has_rules()),
+            has_rules: !required.is_empty()
+                || settings.known_tenants.is_some()
+                || entries.clone().any(|entry| entry.has_rules()),
             entries: PatternMap::new(entries.map(|entry| (entry.pattern.as_str(), entry.clone()))),
             folded: PatternMap::new(folded.iter().map(|(pattern, entries)| (&**pattern, entries.clone()))),
             required: PatternMap::new(required.iter().map(|pattern| (&**pattern, close(pattern)))),
+            known_tenants: settings.known_tenants.clone().map(|tenants| (tenants, unknown_tenant())),
             route_targets: PatternMap::new(targets.iter().map(|target| (target.as_str(), ()))),
             has_logins: !settings.logins.is_empty(),
             anonymous_forward: settings.anonymous_forward,
@@ -155,7 +163,8 @@ impl PolicySet {
 
     /// A host reaches every spelling of a name, so the entries of all spellings match.
     fn lookup(&self, endpoint: &EndpointKey, is_lowercase_exact: bool) -> EndpointPolicy<'_> {
-        if self.entries.is_empty() && self.required.is_empty() {
+        let unknown_tenant = self.unknown_tenant(endpoint);
+        if self.entries.is_empty() && self.required.is_empty() && unknown_tenant.is_none() {
             return EndpointPolicy::default();
         }
         let name = endpoint.to_smolstr();
@@ -176,10 +185,17 @@ impl PolicySet {
         let is_own = |matched: &Matched<'_>| {
             matched.is_exact && (matched.entry.is_dynamic || matched.entry.pattern == name)
         };
-        if !self.required.is_empty() && !entries.iter().any(is_own) {
-            let closed = self.required.matching(&lowercase).pop();
-            entries.splice(..0, closed.map(|entry| Matched { entry, is_exact: true }));
+        let lacks_entry = !self.required.is_empty() && !entries.iter().any(is_own);
+        let required = || lacks_entry.then(|| self.required.matching(&lowercase).pop()).flatten();
+        if let Some(entry) = unknown_tenant.or_else(required) {
+            entries.insert(0, Matched { entry, is_exact: true });
         }
         EndpointPolicy { entries, has_tenant: endpoint.tenant.is_some() }
+    }
+
+    /// The entry that closes the endpoint if its tenant is unknown.
+    fn unknown_tenant(&self, endpoint: &EndpointKey) -> Option<&Arc<Entry>> {
+        let (known, closed) = self.known_tenants.as_ref()?;
+        (!known.contains(endpoint.tenant.as_ref()?)).then_some(closed)
     }
 }

@@ -71,19 +71,16 @@ fn build(
     let mut builder = Builder { overlay, config, scope: &scope, claims };
     let mut records: Vec<_> = document.records.iter().collect();
     records.sort_by_key(|(_, record)| record.revision);
-    let (tenants, endpoints): (Vec<_>, Vec<_>) = records.into_iter().partition(|(key, _)| key.is_tenant());
-    for (key, record) in tenants {
-        let Some(json) = &record.json else {
-            builder.close_deleted_tenant(key.name());
-            continue;
-        };
+    let entries = records.into_iter().filter_map(|(key, record)| Some((key, record.json.as_ref()?)));
+    let (tenants, endpoints): (Vec<_>, Vec<_>) = entries.partition(|(key, _)| key.is_tenant());
+    for (key, json) in tenants {
         let known = previous.map(|previous| &previous.tenants);
         builder.add_tenant(key, check(known, key, json, || entry::tenant(key.name(), json, &scope)));
     }
     let has_keys = builder.config.proxy.requires_tokens();
     let known = previous.filter(|previous| previous.config.proxy.requires_tokens() == has_keys);
     builder.overlay.endpoints.reserve(endpoints.len());
-    for (key, json) in endpoints.into_iter().filter_map(|(key, record)| Some((key, record.json.as_ref()?))) {
+    for (key, json) in endpoints {
         let compile = || entry::endpoint(key.name(), json, &scope, has_keys, loader);
         builder.add_endpoint(key, check(known.map(|known| &known.endpoints), key, json, compile));
     }
@@ -148,13 +145,6 @@ impl<'b> Builder<'b> {
             {
                 break;
             }
-        }
-    }
-
-    /// Its agents stay connected, and their hosts and ports would otherwise be served without a token.
-    fn close_deleted_tenant(&mut self, id: &str) {
-        if self.scope.closes_deleted_tenant(id) {
-            self.overlay.policies.push(DynamicEntry::closed(&format!("{id}/*"), "the tenant was deleted"));
         }
     }
 

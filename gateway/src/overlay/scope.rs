@@ -7,7 +7,6 @@ use piko_auth::AuthConfig;
 use piko_policy::PatternMap;
 use piko_policy::config::qualify;
 use piko_units::{Invalid, fold_name};
-use piko_wire::TenantId;
 
 use super::digest::FileDigest;
 use crate::config::{
@@ -59,11 +58,6 @@ impl Scope {
             "upstream" => self.file.upstream.tenants.iter().any(|tenant| tenant.id == id),
             _ => false,
         }
-    }
-
-    /// Whether nothing else would authenticate the clients of a tenant whose entry was deleted.
-    pub(super) fn closes_deleted_tenant(&self, id: &str) -> bool {
-        !self.file.proxy.auth.is_enabled() && !self.has_tenant("proxy", id) && id.parse::<TenantId>().is_ok()
     }
 
     pub(super) fn requires(&self, name: &str) -> bool {

@@ -1,6 +1,6 @@
 //! An overlay, and what it reports.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
 use piko_auth::AuthConfig;
@@ -86,6 +86,16 @@ impl Overlay {
     /// Whether the node lacks its document, and serves nothing.
     pub(crate) fn is_waiting(&self) -> bool {
         self.document.is_none()
+    }
+
+    /// The tenants that are served, unless all are. The agents of a deleted tenant stay connected, and without
+    /// `proxy.auth` their hosts and ports would need no token. A node cannot tell such a tenant from one that it never knew.
+    pub(crate) fn known_tenants(&self) -> Option<HashSet<TenantId>> {
+        let file = self.file();
+        let ids =
+            file.proxy.tenants.keys().map(String::as_str).chain(self.tenants.keys().map(EntryKey::name));
+        (file.dynamic.is_enabled() && !file.proxy.auth.is_enabled())
+            .then(|| ids.filter_map(|id| id.parse().ok()).collect())
     }
 
     /// Whether the ports' keys are the same in both.

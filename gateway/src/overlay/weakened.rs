@@ -1,5 +1,9 @@
 //! The guards that a change of the document removes or weakens.
 
+use std::collections::HashSet;
+
+use piko_wire::TenantId;
+
 use super::document::EntryKey;
 use super::state::Overlay;
 use crate::config::weakened::{WeakenedGuard, weakened_guards};
@@ -8,14 +12,17 @@ use crate::config::{Config, TenantConfig};
 impl Overlay {
     /// Lists what `self` admits that `before` did not. Both have the same file.
     pub(crate) fn weakened_since(&self, before: &Overlay) -> Vec<WeakenedGuard> {
-        let changed: Vec<_> = self.changed_keys(before).filter(|key| !self.closes(key)).collect();
+        let tenants = self.known_tenants();
+        let changed = self.changed_keys(before).filter(|key| !self.closes(key, tenants.as_ref()));
+        let changed: Vec<_> = changed.collect();
         weakened_guards(&before.excerpt(&changed), &self.excerpt(&changed))
     }
 
-    fn closes(&self, key: &EntryKey) -> bool {
+    fn closes(&self, key: &EntryKey, tenants: Option<&HashSet<TenantId>>) -> bool {
         match self.document.as_ref().and_then(|document| document.get(key)) {
             Some(_) => self.errors.get(key).is_some_and(|error| error.closed),
-            None if key.is_tenant() => self.scope.closes_deleted_tenant(key.name()),
+            None if key.is_tenant() => tenants
+                .is_some_and(|known| key.name().parse().is_ok_and(|id| !known.contains::<TenantId>(&id))),
             None => self.scope.requires(key.name()),
         }
     }

@@ -150,3 +150,28 @@ async fn a_node_is_ready_only_with_the_source_or_a_saved_copy() {
     let refused = cluster.reload(0, |config| config["dynamic"] = json!({})).await;
     assert!(refused.text().contains("needs a restart"), "{}", refused.text());
 }
+
+#[tokio::test]
+async fn a_deleted_tenant_is_closed_on_a_node_that_never_knew_it() {
+    const KEY: &str = "the-secret-of-the-tenant-acme-0000";
+    let auth = json!({ "hmac_secret_key": KEY });
+    let endpoints = json!({ "acme/shop": { "hosts": ["www.example.org"] } });
+    let with_tenant = json!({
+        "proxy": { "endpoints": endpoints, "tenants": { "acme": { "auth": auth } } },
+        "upstream": { "tenants": [{ "id": "acme", "auth": auth }] },
+    });
+    let mut origin = Origin::new(&with_tenant.to_string());
+    origin.start().await;
+    let mut cluster = Cluster::start(1, origin.config()).await;
+    let token = token(KEY, json!({ "piko": { "endpoints": ["shop"] } }));
+    let _agent = cluster.agent(&["shop"], &["--connect.tenant-id=acme", "--connect.token", &token]);
+    let (host, bearer) = (("host", "www.example.org"), format!("Bearer {token}"));
+    eventually("the tenant is served", || async {
+        (outcome_with(&cluster.nodes[0], &[host, ("authorization", &bearer)]).await == "200").then_some(())
+    })
+    .await;
+
+    origin.write("piko.yaml", &json!({ "proxy": { "endpoints": endpoints } }).to_string());
+    cluster.add().ready().await;
+    assert_eq!(outcome_with(&cluster.nodes[1], &[host]).await, "policy_unavailable");
+}

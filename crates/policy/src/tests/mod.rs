@@ -90,6 +90,7 @@ impl Fixture {
             endpoints: &endpoints,
             dynamic: &[],
             required: &[],
+            known_tenants: None,
             logins: &BTreeMap::new(),
             domains: Domains::default(),
             hosts: Arc::new(Cluster::default()),
