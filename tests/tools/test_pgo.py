@@ -1,0 +1,35 @@
+"""The profile that tools/pgo builds with. A script in place of Cargo prints the flag."""
+
+import os
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+PGO = Path(__file__).resolve().parents[2] / "tools/pgo"
+
+
+class Profile(unittest.TestCase):
+    def setUp(self):
+        self.dir = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
+        self.used = self.dir / "pgo/used.profdata"
+        (self.dir / "cargo").write_text('#!/bin/sh\n[ "$1" != build ] || printf %s "$PGO_FLAG"\n')
+        (self.dir / "cargo").chmod(0o755)
+
+    def build(self, **variables):
+        env = {**os.environ, "PATH": f"{self.dir}:{os.environ['PATH']}", "CARGO_TARGET_DIR": str(self.dir)}
+        env |= {"PIKO_PGO": "on", **variables}
+        return subprocess.run([PGO, "--release"], env=env, capture_output=True, text=True, check=False)
+
+    def test_a_named_profile_is_used_and_kept_for_dist(self):
+        profile = self.dir / "release.profdata"
+        profile.write_text("counts")
+        self.assertEqual(self.build(PIKO_PROFILE=str(profile)).stdout, f"-Cprofile-use={profile}")
+        self.assertEqual(self.used.read_text(), "counts")
+        self.assertEqual(self.build(PIKO_PGO="off").stdout, "")
+        self.assertFalse(self.used.exists())
+
+    def test_a_missing_profile_is_an_error(self):
+        result = self.build(PIKO_PROFILE=str(self.dir / "missing"))
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("PIKO_PROFILE: there is no file", result.stderr)
