@@ -83,6 +83,11 @@ impl Client {
         poll_fn(|cx| self.exchange.poll_disconnect(cx)).await.into_down()
     }
 
+    /// See [`Exchange::poll_peek`]. Cancel safe.
+    pub(crate) async fn peek(&self, offset: usize) -> Result<Bytes> {
+        poll_fn(|cx| self.exchange.poll_peek(cx, offset)).await.map_err(|e| e.into_down())
+    }
+
     /// Queues a final or informational response head. `end` means that no body follows. The service's `Date` is kept,
     /// because caches compute age from it, and one is added if missing (RFC 9110, section 6.6.1).
     pub(crate) fn queue_head(&self, mut head: ResponseHeader, end: bool) -> Result<()> {

@@ -87,6 +87,12 @@ pub(crate) trait Exchange: Send + Sync + 'static {
     /// Ready once the client has disconnected. Poll only after the request has been read completely.
     fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>>;
 
+    /// Copies the bytes from `offset` on that a TCP client has sent before the response. Reads still return them. Fails
+    /// once the client has disconnected. An HTTP client has none, since it must wait for the 101.
+    fn poll_peek(&self, cx: &mut Context<'_>, _offset: usize) -> Poll<Result<Bytes>> {
+        self.poll_disconnect(cx).map(Err)
+    }
+
     /// Queues a final or informational (RFC 9110, section 15.2) response head. `end` means that no body follows.
     fn send_head(&self, head: ResponseHeader, end: bool) -> Result<()>;
 

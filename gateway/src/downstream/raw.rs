@@ -70,6 +70,15 @@ impl Exchange for RawTcp {
         self.inner.poll_disconnect(cx)
     }
 
+    fn poll_peek(&self, cx: &mut Context<'_>, offset: usize) -> Poll<Result<Bytes>> {
+        // The watch for a disconnect reads ahead.
+        if let Poll::Ready(error) = self.inner.poll_disconnect(cx) {
+            return Poll::Ready(Err(error));
+        }
+        let data = self.inner.buffered_input(offset);
+        if data.is_empty() { Poll::Pending } else { Poll::Ready(Ok(data)) }
+    }
+
     fn send_head(&self, head: ResponseHeader, _: bool) -> Result<()> {
         self.stats().check_no_response()?;
         if head.status == StatusCode::SWITCHING_PROTOCOLS {

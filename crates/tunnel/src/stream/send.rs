@@ -106,6 +106,13 @@ impl Sender {
         Ok(())
     }
 
+    /// Sends as much of a non-empty chunk as the window allows, and returns that length. Cancel safe.
+    pub async fn write(&mut self, data: Bytes) -> Result<usize, SendError> {
+        let granted = poll_fn(|cx| self.poll_window(cx, data.len())).await?;
+        self.queue(data.slice(..granted), false)?;
+        Ok(granted)
+    }
+
     /// Ends this direction with trailers.
     pub fn trailers(&mut self, trailers: HeaderMap) -> Result<(), SendError> {
         Ok(self.stream.send_trailers(trailers)?)

@@ -117,6 +117,11 @@ impl Http1 {
         !self.state.get_mut().io.read.is_empty()
     }
 
+    /// A copy of the bytes that were read ahead, from `offset` on.
+    pub(crate) fn buffered_input(&self, offset: usize) -> Bytes {
+        Bytes::copy_from_slice(self.state.lock().io.read.get(offset..).unwrap_or_default())
+    }
+
     /// Does a lingering close, so that the client can read the response (RFC 9112, section 9.6).
     pub(crate) async fn close(self) {
         let mut conn = self.state.into_inner().io.conn;

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -40,6 +41,8 @@ pub(super) struct Attempt<'a> {
     pub(super) timeout: ResponseTimeout,
     /// Set for a half-open probe of an ejected upstream. After this time, another upstream gets the request.
     pub(super) probe_timeout: Option<Duration>,
+    /// The bytes sent as [`super::early_data`].
+    pub(super) early_bytes: AtomicUsize,
 }
 
 impl Attempt<'_> {
@@ -56,6 +59,11 @@ impl Attempt<'_> {
             }
         }
         Err(AttemptError::fatal(Failure::BadResponse))
+    }
+
+    /// Whether the service may act on a TCP connection before its response arrives.
+    pub(super) fn has_sent_early_data(&self) -> bool {
+        self.early_bytes.load(Relaxed) > 0
     }
 
     /// Whether an untried, healthy upstream exists.
@@ -134,7 +142,7 @@ impl Attempt<'_> {
     /// was sent yet: a queued head cannot be withdrawn, so a peer that recovers would still read it.
     async fn fail_over(&self) {
         self.transport.suspected().await;
-        if !self.ctx.repeatable || !self.has_alternative() {
+        if !self.ctx.repeatable || self.has_sent_early_data() || !self.has_alternative() {
             std::future::pending().await
         }
     }

@@ -4,6 +4,7 @@
 
 mod attempt;
 mod copy;
+mod early_data;
 mod error;
 pub(super) mod headers;
 mod held;
@@ -207,11 +208,18 @@ impl Forward<'_> {
             transport,
             timeout,
             probe_timeout: None,
+            early_bytes: 0.into(),
         };
         attempt.probe_timeout =
             attempt.upstream.probe().filter(|_| attempt.ctx.repeatable && attempt.has_alternative());
         let (point, declined) = match send::run(&mut attempt, sender, body, span).await {
             Err(AttemptError::Declined(point, response)) => (point, response),
+            Err(error @ AttemptError::Upstream(point, _))
+                if attempt.has_sent_early_data() && !point.is_unprocessed() =>
+            {
+                body.forbid_replay();
+                return Err(error);
+            }
             result => return result,
         };
         let facts = RetryFacts {

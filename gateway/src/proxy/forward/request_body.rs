@@ -28,7 +28,7 @@ pub(crate) struct RequestBody {
     /// The chunks read so far, in order.
     buffered: Vec<Bytes>,
     buffered_bytes: usize,
-    /// The body exceeded the replay buffer.
+    /// The body exceeded the replay buffer, or must not be sent again.
     overflowed: bool,
     /// Set once the body has been read completely, with its trailers if any.
     ended: Option<Option<HeaderMap>>,
@@ -76,6 +76,11 @@ impl RequestBody {
     /// Whether everything read so far can be sent again.
     pub(crate) fn is_replayable(&self) -> bool {
         !self.overflowed
+    }
+
+    /// Rules out retries and fallbacks.
+    pub(crate) fn forbid_replay(&mut self) {
+        self.overflowed = true;
     }
 
     /// Buffers the entire body of an upgrade request, since a partial one is useless and retries need all of it.

@@ -1,5 +1,6 @@
 //! Forwarding of WebSockets, other upgrades and TCP connections: the handshake, then a bidirectional copy.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use tokio::time::sleep;
 
 use super::attempt::Attempt;
 use super::copy::filter_head;
+use super::early_data;
 use super::error::AttemptError;
 use super::headers::switching_protocols;
 use super::request_body::send_filtered;
@@ -54,7 +56,7 @@ pub(crate) async fn run(
             progress.touch();
             unsent -= 1;
         }
-        attempt.client.disconnected().await
+        early_data::send(attempt, &mut stream).await
     };
     let upstream_response = tokio::select! {
         biased;
@@ -120,9 +122,11 @@ async fn splice(
     let activity = Progress::default();
     let up = async {
         let mut filters = attempt.ctx.body_filters(Body::Upgraded);
+        let mut already_sent = attempt.early_bytes.load(Relaxed);
         loop {
             match client.read(None).await.map_err(AttemptError::Client)? {
-                BodyChunk::Data(data) => {
+                BodyChunk::Data(mut data) => {
+                    already_sent -= data.split_to(already_sent.min(data.len())).len();
                     activity.touch();
                     if !send_filtered(&mut filters, &mut stream, &activity, data, false).await? {
                         // The download direction reports how the upstream ended.
