@@ -29,6 +29,7 @@ mod run;
 mod serve;
 mod service;
 mod service_factory;
+mod shutdown;
 mod socks;
 mod supervisor;
 #[cfg(test)]

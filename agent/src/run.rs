@@ -1,5 +1,6 @@
 //! The agent's lifecycle: startup, first connection, and graceful shutdown.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,9 +28,39 @@ use crate::{maintenance, metrics, supervisor};
 const MIN_ATTEMPT: Duration = Duration::from_millis(200);
 
 impl Agent {
-    /// Runs until `shutdown` is canceled, then stops accepting streams and lets open ones finish within the grace
-    /// period. Fails only before the first successful connection.
+    /// Runs until `shutdown` is canceled, then lets open streams finish within the grace period. Unless other agents
+    /// take over, it serves new ones meanwhile, and closes idle connections early. Fails only
+    /// before the first successful connection.
     pub async fn run(self, shutdown: CancellationToken, on_event: impl Fn(Event)) -> Result<(), AgentError> {
+        let (state, grace, stop) = (self.streams.shutdown.clone(), self.grace, CancellationToken::new());
+        let shutting_down = async {
+            shutdown.cancelled().await;
+            state.serve_as_last_resort(grace).await;
+            stop.cancel();
+            state.abort_idle().await;
+            std::future::pending::<Infallible>().await
+        };
+        let expired = async {
+            shutdown.cancelled().await;
+            sleep(grace).await;
+        };
+        tokio::select! {
+            biased;
+            never = shutting_down => match never {},
+            ended = self.serve(stop.clone(), on_event) => ended,
+            () = expired => {
+                warn!("requests did not finish within the grace period");
+                Ok(())
+            }
+        }
+    }
+
+    /// Runs until `shutdown` is canceled, then unregisters the listeners and waits up to the grace period for all streams.
+    pub(crate) async fn serve(
+        self,
+        shutdown: CancellationToken,
+        on_event: impl Fn(Event),
+    ) -> Result<(), AgentError> {
         let threads = Threads::start(self.threads).map_err(AgentError::Threads)?;
         let _server = self.serve_metrics(&threads).await?;
         let _inspector = self.serve_inspector(&threads)?;

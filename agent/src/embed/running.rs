@@ -84,7 +84,8 @@ struct Reporter {
 
 impl Reporter {
     async fn run(mut self, agent: Agent, shutdown: CancellationToken) {
-        self.error = agent.run(shutdown, |event| self.report(event)).await.err();
+        // The program stops accepting connections when it shuts the agent down, and closes its own.
+        self.error = agent.serve(shutdown, |event| self.report(event)).await.err();
     }
 
     fn report(&self, event: Event) {

@@ -30,6 +30,7 @@ use crate::serve;
 use crate::serve::http::Backend;
 use crate::serve::tcp::Destination;
 use crate::service::{Service, Target};
+use crate::shutdown::Shutdown;
 
 /// Size budget, in bytes, for the future that serves a stream, which is allocated and moved per stream. To stay within
 /// it, box futures that connect or upgrade, and pin futures before wrapping them.
@@ -44,6 +45,7 @@ pub(crate) struct Streams {
     pub(crate) busy: Arc<Notify>,
     /// Canceled when the tunnel drains or the agent shuts down. A UDP flow has no end to wait for.
     pub(crate) end_flows: CancellationToken,
+    pub(crate) shutdown: Arc<Shutdown>,
     rate: Arc<RateDetector>,
     /// The inspector's recordings, if nodes may query them.
     recordings: Option<Arc<Ring>>,
@@ -58,6 +60,7 @@ impl Streams {
             tasks: TaskTracker::new(),
             busy: Arc::default(),
             end_flows: CancellationToken::new(),
+            shutdown: Arc::default(),
             rate,
             recordings,
             traced_by_nodes: false,
@@ -106,6 +109,7 @@ fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, str
     }
     let traced_by_nodes = streams.traced_by_nodes;
     let end_flows = service.udp.then(|| streams.end_flows.clone());
+    let shutdown = (!service.udp).then(|| streams.shutdown.clone());
     // Boxed because a task's future is moved several times before it runs, and once after.
     let serving = boxed(|| async move {
         let connect = request.method() == Method::CONNECT;
@@ -133,7 +137,12 @@ fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, str
         serve::http::serve(request, respond, &service, backend, traced_by_nodes).await;
     });
     debug_assert!(size_of_val(&*serving) <= MAX_FUTURE, "{} bytes", size_of_val(&*serving));
-    streams.spawn(connect::timed(serving));
+    streams.spawn(connect::timed(async move {
+        match shutdown {
+            Some(shutdown) => shutdown.streams.track(serving).await.unwrap_or_default(),
+            None => serving.await,
+        }
+    }));
 }
 
 /// Serves a TCP connection or a UDP flow. `end_flows` is set for a UDP listener.

@@ -164,6 +164,7 @@ impl Tunnel {
             }
         };
         let (mut draining, mut control_open, mut reported) = (false, true, UnhealthyEndpoints::new());
+        let (leaving, mut reports_leaving) = (streams.shutdown.leaving.child_token(), supervisor.is_some());
         let (mut drains, mut unhealthy, mut renewal) = match supervisor {
             Some(SupervisorChannels { id, drains, mut unhealthy, renewal, .. }) => {
                 // A node assumes every listener is healthy, so report the current state first.
@@ -182,6 +183,7 @@ impl Tunnel {
                             let _ = drains.try_send(id);
                         }
                     }
+                    Ok(Some(Message::Replaced)) => streams.shutdown.replaced.cancel(),
                     Ok(Some(Message::Renewed)) => renewal.accepted(),
                     Ok(Some(Message::RenewalRefused { code, message })) => renewal.refused(&code, &message),
                     Ok(Some(_)) if draining => {}
@@ -223,6 +225,12 @@ impl Tunnel {
                 }
                 renew = renewal.next(), if !draining => {
                     if let Err(e) = send_all(&mut session, &mut sender, &[renew], (&services, &streams)).await {
+                        return e;
+                    }
+                }
+                () = leaving.cancelled(), if reports_leaving && !draining => {
+                    reports_leaving = false;
+                    if let Err(e) = send_all(&mut session, &mut sender, &[Message::Leaving], (&services, &streams)).await {
                         return e;
                     }
                 }

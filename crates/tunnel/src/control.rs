@@ -150,6 +150,10 @@ pub enum Message {
         /// How long the node will wait, in milliseconds.
         grace_ms: u64,
     },
+    /// Agent: it is shutting down. Its listeners become the last resort of their endpoints.
+    Leaving,
+    /// Node: after [`Message::Leaving`], every listener's endpoint has another agent.
+    Replaced,
     /// Agent: replace the tunnel's token.
     Renew {
         /// The new token, which must permit every open listener.
@@ -371,6 +375,16 @@ mod tests {
         let cases =
             [(renew, r#"{"type":"renew","token":"a.b.c"}"#), (Message::Renewed, r#"{"type":"renewed"}"#)];
         for (message, json) in cases {
+            assert_eq!(serde_json::to_string(&message).unwrap(), json);
+            assert_eq!(serde_json::from_str::<Message>(json).unwrap(), message);
+        }
+    }
+
+    #[test]
+    fn shutdown_messages_round_trip() {
+        for (message, json) in
+            [(Message::Leaving, r#"{"type":"leaving"}"#), (Message::Replaced, r#"{"type":"replaced"}"#)]
+        {
             assert_eq!(serde_json::to_string(&message).unwrap(), json);
             assert_eq!(serde_json::from_str::<Message>(json).unwrap(), message);
         }

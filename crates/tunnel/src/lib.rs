@@ -12,6 +12,7 @@
 //! - [`flow`]: window and frame sizing, and the memory budget that keeps a stalled stream from blocking others.
 //! - [`liveness`]: failure detection by PING.
 //! - [`io`]: write batching, the poll budget and the WebSocket transport.
+//! - [`shutdown`]: which streams a process without a replacement waits for.
 //! - [`limits`]: protocol limits and their reasons.
 //!
 //! Routing, configuration loading and metrics are outside this crate.
@@ -31,6 +32,7 @@ pub mod limits;
 pub mod liveness;
 pub mod session;
 mod settings;
+pub mod shutdown;
 pub mod stream;
 
 #[allow(deprecated, reason = "the deprecation is addressed to users of this crate")]

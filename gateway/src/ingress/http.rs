@@ -1,12 +1,13 @@
 //! The proxy port: accept loops, reload and graceful shutdown.
 
+use std::convert::Infallible;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
 use piko_net::Port;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::app::App;
@@ -114,6 +115,27 @@ impl Proxy {
             apps.iter().for_each(|app| drop(app.worker.load()));
             public_ports.reload(&snapshot.load().config.proxy);
         })
+    }
+
+    /// Waits for the open streams while new ones are still served, for less than `grace`.
+    pub(crate) async fn wait_while_serving(&self, grace: Duration) {
+        self.parts.streams.wait_while_serving(grace).await;
+    }
+
+    /// Like [`Proxy::stop`], but closes long-lived streams as soon as only idle ones remain.
+    pub(crate) async fn stop_when_idle(self, grace: Duration) -> usize {
+        let Parts { streams, close_websockets, .. } = self.parts.clone();
+        let close_idle = async {
+            streams.wait_until_idle().await;
+            close_websockets.cancel();
+            sleep(WEBSOCKET_CLOSE_GRACE).await;
+            streams.abort_long_lived();
+            std::future::pending::<Infallible>().await
+        };
+        tokio::select! {
+            aborted = self.stop(grace) => aborted,
+            never = close_idle => match never {},
+        }
     }
 
     /// Stops accepting, waits up to `grace` for in-flight requests, then aborts the rest. Returns the number of aborted

@@ -204,6 +204,7 @@ impl Shared {
                 metrics: self.metrics.clone(),
                 traces: self.traces.clone(),
                 phase,
+                streams: Arc::default(),
                 close_websockets: CancellationToken::new(),
                 abort_requests: CancellationToken::new(),
             },

@@ -1,7 +1,8 @@
 //! Graceful shutdown sequence.
 //!
 //! 1. Report not ready: `/ready` returns 503, and responses ask clients to close their connections.
-//! 2. Wait `shutdown_delay` for load balancers to notice.
+//! 2. Wait `shutdown_delay` for load balancers to notice. The only node of a cluster then goes on serving while it
+//!    waits for its streams, and closes idle ones early in step 4: see [`piko_tunnel::shutdown`].
 //! 3. Drain agents: each connects to another node before it disconnects. Wait at most `AGENT_MOVE_TIMEOUT`,
 //!    because an agent with a long-lived stream stays until that ends.
 //! 4. Stop accepting connections and requests: listeners close, HTTP/1 responses carry `Connection: close`, and
@@ -71,8 +72,13 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
 
     let deadline = Instant::now() + grace;
     let remaining = || deadline.saturating_duration_since(Instant::now());
+    let is_alone = || cluster.table().active_remotes().is_empty();
+    if is_alone() {
+        info!("shutting down: no other node; serving until open streams finish");
+        proxy.wait_while_serving(grace).await;
+    }
     info!("shutting down: draining agents");
-    upstream.drain(grace);
+    upstream.drain(remaining());
     let moved =
         timeout_at(deadline.min(Instant::now() + AGENT_MOVE_TIMEOUT), upstream.drained()).await.is_ok();
 
@@ -81,7 +87,10 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
         let _ = timeout_at(deadline, upstream.stopped_serving()).await;
         peer.stop(remaining()).await;
     };
-    let (aborted, ()) = tokio::join!(proxy.stop(remaining()), stop_peer);
+    let stop_proxy = async {
+        if is_alone() { proxy.stop_when_idle(remaining()).await } else { proxy.stop(remaining()).await }
+    };
+    let (aborted, ()) = tokio::join!(stop_proxy, stop_peer);
     if aborted > 0 {
         warn!(connections = aborted, "requests did not finish within the grace period");
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::Method;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
+use piko_tunnel::shutdown::StreamTracker;
 use pingora_error::Result;
 use pingora_proxy::Session;
 use tokio::sync::watch;
@@ -45,6 +46,7 @@ pub(crate) struct Gateway {
     pub(super) close_websockets: CancellationToken,
     /// Cancelled when the grace period ends. One per worker, since every request waits on it.
     pub(super) abort_requests: CancellationToken,
+    pub(super) streams: Arc<StreamTracker>,
     pub(super) timeouts: Timeouts,
     pub(super) max_header_bytes: usize,
     /// HTTP/1 connections may be reused.

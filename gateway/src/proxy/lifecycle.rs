@@ -100,8 +100,16 @@ impl ProxyHttp for Gateway {
         let mut admitted = ctx.admitted.take().ok_or_else(|| Failure::Internal.into_error())?;
         ctx.connection = connection::observe_request(session.req_header());
         let claims = admitted.claims.take();
+        let is_udp_flow = ctx.head.is_udp_flow();
         let forwarding = boxed(|| forward(self, session, ctx, &mut admitted));
         debug_assert!(size_of_val(&*forwarding) <= MAX_FORWARD_FUTURE, "{}", size_of_val(&*forwarding));
+        let forwarding = async {
+            // A flow has no end to wait for.
+            if is_udp_flow {
+                return forwarding.await;
+            }
+            self.streams.track(forwarding).await.unwrap_or_else(|| Err(Failure::Draining.into_error()))
+        };
         match claims {
             Some(claims) => boxed(|| self.revocations.until_revoked(&claims, forwarding))
                 .await

@@ -9,6 +9,7 @@ use piko_net::ConnLimits;
 use piko_policy::Simulation;
 use piko_telemetry::access_log::{AccessLog, Side};
 use piko_telemetry::traces::Traces;
+use piko_tunnel::shutdown::StreamTracker;
 use piko_wire::EndpointKey;
 use pingora_core::apps::HttpServerOptions;
 use pingora_core::server::configuration::ServerConf;
@@ -36,6 +37,7 @@ pub(crate) struct Parts {
     pub(crate) close_websockets: CancellationToken,
     /// Aborts all remaining requests.
     pub(crate) abort_requests: CancellationToken,
+    pub(crate) streams: Arc<StreamTracker>,
 }
 
 pub(crate) struct WorkerProxy {
@@ -96,6 +98,7 @@ impl Serving {
             phase: parts.phase.clone(),
             close_websockets: parts.close_websockets.clone(),
             abort_requests: parts.abort_requests.child_token(),
+            streams: parts.streams.clone(),
             timeouts: Timeouts { request_body: http.read_timeout.limit(), write },
             max_header_bytes,
             keep_alive: idle.is_some(),

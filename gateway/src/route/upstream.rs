@@ -15,6 +15,9 @@ use super::outlier::{Ejection, Health};
 use super::target::Target;
 use piko_policy::ListenerGuard;
 
+/// The priority of an upstream that is about to leave.
+pub(crate) const LAST_RESORT: u8 = u8::MAX;
+
 /// What an agent's listener declares besides its route.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ListenerOptions {

@@ -6,6 +6,7 @@ mod changes;
 mod grant;
 mod handshake;
 mod lanes;
+mod leaving;
 mod rebalance;
 mod reloads;
 mod renew;

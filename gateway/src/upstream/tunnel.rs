@@ -20,6 +20,7 @@ use super::admit::{self, Listen};
 use super::agent::Agent;
 use super::changes::Changes;
 use super::grant::TokenEnd;
+use super::leaving::Leaving;
 use super::renew::{Admitted, renew};
 use super::reports::Reports;
 use super::shared::Shared;
@@ -69,6 +70,7 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
         claimed: HashMap::new(),
         reports: Reports::default(),
         changes: Changes::default(),
+        leaving: Leaving::default(),
         retries_admission: false,
         entry: shared.options.tunnels.enter(target.id(), agent),
     };
@@ -99,6 +101,7 @@ struct Listeners<'a> {
     claimed: HashMap<u64, Claimed>,
     reports: Reports,
     changes: Changes,
+    leaving: Leaving,
     /// See [`Message::Features`].
     retries_admission: bool,
     entry: Entry<'a>,
@@ -140,12 +143,14 @@ impl Listeners<'_> {
                     drain_sent = true;
                     Some(Message::Drain { grace_ms: 0 })
                 }
-                Ok(()) = losses.changed(), if !self.claimed.is_empty() => {
+                // Boxed, because most tunnels have no claims.
+                Ok(()) = async { Box::pin(losses.changed()).await }, if !self.claimed.is_empty() => {
                     if let Err(e) = Box::pin(self.withdraw_lost(sender)).await {
                         return e;
                     }
                     None
                 }
+                () = self.leaving.replaced(&self.open) => Some(Message::Replaced),
                 (id, healthy) = self.reports.next() => {
                     self.report(id, healthy);
                     None
@@ -275,6 +280,7 @@ impl Listeners<'_> {
                 self.reports.forget(id);
                 self.entry.set_listeners(self.open.len());
             }
+            Message::Leaving => self.leaving.start(&mut self.open),
             Message::Health { id: Some(id), healthy: Some(healthy), .. } => {
                 let is_deferred = self.reports.defer(id, healthy);
                 if !is_deferred {

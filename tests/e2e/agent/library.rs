@@ -132,7 +132,10 @@ async fn listeners_and_their_policies_survive_a_reconnect() {
 
 #[tokio::test]
 async fn closing_the_last_draining_tunnel_is_a_disconnect() {
-    let (node, agent) = start(&[]).await;
+    // The only node of a cluster would keep its agents until the request ends.
+    let nodes = cluster(piko(), 2, &[]).await;
+    let node = &nodes[0];
+    let agent = builder(node).connect().await.unwrap();
     let (service, entered, release) = gated();
     agent.serve("slow", service).await.unwrap();
     let mut events = agent.events();
@@ -142,7 +145,7 @@ async fn closing_the_last_draining_tunnel_is_a_disconnect() {
         while !matches!(events.recv().await.unwrap(), Event::Disconnected { .. }) {}
         release.notify_one();
     };
-    let (response, ()) = tokio::join!(request(&node, "slow", "/"), within("a disconnect", drain));
+    let (response, ()) = tokio::join!(request(node, "slow", "/"), within("a disconnect", drain));
     assert_eq!(response.status, 200);
 }
 

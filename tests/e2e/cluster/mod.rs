@@ -6,6 +6,7 @@ mod membership;
 mod partition;
 mod rebalance;
 mod reload;
+mod restart;
 mod security;
 mod shutdown;
 mod store;

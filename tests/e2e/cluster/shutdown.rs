@@ -279,7 +279,7 @@ async fn relayed_websocket_gets_a_close_frame_when_the_peer_exits() {
 type Socket = tokio_tungstenite::WebSocketStream<tokio::net::TcpStream>;
 
 /// Opens an echo WebSocket.
-async fn websocket(proxy: SocketAddr) -> Socket {
+pub(super) async fn websocket(proxy: SocketAddr) -> Socket {
     use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
     let mut request = format!("ws://{proxy}/ws").into_client_request().unwrap();
     request.headers_mut().insert("x-piko-endpoint", "my-endpoint".parse().unwrap());
@@ -288,7 +288,7 @@ async fn websocket(proxy: SocketAddr) -> Socket {
 }
 
 /// Reads the close frame and returns its code.
-async fn close_code(socket: &mut Socket) -> u16 {
+pub(super) async fn close_code(socket: &mut Socket) -> u16 {
     let Some(Ok(Message::Close(Some(frame)))) = socket.next().await else {
         panic!("the stream ended without a close frame")
     };

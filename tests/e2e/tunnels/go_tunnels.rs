@@ -169,7 +169,7 @@ async fn shutdown_finishes_requests_and_makes_the_agent_reconnect() {
     let agent = listen(&node, "app", service.local_addr().unwrap()).await;
     let in_flight = hold(&node, &service).await;
     node.program.signal("TERM");
-    logged(&node, "shutting down: finishing requests").await;
+    logged(&node, "shutting down: no other node").await;
     finish(in_flight).await;
     assert_eq!(agent.closed().await, RECONNECT);
     assert!(node.program.ended("the node exits").await.success());

@@ -12,6 +12,7 @@ use h2::server::SendResponse;
 use http::{HeaderMap, Method, Response, StatusCode, Version};
 use parking_lot::Mutex;
 use piko_tunnel::limits;
+use piko_tunnel::shutdown::activity;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::StallWatch;
 use piko_tunnel::stream::send::{SendBodyError, Sender};
@@ -136,6 +137,7 @@ pub(super) async fn forward_response(
     let first_byte_at = Some(Instant::now());
     parts.version = Version::HTTP_2;
     let status = parts.status;
+    activity::mark_if_subscription(method, &parts.headers);
     let end = *method == Method::HEAD || pooled.is_end_stream();
     let (stream, response_headers) = send_head(Response::from_parts(parts, ()), end, respond, ctx)?;
     let (mut sent, mut bytes, mut truncated) = (Ok(()), ByteCounts::default(), None);

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::receive::{ReceiveError, Receiver};
 use super::send::{SendError, Sender};
+use crate::shutdown::activity;
 
 /// An h2 stream read and written as bytes. It supports half-close: shutting down the write side sends END_STREAM, and
 /// reading continues. Dropping it before that resets the stream.
@@ -28,6 +29,7 @@ impl TunnelStream {
     /// Joins the halves of a stream. `unread` holds bytes already taken from `recv`, which are replayed first.
     pub fn new(send: SendStream<Bytes>, recv: Receiver, unread: Bytes) -> Self {
         recv.extend_timeout();
+        activity::mark_long_lived();
         let send = Arc::new(Mutex::new(Sender::new(send, recv.frame_size().clone())));
         TunnelStream { send, recv, unread, finished: false }
     }

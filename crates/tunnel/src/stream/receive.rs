@@ -14,6 +14,7 @@ use http::HeaderMap;
 use crate::flow::frame_size::FrameSize;
 use crate::flow::recv_buffer::RecvBuffer;
 use crate::flow::windows::{Slot, Windows};
+use crate::shutdown::activity::{self, Half};
 
 /// The receiving half of a stream, created by [`Windows::receive`]. A node gets the tunnel's `Windows` from its
 /// [`Opener`](crate::session::node::Opener); an agent gets a receiver with each
@@ -150,6 +151,7 @@ impl Receiver {
             Poll::Ready(_) => self.done = true,
             Poll::Pending => {}
         }
+        activity::record(Half::Receive, self.unreleased, self.unreleased > 0);
         polled
     }
 

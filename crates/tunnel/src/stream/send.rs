@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use h2::server::SendResponse;
@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use crate::flow::frame_size::FrameSize;
 use crate::limits::FLUSH_DELAY;
+use crate::shutdown::activity::{self, Half};
 
 /// Sends a message's body and trailers. A [`Receiver`](super::receive::Receiver) reads them at the other end.
 pub struct Sender {
@@ -143,8 +144,13 @@ impl Sender {
         self.stream.reserve_capacity(wanted);
         // h2 reports each grant once. If a grant has shrunk to zero, the next iteration waits.
         loop {
-            let granted = ready!(self.stream.poll_capacity(cx)).ok_or(SendError::Closed)??.min(wanted);
+            let Poll::Ready(capacity) = self.stream.poll_capacity(cx) else {
+                activity::record(Half::Send, 0, true);
+                return Poll::Pending;
+            };
+            let granted = capacity.ok_or(SendError::Closed)??.min(wanted);
             if granted > 0 {
+                activity::record(Half::Send, granted, false);
                 return Poll::Ready(Ok(granted));
             }
         }

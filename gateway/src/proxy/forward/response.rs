@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use piko_plugin_host::BodyStream;
+use piko_tunnel::shutdown::activity;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 use pingora_http::ResponseHeader;
@@ -30,6 +31,7 @@ pub(super) async fn relay(
     let ended = body.is_ended();
     if grpc::may_stay_open(&head.headers) {
         attempt.release_permits();
+        activity::mark_if_subscription(&attempt.session.req_header().method, &head.headers);
     }
     note_remote_agent(attempt, &head.headers);
     let mut head = ResponseHeader::from(downstream_response(head).map_err(AttemptError::fatal)?);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use piko_tunnel::handshake;
 use piko_tunnel::limits::FLUSH_DELAY;
+use piko_tunnel::shutdown::activity::mark_long_lived;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::send::Sender;
@@ -118,6 +119,7 @@ async fn splice(
     mut body: ResponseBody,
 ) -> Result<(), AttemptError> {
     body.extend_timeout();
+    mark_long_lived();
     let client = attempt.client;
     let activity = Progress::default();
     let up = async {

@@ -1,5 +1,6 @@
 //! The registry of local upstreams by endpoint, including their ejections.
 
+mod last_resort;
 pub(crate) mod view;
 
 use std::sync::atomic::Ordering::Relaxed;

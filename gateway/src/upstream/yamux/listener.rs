@@ -14,6 +14,7 @@ use tracing::{info, warn};
 use crate::replicated::reservations::ReservationRequest;
 use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::Target;
+use crate::route::upstream::LAST_RESORT;
 use crate::upstream::admit::{Listen, on_listen};
 use crate::upstream::agent::Agent;
 use crate::upstream::handshake::Rejection;
@@ -63,7 +64,7 @@ impl Listener {
         self.protocols =
             [Protocol::Http, Protocol::Tcp].into_iter().filter(|one| protocols.contains(one)).collect();
         let protocols = if self.routing == Routing::Paused { &[] } else { protocols };
-        let priority = if self.routing == Routing::LastResort { u8::MAX } else { 0 };
+        let priority = if self.routing == Routing::LastResort { LAST_RESORT } else { 0 };
         let register = |protocol, is_duplicate| {
             let yamux = Some(self.round_trip.clone());
             let options = ListenerOptions { priority, yamux, is_duplicate, ..ListenerOptions::default() };

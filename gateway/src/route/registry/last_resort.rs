@@ -1,0 +1,30 @@
+//! The upstreams of an agent that shuts down, which get requests only while their endpoints have no other.
+
+use super::{ListenerOptions, Registration};
+use crate::route::state::CandidateState;
+use crate::route::upstream::{LAST_RESORT, Upstream};
+
+impl Registration {
+    /// Gives the upstream the priority [`LAST_RESORT`].
+    pub(crate) fn demote(&mut self) {
+        let old = &self.upstream;
+        let options = ListenerOptions {
+            priority: LAST_RESORT,
+            policy: old.policy.clone(),
+            ..ListenerOptions::default()
+        };
+        let upstream = Upstream::new(old.target.clone(), old.route.clone(), options);
+        upstream.set_down(old.is_down());
+        self.registry.change(&old.route, |all| all.push(upstream.clone()));
+        *self = Registration { registry: self.registry.clone(), upstream };
+    }
+
+    /// Whether the route has a healthy upstream, on any node, that is not a last resort.
+    pub(crate) fn has_replacement(&self) -> bool {
+        let (local, remote) = (self.registry.lookup(self.route()), self.registry.table.remote(self.route()));
+        let mut local = local.iter().flat_map(|all| all.iter());
+        let mut remote = remote.iter().flat_map(|routes| routes.iter());
+        local.any(|other| other.priority < LAST_RESORT && CandidateState::of(other) == CandidateState::Good)
+            || remote.any(|peer| peer.listed.priority < LAST_RESORT && peer.listed.good() > 0)
+    }
+}

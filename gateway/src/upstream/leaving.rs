@@ -1,0 +1,45 @@
+//! The node's side of [`piko_tunnel::control::Message::Leaving`].
+
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::time::Duration;
+
+use tokio::time::{Sleep, sleep};
+
+use crate::route::registry::Registration;
+
+/// Time between searches for a replacement. By the first, other nodes have reported that the agent's tunnels to them
+/// are a last resort too.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How far an agent's shutdown has come.
+#[derive(Default)]
+pub(super) enum Leaving {
+    #[default]
+    No,
+    Unreplaced(Pin<Box<Sleep>>),
+    Replaced,
+}
+
+impl Leaving {
+    /// Makes the listeners a last resort. Only the first call counts, which bounds the work that an agent can cause.
+    pub(super) fn start(&mut self, listeners: &mut HashMap<u64, Registration>) {
+        if matches!(self, Leaving::No) {
+            listeners.values_mut().for_each(Registration::demote);
+            *self = Leaving::Unreplaced(Box::pin(sleep(CHECK_INTERVAL)));
+        }
+    }
+
+    /// Completes once, when every listener has a replacement. Cancel safe.
+    pub(super) async fn replaced(&mut self, listeners: &HashMap<u64, Registration>) {
+        while let Leaving::Unreplaced(timer) = self {
+            timer.as_mut().await;
+            timer.set(sleep(CHECK_INTERVAL));
+            if !listeners.is_empty() && listeners.values().all(Registration::has_replacement) {
+                *self = Leaving::Replaced;
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+}
