@@ -22,6 +22,8 @@ import metrics
 import released_files
 import routes
 import rust_types
+import saved_state
+import sessions
 import settings
 import snapshot
 import traffic
@@ -112,6 +114,8 @@ def main() -> int:
         guard.check("released flags", partial(released_files.check_flags, piko))
         guard.check("released plugins", partial(released_files.check_plugins, piko))
         guard.check("released data directories", partial(data_dirs.check, piko))
+        guard.check("released documents, events and store keys", partial(saved_state.check, piko))
+        guard.check("released sessions", partial(sessions.check, piko))
         guard.check("deployment", partial(check_deployment, guard, piko))
 
     if guard.has_additions and not args.record:

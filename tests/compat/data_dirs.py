@@ -17,7 +17,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from deployment import ANY_PORT, LOOPBACK, SECRET, Node, request, reserve_addr, sign, start_node, wait_for
+from deployment import LOOPBACK, SECRET, Node, node_config, request, reserve_addr, sign, start_node, wait_for
 from program import TIMEOUT, Program
 from released_files import RELEASES
 
@@ -37,13 +37,9 @@ REVOKED = {
 
 
 def _start(piko: Program, stack: ExitStack, data_dir: Path, acme: dict[str, Any]) -> Node:
-    config = {
-        "data_dir": str(data_dir),
-        "proxy": {"bind_addr": ANY_PORT, "acme": {"email": "ops@piko.test", "names": NAMES, **acme}},
-        "upstream": {"bind_addr": ANY_PORT},
-        "admin": {"bind_addr": ANY_PORT, "auth": {"hmac_secret_key": SECRET}},
-        "cluster": {"gossip": {"bind_addr": ANY_PORT}, "peer": {"bind_addr": ANY_PORT}, **CLUSTERS[data_dir.name]},
-    }
+    config = {**node_config(), "data_dir": str(data_dir)}
+    config["proxy"]["acme"] = {"email": "ops@piko.test", "names": NAMES, **acme}
+    config["cluster"] |= CLUSTERS[data_dir.name]
     return start_node(piko, stack, data_dir.name, config)
 
 
@@ -60,9 +56,18 @@ def _served_certificate(node: Node, name: str) -> bytes | None:
             return None
 
 
+def _contents(path: Path) -> bytes:
+    if path.name != "orders.json":
+        return path.read_bytes()
+    # Every release updates the digest of its ACME settings, and the check runs without Pebble's CA.
+    orders = json.loads(path.read_bytes())
+    orders["data"]["settings"][1] = ""
+    return json.dumps(orders, sort_keys=True).encode()
+
+
 def _digests(directory: Path) -> dict[Path, bytes]:
     files = (path for path in directory.rglob("*") if path.is_file())
-    return {path.relative_to(directory): hashlib.sha256(path.read_bytes()).digest() for path in files}
+    return {path.relative_to(directory): hashlib.sha256(_contents(path)).digest() for path in files}
 
 
 def _check_one(piko: Program, released: Path) -> Iterator[str]:

@@ -39,15 +39,16 @@ def wait_for(what: str, probe: Callable[[], T | None]) -> T:
     raise CheckError(f"timed out waiting for {what}")
 
 
-def _base64(data: bytes) -> str:
+def base64url(data: bytes) -> str:
+    """Encode a part of a JWT."""
     return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
 
 def sign(claims: Mapping[str, Any]) -> str:
     """Return a JWT that is signed with the key of the nodes' admin ports."""
     parts = [{"alg": "HS256", "typ": "JWT"}, claims]
-    payload = ".".join(_base64(json.dumps(part).encode()) for part in parts)
-    return f"{payload}.{_base64(hmac.digest(SECRET.encode(), payload.encode(), 'sha256'))}"
+    payload = ".".join(base64url(json.dumps(part).encode()) for part in parts)
+    return f"{payload}.{base64url(hmac.digest(SECRET.encode(), payload.encode(), 'sha256'))}"
 
 
 def admin_token() -> str:
@@ -146,14 +147,24 @@ class _Service(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def reserve_addr(stack: ExitStack) -> str:
+def serve_http(
+    stack: ExitStack, handler: type[http.server.BaseHTTPRequestHandler], addr: tuple[str, int] = (LOOPBACK, 0)
+) -> str:
+    """Start an HTTP server that ends when `stack` closes, and return its address."""
+    server = stack.enter_context(http.server.ThreadingHTTPServer(addr, handler))
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    stack.callback(server.shutdown)
+    return f"{addr[0]}:{server.server_port}"
+
+
+def reserve_addr(stack: ExitStack, addr: tuple[str, int] = (LOOPBACK, 0)) -> str:
     """Return a loopback address that nothing else will be given."""
     # A bound socket that does not listen refuses connections and keeps the port from being
     # allocated again, while a child that also sets SO_REUSEADDR can still listen on it.
     reservation = stack.enter_context(socket.socket())
     reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reservation.bind((LOOPBACK, 0))
-    return f"{LOOPBACK}:{reservation.getsockname()[1]}"
+    reservation.bind(addr)
+    return f"{addr[0]}:{reservation.getsockname()[1]}"
 
 
 def _spawn(piko: Program, stack: ExitStack, name: str, command: list[str], config: dict[str, Any]) -> Process:
@@ -171,6 +182,16 @@ def _spawn(piko: Program, stack: ExitStack, name: str, command: list[str], confi
     stack.callback(child.wait)
     stack.callback(child.kill)
     return Process(child, log)
+
+
+def node_config() -> dict[str, Any]:
+    """Return the settings of a node on free ports."""
+    return {
+        "proxy": {"bind_addr": ANY_PORT},
+        "upstream": {"bind_addr": ANY_PORT},
+        "admin": {"bind_addr": ANY_PORT, "auth": {"hmac_secret_key": SECRET}},
+        "cluster": {"gossip": {"bind_addr": ANY_PORT}, "peer": {"bind_addr": ANY_PORT}},
+    }
 
 
 def start_node(piko: Program, stack: ExitStack, name: str, config: dict[str, Any]) -> Node:
@@ -198,7 +219,7 @@ class Deployment:
         self.piko = piko
         self._stack = stack
         self.closed_addr = reserve_addr(self._stack)
-        service = self._start_service()
+        service = serve_http(stack, _Service)
         piko.output("cert", "new", "node")
 
         plugin = {
@@ -225,12 +246,6 @@ class Deployment:
             {"endpoint_id": "flaky", "addr": service},
         ]
         self.peer_agent = self._start_agent("peer-agent", self.peer, {}, listeners)
-
-    def _start_service(self) -> str:
-        server = self._stack.enter_context(http.server.ThreadingHTTPServer((LOOPBACK, 0), _Service))
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        self._stack.callback(server.shutdown)
-        return f"{LOOPBACK}:{server.server_port}"
 
     def _start_node(
         self, name: str, access_log: dict[str, Any], join: list[str], plugins: list[dict[str, Any]]

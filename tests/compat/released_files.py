@@ -14,6 +14,8 @@ EXIT_USAGE = 2
 EXIT_CONFIG = 78
 # Files that are rejected for security, and the setting that the message must name.
 REJECTED = {"f304093/config/demo.yaml": "cluster.secret"}
+# Sections that are unset by default, and never had a flag.
+FILE_ONLY = ("discovery.docker", "discovery.kubernetes")
 POD = {"POD_NAME": "piko-0", "POD_NAMESPACE": "default", "POD_IP": "10.0.0.1"}
 
 LINK_SECRET = "0123456789abcdef"
@@ -143,7 +145,7 @@ def check_flags(piko: Program) -> Iterator[str]:
             if result.returncode != 0:
                 yield f"{release.name}: the {kind} defaults are rejected as flags: {_first_line(result.stderr)}"
             # No flag value stands for null, so these flags only have to be recognized.
-            unset = [f"{flag(key)}=probe" for key, value in defaults.items() if value == "null"]
+            unset = [f"{flag(key)}=probe" for key in defaults if defaults[key] == "null" and key not in FILE_ONLY]
             result = piko.run(*command, *unset)
             if result.returncode == EXIT_USAGE:
                 yield f"{release.name}: a {kind} flag is not recognized: {_first_line(result.stderr)}"
