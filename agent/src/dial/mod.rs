@@ -1,6 +1,7 @@
 //! Connections to a node: TCP, TLS, and the agent's side of the upgrade handshake.
 
 pub(crate) mod cluster;
+mod connect;
 mod describe;
 mod lost;
 pub(crate) mod proxy;
@@ -16,10 +17,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use piko_net::dial as tcp;
-use piko_net::socket::{SILENCE, limit_unsent};
 use piko_service::io::abort::AbortOnDrop;
-use piko_service::io::dns;
 use piko_tunnel::handshake::{
     AGENT_ID, AGENT_VERSION, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, TRACES, websocket_key,
 };
@@ -27,7 +25,6 @@ use piko_tunnel::io::websocket;
 use piko_tunnel::io::{self, BoxIo};
 use piko_wire::{NodeId, TENANT_ID};
 use tokio::io::AsyncWriteExt as _;
-use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, pki_types::ServerName};
 
 use crate::config::{ServerUrl, Transport};
@@ -66,6 +63,17 @@ pub(crate) struct DialOptions {
 }
 
 impl DialOptions {
+    fn tls(&self) -> Result<Option<connect::Tls>, DialError> {
+        let invalid = || DialError::Url(self.url.to_string());
+        let config = match self.url.scheme() {
+            "http" => return Ok(None),
+            "https" => self.tls.clone().ok_or_else(invalid)?,
+            _ => return Err(invalid()),
+        };
+        let name = self.server_name.clone().or_else(|| self.url.host().to_owned().try_into().ok());
+        Ok(Some((config.into(), name.ok_or_else(invalid)?)))
+    }
+
     fn user_agent(&self) -> HeaderValue {
         self.headers.get(header::USER_AGENT).cloned().unwrap_or(USER_AGENT)
     }
@@ -123,7 +131,8 @@ async fn handshake(
 ) -> Result<NodeConnection, DialError> {
     let limit = purpose.timeout();
     let forwards = matches!(purpose, Purpose::Tcp(..) | Purpose::Udp(_));
-    let (io, addr) = connect(options, purpose).await?;
+    let proxy = options.proxy.as_ref().map(|proxy| (proxy, options.user_agent()));
+    let (io, addr) = connect::connect(&options.url, options.tls()?, proxy, purpose).await?;
     let name = options.url.to_string();
     let exchange = async {
         let failed = |e| DialError::Http(name.clone(), e);
@@ -186,44 +195,6 @@ async fn handshake(
         traces: headers.contains_key(TRACES),
         has_subprotocol: headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL),
     })
-}
-
-/// Connects over TCP, with TLS for an `https` URL.
-async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, SocketAddr), DialError> {
-    let (url, limit) = (&options.url, purpose.timeout());
-    let invalid = || DialError::Url(url.to_string());
-    let tls = match url.scheme() {
-        "http" => None,
-        "https" => Some(options.tls.clone().ok_or_else(invalid)?),
-        _ => return Err(invalid()),
-    };
-    let (host, port) = (url.host(), url.port());
-    let name = url.to_string();
-    let whole = async {
-        let failed = |e| DialError::Connect(name.clone(), e);
-        let (stream, addr) = match &options.proxy {
-            Some(proxy) => proxy.connect(host, port, &options.user_agent()).await?,
-            None => {
-                let found = dns::lookup(host, port).await.map_err(failed)?;
-                let stream =
-                    tcp::connect(purpose.in_order(found.into_iter()), Some(SILENCE)).await.map_err(failed)?;
-                limit_unsent(&stream);
-                let addr = stream.peer_addr().map_err(failed)?;
-                (Box::new(stream) as BoxIo, addr)
-            }
-        };
-        let Some(tls) = tls else { return Ok((stream, addr)) };
-        let server = match &options.server_name {
-            Some(name) => name.clone(),
-            None => ServerName::try_from(host.to_owned()).map_err(|_| invalid())?,
-        };
-        match TlsConnector::from(tls).connect(server, stream).await {
-            Ok(stream) => Ok((Box::new(stream) as BoxIo, addr)),
-            Err(e) => Err(DialError::tls(name.clone(), e)),
-        }
-    };
-    let timed_out = |_| DialError::Late(options.url.to_string(), limit);
-    tokio::time::timeout(limit, whole).await.map_err(timed_out)?
 }
 
 fn request(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Request<Empty<Bytes>> {

@@ -23,7 +23,7 @@ pub async fn connect(
     addrs: impl IntoIterator<Item = SocketAddr>,
     keepalive: Option<Duration>,
 ) -> Result<TcpStream> {
-    let stream = first(addrs.into_iter()).await?;
+    let stream = race(addrs, |addr| async move { socket_for(addr)?.connect(addr).await }).await?;
     // Nagle's algorithm would hold a small frame back until the one before it is acknowledged.
     stream.set_nodelay(true)?;
     if let Some(keepalive) = keepalive {
@@ -32,14 +32,22 @@ pub async fn connect(
     Ok(stream)
 }
 
-async fn first(mut addrs: impl Iterator<Item = SocketAddr>) -> Result<TcpStream> {
+/// Starts an attempt at each address in turn, without canceling the earlier ones, and returns the first success.
+///
+/// # Errors
+/// Fails if every attempt fails.
+pub async fn race<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+    addrs: impl IntoIterator<Item = SocketAddr>,
+    attempt: impl Fn(SocketAddr) -> F,
+) -> Result<T> {
+    let mut addrs = addrs.into_iter();
     let mut last_error = Error::new(ErrorKind::NotFound, "the name has no address");
     // Dropping the set cancels the remaining attempts.
     let mut attempts = JoinSet::new();
     loop {
         let wait = match addrs.next() {
             Some(addr) => {
-                attempts.spawn(async move { socket_for(addr)?.connect(addr).await });
+                attempts.spawn(attempt(addr));
                 ATTEMPT_DELAY
             }
             None => Duration::MAX,
