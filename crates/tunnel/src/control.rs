@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::SessionError;
-use crate::flow::frame_size::FrameSize;
 use crate::limits::{CONTROL_WRITE_TIMEOUT, MAX_CONTROL_LINE};
 use crate::stream::send::{SendError, Sender};
 
@@ -217,7 +216,7 @@ pub(crate) struct Lines {
 impl ControlStream {
     pub(crate) fn new(send: SendStream<Bytes>, recv: RecvStream) -> Self {
         let receiver = ControlReceiver { stream: recv, lines: Lines::default() };
-        ControlStream { sender: ControlSender(Sender::new(send, FrameSize::ANY)), receiver }
+        ControlStream { sender: ControlSender(Sender::unmetered(send)), receiver }
     }
 
     /// Splits the stream into its writing and reading halves.

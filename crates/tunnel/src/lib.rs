@@ -39,6 +39,5 @@ pub mod stream;
 pub use compat::{EndpointId, endpoint};
 pub use config::TunnelConfig;
 pub use error::SessionError;
-pub use flow::frame_size::FrameSize;
 pub use flow::windows::Windows;
 pub use settings::{ByteCounters, Settings};

@@ -16,7 +16,7 @@ use piko_tunnel::session::node;
 use piko_tunnel::session::node::Opener;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
 use piko_tunnel::stream::send::Sender;
-use piko_tunnel::{FrameSize, Settings, TunnelConfig, limits};
+use piko_tunnel::{Settings, TunnelConfig, limits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -92,7 +92,7 @@ fn serve(mut incoming: mpsc::Receiver<Incoming>, bytes: usize) {
         while let Some(Incoming { request, mut respond }) = incoming.recv().await {
             tokio::spawn(async move {
                 let stream = respond.send_response(Response::new(()), false).unwrap();
-                send_all(Sender::new(stream, request.body().frame_size().clone()), bytes).await
+                send_all(Sender::new(stream, request.body().windows().clone()), bytes).await
             });
         }
     });
@@ -334,9 +334,8 @@ async fn bidirectional_transfers_do_not_deadlock() {
             let (response, upload) = open(&opener, false).await;
             let Incoming { request, mut respond } = incoming.recv().await.unwrap();
             let response_body = respond.send_response(Response::new(()), false).unwrap();
-            senders.extend(
-                [upload, response_body].map(|stream| send_all(Sender::new(stream, FrameSize::ANY), 8 * MIB)),
-            );
+            senders
+                .extend([upload, response_body].map(|stream| send_all(Sender::unmetered(stream), 8 * MIB)));
             bodies
                 .extend([request.into_body(), opener.windows().receive(response.await.unwrap().into_body())]);
         }

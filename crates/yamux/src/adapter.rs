@@ -12,7 +12,7 @@ use piko_service::client::pool::{IdleLimits, Pool};
 use piko_service::client::request::ServiceRequest;
 use piko_service::limits::{CONNECT_TIMEOUT, MAX_ACTIVE_STREAMS};
 use piko_service::relay::{RequestContext, plain, tcp, upgrade};
-use piko_tunnel::FrameSize;
+use piko_tunnel::Windows;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::receive::Receiver;
@@ -75,7 +75,7 @@ impl Adapter {
         // On a persistent connection, Go's HTTP server discards and closes the request body when the response starts.
         // A handler then loses the rest, and the agent's reverse proxy may abort the response.
         head.close_if_has_body();
-        let ctx = Unobserved { endpoint: &self.endpoint, frame_size: stream.frame_size().clone() };
+        let ctx = Unobserved { endpoint: &self.endpoint, windows: stream.windows().clone() };
         match head.upgrade {
             None => plain::serve(head, stream, respond, ctx, &self.pool).await.map(drop),
             Some(_) => boxed(|| upgrade::serve(head, stream, respond, ctx, &self.pool)).await.map(drop),
@@ -99,7 +99,7 @@ impl Adapter {
 
 struct Unobserved<'a> {
     endpoint: &'a EndpointId,
-    frame_size: FrameSize,
+    windows: Arc<Windows>,
 }
 
 impl RequestContext for Unobserved<'_> {
@@ -107,7 +107,7 @@ impl RequestContext for Unobserved<'_> {
         self.endpoint
     }
 
-    fn frame_size(&self) -> &FrameSize {
-        &self.frame_size
+    fn windows(&self) -> &Arc<Windows> {
+        &self.windows
     }
 }

@@ -9,13 +9,14 @@
 //! the request at that point. A reset on either side propagates to the other.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
 use http::{Method, Request, Response, request};
-use piko_tunnel::FrameSize;
+use piko_tunnel::Windows;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::stream::body::RecvBody;
 use piko_tunnel::stream::classify::timeout_reason;
@@ -41,7 +42,7 @@ pub(super) fn wants_byte_stream(request: &request::Parts) -> bool {
 pub(super) async fn pump(
     (parts, body): (request::Parts, Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
-    size: &FrameSize,
+    windows: &Arc<Windows>,
     sender: RequestSender,
     attempt: &RelayAttempt<'_>,
 ) -> Result<(), Stop> {
@@ -60,7 +61,7 @@ pub(super) async fn pump(
             Some(body) => send_up(body, upload).await,
         }
     };
-    let down = send_down(response, respond, size, connect, attempt);
+    let down = send_down(response, respond, windows, connect, attempt);
     tokio::pin!(up, down);
     tokio::select! {
         done = &mut down => match done? {
@@ -96,7 +97,7 @@ async fn send_up(body: Receiver, upload: Sender) -> Result<(), Reason> {
 async fn send_down(
     mut pending: PendingResponse,
     respond: &mut SendResponse<Bytes>,
-    size: &FrameSize,
+    windows: &Arc<Windows>,
     connect: bool,
     attempt: &RelayAttempt<'_>,
 ) -> Result<Remainder, Stop> {
@@ -151,7 +152,7 @@ async fn send_down(
         return Ok(remainder);
     }
     tokio::select! {
-        sent = Sender::new(download, size.clone()).body(RecvBody::new(body, None)) => match sent {
+        sent = Sender::new(download, windows.clone()).body(RecvBody::new(body, None)) => match sent {
             Ok(()) => Ok(remainder),
             Err(SendBodyError::Source(ReceiveError::Stream(_))) => Err(Stop::Truncated),
             Err(SendBodyError::Source(e)) => Err(e.reset_reason().into()),

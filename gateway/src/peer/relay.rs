@@ -5,6 +5,7 @@
 //! method.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use h2::Reason;
@@ -12,7 +13,7 @@ use h2::server::SendResponse;
 use http::{HeaderMap, Method, Request, request};
 use piko_cluster::Hop;
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT, Traces};
-use piko_tunnel::FrameSize;
+use piko_tunnel::Windows;
 use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::classify::{overload_reason, tunnel_lost_reason};
 use piko_tunnel::stream::receive::Receiver;
@@ -36,7 +37,7 @@ struct Relay<'a> {
     last_hop: &'a LastHop,
     route: &'a RouteId,
     respond: &'a mut SendResponse<Bytes>,
-    frame_size: &'a FrameSize,
+    windows: &'a Arc<Windows>,
     /// `None` once the request cannot be replayed.
     head: Option<request::Parts>,
     body: Option<Receiver>,
@@ -58,10 +59,9 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         (Protocol::Tcp, Some(framing)) if framing == headers::UDP_FRAMING => router.flow_route(&endpoint),
         _ => endpoint.by(protocol).into(),
     };
-    let frame_size = &body.frame_size().clone();
+    let windows = &body.windows().clone();
     if let Some((node, Hop::Last)) = hop.next() {
-        if let Err(reason) = detour(router, &node, route, (head, Some(body)), &mut respond, frame_size).await
-        {
+        if let Err(reason) = detour(router, &node, route, (head, Some(body)), &mut respond, windows).await {
             debug!(%endpoint, node.id = %node, ?reason, "failed to forward a peer's request");
             respond.send_reset(reason);
         }
@@ -79,7 +79,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         last_hop,
         route,
         respond: &mut respond,
-        frame_size,
+        windows,
         repeatable: head.method.is_idempotent() && body.is_end_stream(),
         key,
         destination: destination.map(Box::new),
@@ -163,7 +163,7 @@ impl Dispatch for Relay<'_> {
         if self.last_hop.policies.has_logins() {
             piko_login::strip_cookies(&mut head.headers);
         }
-        let Err(stop) = pump((head, self.body.take()), self.respond, self.frame_size, sender, &attempt).await
+        let Err(stop) = pump((head, self.body.take()), self.respond, self.windows, sender, &attempt).await
         else {
             return Ok(());
         };
@@ -216,7 +216,7 @@ async fn detour(
     route: &RouteId,
     request: (request::Parts, Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
-    frame_size: &FrameSize,
+    windows: &Arc<Windows>,
 ) -> Result<(), Reason> {
     let upstream = router.link(node).ok_or(Reason::REFUSED_STREAM)?;
     let (lane, sender) = upstream.target().open().await;
@@ -233,7 +233,7 @@ async fn detour(
         probe_timeout: None,
         response_headers: Vec::new(),
     };
-    match pump(request, respond, frame_size, sender, &attempt).await {
+    match pump(request, respond, windows, sender, &attempt).await {
         Ok(()) | Err(Stop::Truncated) => Ok(()),
         Err(Stop::Reset(reason)) => Err(reason),
         Err(Stop::Elsewhere) => Err(Reason::REFUSED_STREAM),

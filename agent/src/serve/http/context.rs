@@ -1,12 +1,13 @@
 //! A listener's settings and the inspector's recording, as the relay of one request sees them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
 use piko_service::client::body::{Body, BodyTap};
 use piko_service::client::request::ServiceRequest;
 use piko_service::relay::{Direction, RequestContext};
-use piko_tunnel::FrameSize;
+use piko_tunnel::Windows;
 use piko_tunnel::stream::body::RecvBody;
 use piko_wire::EndpointId;
 
@@ -20,7 +21,7 @@ pub(super) struct ListenerContext<'a> {
     pub(super) response_rewriter: Option<Box<ResponseRewriter>>,
     /// The inspector's record of the request.
     pub(super) recording: Option<&'a RecordedRequest>,
-    pub(super) frame_size: FrameSize,
+    pub(super) windows: Arc<Windows>,
 }
 
 impl RequestContext for ListenerContext<'_> {
@@ -28,8 +29,8 @@ impl RequestContext for ListenerContext<'_> {
         &self.service.endpoint
     }
 
-    fn frame_size(&self) -> &FrameSize {
-        &self.frame_size
+    fn windows(&self) -> &Arc<Windows> {
+        &self.windows
     }
 
     fn timeout(&self) -> Option<Duration> {

@@ -91,7 +91,7 @@ async fn send(
             tap.iter().for_each(|tap| tap.on_frame(&frame));
             frame
         });
-        let sending = Sender::new(stream, ctx.frame_size.clone()).body(body);
+        let sending = Sender::new(stream, ctx.windows.clone()).body(body);
         let failed = match AssertUnwindSafe(sending).catch_unwind().await {
             Ok(Ok(()) | Err(SendBodyError::Stream(_))) => false,
             Ok(Err(SendBodyError::Source(error))) => {

@@ -82,12 +82,12 @@ pub(crate) async fn serve(
         (Some(ring), Ok(head)) => RecordedRequest::of(ring, service.endpoint.as_str(), head),
         _ => None,
     };
-    let frame_size = stream.frame_size().clone();
+    let windows = stream.windows().clone();
     let ctx = |response_rewriter| ListenerContext {
         service,
         response_rewriter,
         recording: recording.as_ref(),
-        frame_size,
+        windows,
     };
     let mut route: Option<&ServiceRoute> = None;
     let head = head.and_then(|mut head| {

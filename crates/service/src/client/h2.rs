@@ -15,7 +15,6 @@ use h2::{Reason, RecvStream};
 use http::{HeaderMap, Request, Response};
 use http_body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
-use piko_tunnel::FrameSize;
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::io::write_buffer::BufferedIo;
 use piko_tunnel::limits::{MAX_FRAME, MAX_HEADER_LIST, MAX_REMEMBERED_RESETS, MAX_SEND_BUFFER};
@@ -123,9 +122,8 @@ impl SharedConnection {
         let _ = poll_fn(|cx| sender.poll_ready(cx)).await;
         drop(sender);
         let (mut response, stream) = sent.map_err(|error| classify(&error, &body))?;
-        let mut upload = Upload(
-            (!end).then(|| Box::pin(Sender::new(stream, FrameSize::ANY).body(body.clone())) as Sending),
-        );
+        let mut upload =
+            Upload((!end).then(|| Box::pin(Sender::unmetered(stream).body(body.clone())) as Sending));
         let head = poll_fn(|cx| {
             if let Poll::Ready(Err(UploadAborted)) = upload.poll(cx) {
                 return Poll::Ready(Err(ExchangeError::Failed(NoResponse::ClientGone)));

@@ -1,9 +1,10 @@
 //! What the relay of an HTTP request needs from its caller.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
-use piko_tunnel::FrameSize;
+use piko_tunnel::Windows;
 use piko_tunnel::stream::body::RecvBody;
 use piko_wire::EndpointId;
 
@@ -25,7 +26,7 @@ pub trait RequestContext {
     fn endpoint(&self) -> &EndpointId;
 
     /// The frame size for the response body.
-    fn frame_size(&self) -> &FrameSize;
+    fn windows(&self) -> &Arc<Windows>;
 
     /// The time limit for the response head.
     fn timeout(&self) -> Option<Duration> {

@@ -143,7 +143,7 @@ pub(super) async fn forward_response(
     let (mut sent, mut bytes, mut truncated) = (Ok(()), ByteCounts::default(), None);
     if !end {
         let body = ResponseBody::new(pooled, ctx.tap(Direction::Down));
-        sent = body.forward(Sender::new(stream, ctx.frame_size().clone())).await;
+        sent = body.forward(Sender::new(stream, ctx.windows().clone())).await;
         (pooled, bytes.down) = body.into_parts();
     }
     match sent {

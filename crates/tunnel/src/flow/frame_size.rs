@@ -4,7 +4,6 @@
 //! maximum-size frame takes 200 ms at 20 Mbit/s. Fast links still need large frames, because each frame costs a write
 //! at the next hop. A frame therefore carries about 2 ms of data at the tunnel's recent send rate.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -20,12 +19,12 @@ const INTERVAL: Duration = Duration::from_millis(32);
 const FRAMES_PER_INTERVAL: usize = 16;
 /// Memory page size, in bytes.
 const PAGE: usize = 4 << 10;
-/// From this size on, a slow copy costs more than an extra frame. See [`FrameSize::next`].
+/// From this size on, a slow copy costs more than an extra frame. See [`unaligned`].
 const LARGE: usize = 64 << 10;
 
 /// The frame size of one tunnel, which follows its send rate.
-#[derive(Debug, Clone)]
-pub struct FrameSize(Option<Arc<Mutex<SendRate>>>);
+#[derive(Debug)]
+pub(crate) struct FrameSize(Mutex<SendRate>);
 
 /// Bytes sent in the current and the previous interval.
 #[derive(Debug)]
@@ -36,37 +35,31 @@ struct SendRate {
 }
 
 impl FrameSize {
-    /// No limit other than the peer's. For single messages, and for connections that are not tunnels.
-    pub const ANY: FrameSize = FrameSize(None);
-
     pub(crate) fn adaptive() -> FrameSize {
-        FrameSize(Some(Arc::new(Mutex::new(SendRate { began: Instant::now(), current: 0, previous: 0 }))))
+        FrameSize(Mutex::new(SendRate { began: Instant::now(), current: 0, previous: 0 }))
     }
 
     /// Records bytes written to the connection.
     pub(crate) fn count_sent(&self, bytes: usize) {
-        if let Some(rate) = &self.0 {
-            rate.lock().count(bytes);
-        }
-    }
-
-    /// Returns how many bytes of `data` to put in the next frame.
-    ///
-    /// Large page-aligned data gets a small frame first. Otherwise Linux often copies it to offset 9 of a page, after
-    /// the frame header. AMD Zen 4 copies about 15 times slower when the destination's page offset is 1 to 15 bytes
-    /// above the source's. Large buffers are usually page-aligned, so this would cost a tenth of the throughput.
-    pub(crate) fn next(&self, data: &[u8]) -> usize {
-        let size = self.of(data.len());
-        let aligned = data.as_ptr().addr().is_multiple_of(PAGE);
-        if aligned && size >= LARGE { SMALL_FRAME } else { size }
+        self.0.lock().count(bytes);
     }
 
     /// Returns how many of the `pending` bytes fit in one frame.
-    fn of(&self, pending: usize) -> usize {
-        let Some(rate) = self.0.as_ref().filter(|_| pending > MIN_FRAME) else { return pending };
-        let sent = rate.lock().count(0);
-        pending.min((sent / FRAMES_PER_INTERVAL).clamp(MIN_FRAME, MAX_FRAME as usize))
+    pub(crate) fn of(&self, pending: usize) -> usize {
+        if pending <= MIN_FRAME {
+            return pending;
+        }
+        pending.min((self.0.lock().count(0) / FRAMES_PER_INTERVAL).clamp(MIN_FRAME, MAX_FRAME as usize))
     }
+}
+
+/// Returns how many bytes of `data` to put in the next frame, if `size` would fit.
+///
+/// Large page-aligned data gets a small frame first. Otherwise Linux often copies it to offset 9 of a page, after
+/// the frame header. AMD Zen 4 copies about 15 times slower when the destination's page offset is 1 to 15 bytes
+/// above the source's. Large buffers are usually page-aligned, so this would cost a tenth of the throughput.
+pub(crate) fn unaligned(data: &[u8], size: usize) -> usize {
+    if data.as_ptr().addr().is_multiple_of(PAGE) && size >= LARGE { SMALL_FRAME } else { size }
 }
 
 impl SendRate {
@@ -123,8 +116,8 @@ mod tests {
     fn no_large_frame_starts_at_a_page_boundary() {
         let memory = vec![0; LARGE + 2 * PAGE];
         let page = &memory[memory.as_ptr().align_offset(PAGE)..];
-        assert_eq!(FrameSize::ANY.next(&page[..LARGE]), SMALL_FRAME);
-        assert_eq!(FrameSize::ANY.next(&page[SMALL_FRAME..][..LARGE]), LARGE);
-        assert_eq!(FrameSize::ANY.next(&page[..LARGE - 1]), LARGE - 1);
+        assert_eq!(unaligned(page, LARGE), SMALL_FRAME);
+        assert_eq!(unaligned(&page[SMALL_FRAME..], LARGE), LARGE);
+        assert_eq!(unaligned(page, LARGE - 1), LARGE - 1);
     }
 }

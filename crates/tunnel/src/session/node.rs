@@ -112,7 +112,7 @@ impl Opener {
 
     /// The sending half of a request that was opened on this tunnel.
     pub fn sender(&self, stream: SendStream<Bytes>) -> Sender {
-        Sender::new(stream, self.windows.frame_size().clone())
+        Sender::new(stream, self.windows.clone())
     }
 
     /// The tunnel's receive accounting. Pass each response body to [`Windows::receive`].

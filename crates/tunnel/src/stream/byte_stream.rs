@@ -30,7 +30,7 @@ impl TunnelStream {
     pub fn new(send: SendStream<Bytes>, recv: Receiver, unread: Bytes) -> Self {
         recv.extend_timeout();
         activity::mark_long_lived();
-        let send = Arc::new(Mutex::new(Sender::new(send, recv.frame_size().clone())));
+        let send = Arc::new(Mutex::new(Sender::new(send, recv.windows().clone())));
         TunnelStream { send, recv, unread, finished: false }
     }
 

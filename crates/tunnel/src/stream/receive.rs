@@ -11,7 +11,6 @@ use bytes::Bytes;
 use h2::{Reason, RecvStream, StreamId};
 use http::HeaderMap;
 
-use crate::flow::frame_size::FrameSize;
 use crate::flow::recv_buffer::RecvBuffer;
 use crate::flow::windows::{Slot, Windows};
 use crate::shutdown::activity::{self, Half};
@@ -180,9 +179,9 @@ impl Receiver {
             }
     }
 
-    /// The frame size for sending in the opposite direction on this stream.
-    pub fn frame_size(&self) -> &FrameSize {
-        self.windows.frame_size()
+    /// The connection of this stream, for sending in the opposite direction.
+    pub fn windows(&self) -> &Arc<Windows> {
+        &self.windows
     }
 
     /// Marks this as a byte stream (TCP, WebSocket), which multiplies its stall timeout by

@@ -2,7 +2,8 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use h2::server::SendResponse;
@@ -12,14 +13,15 @@ use http_body::Body;
 use http_body_util::{BodyExt as _, Full};
 use tokio::time::sleep;
 
-use crate::flow::frame_size::FrameSize;
+use crate::flow::frame_size;
+use crate::flow::windows::Windows;
 use crate::limits::FLUSH_DELAY;
 use crate::shutdown::activity::{self, Half};
 
 /// Sends a message's body and trailers. A [`Receiver`](super::receive::Receiver) reads them at the other end.
 pub struct Sender {
     stream: SendStream<Bytes>,
-    size: FrameSize,
+    windows: Option<Arc<Windows>>,
 }
 
 /// The reason a body was not sent completely.
@@ -45,9 +47,14 @@ pub enum SendError {
 }
 
 impl Sender {
-    /// Wraps `stream`. `size` is the frame size of the tunnel that carries it.
-    pub fn new(stream: SendStream<Bytes>, size: FrameSize) -> Sender {
-        Sender { stream, size }
+    /// Wraps a stream of the tunnel that `windows` belongs to.
+    pub fn new(stream: SendStream<Bytes>, windows: Arc<Windows>) -> Sender {
+        Sender { windows: Some(windows), ..Sender::unmetered(stream) }
+    }
+
+    /// Wraps a stream that only the peer's settings limit. For single messages, and for connections that are not tunnels.
+    pub fn unmetered(stream: SendStream<Bytes>) -> Sender {
+        Sender { stream, windows: None }
     }
 
     /// Sends a whole body, including trailers.
@@ -159,7 +166,9 @@ impl Sender {
     /// Queues data that already has window, split into frames so that other streams can interleave.
     pub(crate) fn queue(&mut self, mut data: Bytes, end: bool) -> Result<(), SendError> {
         while !data.is_empty() {
-            let frame = data.split_to(self.size.next(&data));
+            let size =
+                self.windows.as_ref().map_or(data.len(), |windows| windows.frame_size().of(data.len()));
+            let frame = data.split_to(frame_size::unaligned(&data, size));
             self.stream.send_data(frame, end && data.is_empty())?;
         }
         Ok(())
@@ -173,5 +182,5 @@ pub async fn send_response(
 ) -> Result<(), SendBodyError<Infallible>> {
     let (parts, body) = response.into_parts();
     let stream = respond.send_response(Response::from_parts(parts, ()), false).map_err(SendError::from)?;
-    Sender::new(stream, FrameSize::ANY).body(body).await
+    Sender::unmetered(stream).body(body).await
 }

@@ -41,7 +41,7 @@ pub(super) async fn copy_body(
                 observe(attempt, &data, end);
                 client.queue(data, end).map_err(AttemptError::Client)?;
                 ended = end;
-                // A large frame usually follows a small one (see `FrameSize::next`), and the two share a write.
+                // A large frame usually follows a small one (see `frame_size::unaligned`), and the two share a write.
                 if !ended
                     && client.has_room()
                     && let Some(more) = body.next_now()
