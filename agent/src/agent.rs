@@ -162,7 +162,7 @@ impl Agent {
             reconciler: Reconciler::new(registry.clone(), factory.clone(), config, listeners),
             registry,
             factory,
-            cluster: Arc::new(Cluster::new(&config.connect)?),
+            cluster: Arc::new(Cluster::new(&config.connect)?.for_tunnels(Settings::from(&config.tunnel))),
             settings: Settings {
                 stalled: metrics.stalled.clone(),
                 moved: metrics.moved.clone(),

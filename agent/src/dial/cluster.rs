@@ -1,6 +1,7 @@
 //! The cluster as a dial target: its URL, credentials, TLS settings and forward proxy.
 
 use piko_net::tls::LiveClientTls;
+use piko_tunnel::Settings;
 use piko_tunnel::agent_info::AgentInfo;
 use piko_wire::TenantId;
 use tokio::sync::watch;
@@ -51,8 +52,15 @@ impl Cluster {
             server_name: first.and_then(|tls| tls.server_name),
             proxy,
             prefer_websocket: false,
+            tunnel: None,
         };
         Ok(Cluster { options, tokens, tls, lost: LostTunnels::default(), info: describe(connect) })
+    }
+
+    /// Applies the socket options of `settings` to tunnels and lanes.
+    pub(crate) fn for_tunnels(mut self, settings: Settings) -> Cluster {
+        self.options.tunnel = Some(settings);
+        self
     }
 
     /// Makes `connect.transport: auto` try WebSocket first.

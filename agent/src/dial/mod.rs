@@ -18,6 +18,7 @@ use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use piko_service::io::abort::AbortOnDrop;
+use piko_tunnel::Settings;
 use piko_tunnel::handshake::{
     AGENT_ID, AGENT_VERSION, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, TRACES, websocket_key,
 };
@@ -60,6 +61,8 @@ pub(crate) struct DialOptions {
     pub proxy: Option<Proxy>,
     /// [`Transport::Auto`] tries WebSocket first.
     pub prefer_websocket: bool,
+    /// The socket options of tunnels and lanes.
+    pub tunnel: Option<Settings>,
 }
 
 impl DialOptions {
@@ -177,6 +180,9 @@ async fn handshake(
     };
     if forwards && !websocket {
         io = Box::new(AbortOnDrop::new(io));
+    }
+    if let Some(tunnel) = options.tunnel.as_ref().filter(|_| !forwards) {
+        io = Box::new(tunnel.tune(io, |io| io::socket(&**io)));
     }
     let io = io::rewind(read, io);
     let io: BoxIo = match (websocket, forwards) {

@@ -13,7 +13,7 @@
 //! - [`dial`]: outbound TCP connections.
 //! - `fork`: the sockets that a forked child must close, on Unix.
 //! - `http_client`: outbound HTTP requests, with the `https` feature.
-//! - [`socket`] and [`loopback`]: socket options, in general and for local services.
+//! - [`socket`], [`loopback`] and [`multiplexed`]: socket options, in general, for local services and for tunnels.
 
 #![forbid(unsafe_code)]
 
@@ -28,6 +28,7 @@ pub mod http2;
 pub mod http_client;
 pub mod limiter;
 pub mod loopback;
+pub mod multiplexed;
 pub mod port;
 pub mod proxy_protocol;
 pub mod socket;

@@ -12,7 +12,7 @@ pub const SILENCE: Duration = Duration::from_secs(60);
 /// Interval between keepalive probes. Linux closes the connection after nine unacknowledged probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 /// Unsent bytes allowed by [`limit_unsent`]: what Linux sends at a time. A lower limit slows fast uploads.
-const MAX_UNSENT: u32 = 64 << 10;
+pub(crate) const MAX_UNSENT: u32 = 64 << 10;
 
 /// Enables TCP keepalive, with probes starting after `idle`. Connections accepted from a listener inherit it.
 ///
@@ -36,11 +36,15 @@ pub fn set_reset_on_close(socket: &TcpStream, reset: bool) {
 /// Limits the unsent bytes that Linux queues on a multiplexed connection (`TCP_NOTSENT_LOWAT`). Otherwise it queues
 /// megabytes of one transfer, and on a slow link all other streams wait behind them. No effect on other systems.
 pub fn limit_unsent(socket: &TcpStream) {
+    set_max_unsent(socket, MAX_UNSENT);
+}
+
+pub(crate) fn set_max_unsent(socket: &TcpStream, bytes: u32) {
     // Best effort: this is only an optimization.
     #[cfg(target_os = "linux")]
-    let _ = SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT);
+    let _ = SockRef::from(socket).set_tcp_notsent_lowat(bytes);
     #[cfg(not(target_os = "linux"))]
-    let _ = (socket, MAX_UNSENT);
+    let _ = (socket, bytes);
 }
 
 /// Binds a nonblocking listener whose connections use TCP keepalive.

@@ -10,6 +10,8 @@ use piko_units::{ByteSize, HumanDuration, Invalid};
 /// Valid window sizes, in bytes. The maximum is 2^31-1 (RFC 9113, section 6.9.1); below 64 KiB, a full frame does not
 /// fit.
 const WINDOW: RangeInclusive<u64> = 64 << 10..=(1 << 31) - 1;
+/// The longest name of a congestion control algorithm on Linux.
+const MAX_ALGORITHM: usize = 15;
 
 /// Flow control and liveness of tunnels and peer links. Each end uses its own values; they need not match.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -29,6 +31,9 @@ pub struct TunnelConfig {
     /// A tunnel is closed if a PING is outstanding and no data moves for this long. While data moves,
     /// the acknowledgment may take twelve times as long: on a slow link it queues behind earlier data.
     pub ping_timeout: HumanDuration,
+    /// TCP congestion control for what this end sends, on Linux: `auto` (BBR if the kernel allows it),
+    /// `system`, or the name of an algorithm.
+    pub congestion_control: String,
 }
 
 impl Default for TunnelConfig {
@@ -39,6 +44,7 @@ impl Default for TunnelConfig {
             stall_timeout: HumanDuration::secs(60),
             ping_interval: HumanDuration::secs(10),
             ping_timeout: HumanDuration::secs(5),
+            congestion_control: "auto".into(),
         }
     }
 }
@@ -63,6 +69,13 @@ impl TunnelConfig {
             if time.get().is_zero() {
                 return Err(Invalid::new(key, "must be more than 0"));
             }
+        }
+        let name = self.congestion_control.as_bytes();
+        if !(1..=MAX_ALGORITHM).contains(&name.len())
+            || !name.iter().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+        {
+            let expected = "must be auto, system, or an algorithm in lowercase, such as bbr or cubic";
+            return Err(Invalid::new("tunnel.congestion_control", expected));
         }
         Ok(())
     }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::TunnelConfig;
+use piko_net::multiplexed::{self, ShortQueue};
+use tokio::io::AsyncWrite;
+use tokio::net::TcpStream;
 
-use crate::limits;
+use crate::{TunnelConfig, limits};
 
 /// Flow control and liveness settings of a tunnel. Each end uses its own values; they need not match.
 #[derive(Debug, Clone)]
@@ -22,6 +24,8 @@ pub struct Settings {
     pub ping_interval: Duration,
     /// A tunnel is closed if a PING is outstanding and no data moves for this long.
     pub ping_timeout: Duration,
+    /// The value of `tunnel.congestion_control`.
+    pub congestion_control: Arc<str>,
     /// Counts the stalled streams evicted on all tunnels that share these settings.
     pub stalled: Arc<AtomicU64>,
     /// Counts the bytes of all tunnels that share these settings.
@@ -73,6 +77,7 @@ impl From<&TunnelConfig> for Settings {
             stall_timeout: config.stall_timeout.limit(),
             ping_interval: config.ping_interval.into(),
             ping_timeout: config.ping_timeout.into(),
+            congestion_control: config.congestion_control.as_str().into(),
             stalled: Arc::default(),
             moved: Arc::default(),
         }
@@ -80,6 +85,14 @@ impl From<&TunnelConfig> for Settings {
 }
 
 impl Settings {
+    /// Prepares a connection for carrying a session. `socket` finds the TCP connection below `io`.
+    pub fn tune<I: AsyncWrite + Unpin>(&self, io: I, socket: fn(&I) -> Option<&TcpStream>) -> ShortQueue<I> {
+        if let Some(socket) = socket(&io) {
+            multiplexed::set_congestion_control(socket, &self.congestion_control);
+        }
+        ShortQueue::new(io, socket)
+    }
+
     /// The maximum stream window, capped at a quarter of the tunnel's budget.
     pub(crate) fn max_window(&self) -> u32 {
         self.stream_window.min(self.connection_window / 4).max(limits::MIN_STREAM_WINDOW)

@@ -4,9 +4,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_net::socket::limit_unsent;
 use piko_tunnel::control::ControlStream;
-use piko_tunnel::io::BoxIo;
+use piko_tunnel::io::{BoxIo, socket};
 use piko_tunnel::session::node;
 use piko_tunnel::session::node::{Driver, Opener};
 use piko_tunnel::{ByteCounters, SessionError, Settings};
@@ -58,8 +57,8 @@ impl Connector {
     ) -> Result<Connection, LinkError> {
         let connect = TcpStream::connect(&*node.peer_addr);
         let stream = timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| LinkError::ConnectTimeout)??;
-        limit_unsent(&stream);
         let io = self.link_auth.dial(&node.peer_addr, stream).await?;
+        let io: BoxIo = Box::new(self.settings.tune(io, |io| socket(&**io)));
         let settings = Settings { moved: byte_counters.clone(), ..self.settings.clone() };
         let (opener, driver, control): (_, Driver<BoxIo>, _) = node::handshake(io, &settings).await?;
         let mut connection = Connection { opener, driver: Box::pin(driver.run()), control };

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use piko_net::limiter::ConnState;
-use piko_net::socket::limit_unsent;
 use piko_net::tls::first_byte;
 use piko_net::{AcceptedConnection, Port, Reason};
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use piko_tunnel::boxed::boxed;
+use piko_tunnel::io::{BoxIo, socket};
 use piko_tunnel::session::agent::AgentSession;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -137,7 +137,6 @@ async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
         }
         return;
     }
-    limit_unsent(&stream);
     let io = match shared.link_auth.accept(stream).await {
         Ok(io) => io,
         Err(e) => {
@@ -147,6 +146,7 @@ async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
     };
     // The peer is authenticated, so the connection can no longer be evicted.
     permit.set(ConnState::Busy);
+    let io: BoxIo = Box::new(shared.settings.tune(io, |io| socket(&**io)));
     let (mut session, control) = match AgentSession::handshake(io, &shared.settings).await {
         Ok(parts) => parts,
         Err(e) => return debug!(peer.addr = %addr, error = %e, "peer link failed"),

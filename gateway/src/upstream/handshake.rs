@@ -4,6 +4,7 @@ use http::{HeaderMap, StatusCode};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use piko_net::Conn;
+use piko_tunnel::Settings;
 use piko_tunnel::handshake::Upgrade;
 use piko_tunnel::io::{BoxIo, rewind, websocket};
 
@@ -43,13 +44,13 @@ pub(super) async fn authenticate(headers: &HeaderMap, shared: &Shared) -> Result
 }
 
 /// Unwraps the upgraded connection into the tunnel's byte stream.
-pub(super) async fn raw(upgraded: Upgraded, kind: Upgrade) -> BoxIo {
+pub(super) async fn raw(upgraded: Upgraded, kind: Upgrade, settings: &Settings) -> BoxIo {
     let io: BoxIo = match upgraded.downcast::<TokioIo<Conn>>() {
         Ok(parts) => {
             let mut conn = parts.io.into_inner();
             conn.drop_timers();
             // hyper may have read past the request. Those bytes are the start of the tunnel.
-            rewind(parts.read_buf, Box::new(conn))
+            rewind(parts.read_buf, Box::new(settings.tune(conn, |conn| Some(conn.io().tcp()))))
         }
         Err(upgraded) => Box::new(TokioIo::new(upgraded)),
     };

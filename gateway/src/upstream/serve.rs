@@ -11,7 +11,6 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::limiter::{ConnState, StateHandle};
-use piko_net::socket::limit_unsent;
 use piko_net::{AcceptedConnection, ConnLimits, Port};
 use piko_tunnel::agent_info::AgentInfo;
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, TRACES, YAMUX_PATH};
@@ -195,7 +194,6 @@ async fn serve_connection(accepted: AcceptedConnection, shared: Arc<Shared>) {
 /// Serves HTTP/1.1 until the connection is upgraded or rejected.
 async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: Arc<Shared>) {
     let Some(conn) = tls.open(accepted, LIMITS).await else { return };
-    limit_unsent(conn.io().tcp());
     let (addr, watch) = (conn.from(), conn.watch());
     let service = service_fn(move |request| {
         let (shared, watch) = (shared.clone(), watch.clone());
@@ -293,7 +291,7 @@ async fn handle_handshake(
             Ok(upgraded) => upgraded,
             Err(e) => return debug!(agent.addr = %agent.addr, error = %e, "agent left during its upgrade"),
         };
-        let io = raw(upgraded, kind).await;
+        let io = raw(upgraded, kind, &shared.options.tunnel).await;
         match lane {
             Some(bundle) => bundle.run(io, &shared.options.tunnel, &shared.metrics, &shared.abort).await,
             None => tunnel::run(io, &agent, &shared).await,

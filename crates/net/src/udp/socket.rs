@@ -27,12 +27,12 @@ pub fn prepare(socket: &UdpSocket) -> io::Result<()> {
     request_destinations(socket)
 }
 
-#[cfg(all(target_os = "linux", feature = "udp-source"))]
+#[cfg(target_os = "linux")]
 use linux::request_destinations;
-#[cfg(all(target_os = "linux", feature = "udp-source"))]
+#[cfg(target_os = "linux")]
 pub use linux::{receive, try_send};
 
-#[cfg(all(target_os = "linux", feature = "udp-source"))]
+#[cfg(target_os = "linux")]
 mod linux {
     use std::io::{self, IoSlice, IoSliceMut};
     use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -103,25 +103,25 @@ mod linux {
     }
 }
 
-#[cfg(not(all(target_os = "linux", feature = "udp-source")))]
+#[cfg(not(target_os = "linux"))]
 fn request_destinations(_: &UdpSocket) -> io::Result<()> {
     Ok(())
 }
 
 /// Receives a datagram, and returns its length and its flow. Cancel safe.
-#[cfg(not(all(target_os = "linux", feature = "udp-source")))]
+#[cfg(not(target_os = "linux"))]
 pub async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
     let (length, client) = socket.recv_from(buffer).await?;
     Ok((length, FlowAddrs { client, local: None }))
 }
 
 /// Sends a datagram to a flow's client without waiting.
-#[cfg(not(all(target_os = "linux", feature = "udp-source")))]
+#[cfg(not(target_os = "linux"))]
 pub fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Result<usize> {
     socket2::SockRef::from(socket).send_to(datagram, &flow.client.into())
 }
 
-#[cfg(all(target_os = "linux", feature = "udp-source"))]
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {

@@ -9,7 +9,6 @@ use piko_net::socket::set_reset_on_close;
 use piko_tunnel::io::{BoxIo, Io};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
 
 use super::tls::ServiceTls;
 
@@ -31,13 +30,7 @@ pub(crate) fn tcp(io: &dyn Io) -> Option<&TcpStream> {
     if let Some(ServiceTls(tls)) = any.downcast_ref() {
         return Some(tls.get_ref().0);
     }
-    if let Some(tls) = any.downcast_ref::<TlsStream<TcpStream>>() {
-        return Some(tls.get_ref().0);
-    }
-    if let Some(tls) = any.downcast_ref::<TlsStream<BoxIo>>() {
-        return tcp(&**tls.get_ref().0);
-    }
-    any.downcast_ref()
+    piko_tunnel::io::socket(io)
 }
 
 impl AsyncRead for AbortOnDrop {

@@ -25,7 +25,7 @@ pub trait RequestContext {
     /// The endpoint, for logs.
     fn endpoint(&self) -> &EndpointId;
 
-    /// The frame size for the response body.
+    /// The connection that carries the response.
     fn windows(&self) -> &Arc<Windows>;
 
     /// The time limit for the response head.

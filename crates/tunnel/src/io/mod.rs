@@ -15,6 +15,8 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::{client, server};
 
 use crate::flow::windows::Windows;
 use crate::liveness::suspicion::Liveness;
@@ -26,6 +28,17 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Io for T {}
 
 /// A type-erased byte stream.
 pub type BoxIo = Box<dyn Io>;
+
+/// Returns the TCP socket below a stream and its TLS, if there is one.
+pub fn socket(io: &dyn Io) -> Option<&TcpStream> {
+    let any: &dyn Any = io;
+    if let Some(tls) = any.downcast_ref::<client::TlsStream<BoxIo>>() {
+        return socket(&**tls.get_ref().0);
+    }
+    let client = || any.downcast_ref::<client::TlsStream<TcpStream>>().map(|tls| tls.get_ref().0);
+    let server = || any.downcast_ref::<server::TlsStream<TcpStream>>().map(|tls| tls.get_ref().0);
+    any.downcast_ref().or_else(client).or_else(server)
+}
 
 /// Returns a stream that replays the already consumed bytes `read` before reading from `io`.
 pub fn rewind(read: Bytes, io: BoxIo) -> BoxIo {

@@ -30,7 +30,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::Io;
 use super::poll_budget::PollBudget;
 use super::read_ahead::ReadAhead;
-use crate::limits::MAX_OVERFLOW;
+use crate::limits::{MAX_OVERFLOW, SMALL_FRAME};
 
 /// Maximum bytes to batch. A full DATA frame of a large body exceeds this, as copying it would cost more than the write
 /// that it saves.
@@ -51,6 +51,10 @@ struct State<I> {
     /// Bytes accepted but not yet written. Freed when empty, since there can be many idle tunnels.
     out: Vec<u8>,
     phase: Phase,
+    /// h2 was left with something to write in the last turn. Batching would then only lengthen the queue.
+    was_blocked: bool,
+    /// h2's last write is incomplete.
+    is_blocked: bool,
     /// The deferred write error. Later writes are discarded.
     failed: Option<Error>,
 }
@@ -76,7 +80,16 @@ impl<I: Io> BufferedIo<I> {
     /// Wraps `io`. Writes outside a turn pass through.
     pub fn new(io: I) -> Self {
         let (ahead, budget) = (ReadAhead::default(), PollBudget::default());
-        let state = State { io, ahead, budget, out: Vec::new(), phase: Phase::Outside, failed: None };
+        let state = State {
+            io,
+            ahead,
+            budget,
+            out: Vec::new(),
+            phase: Phase::Outside,
+            was_blocked: false,
+            is_blocked: false,
+            failed: None,
+        };
         BufferedIo { state: Arc::new(Mutex::new(state)) }
     }
 
@@ -87,7 +100,7 @@ impl<I: Io> BufferedIo<I> {
         // The lock must not be held here: h2 takes it to write to this stream.
         let polled = poll(cx);
         let state = &mut *self.state.lock();
-        state.phase = Phase::Outside;
+        (state.phase, state.was_blocked) = (Phase::Outside, state.is_blocked);
         if let Poll::Ready(Err(error)) = state.poll_out(cx) {
             state.fail(error, cx);
         }
@@ -129,10 +142,17 @@ impl<I: Io> State<I> {
 
     fn poll_write(&mut self, cx: &mut Context<'_>, data: &[IoSlice<'_>]) -> Poll<Result<usize>> {
         let len: usize = data.iter().map(|slice| slice.len()).sum();
+        let written = self.poll_batch(cx, data, len);
+        self.is_blocked = !matches!(written, Poll::Ready(Ok(bytes)) if bytes == len);
+        written
+    }
+
+    fn poll_batch(&mut self, cx: &mut Context<'_>, data: &[IoSlice<'_>], len: usize) -> Poll<Result<usize>> {
         if self.failed.is_some() {
             return Poll::Ready(Ok(len));
         }
-        if self.phase == Phase::Outside || self.out.len() + len > MAX_BUFFERED {
+        let max = if self.was_blocked { SMALL_FRAME } else { MAX_BUFFERED };
+        if self.phase == Phase::Outside || self.out.len() + len > max {
             let written = self.poll_through(cx, data, len);
             let may_overflow = self.phase == Phase::Reading && self.out.len() + len <= MAX_OVERFLOW;
             if written.is_ready() || !may_overflow {

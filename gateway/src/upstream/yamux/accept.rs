@@ -52,11 +52,11 @@ pub(in crate::upstream) async fn accept(
 
     let (bridge, pipe) = Bridge::new(name, &shared.options.tunnel);
     let (round_trip, in_flight) = (bridge.round_trip(), bridge.in_flight());
-    let upgrade = hyper::upgrade::on(&mut request);
+    let (upgrade, port) = (hyper::upgrade::on(&mut request), shared.clone());
     // It ends by itself when the other end of the pipe is dropped.
     let bridge = shared.tunnels.spawn(bridge.run(async move {
         let upgraded = upgrade.await.map_err(io::Error::other)?;
-        io::Result::Ok(raw(upgraded, Upgrade::WebSocket).await)
+        io::Result::Ok(raw(upgraded, Upgrade::WebSocket, &port.options.tunnel).await)
     }));
     let (opener, driver, control) = node::handshake(pipe, &shared.options.tunnel)
         .await

@@ -1,0 +1,8 @@
+//! The TCP connections of tunnels and peer links, which many streams share. Socket options are best effort, and most
+//! exist only on Linux.
+
+mod options;
+mod send_queue;
+
+pub use options::{congestion_control, set_congestion_control};
+pub use send_queue::ShortQueue;

@@ -1,0 +1,39 @@
+//! Congestion control and retransmission.
+
+use socket2::SockRef;
+use tokio::net::TcpStream;
+
+/// Applies `tunnel.congestion_control` to an established connection. Before that, a route's own would override it.
+///
+/// Loss-based algorithms take random loss for congestion, and all streams of the connection share one window. `auto`
+/// leaves loopback alone, where pacing only costs time.
+pub fn set_congestion_control(socket: &TcpStream, setting: &str) {
+    let is_loopback = || socket.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
+    let name = match setting {
+        "system" => return,
+        "auto" if is_loopback() => return,
+        "auto" => "bbr",
+        name => name,
+    };
+    #[cfg(target_os = "linux")]
+    let _ = SockRef::from(socket).set_tcp_congestion(name.as_bytes());
+    if setting != "auto" && congestion_control(socket).as_deref() != Some(name) {
+        static WARNING: std::sync::Once = std::sync::Once::new();
+        WARNING.call_once(|| {
+            tracing::warn!(
+                "tunnel.congestion_control: {name} is not available, so the system's default applies; see \
+                 `sysctl net.ipv4.tcp_allowed_congestion_control`"
+            );
+        });
+    }
+}
+
+/// The algorithm with which this end sends, if the system reports it.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn congestion_control(socket: &TcpStream) -> Option<String> {
+    #[cfg(target_os = "linux")]
+    if let Ok(name) = SockRef::from(socket).tcp_congestion() {
+        return Some(String::from_utf8_lossy(&name).trim_end_matches('\0').to_owned());
+    }
+    None
+}
