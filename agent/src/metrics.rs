@@ -35,6 +35,7 @@ pub(crate) struct Metrics {
     latency: HistogramVec,
     pub(crate) connected: IntGauge,
     pub(crate) tunnels: IntGauge,
+    pub(crate) suspended: IntGauge,
     pub(crate) connects: IntCounter,
     /// Stalled streams that were reset, counted by the tunnel sessions.
     pub(crate) stalled: Arc<AtomicU64>,
@@ -68,6 +69,11 @@ impl Metrics {
             ),
             connected: gauge(r, "piko_agent_connected", "1 while there is a tunnel to a node"),
             tunnels: gauge(r, "piko_agent_tunnels", "Tunnels to nodes"),
+            suspended: gauge(
+                r,
+                "piko_agent_tunnels_suspended",
+                "Further tunnels that do not respond, and are kept for their open streams",
+            ),
             process: ProcessMetrics::new(r),
             log_lost: counter(
                 r,
@@ -117,9 +123,8 @@ impl Metrics {
         }
     }
 
-    /// Counts a new tunnel, and exports its round-trip time until [`Metrics::closed`].
+    /// Counts a tunnel for readiness, and exports its round-trip time until [`Metrics::closed`].
     pub(crate) fn opened(&self, id: u64, node_id: &NodeId, round_trip: RoundTrip) {
-        self.connects.inc();
         self.round_trips.lock().insert(id, (node_id.clone(), round_trip));
     }
 

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use piko_tunnel::SessionError;
+use piko_tunnel::liveness::line::Line;
+use piko_tunnel::liveness::rtt::RoundTrip;
 use piko_wire::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{self, JoinSet};
@@ -19,10 +21,10 @@ use crate::threads::{ThreadSlot, Threads};
 use crate::tunnel::lanes::Lanes;
 use crate::tunnel::plan::{Next, Plan};
 use crate::tunnel::renewal::Renewal;
-use crate::tunnel::session::{DialResult, Granted, SupervisorChannels, Tunnel};
+use crate::tunnel::session::{DialResult, Granted, Notice, SupervisorChannels, Tunnel};
 
-/// Capacity of the channel for drain requests. Each tunnel sends at most one.
-const MAX_DRAINS: usize = 16;
+/// Capacity of the channel for the tunnels' notices.
+const MAX_NOTICES: usize = 16;
 
 /// Capacity of the channel for listeners that are registered on a retry.
 const MAX_GRANTS: usize = 16;
@@ -42,23 +44,33 @@ pub(crate) async fn run(
     on_event: &impl Fn(Event),
     shutdown: CancellationToken,
 ) -> (Serving, DrainTokens) {
-    let (drains, drained) = mpsc::channel(MAX_DRAINS);
+    let (notices, noticed) = mpsc::channel(MAX_NOTICES);
     let (grants, granted) = mpsc::channel(MAX_GRANTS);
     let mut running = Supervisor {
         agent,
         threads,
         plan: Plan::new(agent.tunnels, Instant::now()),
         serving: JoinSet::new(),
-        ids: HashMap::new(),
+        tunnels: HashMap::new(),
         drain_tokens: HashMap::new(),
-        drains,
+        notices,
         grants,
         unhealthy,
         on_event,
     };
     running.opened(first, slot);
-    running.until(shutdown, drained, granted).await;
+    running.until(shutdown, noticed, granted).await;
     (running.serving, running.drain_tokens)
+}
+
+/// A tunnel whose task has not ended.
+struct Running {
+    task: task::Id,
+    node_id: NodeId,
+    bundle: Option<Bundle>,
+    line: Arc<Line>,
+    round_trip: RoundTrip,
+    retire: CancellationToken,
 }
 
 struct Supervisor<'a, T> {
@@ -66,11 +78,10 @@ struct Supervisor<'a, T> {
     threads: Arc<Threads>,
     plan: Plan,
     serving: Serving,
-    /// The tunnel ID, node and bundle of each tunnel task.
-    ids: HashMap<task::Id, (u64, NodeId, Option<Bundle>)>,
+    /// By tunnel ID.
+    tunnels: HashMap<u64, Running>,
     drain_tokens: DrainTokens,
-    /// Carries the IDs of tunnels that their nodes asked to drain.
-    drains: mpsc::Sender<u64>,
+    notices: mpsc::Sender<(u64, Notice)>,
     grants: mpsc::Sender<Granted>,
     unhealthy: watch::Receiver<UnhealthyEndpoints>,
     on_event: &'a T,
@@ -81,7 +92,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
     async fn until(
         &mut self,
         shutdown: CancellationToken,
-        mut drained: mpsc::Receiver<u64>,
+        mut noticed: mpsc::Receiver<(u64, Notice)>,
         mut granted: mpsc::Receiver<Granted>,
     ) {
         let agent = self.agent;
@@ -103,6 +114,11 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     }
                     continue;
                 }
+                Next::Retire(id) => {
+                    self.tunnels.get(&id).inspect(|tunnel| tunnel.retire.cancel());
+                    agent.metrics.closed(id);
+                    continue;
+                }
                 Next::ReportDegraded => {
                     let (open, wanted) = (self.plan.open(), agent.tunnels);
                     info!(open, wanted, "fewer tunnels than wanted: no other node found; will keep trying");
@@ -113,7 +129,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 Some(ended) = self.serving.join_next_with_id() => self.ended(ended),
-                Some(id) = drained.recv() => self.plan.drain(id, Instant::now()),
+                Some((id, notice)) = noticed.recv() => self.noticed(id, notice),
                 Some((node_id, public)) = granted.recv() => (self.on_event)(Event::Connected { node_id, public }),
                 opened = async { dial.as_mut().expect("polled only while a dial is in progress").await },
                     if dial.is_some() =>
@@ -124,6 +140,35 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => {}
             }
         }
+    }
+
+    fn noticed(&mut self, id: u64, notice: Notice) {
+        let Some(Running { node_id, bundle, round_trip, .. }) = self.tunnels.get(&id) else { return };
+        let (Agent { cluster, metrics, .. }, now) = (self.agent, Instant::now());
+        match notice {
+            Notice::Drain => self.plan.drain(id, now),
+            Notice::Suspended => {
+                if self.plan.set_suspended(id, true, now) {
+                    warn!(node.id = %node_id, "tunnel suspended: no response; keeping its streams and dialing a replacement");
+                    bundle.iter().for_each(|bundle| cluster.suspended.add(node_id, bundle));
+                    metrics.closed(id);
+                    if !self.plan.is_serving() {
+                        (self.on_event)(Event::Disconnected {
+                            reason: "the node does not respond".to_owned(),
+                        });
+                    }
+                }
+            }
+            Notice::Recovered(public) => {
+                info!(node.id = %node_id, "tunnel recovered");
+                bundle.iter().for_each(|bundle| cluster.suspended.remove(node_id, bundle));
+                if self.plan.set_suspended(id, false, now) {
+                    metrics.opened(id, node_id, round_trip.clone());
+                    (self.on_event)(Event::Connected { node_id: node_id.clone(), public });
+                }
+            }
+        }
+        self.count();
     }
 
     fn dialed(&mut self, opened: Result<(DialResult, ThreadSlot), AgentError>) {
@@ -145,7 +190,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let Some(id) = self.plan.opened(&node_id, Instant::now()) else { return };
         let listeners = public.values().filter(|public| public.refused.is_none()).count();
         info!(node.id = %node_id, listeners, "connected");
-        agent.metrics.opened(id, &node_id, tunnel.round_trip());
+        let (line, round_trip, retire) = (tunnel.line(), tunnel.round_trip(), CancellationToken::new());
+        agent.metrics.connects.inc();
+        agent.metrics.opened(id, &node_id, round_trip.clone());
         let (drain, services) = (CancellationToken::new(), tunnel.registrations.services.clone());
         self.drain_tokens.insert(id, drain.clone());
         if let Some(bundle) = tunnel.bundle.clone() {
@@ -162,14 +209,16 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let renewal = Renewal::new(agent.cluster.renewable_token());
         let channels = SupervisorChannels {
             id,
-            drains: self.drains.clone(),
+            notices: self.notices.clone(),
+            retire: retire.clone(),
             grants: self.grants.clone(),
             unhealthy: self.unhealthy.clone(),
             renewal,
         };
         let bundle = tunnel.bundle.clone();
         let serving = tunnel.serve(services, Some(channels), drain);
-        self.ids.insert(slot.spawn(&mut self.serving, serving).id(), (id, node_id.clone(), bundle));
+        let task = slot.spawn(&mut self.serving, serving).id();
+        self.tunnels.insert(id, Running { task, node_id: node_id.clone(), bundle, line, round_trip, retire });
         self.count();
         (self.on_event)(Event::Connected { node_id, public });
     }
@@ -180,7 +229,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             Err(e) => (e.id(), e.to_string()),
         };
         // Lane tasks have no entry.
-        let Some((id, node_id, bundle)) = self.ids.remove(&task) else { return };
+        let ended = self.tunnels.extract_if(|_, tunnel| tunnel.task == task).next();
+        let Some((id, Running { node_id, bundle, retire, .. })) = ended else { return };
         let alone = self.plan.ended(id, Instant::now());
         self.agent.metrics.closed(id);
         if let Some(drain) = self.drain_tokens.remove(&id) {
@@ -189,7 +239,10 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             if let Some(bundle) = &bundle {
                 self.agent.cluster.lost.add(&node_id, bundle);
             }
-            warn!(node.id = %node_id, reason, "disconnected");
+            match retire.is_cancelled() {
+                true => info!(node.id = %node_id, reason, "replaced tunnel closed"),
+                false => warn!(node.id = %node_id, reason, "disconnected"),
+            }
         }
         self.count();
         if alone {
@@ -198,7 +251,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
     }
 
     fn count(&self) {
-        let open = self.ids.len() as i64;
+        let suspended = self.tunnels.values().filter(|tunnel| tunnel.line.is_suspended()).count() as i64;
+        let open = self.tunnels.len() as i64 - suspended;
+        self.agent.metrics.suspended.set(suspended);
         self.agent.metrics.tunnels.set(open);
         self.agent.metrics.connected.set(open.min(1));
     }

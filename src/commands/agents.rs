@@ -114,6 +114,7 @@ async fn fetch(
 }
 
 fn row(agent: &Value) -> Value {
+    let tunnels = agent["tunnels"].as_array().map_or(&[][..], Vec::as_slice);
     json!({
         "name": if agent["name"].is_null() { &agent["agent_id"] } else { &agent["name"] },
         "tenant": agent["tenant"],
@@ -121,7 +122,10 @@ fn row(agent: &Value) -> Value {
         "labels": agent["labels"],
         "version": agent["version"],
         "platform": agent["platform"],
-        "tunnels": agent["tunnels"].as_array().map(Vec::len),
+        "tunnels": match tunnels.iter().filter(|tunnel| tunnel["suspended"] == true).count() {
+            0 => json!(tunnels.len()),
+            suspended => json!(format!("{} ({suspended} suspended)", tunnels.len())),
+        },
         "connected": agent["connected_at"],
         "in": size(&agent["bytes_in"]),
         "out": size(&agent["bytes_out"]),

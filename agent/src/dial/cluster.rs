@@ -3,6 +3,7 @@
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::Settings;
 use piko_tunnel::agent_info::AgentInfo;
+use piko_tunnel::handshake::{LOST_TUNNELS, SUSPENDED_TUNNELS};
 use piko_wire::TenantId;
 use tokio::sync::watch;
 
@@ -20,6 +21,7 @@ pub(crate) struct Cluster {
     /// Reloaded when its files change.
     tls: Option<LiveClientTls>,
     pub(crate) lost: LostTunnels,
+    pub(crate) suspended: LostTunnels,
     info: AgentInfo,
 }
 
@@ -54,7 +56,14 @@ impl Cluster {
             prefer_websocket: false,
             tunnel: None,
         };
-        Ok(Cluster { options, tokens, tls, lost: LostTunnels::default(), info: describe(connect) })
+        Ok(Cluster {
+            options,
+            tokens,
+            tls,
+            lost: LostTunnels::default(),
+            suspended: LostTunnels::default(),
+            info: describe(connect),
+        })
     }
 
     /// Applies the socket options of `settings` to tunnels and lanes.
@@ -102,11 +111,13 @@ impl Cluster {
         if is_tunnel {
             self.info.write(&mut options.headers);
         }
-        let lost = if is_tunnel { self.lost.write(&mut options.headers) } else { Vec::new() };
+        let lists = [(&self.lost, LOST_TUNNELS), (&self.suspended, SUSPENDED_TUNNELS)];
+        let reports =
+            is_tunnel.then(|| lists.map(|(list, name)| (list, list.write(name, &mut options.headers))));
         let dialed = super::dial(&options, purpose).await;
         // A node acts on the report before it refuses a second tunnel.
         if matches!(dialed, Ok(_) | Err(DialError::Refused { status: http::StatusCode::CONFLICT, .. })) {
-            self.lost.reported(&lost);
+            reports.iter().flatten().for_each(|(list, entries)| list.reported(entries));
         }
         Ok(dialed?)
     }

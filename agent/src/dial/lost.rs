@@ -1,10 +1,10 @@
-//! Tunnels that ended unexpectedly. Their nodes may not have noticed, so the next handshake names them.
+//! Tunnels that were lost or suspended. Their nodes may not have noticed, so the next handshake names them.
 
 use std::collections::VecDeque;
 
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
-use piko_tunnel::handshake::{LOST_TUNNELS, MAX_LOST_TUNNELS};
+use piko_tunnel::handshake::MAX_LOST_TUNNELS;
 use piko_wire::NodeId;
 
 use super::Bundle;
@@ -17,15 +17,19 @@ impl LostTunnels {
     pub(crate) fn add(&self, node: &NodeId, bundle: &Bundle) {
         let mut lost = self.0.lock();
         lost.truncate(MAX_LOST_TUNNELS - 1);
-        lost.push_front(format!("{}@{node}", bundle.id.to_str().unwrap_or_default()));
+        lost.push_front(entry(node, bundle));
+    }
+
+    pub(crate) fn remove(&self, node: &NodeId, bundle: &Bundle) {
+        self.reported(&[entry(node, bundle)]);
     }
 
     /// Adds the header to a handshake and returns the entries in it.
-    pub(crate) fn write(&self, headers: &mut HeaderMap) -> Vec<String> {
+    pub(crate) fn write(&self, name: HeaderName, headers: &mut HeaderMap) -> Vec<String> {
         let entries = Vec::from(self.0.lock().clone());
         if let (false, Ok(mut list)) = (entries.is_empty(), HeaderValue::try_from(entries.join(","))) {
             list.set_sensitive(true);
-            headers.insert(LOST_TUNNELS, list);
+            headers.insert(name, list);
         }
         entries
     }
@@ -34,4 +38,8 @@ impl LostTunnels {
     pub(crate) fn reported(&self, entries: &[String]) {
         self.0.lock().retain(|entry| !entries.contains(entry));
     }
+}
+
+fn entry(node: &NodeId, bundle: &Bundle) -> String {
+    format!("{}@{node}", bundle.id.to_str().unwrap_or_default())
 }

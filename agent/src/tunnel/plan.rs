@@ -5,6 +5,7 @@
 //!            ┌─ below target ─► Dial ─► reached a new node ─► open
 //!  next(now)─┤                          reached a known node ─► dropped: retry a few times, then pause
 //!            ├─ one is draining and another is open ─► Close
+//!            ├─ one was suspended and is replaced ─► Retire
 //!            └─ otherwise ─► Wait
 //! ```
 //! Make before break: a draining tunnel is closed once another is open, or once several attempts have found no other
@@ -62,12 +63,16 @@ struct OpenTunnel {
     node: NodeId,
     since: Instant,
     state: State,
+    /// It has been suspended since the last dial began, so the result of that dial takes its place.
+    is_replaceable: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     /// Accepting streams.
     Open,
+    /// Not responding, and kept in case the line recovers.
+    Suspended,
     /// Still accepting streams, but the node asked at this time for the tunnel to close.
     Draining(Instant),
     /// Finishing its open streams.
@@ -81,6 +86,8 @@ pub(crate) enum Next {
     Dial,
     /// Close this tunnel gracefully.
     Close(u64),
+    /// Unregister this tunnel's listeners, and close it after its last stream.
+    Retire(u64),
     /// Log that there are too few nodes for the wanted number of tunnels.
     ReportDegraded,
     /// Wait until this time, or with `None` until the next event.
@@ -104,23 +111,23 @@ impl Plan {
         }
     }
 
-    /// The number of tunnels that are neither draining nor closing.
+    /// The number of tunnels that are not suspended, draining or closing.
     pub(crate) fn open(&self) -> usize {
         self.tunnels.iter().filter(|tunnel| tunnel.state == State::Open).count()
     }
 
     /// Whether any tunnel accepts new streams.
     pub(crate) fn is_serving(&self) -> bool {
-        self.tunnels.iter().any(|tunnel| tunnel.state != State::Closing)
+        self.tunnels.iter().any(|tunnel| matches!(tunnel.state, State::Open | State::Draining(_)))
     }
 
     /// The nodes that a new tunnel must not go to.
     pub(crate) fn nodes(&self, now: Instant) -> Vec<NodeId> {
         let unwanted = |tunnel: &&OpenTunnel| match tunnel.state {
-            State::Open => true,
+            State::Open => !tunnel.is_replaceable,
             // With no other node available, the draining one is acceptable.
             State::Draining(_) => !self.gave_up(),
-            State::Closing => false,
+            State::Suspended | State::Closing => false,
         };
         let tunnels = self.tunnels.iter().filter(unwanted).map(|tunnel| &tunnel.node);
         let avoiding = self.open() > 0 && self.attempts < AVOID_ATTEMPTS;
@@ -150,6 +157,7 @@ impl Plan {
             node: node.clone(),
             since: now,
             state: State::Open,
+            is_replaceable: false,
         });
         if self.open() >= self.wanted {
             // Log again the next time tunnels are missing.
@@ -179,19 +187,46 @@ impl Plan {
 
     /// Records that a node asked for a tunnel to close.
     pub(crate) fn drain(&mut self, id: u64, now: Instant) {
-        if let Some(tunnel) =
-            self.tunnels.iter_mut().find(|tunnel| tunnel.id == id && tunnel.state == State::Open)
+        if let Some(tunnel) = self
+            .tunnels
+            .iter_mut()
+            .find(|tunnel| tunnel.id == id && matches!(tunnel.state, State::Open | State::Suspended))
         {
             tunnel.state = State::Draining(now);
             self.redial_soon(now);
         }
     }
 
+    /// Records that a tunnel has stopped or resumed responding. Returns false if it is on its way out anyway.
+    pub(crate) fn set_suspended(&mut self, id: u64, suspended: bool, now: Instant) -> bool {
+        let (from, to) =
+            if suspended { (State::Open, State::Suspended) } else { (State::Suspended, State::Open) };
+        let Some(tunnel) = self.tunnels.iter_mut().find(|tunnel| tunnel.id == id && tunnel.state == from)
+        else {
+            return false;
+        };
+        (tunnel.state, tunnel.is_replaceable) = (to, true);
+        if suspended {
+            self.redial_soon(now);
+        }
+        true
+    }
+
+    /// The position of a tunnel that another has replaced.
+    fn replaced(&self) -> Option<usize> {
+        self.tunnels.iter().position(|old| {
+            let mut others = self.tunnels.iter().filter(|new| new.id != old.id && new.state == State::Open);
+            old.is_replaceable
+                && matches!(old.state, State::Open | State::Suspended)
+                && (others.clone().count() >= self.wanted || others.any(|new| new.node == old.node))
+        })
+    }
+
     /// Records that a tunnel ended. Returns true if that was unexpected and no other tunnel is open.
     pub(crate) fn ended(&mut self, id: u64, now: Instant) -> bool {
         let Some(at) = self.tunnels.iter().position(|tunnel| tunnel.id == id) else { return false };
         let ended = self.tunnels.swap_remove(at);
-        if ended.state == State::Closing {
+        if matches!(ended.state, State::Closing | State::Suspended) {
             return false;
         }
         self.redial_soon(now);
@@ -213,6 +248,10 @@ impl Plan {
 
     /// Returns the next action. Call repeatedly until it returns `Wait`.
     pub(crate) fn next(&mut self, now: Instant) -> Next {
+        if let Some(at) = self.replaced() {
+            self.tunnels[at].state = State::Closing;
+            return Next::Retire(self.tunnels[at].id);
+        }
         let open = self.open();
         let wanted = self.wanted;
         let alone = self.gave_up() && self.attempts > MAX_ATTEMPTS;
@@ -240,6 +279,9 @@ impl Plan {
         }
         if !self.dialing && open < wanted && now >= self.dial_at {
             self.dialing = true;
+            self.tunnels
+                .iter_mut()
+                .for_each(|tunnel| tunnel.is_replaceable = tunnel.state == State::Suspended);
             return Next::Dial;
         }
         let dial = (!self.dialing && open < wanted).then_some(self.dial_at);
@@ -287,7 +329,7 @@ mod tests {
                         Some(_) => {}
                         None => drop(self.plan.dial_failed(self.now)),
                     },
-                    Next::Close(id) => {
+                    Next::Close(id) | Next::Retire(id) => {
                         done.push(format!("-{id}"));
                         self.plan.ended(id, self.now);
                     }
@@ -344,6 +386,24 @@ mod tests {
         // No node accepts a tunnel: the draining node is shutting down.
         single.plan.drain(3, single.now);
         assert_eq!(single.run(10_000, &[]), ["-3"]);
+    }
+
+    #[test]
+    fn a_suspended_tunnel_is_retired_only_once_it_is_replaced() {
+        let mut sim = Simulation::new(1);
+        sim.run(10_000, &["a"]);
+        sim.plan.set_suspended(1, true, sim.now);
+        assert_eq!((sim.run(60_000, &[]).len(), sim.plan.is_serving()), (0, false));
+        sim.plan.set_suspended(1, false, sim.now);
+        assert_eq!((sim.run(60_000, &["a"]).len(), sim.plan.is_serving()), (0, true));
+        sim.plan.set_suspended(1, true, sim.now);
+        assert_eq!(sim.run(0, &["a"]), ["+a", "-1"]);
+        // It recovers during the dial. The new tunnel may already have requests.
+        sim.plan.set_suspended(2, true, sim.now);
+        assert_eq!(sim.plan.next(sim.now), Next::Dial);
+        sim.plan.set_suspended(2, false, sim.now);
+        assert_eq!(sim.plan.opened(&node("a"), sim.now), Some(3));
+        assert_eq!(sim.plan.next(sim.now), Next::Retire(2));
     }
 
     #[test]
@@ -408,6 +468,7 @@ mod tests {
                         let gave_up = plan.attempts >= MAX_ATTEMPTS;
                         assert!(plan.open() > 0 || gave_up, "seed {seed}: closed without a replacement");
                     }
+                    Next::Retire(_) => assert!(plan.open() > 0, "seed {seed}: retired without a replacement"),
                     Next::ReportDegraded => {}
                     Next::Wait(until) => {
                         let pause = Duration::from_millis(rng.random_range(0..2000));
@@ -432,8 +493,12 @@ mod tests {
                     match rng.random_range(0..8) {
                         0 => drop(plan.ended(id, now)),
                         1 => plan.drain(id, now),
+                        2 | 3 => drop(plan.set_suspended(id, rng.random(), now)),
                         _ => {}
                     }
+                }
+                if plan.replaced().is_some() {
+                    continue;
                 }
                 let open: Vec<_> = plan.tunnels.iter().filter(|tunnel| tunnel.state == State::Open).collect();
                 assert!(open.len() <= wanted, "seed {seed}");

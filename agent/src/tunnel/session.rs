@@ -7,6 +7,7 @@ use std::time::Duration;
 use http::StatusCode;
 use piko_tunnel::control::{ControlReceiver, ControlSender, Message};
 use piko_tunnel::io::BoxIo;
+use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::rtt::RoundTrip;
 use piko_tunnel::session::agent::AgentSession;
 use piko_tunnel::{SessionError, Settings};
@@ -29,6 +30,8 @@ use crate::serve::health::UnhealthyEndpoints;
 
 /// Time to register all listeners. A node responds immediately unless it is stuck.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a tunnel that is on its way out checks for open streams.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The result of a dial.
 pub(crate) enum DialResult {
@@ -40,11 +43,21 @@ pub(crate) enum DialResult {
 /// A node, and where it makes each endpoint reachable.
 pub(crate) type Granted = (NodeId, BTreeMap<String, Public>);
 
+/// What a tunnel reports to the supervisor.
+pub(crate) enum Notice {
+    /// Its node asks it to close.
+    Drain,
+    Suspended,
+    /// It responds again, with these endpoints.
+    Recovered(BTreeMap<String, Public>),
+}
+
 /// The channels between a tunnel and the supervisor.
 pub(crate) struct SupervisorChannels {
     pub(crate) id: u64,
-    /// Receives the tunnel's ID, once, when its node asks it to drain.
-    pub(crate) drains: mpsc::Sender<u64>,
+    pub(crate) notices: mpsc::Sender<(u64, Notice)>,
+    /// Canceled when another tunnel has taken over. Unlike a draining tunnel, this one still renews its token.
+    pub(crate) retire: CancellationToken,
     /// Receives the new state when a refused listener is registered after all, or one loses its hosts or port.
     pub(crate) grants: mpsc::Sender<Granted>,
     pub(crate) unhealthy: watch::Receiver<UnhealthyEndpoints>,
@@ -125,6 +138,10 @@ impl Tunnel {
         self.session.round_trip()
     }
 
+    pub(crate) fn line(&self) -> Arc<Line> {
+        self.session.line().clone()
+    }
+
     async fn register(&mut self) -> Result<(), AgentError> {
         let Tunnel { session, sender, receiver, streams, registrations, .. } = self;
         let services = &registrations.services.clone();
@@ -165,28 +182,31 @@ impl Tunnel {
         };
         let (mut draining, mut control_open, mut reported) = (false, true, UnhealthyEndpoints::new());
         let (leaving, mut reports_leaving) = (streams.shutdown.leaving.child_token(), supervisor.is_some());
-        let (mut drains, mut unhealthy, mut renewal) = match supervisor {
-            Some(SupervisorChannels { id, drains, mut unhealthy, renewal, .. }) => {
+        let (notices, retire, mut unhealthy, mut renewal) = match supervisor {
+            Some(SupervisorChannels { id, notices, retire, mut unhealthy, renewal, .. }) => {
                 // A node assumes every listener is healthy, so report the current state first.
                 unhealthy.mark_changed();
-                (Some((id, drains)), Some(unhealthy), renewal)
+                (Some((id, notices)), retire, Some(unhealthy), renewal)
             }
-            None => (None, None, Renewal::new(None)),
+            None => (None, CancellationToken::new(), None, Renewal::new(None)),
         };
+        let notices = &notices;
+        let notify = |notice| async move {
+            if let Some((id, notices)) = notices {
+                // Fails only during shutdown.
+                let _ = notices.send((*id, notice)).await;
+            }
+        };
+        let (line, mut suspended, mut listening) = (session.line().clone(), false, true);
         loop {
             tokio::select! {
                 ended = accept_all(&mut session, &services, &streams) => return ended,
                 message = receiver.recv(), if control_open => match message {
-                    Ok(Some(Message::Drain { .. })) => {
-                        if let Some((id, drains)) = drains.take() {
-                            // Cannot fail: the channel has capacity for the maximum number of tunnels.
-                            let _ = drains.try_send(id);
-                        }
-                    }
+                    Ok(Some(Message::Drain { .. })) => notify(Notice::Drain).await,
                     Ok(Some(Message::Replaced)) => streams.shutdown.replaced.cancel(),
                     Ok(Some(Message::Renewed)) => renewal.accepted(),
                     Ok(Some(Message::RenewalRefused { code, message })) => renewal.refused(&code, &message),
-                    Ok(Some(_)) if draining => {}
+                    Ok(Some(_)) if !listening => {}
                     Ok(Some(message)) => match (registrations.is_withdrawal(&message), registrations.on_message(message)) {
                         (_, Ok(Some((entry, is_retry)))) => {
                             if is_retry {
@@ -210,14 +230,14 @@ impl Tunnel {
                     Err(e) if draining => { debug!(error = %e, "control stream ended"); control_open = false }
                     Err(e) => return e,
                 },
-                now = changed(&mut unhealthy), if !draining => {
+                now = changed(&mut unhealthy), if listening => {
                     let updates = health_updates(&registrations.listeners, &reported, &now);
                     if let Err(e) = send_all(&mut session, &mut sender, &updates, (&services, &streams)).await {
                         return e;
                     }
                     reported = now;
                 }
-                updates = registrations.updates(), if !draining => {
+                updates = registrations.updates(), if listening => {
                     let updates: Vec<_> = renewal.pending().into_iter().chain(updates).collect();
                     if let Err(e) = send_all(&mut session, &mut sender, &updates, (&services, &streams)).await {
                         return e;
@@ -228,20 +248,33 @@ impl Tunnel {
                         return e;
                     }
                 }
-                () = leaving.cancelled(), if reports_leaving && !draining => {
+                () = leaving.cancelled(), if reports_leaving && listening => {
                     reports_leaving = false;
                     if let Err(e) = send_all(&mut session, &mut sender, &[Message::Leaving], (&services, &streams)).await {
                         return e;
                     }
                 }
-                () = drain.cancelled(), if !draining => {
-                    draining = true;
+                () = line.until_suspended(!suspended) => {
+                    suspended = !suspended;
+                    notify(if suspended { Notice::Suspended } else { Notice::Recovered(registrations.public.clone()) }).await;
+                }
+                () = tokio::time::sleep(IDLE_CHECK_INTERVAL), if !listening => match (session.has_streams(), suspended) {
+                    (false, false) => drain.cancel(),
+                    (false, true) if draining => return SessionError::Closed,
+                    // A suspended tunnel may still have requests on their way.
+                    _ => {}
+                },
+                _ = drain.run_until_cancelled(retire.cancelled()), if listening => {
+                    listening = false;
                     // Unregister before sending GOAWAY, so that requests the node routes in between are still served.
                     let listeners = registrations.listeners.known();
                     let gone: Vec<_> = listeners.map(|entry| Message::Unlisten { id: entry.id }).collect();
                     // If the tunnel has failed, the next iteration reports it.
                     let _ = send_all(&mut session, &mut sender, &gone, (&services, &streams)).await;
                     streams.end_flows.cancel();
+                }
+                () = drain.cancelled(), if !listening && !draining => {
+                    draining = true;
                     sender.finish();
                     session.graceful_shutdown();
                 }

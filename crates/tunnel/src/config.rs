@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use piko_units::{ByteSize, HumanDuration, Invalid};
 
+use crate::limits::DEFAULT_PING_INTERVAL;
+
 /// Valid window sizes, in bytes. The maximum is 2^31-1 (RFC 9113, section 6.9.1); below 64 KiB, a full frame does not
 /// fit.
 const WINDOW: RangeInclusive<u64> = 64 << 10..=(1 << 31) - 1;
@@ -26,11 +28,14 @@ pub struct TunnelConfig {
     /// A stream is reset if its buffered data is not read for this long. Idle streams are not affected.
     /// TCP connections and WebSockets get ten times as long. 0: no limit.
     pub stall_timeout: HumanDuration,
-    /// Interval between keepalive PINGs.
+    /// Interval between keepalive PINGs. A node adopts an agent's longer one, up to 10m, unless its own is
+    /// below the default.
     pub ping_interval: HumanDuration,
-    /// A tunnel is closed if a PING is outstanding and no data moves for this long. While data moves,
-    /// the acknowledgment may take twelve times as long: on a slow link it queues behind earlier data.
+    /// A tunnel is suspended if a PING is outstanding and no data moves for this long: it gets no new
+    /// requests, and its agent dials a replacement.
     pub ping_timeout: HumanDuration,
+    /// A suspended tunnel keeps its open streams until it has been silent for this long. 0: close it at once.
+    pub session_timeout: HumanDuration,
     /// TCP congestion control for what this end sends, on Linux: `auto` (BBR if the kernel allows it),
     /// `system`, or the name of an algorithm.
     pub congestion_control: String,
@@ -42,8 +47,9 @@ impl Default for TunnelConfig {
             stream_window: ByteSize(8 << 20),
             connection_window: ByteSize(32 << 20),
             stall_timeout: HumanDuration::secs(60),
-            ping_interval: HumanDuration::secs(10),
+            ping_interval: HumanDuration::secs(DEFAULT_PING_INTERVAL.as_secs()),
             ping_timeout: HumanDuration::secs(5),
+            session_timeout: HumanDuration::secs(120),
             congestion_control: "auto".into(),
         }
     }
@@ -69,6 +75,9 @@ impl TunnelConfig {
             if time.get().is_zero() {
                 return Err(Invalid::new(key, "must be more than 0"));
             }
+        }
+        if self.session_timeout.get() > HumanDuration::secs(24 * 3600).get() {
+            return Err(Invalid::new("tunnel.session_timeout", "must be at most 24h"));
         }
         let name = self.congestion_control.as_bytes();
         if !(1..=MAX_ALGORITHM).contains(&name.len())

@@ -36,6 +36,10 @@ pub const AGENT_VERSION: HeaderName = HeaderName::from_static("x-piko-agent-vers
 pub const KNOWN_NODES: HeaderName = HeaderName::from_static("x-piko-known-nodes");
 /// In the request: tunnels that the agent has lost, each as `BUNDLE@NODE`. Their nodes may not have noticed yet.
 pub const LOST_TUNNELS: HeaderName = HeaderName::from_static("x-piko-lost-tunnels");
+/// In the request: tunnels that the agent has suspended, in the same format.
+pub const SUSPENDED_TUNNELS: HeaderName = HeaderName::from_static("x-piko-suspended-tunnels");
+/// In the response on the control stream: the agent's PING interval in seconds, if it is longer than the default.
+pub(crate) const PING_INTERVAL: HeaderName = HeaderName::from_static("x-piko-ping-interval");
 /// Maximum number of [`LOST_TUNNELS`] entries that a node processes.
 pub const MAX_LOST_TUNNELS: usize = 16;
 /// In the 101: the name of the tunnel's bundle, known only to its two ends. In a request: the bundle to add a lane to.
@@ -152,9 +156,12 @@ pub fn is_known(request: &HeaderMap, node_id: &str) -> bool {
     lists(request, KNOWN_NODES, node_id)
 }
 
-/// The node and bundle name of each tunnel in [`LOST_TUNNELS`].
-pub fn lost_tunnels(request: &HeaderMap) -> impl Iterator<Item = (piko_wire::NodeId, &str)> {
-    let list = request.get(LOST_TUNNELS).and_then(|list| list.to_str().ok()).unwrap_or_default();
+/// The node and bundle name of each tunnel in [`LOST_TUNNELS`] or [`SUSPENDED_TUNNELS`].
+pub fn reported_tunnels(
+    request: &HeaderMap,
+    name: HeaderName,
+) -> impl Iterator<Item = (piko_wire::NodeId, &str)> {
+    let list = request.get(name).and_then(|list| list.to_str().ok()).unwrap_or_default();
     let entries = list.split(',').take(MAX_LOST_TUNNELS).filter_map(|entry| entry.trim().split_once('@'));
     entries.filter_map(|(bundle, node)| Some((node.parse().ok()?, bundle)))
 }

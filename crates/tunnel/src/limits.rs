@@ -79,3 +79,7 @@ pub const FLUSH_DELAY: Duration = Duration::from_millis(20);
 /// Maximum informational (1xx) responses forwarded before the final one. They are not flow-controlled and each restarts
 /// the response timeout, so an endless series would hold a request forever. One or two are typical.
 pub const MAX_INFORMATIONAL: usize = 16;
+/// The default of `tunnel.ping_interval`.
+pub const DEFAULT_PING_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest PING interval that a node adopts from an agent. An idle tunnel that has died is kept this long.
+pub const MAX_PING_INTERVAL: Duration = Duration::from_secs(600);

@@ -22,8 +22,10 @@ pub struct Settings {
     pub stall_timeout: Option<Duration>,
     /// How often a PING is sent on a tunnel.
     pub ping_interval: Duration,
-    /// A tunnel is closed if a PING is outstanding and no data moves for this long.
+    /// A tunnel is suspended if a PING is outstanding and no data moves for this long.
     pub ping_timeout: Duration,
+    /// A suspended tunnel is closed after this much silence.
+    pub session_timeout: Duration,
     /// The value of `tunnel.congestion_control`.
     pub congestion_control: Arc<str>,
     /// Counts the stalled streams evicted on all tunnels that share these settings.
@@ -77,6 +79,7 @@ impl From<&TunnelConfig> for Settings {
             stall_timeout: config.stall_timeout.limit(),
             ping_interval: config.ping_interval.into(),
             ping_timeout: config.ping_timeout.into(),
+            session_timeout: config.session_timeout.into(),
             congestion_control: config.congestion_control.as_str().into(),
             stalled: Arc::default(),
             moved: Arc::default(),
@@ -89,8 +92,14 @@ impl Settings {
     pub fn tune<I: AsyncWrite + Unpin>(&self, io: I, socket: fn(&I) -> Option<&TcpStream>) -> ShortQueue<I> {
         if let Some(socket) = socket(&io) {
             multiplexed::set_congestion_control(socket, &self.congestion_control);
+            multiplexed::outlast(socket, self.max_outage());
         }
         ShortQueue::new(io, socket)
+    }
+
+    /// The longest outage after which a session may still be open, with a margin. Layers below it must not end sooner.
+    pub fn max_outage(&self) -> Duration {
+        self.ping_interval + self.ping_timeout + self.session_timeout + Duration::from_secs(45)
     }
 
     /// The maximum stream window, capped at a quarter of the tunnel's budget.

@@ -404,11 +404,11 @@ fn idle_tunnel_state_stays_small() {
     // Not counted here: 24 KiB of h2's buffers, and the boxed connection.
     let max = [
         (size_of::<node::Driver<DuplexStream>>(), 24),
-        (size_of::<AgentSession<DuplexStream>>(), 64),
+        (size_of::<AgentSession<DuplexStream>>(), 72),
         (size_of::<Opener>(), 48),
     ];
     assert!(max.iter().all(|(size, max)| size <= max), "{max:?}");
     // Per-stream state.
-    assert!(size_of::<Receiver>() <= 80);
+    assert!(size_of::<Receiver>() <= 112);
     assert!(limits::START_WINDOW as usize <= MIB / 4);
 }

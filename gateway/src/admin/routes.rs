@@ -174,7 +174,7 @@ fn local(path: &str, state: &State) -> Option<AdminResponse> {
         "/status/cluster/endpoints" => json(&view::cluster_endpoints(&state.table.nodes())),
         "/status/upstream/endpoints" => json(&view::endpoint_counts(&state.registry)),
         "/status/upstream/agents" => json(&view::agents(state)),
-        "/status/upstream/tunnels" => json(&view::tunnels(&state.registry)),
+        "/status/upstream/tunnels" => json(&view::tunnels(state)),
         "/status/upstream/health" => json(&view::ejected(&state.registry)),
         "/status/proxy/endpoints" => json(&view::endpoint_addresses(&state.registry)),
         "/status/revocations" => super::revocations::list(state),

@@ -33,7 +33,7 @@ pub(super) struct NodeStats {
 pub(super) fn collect(state: &State, query: Option<&str>) -> NodeStats {
     let (endpoints, errors) = rates(&state.history, &state.metrics, Instant::now());
     let search = Search::of(query);
-    let mut tunnels = view::tunnels(&state.registry);
+    let mut tunnels = view::tunnels(state);
     tunnels.sort_by_cached_key(|tunnel| {
         let mut texts = tunnel.endpoints.iter().chain([&tunnel.agent, &tunnel.addr]);
         Reverse((texts.any(|text| search.is_in(text)), tunnel.inflight))

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::state::State;
 use crate::cluster::{NodeView, Status};
 use crate::route::Registry;
-use crate::route::target::TargetId;
+use crate::route::target::{Kind, TargetId};
 use crate::runtime::phase::Phase;
 
 /// The status of this node.
@@ -185,7 +185,7 @@ pub(super) fn agents(state: &State) -> Vec<AgentRow> {
 }
 
 /// One tunnel to this node, with its ID.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct TunnelDetails {
     id: TargetId,
     pub(super) agent: String,
@@ -205,27 +205,35 @@ pub(super) struct TunnelDetails {
     /// The endpoints whose listeners have access rules of their own.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     with_policy: BTreeSet<String>,
+    /// It does not respond, has no endpoints meanwhile, and is kept for its open streams.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    suspended: bool,
     pub(super) inflight: usize,
     /// Round-trip time of the last PING in milliseconds.
     rtt_ms: Option<f64>,
 }
 
-/// `GET /status/upstream/tunnels`: the tunnels that have listeners, by ID.
-pub(super) fn tunnels(registry: &Registry) -> Vec<TunnelDetails> {
+/// `GET /status/upstream/tunnels`: the tunnels that have listeners or are suspended, by ID.
+pub(super) fn tunnels(state: &State) -> Vec<TunnelDetails> {
     let mut rows = BTreeMap::<_, TunnelDetails>::new();
-    for upstream in registry.endpoints().into_values().flatten() {
+    for target in state.tunnels.suspended() {
+        let Kind::Agent { addr, agent_id: agent, version, .. } = target.kind().clone() else { continue };
+        let (id, addr, inflight) = (target.id(), addr.to_string(), target.inflight());
+        rows.insert(
+            id,
+            TunnelDetails { id, agent, version, addr, inflight, suspended: true, ..TunnelDetails::default() },
+        );
+    }
+    for upstream in state.registry.endpoints().into_values().flatten() {
         let row = rows.entry(upstream.tunnel).or_insert_with(|| TunnelDetails {
             id: upstream.tunnel,
             agent: upstream.agent_id,
             version: upstream.version,
             addr: upstream.addr.to_string(),
-            endpoints: BTreeSet::new(),
             transport: upstream.is_yamux.then_some("yamux"),
-            also_tcp: false,
-            priorities: BTreeMap::new(),
-            with_policy: BTreeSet::new(),
             inflight: upstream.inflight,
             rtt_ms: upstream.round_trip.map(ms),
+            ..TunnelDetails::default()
         });
         if upstream.is_duplicate {
             row.also_tcp = true;

@@ -7,6 +7,7 @@ use super::gauge_guard::GaugeGuard;
 
 pub(crate) struct UpstreamMetrics {
     tunnels: IntGauge,
+    suspended: IntGauge,
     lanes: IntGauge,
     handshakes: IntCounterVec,
     /// `piko_upstreams_ejections_total{reason}`
@@ -17,6 +18,11 @@ impl UpstreamMetrics {
     pub(super) fn new(r: &Registry) -> UpstreamMetrics {
         UpstreamMetrics {
             tunnels: gauge(r, "piko_upstream_tunnels", "Agent tunnels connected to this node"),
+            suspended: gauge(
+                r,
+                "piko_upstream_tunnels_suspended",
+                "Tunnels that do not respond, and are kept for their open streams",
+            ),
             lanes: gauge(r, "piko_upstream_lanes", "Additional connections (lanes) opened by busy agents"),
             handshakes: counters(
                 r,
@@ -46,6 +52,11 @@ impl UpstreamMetrics {
     /// Counts an additional lane until the guard drops.
     pub(crate) fn lane_opened(&self) -> GaugeGuard {
         GaugeGuard::new(&self.lanes)
+    }
+
+    /// Counts a suspended tunnel until the guard drops.
+    pub(crate) fn tunnel_suspended(&self) -> GaugeGuard {
+        GaugeGuard::new(&self.suspended)
     }
 
     /// Counts an open tunnel until the guard drops.

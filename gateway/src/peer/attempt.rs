@@ -56,6 +56,8 @@ pub(super) struct RelayAttempt<'a> {
     pub(super) bodiless: bool,
     /// It is also idempotent.
     pub(super) repeatable: bool,
+    /// The sending node could retry it after the loss of a tunnel.
+    pub(super) may_retry: bool,
     /// Set for a half-open probe of an ejected agent.
     pub(super) probe_timeout: Option<Duration>,
 }
@@ -93,7 +95,7 @@ impl RelayAttempt<'_> {
             tokio::select! {
                 biased;
                 head = head => Ok(head?),
-                () = self.fail_over() => Err(Stop::Elsewhere),
+                stop = Box::pin(self.fail_over()) => Err(stop),
             }
         };
         let head = match self.probe_timeout {
@@ -115,11 +117,17 @@ impl RelayAttempt<'_> {
         Ok(head)
     }
 
-    /// Completes when the tunnel becomes suspect and the request can move.
-    async fn fail_over(&self) {
-        self.transport.suspected().await;
-        if !self.repeatable || !self.has_alternative() {
-            std::future::pending::<()>().await;
+    /// Completes when the tunnel is unresponsive and the request can move.
+    async fn fail_over(&self) -> Stop {
+        let can_move = || {
+            let alternatives = self.router.alternatives(self.route, &self.attempts.excluded);
+            self.may_retry && (alternatives.local || alternatives.remote)
+        };
+        self.transport.unresponsive(self.repeatable, can_move).await;
+        if self.repeatable && self.has_alternative() {
+            Stop::Elsewhere
+        } else {
+            Stop::Reset(tunnel_lost_reason())
         }
     }
 }

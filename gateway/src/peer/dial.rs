@@ -5,7 +5,6 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum reconnect delay.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// How long to keep reading the link to a departed node, to deliver the responses that it already sent.
+/// How long a link that is no longer used outlives its last request, to deliver what is still queued.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// How often a link is pinged. With one link per node this is cheap, and it detects a failure before a request does.
@@ -100,12 +99,12 @@ impl Dialer {
         let mut warned = false;
         // Shared by all connections to the node, because a decrease would look like a counter reset.
         let byte_counters = Arc::default();
-        loop {
+        while !cancel.is_cancelled() {
             let attempt = async {
                 match self.connector.connect(&node, &byte_counters).await {
                     Ok(connection) => {
                         backoff.reset();
-                        let ended = self.serve(&node, connection, &lanes).await;
+                        let ended = self.serve(&node, connection, &lanes, &cancel).await;
                         // A clean close needs no warning: a peer that shuts down closes this port before gossip
                         // announces it.
                         warned = matches!(ended, SessionError::Closed);
@@ -125,26 +124,24 @@ impl Dialer {
                 }
                 sleep(backoff.pause()).await;
             };
-            let mut attempt = pin!(attempt);
             tokio::select! {
-                () = &mut attempt => {}
-                () = cancel.cancelled() => {
-                    // The announcement that a node has left may overtake its last responses.
-                    let _ = timeout(LINGER, attempt).await;
-                    return;
-                }
+                // First, so that an open link sees the cancellation and keeps its streams.
+                biased;
+                () = attempt => {}
+                () = cancel.cancelled() => {}
             }
         }
     }
 
-    /// Registers the link with the router until the connection ends.
+    /// Registers the link with the router until the connection ends or is suspended, or the node is `gone`.
     async fn serve(
         &self,
         node: &Arc<RemoteNode>,
         connection: Connection,
         lanes: &Arc<Lanes>,
+        gone: &CancellationToken,
     ) -> SessionError {
-        let Connection { opener, driver, control } = connection;
+        let Connection { opener, mut driver, control } = connection;
         info!(node.id = %node.id, peer.addr = %node.peer_addr, "linked to peer");
         let target = self.targets.add(Kind::Node { id: node.id.clone() }, opener);
         let entry = self.links.register(node.clone(), target.clone());
@@ -158,13 +155,26 @@ impl Dialer {
         };
         let parent_closed = CancellationToken::new();
         let _close_guard = parent_closed.clone().drop_guard();
-        tokio::select! {
-            ended = driver => ended,
+        let reason = tokio::select! {
+            ended = &mut driver => return ended,
+            () = target.line().until_suspended(true) => SessionError::Dead(self.connector.settings.ping_timeout),
+            () = gone.cancelled() => SessionError::Closed,
             ended = leaving => ended,
             never = watch_liveness(&node.id, &target, &entry) => match never {},
             never = poll_updates(node, &target, &self.table) => match never {},
             never = lanes.keep(node, &target, &parent_closed) => match never {},
-        }
+        };
+        // Open streams go on if a partition heals. Also, the announcement that a node has left may overtake its last
+        // responses.
+        let target = target.clone();
+        lanes.finish(async move {
+            let _control = (sender, receiver);
+            tokio::select! {
+                _ = driver => {}
+                () = async { target.idle().await; sleep(LINGER).await } => {}
+            }
+        });
+        reason
     }
 }
 
@@ -176,7 +186,7 @@ async fn watch_liveness(node: &NodeId, target: &Target, entry: &Entry<'_>) -> In
         if timeout(SUSPECT_AFTER, &mut pong).await.is_err() {
             warn!(node.id = %node, "peer link is not responding; routing around it");
             entry.set_good(false);
-            // No timeout: if the link is dead, its h2 PINGs close it and cancel this future.
+            // No timeout: if the link is dead, its h2 PINGs suspend it and cancel this future.
             pong.await;
             info!(node.id = %node, "peer link recovered");
             entry.set_good(true);

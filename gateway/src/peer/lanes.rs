@@ -42,6 +42,11 @@ impl Lanes {
         self.open.wait().await;
     }
 
+    /// Runs the rest of a connection's life, until [`Lanes::close`] at the latest.
+    pub(super) fn finish(&self, connection: impl Future<Output = ()> + Send + 'static) {
+        self.open.spawn(self.abort.clone().run_until_cancelled_owned(connection));
+    }
+
     /// Gives each worker its own lane once the link is busy. `parent_closed` is canceled when the link ends.
     pub(super) async fn keep(
         self: &Arc<Self>,

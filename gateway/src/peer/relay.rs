@@ -28,7 +28,7 @@ use crate::route::affinity::Key;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use crate::route::retry::{FailurePoint, RetryFacts};
 use crate::route::transport::{RequestSender, StreamError, Transport};
-use crate::route::{Criteria, InFlight, RemoteRetry, Router};
+use crate::route::{Criteria, InFlight, RemoteRetry, Router, fits_retry_buffer};
 use piko_policy::{AsSent, Failure, ListenerGuard};
 
 /// A relayed stream in the retry loop.
@@ -141,6 +141,9 @@ impl Dispatch for Relay<'_> {
             upstream,
             transport,
             bodiless,
+            may_retry: head.method == Method::CONNECT
+                || head.method.is_idempotent()
+                    && (bodiless || wants_byte_stream(&head) || fits_retry_buffer(&head.headers)),
             repeatable,
             probe_timeout: None,
             response_headers: Vec::new(),
@@ -168,7 +171,10 @@ impl Dispatch for Relay<'_> {
             return Ok(());
         };
         self.head = copy.filter(|_| attempt.can_retry_locally());
+        // Refusing would make the other node exclude this one, although a replacement has connected here meanwhile.
+        let is_replaced = self.head.is_none() && attempt.transport.line().is_suspended();
         let (point, error) = match stop {
+            Stop::Elsewhere if is_replaced => (FailurePoint::TunnelLost, Some(tunnel_lost_reason())),
             Stop::Elsewhere => (FailurePoint::NotReached, Some(Reason::REFUSED_STREAM)),
             Stop::Reset(reason) if reason == tunnel_lost_reason() => (FailurePoint::TunnelLost, Some(reason)),
             Stop::Reset(reason) => (FailurePoint::Reset, Some(reason)),
@@ -230,6 +236,7 @@ async fn detour(
         transport,
         bodiless: false,
         repeatable: false,
+        may_retry: false,
         probe_timeout: None,
         response_headers: Vec::new(),
     };

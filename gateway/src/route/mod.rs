@@ -42,7 +42,7 @@ use piko_policy::Failure;
 use recent::Recent;
 pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;
-pub(crate) use remote_retry::{MAX_RETRY_BUFFER, RemoteRetry};
+pub(crate) use remote_retry::{MAX_RETRY_BUFFER, RemoteRetry, fits_retry_buffer};
 pub(crate) use target::{Kind, Target};
 
 /// Selects upstreams. One per node, shared by the proxy port and the peer port.

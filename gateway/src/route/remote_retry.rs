@@ -10,6 +10,11 @@ use piko_wire::headers::FINAL_ATTEMPT;
 /// Maximum bytes of a request body that a node buffers for retries.
 pub(crate) const MAX_RETRY_BUFFER: usize = 64 << 10;
 
+/// Whether a request declares a body that is buffered whole.
+pub(crate) fn fits_retry_buffer(headers: &HeaderMap) -> bool {
+    matches!(content_length(headers), Ok(Some(length)) if length <= MAX_RETRY_BUFFER as u64)
+}
+
 /// Whether the sending node can retry a refused request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RemoteRetry {
@@ -29,9 +34,7 @@ impl RemoteRetry {
         if headers.remove(FINAL_ATTEMPT).is_some() {
             return RemoteRetry::Impossible;
         }
-        let is_buffered = bodiless
-            || matches!(content_length(headers), Ok(Some(length)) if length <= MAX_RETRY_BUFFER as u64);
-        if is_buffered { RemoteRetry::Possible } else { RemoteRetry::Uncertain }
+        if bodiless || fits_retry_buffer(headers) { RemoteRetry::Possible } else { RemoteRetry::Uncertain }
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use piko_tunnel::ByteCounters;
 use piko_tunnel::limits::MAX_REQUESTS;
+use piko_tunnel::liveness::line::Line;
 use piko_wire::NodeId;
 use serde::Serialize;
 
@@ -61,7 +62,7 @@ impl Kind {
 }
 
 /// Identifies a tunnel or link. A node never reuses an ID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub(crate) struct TargetId(u64);
 
 impl std::fmt::Display for TargetId {
@@ -156,7 +157,7 @@ impl Target {
     /// The calling worker's lane if it has one, else the primary lane.
     fn lane(&self) -> Lane {
         let worker_lane = workers::current().and_then(|worker| self.lanes.load().get(worker)?.clone());
-        match worker_lane {
+        match worker_lane.filter(|lane| !lane.line().is_suspended()) {
             Some(transport) => Lane { transport, is_primary: false },
             None => Lane { transport: self.primary.clone(), is_primary: true },
         }
@@ -216,14 +217,26 @@ impl Target {
 
     /// Whether the target accepts new requests, capacity aside.
     pub(crate) fn accepts(&self) -> bool {
-        !self.leaving.load(Relaxed)
+        !self.leaving.load(Relaxed) && !self.line().is_suspended()
+    }
+
+    /// The state of the primary lane.
+    pub(crate) fn line(&self) -> &Line {
+        self.primary.line()
+    }
+
+    /// Waits until no request is in flight.
+    pub(crate) async fn idle(&self) {
+        while self.inflight() > 0 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
     }
 
     /// Whether the lane that the calling worker would use is suspect.
     pub(crate) fn is_suspect(&self) -> bool {
         let lanes = self.lanes.load();
         let worker_lane = workers::current().and_then(|worker| lanes.get(worker)?.as_ref());
-        worker_lane.unwrap_or(&self.primary).is_suspect()
+        worker_lane.filter(|lane| !lane.line().is_suspended()).unwrap_or(&self.primary).is_suspect()
     }
 
     /// The round-trip time of the last PING. Returns `None` before the first one.

@@ -106,6 +106,17 @@ impl Bundles {
         Open { bundles: self, name, ended }
     }
 
+    pub(super) fn target(&self, name: BundleName) -> Option<Arc<Target>> {
+        self.0.lock().get(&name)?.target.upgrade()
+    }
+
+    /// Closes the tunnel and its lanes at once, instead of letting their streams finish.
+    pub(super) fn abort(&self, name: BundleName) {
+        if let Some(bundle) = self.0.lock().get(&name) {
+            bundle.aborted.cancel();
+        }
+    }
+
     /// Closes the tunnel of a bundle, if it is still open.
     pub(super) fn close(&self, name: BundleName) {
         let Some(bundle) = self.0.lock().get(&name).cloned() else { return };
@@ -127,15 +138,6 @@ impl Bundles {
             (Some(_), Some(_)) => Err(LaneRejection::Taken),
             _ => Err(LaneRejection::Unknown),
         })
-    }
-}
-
-impl Open<'_> {
-    /// Closes the lanes at once, instead of letting their streams finish.
-    pub(super) fn abort(&self) {
-        if let Some(bundle) = self.bundles.0.lock().get(&self.name) {
-            bundle.aborted.cancel();
-        }
     }
 }
 

@@ -38,8 +38,8 @@ use crate::runtime::tls::Acceptor;
 use crate::snapshot::Current;
 
 /// Maximum size in bytes of a tunnel's future, which stays allocated while the tunnel is idle. With tokio's overhead,
-/// the task fits the allocator's 1,792-byte size class.
-const MAX_TUNNEL: usize = 1_680;
+/// the task fits the allocator's 2,560-byte size class.
+const MAX_TUNNEL: usize = 2_448;
 /// How long to wait for aborted tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Agents send their handshake immediately. Until it completes, a full port may evict the connection.
@@ -49,8 +49,8 @@ const LIMITS: ConnLimits = ConnLimits {
     head: Some(limits::HANDSHAKE_TIMEOUT),
     // Applies after a rejection.
     idle: Some(Duration::from_secs(2)),
-    // The tunnel's PINGs detect a dead peer sooner.
-    write: Some(Duration::from_secs(60)),
+    // Follows from the tunnel's settings.
+    write: None,
     http: true,
 };
 
@@ -193,7 +193,8 @@ async fn serve_connection(accepted: AcceptedConnection, shared: Arc<Shared>) {
 
 /// Serves HTTP/1.1 until the connection is upgraded or rejected.
 async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: Arc<Shared>) {
-    let Some(conn) = tls.open(accepted, LIMITS).await else { return };
+    let limits = ConnLimits { write: Some(shared.options.tunnel.max_outage()), ..LIMITS };
+    let Some(conn) = tls.open(accepted, limits).await else { return };
     let (addr, watch) = (conn.from(), conn.watch());
     let service = service_fn(move |request| {
         let (shared, watch) = (shared.clone(), watch.clone());

@@ -25,6 +25,11 @@ impl Traffic {
         open.push(connection.clone());
     }
 
+    /// The bytes that wait in the connections' buffers.
+    pub(super) fn buffered(&self) -> u64 {
+        self.0.lock().open.iter().map(|windows| windows.held()).sum()
+    }
+
     /// The bytes received and sent so far.
     pub(super) fn bytes(&self) -> [u64; 2] {
         let connections = self.0.lock();

@@ -21,6 +21,7 @@ use super::agent::Agent;
 use super::changes::Changes;
 use super::grant::TokenEnd;
 use super::leaving::Leaving;
+use super::outage;
 use super::renew::{Admitted, renew};
 use super::reports::Reports;
 use super::shared::Shared;
@@ -80,10 +81,11 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
         ended = listeners.serve(&mut sender, &mut receiver) => ended.to_string(),
         end = agent.admitted.ended(&shared.options.revocations, leave) => {
             if matches!(end, TokenEnd::Revoked) {
-                bundle.abort();
+                shared.options.tunnels.bundles.abort(agent.bundle);
             }
             end.as_str().to_owned()
         }
+        () = outage::watch(&target, agent, shared) => "suspended on a draining node".to_owned(),
         () = bundle.ended.cancelled() => SessionError::Closed.to_string(),
     };
     target.set_leaving();
@@ -109,6 +111,7 @@ struct Listeners<'a> {
 
 struct Claimed {
     request: ReservationRequest,
+    /// Released while the tunnel is suspended.
     lease: Option<Lease>,
     plugin_allowed: bool,
 }
@@ -118,7 +121,7 @@ impl Listeners<'_> {
     async fn serve(&mut self, sender: &mut ControlSender, receiver: &mut ControlReceiver) -> SessionError {
         let mut drain = self.shared.options.tunnels.draining();
         let mut losses = self.shared.options.reservations.subscribe_losses();
-        let (mut drain_sent, mut logged) = (false, false);
+        let (mut drain_sent, mut logged, mut suspended) = (false, false, false);
         loop {
             let message = async {
                 self.changes.ready().await;
@@ -155,6 +158,11 @@ impl Listeners<'_> {
                     self.report(id, healthy);
                     None
                 }
+                () = self.target.line().until_suspended(!suspended) => {
+                    suspended = !suspended;
+                    if suspended { self.suspend() } else { self.restore() }
+                    None
+                }
                 () = sleep(LOG_DELAY), if !logged => {
                     logged = true;
                     self.log_connected();
@@ -185,6 +193,42 @@ impl Listeners<'_> {
             sender.send(&Message::Refused { id, code: code.into(), message }).await?;
         }
         Ok(())
+    }
+
+    /// Withdraws the listeners from routing, and frees their hosts and ports for a replacement.
+    fn suspend(&mut self) {
+        self.open.values().for_each(Registration::withdraw);
+        for claimed in self.claimed.values_mut() {
+            claimed.request.previous_port = claimed.lease.take().and_then(|lease| lease.port);
+        }
+    }
+
+    /// Undoes [`Listeners::suspend`]. If a listener cannot have what it had, the agent is asked for a new tunnel, on which
+    /// it learns why.
+    fn restore(&mut self) {
+        for (id, registration) in std::mem::take(&mut self.open) {
+            self.changes.count(Instant::now());
+            if self.reclaim(id, &registration.route().endpoint).is_some() {
+                registration.restore();
+                self.open.insert(id, registration);
+            } else {
+                self.entry.leave.cancel();
+            }
+        }
+        self.entry.set_listeners(self.open.len());
+    }
+
+    fn reclaim(&mut self, id: u64, endpoint: &EndpointKey) -> Option<()> {
+        let claimed = self.claimed.remove(&id);
+        self.shared.check_tenant_limit(endpoint).ok()?;
+        let Some(mut claimed) = claimed else { return Some(()) };
+        if claimed.lease.is_none() {
+            claimed.lease = self.claim(endpoint, &claimed.request, claimed.plugin_allowed).ok()?;
+            (claimed.lease.as_ref().and_then(|lease| lease.port) == claimed.request.previous_port)
+                .then_some(())?;
+        }
+        self.claimed.insert(id, claimed);
+        Some(())
     }
 
     /// Logs one line per tunnel, regardless of the number of endpoints.

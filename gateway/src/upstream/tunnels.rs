@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::agent::Agent;
 use super::lanes::Bundles;
-use crate::route::target::TargetId;
+use super::suspended::Suspended;
+use crate::route::target::{Target, TargetId};
 
 /// The node's open tunnels, by ID.
 #[derive(Default)]
@@ -20,6 +21,7 @@ pub(crate) struct Tunnels {
     drain: watch::Sender<Option<Duration>>,
     open: Mutex<HashMap<TargetId, Tunnel>>,
     pub(super) bundles: Bundles,
+    pub(super) suspended: Suspended,
     /// Has a receiver for each draining tunnel that still takes requests.
     serving: watch::Sender<()>,
 }
@@ -81,9 +83,23 @@ impl Tunnels {
         self.open.lock().iter().map(|(id, tunnel)| (*id, tunnel.agent.clone(), tunnel.listeners)).collect()
     }
 
-    /// Drains one tunnel. Returns `false` if it does not exist.
+    /// The suspended tunnels. The registry has no upstreams for them.
+    pub(crate) fn suspended(&self) -> Vec<Arc<Target>> {
+        self.open.lock().values().filter_map(|tunnel| self.if_suspended(&tunnel.agent)).collect()
+    }
+
+    /// The agent's tunnel, if it is suspended.
+    pub(crate) fn if_suspended(&self, agent: &Agent) -> Option<Arc<Target>> {
+        self.bundles.target(agent.bundle).filter(|target| target.line().is_suspended())
+    }
+
+    /// Drains one tunnel, or closes it if it is suspended. Returns `false` if it does not exist.
     pub(crate) fn drain_one(&self, id: TargetId) -> bool {
-        self.open.lock().get(&id).inspect(|tunnel| tunnel.leave.cancel()).is_some()
+        let kick = |tunnel: &Tunnel| match self.if_suspended(&tunnel.agent) {
+            Some(_) => self.bundles.abort(tunnel.agent.bundle),
+            None => tunnel.leave.cancel(),
+        };
+        self.open.lock().get(&id).map(kick).is_some()
     }
 
     /// Drains tunnels with at most `upstreams` listeners in total. Returns the number of listeners drained.

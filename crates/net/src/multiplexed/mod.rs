@@ -4,5 +4,5 @@
 mod options;
 mod send_queue;
 
-pub use options::{congestion_control, set_congestion_control};
+pub use options::{congestion_control, outlast, set_congestion_control};
 pub use send_queue::ShortQueue;

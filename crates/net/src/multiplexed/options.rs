@@ -1,5 +1,7 @@
 //! Congestion control and retransmission.
 
+use std::time::Duration;
+
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
@@ -36,4 +38,34 @@ pub fn congestion_control(socket: &TcpStream) -> Option<String> {
         return Some(String::from_utf8_lossy(&name).trim_end_matches('\0').to_owned());
     }
     None
+}
+
+/// Keeps the connection through an outage of this length, and makes it recover soon after. The caller must detect a dead
+/// peer, since TCP keepalive would only add to the idle traffic.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn outlast(socket: &TcpStream, outage: Duration) {
+    let options = SockRef::from(socket);
+    let _ = options.set_keepalive(false);
+    // Without the user timeout, more frequent retransmissions would use up their number sooner.
+    #[cfg(target_os = "linux")]
+    if options.set_tcp_user_timeout(Some(outage)).is_ok() {
+        let _ = nix::sys::socket::setsockopt(socket, linux::MaxRto, &linux::MAX_RTO_MS);
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use nix::libc;
+    use nix::sys::socket::sockopt::SetUsize;
+
+    /// The retransmission timeout otherwise doubles up to two minutes, so the pause after an outage can be as long as the
+    /// outage. A lower cap would retransmit needlessly on lines with deep buffers.
+    pub(super) const MAX_RTO_MS: usize = 4_000;
+    /// Since Linux 6.15.
+    const TCP_RTO_MAX_MS: libc::c_int = 44;
+
+    #[derive(Clone)]
+    pub(super) struct MaxRto;
+
+    nix::setsockopt_impl!(MaxRto, libc::IPPROTO_TCP, TCP_RTO_MAX_MS, usize, SetUsize);
 }

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::frame_size::FrameSize;
 use super::recv_buffer::RecvBuffer;
 use crate::limits::{ACTIVE_WITHIN, BYTE_STREAM_TIMEOUT_FACTOR, MIN_STREAM_WINDOW, STALLED_AFTER};
+use crate::liveness::line::Line;
 use crate::settings::{ByteCounters, Settings};
 
 /// Tracks the unread data of one tunnel's streams. Shared by its driver and every [`crate::stream::receive::Receiver`].
@@ -35,6 +36,7 @@ pub struct Windows {
     flushed: ByteCounters,
     all_moved: Arc<ByteCounters>,
     frame_size: FrameSize,
+    line: Arc<Line>,
     /// Body bytes that were read or discarded.
     consumed: AtomicU64,
     /// Streams evicted on this tunnel.
@@ -82,6 +84,7 @@ impl Windows {
             flushed: ByteCounters::default(),
             all_moved: settings.moved.clone(),
             frame_size: FrameSize::adaptive(),
+            line: Arc::default(),
             consumed: AtomicU64::new(0),
             stalled: AtomicU64::new(0),
             all_stalled: settings.stalled.clone(),
@@ -102,6 +105,11 @@ impl Windows {
     /// Byte totals of all tunnels that share these settings, as of each tunnel's last PING.
     pub fn moved(&self) -> &Arc<ByteCounters> {
         &self.all_moved
+    }
+
+    /// The state of the connection.
+    pub fn line(&self) -> &Arc<Line> {
+        &self.line
     }
 
     pub(crate) fn frame_size(&self) -> &FrameSize {

@@ -93,6 +93,17 @@ impl<I: Io> BufferedIo<I> {
         BufferedIo { state: Arc::new(Mutex::new(state)) }
     }
 
+    /// Writes a frame between two turns, unless others are still waiting.
+    pub(crate) fn send_if_idle(&self, cx: &mut Context<'_>, frame: &[u8]) {
+        let state = &mut *self.state.lock();
+        if !state.is_blocked && state.out.is_empty() && state.failed.is_none() {
+            state.out.extend_from_slice(frame);
+            if let Poll::Ready(Err(error)) = state.poll_out(cx) {
+                state.fail(error, cx);
+            }
+        }
+    }
+
     /// Runs one turn: calls `poll`, then flushes what it wrote. If the stream is full, the task is woken when it
     /// becomes writable, and a later turn writes the rest.
     pub fn turn<T>(&self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {

@@ -1,4 +1,4 @@
-//! PING timeout: the peer is dead once a PING is outstanding and no data has moved for `ping_timeout`.
+//! PING timeout: the peer is unresponsive once a PING is outstanding and no data has moved for `ping_timeout`.
 //!
 //! On a slow link the acknowledgment queues behind earlier data and can take much longer. Received bytes, or a full
 //! socket becoming writable, also show that the peer is alive. They extend the deadline up to `MAX_TIMEOUT_FACTOR`
@@ -29,6 +29,11 @@ impl PingTimeout {
     /// The configured `ping_timeout`.
     pub fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// When the last activity was observed.
+    pub(crate) fn last_activity(&self) -> Instant {
+        self.since
     }
 
     /// Records activity. `activity` is a counter that increases with every sign of life.

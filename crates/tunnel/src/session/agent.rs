@@ -13,11 +13,12 @@ use tokio::time::{Instant, timeout};
 
 use super::maintenance::Maintenance;
 use crate::control::ControlStream;
-use crate::handshake::CONTROL_PATH;
+use crate::handshake::{CONTROL_PATH, PING_INTERVAL};
 use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
-use crate::limits::HANDSHAKE_TIMEOUT;
+use crate::limits::{DEFAULT_PING_INTERVAL, HANDSHAKE_TIMEOUT};
+use crate::liveness::line::Line;
 use crate::liveness::rtt::RoundTrip;
 use crate::liveness::suspicion::Liveness;
 use crate::stream::receive::Receiver;
@@ -30,6 +31,8 @@ pub struct AgentSession<I: Io> {
     maintenance: Box<Maintenance>,
     coalescer: Coalescer,
     windows: Arc<Windows>,
+    /// The session's own references to `windows`. Every stream holds another.
+    own_references: usize,
     round_trip: RoundTrip,
 }
 
@@ -48,7 +51,7 @@ impl<I: Io> AgentSession<I> {
         let whole = async {
             let mut session = Self::start(io, settings).await?;
             let (request, respond) = session.next().await.ok_or(SessionError::Closed)??;
-            let control = accept_control(request, respond)?;
+            let control = accept_control(request, respond, settings)?;
             Ok((session, control))
         };
         let timed_out = |_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT);
@@ -66,7 +69,8 @@ impl<I: Io> AgentSession<I> {
         let round_trip = liveness.round_trip().clone();
         let maintenance = Box::new(Maintenance::new(windows.clone(), liveness, pings, settings));
         let coalescer = Coalescer::new(Instant::now());
-        Ok(AgentSession { connection, io, maintenance, coalescer, windows, round_trip })
+        let own_references = Arc::strong_count(&windows);
+        Ok(AgentSession { connection, io, maintenance, coalescer, windows, own_references, round_trip })
     }
 
     /// Returns the next stream, or `None` after a clean shutdown. This also drives the connection, so it must be polled
@@ -94,10 +98,8 @@ impl<I: Io> AgentSession<I> {
                 // Accept a batch of streams without yielding: no response can be ready in between.
                 coalescer.skip_next_yield();
             }
-            // Maintenance ran before this read. Poll again if the new data made work due, rather than wait for the
-            // timer.
-            if accepted.is_pending() && self.maintenance.is_due(now) {
-                cx.waker().wake_by_ref();
+            if accepted.is_pending() {
+                self.maintenance.after_poll(cx, now, &self.io);
             }
             accepted.map_err(SessionError::Http2)
         })
@@ -109,6 +111,16 @@ impl<I: Io> AgentSession<I> {
         self.round_trip.clone()
     }
 
+    /// The state of the connection.
+    pub fn line(&self) -> &Arc<Line> {
+        self.windows.line()
+    }
+
+    /// Whether any accepted stream is still in use.
+    pub fn has_streams(&self) -> bool {
+        Arc::strong_count(&self.windows) > self.own_references
+    }
+
     /// Sends GOAWAY so that the node opens no more streams. Open streams finish, then `accept` returns `None`.
     pub fn graceful_shutdown(&mut self) {
         self.connection.graceful_shutdown();
@@ -118,10 +130,17 @@ impl<I: Io> AgentSession<I> {
 fn accept_control(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
+    settings: &Settings,
 ) -> Result<ControlStream, SessionError> {
     if request.method() != Method::POST || request.uri().path() != CONTROL_PATH {
         return Err(SessionError::NotControl(format!("{} {}", request.method(), request.uri().path())));
     }
-    let send = respond.send_response(Response::new(()), false)?;
+    let mut response = Response::new(());
+    if settings.ping_interval > DEFAULT_PING_INTERVAL {
+        response.headers_mut().insert(PING_INTERVAL, settings.ping_interval.as_secs().into());
+    }
+    // Indexing would allocate a header table on every idle tunnel.
+    response.headers_mut().values_mut().for_each(|value| value.set_sensitive(true));
+    let send = respond.send_response(response, false)?;
     Ok(ControlStream::new(send, request.into_body()))
 }

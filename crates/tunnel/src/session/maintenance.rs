@@ -16,7 +16,8 @@ use crate::flow::windows::Windows;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{GATHER_AFTER, GATHER_EVERY, START_WINDOW};
-use crate::liveness::ping_timeout::PingTimeout;
+use crate::liveness::heartbeat::{self, Heartbeat};
+use crate::liveness::keepalive::Keepalive;
 use crate::liveness::suspicion::{Liveness, Observation, Step, Suspicion};
 use crate::{SessionError, Settings};
 
@@ -24,6 +25,8 @@ use crate::{SessionError, Settings};
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between scans while unread data is limiting the windows, so that they recover quickly.
 const SCAN_INTERVAL_UNDER_PRESSURE: Duration = Duration::from_secs(1);
+/// Interval between heartbeats on a suspended connection, which keep a load balancer from closing it as idle.
+const SUSPENDED_HEARTBEAT: Duration = Duration::from_secs(20);
 
 /// Window control of an h2 client or server connection.
 pub(crate) trait Connection {
@@ -47,16 +50,16 @@ impl<I: Io> Connection for h2::server::Connection<BufferedIo<MeteredIo<I>>, Byte
 pub(crate) struct Maintenance {
     windows: Arc<Windows>,
     pings: PingPong,
-    ping_interval: Duration,
     budget: u32,
     stall: Option<Duration>,
-    sent: Option<PendingPing>,
     liveness: Arc<Liveness>,
-    ping_timeout: PingTimeout,
+    keepalive: Keepalive,
+    heartbeat: Heartbeat,
+    /// Set while the connection is suspended.
+    next_heartbeat: Option<Instant>,
     suspicion: Suspicion,
     /// When `suspicion` needs its next step.
     next_suspicion_step: Option<Instant>,
-    next_ping: Instant,
     next_scan: Option<Instant>,
     /// A scan is due when [`Windows::surplus`] reaches this value.
     scan_at: u64,
@@ -72,12 +75,6 @@ pub(crate) struct Maintenance {
     timer: Pin<Box<Sleep>>,
 }
 
-/// A PING that has not been acknowledged.
-struct PendingPing {
-    at: Instant,
-    received: u64,
-}
-
 impl Maintenance {
     pub(crate) fn new(
         windows: Arc<Windows>,
@@ -90,17 +87,16 @@ impl Maintenance {
         let next_ping = now + settings.ping_interval;
         let budget = settings.connection_window;
         Maintenance {
+            keepalive: Keepalive::new(windows.line().clone(), settings, now),
             windows,
             pings,
-            ping_interval: settings.ping_interval,
             budget,
             stall: settings.stall_timeout,
-            sent: None,
-            ping_timeout: PingTimeout::new(settings.ping_timeout, now),
+            heartbeat: Heartbeat::default(),
+            next_heartbeat: None,
             suspicion: Suspicion::new(liveness.clone(), settings.ping_interval, now),
             liveness,
             next_suspicion_step: None,
-            next_ping,
             next_scan: None,
             scan_at: u64::from(budget / 8),
             open_at_scan: 0,
@@ -123,7 +119,7 @@ impl Maintenance {
         let needed = self.bdp.window();
         self.bdp.grow_if_fast(self.windows.received(), now);
         let mut grown = self.bdp.window() > needed;
-        if let Some(sent) = &self.sent {
+        if let Some(sent) = self.keepalive.pending() {
             match self.pings.poll_pong(cx) {
                 Poll::Ready(Ok(_)) => {
                     let received = self.windows.received();
@@ -131,14 +127,14 @@ impl Maintenance {
                     self.windows.flush_counters();
                     self.bdp.record(received - sent.received, now - sent.at, received, now);
                     grown = self.bdp.window() > self.window;
-                    self.sent = None;
-                    self.next_ping = now + self.ping_interval;
+                    self.keepalive.acknowledged(sent, now);
                 }
                 Poll::Ready(Err(e)) => return Poll::Ready(SessionError::Http2(e)),
-                Poll::Pending if now >= self.ping_timeout.deadline(sent.at) => {
-                    return Poll::Ready(SessionError::Dead(self.ping_timeout.timeout()));
+                Poll::Pending => {
+                    if let Err(dead) = self.keepalive.check(now) {
+                        return Poll::Ready(dead);
+                    }
                 }
-                Poll::Pending => {}
             }
         }
         let crowded = self.windows.open() > self.open_at_scan.saturating_mul(2);
@@ -146,7 +142,7 @@ impl Maintenance {
             grown || crowded || self.next_scan.is_some_and(|scan| now >= scan) || self.may_hold_more();
         let observed = Observation {
             received: self.windows.received(),
-            pinged: self.sent.as_ref().map(|sent| sent.at),
+            pinged: self.keepalive.pending().map(|sent| sent.at),
             now,
         };
         let wants_ping = match self.suspicion.step(observed) {
@@ -161,13 +157,12 @@ impl Maintenance {
             self.windows.gather();
             self.gather_at = (observed.received + GATHER_AFTER, now + GATHER_EVERY);
         }
-        let ping_due = now >= self.next_ping;
-        if self.sent.is_none() && (ping_due || wants_ping || self.bdp.is_due(observed.received, now)) {
+        let ping_due = self.keepalive.is_requested(cx.waker()) || self.keepalive.is_due(now);
+        if observed.pinged.is_none() && (ping_due || wants_ping || self.bdp.is_due(observed.received, now)) {
             if let Err(e) = self.pings.send_ping(Ping::opaque()) {
                 return Poll::Ready(SessionError::Http2(e));
             }
-            self.sent = Some(PendingPing { at: now, received: self.windows.received() });
-            self.next_ping = now + self.ping_interval;
+            self.keepalive.ping_sent(now);
             // Scan on every regular PING, or a reader stalled on a small amount of data would go unnoticed.
             scan |= ping_due;
             // Register the waker: nothing else wakes this task when the acknowledgment arrives.
@@ -185,21 +180,34 @@ impl Maintenance {
         if wanted.abs_diff(self.window) > self.window / 8 && connection.resize(wanted) {
             self.window = wanted;
         }
+        let is_suspended = self.windows.line().is_suspended();
+        self.next_heartbeat = is_suspended.then(|| self.next_heartbeat.unwrap_or(now + SUSPENDED_HEARTBEAT));
         self.arm(cx);
         Poll::Pending
     }
 
-    /// Whether the data just read has made any work due. Call it after polling the connection.
-    pub(crate) fn is_due(&mut self, now: Instant) -> bool {
+    /// Call it after a poll of the connection has returned `Pending`.
+    pub(crate) fn after_poll<I: Io>(&mut self, cx: &mut Context<'_>, now: Instant, io: &BufferedIo<I>) {
+        let is_idle = self.next_heartbeat.take_if(|at| now >= *at).is_some();
+        if self.heartbeat.is_due(self.windows.own_bytes(), now) || is_idle {
+            io.send_if_idle(cx, &heartbeat::FRAME);
+        }
+        // Maintenance ran before the read. Poll again if the new data made work due, rather than wait for the timer.
+        if self.is_due(now) || is_idle {
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    fn is_due(&mut self, now: Instant) -> bool {
         self.observe(now);
         let received = self.windows.received();
         self.may_hold_more()
             || self.suspicion.is_due(received)
-            || self.sent.is_none() && self.bdp.is_due(received, now)
+            || self.keepalive.pending().is_none() && self.bdp.is_due(received, now)
     }
 
     fn observe(&mut self, now: Instant) {
-        self.ping_timeout.observe(self.windows.received() + self.liveness.drained(), now);
+        self.keepalive.observe(self.windows.received(), self.liveness.drained(), now);
     }
 
     /// Whether unread data may have grown by an eighth of the budget since the last scan.
@@ -219,11 +227,8 @@ impl Maintenance {
     }
 
     fn arm(&mut self, cx: &mut Context<'_>) {
-        let ping = match &self.sent {
-            Some(sent) => self.ping_timeout.deadline(sent.at),
-            None => self.next_ping,
-        };
-        let next = [self.next_scan, self.next_suspicion_step].into_iter().flatten().fold(ping, Instant::min);
+        let others = [self.next_scan, self.next_suspicion_step, self.next_heartbeat];
+        let next = others.into_iter().flatten().fold(self.keepalive.deadline(), Instant::min);
         if self.timer.deadline() != next {
             self.timer.as_mut().reset(next);
         }

@@ -11,16 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::SendStream;
 use h2::client::{Connection, SendRequest};
-use http::{Method, Request, StatusCode, Uri};
+use http::{HeaderMap, Method, Request, StatusCode, Uri};
 use tokio::time::{Instant, timeout};
 
 use super::maintenance::Maintenance;
 use crate::control::ControlStream;
-use crate::handshake::CONTROL_PATH;
+use crate::handshake::{CONTROL_PATH, PING_INTERVAL};
 use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
-use crate::limits::HANDSHAKE_TIMEOUT;
+use crate::limits::{DEFAULT_PING_INTERVAL, HANDSHAKE_TIMEOUT, MAX_PING_INTERVAL};
 use crate::liveness::suspicion::{Liveness, Waiting};
 use crate::stream::send::Sender;
 use crate::{SessionError, Settings, Windows};
@@ -52,11 +52,15 @@ pub async fn handshake<I: Io>(
         let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), liveness: liveness.clone() });
         let (sender, connection) = settings.client().handshake::<_, Bytes>(io.clone()).await?;
         let mut connection = Box::new(connection);
-        let control = tokio::select! {
+        let start = Instant::now();
+        let (control, headers) = tokio::select! {
             // The control stream cannot open unless the connection is polled too.
             control = open_control(sender.clone()) => control?,
             ended = &mut connection => return Err(ended.map_or_else(Into::into, |()| SessionError::Closed)),
         };
+        windows.line().record_rtt(start.elapsed());
+        let settings =
+            &Settings { ping_interval: ping_interval(settings.ping_interval, &headers), ..settings.clone() };
         let pings = connection.ping_pong().expect("ping_pong is called only once");
         let maintenance = Box::new(Maintenance::new(windows.clone(), liveness.clone(), pings, settings));
         Ok((Opener { sender, windows, liveness }, Driver { connection, io, maintenance }, control))
@@ -66,7 +70,14 @@ pub async fn handshake<I: Io>(
     whole.await.map_err(|_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT))?
 }
 
-async fn open_control(sender: SendRequest<Bytes>) -> Result<ControlStream, SessionError> {
+/// An agent on a metered line may lengthen the interval, unless the node's operator has shortened it.
+fn ping_interval(own: Duration, response: &HeaderMap) -> Duration {
+    let requested = response.get(PING_INTERVAL).and_then(|seconds| seconds.to_str().ok()?.parse().ok());
+    let requested = requested.filter(|_| own >= DEFAULT_PING_INTERVAL).map(Duration::from_secs);
+    own.max(requested.unwrap_or_default().min(MAX_PING_INTERVAL))
+}
+
+async fn open_control(sender: SendRequest<Bytes>) -> Result<(ControlStream, HeaderMap), SessionError> {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
     // No authority (RFC 9113, section 8.3.1). h2 would allocate a header table for it, costing 600 bytes on every
@@ -77,7 +88,8 @@ async fn open_control(sender: SendRequest<Bytes>) -> Result<ControlStream, Sessi
     if response.status() != StatusCode::OK {
         return Err(SessionError::ControlRefused(response.status().as_u16()));
     }
-    Ok(ControlStream::new(send, response.into_body()))
+    let (head, body) = response.into_parts();
+    Ok((ControlStream::new(send, body), head.headers))
 }
 
 impl Opener {
@@ -132,10 +144,8 @@ impl<I: Io> Driver<I> {
             }
             let turn = |cx: &mut Context<'_>| self.io.turn(cx, |cx| Pin::new(&mut self.connection).poll(cx));
             let polled = coalescer.poll(cx, now, turn);
-            // Maintenance ran before this read. Poll again if the new data made work due, rather than wait for the
-            // timer.
-            if polled.is_pending() && self.maintenance.is_due(now) {
-                cx.waker().wake_by_ref();
+            if polled.is_pending() {
+                self.maintenance.after_poll(cx, now, &self.io);
             }
             polled.map(|ended| ended.map_or_else(SessionError::Http2, |()| SessionError::Closed))
         })

@@ -47,6 +47,8 @@ struct TunnelRow {
     /// As in `piko tunnels` on that node.
     id: u64,
     listeners: usize,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    suspended: bool,
     #[serde(flatten)]
     usage: TunnelUsage,
 }
@@ -102,7 +104,8 @@ fn local_rows(query: &AgentQuery, state: &State) -> Rows {
             let usage = tunnel.usage();
             let (connected_at, bytes_in, bytes_out) =
                 (usage.connected_at.clone(), usage.bytes_in, usage.bytes_out);
-            let tunnels = vec![TunnelRow { node: node.clone(), id: id.into(), listeners, usage }];
+            let suspended = state.tunnels.if_suspended(&tunnel).is_some();
+            let tunnels = vec![TunnelRow { node: node.clone(), id: id.into(), listeners, suspended, usage }];
             rows.add(key, AgentRow { agent, connected_at, bytes_in, bytes_out, tunnels });
         }
     }

@@ -23,11 +23,11 @@ use crate::downstream::client::Client;
 use crate::proxy::admitted::Admitted;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
-use crate::route::InFlight;
 use crate::route::limiter::Permit;
 use crate::route::outlier::{Fault, Outcome};
 use crate::route::retry::FailurePoint;
 use crate::route::transport::{PendingResponse, ResponseHead, Transport};
+use crate::route::{InFlight, fits_retry_buffer};
 use piko_policy::Failure;
 
 pub(super) struct Attempt<'a> {
@@ -80,9 +80,10 @@ impl Attempt<'_> {
         self.ctx.attempts.readmit_relay(point, has_body, upstreams) && self.has_alternative()
     }
 
-    /// A gRPC deadline does not count against the service: clients with short deadlines could get it ejected.
+    /// A gRPC deadline does not count against the service: clients with short deadlines could get it ejected. Nor does
+    /// an outage of the line.
     pub(super) fn counts_timeouts(&self) -> bool {
-        !matches!(self.timeout, ResponseTimeout::Deadline(_))
+        !matches!(self.timeout, ResponseTimeout::Deadline(_)) && !self.transport.line().is_suspended()
     }
 
     /// Releases the permits of a long-lived stream, which no longer counts as load.
@@ -138,13 +139,13 @@ impl Attempt<'_> {
         std::future::pending().await
     }
 
-    /// Completes when the tunnel becomes suspect and the request can move. A non-repeatable request stays even if none of it
+    /// Completes when the tunnel is unresponsive and the request can move. A non-idempotent request stays even if none of it
     /// was sent yet: a queued head cannot be withdrawn, so a peer that recovers would still read it.
     async fn fail_over(&self) {
-        self.transport.suspected().await;
-        if !self.ctx.repeatable || self.has_sent_early_data() || !self.has_alternative() {
-            std::future::pending().await
-        }
+        let (request, repeatable) = (self.session.req_header(), self.ctx.repeatable);
+        let may_retry = repeatable || request.method.is_idempotent() && fits_retry_buffer(&request.headers);
+        let can_move = || may_retry && !self.has_sent_early_data() && self.has_alternative();
+        self.transport.unresponsive(repeatable, can_move).await;
     }
 
     fn timed_out(&self) -> AttemptError {

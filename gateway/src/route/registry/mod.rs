@@ -304,6 +304,20 @@ impl Registration {
         &self.upstream.route
     }
 
+    /// Removes the upstream from routing, on all nodes. A tunnel's other listeners on the endpoint stay.
+    pub(crate) fn withdraw(&self) {
+        self.registry.change(self.route(), |all| all.retain(|other| !Arc::ptr_eq(other, &self.upstream)));
+    }
+
+    /// Undoes [`Registration::withdraw`].
+    pub(crate) fn restore(&self) {
+        self.registry.change(self.route(), |all| {
+            if !all.iter().any(|other| Arc::ptr_eq(other, &self.upstream)) {
+                all.push(self.upstream.clone());
+            }
+        });
+    }
+
     /// Applies the result of the agent's health check. Returns `false` if nothing changed.
     pub(crate) fn report(&self, healthy: bool) -> bool {
         if !self.upstream.set_down(!healthy) {
@@ -324,12 +338,6 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let removed = &self.upstream;
-        self.registry.change(&removed.route, |all| {
-            // Remove only this entry: a tunnel may listen on an endpoint twice.
-            if let Some(at) = all.iter().position(|upstream| Arc::ptr_eq(upstream, removed)) {
-                all.remove(at);
-            }
-        });
+        self.withdraw();
     }
 }

@@ -11,6 +11,7 @@ use h2::Reason;
 use h2::client::{ResponseFuture, SendRequest};
 use http::{Request, Response};
 use piko_tunnel::ByteCounters;
+use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::suspicion::Waiting;
 use piko_tunnel::session::node::Opener;
 use piko_tunnel::stream::classify::timeout_reason;
@@ -19,6 +20,9 @@ use piko_tunnel::stream::send::Sender;
 use piko_wire::headers;
 
 use super::error::StreamError;
+
+/// How often a request on an unresponsive connection looks for another upstream.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One connection to an agent or node. Cheap to clone.
 #[derive(Clone)]
@@ -92,9 +96,23 @@ impl Transport {
         self.0.is_suspect()
     }
 
-    /// Completes when the other end becomes suspect.
-    pub(crate) async fn suspected(&self) {
-        self.0.suspected().await;
+    pub(crate) fn line(&self) -> &Line {
+        self.0.windows().line()
+    }
+
+    /// Completes when a waiting request should move to another upstream, which `can_move` decides. It moves on suspicion
+    /// if it is `repeatable`, and otherwise once the connection is suspended. Until then, the connection may recover.
+    pub(crate) async fn unresponsive(&self, repeatable: bool, can_move: impl Fn() -> bool) {
+        loop {
+            tokio::select! {
+                () = self.0.suspected(), if repeatable => {}
+                () = self.line().until_suspended(true) => {}
+            }
+            if can_move() {
+                return;
+            }
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+        }
     }
 
     /// The last measured round-trip time.
