@@ -71,6 +71,7 @@ struct Running {
     line: Arc<Line>,
     round_trip: RoundTrip,
     retire: CancellationToken,
+    bulk_lanes: watch::Sender<usize>,
 }
 
 struct Supervisor<'a, T> {
@@ -143,10 +144,13 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
     }
 
     fn noticed(&mut self, id: u64, notice: Notice) {
-        let Some(Running { node_id, bundle, round_trip, .. }) = self.tunnels.get(&id) else { return };
+        let Some(Running { node_id, bundle, round_trip, bulk_lanes, .. }) = self.tunnels.get(&id) else {
+            return;
+        };
         let (Agent { cluster, metrics, .. }, now) = (self.agent, Instant::now());
         match notice {
             Notice::Drain => self.plan.drain(id, now),
+            Notice::BulkLanes(count) => drop(bulk_lanes.send_replace(count)),
             Notice::Suspended => {
                 if self.plan.set_suspended(id, true, now) {
                     warn!(node.id = %node_id, "tunnel suspended: no response; keeping its streams and dialing a replacement");
@@ -195,6 +199,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         agent.metrics.opened(id, &node_id, round_trip.clone());
         let (drain, services) = (CancellationToken::new(), tunnel.registrations.services.clone());
         self.drain_tokens.insert(id, drain.clone());
+        let (bulk_lanes, wanted) = watch::channel(0);
         if let Some(bundle) = tunnel.bundle.clone() {
             let lanes = Lanes {
                 cluster: agent.cluster.clone(),
@@ -204,7 +209,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 threads: self.threads.clone(),
                 drain: drain.clone(),
             };
-            self.serving.spawn(lanes.run(bundle));
+            self.serving.spawn(lanes.run(bundle, wanted));
         }
         let renewal = Renewal::new(agent.cluster.renewable_token());
         let channels = SupervisorChannels {
@@ -218,7 +223,10 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let bundle = tunnel.bundle.clone();
         let serving = tunnel.serve(services, Some(channels), drain);
         let task = slot.spawn(&mut self.serving, serving).id();
-        self.tunnels.insert(id, Running { task, node_id: node_id.clone(), bundle, line, round_trip, retire });
+        self.tunnels.insert(
+            id,
+            Running { task, node_id: node_id.clone(), bundle, line, round_trip, retire, bulk_lanes },
+        );
         self.count();
         (self.on_event)(Event::Connected { node_id, public });
     }

@@ -20,7 +20,7 @@ use hyper_util::rt::TokioIo;
 use piko_service::io::abort::AbortOnDrop;
 use piko_tunnel::Settings;
 use piko_tunnel::handshake::{
-    AGENT_ID, AGENT_VERSION, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, TRACES, websocket_key,
+    AGENT_ID, AGENT_VERSION, BULK, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, TRACES, websocket_key,
 };
 use piko_tunnel::io::websocket;
 use piko_tunnel::io::{self, BoxIo};
@@ -32,7 +32,7 @@ use crate::config::{ServerUrl, Transport};
 use crate::error::dial::{DialError, refused};
 pub(crate) use lost::LostTunnels;
 use proxy::Proxy;
-pub(crate) use purpose::{Bundle, Purpose};
+pub(crate) use purpose::{Bundle, LaneKind, Purpose};
 
 /// Maximum bytes read from the body of an error response.
 const MAX_REFUSAL: usize = 8 << 10;
@@ -235,7 +235,10 @@ fn request(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Request
         let known: Vec<_> = known.iter().map(NodeId::as_str).collect();
         set(KNOWN_NODES, &known.join(", "), false);
     }
-    if let Purpose::Lane(Bundle { id, .. }) = purpose {
+    if let Purpose::Lane(Bundle { id, .. }, kind) = purpose {
+        if *kind == LaneKind::Bulk {
+            set(BULK, "1", false);
+        }
         set(BUNDLE, id.to_str().unwrap_or_default(), true);
     }
     if let Some(token) = &options.token {

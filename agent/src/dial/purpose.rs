@@ -29,18 +29,27 @@ pub(crate) enum Purpose {
         known: Vec<NodeId>,
     },
     /// An extra lane of a tunnel's bundle, on the upstream port.
-    Lane(Bundle),
+    Lane(Bundle, LaneKind),
     /// One TCP connection to an endpoint, or to a destination behind it, on the proxy port.
     Tcp(EndpointId, Option<DestinationAddr>),
     /// One UDP flow to an endpoint, on the proxy port.
     Udp(EndpointId),
 }
 
+/// What a lane is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LaneKind {
+    /// The requests of one of the node's threads.
+    Worker,
+    /// Transfers that would delay the tunnel's other streams.
+    Bulk,
+}
+
 impl Purpose {
     /// The timeout for connecting, and separately for the response.
     pub(super) fn timeout(&self) -> Duration {
         match self {
-            Purpose::Tunnel { .. } | Purpose::Lane(_) => TUNNEL_TIMEOUT,
+            Purpose::Tunnel { .. } | Purpose::Lane(..) => TUNNEL_TIMEOUT,
             // The caller applies `connect.timeout` to the whole dial. A node may wait for an agent to reconnect.
             Purpose::Tcp(..) | Purpose::Udp(_) => Duration::MAX,
         }
@@ -51,7 +60,7 @@ impl Purpose {
     pub(super) fn in_order(&self, found: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
         let mut addrs: Vec<_> = found.collect();
         addrs.shuffle(&mut rand::rng());
-        if let Purpose::Lane(bundle) = self {
+        if let Purpose::Lane(bundle, _) = self {
             addrs.sort_by_key(|addr| *addr != bundle.addr);
         }
         addrs
@@ -59,7 +68,7 @@ impl Purpose {
 
     pub(super) fn path(&self) -> String {
         match self {
-            Purpose::Tunnel { .. } | Purpose::Lane(_) => TUNNEL_PATH.to_owned(),
+            Purpose::Tunnel { .. } | Purpose::Lane(..) => TUNNEL_PATH.to_owned(),
             Purpose::Tcp(endpoint, None) | Purpose::Udp(endpoint) => format!("{TCP_PATH}{endpoint}"),
             // In the path, which an earlier node refuses. It would ignore a header.
             Purpose::Tcp(endpoint, Some(destination)) => {
@@ -70,7 +79,7 @@ impl Purpose {
 
     pub(super) fn upgrade(&self) -> &'static str {
         match self {
-            Purpose::Tunnel { .. } | Purpose::Lane(_) => UPGRADE_TOKEN,
+            Purpose::Tunnel { .. } | Purpose::Lane(..) => UPGRADE_TOKEN,
             Purpose::Tcp(..) => TCP_UPGRADE_TOKEN,
             Purpose::Udp(_) => UDP_UPGRADE_TOKEN,
         }
@@ -79,7 +88,7 @@ impl Purpose {
     /// The subprotocol for the WebSocket transport.
     pub(super) fn subprotocol(&self) -> &'static str {
         match self {
-            Purpose::Tunnel { .. } | Purpose::Lane(_) => WS_PROTOCOL,
+            Purpose::Tunnel { .. } | Purpose::Lane(..) => WS_PROTOCOL,
             Purpose::Tcp(..) | Purpose::Udp(_) => WS_TCP_PROTOCOL,
         }
     }
@@ -128,6 +137,6 @@ mod tests {
         };
         assert_eq!(first(&Purpose::Tunnel { known: Vec::new() }), HashSet::from(nodes));
         let bundle = Bundle { id: HeaderValue::from_static("a"), addr: nodes[1], lanes: 2 };
-        assert_eq!(first(&Purpose::Lane(bundle)), HashSet::from([nodes[1]]));
+        assert_eq!(first(&Purpose::Lane(bundle, LaneKind::Worker)), HashSet::from([nodes[1]]));
     }
 }

@@ -1,4 +1,4 @@
-//! Extra lanes for a busy tunnel, opened as load grows, up to one per node thread.
+//! Extra lanes of a tunnel: up to one per node thread as load grows, and the bulk lanes that the node requests.
 //!
 //! A tunnel is served by one thread of its node, so clients on the other threads must wait for that one. An agent under
 //! light load opens no lanes.
@@ -6,8 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use piko_tunnel::limits::MAX_BULK_LANES;
 use piko_tunnel::{SessionError, Settings};
 use piko_units::Backoff;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -16,12 +20,14 @@ use tracing::debug;
 use super::accept::Streams;
 use super::services::Services;
 use super::session::Tunnel;
-use crate::dial::Bundle;
 use crate::dial::cluster::Cluster;
+use crate::dial::{Bundle, LaneKind};
 use crate::threads::{ThreadSlot, Threads};
 
 /// Attempts per lane. An attempt may reach a thread that already has a lane, or another node behind the load balancer.
 const MAX_ATTEMPTS: usize = 4;
+/// The same for a bulk lane, for which streams are waiting.
+const MAX_BULK_ATTEMPTS: usize = 12;
 /// Backoff range after all attempts have failed.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -39,14 +45,19 @@ pub(crate) struct Lanes {
 
 impl Lanes {
     /// Opens lanes on demand and serves them until their tunnel closes.
-    pub(crate) async fn run(self, bundle: Bundle) -> SessionError {
+    pub(crate) async fn run(self, bundle: Bundle, bulk_lanes: watch::Receiver<usize>) -> SessionError {
+        tokio::join!(self.for_workers(&bundle), self.for_transfers(&bundle, bulk_lanes));
+        SessionError::Closed
+    }
+
+    async fn for_workers(&self, bundle: &Bundle) {
         let mut open = JoinSet::new();
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         while !self.drain.is_cancelled() {
             tokio::select! {
                 // The tunnel itself counts as a lane.
                 () = self.streams.busy.notified(), if open.len() + 1 < bundle.lanes => {
-                    match self.drain.run_until_cancelled(self.dial(&bundle)).await {
+                    match self.drain.run_until_cancelled(self.dial(bundle, LaneKind::Worker, MAX_ATTEMPTS)).await {
                         Some(Some((lane, slot))) => {
                             slot.spawn(&mut open, self.serve(lane));
                             backoff.reset();
@@ -63,14 +74,39 @@ impl Lanes {
         }
         // Wait for the lanes to drain. The agent's grace period bounds this.
         while open.join_next().await.is_some() {}
-        SessionError::Closed
     }
 
-    async fn dial(&self, bundle: &Bundle) -> Option<(Tunnel, ThreadSlot)> {
-        let slot = self.threads.next();
-        for _ in 0..MAX_ATTEMPTS {
+    /// The node repeats its request for as long as lanes are missing.
+    async fn for_transfers(&self, bundle: &Bundle, mut wanted: watch::Receiver<usize>) {
+        let lane = || async move {
+            let dial = self.dial(bundle, LaneKind::Bulk, MAX_BULK_ATTEMPTS);
+            match self.drain.run_until_cancelled(dial).await.flatten() {
+                Some((lane, slot)) => {
+                    let mut task = JoinSet::new();
+                    slot.spawn(&mut task, self.serve(lane));
+                    task.join_next().await;
+                }
+                // It counts as a lane meanwhile, which limits the attempts.
+                None => drop(self.drain.run_until_cancelled(sleep(MAX_BACKOFF)).await),
+            }
+        };
+        let mut lanes = FuturesUnordered::new();
+        while !self.drain.is_cancelled() {
+            tokio::select! {
+                Ok(()) = wanted.changed() => lanes.extend((lanes.len()..MAX_BULK_LANES.min(*wanted.borrow())).map(|_| lane())),
+                Some(()) = lanes.next() => {}
+                () = self.drain.cancelled() => {}
+            }
+        }
+        lanes.count().await;
+    }
+
+    async fn dial(&self, bundle: &Bundle, kind: LaneKind, attempts: usize) -> Option<(Tunnel, ThreadSlot)> {
+        // A transfer's task stays on its thread, which is usually the first.
+        let slot = if kind == LaneKind::Bulk { self.threads.first() } else { self.threads.next() };
+        for _ in 0..attempts {
             let (settings, streams) = (self.settings.clone(), self.streams.clone());
-            let lane = Tunnel::lane(self.cluster.clone(), settings, streams, bundle.clone());
+            let lane = Tunnel::lane(self.cluster.clone(), settings, streams, bundle.clone(), kind);
             match slot.run(lane).await {
                 Ok(lane) => return Some((lane, slot)),
                 Err(error) => debug!(%error, "failed to open a lane"),
@@ -81,6 +117,6 @@ impl Lanes {
 
     fn serve(&self, lane: Tunnel) -> impl Future<Output = SessionError> + Send + use<> {
         // Nodes send drain requests on the tunnel, never on a lane.
-        lane.serve(self.services.clone(), None, self.drain.clone())
+        lane.serve(self.services.clone(), None, self.drain.child_token())
     }
 }

@@ -22,7 +22,7 @@ use super::registrations::Registrations;
 use super::renewal::Renewal;
 use super::services::Services;
 use crate::dial::cluster::Cluster;
-use crate::dial::{Bundle, NodeConnection, Purpose};
+use crate::dial::{Bundle, LaneKind, NodeConnection, Purpose};
 use crate::error::{AgentError, DialError};
 use crate::public_url::Public;
 use crate::registry::{Follower, Registry};
@@ -47,6 +47,8 @@ pub(crate) type Granted = (NodeId, BTreeMap<String, Public>);
 pub(crate) enum Notice {
     /// Its node asks it to close.
     Drain,
+    /// Its node wants this many bulk lanes.
+    BulkLanes(usize),
     Suspended,
     /// It responds again, with these endpoints.
     Recovered(BTreeMap<String, Public>),
@@ -113,8 +115,9 @@ impl Tunnel {
         settings: Settings,
         streams: Streams,
         bundle: Bundle,
+        kind: LaneKind,
     ) -> Result<Tunnel, AgentError> {
-        let connection = cluster.dial(&Purpose::Lane(bundle)).await?;
+        let connection = cluster.dial(&Purpose::Lane(bundle, kind)).await?;
         Tunnel::begin(connection, &settings, streams, Registry::default().follow()).await
     }
 
@@ -205,6 +208,7 @@ impl Tunnel {
                     Ok(Some(Message::Drain { .. })) => notify(Notice::Drain).await,
                     Ok(Some(Message::Replaced)) => streams.shutdown.replaced.cancel(),
                     Ok(Some(Message::Renewed)) => renewal.accepted(),
+                    Ok(Some(Message::BulkLanes { count })) => notify(Notice::BulkLanes(count)).await,
                     Ok(Some(Message::RenewalRefused { code, message })) => renewal.refused(&code, &message),
                     Ok(Some(_)) if !listening => {}
                     Ok(Some(message)) => match (registrations.is_withdrawal(&message), registrations.on_message(message)) {
@@ -226,7 +230,13 @@ impl Tunnel {
                             return SessionError::Closed;
                         }
                     },
-                    Ok(None) => control_open = false,
+                    Ok(None) => {
+                        control_open = false;
+                        // The node has no more use for this lane.
+                        if notices.is_none() {
+                            drain.cancel();
+                        }
+                    }
                     Err(e) if draining => { debug!(error = %e, "control stream ended"); control_open = false }
                     Err(e) => return e,
                 },

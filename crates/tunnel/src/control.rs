@@ -167,6 +167,11 @@ pub enum Message {
         /// Human-readable reason, for the agent's log.
         message: String,
     },
+    /// Node: open bulk lanes until there are this many.
+    BulkLanes {
+        /// At most [`MAX_BULK_LANES`](crate::limits::MAX_BULK_LANES).
+        count: usize,
+    },
     /// Agent: what it supports beyond the first version. Sent before any [`Message::Listen`].
     Features {
         /// It retries a listener that is refused with [`PLUGIN_FAILED`]. An earlier agent would exit.

@@ -83,3 +83,7 @@ pub const MAX_INFORMATIONAL: usize = 16;
 pub const DEFAULT_PING_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest PING interval that a node adopts from an agent. An idle tunnel that has died is kept this long.
 pub const MAX_PING_INTERVAL: Duration = Duration::from_secs(600);
+/// Bytes after which one direction of a stream counts as a transfer, which is paced and may move to a bulk lane.
+pub const TRANSFER: u32 = 64 << 10;
+/// Maximum bulk lanes per tunnel or peer link. With CUBIC, eight connections fill 10 Mbit/s at 60 ms and 2 % loss.
+pub const MAX_BULK_LANES: usize = 8;

@@ -30,6 +30,11 @@ pub const CLIENT: HeaderName = HeaderName::from_static("x-piko-client");
 /// this header, so it is dropped from client requests.
 pub const FORWARD: HeaderName = HeaderName::from_static("x-piko-forward");
 
+/// In place of `Content-Length` on a body that may move to a bulk lane, since h2 would hold the first stream to it.
+pub const LENGTH: HeaderName = HeaderName::from_static("x-piko-length");
+/// The trailer that ends a stream whose data continues on a bulk lane.
+pub const MOVED: HeaderName = HeaderName::from_static("x-piko-moved");
+
 /// Node to node: the node to relay this stream to. Without it, the receiving node uses one of its own agents.
 pub const THROUGH: HeaderName = HeaderName::from_static("x-piko-through");
 /// Node to node: the hash of the client's affinity key. The receiving node picks the agent that the hash maps to.
@@ -64,7 +69,9 @@ pub fn keep_unindexed(headers: &mut HeaderMap) {
 }
 
 /// Headers used only between nodes and agents. They are dropped from client and service messages.
-pub static PRIVATE: [HeaderName; 14] = [
+pub static PRIVATE: [HeaderName; 16] = [
+    LENGTH,
+    MOVED,
     ENDPOINT,
     AUTHORIZATION,
     LISTENER,

@@ -153,8 +153,6 @@ impl Dialer {
             sender.finish();
             std::future::pending().await
         };
-        let parent_closed = CancellationToken::new();
-        let _close_guard = parent_closed.clone().drop_guard();
         let reason = tokio::select! {
             ended = &mut driver => return ended,
             () = target.line().until_suspended(true) => SessionError::Dead(self.connector.settings.ping_timeout),
@@ -162,7 +160,8 @@ impl Dialer {
             ended = leaving => ended,
             never = watch_liveness(&node.id, &target, &entry) => match never {},
             never = poll_updates(node, &target, &self.table) => match never {},
-            never = lanes.keep(node, &target, &parent_closed) => match never {},
+            never = lanes.keep(node, &target) => match never {},
+            never = target.relieve() => match never {},
         };
         // Open streams go on if a partition heals. Also, the announcement that a node has left may overtake its last
         // responses.

@@ -1,13 +1,14 @@
-//! Additional lanes for a busy link, one per worker, so that relaying a request wakes no other thread. The remote node
-//! treats each lane as an ordinary link.
+//! Additional lanes for a busy link, one per worker, so that relaying a request wakes no other thread, and bulk lanes
+//! for a congested one. The remote node treats each lane as an ordinary link.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use piko_tunnel::limits::{BUSY, MAX_LANES};
 use tokio::runtime::Handle;
-use tokio::time::sleep;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::debug;
@@ -16,7 +17,7 @@ use super::connect::{Connection, Connector};
 use crate::cluster::RemoteNode;
 use crate::route::lane;
 use crate::route::target::Target;
-use crate::runtime::workers::{self, Workers};
+use crate::runtime::workers::Workers;
 
 /// How often a link's load is checked, and failed lanes are redialed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,21 +48,22 @@ impl Lanes {
         self.open.spawn(self.abort.clone().run_until_cancelled_owned(connection));
     }
 
-    /// Gives each worker its own lane once the link is busy. `parent_closed` is canceled when the link ends.
-    pub(super) async fn keep(
-        self: &Arc<Self>,
-        node: &Arc<RemoteNode>,
-        target: &Arc<Target>,
-        parent_closed: &CancellationToken,
-    ) -> Infallible {
+    /// Gives each worker its own lane once the link is busy, and dials the bulk lanes that it wants.
+    pub(super) async fn keep(self: &Arc<Self>, node: &Arc<RemoteNode>, target: &Arc<Target>) -> Infallible {
         loop {
-            sleep(CHECK_INTERVAL).await;
+            if let Ok(wanted) = timeout(CHECK_INTERVAL, target.bulk.wanted()).await {
+                join_all(
+                    (target.bulk.count()..wanted)
+                        .map(|_| self.clone().open(node.clone(), target.clone(), None)),
+                )
+                .await;
+            }
             if target.inflight() <= BUSY {
                 continue;
             }
             for (worker, runtime) in self.workers.all().enumerate().take(MAX_LANES) {
                 if !target.has_lane(worker) {
-                    let opening = self.clone().open(node.clone(), target.clone(), parent_closed.clone());
+                    let opening = self.clone().open(node.clone(), target.clone(), Some(worker));
                     // `open` logs its own failures.
                     let _ = AbortOnDropHandle::new(runtime.spawn(opening)).await;
                 }
@@ -69,23 +71,22 @@ impl Lanes {
         }
     }
 
-    /// Dials a lane for the current worker, which then serves it.
-    async fn open(
-        self: Arc<Self>,
-        node: Arc<RemoteNode>,
-        target: Arc<Target>,
-        parent_closed: CancellationToken,
-    ) {
+    /// Dials a lane for `worker`, or else a bulk lane. The current thread then serves it.
+    async fn open(self: Arc<Self>, node: Arc<RemoteNode>, target: Arc<Target>, worker: Option<usize>) {
         let connection = match self.connector.connect(&node, target.byte_counters()).await {
             Ok(connection) => connection,
             Err(error) => return debug!(node.id = %node.id, %error, "failed to open a lane to a peer"),
         };
         let Connection { opener, driver, control } = connection;
-        let Some(lane) = workers::current().and_then(|worker| target.add_lane(worker, opener)) else {
+        let lane = match worker {
+            Some(worker) => target.add_lane(worker, opener),
+            None => target.add_bulk_lane(opener),
+        };
+        let Some(lane) = lane else {
             return;
         };
         let abort = self.abort.clone();
-        let serving = async move { lane::serve(lane, driver, control, &parent_closed, &abort).await };
+        let serving = async move { lane::serve(lane, driver, control, &abort).await };
         self.open.spawn_on(serving, &Handle::current());
     }
 }

@@ -15,22 +15,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
-use http::{Method, Request, Response, request};
+use http::{Method, Request, Response, StatusCode, request};
 use piko_tunnel::Windows;
+use piko_tunnel::flow::transfer::Transfer;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::stream::body::RecvBody;
 use piko_tunnel::stream::classify::timeout_reason;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
 use piko_tunnel::stream::send::{SendBodyError, Sender};
 use piko_wire::{grpc, headers};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::attempt::{RelayAttempt, Stop};
+use crate::route::fits_retry_buffer;
 use crate::route::outlier::{Fault, Outcome};
 use crate::route::transport::{PendingResponse, RequestSender, ResponseHead};
 
 /// How long to keep delivering a disconnected client's data to a service that may have stopped reading.
 const UPLOAD_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the progress of an upload is reported.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the request is a TCP connection or an upgrade, whose data follows the response head.
 pub(super) fn wants_byte_stream(request: &request::Parts) -> bool {
@@ -53,15 +57,21 @@ pub(super) async fn pump(
     {
         body.extend_timeout();
     }
+    // A node of an earlier release would take reports of progress for an endless series of informational responses.
+    let reports_progress = body.is_some()
+        && windows.can_move()
+        && !wants_byte_stream(&parts)
+        && !fits_retry_buffer(&parts.headers);
     let sent = attempt.transport.send_request(sender, Request::from_parts(parts, ()), body.is_none());
-    let (response, upload) = sent.map_err(|_| Reason::REFUSED_STREAM)?;
+    let (response, mut upload) = sent.map_err(|_| Reason::REFUSED_STREAM)?;
+    let transfer = reports_progress.then(|| upload.transfer()).flatten();
     let up = async {
         match body {
             None => Ok(()),
             Some(body) => send_up(body, upload).await,
         }
     };
-    let down = send_down(response, respond, windows, connect, attempt);
+    let down = send_down(response, transfer, respond, windows, connect, attempt);
     tokio::pin!(up, down);
     tokio::select! {
         done = &mut down => match done? {
@@ -96,6 +106,7 @@ async fn send_up(body: Receiver, upload: Sender) -> Result<(), Reason> {
 /// Copies the response: informational heads as they arrive, then the final head, the body and trailers.
 async fn send_down(
     mut pending: PendingResponse,
+    upload: Option<Arc<Transfer>>,
     respond: &mut SendResponse<Bytes>,
     windows: &Arc<Windows>,
     connect: bool,
@@ -106,7 +117,7 @@ async fn send_down(
         let head = tokio::select! {
             head = attempt.next_head(&mut pending) => head?,
             // The client disconnected before the response, or the other node timed out.
-            reset = poll_fn(|cx| respond.poll_reset(cx)) => {
+            reset = until_reset(respond, upload.as_deref()) => {
                 if reset.is_ok_and(|reason| reason == timeout_reason()) {
                     attempt.upstream.record(Outcome::Bad(Fault::Timeout));
                 }
@@ -114,6 +125,13 @@ async fn send_down(
             }
         };
         match head {
+            // Progress that the last node of a detour reports.
+            ResponseHead::Informational(head)
+                if upload.is_some() && attempt.upstream.target().kind().reports_progress(&head) =>
+            {
+                respond.send_informational(head).map_err(|_| Reason::INTERNAL_ERROR)?;
+            }
+            ResponseHead::Informational(head) if head.status() == StatusCode::CONTINUE => {}
             // Drop informational responses over the limit and keep waiting.
             ResponseHead::Informational(_) if informational == MAX_INFORMATIONAL => {}
             ResponseHead::Informational(head) => {
@@ -146,6 +164,9 @@ async fn send_down(
     }
     let stalled = body.stalled();
     headers::keep_unindexed(&mut parts.headers);
+    if !end {
+        windows.allow_move(&mut parts.headers);
+    }
     let download = respond.send_response(Response::from_parts(parts, ()), end);
     let download = download.map_err(|_| Reason::INTERNAL_ERROR)?;
     if end {
@@ -160,6 +181,31 @@ async fn send_down(
             Err(SendBodyError::Stream(_)) => Err(Reason::CANCEL.into()),
         },
         () = stalled.wait() => Err(ReceiveError::Stalled.reset_reason().into()),
+    }
+}
+
+/// Waits for a reset. Meanwhile it sends a 100 now and then while the upload moves, since the other node's timeout
+/// would start as soon as this node has buffered the rest.
+async fn until_reset(
+    respond: &mut SendResponse<Bytes>,
+    upload: Option<&Transfer>,
+) -> Result<Reason, h2::Error> {
+    let Some(upload) = upload else { return poll_fn(|cx| respond.poll_reset(cx)).await };
+    let mut idle = Box::pin(upload.idle(PROGRESS_INTERVAL));
+    loop {
+        let interval =
+            async { tokio::join!(timeout(PROGRESS_INTERVAL, &mut idle), sleep(PROGRESS_INTERVAL)).0.is_ok() };
+        let is_idle = tokio::select! {
+            reset = poll_fn(|cx| respond.poll_reset(cx)) => return reset,
+            is_idle = Box::pin(interval) => is_idle,
+        };
+        if is_idle {
+            idle.set(upload.idle(PROGRESS_INTERVAL));
+        } else {
+            let mut progress = Response::new(());
+            *progress.status_mut() = StatusCode::CONTINUE;
+            respond.send_informational(progress)?;
+        }
     }
 }
 

@@ -8,39 +8,60 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::target::LaneGuard;
+use super::target::{LaneGuard, Role};
 
-/// How long a lane may outlive its tunnel or link, so that a graceful shutdown can finish the lane's streams.
-const LINGER: Duration = Duration::from_secs(300);
+/// An unused lane closes after one to two times this long, since it costs memory and PINGs.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A lane that moves fewer bytes in that time carries only PINGs.
+const IDLE_BYTES: u64 = 2 << 10;
 
-/// Serves a lane until its connection ends. `driver` performs the I/O, `parent_closed` signals that the tunnel or link
-/// has ended, and `abort` closes the lane immediately.
+/// Serves a lane until its connection ends, which may be after its tunnel or link has. `driver` performs the I/O, and
+/// `abort` closes the lane immediately.
 pub(crate) async fn serve(
     lane: LaneGuard,
     driver: impl Future<Output = SessionError>,
     control: ControlStream,
-    parent_closed: &CancellationToken,
     abort: &CancellationToken,
 ) {
-    let linger_expired = async {
-        parent_closed.cancelled().await;
-        sleep(LINGER).await;
-    };
     tokio::select! {
         ended = driver => debug!(reason = %ended, "lane closed"),
-        () = drain(control, lane) => {}
-        () = linger_expired => {}
+        () = Box::pin(until_unused(lane, control)) => {}
         () = abort.cancelled() => {}
     }
 }
 
-/// Waits for the end of the lane's control stream, which carries no messages. Its end means that the remote side
-/// accepts no more streams on this lane.
-async fn drain(control: ControlStream, lane: LaneGuard) {
+async fn until_unused(lane: LaneGuard, control: ControlStream) {
     let (mut sender, mut receiver) = control.split();
-    while let Ok(Some(_)) = receiver.recv().await {}
+    let (target, transport) = (lane.target.clone(), lane.transport.clone());
+    let is_worker = matches!(lane.role, Role::Worker(_));
+    let may_have_streams = tokio::select! {
+        // The control stream carries no messages. Its end means that the remote side accepts no more streams.
+        () = async { while let Ok(Some(_)) = receiver.recv().await {} } => true,
+        () = idle(&lane) => is_worker,
+        never = target.bulk.relieve(transport.opener()), if is_worker => match never {},
+    };
     // Unregister first: no request may start on the lane after the acknowledgment.
     drop(lane);
     sender.finish();
-    std::future::pending().await
+    if may_have_streams {
+        target.idle().await;
+        // For the queued ends of the last streams.
+        sleep(IDLE_TIMEOUT).await;
+    }
+    transport.line().queueing_delay().await;
+}
+
+async fn idle(lane: &LaneGuard) {
+    let bytes = || lane.transport.opener().windows().own_bytes().iter().sum::<u64>();
+    let is_unused = || match &lane.role {
+        Role::Worker(_) => lane.target.inflight() == 0,
+        Role::Bulk(bulk) => lane.target.bulk.remove_if_unused(bulk),
+    };
+    loop {
+        let before = bytes();
+        sleep(IDLE_TIMEOUT).await;
+        if bytes() - before < IDLE_BYTES && is_unused() {
+            return;
+        }
+    }
 }

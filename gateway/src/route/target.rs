@@ -9,6 +9,8 @@ use arc_swap::ArcSwap;
 use piko_tunnel::ByteCounters;
 use piko_tunnel::limits::MAX_REQUESTS;
 use piko_tunnel::liveness::line::Line;
+use piko_tunnel::session::bulk_lanes::{BulkLane, BulkLanes};
+use piko_tunnel::session::node::Opener;
 use piko_wire::NodeId;
 use serde::Serialize;
 
@@ -50,6 +52,11 @@ impl Kind {
             Kind::Agent { key, .. } => Some(*key),
             Kind::Node { .. } => None,
         }
+    }
+
+    /// Whether an informational response means that a relaying node is still delivering the request body.
+    pub(crate) fn reports_progress(&self, head: &http::Response<()>) -> bool {
+        matches!(self, Kind::Node { .. }) && head.status() == http::StatusCode::CONTINUE
     }
 
     /// The ID of the agent or node, for logs.
@@ -104,6 +111,7 @@ pub(crate) struct Target {
     /// Additional lanes, indexed by worker. A request on its own worker's lane wakes no other thread and shares no lock
     /// with one.
     lanes: ArcSwap<Vec<Option<Transport>>>,
+    pub(crate) bulk: BulkLanes,
     inflight: AtomicUsize,
     max_inflight: u32,
     leaving: AtomicBool,
@@ -137,6 +145,7 @@ impl Targets {
             primary: transport.into(),
             primary_worker,
             lanes,
+            bulk: BulkLanes::default(),
             inflight,
             max_inflight,
             leaving,
@@ -189,8 +198,20 @@ impl Target {
             return None;
         }
         // Only the worker's own thread adds its lane, so the check above cannot race.
-        self.set_lane(worker, Some(transport.into()));
-        Some(LaneGuard { target: self.clone(), worker })
+        let transport = transport.into();
+        self.set_lane(worker, Some(transport.clone()));
+        Some(LaneGuard { target: self.clone(), transport, role: Role::Worker(worker) })
+    }
+
+    /// Registers a lane for transfers until the guard is dropped. Returns `None` if there are enough.
+    pub(crate) fn add_bulk_lane(self: &Arc<Self>, opener: Opener) -> Option<LaneGuard> {
+        let role = Role::Bulk(self.bulk.add(opener.clone())?);
+        Some(LaneGuard { target: self.clone(), transport: opener.into(), role })
+    }
+
+    /// Moves transfers off the primary lane whenever they congest it.
+    pub(crate) fn relieve(&self) -> impl Future<Output = std::convert::Infallible> {
+        self.bulk.relieve(self.primary.opener())
     }
 
     fn set_lane(&self, worker: usize, transport: Option<Transport>) {
@@ -271,15 +292,24 @@ pub(crate) struct Lane {
     pub is_primary: bool,
 }
 
-/// Unregisters a worker's lane when dropped.
+/// Unregisters a lane when dropped.
 pub(crate) struct LaneGuard {
-    target: Arc<Target>,
-    worker: usize,
+    pub(super) target: Arc<Target>,
+    pub(super) transport: Transport,
+    pub(super) role: Role,
+}
+
+pub(super) enum Role {
+    Worker(usize),
+    Bulk(BulkLane),
 }
 
 impl Drop for LaneGuard {
     fn drop(&mut self) {
-        self.target.set_lane(self.worker, None);
+        match &self.role {
+            Role::Worker(worker) => self.target.set_lane(*worker, None),
+            Role::Bulk(lane) => self.target.bulk.remove(lane),
+        }
     }
 }
 

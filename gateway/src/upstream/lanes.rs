@@ -1,4 +1,4 @@
-//! Bundles: one agent's tunnels to this node, with up to one lane per worker.
+//! Bundles: one agent's tunnels to this node, with up to one lane per worker, and bulk lanes.
 //!
 //! A tunnel runs on one worker, but its clients are on all of them. A busy agent therefore opens extra tunnels (lanes)
 //! under the first tunnel's bundle name. A worker with a lane sends its requests over it without waking another thread
@@ -11,10 +11,11 @@ use hex::FromHex;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use piko_tunnel::Settings;
-use piko_tunnel::handshake::BUNDLE;
+use piko_tunnel::handshake::{BULK, BUNDLE};
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::node;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
 use super::traffic::Traffic;
@@ -32,13 +33,16 @@ pub(super) struct Bundles(Mutex<HashMap<BundleName, Bundle>>);
 pub(super) struct Bundle {
     target: Weak<Target>,
     traffic: Arc<Traffic>,
-    /// Cancelled when the first tunnel ends.
+    /// Closes the first tunnel.
     ended: CancellationToken,
     /// Cancelled when the lanes must not finish their streams: the node stops, or the token is revoked.
     aborted: CancellationToken,
+    lanes: TaskTracker,
+    /// The lane that holds this handle is for transfers.
+    is_bulk: bool,
 }
 
-/// Keeps a bundle registered while its first tunnel is open.
+/// Keeps a bundle registered while it has a connection.
 pub(super) struct Open<'a> {
     bundles: &'a Bundles,
     name: BundleName,
@@ -101,6 +105,8 @@ impl Bundles {
             traffic: traffic.clone(),
             ended: ended.clone(),
             aborted,
+            lanes: TaskTracker::new(),
+            is_bulk: false,
         };
         self.0.lock().insert(name, bundle);
         Open { bundles: self, name, ended }
@@ -134,6 +140,7 @@ impl Bundles {
         let Some(bundle) = bundle else { return Some(Err(LaneRejection::Unknown)) };
         let target = bundle.target.upgrade().filter(|target| target.accepts());
         Some(match (target, workers::current()) {
+            (Some(_), _) if headers.contains_key(BULK) => Ok(Bundle { is_bulk: true, ..bundle }),
             (Some(target), Some(worker)) if !target.has_lane(worker) => Ok(bundle),
             (Some(_), Some(_)) => Err(LaneRejection::Taken),
             _ => Err(LaneRejection::Unknown),
@@ -141,9 +148,19 @@ impl Bundles {
     }
 }
 
+impl Open<'_> {
+    /// Waits until the lanes have finished their streams.
+    pub(super) async fn lanes_closed(&self) {
+        let lanes =
+            self.bundles.0.lock().get(&self.name).map(|bundle| bundle.lanes.clone()).unwrap_or_default();
+        lanes.close();
+        lanes.wait().await;
+    }
+}
+
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        self.ended.cancel();
+        self.bundles.abort(self.name);
         self.bundles.0.lock().remove(&self.name);
     }
 }
@@ -164,10 +181,13 @@ impl Bundle {
             None => return,
         };
         self.traffic.add(opener.windows());
-        let lane = workers::current().and_then(|worker| self.target.upgrade()?.add_lane(worker, opener));
-        // Another connection became this worker's lane first.
+        let lane = self.target.upgrade().and_then(|target| match self.is_bulk {
+            true => target.add_bulk_lane(opener),
+            false => target.add_lane(workers::current()?, opener),
+        });
+        // Another connection was first.
         let Some(lane) = lane else { return };
-        let _open = metrics.upstream.lane_opened();
-        lane::serve(lane, driver.run(), control, &self.ended, &self.aborted).await;
+        let _open = (metrics.upstream.lane_opened(), self.lanes.token());
+        lane::serve(lane, driver.run(), control, &self.aborted).await;
     }
 }

@@ -27,7 +27,7 @@ impl Traffic {
 
     /// The bytes that wait in the connections' buffers.
     pub(super) fn buffered(&self) -> u64 {
-        self.0.lock().open.iter().map(|windows| windows.held()).sum()
+        self.0.lock().open.iter().map(|windows| windows.held() + windows.queued()).sum()
     }
 
     /// The bytes received and sent so far.

@@ -14,12 +14,12 @@ use piko_tunnel::session::node;
 use piko_tunnel::{SessionError, limits};
 use piko_wire::{EndpointKey, RouteId, RouteKey};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::admit::{self, Listen};
 use super::agent::Agent;
 use super::changes::Changes;
-use super::grant::TokenEnd;
 use super::leaving::Leaving;
 use super::outage;
 use super::renew::{Admitted, renew};
@@ -79,18 +79,23 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
     let reason = tokio::select! {
         ended = driver.run() => ended.to_string(),
         ended = listeners.serve(&mut sender, &mut receiver) => ended.to_string(),
-        end = agent.admitted.ended(&shared.options.revocations, leave) => {
-            if matches!(end, TokenEnd::Revoked) {
-                shared.options.tunnels.bundles.abort(agent.bundle);
-            }
-            end.as_str().to_owned()
+        end = agent.admitted.ended(&shared.options.revocations, leave) => end.as_str().to_owned(),
+        never = target.relieve() => match never {},
+        () = outage::watch(&target, agent, shared) => {
+            shared.options.tunnels.bundles.abort(agent.bundle);
+            "suspended on a draining node".to_owned()
         }
-        () = outage::watch(&target, agent, shared) => "suspended on a draining node".to_owned(),
         () = bundle.ended.cancelled() => SessionError::Closed.to_string(),
     };
     target.set_leaving();
     shared.events.publish(agent.disconnected(reason.clone()));
     info!(agent.addr = %agent.addr, agent.id, reason, "agent disconnected");
+    drop(listeners);
+    // Streams may go on over the lanes, for as long as the token allows.
+    tokio::select! {
+        () = bundle.lanes_closed() => {}
+        _ = agent.admitted.ended(&shared.options.revocations, CancellationToken::new()) => {}
+    }
 }
 
 /// The listeners of one tunnel. Dropping this unregisters their upstreams.
@@ -163,6 +168,7 @@ impl Listeners<'_> {
                     if suspended { self.suspend() } else { self.restore() }
                     None
                 }
+                count = self.target.bulk.wanted() => Some(Message::BulkLanes { count }),
                 () = sleep(LOG_DELAY), if !logged => {
                     logged = true;
                     self.log_connected();

@@ -170,6 +170,9 @@ pub fn send_head(
     let logged = ctx.logged_headers(head.headers());
     ctx.record_response(head.status(), head.headers());
     headers::keep_unindexed(head.headers_mut());
+    if !end {
+        ctx.windows().allow_move(head.headers_mut());
+    }
     Ok((respond.send_response(head, end).map_err(|_| NoResponse::ClientGone)?, logged))
 }
 

@@ -13,6 +13,8 @@ use crate::limits::{MAX_FRAME, SMALL_FRAME};
 
 /// Lower bound of the frame size limit, in bytes: 3 ms at 20 Mbit/s.
 const MIN_FRAME: usize = 8 << 10;
+/// The same for a transfer, beside which other streams wait: 16 ms at 1 Mbit/s.
+const MIN_TRANSFER_FRAME: usize = 2 << 10;
 /// Interval for measuring the send rate. With a shorter one, filling the socket buffers would look like a fast link.
 const INTERVAL: Duration = Duration::from_millis(32);
 /// The frame size is the bytes sent in one interval divided by this.
@@ -42,6 +44,12 @@ impl FrameSize {
     /// Records bytes written to the connection.
     pub(crate) fn count_sent(&self, bytes: usize) {
         self.0.lock().count(bytes);
+    }
+
+    /// Returns a transfer's frame size, and how many bytes it may queue in h2.
+    pub(crate) fn of_transfer(&self) -> (usize, usize) {
+        let sent = self.0.lock().count(0);
+        ((sent / FRAMES_PER_INTERVAL).clamp(MIN_TRANSFER_FRAME, MAX_FRAME as usize), sent.max(MIN_FRAME))
     }
 
     /// Returns how many of the `pending` bytes fit in one frame.

@@ -4,4 +4,5 @@ pub(crate) mod bdp;
 pub(crate) mod frame_size;
 pub mod read_size;
 pub mod recv_buffer;
+pub mod transfer;
 pub(crate) mod windows;

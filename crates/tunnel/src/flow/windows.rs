@@ -12,11 +12,12 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use h2::{RecvStream, StreamId};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::frame_size::FrameSize;
@@ -37,6 +38,12 @@ pub struct Windows {
     all_moved: Arc<ByteCounters>,
     frame_size: FrameSize,
     line: Arc<Line>,
+    /// Names the connection's streams on other connections. Random, and known only to its two ends.
+    pub(crate) id: OnceLock<[u8; 16]>,
+    /// Both ends can move transfers to bulk lanes.
+    pub(crate) can_move: AtomicBool,
+    /// Notified when a transfer has made progress.
+    pub(crate) transferring: Notify,
     /// Body bytes that were read or discarded.
     consumed: AtomicU64,
     /// Streams evicted on this tunnel.
@@ -57,6 +64,27 @@ pub(crate) struct Slot {
     /// Multiplier for the stall timeout. See [`BYTE_STREAM_TIMEOUT_FACTOR`].
     timeout_factor: AtomicU64,
     evict_waker: AtomicWaker,
+    /// The stream on which the data continues.
+    next: OnceLock<Arc<Slot>>,
+}
+
+/// A stream that counts against its connection's budget until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Registered {
+    pub(crate) windows: Arc<Windows>,
+    pub(crate) id: StreamId,
+    pub(crate) slot: Arc<Slot>,
+}
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        locked(&self.windows.streams).remove(&self.id);
+        // A `StallWatch` may keep the slot alive, so free the stream's data now.
+        let stream = self.slot.stream().take();
+        if let Some(mut stream) = stream {
+            self.windows.count_consumed(stream.used());
+        }
+    }
 }
 
 /// The result of one scan of a tunnel's streams.
@@ -85,6 +113,9 @@ impl Windows {
             all_moved: settings.moved.clone(),
             frame_size: FrameSize::adaptive(),
             line: Arc::default(),
+            id: OnceLock::new(),
+            can_move: AtomicBool::new(false),
+            transferring: Notify::new(),
             consumed: AtomicU64::new(0),
             stalled: AtomicU64::new(0),
             all_stalled: settings.stalled.clone(),
@@ -105,6 +136,11 @@ impl Windows {
     /// Byte totals of all tunnels that share these settings, as of each tunnel's last PING.
     pub fn moved(&self) -> &Arc<ByteCounters> {
         &self.all_moved
+    }
+
+    /// Whether the other end is of a release that has bulk lanes.
+    pub fn can_move(&self) -> bool {
+        self.can_move.load(Relaxed)
     }
 
     /// The state of the connection.
@@ -158,7 +194,7 @@ impl Windows {
     }
 
     /// Starts tracking a stream. `first` is the number of bytes already read from it.
-    pub(crate) fn register(&self, stream: RecvStream, first: usize) -> Arc<Slot> {
+    pub(crate) fn register(self: &Arc<Self>, stream: RecvStream, first: usize) -> Registered {
         let id = stream.stream_id();
         let slot = Arc::new(Slot {
             stream: Mutex::new(Some(RecvBuffer::new(stream, first))),
@@ -166,13 +202,10 @@ impl Windows {
             last_read: AtomicU64::new(self.now()),
             timeout_factor: AtomicU64::new(1),
             evict_waker: AtomicWaker::new(),
+            next: OnceLock::new(),
         });
         locked(&self.streams).insert(id, slot.clone());
-        slot
-    }
-
-    pub(crate) fn unregister(&self, id: StreamId) {
-        locked(&self.streams).remove(&id);
+        Registered { windows: self.clone(), id, slot }
     }
 
     /// Merges the pending small frames of every stream.
@@ -264,13 +297,21 @@ impl Slot {
         self.timeout_factor.store(BYTE_STREAM_TIMEOUT_FACTOR.into(), Relaxed);
     }
 
+    /// Hands the stall timeout and the wait for an eviction over to `next`.
+    pub(crate) fn continue_in(&self, next: &Registered) {
+        next.slot.touch(next.windows.now());
+        next.slot.timeout_factor.store(self.timeout_factor.load(Relaxed), Relaxed);
+        self.next.get_or_init(|| next.slot.clone());
+        self.evict_waker.wake();
+    }
+
     /// Ready once the stream has been evicted.
     pub(crate) fn poll_evicted(&self, cx: &std::task::Context<'_>) -> std::task::Poll<()> {
         // Register before checking, so that an eviction in between is not missed.
         self.evict_waker.register(cx.waker());
         match self.evicted.load(SeqCst) {
             true => std::task::Poll::Ready(()),
-            false => std::task::Poll::Pending,
+            false => self.next.get().map_or(std::task::Poll::Pending, |next| next.poll_evicted(cx)),
         }
     }
 

@@ -63,6 +63,11 @@ impl Liveness {
         Waiting { liveness: self.clone() }
     }
 
+    /// The requests that wait now, and all so far.
+    pub(crate) fn requests(&self) -> (usize, u64) {
+        (self.waiting.load(Relaxed), self.requests.load(Relaxed))
+    }
+
     /// Records whether the last write returned `Pending`.
     pub(crate) fn set_full(&self, full: bool) {
         if self.is_full.load(Relaxed) != full {

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
@@ -11,9 +12,10 @@ use http::{Method, Request, Response};
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout};
 
+use super::carrier;
 use super::maintenance::Maintenance;
 use crate::control::ControlStream;
-use crate::handshake::{CONTROL_PATH, PING_INTERVAL};
+use crate::handshake::{BULK, CONTROL_PATH, PING_INTERVAL};
 use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
@@ -51,7 +53,7 @@ impl<I: Io> AgentSession<I> {
         let whole = async {
             let mut session = Self::start(io, settings).await?;
             let (request, respond) = session.next().await.ok_or(SessionError::Closed)??;
-            let control = accept_control(request, respond, settings)?;
+            let control = accept_control(request, respond, settings, &session.windows)?;
             Ok((session, control))
         };
         let timed_out = |_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT);
@@ -76,10 +78,20 @@ impl<I: Io> AgentSession<I> {
     /// Returns the next stream, or `None` after a clean shutdown. This also drives the connection, so it must be polled
     /// continuously. Cancel safe.
     pub async fn accept(&mut self) -> Option<Result<Incoming, SessionError>> {
-        Some(self.next().await?.map(|(request, respond)| {
-            let request = request.map(|body| self.windows.receive(body));
-            Incoming { request, respond }
-        }))
+        // `next` yields when its poll budget is used up.
+        loop {
+            match self.next().await? {
+                Ok((request, respond)) if carrier::is_requested(&request) => {
+                    carrier::accept(request, respond, &self.windows)
+                }
+                Ok((request, respond)) => {
+                    let (mut head, body) = request.into_parts();
+                    let body = self.windows.receive_message(&mut head.headers, body);
+                    return Some(Ok(Incoming { request: Request::from_parts(head, body), respond }));
+                }
+                Err(error) => return Some(Err(error)),
+            }
+        }
     }
 
     async fn next(&mut self) -> Option<Result<(Request<RecvStream>, SendResponse<Bytes>), SessionError>> {
@@ -131,11 +143,17 @@ fn accept_control(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     settings: &Settings,
+    windows: &Windows,
 ) -> Result<ControlStream, SessionError> {
     if request.method() != Method::POST || request.uri().path() != CONTROL_PATH {
         return Err(SessionError::NotControl(format!("{} {}", request.method(), request.uri().path())));
     }
     let mut response = Response::new(());
+    if let Some(id) = request.uri().query().and_then(carrier::read_id) {
+        windows.id.get_or_init(|| id);
+        windows.can_move.store(true, Relaxed);
+        response.headers_mut().insert(BULK, 1.into());
+    }
     if settings.ping_interval > DEFAULT_PING_INTERVAL {
         response.headers_mut().insert(PING_INTERVAL, settings.ping_interval.as_secs().into());
     }

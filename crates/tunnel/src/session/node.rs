@@ -5,6 +5,7 @@
 use std::future::{Future as _, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,9 +15,10 @@ use h2::client::{Connection, SendRequest};
 use http::{HeaderMap, Method, Request, StatusCode, Uri};
 use tokio::time::{Instant, timeout};
 
+use super::carrier;
 use super::maintenance::Maintenance;
 use crate::control::ControlStream;
-use crate::handshake::{CONTROL_PATH, PING_INTERVAL};
+use crate::handshake::{BULK, CONTROL_PATH, PING_INTERVAL};
 use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
@@ -55,9 +57,10 @@ pub async fn handshake<I: Io>(
         let start = Instant::now();
         let (control, headers) = tokio::select! {
             // The control stream cannot open unless the connection is polled too.
-            control = open_control(sender.clone()) => control?,
+            control = open_control(sender.clone(), *windows.id.get_or_init(rand::random)) => control?,
             ended = &mut connection => return Err(ended.map_or_else(Into::into, |()| SessionError::Closed)),
         };
+        windows.can_move.store(headers.contains_key(BULK), Relaxed);
         windows.line().record_rtt(start.elapsed());
         let settings =
             &Settings { ping_interval: ping_interval(settings.ping_interval, &headers), ..settings.clone() };
@@ -77,12 +80,16 @@ fn ping_interval(own: Duration, response: &HeaderMap) -> Duration {
     own.max(requested.unwrap_or_default().min(MAX_PING_INTERVAL))
 }
 
-async fn open_control(sender: SendRequest<Bytes>) -> Result<(ControlStream, HeaderMap), SessionError> {
+async fn open_control(
+    sender: SendRequest<Bytes>,
+    id: [u8; 16],
+) -> Result<(ControlStream, HeaderMap), SessionError> {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
     // No authority (RFC 9113, section 8.3.1). h2 would allocate a header table for it, costing 600 bytes on every
     // tunnel that never gets a request.
-    *request.uri_mut() = Uri::from_static(CONTROL_PATH);
+    *request.uri_mut() = Uri::try_from(format!("{CONTROL_PATH}?{}", carrier::write_id(id)))
+        .expect("digits are valid in a query");
     let (response, send) = sender.ready().await?.clone().send_request(request, false)?;
     let response = response.await?;
     if response.status() != StatusCode::OK {
@@ -105,6 +112,16 @@ impl Opener {
     /// suspicion only while a request waits.
     pub fn wait(&self) -> Waiting {
         self.liveness.wait()
+    }
+
+    /// The number of requests so far.
+    pub(super) fn requests(&self) -> u64 {
+        self.liveness.requests().1
+    }
+
+    /// The streams on which something is still to arrive.
+    pub(super) fn streams(&self) -> usize {
+        self.liveness.requests().0 + self.windows.open() as usize
     }
 
     /// Whether the peer has been silent for too long while a request waited. See [`crate::liveness::suspicion`].

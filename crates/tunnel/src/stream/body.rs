@@ -47,8 +47,9 @@ impl Body for RecvBody {
             match ready!(self.stream.poll_data(cx)) {
                 Some(Ok(data)) => {
                     self.progress.count(data.len());
+                    self.stream.transfer().inspect(|transfer| self.progress.follow(transfer));
                     if let Some(left) = self.length.as_mut() {
-                        // h2 refuses a body that is longer than its content-length (RFC 9113, section 8.1.1).
+                        // The receiver refuses a body that is longer than its content-length (RFC 9113, section 8.1.1).
                         *left = left.saturating_sub(data.len() as u64);
                     }
                     return Poll::Ready(Some(Ok(Frame::data(data))));

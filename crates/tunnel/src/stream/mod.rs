@@ -3,6 +3,7 @@
 pub mod body;
 pub mod byte_stream;
 pub mod classify;
+mod length;
 pub mod progress;
 pub mod receive;
 pub mod send;

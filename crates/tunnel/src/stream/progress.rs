@@ -2,11 +2,13 @@
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
 use super::timeout::ResponseTimeout;
+use crate::flow::transfer::Transfer;
 
 /// The time a message last made progress. Updated by the task that transfers it, and read by the task that awaits the
 /// response.
@@ -16,11 +18,17 @@ pub struct Progress {
     /// Milliseconds from `start` to the last progress.
     moved: AtomicU64,
     bytes: AtomicU64,
+    transfer: OnceLock<Arc<Transfer>>,
 }
 
 impl Default for Progress {
     fn default() -> Self {
-        Progress { start: Instant::now(), moved: AtomicU64::new(0), bytes: AtomicU64::new(0) }
+        Progress {
+            start: Instant::now(),
+            moved: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+            transfer: OnceLock::new(),
+        }
     }
 }
 
@@ -34,6 +42,11 @@ impl Progress {
     pub fn count(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Relaxed);
         self.touch();
+    }
+
+    /// Suspends the idle timeout while the tunnel delays this transfer: see [`Transfer::idle`].
+    pub fn follow(&self, transfer: &Arc<Transfer>) {
+        self.transfer.get_or_init(|| transfer.clone());
     }
 
     /// The total bytes counted.
@@ -51,7 +64,10 @@ impl Progress {
                 // There was progress since the timer was set, so rearm it. This way progress costs only an atomic
                 // store.
                 Err(_) if self.deadline(limit) > Instant::now() => {}
-                Err(_) => return None,
+                Err(_) => tokio::select! {
+                    done = &mut work => return Some(done),
+                    () = Box::pin(self.transfer.get()?.idle(limit)) => (self.deadline(limit) > Instant::now()).then_some(())?,
+                },
             }
         }
     }

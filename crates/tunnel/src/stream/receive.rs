@@ -8,11 +8,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
-use h2::{Reason, RecvStream, StreamId};
+use h2::{Reason, RecvStream};
 use http::HeaderMap;
+use piko_wire::headers::MOVED;
+use tokio::sync::oneshot;
 
+use super::length::Length;
 use crate::flow::recv_buffer::RecvBuffer;
-use crate::flow::windows::{Slot, Windows};
+use crate::flow::transfer::{Carrier, Listed, Transfer};
+use crate::flow::windows::{Registered, Slot, Windows};
+use crate::limits::TRANSFER;
 use crate::shutdown::activity::{self, Half};
 
 /// The receiving half of a stream, created by [`Windows::receive`]. A node gets the tunnel's `Windows` from its
@@ -39,8 +44,19 @@ pub struct Receiver {
     first: Option<Bytes>,
     /// Bytes returned to the reader whose window has not been released.
     unreleased: usize,
-    /// Whether EOF or an error has been returned.
-    done: bool,
+    length: Length,
+    /// Bytes read before it became a transfer.
+    read: u32,
+    bulk: Option<Box<Bulk>>,
+}
+
+#[derive(Debug)]
+struct Bulk {
+    transfer: Listed,
+    /// The sender has moved to this stream, whose head may not have arrived yet.
+    moving: Option<oneshot::Receiver<Registered>>,
+    /// The message's own trailers, read while looking for [`MOVED`].
+    trailers: Option<HeaderMap>,
 }
 
 #[derive(Debug)]
@@ -48,7 +64,7 @@ enum Source {
     /// The stream had fully arrived when it was opened. It cannot grow, so it is not tracked.
     Complete(RecvStream),
     /// The stream is still arriving, and the tunnel tracks it.
-    Streaming(StreamId, Arc<Slot>),
+    Streaming(Registered),
 }
 
 /// The reason a stream ended before its message was complete.
@@ -86,10 +102,25 @@ impl ReceiveError {
 }
 
 impl Windows {
+    /// Like [`Windows::receive`], for a body that may move to a bulk lane.
+    pub fn receive_message(self: &Arc<Self>, headers: &mut HeaderMap, stream: RecvStream) -> Receiver {
+        let length = if stream.is_end_stream() { Length::Pinned } else { Length::take(headers, self) };
+        let mut receiver = self.receive(stream);
+        receiver.length = length;
+        receiver
+    }
+
     /// Wraps a stream of this tunnel and starts tracking its unread data.
     pub fn receive(self: &Arc<Self>, mut stream: RecvStream) -> Receiver {
-        let receiver =
-            |source, first| Receiver { source, windows: self.clone(), first, unreleased: 0, done: false };
+        let receiver = |source, first| Receiver {
+            source,
+            windows: self.clone(),
+            first,
+            unreleased: 0,
+            length: Length::Pinned,
+            read: 0,
+            bulk: None,
+        };
         if stream.is_end_stream() {
             return receiver(Source::Complete(stream), None);
         }
@@ -102,9 +133,7 @@ impl Windows {
         if stream.is_end_stream() {
             return receiver(Source::Complete(stream), first);
         }
-        let id = stream.stream_id();
-        let slot = self.register(stream, first.as_ref().map_or(0, Bytes::len));
-        receiver(Source::Streaming(id, slot), first)
+        receiver(Source::Streaming(self.register(stream, first.as_ref().map_or(0, Bytes::len))), first)
     }
 }
 
@@ -116,6 +145,64 @@ impl Receiver {
 
     /// [`Receiver::data`] for callers that poll.
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReceiveError>>> {
+        let mut chunk = ready!(self.poll_source(cx)).transpose()?;
+        if chunk.is_none() && ready!(self.poll_move(cx))? {
+            chunk = ready!(self.poll_source(cx)).transpose()?;
+        }
+        if !self.length.admits(chunk.as_ref().map(Bytes::len)) {
+            return Poll::Ready(Some(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into())));
+        }
+        Poll::Ready(chunk.map(Ok))
+    }
+
+    /// The transfer, once enough has been read for one.
+    pub(super) fn transfer(&self) -> Option<&Arc<Transfer>> {
+        self.bulk.as_ref().map(|bulk| &bulk.transfer.0)
+    }
+
+    /// At the end of the data, switches to the carrier if the sender has. Returns whether it did.
+    fn poll_move(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, ReceiveError>> {
+        let (Some(bulk), Source::Streaming(source)) = (&mut self.bulk, &mut self.source) else {
+            return Poll::Ready(Ok(false));
+        };
+        if let Carrier::Receive(carrier) = bulk.transfer.0.take_carrier() {
+            // Trailers are what has ended the data, so there is nothing to wait for.
+            match source.slot.stream().as_mut().ok_or(ReceiveError::Stalled)?.poll_trailers(cx)? {
+                Poll::Ready(Some(trailers)) if trailers.contains_key(MOVED) => bulk.moving = Some(carrier),
+                Poll::Ready(trailers) => bulk.trailers = trailers,
+                Poll::Pending => self.length = Length::Violated,
+            }
+        }
+        let Some(moving) = &mut bulk.moving else { return Poll::Ready(Ok(false)) };
+        let carrier = ready!(std::pin::Pin::new(moving).poll(cx));
+        bulk.moving = None;
+        let Ok(carrier) = carrier else {
+            // The bulk lane has failed.
+            self.length = Length::Violated;
+            return Poll::Ready(Ok(false));
+        };
+        source.slot.continue_in(&carrier);
+        *source = carrier;
+        Poll::Ready(Ok(true))
+    }
+
+    fn count(&mut self, bytes: usize) {
+        let Source::Streaming(Registered { windows, id, slot }) = &self.source else { return };
+        slot.touch(windows.now());
+        if let Some(bulk) = &self.bulk {
+            return bulk.transfer.0.count(bytes, windows);
+        }
+        self.read += bytes as u32;
+        if self.read >= TRANSFER {
+            let transfer = windows.transfer(*id, false, self.read);
+            if self.length == Length::Pinned {
+                transfer.0.offer(Carrier::Closed);
+            }
+            self.bulk = Some(Box::new(Bulk { transfer, moving: None, trailers: None }));
+        }
+    }
+
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReceiveError>>> {
         let unreleased = std::mem::take(&mut self.unreleased);
         let first = self.first.take();
         let polled = match &mut self.source {
@@ -127,10 +214,10 @@ impl Receiver {
                 }
                 first.map_or_else(|| stream.poll_data(cx), |first| Poll::Ready(Some(Ok(first))))
             }
-            Source::Streaming(_, slot) => match slot.stream().as_mut() {
+            Source::Streaming(Registered { windows, slot, .. }) => match slot.stream().as_mut() {
                 Some(stream) => {
                     if unreleased > 0 {
-                        self.windows.count_consumed(unreleased);
+                        windows.count_consumed(unreleased);
                         stream.release(unreleased);
                     }
                     first.map_or_else(|| stream.poll_data(cx), |first| Poll::Ready(Some(Ok(first))))
@@ -140,15 +227,9 @@ impl Receiver {
             },
         }
         .map_err(ReceiveError::Stream);
-        match &polled {
-            Poll::Ready(Some(Ok(data))) => {
-                self.unreleased = data.len();
-                if let Source::Streaming(_, slot) = &self.source {
-                    slot.touch(self.windows.now());
-                }
-            }
-            Poll::Ready(_) => self.done = true,
-            Poll::Pending => {}
+        if let Poll::Ready(Some(Ok(data))) = &polled {
+            self.unreleased = data.len();
+            self.count(data.len());
         }
         activity::record(Half::Receive, self.unreleased, self.unreleased > 0);
         polled
@@ -161,9 +242,12 @@ impl Receiver {
 
     /// See [`Receiver::trailers`]. Waits until all chunks have been taken.
     pub fn poll_trailers(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<HeaderMap>, ReceiveError>> {
+        if let Some(trailers) = self.bulk.as_mut().and_then(|bulk| bulk.trailers.take()) {
+            return Poll::Ready(Ok(Some(trailers)));
+        }
         match &mut self.source {
             Source::Complete(stream) => Poll::Ready(Ok(ready!(stream.poll_trailers(cx))?)),
-            Source::Streaming(_, slot) => match slot.stream().as_mut() {
+            Source::Streaming(Registered { slot, .. }) => match slot.stream().as_mut() {
                 Some(stream) => Poll::Ready(Ok(ready!(stream.poll_trailers(cx))?)),
                 None => Poll::Ready(Err(ReceiveError::Stalled)),
             },
@@ -173,9 +257,13 @@ impl Receiver {
     /// Whether everything has been read, including trailers. False for a truncated stream: the next read fails.
     pub fn is_end_stream(&self) -> bool {
         self.first.is_none()
+            && { self.length }.admits(None)
+            && self.bulk.as_ref().is_none_or(|bulk| bulk.moving.is_none() && bulk.trailers.is_none())
             && match &self.source {
                 Source::Complete(stream) => stream.is_end_stream(),
-                Source::Streaming(_, slot) => slot.stream().as_ref().is_some_and(RecvBuffer::is_end_stream),
+                Source::Streaming(Registered { slot, .. }) => {
+                    slot.stream().as_ref().is_some_and(RecvBuffer::is_end_stream)
+                }
             }
     }
 
@@ -187,7 +275,7 @@ impl Receiver {
     /// Marks this as a byte stream (TCP, WebSocket), which multiplies its stall timeout by
     /// [`BYTE_STREAM_TIMEOUT_FACTOR`](crate::limits::BYTE_STREAM_TIMEOUT_FACTOR).
     pub fn extend_timeout(&self) {
-        if let Source::Streaming(_, slot) = &self.source {
+        if let Source::Streaming(Registered { slot, .. }) = &self.source {
             slot.extend_timeout();
         }
     }
@@ -196,23 +284,15 @@ impl Receiver {
     pub fn stalled(&self) -> StallWatch {
         match &self.source {
             Source::Complete(_) => StallWatch(None),
-            Source::Streaming(_, slot) => StallWatch(Some(slot.clone())),
+            Source::Streaming(Registered { slot, .. }) => StallWatch(Some(slot.clone())),
         }
     }
 }
 
 impl Drop for Receiver {
     fn drop(&mut self) {
-        let Source::Streaming(id, slot) = &self.source else {
-            return self.windows.count_consumed(self.unreleased + self.first.as_ref().map_or(0, Bytes::len));
-        };
-        self.windows.unregister(*id);
-        // A `StallWatch` may keep the slot alive, so free the stream's data now.
-        let stream = slot.stream().take();
-        // A stream that was fully read and released holds nothing.
-        if let Some(mut stream) = stream.filter(|_| !self.done || self.unreleased > 0) {
-            // This includes the unreleased bytes.
-            self.windows.count_consumed(stream.used());
+        if let Source::Complete(_) = self.source {
+            self.windows.count_consumed(self.unreleased + self.first.as_ref().map_or(0, Bytes::len));
         }
     }
 }

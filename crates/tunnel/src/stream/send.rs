@@ -11,17 +11,29 @@ use h2::{Reason, SendStream};
 use http::{HeaderMap, Response};
 use http_body::Body;
 use http_body_util::{BodyExt as _, Full};
+use piko_wire::headers::MOVED;
 use tokio::time::sleep;
 
 use crate::flow::frame_size;
+use crate::flow::transfer::{Carrier, Listed, Transfer};
 use crate::flow::windows::Windows;
-use crate::limits::FLUSH_DELAY;
+use crate::limits::{FLUSH_DELAY, SMALL_FRAME, TRANSFER};
 use crate::shutdown::activity::{self, Half};
 
 /// Sends a message's body and trailers. A [`Receiver`](super::receive::Receiver) reads them at the other end.
 pub struct Sender {
     stream: SendStream<Bytes>,
     windows: Option<Arc<Windows>>,
+    /// Bytes sent before it became a transfer.
+    sent: u32,
+    bulk: Option<Box<Bulk>>,
+}
+
+struct Bulk {
+    transfer: Listed,
+    frame_size: usize,
+    /// The stream that the transfer has left. It still carries the other direction.
+    origin: Option<SendStream<Bytes>>,
 }
 
 /// The reason a body was not sent completely.
@@ -54,7 +66,17 @@ impl Sender {
 
     /// Wraps a stream that only the peer's settings limit. For single messages, and for connections that are not tunnels.
     pub fn unmetered(stream: SendStream<Bytes>) -> Sender {
-        Sender { stream, windows: None }
+        Sender { stream, windows: None, sent: 0, bulk: None }
+    }
+
+    /// Makes this a transfer before its size does, and returns that. `None` if it is unmetered.
+    pub fn transfer(&mut self) -> Option<Arc<Transfer>> {
+        let windows = self.windows.as_ref()?;
+        let start = || {
+            let transfer = windows.transfer(self.stream.stream_id(), true, self.sent);
+            Box::new(Bulk { transfer, frame_size: SMALL_FRAME, origin: None })
+        };
+        Some(self.bulk.get_or_insert_with(start).transfer.0.clone())
     }
 
     /// Sends a whole body, including trailers.
@@ -122,7 +144,8 @@ impl Sender {
     }
 
     /// Ends this direction with trailers.
-    pub fn trailers(&mut self, trailers: HeaderMap) -> Result<(), SendError> {
+    pub fn trailers(&mut self, mut trailers: HeaderMap) -> Result<(), SendError> {
+        trailers.remove(MOVED);
         Ok(self.stream.send_trailers(trailers)?)
     }
 
@@ -134,6 +157,9 @@ impl Sender {
     /// Resets both directions, discarding queued data.
     pub fn reset(&mut self, reason: Reason) {
         self.stream.send_reset(reason);
+        if let Some(origin) = self.bulk.as_mut().and_then(|bulk| bulk.origin.as_mut()) {
+            origin.send_reset(reason);
+        }
     }
 
     /// Ready when the peer has reset the stream or the tunnel has failed.
@@ -148,6 +174,7 @@ impl Sender {
         cx: &mut Context<'_>,
         wanted: usize,
     ) -> Poll<Result<usize, SendError>> {
+        let wanted = ready!(self.poll_pace(cx, wanted))?;
         self.stream.reserve_capacity(wanted);
         // h2 reports each grant once. If a grant has shrunk to zero, the next iteration waits.
         loop {
@@ -163,12 +190,47 @@ impl Sender {
         }
     }
 
+    /// Keeps a transfer's queue in h2 short, so that it can soon move, and moves it once it has a carrier. Returns how many
+    /// of the `wanted` bytes it may add.
+    fn poll_pace(&mut self, cx: &mut Context<'_>, wanted: usize) -> Poll<Result<usize, SendError>> {
+        if self.bulk.is_none() && wanted.saturating_add(self.sent as usize) >= TRANSFER as usize {
+            self.transfer();
+        }
+        let (Some(bulk), Some(windows)) = (&mut self.bulk, &mut self.windows) else {
+            return Poll::Ready(Ok(wanted));
+        };
+        if let Carrier::Send(mut carrier, lane) = bulk.transfer.0.take_carrier()
+            && carrier.poll_reset(cx).is_pending()
+        {
+            self.stream.send_trailers(HeaderMap::from_iter([(MOVED, 1.into())]))?;
+            (bulk.origin, *windows) = (Some(std::mem::replace(&mut self.stream, carrier)), lane);
+        }
+        let max;
+        (bulk.frame_size, max) = windows.frame_size().of_transfer();
+        // After a reset, the poll for window returns the error.
+        if bulk.transfer.0.poll_queued(cx, max).is_pending() && self.stream.poll_reset(cx).is_pending() {
+            activity::record(Half::Send, 0, true);
+            return Poll::Pending;
+        }
+        Poll::Ready(Ok(wanted.min(max)))
+    }
+
     /// Queues data that already has window, split into frames so that other streams can interleave.
     pub(crate) fn queue(&mut self, mut data: Bytes, end: bool) -> Result<(), SendError> {
+        let size = match (&self.bulk, &self.windows) {
+            (_, None) => data.len(),
+            (None, Some(windows)) => {
+                self.sent += data.len() as u32;
+                windows.frame_size().of(data.len())
+            }
+            (Some(bulk), Some(windows)) => {
+                bulk.transfer.0.count(data.len(), windows);
+                data = bulk.transfer.0.queue(data);
+                bulk.frame_size
+            }
+        };
         while !data.is_empty() {
-            let size =
-                self.windows.as_ref().map_or(data.len(), |windows| windows.frame_size().of(data.len()));
-            let frame = data.split_to(frame_size::unaligned(&data, size));
+            let frame = data.split_to(frame_size::unaligned(&data, size.min(data.len())));
             self.stream.send_data(frame, end && data.is_empty())?;
         }
         Ok(())

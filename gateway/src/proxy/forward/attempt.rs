@@ -52,10 +52,19 @@ impl Attempt<'_> {
         mut response: PendingResponse,
         progress: &Progress,
     ) -> Result<Response<Receiver>, AttemptError> {
-        for _ in 0..=MAX_INFORMATIONAL {
+        let mut informational = 0;
+        while informational <= MAX_INFORMATIONAL {
             match self.with_timeouts(self.transport.next_head(&mut response), progress).await?? {
                 ResponseHead::Final(response) => return self.record_outcome(response),
-                ResponseHead::Informational(head) => self.relay_informational(head)?,
+                ResponseHead::Informational(head)
+                    if self.upstream.target().kind().reports_progress(&head) =>
+                {
+                    progress.touch()
+                }
+                ResponseHead::Informational(head) => {
+                    informational += 1;
+                    self.relay_informational(head)?;
+                }
             }
         }
         Err(AttemptError::fatal(Failure::BadResponse))

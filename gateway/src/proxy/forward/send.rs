@@ -16,9 +16,9 @@ use super::error::AttemptError;
 use super::headers::upstream_request;
 use super::request_body::RequestBody;
 use super::{last_hop, response, upgrade};
-use crate::route::Kind;
 use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
 use crate::route::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
+use crate::route::{Kind, fits_retry_buffer};
 use piko_policy::{Body, Failure, ListenerGuard};
 
 pub(super) async fn run(
@@ -120,6 +120,9 @@ async fn exchange(
     end_stream: bool,
 ) -> Result<(), AttemptError> {
     let progress = Progress::default();
+    if !end_stream && !fits_retry_buffer(&attempt.session.req_header().headers) {
+        stream.transfer().inspect(|transfer| progress.follow(transfer));
+    }
     let result = {
         let read_timeout = attempt.gateway.timeouts.request_body;
         // Each attempt sends the body from its start.

@@ -63,6 +63,9 @@ impl Transport {
         end_stream: bool,
     ) -> Result<(PendingResponse, Sender), StreamError> {
         headers::keep_unindexed(request.headers_mut());
+        if !end_stream {
+            self.0.windows().allow_move(request.headers_mut());
+        }
         let _waiting = Some(self.0.wait());
         let (future, body) = sender.send_request(request, end_stream)?;
         Ok((PendingResponse { future, _waiting }, self.0.sender(body)))
@@ -86,14 +89,19 @@ impl Transport {
             if let Poll::Ready(Some(head)) = response.future.poll_informational(cx) {
                 return Poll::Ready(Ok(ResponseHead::Informational(head?)));
             }
-            let head = std::task::ready!(Pin::new(&mut response.future).poll(cx))?;
-            Poll::Ready(Ok(ResponseHead::Final(head.map(|body| self.0.windows().receive(body)))))
+            let (mut head, body) = std::task::ready!(Pin::new(&mut response.future).poll(cx))?.into_parts();
+            let body = self.0.windows().receive_message(&mut head.headers, body);
+            Poll::Ready(Ok(ResponseHead::Final(Response::from_parts(head, body))))
         })
     }
 
     /// Whether the other end has missed a PING while a request was waiting.
     pub(crate) fn is_suspect(&self) -> bool {
         self.0.is_suspect()
+    }
+
+    pub(crate) fn opener(&self) -> &Opener {
+        &self.0
     }
 
     pub(crate) fn line(&self) -> &Line {

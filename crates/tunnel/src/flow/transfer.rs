@@ -1,0 +1,220 @@
+//! Transfers: the directions of streams that carry much data. The owner of the stream half shares this state with those
+//! who pace it, time it out or move it to a bulk lane.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+use h2::{SendStream, StreamId};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until};
+
+use super::windows::{Registered, Windows};
+use crate::limits::TRANSFER;
+use crate::liveness::line::Line;
+
+/// Bytes of progress after which [`Windows::transferring`] is notified.
+const NOTIFY_AFTER: u64 = 16 << 10;
+/// A line that holds data for this long explains why a transfer has made no progress.
+const SLOW_LINE: Duration = Duration::from_secs(1);
+
+/// All transfers of the process. A peer port cannot tell which of its connections belong together.
+static ALL: Mutex<BTreeMap<Key, Arc<Transfer>>> = Mutex::new(BTreeMap::new());
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    /// See [`Windows::id`].
+    pub(crate) connection: [u8; 16],
+    pub(crate) stream: u32,
+    /// This end is the sender.
+    pub(crate) sends: bool,
+}
+
+/// One direction of a stream, at one end.
+#[derive(Debug)]
+pub struct Transfer {
+    pub(crate) key: Key,
+    /// Bytes in h2's send queue.
+    queued: AtomicUsize,
+    sender: AtomicWaker,
+    progress: Mutex<Progress>,
+    pub(crate) carrier: Mutex<Carrier>,
+    /// Marks its bulk lane as in use, until the last byte is written.
+    pub(crate) lane: Mutex<Option<Arc<()>>>,
+}
+
+#[derive(Debug)]
+struct Progress {
+    bytes: u64,
+    at: Instant,
+    /// `bytes` at the last [`Transfer::take_recent`].
+    sampled: u64,
+    /// `bytes` when the line last explained a lack of progress.
+    excused: u64,
+    line: Arc<Line>,
+}
+
+/// The stream on a bulk lane with which a transfer continues.
+#[derive(Debug)]
+pub(crate) enum Carrier {
+    None,
+    /// For the sender, which switches to it before its next data.
+    Send(SendStream<Bytes>, Arc<Windows>),
+    /// For the receiver, which switches when the sender has.
+    Receive(oneshot::Receiver<Registered>),
+    /// The transfer has moved or ended, or cannot move.
+    Closed,
+}
+
+/// Keeps a transfer in [`ALL`].
+#[derive(Debug)]
+pub(crate) struct Listed(pub(crate) Arc<Transfer>);
+
+/// Data that counts as queued until h2 drops it.
+struct Queued(Bytes, Arc<Transfer>);
+
+impl Windows {
+    /// Starts a transfer on a stream that has carried `bytes` so far.
+    pub(crate) fn transfer(&self, stream: StreamId, sends: bool, bytes: u32) -> Listed {
+        let (connection, bytes) = (*self.id.get_or_init(rand::random), bytes.into());
+        let transfer = Arc::new(Transfer {
+            key: Key { connection, stream: stream.as_u32(), sends },
+            queued: AtomicUsize::new(0),
+            sender: AtomicWaker::new(),
+            progress: Mutex::new(Progress {
+                bytes,
+                at: Instant::now(),
+                sampled: 0,
+                excused: 0,
+                line: self.line().clone(),
+            }),
+            carrier: Mutex::new(Carrier::None),
+            lane: Mutex::default(),
+        });
+        ALL.lock().insert(transfer.key, transfer.clone());
+        Listed(transfer)
+    }
+
+    /// The transfers that started on this connection.
+    pub(crate) fn transfers(&self) -> Vec<Arc<Transfer>> {
+        let Some(&connection) = self.id.get() else { return Vec::new() };
+        let all = ALL.lock();
+        let own = all
+            .range(Key { connection, stream: 0, sends: false }..)
+            .take_while(|(key, _)| key.connection == connection);
+        own.map(|(_, transfer)| transfer.clone()).collect()
+    }
+
+    /// The bytes that those transfers have queued for sending.
+    pub fn queued(&self) -> u64 {
+        self.transfers().iter().map(|transfer| transfer.queued.load(SeqCst) as u64).sum()
+    }
+}
+
+impl Transfer {
+    pub(crate) fn find(key: Key) -> Option<Arc<Transfer>> {
+        ALL.lock().get(&key).cloned()
+    }
+
+    /// Records progress on the connection of `windows`.
+    pub(crate) fn count(&self, bytes: usize, windows: &Windows) {
+        let progress = &mut *self.progress.lock();
+        (progress.bytes, progress.at) = (progress.bytes + bytes as u64, Instant::now());
+        if !Arc::ptr_eq(&progress.line, windows.line()) {
+            progress.line = windows.line().clone();
+        }
+        if progress.bytes - progress.sampled >= NOTIFY_AFTER {
+            windows.transferring.notify_one();
+        }
+    }
+
+    /// The bytes since the last call.
+    pub(crate) fn take_recent(&self) -> u64 {
+        let progress = &mut *self.progress.lock();
+        progress.bytes - std::mem::replace(&mut progress.sampled, progress.bytes)
+    }
+
+    pub(crate) fn is_movable(&self) -> bool {
+        self.progress.lock().bytes >= TRANSFER.into()
+            && self.lane.lock().is_none()
+            && matches!(*self.carrier.lock(), Carrier::None)
+    }
+
+    /// Returns false, and drops the carrier, if the transfer cannot take one.
+    pub(crate) fn offer(&self, offered: Carrier) -> bool {
+        let carrier = &mut *self.carrier.lock();
+        let is_free = matches!(carrier, Carrier::None);
+        if is_free {
+            *carrier = offered;
+        }
+        is_free
+    }
+
+    pub(crate) fn take_carrier(&self) -> Carrier {
+        match &mut *self.carrier.lock() {
+            Carrier::None => Carrier::None,
+            carrier => std::mem::replace(carrier, Carrier::Closed),
+        }
+    }
+
+    /// Counts `data` as queued for as long as the result exists.
+    pub(crate) fn queue(self: &Arc<Self>, data: Bytes) -> Bytes {
+        self.queued.fetch_add(data.len(), SeqCst);
+        Bytes::from_owner(Queued(data, self.clone()))
+    }
+
+    /// Ready when at most `max` bytes are queued.
+    pub(crate) fn poll_queued(&self, cx: &Context<'_>, max: usize) -> Poll<()> {
+        if self.queued.load(SeqCst) > max {
+            self.sender.register(cx.waker());
+        }
+        if self.queued.load(SeqCst) > max { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// Completes once the transfer has made no progress for `limit`. If the line was slow or down, that time starts
+    /// again when the line has delivered what it held.
+    pub async fn idle(&self, limit: Duration) {
+        loop {
+            let (bytes, at, is_excused, line) = {
+                let Progress { bytes, at, excused, line, .. } = &*self.progress.lock();
+                (*bytes, *at, bytes == excused, line.clone())
+            };
+            if bytes < TRANSFER.into() {
+                return;
+            } else if at.elapsed() < limit {
+                sleep_until(at + limit).await;
+            } else if !is_excused && line.queueing_delay().await >= SLOW_LINE {
+                let progress = &mut *self.progress.lock();
+                (progress.excused, progress.at) = (bytes, Instant::now());
+            } else if self.progress.lock().bytes == bytes {
+                return;
+            }
+        }
+    }
+}
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        ALL.lock().remove(&self.0.key);
+        // h2 drops `Queued` under its own lock, which dropping a stream would take again.
+        *self.0.carrier.lock() = Carrier::Closed;
+    }
+}
+
+impl AsRef<[u8]> for Queued {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        self.1.queued.fetch_sub(self.0.len(), SeqCst);
+        self.1.sender.wake();
+    }
+}

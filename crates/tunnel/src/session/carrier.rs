@@ -1,0 +1,94 @@
+//! The move of a transfer to a stream on a bulk lane, its carrier.
+//!
+//! ```text
+//!  bulk lane:  PATCH /piko/v1/carrier/CONNECTION/STREAM/down ─► 200 ─ DATA … DATA ─ end
+//!  tunnel:     … DATA ─ DATA ─ trailer x-piko-moved ──────────────────┘
+//! ```
+//! The receiver always knows of the carrier before the sender does.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream};
+use http::{Method, Request, Response};
+use piko_wire::LISTENER;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::flow::transfer::{Carrier, Key, Transfer};
+use crate::flow::windows::{Registered, Windows};
+use crate::limits::HANDSHAKE_TIMEOUT;
+
+const PATH: &str = "/piko/v1/carrier/";
+
+/// The agent's ID for the connection that the node knows by `id`. They differ, since both ends may be in one process.
+pub(super) fn write_id(id: [u8; 16]) -> String {
+    format!("{:x}", !u128::from_be_bytes(id))
+}
+
+pub(super) fn read_id(hex: &str) -> Option<[u8; 16]> {
+    u128::from_str_radix(hex, 16).ok().map(u128::to_be_bytes)
+}
+
+/// The node's side. After `None`, the transfer stays where it is.
+pub(super) async fn open(
+    transfer: &Transfer,
+    mut lane: SendRequest<Bytes>,
+    windows: Arc<Windows>,
+) -> Option<()> {
+    let Key { connection, stream, sends } = transfer.key;
+    let path = format!("{PATH}{}/{stream}/{}", write_id(connection), if sends { "up" } else { "down" });
+    let request = Request::patch(path).body(()).ok()?;
+    if sends {
+        let (response, carrier) = lane.send_request(request, false).ok()?;
+        timeout(HANDSHAKE_TIMEOUT, response).await.ok()?.ok()?;
+        return transfer.offer(Carrier::Send(carrier, windows)).then_some(());
+    }
+    let mut receiver = expect(transfer)?;
+    let response = lane.send_request(request, true).ok()?.0;
+    // No timeout: the agent may already have switched.
+    let response = tokio::select! {
+        response = response => response.ok()?,
+        () = receiver.closed() => return None,
+    };
+    receiver.send(register(&windows, response.into_body())).ok()
+}
+
+/// A client's request always names a listener.
+pub(super) fn is_requested(request: &Request<RecvStream>) -> bool {
+    request.method() == Method::PATCH
+        && request.uri().path().starts_with(PATH)
+        && !request.headers().contains_key(LISTENER)
+}
+
+/// The agent's side.
+pub(super) fn accept(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, windows: &Arc<Windows>) {
+    let attach = || {
+        let mut parts = request.uri().path().strip_prefix(PATH)?.split('/');
+        let (connection, stream) = (read_id(parts.next()?)?, parts.next()?.parse().ok()?);
+        let transfer = Transfer::find(Key { connection, stream, sends: parts.next()? == "down" })?;
+        if transfer.key.sends {
+            let carrier = respond.send_response(Response::new(()), false).ok()?;
+            return transfer.offer(Carrier::Send(carrier, windows.clone())).then_some(());
+        }
+        expect(&transfer)?.send(register(windows, request.into_body())).ok()?;
+        respond.send_response(Response::new(()), true).ok().map(drop)
+    };
+    if attach().is_none() {
+        respond.send_reset(Reason::REFUSED_STREAM);
+    }
+}
+
+fn expect(transfer: &Transfer) -> Option<oneshot::Sender<Registered>> {
+    let (sender, receiver) = oneshot::channel();
+    transfer.offer(Carrier::Receive(receiver)).then_some(sender)
+}
+
+fn register(windows: &Arc<Windows>, carrier: RecvStream) -> Registered {
+    let carrier = windows.register(carrier, 0);
+    // It is not read until the first stream has been, whose own timeout applies meanwhile.
+    carrier.slot.extend_timeout();
+    carrier
+}
