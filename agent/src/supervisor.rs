@@ -151,6 +151,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         match notice {
             Notice::Drain => self.plan.drain(id, now),
             Notice::BulkLanes(count) => drop(bulk_lanes.send_replace(count)),
+            Notice::Cluster(nodes) => self.plan.set_cluster_size(nodes, now),
             Notice::Suspended => {
                 if self.plan.set_suspended(id, true, now) {
                     warn!(node.id = %node_id, "tunnel suspended: no response; keeping its streams and dialing a replacement");
@@ -192,6 +193,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let (node_id, public) = (tunnel.node_id.clone(), tunnel.registrations.public.clone());
         // Drop the tunnel if its node was excluded during the dial.
         let Some(id) = self.plan.opened(&node_id, Instant::now()) else { return };
+        if let Some(nodes) = tunnel.nodes {
+            self.plan.set_cluster_size(nodes, Instant::now());
+        }
         let listeners = public.values().filter(|public| public.refused.is_none()).count();
         info!(node.id = %node_id, listeners, "connected");
         let (line, round_trip, retire) = (tunnel.line(), tunnel.round_trip(), CancellationToken::new());

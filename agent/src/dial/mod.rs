@@ -20,7 +20,7 @@ use hyper_util::rt::TokioIo;
 use piko_service::io::abort::AbortOnDrop;
 use piko_tunnel::Settings;
 use piko_tunnel::handshake::{
-    AGENT_ID, AGENT_VERSION, BULK, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, TRACES, websocket_key,
+    AGENT_ID, AGENT_VERSION, BULK, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, NODES, TRACES, websocket_key,
 };
 use piko_tunnel::io::websocket;
 use piko_tunnel::io::{self, BoxIo};
@@ -94,6 +94,8 @@ pub(crate) struct NodeConnection {
     pub node_version: Option<String>,
     /// The address of the node, or of the load balancer in front of it.
     pub addr: SocketAddr,
+    /// The size of the cluster. Nodes report it since 0.5.
+    pub nodes: Option<usize>,
     /// The node makes the trace sampling decision.
     pub traces: bool,
     /// The response selected a WebSocket subprotocol.
@@ -198,6 +200,7 @@ async fn handshake(
         node_id: header_str(NODE_ID).and_then(|id| id.parse().ok()).unwrap_or_else(NodeId::unnamed),
         node_version: header_str(NODE_VERSION).map(str::to_owned),
         addr,
+        nodes: header_str(NODES).and_then(|nodes| nodes.parse().ok()),
         traces: headers.contains_key(TRACES),
         has_subprotocol: headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL),
     })

@@ -22,8 +22,14 @@ pub(crate) const RECONNECT_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(100), Duration::from_secs(15));
 /// Consecutive attempts that reach no new node before the agent settles for the tunnels it has. About three seconds.
 const MAX_ATTEMPTS: u32 = 5;
-/// Time before an agent with too few tunnels looks for another node again.
+/// Time before an agent with too few tunnels first looks for another node again.
 const DEGRADED_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// Later searches. Each costs about 15 kB, and the agent's URL may never lead to another node.
+const SEARCH_BACKOFF: Backoff = Backoff::new(DEGRADED_RETRY_INTERVAL, Duration::from_secs(6 * 3600));
+/// Minimum time between searches while no other node is known. One outside the cluster may share the URL.
+const BLIND_SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
+/// Agents spread their search for a node that has joined over this time.
+const JOIN_JITTER: Duration = Duration::from_secs(5);
 /// Time for which a node that drained a tunnel is used only as a last resort.
 const AVOID_PERIOD: Duration = Duration::from_secs(30);
 /// Attempts to find another node before an avoided one is accepted. A node that is shutting down still refuses, but one
@@ -47,6 +53,11 @@ pub(crate) struct Plan {
     backoff: Backoff,
     /// Backoff after short-lived tunnels.
     flap_backoff: Backoff,
+    search_backoff: Backoff,
+    /// The number of nodes that a node last reported.
+    cluster_size: Option<usize>,
+    /// The most tunnels that were open at once.
+    max_open: usize,
     /// Failed attempts since the last success or the last long pause.
     attempts: u32,
     /// The agent has settled for fewer tunnels than wanted.
@@ -104,6 +115,9 @@ impl Plan {
             dial_at: now,
             backoff: RECONNECT_BACKOFF,
             flap_backoff: RECONNECT_BACKOFF,
+            search_backoff: SEARCH_BACKOFF,
+            cluster_size: None,
+            max_open: 0,
             attempts: 0,
             degraded: false,
             reported: false,
@@ -159,6 +173,7 @@ impl Plan {
             state: State::Open,
             is_replaceable: false,
         });
+        self.max_open = self.max_open.max(self.open());
         if self.open() >= self.wanted {
             // Log again the next time tunnels are missing.
             self.reported = false;
@@ -176,13 +191,23 @@ impl Plan {
         if self.attempts >= MAX_ATTEMPTS && self.open() > 0 {
             (self.attempts, self.degraded) = (0, true);
             self.backoff.reset();
-            self.dial_at = now + DEGRADED_RETRY_INTERVAL;
+            let has_all = self.cluster_size.is_some_and(|nodes| nodes.max(self.max_open) <= self.open());
+            let pause = self.search_backoff.next_delay();
+            self.dial_at = now + if has_all { pause.max(BLIND_SEARCH_INTERVAL) } else { pause };
         } else if self.attempts == MAX_ATTEMPTS
             && self.tunnels.iter().any(|tunnel| matches!(tunnel.state, State::Draining(_)))
         {
             self.dial_at = now;
         }
         (attempts, self.dial_at - now)
+    }
+
+    /// Records the size of the cluster, and restarts the search if a node has joined.
+    pub(crate) fn set_cluster_size(&mut self, nodes: usize, now: Instant) {
+        if self.cluster_size.replace(nodes).is_some_and(|before| nodes > before) {
+            self.search_backoff.reset();
+            self.dial_at = self.dial_at.min(now + JOIN_JITTER.mul_f32(rand::random()));
+        }
     }
 
     /// Records that a node asked for a tunnel to close.
@@ -242,6 +267,7 @@ impl Plan {
     fn redial_soon(&mut self, now: Instant) {
         (self.attempts, self.degraded) = (0, false);
         self.backoff.reset();
+        self.search_backoff.reset();
         let pause = if self.open() == 0 { Duration::ZERO } else { self.backoff.pause() };
         self.dial_at = now + pause;
     }
@@ -307,13 +333,14 @@ mod tests {
     /// A plan on a simulated clock, where dials complete instantly.
     struct Simulation {
         plan: Plan,
+        dials: u32,
         now: Instant,
     }
 
     impl Simulation {
         fn new(wanted: usize) -> Simulation {
             let now = Instant::now();
-            Simulation { plan: Plan::new(wanted, now), now }
+            Simulation { plan: Plan::new(wanted, now), now, dials: 0 }
         }
 
         /// Runs for `millis`, with dials reaching `nodes` in rotation. Returns the actions taken.
@@ -322,7 +349,7 @@ mod tests {
             let mut done = Vec::new();
             loop {
                 match self.plan.next(self.now) {
-                    Next::Dial => match nodes.next() {
+                    Next::Dial => match nodes.next().inspect(|_| self.dials += 1) {
                         Some(id) if self.plan.opened(&node(id), self.now).is_some() => {
                             done.push(format!("+{id}"))
                         }
@@ -358,9 +385,25 @@ mod tests {
         let mut sim = Simulation::new(2);
         assert_eq!(sim.run(29_000, &["a"]), ["+a", "fewer"]);
         assert_eq!(sim.run(300_000, &["a"]), [""; 0]);
-        assert_eq!(sim.run(DEGRADED_RETRY_INTERVAL.as_millis() as u64 + 4000, &["b"]), ["+b"]);
+        assert_eq!(sim.run(300_000, &["b"]), ["+b"]);
         sim.plan.ended(2, sim.now);
         assert_eq!(sim.run(20_000, &["a"]), ["fewer"], "reported again after a recovery");
+    }
+
+    #[test]
+    fn searches_become_rare_until_a_node_joins() {
+        for cluster_size in [None, Some(1), Some(3)] {
+            let mut sim = Simulation::new(2);
+            sim.plan.cluster_size = cluster_size;
+            sim.run(86_400_000, &["a"]);
+            assert!(sim.dials < 100, "{} dials in a day", sim.dials);
+        }
+        let mut sim = Simulation::new(2);
+        sim.plan.set_cluster_size(1, sim.now);
+        sim.run(3_000_000, &["a"]);
+        assert_eq!(sim.dials, 1 + MAX_ATTEMPTS);
+        sim.plan.set_cluster_size(2, sim.now);
+        assert_eq!(sim.run(6_000, &["a", "b"]), ["+b"]);
     }
 
     #[test]

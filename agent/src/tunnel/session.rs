@@ -49,6 +49,8 @@ pub(crate) enum Notice {
     Drain,
     /// Its node wants this many bulk lanes.
     BulkLanes(usize),
+    /// The cluster now has this many nodes.
+    Cluster(usize),
     Suspended,
     /// It responds again, with these endpoints.
     Recovered(BTreeMap<String, Public>),
@@ -71,6 +73,8 @@ pub(crate) struct Tunnel {
     pub(crate) node_id: NodeId,
     /// Needed to open lanes. `None` if the node does not support them.
     pub(crate) bundle: Option<Bundle>,
+    /// The size of the cluster, if the node reports it.
+    pub(crate) nodes: Option<usize>,
     session: AgentSession<BoxIo>,
     sender: ControlSender,
     receiver: ControlReceiver,
@@ -128,12 +132,12 @@ impl Tunnel {
         streams: Streams,
         listeners: Follower,
     ) -> Result<Tunnel, AgentError> {
-        let NodeConnection { io, node_id, bundle, traces, .. } = connection;
+        let NodeConnection { io, node_id, bundle, nodes, traces, .. } = connection;
         let (session, control) = AgentSession::handshake(io, settings).await?;
         let (sender, receiver) = control.split();
         let (streams, registrations) =
             (streams.of_tunnel(traces), Registrations::new(node_id.clone(), listeners));
-        Ok(Tunnel { node_id, bundle, session, sender, receiver, streams, registrations })
+        Ok(Tunnel { node_id, bundle, nodes, session, sender, receiver, streams, registrations })
     }
 
     /// A handle to the tunnel's PING round-trip time.
@@ -209,6 +213,7 @@ impl Tunnel {
                     Ok(Some(Message::Replaced)) => streams.shutdown.replaced.cancel(),
                     Ok(Some(Message::Renewed)) => renewal.accepted(),
                     Ok(Some(Message::BulkLanes { count })) => notify(Notice::BulkLanes(count)).await,
+                    Ok(Some(Message::Cluster { nodes })) => notify(Notice::Cluster(nodes)).await,
                     Ok(Some(Message::RenewalRefused { code, message })) => renewal.refused(&code, &message),
                     Ok(Some(_)) if !listening => {}
                     Ok(Some(message)) => match (registrations.is_withdrawal(&message), registrations.on_message(message)) {
@@ -388,6 +393,7 @@ mod tests {
                 let tunnel = Tunnel {
                     node_id: "node".parse().unwrap(),
                     bundle: None,
+                    nodes: None,
                     session,
                     sender,
                     receiver,

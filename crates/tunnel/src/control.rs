@@ -167,6 +167,11 @@ pub enum Message {
         /// Human-readable reason, for the agent's log.
         message: String,
     },
+    /// Node: a node has joined or left the cluster.
+    Cluster {
+        /// The number of active nodes.
+        nodes: usize,
+    },
     /// Node: open bulk lanes until there are this many.
     BulkLanes {
         /// At most [`MAX_BULK_LANES`](crate::limits::MAX_BULK_LANES).

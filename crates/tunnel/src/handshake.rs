@@ -25,6 +25,8 @@ pub const WS_PROTOCOL: &str = "piko-tunnel.v1";
 pub const WS_TCP_PROTOCOL: &str = "piko-tcp.v1";
 /// In the 101: the node's ID.
 pub const NODE_ID: HeaderName = HeaderName::from_static("x-piko-node-id");
+/// In the 101: the number of active nodes in the cluster.
+pub const NODES: HeaderName = HeaderName::from_static("x-piko-nodes");
 /// In the 101: the node's version.
 pub const NODE_VERSION: HeaderName = HeaderName::from_static("x-piko-node-version");
 /// In the request: the agent's ID, for logs and status only.

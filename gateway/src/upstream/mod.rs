@@ -3,6 +3,7 @@
 mod admit;
 mod agent;
 mod changes;
+mod cluster_size;
 mod grant;
 mod handshake;
 mod lanes;

@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::limiter::{ConnState, StateHandle};
 use piko_net::{AcceptedConnection, ConnLimits, Port};
 use piko_tunnel::agent_info::AgentInfo;
-use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, TRACES, YAMUX_PATH};
+use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, TRACES, YAMUX_PATH};
 use piko_tunnel::limits;
 use piko_wire::headers;
 use tokio::runtime::Handle;
@@ -27,7 +27,7 @@ use super::handshake::{Rejection, authenticate, raw};
 use super::rebalance;
 use super::replaced::Reporter;
 use super::shared::{Shared, UpstreamOptions};
-use super::{tunnel, yamux};
+use super::{cluster_size, tunnel, yamux};
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
@@ -93,6 +93,7 @@ impl UpstreamPort {
             abort: CancellationToken::new(),
             tunnels: TaskTracker::new(),
             replaced: Reporter::new(links),
+            cluster_size: tokio::sync::watch::Sender::new(1),
             reloads: Arc::default(),
         });
         let accepting = CancellationToken::new();
@@ -102,6 +103,8 @@ impl UpstreamPort {
         upstream.background.spawn(async move {
             stop.run_until_cancelled(reloads.watch_plugins(move || snapshot.load().plugins.current())).await;
         });
+        let publish = cluster_size::publish(table.clone(), upstream.shared.cluster_size.clone());
+        upstream.background.spawn(upstream.accepting.clone().run_until_cancelled_owned(publish));
         if options.rebalance.threshold > 0.0 {
             let (config, stop) = (options.rebalance.clone(), upstream.accepting.clone());
             let (tunnels, registry) = (options.tunnels.clone(), registry.clone());
@@ -283,6 +286,7 @@ async fn handle_handshake(
     }
     if lane.is_none() {
         headers.insert(LANES, HeaderValue::from(shared.options.workers.count()));
+        headers.insert(NODES, HeaderValue::from(*shared.cluster_size.borrow()));
         headers.insert(BUNDLE, agent.bundle.write());
     }
     // A separate task, because this one ends as soon as hyper has sent the 101.

@@ -59,6 +59,7 @@ pub(super) struct Shared {
     pub(super) abort: CancellationToken,
     pub(super) tunnels: TaskTracker,
     pub(super) replaced: Reporter,
+    pub(super) cluster_size: tokio::sync::watch::Sender<usize>,
     /// Notified when the configuration or the plugins have changed.
     pub(super) reloads: Arc<Reloads>,
 }

@@ -126,6 +126,7 @@ impl Listeners<'_> {
     async fn serve(&mut self, sender: &mut ControlSender, receiver: &mut ControlReceiver) -> SessionError {
         let mut drain = self.shared.options.tunnels.draining();
         let mut losses = self.shared.options.reservations.subscribe_losses();
+        let mut cluster_size = self.shared.cluster_size.subscribe();
         let (mut drain_sent, mut logged, mut suspended) = (false, false, false);
         loop {
             let message = async {
@@ -168,6 +169,7 @@ impl Listeners<'_> {
                     if suspended { self.suspend() } else { self.restore() }
                     None
                 }
+                Ok(()) = cluster_size.changed() => Some(Message::Cluster { nodes: *cluster_size.borrow() }),
                 count = self.target.bulk.wanted() => Some(Message::BulkLanes { count }),
                 () = sleep(LOG_DELAY), if !logged => {
                     logged = true;
