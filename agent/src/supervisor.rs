@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use piko_tunnel::SessionError;
 use piko_tunnel::liveness::line::Line;
@@ -15,6 +16,7 @@ use tracing::{info, warn};
 
 use crate::agent::{Agent, Event, report_dial_failure};
 use crate::dial::Bundle;
+use crate::dial::network::NetworkWatch;
 use crate::error::AgentError;
 use crate::serve::health::UnhealthyEndpoints;
 use crate::threads::{ThreadSlot, Threads};
@@ -28,6 +30,9 @@ const MAX_NOTICES: usize = 16;
 
 /// Capacity of the channel for listeners that are registered on a retry.
 const MAX_GRANTS: usize = 16;
+
+/// After a change of the network, a tunnel has this much more than its round trip to respond.
+const PROBE_MARGIN: Duration = Duration::from_millis(250);
 
 /// The tasks of the tunnels and of their lanes.
 type Serving = JoinSet<SessionError>;
@@ -50,6 +55,7 @@ pub(crate) async fn run(
         agent,
         threads,
         plan: Plan::new(agent.tunnels, Instant::now()),
+        network: NetworkWatch::new(),
         serving: JoinSet::new(),
         tunnels: HashMap::new(),
         drain_tokens: HashMap::new(),
@@ -78,6 +84,7 @@ struct Supervisor<'a, T> {
     agent: &'a Agent,
     threads: Arc<Threads>,
     plan: Plan,
+    network: NetworkWatch,
     serving: Serving,
     /// By tunnel ID.
     tunnels: HashMap<u64, Running>,
@@ -131,6 +138,12 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 () = shutdown.cancelled() => return,
                 Some(ended) = self.serving.join_next_with_id() => self.ended(ended),
                 Some((id, notice)) = noticed.recv() => self.noticed(id, notice),
+                change = self.network.changed() => {
+                    info!(change, "network changed: checking the tunnels");
+                    self.tunnels.values().for_each(|Running { line, .. }| line.probe(line.min_rtt() + PROBE_MARGIN));
+                    dial = None;
+                    self.plan.network_changed(Instant::now());
+                }
                 Some((node_id, public)) = granted.recv() => (self.on_event)(Event::Connected { node_id, public }),
                 opened = async { dial.as_mut().expect("polled only while a dial is in progress").await },
                     if dial.is_some() =>
@@ -196,6 +209,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         if let Some(nodes) = tunnel.nodes {
             self.plan.set_cluster_size(nodes, Instant::now());
         }
+        self.network.add(tunnel.addr);
         let listeners = public.values().filter(|public| public.refused.is_none()).count();
         info!(node.id = %node_id, listeners, "connected");
         let (line, round_trip, retire) = (tunnel.line(), tunnel.round_trip(), CancellationToken::new());

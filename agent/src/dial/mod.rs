@@ -4,6 +4,7 @@ pub(crate) mod cluster;
 mod connect;
 mod describe;
 mod lost;
+pub(crate) mod network;
 pub(crate) mod proxy;
 pub(crate) mod proxy_env;
 mod purpose;

@@ -263,6 +263,12 @@ impl Plan {
         self.open() == 0
     }
 
+    /// Records that the network has changed, and that the caller has abandoned any dial.
+    pub(crate) fn network_changed(&mut self, now: Instant) {
+        self.dialing = false;
+        self.redial_soon(now);
+    }
+
     /// Schedules a replacement soon, with jitter so that agents that lost the same node do not dial in lockstep.
     fn redial_soon(&mut self, now: Instant) {
         (self.attempts, self.degraded) = (0, false);

@@ -1,6 +1,7 @@
 //! The lifecycle of one tunnel: handshake, listener registration, accepting streams, and graceful close.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +72,8 @@ pub(crate) struct SupervisorChannels {
 /// A tunnel with all listeners registered, or an extra lane of one.
 pub(crate) struct Tunnel {
     pub(crate) node_id: NodeId,
+    /// The address of the node, or of the load balancer or proxy in front of it.
+    pub(crate) addr: SocketAddr,
     /// Needed to open lanes. `None` if the node does not support them.
     pub(crate) bundle: Option<Bundle>,
     /// The size of the cluster, if the node reports it.
@@ -132,12 +135,12 @@ impl Tunnel {
         streams: Streams,
         listeners: Follower,
     ) -> Result<Tunnel, AgentError> {
-        let NodeConnection { io, node_id, bundle, nodes, traces, .. } = connection;
+        let NodeConnection { io, node_id, addr, bundle, nodes, traces, .. } = connection;
         let (session, control) = AgentSession::handshake(io, settings).await?;
         let (sender, receiver) = control.split();
         let (streams, registrations) =
             (streams.of_tunnel(traces), Registrations::new(node_id.clone(), listeners));
-        Ok(Tunnel { node_id, bundle, nodes, session, sender, receiver, streams, registrations })
+        Ok(Tunnel { node_id, addr, bundle, nodes, session, sender, receiver, streams, registrations })
     }
 
     /// A handle to the tunnel's PING round-trip time.
@@ -392,6 +395,7 @@ mod tests {
                 let (sender, receiver) = control.split();
                 let tunnel = Tunnel {
                     node_id: "node".parse().unwrap(),
+                    addr: ([127, 0, 0, 1], 1).into(),
                     bundle: None,
                     nodes: None,
                     session,
