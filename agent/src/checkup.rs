@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use piko_net::tls::{ClientTls, ClientTlsConfig, LiveClientTls};
 use piko_service::client::connect;
@@ -12,7 +13,7 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::config::{ConnectConfig, HttpScheme, Listener, ServiceAddr, Transport};
+use crate::config::{AgentConfig, ConnectConfig, HttpScheme, Listener, ServiceAddr, Transport};
 use crate::dial::cluster::Cluster;
 use crate::dial::proxy_env;
 use crate::dial::{NodeConnection, Purpose};
@@ -27,6 +28,16 @@ pub struct ReachedNode {
     pub node_version: Option<String>,
     /// The address of the node, or of the load balancer in front of it.
     pub addr: SocketAddr,
+}
+
+/// The properties of the connection to a node.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Line {
+    /// The time from the upgrade request to its response.
+    pub round_trip: Duration,
+    /// The algorithm with which the agent sends, if the system reports it.
+    pub congestion_control: Option<String>,
 }
 
 /// The parameters that a server presented in its TLS handshake.
@@ -69,6 +80,17 @@ pub async fn reach(connect: &ConnectConfig, transport: Transport) -> Result<Reac
     let dialed = Cluster::new(&connect)?.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
     let NodeConnection { node_id, node_version, addr, .. } = dialed;
     Ok(ReachedNode { node_id, node_version, addr })
+}
+
+/// Like [`reach`], with the configured transport and socket options.
+///
+/// # Errors
+/// If the handshake fails.
+pub async fn line(config: &AgentConfig) -> Result<Line, AgentError> {
+    let cluster = Cluster::new(&config.connect)?.for_tunnels((&config.tunnel).into());
+    let NodeConnection { round_trip, congestion_control, .. } =
+        cluster.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
+    Ok(Line { round_trip, congestion_control })
 }
 
 /// Performs a TLS handshake to inspect a server. The certificate is not verified.

@@ -13,6 +13,7 @@ mod token_command;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
@@ -95,6 +96,10 @@ pub(crate) struct NodeConnection {
     pub node_version: Option<String>,
     /// The address of the node, or of the load balancer in front of it.
     pub addr: SocketAddr,
+    /// The time from the upgrade request to its response.
+    pub round_trip: Duration,
+    /// The algorithm with which a tunnel sends, if the system reports it.
+    pub congestion_control: Option<String>,
     /// The size of the cluster. Nodes report it since 0.5.
     pub nodes: Option<usize>,
     /// The node makes the trace sampling decision.
@@ -139,7 +144,7 @@ async fn handshake(
     let forwards = matches!(purpose, Purpose::Tcp(..) | Purpose::Udp(_));
     let proxy = options.proxy.as_ref().map(|proxy| (proxy, options.user_agent()));
     let (io, addr) = connect::connect(&options.url, options.tls()?, proxy, purpose).await?;
-    let name = options.url.to_string();
+    let (name, start) = (options.url.to_string(), Instant::now());
     let exchange = async {
         let failed = |e| DialError::Http(name.clone(), e);
         let (mut sender, connection) =
@@ -184,8 +189,11 @@ async fn handshake(
     if forwards && !websocket {
         io = Box::new(AbortOnDrop::new(io));
     }
+    let mut congestion_control = None;
     if let Some(tunnel) = options.tunnel.as_ref().filter(|_| !forwards) {
-        io = Box::new(tunnel.tune(io, |io| io::socket(&**io)));
+        let tuned = tunnel.tune(io, |io| io::socket(&**io));
+        congestion_control = tuned.socket().and_then(piko_net::multiplexed::congestion_control);
+        io = Box::new(tuned);
     }
     let io = io::rewind(read, io);
     let io: BoxIo = match (websocket, forwards) {
@@ -201,6 +209,8 @@ async fn handshake(
         node_id: header_str(NODE_ID).and_then(|id| id.parse().ok()).unwrap_or_else(NodeId::unnamed),
         node_version: header_str(NODE_VERSION).map(str::to_owned),
         addr,
+        round_trip: start.elapsed(),
+        congestion_control,
         nodes: header_str(NODES).and_then(|nodes| nodes.parse().ok()),
         traces: headers.contains_key(TRACES),
         has_subprotocol: headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL),

@@ -24,7 +24,7 @@ pub(super) async fn check(config: &AgentConfig) -> Report {
         Ok(None) => connectivity(&mut report, &config.connect).await,
         Err(e) => report.problem("proxy", e.to_string(), "correct connect.proxy_url"),
     }
-    tunnel(&mut report, &config.connect).await;
+    tunnel(&mut report, config).await;
     services(&mut report, config).await;
     discovery(&mut report, config).await;
     report
@@ -56,7 +56,8 @@ async fn connectivity(report: &mut Report, connect: &ConnectConfig) {
 }
 
 /// Checks that a node accepts a tunnel over each transport.
-async fn tunnel(report: &mut Report, connect: &ConnectConfig) {
+async fn tunnel(report: &mut Report, config: &AgentConfig) {
+    let connect = &config.connect;
     let upgrade = checkup::reach(connect, Transport::Upgrade).await;
     let websocket = checkup::reach(connect, Transport::Websocket).await;
     let refused = |e: &AgentError| e.is_not_permitted();
@@ -90,6 +91,30 @@ async fn tunnel(report: &mut Report, connect: &ConnectConfig) {
     }
     let Ok(reached) = upgrade.or(websocket) else { return };
     version(report, reached.node_version.as_deref());
+    match checkup::line(config).await {
+        Ok(found) => line(report, &found, &config.tunnel.congestion_control, reached.addr.ip().is_loopback()),
+        Err(e) => report.skip("line", format!("not measured: {e}")),
+    }
+}
+
+fn line(report: &mut Report, line: &checkup::Line, setting: &str, is_loopback: bool) {
+    let actual = line.congestion_control.as_deref();
+    let millis = line.round_trip.as_secs_f64() * 1e3;
+    let message =
+        format!("round trip {millis:.1} ms, congestion control {}", actual.unwrap_or("of the system"));
+    let wanted = match setting {
+        "auto" if !is_loopback && actual.is_some() => Some("bbr"),
+        "auto" | "system" => actual,
+        name => Some(name),
+    };
+    match wanted.filter(|_| wanted != actual) {
+        None => report.good("line", message),
+        Some(name) => report.warn(
+            "line",
+            format!("{message}: {name} is not available"),
+            &format!("on Linux, run `modprobe tcp_{name}` and add {name} to the sysctl net.ipv4.tcp_allowed_congestion_control; or set tunnel.congestion_control to system"),
+        ),
+    }
 }
 
 fn describe(reached: &ReachedNode) -> String {

@@ -69,9 +69,14 @@ impl<I: AsyncWrite + Unpin> ShortQueue<I> {
         queue
     }
 
+    /// The TCP connection.
+    pub fn socket(&self) -> Option<&TcpStream> {
+        (self.socket)(&self.io)
+    }
+
     /// A socket is writable below half its mark.
     fn set_mark(&self) {
-        if let Some(socket) = (self.socket)(&self.io) {
+        if let Some(socket) = self.socket() {
             set_max_unsent(socket, self.rate.quantum.saturating_mul(2).min(MAX_UNSENT as usize) as u32);
         }
     }
@@ -80,7 +85,7 @@ impl<I: AsyncWrite + Unpin> ShortQueue<I> {
         if self.credit == 0 {
             ready!(Pin::new(&mut self.io).poll_flush(cx))?;
             #[cfg(target_os = "linux")]
-            if let Some(socket) = (self.socket)(&self.io) {
+            if let Some(socket) = self.socket() {
                 ready!(poll_below_mark(socket, cx))?;
             }
             self.credit = self.rate.quantum;
