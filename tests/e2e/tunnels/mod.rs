@@ -4,6 +4,7 @@ mod early_data;
 mod go_access;
 pub(crate) mod go_tunnels;
 mod lanes;
+mod lines;
 pub(crate) mod protocol;
 pub(crate) mod public_ports;
 mod stream_close;

@@ -7,6 +7,7 @@ pub mod client;
 pub mod go_agent;
 pub mod http2;
 pub mod lan;
+pub mod line;
 pub mod nginx;
 pub mod pebble;
 pub mod program;

@@ -1,0 +1,245 @@
+//! Tunnels on slow and interrupted lines, on a paused clock.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response, header};
+use piko_test_support::line::Line;
+use piko_tunnel::session::agent::{AgentSession, Incoming};
+use piko_tunnel::session::bulk_lanes::BulkLanes;
+use piko_tunnel::session::node::{self, Opener};
+use piko_tunnel::stream::body::RecvBody;
+use piko_tunnel::stream::receive::{ReceiveError, Receiver};
+use piko_tunnel::stream::send::Sender;
+use piko_tunnel::{SessionError, Settings, TunnelConfig};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn defaults() -> Settings {
+    Settings::from(&TunnelConfig::default())
+}
+
+struct Tunnel {
+    opener: Opener,
+    incoming: mpsc::UnboundedReceiver<Incoming>,
+    driver: JoinHandle<SessionError>,
+}
+
+impl Tunnel {
+    async fn open(line: &Arc<Line>) -> Tunnel {
+        Tunnel::with(line, defaults(), defaults()).await
+    }
+
+    async fn with(line: &Arc<Line>, node: Settings, agent: Settings) -> Tunnel {
+        let ((near, far), (arrived, incoming)) = (line.pipe(), mpsc::unbounded_channel());
+        tokio::spawn(async move {
+            let (mut session, _control) = AgentSession::handshake(far, &agent).await.unwrap();
+            while let Some(Ok(incoming)) = session.accept().await {
+                let _ = arrived.send(incoming);
+            }
+        });
+        let (opener, driver, control) = node::handshake(near, &node).await.unwrap();
+        Tunnel { opener, incoming, driver: tokio::spawn(async move { (driver.run().await, control).0 }) }
+    }
+
+    /// Opens a stream, and returns both ends of its request body and of its response body.
+    async fn stream(&mut self, length: Option<usize>) -> [(Sender, Receiver); 2] {
+        let headers = HeaderMap::from_iter(length.map(|length| (header::CONTENT_LENGTH, length.into())));
+        let (mut request, mut response) =
+            (Request::post("http://service/").body(()).unwrap(), Response::new(()));
+        for sent in [request.headers_mut(), response.headers_mut()] {
+            sent.clone_from(&headers);
+            self.opener.windows().allow_move(sent);
+        }
+        let (pending, up) = self.opener.ready().await.unwrap().send_request(request, false).unwrap();
+        let Incoming { request, mut respond } = self.incoming.recv().await.unwrap();
+        let down =
+            Sender::new(respond.send_response(response, false).unwrap(), request.body().windows().clone());
+        let (mut head, body) = pending.await.unwrap().into_parts();
+        let body = self.opener.windows().receive_message(&mut head.headers, body);
+        assert_eq!([request.headers(), &head.headers], [&headers; 2]);
+        [(self.opener.sender(up), request.into_body()), (down, body)]
+    }
+
+    /// Dials bulk lanes on demand, and returns them as they open.
+    fn dial_lanes(&self, line: &Arc<Line>) -> mpsc::UnboundedReceiver<Tunnel> {
+        let (opener, line, (opened, all)) = (self.opener.clone(), line.clone(), mpsc::unbounded_channel());
+        tokio::spawn(async move {
+            let (lanes, mut registered) = (BulkLanes::default(), Vec::new());
+            tokio::join!(lanes.relieve(&opener), async {
+                while !opened.is_closed() {
+                    if lanes.wanted().await > lanes.count() {
+                        let lane = Tunnel::open(&line).await;
+                        registered.push(lanes.add(lane.opener.clone()));
+                        let _ = opened.send(lane);
+                    }
+                }
+            })
+        });
+        all
+    }
+
+    fn bytes(&self) -> u64 {
+        self.opener.windows().own_bytes().iter().sum()
+    }
+}
+
+/// Sends `length` bytes and then the trailers, and checks whatever arrives.
+async fn transfer(
+    (mut sender, mut receiver): (Sender, Receiver),
+    length: usize,
+    trailers: Option<HeaderMap>,
+) -> Result<(), ReceiveError> {
+    let sent = Bytes::from((0..251).collect::<Vec<u8>>().repeat(length / 251 + 1)).slice(..length);
+    let (mut left, expected) = (sent.clone(), trailers.clone());
+    tokio::spawn(async move {
+        sender.data(sent, trailers.is_none()).await?;
+        trailers.map_or(Ok(()), |trailers| sender.trailers(trailers))
+    });
+    while let Some(chunk) = receiver.data().await.transpose()? {
+        assert!(chunk == left.split_to(chunk.len()));
+        assert!(left.is_empty() || !receiver.is_end_stream());
+    }
+    assert_eq!((left.len(), receiver.trailers().await?), (0, expected));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_outlive_an_outage_until_the_session_timeout() {
+    let line = Line::new(1 << 20);
+    let mut tunnel = Tunnel::open(&line).await;
+    let [up, down] = tunnel.stream(None).await;
+    let state = tunnel.opener.windows().line();
+    line.interrupt();
+    timeout(16 * SECOND, state.until_suspended(true)).await.unwrap();
+    sleep(100 * SECOND).await;
+    line.restore();
+    transfer(up, 1000, None).await.unwrap();
+    timeout(SECOND, state.until_suspended(false)).await.unwrap();
+    line.interrupt();
+    timeout(16 * SECOND, state.until_suspended(true)).await.expect("an outage is no long round trip");
+    assert!(timeout(121 * SECOND, transfer(down, 1000, None)).await.unwrap().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_session_timeout_a_silent_tunnel_closes_at_once() {
+    let line = Line::new(1 << 20);
+    let tunnel =
+        Tunnel::with(&line, Settings { session_timeout: Duration::ZERO, ..defaults() }, defaults()).await;
+    line.interrupt();
+    assert!(matches!(timeout(16 * SECOND, tunnel.driver).await, Ok(Ok(SessionError::Dead(_)))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sender_behind_a_deep_buffer_is_not_suspended() {
+    let strict = || Settings { session_timeout: Duration::ZERO, ..defaults() };
+    let mut tunnel = Tunnel::with(&Line::new(8_000), strict(), strict()).await;
+    for direction in tunnel.stream(None).await {
+        transfer(direction, 400_000, None).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_tunnel_has_one_ping_per_interval_of_the_agent() {
+    for (node, agent, expected) in [(10, 10, 10), (10, 60, 60), (2, 60, 2)] {
+        let [node, agent] =
+            [node, agent].map(|seconds| Settings { ping_interval: seconds * SECOND, ..defaults() });
+        let tunnel = Tunnel::with(&Line::new(1 << 20), node, agent).await;
+        sleep(1000 * expected * SECOND).await;
+        let pings = tunnel.bytes() / 34;
+        assert!((950..1070).contains(&pings), "{pings} at {expected} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_times_out_for_its_client_but_not_for_the_line() {
+    let line = Line::new(1 << 20);
+    let [(mut sender, receiver), _down] = Tunnel::open(&line).await.stream(None).await;
+    let body = RecvBody::new(receiver, None);
+    let progress = body.progress();
+    let reading = tokio::spawn(async move {
+        progress.within(Some(10 * SECOND), http_body_util::BodyExt::collect(body)).await.is_some()
+    });
+    sender.data(vec![0; 100_000].into(), false).await.unwrap();
+    sleep(SECOND).await;
+    line.interrupt();
+    sleep(60 * SECOND).await;
+    assert!(!reading.is_finished());
+    line.restore();
+    assert!(!timeout(12 * SECOND, reading).await.unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_moves_only_once_it_delays_another_stream() {
+    let line = Line::new(125_000);
+    let mut tunnel = Tunnel::open(&line).await;
+    let lanes = tunnel.dial_lanes(&line);
+    let [_up, down] = tunnel.stream(Some(4 << 20)).await;
+    let download = tokio::spawn(transfer(down, 4 << 20, None));
+    sleep(5 * SECOND).await;
+    assert!(lanes.is_empty());
+    let [_keys, echo] = tunnel.stream(None).await;
+    sleep(10 * SECOND).await;
+    let start = Instant::now();
+    transfer(echo, 36, None).await.unwrap();
+    assert!(start.elapsed() < SECOND / 30 && !download.is_finished());
+    download.await.unwrap().unwrap();
+}
+
+/// The sizes make transfers end before, during and after their move.
+#[tokio::test(start_paused = true)]
+async fn moved_transfers_arrive_whole() {
+    for seed in 0..10 {
+        let (mut rng, line) = (StdRng::seed_from_u64(seed), Line::new(1 << 20));
+        let mut tunnel = Tunnel::open(&line).await;
+        let (mut lanes, _session) = (tunnel.dial_lanes(&line), tunnel.stream(None).await);
+        let mut running = Vec::new();
+        for _ in 0..8 {
+            let length = rng.random_range(60_000..1_500_000);
+            for direction in tunnel.stream(rng.random::<bool>().then_some(length)).await {
+                let trailers = rng.random::<bool>().then(|| HeaderMap::from_iter([(header::ETAG, 7.into())]));
+                running.push(tokio::spawn(transfer(direction, length, trailers)));
+            }
+        }
+        for transfer in running {
+            timeout(60 * SECOND, transfer)
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap_or_else(|e| panic!("seed {seed}: {e}"));
+        }
+        let moved: u64 = std::iter::from_fn(|| lanes.try_recv().ok()).map(|lane| lane.bytes()).sum();
+        assert!(moved > 500_000, "seed {seed}: {moved} bytes");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_loss_of_a_bulk_lane_fails_its_transfer_and_nothing_else() {
+    let line = Line::new(125_000);
+    let mut tunnel = Tunnel::open(&line).await;
+    let mut lanes = tunnel.dial_lanes(&line);
+    let ([_up, down], [keys, _echo]) = (tunnel.stream(None).await, tunnel.stream(None).await);
+    let download = tokio::spawn(transfer(down, 4 << 20, None));
+    sleep(15 * SECOND).await;
+    lanes.try_recv().unwrap().driver.abort();
+    assert!(download.await.unwrap().is_err());
+    transfer(keys, 36, None).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_movable_body_is_held_to_its_length() {
+    let mut tunnel = Tunnel::open(&Line::new(1 << 20)).await;
+    for sent in [0, 99_999, 100_001] {
+        for direction in tunnel.stream(Some(100_000)).await {
+            assert!(transfer(direction, sent, None).await.is_err(), "{sent} bytes");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Agents on slow and interrupted lines.
+
+use std::sync::Arc;
+
+use futures_util::{SinkExt as _, StreamExt as _, TryStreamExt as _};
+use piko_test_support::client::{get, send};
+use piko_test_support::line::Line;
+use piko_test_support::program::{Node, Program, agent, cluster};
+use piko_test_support::service::{Service, pattern};
+use piko_test_support::{eventually, within};
+use sha2::{Digest as _, Sha256};
+use tokio::net::TcpStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+use tokio_tungstenite::{WebSocketStream, client_async};
+
+use crate::piko;
+
+const APP: [(&str, &str); 1] = [("x-piko-endpoint", "app")];
+const QUICK: [&str; 2] = ["--tunnel.ping-interval=200ms", "--tunnel.ping-timeout=2s"];
+const SUSPENDED: &str = "piko_upstream_tunnels_suspended";
+
+/// The agent is on the first of two nodes.
+async fn site(line: &Arc<Line>, node: &[&str], flags: &[&str]) -> (Vec<Node>, Program, Service) {
+    let (nodes, service) = (cluster(piko(), 2, node).await, Service::start("one").await);
+    let flags = [flags, &["--connect.tunnels=1"]].concat();
+    let agent = agent(piko(), line.to(nodes[0].upstream).await, &format!("app/{}", service.addr), &flags);
+    nodes[1].routes("app", 200).await;
+    (nodes, agent, service)
+}
+
+async fn session(node: &Node) -> WebSocketStream<TcpStream> {
+    let mut request = "ws://localhost/ws".into_client_request().unwrap();
+    request.headers_mut().insert("x-piko-endpoint", "app".parse().unwrap());
+    client_async(request, TcpStream::connect(node.proxy).await.unwrap()).await.unwrap().0
+}
+
+async fn echoes(session: &mut WebSocketStream<TcpStream>) -> bool {
+    session.send(Message::text("key")).await.is_ok()
+        && matches!(within("the echo", session.next()).await, Some(Ok(Message::Text(_))))
+}
+
+async fn gauge(node: &Node, name: &str, value: f64) {
+    eventually(&format!("{name} is {value}"), || async { (node.metric(name).await == value).then_some(()) })
+        .await;
+}
+
+#[tokio::test]
+async fn sessions_outlive_an_outage_in_which_nothing_is_routed() {
+    let line = Line::new(1 << 20);
+    let (nodes, _agent, _service) = site(&line, &QUICK, &QUICK).await;
+    let mut sessions = [session(&nodes[0]).await, session(&nodes[1]).await];
+    line.interrupt();
+    gauge(&nodes[0], SUSPENDED, 1.0).await;
+    nodes[1].routes("app", 502).await;
+    assert_eq!(nodes[0].status("/status/upstream/tunnels").await[0]["suspended"], true);
+    line.restore();
+    for session in &mut sessions {
+        assert!(echoes(session).await);
+    }
+    nodes[1].routes("app", 200).await;
+}
+
+#[tokio::test]
+async fn a_replacement_serves_while_the_old_tunnel_keeps_its_session() {
+    let line = Line::new(1 << 20);
+    // Only the agent's report can suspend the tunnel on the node.
+    let (nodes, _agent, _service) = site(&line, &["--tunnel.ping-timeout=50s"], &QUICK).await;
+    let mut session = session(&nodes[0]).await;
+    line.interrupt_open();
+    let (local, relayed) =
+        tokio::join!(send(nodes[0].proxy, "PUT", "/", &APP, "a".into()), get(nodes[1].proxy, "/", &APP));
+    assert_eq!((local.unwrap().status, relayed.unwrap().status), (200, 200));
+    gauge(&nodes[0], SUSPENDED, 1.0).await;
+    line.restore();
+    assert!(echoes(&mut session).await);
+    drop(session);
+    gauge(&nodes[0], "piko_upstream_tunnels", 1.0).await;
+    nodes[1].routes("app", 200).await;
+}
+
+#[tokio::test]
+async fn a_kick_closes_a_suspended_tunnel_and_neither_end_waits_for_an_empty_one() {
+    let line = Line::new(1 << 20);
+    let (mut nodes, _agent, service) = site(&line, &QUICK, &QUICK).await;
+    let mut session = session(&nodes[0]).await;
+    let mut idle = agent(piko(), line.to(nodes[0].upstream).await, &format!("idle/{}", service.addr), &QUICK);
+    nodes[0].routes("idle", 200).await;
+    line.interrupt();
+    gauge(&nodes[0], SUSPENDED, 2.0).await;
+    let kick = format!("/tunnels/kick?id={}", nodes[0].status("/status/upstream/tunnels").await[0]["id"]);
+    assert_eq!(send(nodes[0].admin, "POST", &kick, &[], "".into()).await.unwrap().status, 200);
+    assert!(!echoes(&mut session).await);
+    drop(session);
+    for program in [&mut idle, &mut nodes[0].program] {
+        program.signal("TERM");
+        assert!(program.ended("the exit").await.success());
+    }
+}
+
+#[tokio::test]
+async fn a_relayed_session_outlives_a_frozen_node() {
+    let (nodes, _agent, _service) = site(&Line::new(1 << 20), &QUICK, &[]).await;
+    let mut session = session(&nodes[1]).await;
+    nodes[0].program.signal("STOP");
+    eventually("the link is given up", || async {
+        nodes[1].program.log().contains("peer link lost").then_some(())
+    })
+    .await;
+    nodes[0].program.signal("CONT");
+    assert!(echoes(&mut session).await);
+}
+
+#[tokio::test]
+async fn transfers_beside_a_session_arrive_whole_over_bulk_lanes() {
+    let (nodes, _agent, _service) = site(&Line::new(400_000), &[], &[]).await;
+    let mut session = session(&nodes[0]).await;
+    let body = pattern(3_000_000).try_collect::<Vec<_>>().await.unwrap().concat();
+    let (download, upload) = tokio::join!(
+        get(nodes[1].proxy, "/bytes/3000000", &APP),
+        send(nodes[1].proxy, "POST", "/upload", &APP, body.clone().into())
+    );
+    assert!(download.unwrap().body == body);
+    assert!(upload.unwrap().text().contains(&format!("{:x}", Sha256::digest(&body))));
+    assert!(nodes[0].metric("piko_upstream_lanes").await >= 1.0);
+    assert!(echoes(&mut session).await);
+}
+
+#[tokio::test]
+async fn an_upload_does_not_time_out_while_the_line_delivers_it() {
+    let (nodes, _agent, _service) = site(&Line::new(40_000), &["--proxy.timeout=5s"], &[]).await;
+    let upload = async |node: &Node| {
+        send(node.proxy, "POST", "/upload", &APP, vec![0; 240_000].into()).await.unwrap().status
+    };
+    assert_eq!(tokio::join!(upload(&nodes[0]), upload(&nodes[1])), (200, 200));
+}

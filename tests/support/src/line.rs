@@ -1,0 +1,88 @@
+//! A slow line that can be interrupted. Like a load balancer, it buffers whatever its ends write.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+
+const DELAY: Duration = Duration::from_millis(20);
+
+/// Its tasks end with the test's runtime.
+pub struct Line {
+    bytes_per_second: u32,
+    /// Connections with a lower number deliver nothing.
+    blocked: watch::Sender<usize>,
+    connections: AtomicUsize,
+}
+
+impl Line {
+    /// Each direction of each connection has this rate.
+    pub fn new(bytes_per_second: u32) -> Arc<Line> {
+        Arc::new(Line { bytes_per_second, blocked: watch::Sender::new(0), connections: AtomicUsize::new(0) })
+    }
+
+    /// Holds back the data of all connections.
+    pub fn interrupt(&self) {
+        self.blocked.send_replace(usize::MAX);
+    }
+
+    /// Holds back the data of the open connections, while new ones work.
+    pub fn interrupt_open(&self) {
+        self.blocked.send_replace(self.connections.load(SeqCst));
+    }
+
+    /// Delivers again.
+    pub fn restore(&self) {
+        self.blocked.send_replace(0);
+    }
+
+    /// The two ends of a connection in memory.
+    pub fn pipe(self: &Arc<Self>) -> (DuplexStream, DuplexStream) {
+        let ((near, a), (far, b)) = (duplex(16 << 10), duplex(16 << 10));
+        self.join(a, b);
+        (near, far)
+    }
+
+    /// Returns an address that leads to `to` over this line.
+    pub async fn to(self: &Arc<Self>, to: SocketAddr) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let (addr, line) = (listener.local_addr().expect("its address"), self.clone());
+        tokio::spawn(async move {
+            while let Ok((near, _)) = listener.accept().await {
+                if let Ok(far) = TcpStream::connect(to).await {
+                    line.join(near, far);
+                }
+            }
+        });
+        addr
+    }
+
+    fn join<S: AsyncRead + AsyncWrite + Send + 'static>(self: &Arc<Self>, a: S, b: S) {
+        let ((a, b), number) = ((split(a), split(b)), self.connections.fetch_add(1, SeqCst));
+        for (mut from, mut to) in [(a.0, b.1), (b.0, a.1)] {
+            let (queue, mut queued) = mpsc::unbounded_channel();
+            let (rate, mut blocked) = (self.bytes_per_second, self.blocked.subscribe());
+            tokio::spawn(async move {
+                let (mut packet, mut free_at) = ([0; 1400], Instant::now());
+                while let Ok(length @ 1..) = from.read(&mut packet).await {
+                    free_at = free_at.max(Instant::now()) + Duration::from_secs(length as u64) / rate;
+                    queue.send((free_at + DELAY, packet[..length].to_vec())).ok()?;
+                }
+                queue.send((free_at + DELAY, Vec::new())).ok()
+            });
+            tokio::spawn(async move {
+                while let Some((due, packet)) = queued.recv().await {
+                    sleep_until(due).await;
+                    drop(blocked.wait_for(|below| number >= *below).await);
+                    to.write_all(&packet).await.ok()?;
+                }
+                to.shutdown().await.ok()
+            });
+        }
+    }
+}
