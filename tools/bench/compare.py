@@ -35,12 +35,12 @@ PAGE = parts.ROOT / "docs/benchmarks.md"
 DEFAULT_BUILD = parts.PIKO == (parts.ROOT / "bin/piko").resolve()
 
 
-def find_optional(results: Results, name: str, variable: str, *programs: str) -> Path | None:
+def find_optional(skipped: list[str], name: str, variable: str, *programs: str) -> Path | None:
     """Return the path in the variable: a program, or the directory of `programs`."""
     if not os.environ.get(variable):
         what = f"the directory of {' and '.join(programs)}" if programs else "the path of its binary"
         print(f"skipping {name}: set {variable} to {what}", file=sys.stderr)
-        results["skipped"].append(name)
+        skipped.append(name)
         return None
     path = Path(os.environ[variable]).resolve()
     for file in [path / program for program in programs] or [path]:
@@ -56,29 +56,33 @@ def version(program: str | Path, flag: str = "--version") -> str:
 
 
 def find_systems(results: Results) -> Systems:
-    versions = results["versions"]
+    versions, skipped = results["versions"], results["skipped"]
     found: Systems = {PIKO: partial(systems.piko, parts.PIKO)}
     versions[PIKO] = version(parts.PIKO)
-    if path := find_optional(results, PIKO_PLAIN, "PIKO_PLAIN"):
+    if path := find_optional(skipped, PIKO_PLAIN, "PIKO_PLAIN"):
         found[PIKO_PLAIN] = partial(systems.piko, path)
     found[NGINX] = systems.nginx_hops
     versions["NGINX"] = version(parts.NGINX, "-v")
-    if path := find_optional(results, GO_PIKO, "GO_PIKO"):
+    if path := find_optional(skipped, GO_PIKO, "GO_PIKO"):
         found[GO_PIKO], versions[GO_PIKO] = partial(peers.go_piko, path), version(path)
-    if path := find_optional(results, FRP, "FRP", "frps", "frpc"):
+    if path := find_optional(skipped, FRP, "FRP", "frps", "frpc"):
         found[FRP], versions[FRP] = partial(peers.frp, path), version(path / "frps")
         found[FRP_TCP] = partial(peers.frp_tcp, path)
-    if path := find_optional(results, RATHOLE, "RATHOLE"):
+    if path := find_optional(skipped, RATHOLE, "RATHOLE"):
         found[RATHOLE], versions[RATHOLE] = partial(peers.rathole, path), version(path)
     return found
 
 
-def run(chosen: list[str], plan: Plan, file: Path) -> Results:
+def hardware() -> str:
     model = re.search(r"model name\s*:\s*(.*)", Path("/proc/cpuinfo").read_text())
     cores, kernel = len(os.sched_getaffinity(0)), os.uname().release.split("-")[0]
+    return f"{cores} cores ({model[1] if model else os.uname().machine}), Linux {kernel}"
+
+
+def run(chosen: list[str], plan: Plan, file: Path) -> Results:
     results = Results(
         date=time.strftime("%Y-%m-%d"),
-        hardware=f"{cores} cores ({model[1] if model else os.uname().machine}), Linux {kernel}",
+        hardware=hardware(),
         default_build=DEFAULT_BUILD,
         versions={},
         skipped=[],

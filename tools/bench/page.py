@@ -27,13 +27,17 @@ def render(results: Results) -> tuple[str, dict[str, str]]:
     return "\n".join(lines) + "\n", charts
 
 
-def write(results: Results, page: Path) -> None:
-    before, _, rest = page.read_text().partition(BEGIN)
-    _, found, after = rest.partition(END)
+def replace_section(page: Path, begin: str, end: str, markdown: str) -> None:
+    before, _, rest = page.read_text().partition(begin)
+    _, found, after = rest.partition(end)
     if not found:
-        raise SystemExit(f"{page} needs the lines {BEGIN.strip()} and {END.strip()}")
+        raise SystemExit(f"{page} needs the lines {begin.strip()} and {end.strip()}")
+    page.write_text(before + begin + markdown + end + after)
+
+
+def write(results: Results, page: Path) -> None:
     markdown, charts = render(results)
-    page.write_text(before + BEGIN + markdown + END + after)
+    replace_section(page, BEGIN, END, markdown)
     for path, chart in charts.items():
         (page.parent / path).write_text(chart)
 

@@ -1,9 +1,10 @@
-"""The tunnels of other projects, as configured for the comparison. All listen on loopback only."""
+"""The tunnels of other projects, as configured for the comparison. They listen on loopback by default."""
 
 import itertools
 import json
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -135,7 +136,11 @@ def rathole(binary: Path, workload: Workload) -> Configurations:
 
 
 def start_rathole(
-    binary: str | Path, services: dict[str, int], tls: bool = False
+    binary: str | Path,
+    services: dict[str, int],
+    tls: bool = False,
+    host: str = "127.0.0.1",
+    client_host: Callable[[], AbstractContextManager[None]] = nullcontext,
 ) -> tuple[dict[str, int], list[subprocess.Popen[bytes]]]:
     """Return the public port of each service, and the server and the client."""
     public: dict[str, int] = {name: free_port() for name in services}
@@ -144,7 +149,7 @@ def start_rathole(
         ("server", "bind_addr", "bind_addr", public),
         ("client", "remote_addr", "local_addr", services),
     ):
-        lines = [f"[{role}]", f'{own_key} = "127.0.0.1:{control}"', 'default_token = "bench"']
+        lines = [f"[{role}]", f'{own_key} = "{host}:{control}"', 'default_token = "bench"']
         if tls:
             lines += [f"[{role}.transport]", 'type = "tls"', f"[{role}.transport.tls]", *rathole_tls(role)]
         for name, port in ports.items():
@@ -153,7 +158,8 @@ def start_rathole(
         config = scratch / f"rathole-{role}-{control}" / "config.toml"
         config.parent.mkdir()
         config.write_text("\n".join(lines) + "\n")
-        processes.append(start(config.parent.name, binary, f"--{role}", config, env={"RUST_LOG": "warn"}))
+        with client_host() if role == "client" else nullcontext():
+            processes.append(start(config.parent.name, binary, f"--{role}", config, env={"RUST_LOG": "warn"}))
         if role == "server":
             wait_for("rathole listens", partial(is_listening, control))
     wait_for("rathole opens its ports", lambda: all(map(is_listening, public.values())))

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from parts import PIKO, free_port, get, scratch, start, wait_for
+from wan.link import LOCAL
 
 DOMAIN = "bench.test"
 REALISTIC_BODY_BYTES = 4096
@@ -61,10 +62,11 @@ class Target:
 
 @functools.cache
 def certificate() -> tuple[Path, Path]:
-    """Return a self-signed certificate for every endpoint and for loopback, and its key."""
+    """Return a self-signed certificate for every endpoint, loopback and the emulated link, and its key."""
     cert, key = scratch / "wildcard.pem", scratch / "wildcard.pem.key"
     args = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2".split()
-    args += ["-subj", f"/CN={DOMAIN}", "-addext", f"subjectAltName=DNS:{DOMAIN},DNS:*.{DOMAIN},IP:127.0.0.1"]
+    names = f"DNS:{DOMAIN},DNS:*.{DOMAIN},IP:127.0.0.1,IP:{LOCAL}"
+    args += ["-subj", f"/CN={DOMAIN}", "-addext", f"subjectAltName={names}"]
     args += ["-addext", "basicConstraints=critical,CA:FALSE", "-keyout", str(key), "-out", str(cert)]
     subprocess.run(["openssl", *args], check=True, capture_output=True)
     return cert, key
