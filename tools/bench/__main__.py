@@ -8,7 +8,7 @@ import argparse, os, random, re, resource, shutil, subprocess, sys, time
 from pathlib import Path
 from statistics import median
 
-import instructions, load, narrow, overload, pairs, parts
+import instructions, load, overload, pairs, parts
 from load import Busy, h2load, idle_kib, loop_once, plugin_us, transfer, with_client, wrk
 from parts import API_KEY, CURVE, NGINX_POOL, PIKO, ROOT, Node, agent, cpu, free_port, get, nginx, rss, scratch, start, stop, traced, wait_for
 from peers import start_rathole
@@ -241,17 +241,6 @@ class Bench:
             self.target(f"one stream with a 100 ms round trip, {'upload' if up else 'download'}, Mbit/s (3 rounds)", mbit)
         stop(behind), stop(far.process)
 
-    def slow_line(self):
-        """Downloads fill the line between an agent and its node."""
-        node = Node("node-narrow")
-        behind = agent("agent-narrow", narrow.Line(node.upstream).port, f"bench/127.0.0.1:{self.origin_port}")
-        wait_for("the endpoint answers", lambda: get(node.proxy)[0] == 200)
-        ports = {"no tunnel, a connection each": narrow.Line(self.origin_port).port, "one node": node.proxy}
-        rows = [(name, downloads, *(f"{figure:.0f}" for figure in narrow.beside(port, downloads))) for downloads in (1, 6) for name, port in ports.items()]
-        self.section("Latency on a saturated link", f"Small requests beside downloads on a {narrow.MBIT} Mbit/s link, one run.",
-                     ("path", "downloads", "p50 ms", "download Mbit/s"), rows)
-        stop(behind), stop(node.process)
-
     def plugins(self):
         port = self.p.proxy
         cut = [loop_once(port) for _ in range(50)]
@@ -323,7 +312,7 @@ class Bench:
                      ("connections", *VERSUS_NGINX), rows)
 
 
-PARTS = ("curve", "bodies", "tls", "http2", "requests", "latency", "instructions", "system_calls", "bulk", "long_line", "slow_line", "plugins", "traces", "routable", "overload", "memory")
+PARTS = ("curve", "bodies", "tls", "http2", "requests", "latency", "instructions", "system_calls", "bulk", "long_line", "plugins", "traces", "routable", "overload", "memory")
 
 
 def main():
