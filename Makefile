@@ -60,8 +60,8 @@ programs: piko ## Run third-party programs through Piko, and write docs/compatib
 	tools/setup programs
 	tests/programs/run --write
 
-chaos: piko ## Inject faults, and write docs/reliability.md (10 minutes, needs root)
-	tools/setup test
+chaos: piko ## Inject faults, and write docs/reliability.md (13 minutes, needs root)
+	tools/setup test chaos
 	python3 tests/faults $(if $(ONLY),--only $(ONLY),--write)
 
 soak: piko ## Check SOAK_SECONDS (1800) of mixed traffic for losses and leaks (needs root)

@@ -6,12 +6,12 @@ Everything runs in a network namespace of its own, is bounded in time, and ends 
 """
 import argparse, asyncio, collections, re, subprocess, sys
 
-import guard_cases, lab, page, probes
+import guard_cases, lab, outage_cases, page, probes
 from cases import CASES
 from peers import PEERS
 
 #: How long one case may take, seconds.
-LIMIT = 180
+LIMIT = 240
 REPORT = lab.ROOT / "docs/reliability.md"
 BEGIN, END = "<!-- written by make chaos -->\n", "<!-- end -->\n"
 #: Probes that were denied as they must be, over all cases.

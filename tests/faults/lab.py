@@ -32,7 +32,7 @@ def enter():
         print(f"there is no program at {PIKO}: make piko, or set PIKO", file=sys.stderr)
         sys.exit(1)
     os.environ["PIKO_FAULTS_NETNS"] = "1"
-    os.environ["NO_PROXY"] = os.environ["no_proxy"] = "10.9.0.0/24,127.0.0.0/8"
+    os.environ["NO_PROXY"] = os.environ["no_proxy"] = "10.9.0.0/24,127.0.0.0/8,198.18.0.0/24"
     os.execvp("unshare", ["unshare", "--net", sys.executable, *sys.argv])
 
 

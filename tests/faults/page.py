@@ -7,6 +7,7 @@ SECTIONS = {
     "Nodes and links": {
         *("freeze_node", "freeze_sole_node", "cut_link", "many_endpoints", "reconnect_storm"),
         *("kill_node", "kill_sole_node", "kill_behind_nginx", "ports_kill_node"),
+        *("outage_one_node", "outage_behind_nginx"),
     },
     "Restarts and reloads": {"drain_with_streams", "rolling", "reloads"},
     "Clients and backends": set(),
