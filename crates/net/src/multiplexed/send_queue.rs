@@ -19,6 +19,8 @@ use crate::socket::{MAX_UNSENT, set_max_unsent};
 const QUANTUM_TIME: Duration = Duration::from_millis(10);
 /// With less, TLS and HTTP/2 framing would exceed 2 %.
 const MIN_QUANTUM: usize = 2 << 10;
+/// A queue that runs dry sends short segments. BBR counts those as full, and then overruns a slow line by half.
+const MIN_MARK: usize = 12 << 10;
 /// The send rate is measured over at least this time.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The quantum of a connection so fast that [`MAX_UNSENT`] alone keeps its queue short.
@@ -77,7 +79,10 @@ impl<I: AsyncWrite + Unpin> ShortQueue<I> {
     /// A socket is writable below half its mark.
     fn set_mark(&self) {
         if let Some(socket) = self.socket() {
-            set_max_unsent(socket, self.rate.quantum.saturating_mul(2).min(MAX_UNSENT as usize) as u32);
+            set_max_unsent(
+                socket,
+                self.rate.quantum.saturating_mul(2).clamp(MIN_MARK, MAX_UNSENT as usize) as u32,
+            );
         }
     }
 

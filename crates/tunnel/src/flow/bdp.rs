@@ -88,6 +88,18 @@ impl BdpEstimator {
         self.interval = (now, received);
     }
 
+    /// Doubles the window if a sample has used a third of it without any queueing. A paced sender that was limited by the
+    /// window speeds up too slowly for [`BdpEstimator::record`]. Returns whether it did.
+    pub(crate) fn grow_if_unqueued(&mut self, bytes: u64, rtt: Duration, min_rtt: Duration) -> bool {
+        let is_limited =
+            bytes >= u64::from(self.window) / 3 && rtt < min_rtt + min_rtt / 4 && rtt > FAST_WINDOW_TIME;
+        if is_limited {
+            self.window = self.window.saturating_mul(2).min(self.max);
+            self.backoff.reset();
+        }
+        is_limited
+    }
+
     /// Records a sample: `bytes` arrived during a PING round trip of `rtt`. `received` is the total byte count.
     pub(crate) fn record(&mut self, bytes: u64, rtt: Duration, received: u64, now: Instant) {
         self.seen = received;
@@ -112,6 +124,15 @@ mod tests {
     const KIB: u64 = 1 << 10;
 
     const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+    #[test]
+    fn grows_for_a_paced_sender_until_it_queues() {
+        let mut bdp = BdpEstimator::new(512 << 10, 8 << 20, Instant::now());
+        assert!(bdp.grow_if_unqueued(300 * KIB, ROUND_TRIP, ROUND_TRIP));
+        assert!(!bdp.grow_if_unqueued(300 * KIB, ROUND_TRIP, ROUND_TRIP));
+        assert!(!bdp.grow_if_unqueued(600 * KIB, 2 * ROUND_TRIP, ROUND_TRIP));
+        assert_eq!(bdp.window(), 1 << 20);
+    }
 
     #[test]
     fn the_window_grows_only_while_it_may_be_the_limit() {

@@ -125,7 +125,10 @@ impl Maintenance {
                     let received = self.windows.received();
                     self.liveness.round_trip().record(now - sent.at);
                     self.windows.flush_counters();
-                    self.bdp.record(received - sent.received, now - sent.at, received, now);
+                    let (bytes, rtt) = (received - sent.received, now - sent.at);
+                    if !self.bdp.grow_if_unqueued(bytes, rtt, self.windows.line().min_rtt()) {
+                        self.bdp.record(bytes, rtt, received, now);
+                    }
                     grown = self.bdp.window() > self.window;
                     self.keepalive.acknowledged(sent, now);
                 }
