@@ -55,13 +55,21 @@ impl Failed {
 
     /// An error that a hook returned.
     pub(crate) fn of_error(message: &str, state: &State) -> Failed {
+        // An SDK catches the exception of a failed allocation.
+        if state.limiter.refused {
+            let detail = format!("{}: {}", out_of_memory(state), state.grants.redact(message));
+            return Failed::new(Cause::Memory, truncate(&detail));
+        }
         let cause = if state.waits.dependency_failed { Cause::Backend } else { Cause::Error };
         Failed::new(cause, truncate(&state.grants.redact(message)))
     }
 }
 
+fn out_of_memory(state: &State) -> String {
+    format!("requested more memory than {} bytes", state.limiter.max)
+}
+
 fn cause_of(e: &wasmtime::Error, state: &State) -> Failed {
-    let limiter = &state.limiter;
     if e.downcast_ref::<DeadlineExceeded>().is_some() {
         return Failed::new(Cause::Deadline, "took longer than its timeout");
     }
@@ -70,8 +78,8 @@ fn cause_of(e: &wasmtime::Error, state: &State) -> Failed {
         return Failed::new(cause, limit.to_string());
     }
     // A guest usually traps when an allocation fails; report the limit as the cause.
-    if limiter.refused {
-        return Failed::new(Cause::Memory, format!("requested more memory than {} bytes", limiter.max));
+    if state.limiter.refused {
+        return Failed::new(Cause::Memory, out_of_memory(state));
     }
     // wasmtime has no type for this error, so match its message.
     if e.root_cause().to_string().contains("fuel allocated for hostcalls has been exhausted") {

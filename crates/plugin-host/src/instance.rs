@@ -93,6 +93,7 @@ impl Factory {
         let (result,) = result.map_err(|e| init_failed(&e, &mut store))?;
         wasi::flush(store.data_mut());
         result.map_err(|reason| LoadError::Refused(Failed::of_error(&reason, store.data()).detail))?;
+        store.data_mut().limiter.initialized();
         Ok(Box::new(Instance { store, exports, calls: 0 }))
     }
 

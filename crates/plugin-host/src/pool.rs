@@ -205,7 +205,10 @@ impl Pool {
         // Its permits are released last, so that the next call finds this instance.
         let _waits = std::mem::take(&mut instance.store.data_mut().waits);
         instance.calls += 1;
-        if instance.calls < MAX_CALLS && self.isolation == Isolation::Pooled {
+        if instance.calls < MAX_CALLS
+            && !instance.store.data().limiter.is_near_limit()
+            && self.isolation == Isolation::Pooled
+        {
             self.idle.put(instance);
             if self.spares.count > 0 {
                 self.spares.available.notify_one();

@@ -47,18 +47,30 @@ impl State {
 /// Limits and tracks the memory of one instance.
 pub(crate) struct Limiter {
     pub(crate) max: usize,
-    used: usize,
+    pub(crate) used: usize,
+    /// What it used after `init`.
+    initial: usize,
     pub(crate) refused: bool,
     memory: IntGauge,
     instances: IntGauge,
 }
 
 impl Limiter {
+    pub(crate) fn initialized(&mut self) {
+        (self.initial, self.refused) = (self.used, false);
+    }
+
+    /// Whether the next call might run out of memory because of earlier ones. Linear memory never shrinks.
+    pub(crate) fn is_near_limit(&self) -> bool {
+        self.refused || self.max - self.used < (self.max - self.initial) / 4
+    }
+
     pub(crate) fn new(max: usize, shared: &Shared) -> Self {
         shared.instances.inc();
         Limiter {
             max,
             used: 0,
+            initial: 0,
             refused: false,
             memory: shared.memory.clone(),
             instances: shared.instances.clone(),
