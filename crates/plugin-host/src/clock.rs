@@ -18,7 +18,7 @@ thread_local! {
 
 /// The running time of one call.
 pub(crate) struct CallClock {
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     started: Instant,
     slice: SliceStart,
     /// CPU time since the first tick.

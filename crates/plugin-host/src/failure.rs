@@ -71,7 +71,11 @@ fn out_of_memory(state: &State) -> String {
 
 fn cause_of(e: &wasmtime::Error, state: &State) -> Failed {
     if e.downcast_ref::<DeadlineExceeded>().is_some() {
-        return Failed::new(Cause::Deadline, "took longer than its timeout");
+        let (hook, budget) = (state.subject.hook.map_or("init", Hook::name), state.clock.timeout);
+        return Failed::new(
+            Cause::Deadline,
+            format!("took longer than its timeout in {hook}, with a budget of {budget:.0?} of CPU time"),
+        );
     }
     if let Some(limit) = e.downcast_ref::<LimitExceeded>() {
         let cause = if matches!(limit, LimitExceeded::Waiting) { Cause::Busy } else { Cause::Limit };

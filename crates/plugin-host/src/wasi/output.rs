@@ -10,12 +10,15 @@ pub(super) fn write(state: &mut State, is_stderr: bool, bytes: &[u8]) {
     let buffer = if is_stderr { &mut state.wasi.stderr } else { &mut state.wasi.stdout };
     buffer.extend_from_slice(&bytes[..bytes.len().min(MAX_WRITE)]);
     if buffer.len() >= MAX_WRITE {
+        let start = state.wasi.stderr_start.take().or_else(|| is_stderr.then(|| state.wasi.stderr.clone()));
         flush(state);
+        state.wasi.stderr_start = start;
     }
 }
 
 /// Logs buffered output line by line: stdout at `info`, stderr at `warn`.
 pub(crate) fn flush(state: &mut State) {
+    state.wasi.stderr_start = None;
     if state.wasi.stdout.is_empty() && state.wasi.stderr.is_empty() {
         return;
     }
@@ -30,7 +33,7 @@ pub(crate) fn flush(state: &mut State) {
 /// Returns the stderr of a failed call as one line, and logs its stdout. Interpreters print the exception and its stack
 /// trace there before they trap.
 pub(crate) fn take_stderr(state: &mut State) -> Option<String> {
-    let stderr = std::mem::take(&mut state.wasi.stderr);
+    let stderr = state.wasi.stderr_start.take().unwrap_or_else(|| std::mem::take(&mut state.wasi.stderr));
     flush(state);
     let stderr = String::from_utf8_lossy(&stderr);
     let lines: Vec<_> = stderr.lines().map(str::trim).filter(|line| !line.is_empty()).collect();

@@ -30,6 +30,8 @@ pub(crate) struct WasiState {
     next_timer: u32,
     pub(super) stdout: Vec<u8>,
     pub(super) stderr: Vec<u8>,
+    /// The first part of this call's stderr, if it has been flushed. Go prints the cause before all its goroutines.
+    pub(super) stderr_start: Option<Vec<u8>>,
 }
 
 impl WasiState {
