@@ -79,6 +79,9 @@ pub struct PluginConfig {
     /// Size of the plugin's `cache`. An entry may have a sixteenth of it.
     #[serde(default = "default_max_cache")]
     pub max_cache: ByteSize,
+    /// Where `kv` and `counters` live: `shared` uses the node's `store` if it has one, and `local` always its memory.
+    #[serde(default)]
+    pub kv: KvScope,
     /// Delay node startup until the plugin is compiled, which takes up to half a minute the first time for JavaScript
     /// and Python. If `false`, the node becomes ready at once and `on_error` applies until the plugin is loaded.
     #[serde(default = "default_true")]
@@ -94,6 +97,18 @@ pub enum OnError {
     Deny,
     /// Skip the plugin and continue.
     Allow,
+}
+
+/// The location of a plugin's key-value data.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum KvScope {
+    /// The shared store, if there is one.
+    #[default]
+    Shared,
+    /// This node's memory.
+    Local,
 }
 
 /// Instance reuse across requests.
@@ -170,6 +185,7 @@ impl PluginConfig {
             max_fetches: default_max_fetches(),
             max_sleep: default_max_sleep(),
             max_cache: default_max_cache(),
+            kv: KvScope::Shared,
             spare_instances: None,
             on_error: OnError::Deny,
             timeout: default_timeout(),

@@ -8,7 +8,7 @@ use wasmtime::{Store, UpdateDeadline};
 use crate::bindings::exports::lifecycle::HookSet;
 use crate::clock::{self, CallClock, TickAction};
 use crate::component::{CompiledPlugin, LoadError};
-use crate::config::PluginConfig;
+use crate::config::{KvScope, PluginConfig};
 use crate::exports::Exports;
 use crate::failure::{DeadlineExceeded, Failed};
 use crate::grants::Grants;
@@ -37,6 +37,7 @@ pub(crate) struct Factory {
     init: String,
     memory: usize,
     max_output: usize,
+    kv: KvScope,
 }
 
 impl Factory {
@@ -54,6 +55,7 @@ impl Factory {
             init: config.init_text().map_err(LoadError::Refused)?,
             memory: config.memory.0 as usize,
             max_output: config.max_output(),
+            kv: config.kv,
         })
     }
 
@@ -103,6 +105,7 @@ impl Factory {
             grants: self.grants.clone(),
             wait_limits: self.wait_limits.clone(),
             max_output: self.max_output,
+            kv: self.kv,
             limiter: Limiter::new(self.memory, &self.shared),
             clock: CallClock::start(INIT_TIMEOUT),
             subject: Default::default(),

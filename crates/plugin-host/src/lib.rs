@@ -63,7 +63,7 @@ mod wasi;
 pub use builtin::{BUILTINS, Builtin, UnknownBuiltin};
 pub use chain::{Chain, ListenOutcome};
 pub use component::LoadError;
-pub use config::{Isolation, OnError, PluginConfig};
+pub use config::{Isolation, KvScope, OnError, PluginConfig};
 pub use directory::{Directory, SendError};
 pub use exchange::{BodyError, BodyStream, Exchange, Outcome, ReadBody, Response, Rewrite};
 pub use failure::PluginError;

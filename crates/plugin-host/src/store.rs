@@ -7,6 +7,7 @@ use prometheus::IntGauge;
 use wasmtime::ResourceLimiter;
 
 use crate::clock::CallClock;
+use crate::config::KvScope;
 use crate::grants::Grants;
 use crate::limits::{MAX_CORE_INSTANCES, MAX_TABLE};
 use crate::overlay::HOSTCALL_OVERHEAD;
@@ -22,6 +23,7 @@ pub(crate) struct State {
     pub(crate) wait_limits: Arc<WaitLimits>,
     /// Maximum size of a body that the plugin generates.
     pub(crate) max_output: usize,
+    pub(crate) kv: KvScope,
     pub(crate) limiter: Limiter,
     pub(crate) clock: CallClock,
     pub(crate) subject: Subject,

@@ -8,6 +8,7 @@ use wasmtime::format_err;
 
 use crate::bindings::api::counters::{self, Count};
 use crate::bindings::api::kv::{self, KvError};
+use crate::config::KvScope;
 use crate::kv::{MAX_KEY, MAX_VALUE};
 use crate::store::State;
 
@@ -24,7 +25,8 @@ impl State {
         T: Send + 'static,
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
-        let Some(store) = self.shared.env.store.as_ref().and_then(|store| store.current()) else {
+        let store = self.shared.env.store.as_ref().filter(|_| self.kv == KvScope::Shared);
+        let Some(store) = store.and_then(|store| store.current()) else {
             return Ok(None);
         };
         if self.subject.hook.is_none() {
