@@ -10,7 +10,7 @@ use crate::config::PluginConfig;
 use crate::failure::Failed;
 use crate::fairness::{Client, FairQueue};
 use crate::hooks::Hook;
-use crate::limits::{MAX_TIMEOUT, wall_timeout};
+use crate::limits::{BYTES_PER_TIMEOUT, MAX_TIMEOUT, wall_timeout};
 use crate::shared::Cause;
 use crate::subject::Subject;
 use crate::threads::slow_thread_count;
@@ -52,8 +52,14 @@ impl Admission {
     pub(crate) fn budget(&self, subject: &Subject) -> Duration {
         match subject.hook {
             Some(Hook::Tick | Hook::Unload) => self.timeout.max(BACKGROUND_TIMEOUT),
-            _ => (self.timeout * subject.timeouts()).min(MAX_TIMEOUT),
+            _ => (self.timeout * subject.timeouts() + subject.credit()).min(MAX_TIMEOUT),
         }
+    }
+
+    /// The credit of a body after a call that ran for this long. It grows by the byte, so small chunks earn no more.
+    pub(crate) fn credit_after(&self, subject: &Subject, ran: Duration) -> Duration {
+        let earned = self.timeout * subject.body_len as u32 / BYTES_PER_TIMEOUT as u32;
+        (subject.credit() + earned).saturating_sub(ran).min(MAX_TIMEOUT)
     }
 
     /// Admits a call without a timer, which is the usual case.

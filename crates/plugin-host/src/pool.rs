@@ -180,13 +180,15 @@ impl Pool {
         wasi::flush(state);
         let mut subject = std::mem::take(&mut state.subject);
         if !state.clock.ran().is_zero() && !matches!(subject.hook, Some(Hook::Tick | Hook::Unload)) {
-            let needed = (state.clock.ran() / subject.timeouts()).as_micros() as u64;
+            let needed =
+                (state.clock.ran().saturating_sub(subject.credit()) / subject.timeouts()).as_micros() as u64;
             state.shared.needed_timeout_us.fetch_max(needed, Relaxed);
         }
         if !has_succeeded || !subject.pins_instance() {
             self.put_back(instance);
             return Ok(subject);
         }
+        subject.changes().credit = self.admission.credit_after(&subject, state.clock.ran());
         let is_pinned = state.waits.pin((&state.wait_limits, &state.shared));
         let failed = match (instance.exports.transform.is_some(), is_pinned) {
             (true, true) => {

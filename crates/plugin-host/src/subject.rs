@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -53,6 +54,8 @@ pub(crate) struct Changes {
     pub(crate) transforms: bool,
     /// This call of `on-transform` is the body's last.
     pub(crate) ends_body: bool,
+    /// CPU time that earlier chunks of the body have left unused, for the bytes that the transform holds back.
+    pub(crate) credit: Duration,
     /// The response must not become a success.
     pub(crate) is_denial: bool,
     /// The instance that transforms the body, between its calls. Its type is erased, since an instance in turn
@@ -108,6 +111,10 @@ impl Subject {
     /// How many times `timeout` the call may take.
     pub(crate) fn timeouts(&self) -> u32 {
         self.body_len.div_ceil(BYTES_PER_TIMEOUT).max(1) as u32
+    }
+
+    pub(crate) fn credit(&self) -> Duration {
+        self.changes.as_ref().map_or(Duration::ZERO, |changes| changes.credit)
     }
 
     pub(crate) fn client(&self) -> Client {

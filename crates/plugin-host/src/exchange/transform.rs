@@ -1,6 +1,7 @@
 //! One plugin's transform of one body: the calls of `on-transform` in the instance that requested it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -48,6 +49,7 @@ pub(super) struct Transform {
     plugin: Arc<Version>,
     head: Arc<RequestHead>,
     written: WrittenState,
+    credit: Duration,
     /// The mutex only makes it `Sync`.
     progress: Mutex<Progress>,
 }
@@ -71,6 +73,7 @@ impl Transform {
             plugin,
             head,
             written,
+            credit: Duration::ZERO,
             progress: Mutex::new(Progress::Idle(instance)),
         }
     }
@@ -104,6 +107,7 @@ impl Transform {
         if let Some(state) = &subject.changes().state {
             self.written.lock().merge(state, self.head.state.as_deref());
         }
+        self.credit = subject.credit();
         subject.commit_state(&mut self.head);
         let (progress, end) = match subject.take_instance() {
             Some(instance) => (Progress::Idle(instance), None),
@@ -125,7 +129,7 @@ impl Transform {
             subject.overlay = HeaderOverlay::new(Arc::new(trailers));
         }
         let changes = subject.changes();
-        (changes.transforms, changes.ends_body) = (true, is_end);
+        (changes.transforms, changes.ends_body, changes.credit) = (true, is_end, self.credit);
         changes.instance = Some(Mutex::new(instance));
         let plugin = self.plugin.clone();
         Box::pin(
