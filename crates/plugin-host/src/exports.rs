@@ -1,5 +1,6 @@
 //! The typed hook functions of one instance.
 
+use bytes::Bytes;
 use wasmtime::Store;
 use wasmtime::component::{ComponentNamedList, Instance, Lift, Lower, Resource, TypedFunc};
 
@@ -21,16 +22,16 @@ pub(crate) struct Exports {
     pub(crate) request_v1: Option<TypedFunc<(Req,), (api1::types::Verdict,)>>,
     pub(crate) response_v1: Option<TypedFunc<(Resp,), ()>>,
     pub(crate) request: Export<(Req,), Verdict>,
-    pub(crate) request_body: Export<(Req, Vec<u8>), Verdict>,
+    pub(crate) request_body: Export<(Req, Bytes), Verdict>,
     pub(crate) response: Export<(Req, Resp), ResponseVerdict>,
-    pub(crate) response_body: Export<(Req, Resp, Vec<u8>), ResponseVerdict>,
+    pub(crate) response_body: Export<(Req, Resp, Bytes), ResponseVerdict>,
     pub(crate) response_chunk: Export<(Req, Vec<u8>, bool), ()>,
     pub(crate) complete: Export<(Req, Completion), ()>,
     pub(crate) listen: Export<(Listener,), Admission>,
     pub(crate) connect: Export<(Req,), Admission>,
     pub(crate) tick: Export<(), ()>,
-    pub(crate) transform: Export<(Req, Vec<u8>, bool), Vec<u8>>,
-    pub(crate) local_response: Export<(Req, Resp, Vec<u8>), ()>,
+    pub(crate) transform: Export<(Req, Bytes, bool), Vec<u8>>,
+    pub(crate) local_response: Export<(Req, Resp, Bytes), ()>,
     pub(crate) unload: Export<(), ()>,
 }
 

@@ -1,5 +1,7 @@
 //! Failed calls, and the classification of their causes.
 
+use piko_body::FilterError;
+
 use crate::hooks::Hook;
 use crate::log_limit::truncate;
 use crate::shared::Cause;
@@ -19,6 +21,12 @@ pub enum PluginError {
     BodyTooLarge,
     /// Reading the body failed, for a reason that the reader knows.
     BodyUnreadable,
+}
+
+impl From<FilterError> for PluginError {
+    fn from(error: FilterError) -> PluginError {
+        if error == FilterError::PluginBackend { PluginError::BackendFailed } else { PluginError::Failed }
+    }
 }
 
 /// A failed call.

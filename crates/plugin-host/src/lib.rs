@@ -65,7 +65,7 @@ pub use chain::{Chain, ListenOutcome};
 pub use component::LoadError;
 pub use config::{Isolation, KvScope, OnError, PluginConfig};
 pub use directory::{Directory, SendError};
-pub use exchange::{BodyError, BodyStream, Exchange, Outcome, ReadBody, Response, Rewrite};
+pub use exchange::{BodyError, Exchange, Outcome, ReadBody, Response, Rewrite};
 pub use failure::PluginError;
 pub use grants::config::{BackendConfig, SecretConfig};
 pub use head::{Certificate, Completion, Listener, Protocol, RequestHead, ResponseHead, TlsInfo};
@@ -76,6 +76,7 @@ pub use inspect::{ComponentInfo, default_cache, inspect};
 #[doc(hidden)] // The name up to release 0.3.0, in `piko_gateway::plugin_host`.
 pub use overlay::LocalResponse as Answer;
 pub use overlay::{Edit, LocalResponse};
+pub use piko_body::BodyStream;
 pub use released::Hook;
 pub use remote::{Remote, RemoteError};
 pub use request_state::RequestState;

@@ -34,7 +34,8 @@ pub enum Edit {
 }
 
 impl Edit {
-    fn name(&self) -> &HeaderName {
+    /// The header that it edits.
+    pub fn name(&self) -> &HeaderName {
         match self {
             Edit::Set(name, _) | Edit::Append(name, _) | Edit::Remove(name) => name,
         }

@@ -36,8 +36,25 @@ pub(crate) struct Subject {
     pub(crate) body_len: usize,
     /// More of the body follows.
     pub(crate) is_partial: bool,
+    pub(crate) seen: Seen,
     /// Boxed because most calls make none.
     pub(crate) changes: Option<Box<Changes>>,
+}
+
+/// The headers that a call has read, which show that the plugin handles codings or ranges itself.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct Seen {
+    pub(crate) coding: bool,
+    pub(crate) range: bool,
+    /// It has listed them.
+    pub(crate) all: bool,
+}
+
+impl Seen {
+    pub(crate) fn note(&mut self, name: &str) {
+        self.coding |= name.eq_ignore_ascii_case("content-encoding");
+        self.range |= name.eq_ignore_ascii_case("content-range");
+    }
 }
 
 /// The edits that contract 0.2 added.
@@ -191,6 +208,10 @@ impl Subject {
         }
         self.changes().body = Some(body.into());
         Ok(())
+    }
+
+    pub(crate) fn new_body(&self) -> Option<&Bytes> {
+        self.changes.as_ref()?.body.as_ref()
     }
 
     pub(crate) fn state(&self) -> Option<&RequestState> {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use piko_units::{HumanDuration, Invalid, fold_name};
 use piko_wire::{EndpointKey, TenantId};
 
-use crate::config::{Affinity, EndpointProtocol, LoginRuleConfig, target_patterns};
+use crate::config::{
+    Affinity, CompressConfig, CompressSettings, EndpointProtocol, LoginRuleConfig, target_patterns,
+};
 use crate::rule::Rule;
 use crate::step::{PolicyStep, Source};
 use crate::steps::closed::Closed;
@@ -20,6 +22,8 @@ pub(crate) struct Entry {
     /// By position in [`STEPS`].
     steps: Box<[Option<Box<dyn PolicyStep>>]>,
     pub(crate) internal: Option<Rule>,
+    /// `Some(None)` overrides a wider entry.
+    pub(crate) compress: Option<Option<CompressSettings>>,
     pub(crate) timeout: Option<HumanDuration>,
     pub(crate) in_flight: Option<u32>,
     pub(crate) affinity: Option<Affinity>,
@@ -61,6 +65,7 @@ impl Entry {
             login_rules: config.auth_methods().filter_map(|method| method.login.clone()).collect(),
             steps,
             internal: config.internal.then(|| source.rule("internal", "hidden from clients".into())),
+            compress: config.compress.as_ref().map(CompressConfig::settings),
             timeout: config.timeout,
             in_flight: config.in_flight,
             affinity: config

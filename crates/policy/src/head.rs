@@ -37,7 +37,7 @@ pub fn set_target(head: &mut RequestHeader, target: PathAndQuery) -> Result<(), 
 }
 
 /// Adds a request header's name to `Vary`, unless that covers it.
-pub(crate) fn add_vary(response: &mut pingora_http::ResponseHeader, name: &'static str) {
+pub fn add_vary(response: &mut pingora_http::ResponseHeader, name: &'static str) {
     let varies = |value| has_token(value, name) || has_token(value, "*");
     if !response.headers.get_all(http::header::VARY).iter().any(varies) {
         let _ = response.append_header(http::header::VARY, name);

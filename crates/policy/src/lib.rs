@@ -11,7 +11,6 @@ mod body;
 pub mod config;
 mod cors;
 mod effects;
-mod encoder;
 mod endpoint;
 mod entry;
 mod evaluate;
@@ -36,9 +35,8 @@ mod tests;
 
 pub use auth::request::{is_identity_header, remove_identity};
 pub use authorize::authorize;
-pub use body::{Body, BodyFilter, BodyFilters};
+pub use body::Body;
 pub use effects::Step;
-pub use encoder::Encoder;
 pub use endpoint::{EndpointPolicy, PolicySummary};
 pub use entry::DynamicEntry;
 pub use evaluate::Evaluation;

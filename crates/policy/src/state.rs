@@ -4,14 +4,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use piko_body::BodyStream;
 use piko_wire::EndpointKey;
 use pingora_http::{RequestHeader, ResponseHeader};
 use smol_str::SmolStr;
 
 use crate::auth::request::Identity;
-use crate::body::{Body, BodyFilters};
+use crate::body::Body;
+use crate::config::CompressSettings;
 use crate::effects::Effects;
-use crate::encoder::Encoder;
 use crate::entry::Entry;
 use crate::rule::{Decision, Rule};
 use crate::step::{PolicyStep, Visit};
@@ -94,21 +95,16 @@ impl PolicyState {
         self.effects.error_headers.clear();
     }
 
-    /// Whether an entry has `compress`.
-    pub fn may_compress(&self) -> bool {
-        self.steps().any(|(step, _)| step.sets_compression())
-    }
-
-    /// Applies `compress` to a final response head. Returns the encoder for its body if it is to be compressed.
-    pub fn compress(&self, request: &RequestHeader, response: &mut ResponseHeader) -> Option<Encoder> {
-        self.steps().filter(|(step, _)| step.sets_compression()).last()?.0.compress(request, response)
+    /// The `compress` settings of the most specific entry that has the key, unless it turns compression off.
+    pub fn compression(&self) -> Option<&CompressSettings> {
+        self.visits.iter().rev().find_map(|(entry, _)| entry.compress.as_ref())?.as_ref()
     }
 
     /// The filters for one body, if it has any.
-    pub fn body_filters(&self, body: Body) -> Option<BodyFilters> {
-        BodyFilters::build(|chain| {
-            self.steps().for_each(|(step, visit)| step.add_body_filters(visit, body, chain))
-        })
+    pub fn body_filters(&self, body: Body) -> Option<Box<BodyStream>> {
+        let mut chain = BodyStream::default();
+        self.steps().for_each(|(step, visit)| step.add_body_filters(visit, body, &mut chain));
+        chain.has_filters().then(|| Box::new(chain))
     }
 
     /// The state from which a fallback endpoint is checked. An entry that has already applied does not authenticate the

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
+use piko_body::BodyStream;
 use piko_login::Logins;
 use piko_store::StoreHandle;
 use piko_units::Invalid;
 use piko_wire::EndpointKey;
-use pingora_http::{RequestHeader, ResponseHeader};
+use pingora_http::ResponseHeader;
 use prometheus::IntCounterVec;
 
 use crate::auth::method::Loaded;
-use crate::body::{Body, BodyFilters};
+use crate::body::Body;
 use crate::config::EndpointConfig;
 use crate::effects::Effects;
-use crate::encoder::Encoder;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::Destination;
 use crate::route::Route;
@@ -50,20 +50,10 @@ pub(crate) trait PolicyStep: Send + Sync {
     fn edit_response(&self, _: &mut ResponseHeader) {}
 
     /// Adds its filters to the chain of a body.
-    fn add_body_filters(&self, _: &Visit, _: Body, _: &mut BodyFilters) {}
+    fn add_body_filters(&self, _: &Visit, _: Body, _: &mut BodyStream) {}
 
     /// The limit that [`PolicyStep::check_length`] enforces.
     fn max_length(&self) -> Option<u64> {
-        None
-    }
-
-    /// Whether it decides on compression. Only the most specific entry does.
-    fn sets_compression(&self) -> bool {
-        false
-    }
-
-    /// Edits the final head of a response, and returns the encoder for its body if it is to be compressed.
-    fn compress(&self, _: &RequestHeader, _: &mut ResponseHeader) -> Option<Encoder> {
         None
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct ProxyMetrics {
     shed: IntCounterVec,
     /// `piko_upstreams_upstream_requests_total`
     pub upstream_requests: IntCounter,
+    /// `piko_proxy_compression_skipped_total`
+    pub compression_skipped: IntCounter,
     /// `piko_upstreams_detours_total`
     pub detours: IntCounter,
     /// `piko_upstreams_remote_requests_total{node_id}`
@@ -73,6 +75,11 @@ impl ProxyMetrics {
                 r,
                 "piko_upstreams_upstream_requests_total",
                 "Requests sent to an agent connected to this node",
+            ),
+            compression_skipped: counter(
+                r,
+                "piko_proxy_compression_skipped_total",
+                "Responses sent uncompressed because 512 others were being compressed",
             ),
             detours: counter(
                 r,

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use piko_auth::Claims;
-use piko_plugin_host::BodyStream;
+use piko_body::BodyStream;
 use piko_policy::{AsSent, Destination, Token};
 use piko_wire::RouteId;
 

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use piko_plugin_host::BodyStream;
+use piko_body::BodyStream;
 use piko_policy::{Failure, remove_identity};
 use piko_wire::headers;
 use pingora_error::Result;
 use tokio::task::unconstrained;
 use tokio::time::timeout;
 
-use super::filter::wasm::error::failure;
-use super::forward::response_body::{BodyError, COALESCED_CHUNK, Next, ResponseBody};
+use super::forward::response_body::{BodyError, COALESCED_CHUNK, ResponseBody};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 
@@ -24,10 +23,11 @@ pub(super) async fn advance_request(
     client: &Client,
     idle_timeout: Option<Duration>,
 ) -> Result<()> {
-    if body.advance().await.map_err(|error| failure(error).into_error())? {
+    let failed = |error| Failure::from(error).into_error();
+    if body.advance().await.map_err(failed)? {
         return Ok(());
     }
-    let (start, mut chunk) = (body.received(), client.read(idle_timeout).await?);
+    let (start, mut chunk) = (body.received(), body.idle(client.read(idle_timeout)).await.map_err(failed)??);
     loop {
         match chunk {
             BodyChunk::Data(data) => body.push(data),
@@ -49,26 +49,6 @@ pub(super) async fn advance_request(
             None => return Ok(()),
         }
     }
-}
-
-/// Runs the transforms, or else reads from the upstream. `rest` is `None` if the input is complete.
-pub(super) async fn advance_response(
-    body: &mut BodyStream,
-    rest: Option<&mut ResponseBody>,
-) -> Result<(), BodyError> {
-    if body.advance().await.map_err(|error| BodyError::Filter(failure(error)))? {
-        return Ok(());
-    }
-    match rest.ok_or(BodyError::Filter(Failure::Internal))?.next().await? {
-        Next::Data(data, end) => {
-            body.push(data);
-            if end {
-                body.close(None);
-            }
-        }
-        Next::End(trailers) => body.close(trailers),
-    }
-    Ok(())
 }
 
 /// Reads a request body until it is complete or more than `max` bytes are ready. `limit` bounds the bytes from the
@@ -99,14 +79,10 @@ pub(super) fn check_received(body: &BodyStream, limit: Option<u64>) -> Result<()
 }
 
 /// Like [`fill_request`], for a response.
-pub(super) async fn fill_response(
-    body: &mut BodyStream,
-    mut rest: Option<&mut ResponseBody>,
-    max: usize,
-) -> Result<(), Failure> {
+pub(super) async fn fill_response(body: &mut ResponseBody, max: usize) -> Result<(), Failure> {
     let fill = async {
-        while !body.is_complete() && body.ready().len() <= max {
-            advance_response(body, rest.as_deref_mut()).await.map_err(|error| match error {
+        while !body.chain().is_complete() && body.chain().ready().len() <= max {
+            body.advance().await.map_err(|error| match error {
                 BodyError::Filter(failure) => failure,
                 BodyError::Receive(_) => Failure::Truncated,
             })?;

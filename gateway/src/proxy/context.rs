@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use http::HeaderValue;
-use piko_plugin_host::{BodyStream, Exchange};
-use piko_policy::{Body, BodyFilters, PolicyState};
+use http::{HeaderMap, HeaderValue};
+use piko_body::BodyStream;
+use piko_plugin_host::Exchange;
+use piko_policy::config::CompressSettings;
+use piko_policy::{Body, PolicyState};
 use piko_telemetry::traces::Recording;
 use piko_wire::EndpointKey;
 use pingora_http::RequestHeader;
@@ -22,19 +23,6 @@ use crate::route::affinity::Key;
 use crate::route::dispatch::Attempts;
 use crate::route::limiter::Permit;
 use piko_policy::Failure;
-
-/// A response body that plugins may read, replace or transform before it is sent.
-pub(super) struct HeldResponse {
-    pub(super) body: BodyStream,
-    /// The part that `body` has not received. `None` if there is none.
-    pub(super) rest: Option<ResponseBody>,
-}
-
-impl HeldResponse {
-    pub(super) fn complete(body: Bytes) -> HeldResponse {
-        HeldResponse { body: BodyStream::complete(body), rest: None }
-    }
-}
 
 /// Pingora's `CTX`. Fields are grouped by the phase that sets them.
 pub(crate) struct RequestContext {
@@ -53,6 +41,8 @@ pub(crate) struct RequestContext {
     pub(super) policy: Option<Box<PolicyState>>,
     /// The plugins that saw the request, if they have later hooks or state.
     pub(super) plugins: Option<Box<Exchange>>,
+    /// The client's `Accept-Encoding`, if a plugin has edited it.
+    pub(super) accept_encoding: Option<Box<HeaderMap>>,
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
     /// The endpoint and its listener, for logs and metrics.
@@ -81,7 +71,7 @@ pub(crate) struct RequestContext {
     pub(super) retried: Duration,
 
     /// Present only during `response_filter`, and only if a plugin or `compress` may edit the body.
-    pub(super) response: Option<Box<HeldResponse>>,
+    pub(super) response: Option<Box<ResponseBody>>,
     /// Time from the start of the request to the response head.
     pub(super) first_byte: Option<Duration>,
     /// The ID of the agent that responded, if it is connected to another node.
@@ -103,6 +93,7 @@ impl RequestContext {
             trace: None,
             policy: None,
             plugins: None,
+            accept_encoding: None,
             plugin: None,
             endpoint: None,
             listener: None,
@@ -132,8 +123,12 @@ impl RequestContext {
     }
 
     /// A new chain of filters for one of the request's bodies, if it has any.
-    pub(super) fn body_filters(&self, body: Body) -> Option<BodyFilters> {
+    pub(super) fn body_filters(&self, body: Body) -> Option<Box<BodyStream>> {
         self.policy.as_ref()?.body_filters(body)
+    }
+
+    pub(super) fn compression(&self) -> Option<&CompressSettings> {
+        self.policy.as_ref()?.compression()
     }
 
     /// The ID of the client's connection, once it has started NTLM or Negotiate authentication.

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use piko_body::BodyStream;
+use piko_policy::Failure;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::shutdown::StreamTracker;
@@ -13,7 +15,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::context::RequestContext;
-use super::filter::{request_id, wasm};
+use super::filter::{compress, request_id, wasm};
 use super::local_reply::LocalReply;
 use crate::config::ProxyConfig;
 use crate::downstream::client::Client;
@@ -86,8 +88,11 @@ impl Gateway {
             .iter()
             .try_for_each(|plugins| wasm::response::apply(plugins.response_edits(), &mut head))?;
         ctx.policy.iter().try_for_each(|state| state.edit_response(&request.headers, &mut head))?;
-        if let Some(encoder) = ctx.policy.as_ref().and_then(|state| state.compress(request, &mut head)) {
-            body = encoder.finish(&body).map_err(|_| piko_policy::Failure::Internal.into_error())?;
+        if let Some(encoder) = compress::negotiate(ctx, request, &mut head, body.is_empty(), &self.metrics) {
+            let mut stream = Box::new(BodyStream::complete(body));
+            stream.transform(encoder);
+            while stream.advance().await.map_err(|error| Failure::from(error).into_error())? {}
+            body = stream.take_data();
             head.insert_header(http::header::CONTENT_LENGTH, body.len())?;
         }
         // A response to HEAD has no body (RFC 9110, section 9.3.2), and HTTP/2 clients enforce that.

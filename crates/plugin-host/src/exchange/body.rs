@@ -1,9 +1,8 @@
 //! Reading and editing a body for the plugins.
 
 use bytes::Bytes;
+use piko_body::{BodyFilter, BodyStream};
 
-use super::stream::BodyStream;
-use super::transform::Transform;
 use crate::failure::Failed;
 use crate::fairness::{Client, FairPermit};
 use crate::shared::Cause;
@@ -43,11 +42,7 @@ impl ReadBody for Bytes {
 impl ReadBody for BodyStream {
     async fn read(&mut self, max: usize) -> Result<Bytes, BodyError> {
         self.fill(max).await?;
-        if self.ready().len() > max {
-            Err(BodyError::TooLarge)
-        } else {
-            Ok(Bytes::copy_from_slice(self.ready()))
-        }
+        if self.ready().len() > max { Err(BodyError::TooLarge) } else { Ok(self.ready().clone()) }
     }
 
     /// Uses only the input that has been pushed.
@@ -86,6 +81,10 @@ impl<B: ReadBody> EditedBody<'_, B> {
         let permit =
             plugin.pool.as_ref().and_then(|pool| pool.factory.wait_limits.buffering.try_acquire(client));
         let _permit = permit.ok_or_else(|| Failed::new(Cause::Busy, "is buffering max_waiting bodies"))?;
+        self.source
+            .stream()
+            .into_iter()
+            .for_each(|stream| stream.buffer(plugin.config.max_body.0 as usize, drop));
         let read = self.read(plugin.config.max_body.0 as usize, allows_partial).await;
         Ok(read.map(|(data, is_partial)| Buffered { data, is_partial, _permit }))
     }
@@ -95,8 +94,8 @@ impl<B: ReadBody> EditedBody<'_, B> {
             Some(whole) => (whole.slice(..whole.len().min(max)), whole.len() > max),
             None if allows_partial && self.source.stream().is_some() => {
                 self.source.fill(max).await?;
-                let ready = self.source.stream().map(|stream| stream.ready()).unwrap_or_default();
-                (Bytes::copy_from_slice(&ready[..ready.len().min(max)]), ready.len() > max)
+                let ready = self.source.stream().map(|stream| stream.ready().clone()).unwrap_or_default();
+                (ready.slice(..ready.len().min(max)), ready.len() > max)
             }
             None => (self.source.read(max).await?, false),
         };
@@ -123,13 +122,13 @@ impl<B: ReadBody> EditedBody<'_, B> {
         }
     }
 
-    pub(super) fn transform(&mut self, transform: Transform) -> Result<(), Failed> {
+    pub(super) fn transform(&mut self, transform: impl BodyFilter + 'static) -> Result<(), Failed> {
         let stream =
             self.source.stream().ok_or_else(|| Failed::new(Cause::Invalid, "cannot transform this body"))?;
         if let Some(whole) = self.replacement.take() {
             *stream = BodyStream::complete(whole);
         }
-        stream.add(transform);
+        stream.transform(transform);
         Ok(())
     }
 }

@@ -42,9 +42,8 @@ impl Exchange {
                 .with_body(&body, false);
             subject.endpoint.clone_from(&request.endpoint);
             subject.changes().is_denial = is_denial;
-            let called = plugin
-                .call(subject, |exports| exports.local_response, (handle(), handle(), body.to_vec()))
-                .await;
+            let called =
+                plugin.call(subject, |exports| exports.local_response, (handle(), handle(), body)).await;
             let Ok(Some(((), mut subject))) = plugin.settle(called) else { continue };
             subject.commit_state(request);
             let (new, edits) =

@@ -3,14 +3,13 @@
 mod body;
 mod local;
 mod observer;
+mod plain;
 mod request;
 mod response;
 mod state;
-mod stream;
 mod transform;
 
 pub use body::{BodyError, ReadBody};
 pub use request::{Outcome, Rewrite};
 pub use response::Response;
 pub use state::Exchange;
-pub use stream::BodyStream;

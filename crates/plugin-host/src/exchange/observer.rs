@@ -1,8 +1,10 @@
 //! The hooks that run beside or after a request and never delay it: `on-response-chunk` and `on-complete`.
 
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use parking_lot::Mutex;
+use piko_body::{BodyFilter, Chunk, Filtered, MAX_CHUNK};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -17,8 +19,6 @@ use crate::version::Version;
 
 /// Maximum bytes of one response that wait for the plugins.
 const MAX_BACKLOG: usize = 1 << 20;
-/// Maximum bytes per call, so that it fits the CPU timeout.
-const MAX_CHUNK: usize = 64 << 10;
 
 /// The sending side of an observed response body.
 pub(super) struct Observer {
@@ -62,8 +62,23 @@ impl Observer {
         Observer { queue: QueueGuard(queue), head: result }
     }
 
+    pub(super) fn tap(&self) -> Tap {
+        Tap(self.queue.0.clone())
+    }
+}
+
+/// Copies a body to its observers.
+pub(super) struct Tap(Arc<Queue>);
+
+impl BodyFilter for Tap {
+    fn poll(&mut self, _: &mut Context<'_>, input: &mut Chunk) -> Filtered {
+        Poll::Ready(Ok(input.split(usize::MAX).inspect(|chunk| self.send(&chunk.data, chunk.end.is_some()))))
+    }
+}
+
+impl Tap {
     pub(super) fn send(&self, chunk: &[u8], end: bool) {
-        let mut backlog = self.queue.0.backlog.lock();
+        let mut backlog = self.0.backlog.lock();
         if backlog.closed.is_some() {
             return;
         }
@@ -73,7 +88,7 @@ impl Observer {
             backlog.data.extend_from_slice(chunk);
             backlog.closed = end.then_some(Closed::Complete);
         }
-        self.queue.0.changed.notify_one();
+        self.0.changed.notify_one();
     }
 }
 

@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::Method;
+use http::header::CONTENT_ENCODING;
 use http::uri::PathAndQuery;
+use piko_body::metadata::DIGESTS;
 use smol_str::SmolStr;
 
 use super::body::{BodyError, Buffered, EditedBody, ReadBody};
+use super::plain;
 use super::state::{Exchange, track};
 use super::transform::{Transform, WrittenState};
 use crate::bindings::api::types::{Admission, Response, Verdict};
@@ -84,6 +87,7 @@ impl Chain {
             completion: None,
             responder: None,
             written: None,
+            wants_whole_body: false,
             in_flight: Vec::new(),
         }
     }
@@ -202,7 +206,7 @@ impl Pass<'_> {
         };
         let subject = self.subject(Hook::RequestBody).with_body(&received.data, received.is_partial);
         let called =
-            plugin.call(subject, |exports| exports.request_body, (handle(), received.data.to_vec())).await;
+            plugin.call(subject, |exports| exports.request_body, (handle(), received.data.clone())).await;
         self.commit(plugin, called, source, Some(&received))
     }
 
@@ -237,7 +241,13 @@ impl Pass<'_> {
                 Ok((Step::Respond(Box::new(plugin.check_response(response)?)), subject))
             }
         });
-        let Some((step, mut subject)) = plugin.settle(checked)? else { return Ok(Step::Next) };
+        let checked = checked.and_then(|(step, subject)| {
+            let transforms =
+                subject.pins_instance() && !matches!(step, Step::Respond(_)) && subject.new_body().is_none();
+            let decoder = if transforms { plain::decoder(&self.head.headers, subject.seen)? } else { None };
+            Ok((step, subject, decoder))
+        });
+        let Some((step, mut subject, decoder)) = plugin.settle(checked)? else { return Ok(Step::Next) };
         subject.commit_state(self.head);
         if let Some(changes) = &mut subject.changes {
             self.response_edits.append(&mut changes.response_headers.edits);
@@ -246,6 +256,10 @@ impl Pass<'_> {
         if matches!(step, Step::Respond(_)) {
             plugin.release(instance);
             return Ok(step);
+        }
+        if instance.is_some() || received.zip(subject.new_body()).is_some_and(|(old, new)| old.data != new) {
+            let stale = DIGESTS.into_iter().chain(decoder.is_some().then_some(CONTENT_ENCODING));
+            self.edits.extend(stale.map(Edit::Remove));
         }
         // Usually only one plugin makes edits, so its list can be moved.
         if self.edits.is_empty() {
@@ -274,6 +288,7 @@ impl Pass<'_> {
             }
             match instance {
                 Some(instance) if !body.is_empty() => {
+                    plugin.settle(decoder.map_or(Ok(()), |decoder| body.transform(decoder)))?;
                     let written = self.written.get_or_insert_default().clone();
                     let added =
                         body.transform(Transform::new(plugin.clone(), instance, self.head.clone(), written));

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{self, HeaderName};
-use http::{HeaderMap, Method};
+use http::header::{CONTENT_ENCODING, RANGE};
+use http::{HeaderMap, Method, StatusCode};
+use piko_body::metadata;
 
 use super::body::{BodyError, Buffered, EditedBody, ReadBody};
 use super::observer::Observer;
+use super::plain;
 use super::state::Exchange;
 use super::transform::Transform;
 use crate::bindings::api::types::ResponseVerdict;
@@ -17,22 +19,10 @@ use crate::failure::{Failed, PluginError};
 use crate::fairness::Client;
 use crate::head::ResponseHead;
 use crate::hooks::Hook;
-use crate::overlay::{Edit, LocalResponse, is_bodiless};
+use crate::overlay::{Edit, HeaderOverlay, LocalResponse, is_bodiless};
 use crate::shared::Cause;
-use crate::subject::Subject;
+use crate::subject::{Seen, Subject};
 use crate::version::Version;
-
-/// The headers that describe a body's bytes, and are wrong once it has been edited. A range of the new body would also
-/// be served from the old one.
-const STALE_HEADERS: [HeaderName; 7] = [
-    header::ETAG,
-    header::CONTENT_RANGE,
-    header::ACCEPT_RANGES,
-    HeaderName::from_static("content-digest"),
-    HeaderName::from_static("repr-digest"),
-    HeaderName::from_static("digest"),
-    HeaderName::from_static("content-md5"),
-];
 
 /// A response after its hooks.
 pub struct Response {
@@ -69,8 +59,18 @@ impl Exchange {
             if self.visited & (1 << i) == 0 || !plugin.hooks.sees_response() {
                 continue;
             }
+            let mut seen = Seen::default();
             let mut step = if plugin.hooks.contains(Hook::Response) {
                 let called = on_response(plugin, self.subject(Hook::Response, &response)).await;
+                if let Ok((verdict, subject)) = &called {
+                    seen = subject.seen;
+                    if subject.pins_instance()
+                        && !matches!(verdict, ResponseVerdict::Respond(_))
+                        && !self.prepare(plugin, &mut response, body, seen, true)?
+                    {
+                        continue;
+                    }
+                }
                 self.commit(plugin, called, &mut response, body, None)?
             } else if plugin.hooks.contains(Hook::ResponseBody) {
                 Step::ReadBody { allows_partial: false }
@@ -79,8 +79,10 @@ impl Exchange {
             };
             if let Step::ReadBody { allows_partial } = step
                 && self.may_have_body(&response)
+                && self.prepare(plugin, &mut response, body, seen, allows_partial)?
             {
-                step = Box::pin(self.on_response_body(plugin, &mut response, body, allows_partial)).await?;
+                step = Box::pin(self.on_response_body(plugin, &mut response, body, seen, allows_partial))
+                    .await?;
             }
             if step == Step::Observe && !response.head.status.is_informational() {
                 observers.push(plugin.clone());
@@ -98,21 +100,98 @@ impl Exchange {
         !is_head && !status.is_informational() && !is_bodiless(status)
     }
 
+    /// Sees to it that a plugin gets a whole body, and a plain one if it `streams`. Returns `false` if it is skipped.
+    fn prepare(
+        &mut self,
+        plugin: &Version,
+        response: &mut Response,
+        source: &mut impl ReadBody,
+        seen: Seen,
+        streams: bool,
+    ) -> Result<bool, PluginError> {
+        if !self.may_have_body(response) {
+            return Ok(true);
+        }
+        let is_part = response.head.status == StatusCode::PARTIAL_CONTENT && !seen.range;
+        let is_range_request = self
+            .head
+            .as_ref()
+            .is_some_and(|head| head.method == Method::GET && head.headers.contains_key(RANGE));
+        if is_part && is_range_request && !std::mem::replace(&mut self.wants_whole_body, true) {
+            return Err(PluginError::Failed);
+        }
+        let mut prepare = || {
+            if is_part {
+                return Err(Failed::new(
+                    Cause::Error,
+                    "cannot get a whole body: the service responded with 206",
+                ));
+            }
+            if streams && let Some(decoder) = plain::decoder(&response.head.headers, seen)? {
+                EditedBody { source: &mut *source, replacement: &mut response.body }.transform(decoder)?;
+                edit_headers(
+                    Arc::make_mut(&mut response.head.headers),
+                    vec![Edit::Remove(CONTENT_ENCODING)],
+                    true,
+                );
+            }
+            Ok(())
+        };
+        Ok(plugin.settle(prepare())?.is_some())
+    }
+
+    /// Calls the hook with a decoded copy of an encoded body. Unless it edits that, the client gets the original.
+    async fn call_with_body(
+        &self,
+        plugin: &Version,
+        response: &mut Response,
+        received: &mut Buffered,
+        seen: Seen,
+    ) -> Result<(ResponseVerdict, Subject), Failed> {
+        let is_encoded = !seen.coding && metadata::coding(&response.head.headers).is_some();
+        let (mut subject, mut is_decoded) = (self.subject(Hook::ResponseBody, response), false);
+        let max = plugin.config.max_body.0 as usize;
+        if is_encoded
+            && let Some((headers, data)) =
+                plain::decode(&response.head.headers, received.data.clone(), max).await
+        {
+            (subject.overlay, received.data, is_decoded) = (HeaderOverlay::new(headers), data, true);
+        }
+        let (subject, params) = (
+            subject.with_body(&received.data, received.is_partial),
+            (handle(), handle(), received.data.clone()),
+        );
+        let (verdict, subject) = plugin.call(subject, |exports| exports.response_body, params).await?;
+        let is_edited = subject.pins_instance() || subject.new_body().is_some();
+        if is_decoded
+            && (is_edited || subject.overlay.edits.iter().any(|edit| edit.name() == CONTENT_ENCODING))
+        {
+            edit_headers(
+                Arc::make_mut(&mut response.head.headers),
+                vec![Edit::Remove(CONTENT_ENCODING)],
+                true,
+            );
+            response.body = Some(received.data.clone());
+        } else if is_encoded && !is_decoded && !subject.seen.coding && !subject.seen.all {
+            // It has taken the encoded bytes for the content.
+            return Err(plain::undecodable());
+        }
+        Ok((verdict, subject))
+    }
+
     async fn on_response_body(
         &mut self,
         plugin: &Arc<Version>,
         response: &mut Response,
         source: &mut impl ReadBody,
+        seen: Seen,
         allows_partial: bool,
     ) -> Result<Step, PluginError> {
         let client = Client::of(self.head.as_ref().and_then(|head| head.client));
         let mut body = EditedBody { source, replacement: &mut response.body };
         let called = match body.buffer(plugin, client, allows_partial).await {
-            Ok(Ok(received)) => {
-                let subject =
-                    self.subject(Hook::ResponseBody, response).with_body(&received.data, received.is_partial);
-                let params = (handle(), handle(), received.data.to_vec());
-                let called = plugin.call(subject, |exports| exports.response_body, params).await;
+            Ok(Ok(mut received)) => {
+                let called = self.call_with_body(plugin, response, &mut received, seen).await;
                 return self.commit(plugin, called, response, source, Some(&received));
             }
             Ok(Err(BodyError::TooLarge)) => {
@@ -188,7 +267,7 @@ impl Exchange {
 /// Applies a call's edits. If it has edited the body too, first removes the headers of the old one.
 pub(super) fn edit_headers(headers: &mut HeaderMap, edits: Vec<Edit>, is_body_edited: bool) {
     if is_body_edited {
-        STALE_HEADERS.into_iter().chain([header::CONTENT_LENGTH]).for_each(|name| drop(headers.remove(name)));
+        metadata::edited(headers);
     }
     edits.into_iter().for_each(|edit| edit.apply(headers));
 }

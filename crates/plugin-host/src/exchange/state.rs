@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use piko_body::BodyStream;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::observer::{self, Observer};
@@ -32,6 +33,7 @@ pub struct Exchange {
     pub(super) responder: Option<usize>,
     /// Set if a plugin transforms a body.
     pub(super) written: Option<WrittenState>,
+    pub(super) wants_whole_body: bool,
     /// Delays the `on-unload` of the plugins that saw the request.
     pub(super) in_flight: Vec<TaskTrackerToken>,
 }
@@ -96,8 +98,30 @@ impl Exchange {
     /// Passes a chunk of the response body to the plugins that observe it. Never waits.
     pub fn observe(&self, chunk: &[u8], end: bool) {
         if let Some(observer) = &self.observer {
-            observer.send(chunk, end);
+            observer.tap().send(chunk, end);
         }
+    }
+
+    /// Does that for all of a body.
+    pub fn add_observer(&self, body: &mut BodyStream) {
+        match &self.observer {
+            Some(observer) if !body.is_complete() => body.add(observer.tap()),
+            _ => self.observe(body.ready(), true),
+        }
+    }
+
+    /// Whether the response hooks have failed because a plugin cannot work on a range. They may run again.
+    pub fn wants_whole_body(&self) -> bool {
+        self.wants_whole_body
+    }
+
+    /// How much of a transformed request body of this length may be buffered, if it fits a plugin's `max_body`.
+    pub fn buffer_limit(&self, length: u64) -> Option<usize> {
+        let transforming = self.visited().filter(|plugin| plugin.hooks.contains(Hook::Transform));
+        transforming
+            .filter(|plugin| length <= plugin.config.max_body.0)
+            .map(|plugin| plugin.config.max_output())
+            .max()
     }
 
     /// Whether a plugin has `on-complete`.

@@ -1,15 +1,15 @@
 //! One plugin's transform of one body: the calls of `on-transform` in the instance that requested it.
 
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use http::HeaderMap;
 use parking_lot::Mutex;
+use piko_body::{BodyFilter, Chunk, FilterError, Filtered, MAX_CHUNK, metadata};
 
 use crate::exports::handle;
-use crate::failure::{Failed, PluginError};
+use crate::failure::Failed;
 use crate::head::RequestHead;
 use crate::hooks::Hook;
 use crate::instance::Instance;
@@ -19,33 +19,11 @@ use crate::shared::Cause;
 use crate::subject::Subject;
 use crate::version::Version;
 
-/// Maximum bytes per call.
-const MAX_CHUNK: usize = 64 << 10;
-
 type Call = BoxFuture<'static, Result<(Vec<u8>, Subject), Failed>>;
 /// The state that a request's transforms have written. They run beside each other and its other hooks.
 pub(super) type WrittenState = Arc<Mutex<RequestState>>;
 
-/// Bytes that have not been passed on.
-#[derive(Default)]
-pub(super) struct Pending {
-    pub(super) data: BytesMut,
-    /// Set if they end the body, with its trailers if any.
-    pub(super) end: Option<Option<HeaderMap>>,
-}
-
-impl Pending {
-    pub(super) fn push(&mut self, data: Bytes) {
-        match self.data.is_empty() {
-            // Does not copy an unshared buffer.
-            true => self.data = data.into(),
-            false => self.data.extend_from_slice(&data),
-        }
-    }
-}
-
 pub(super) struct Transform {
-    pub(super) input: Pending,
     plugin: Arc<Version>,
     head: Arc<RequestHead>,
     written: WrittenState,
@@ -58,7 +36,7 @@ enum Progress {
     Idle(Box<Instance>),
     /// Kept here, so that a canceled step loses nothing.
     Calling(Call),
-    Failed(PluginError),
+    Ended,
 }
 
 impl Transform {
@@ -69,7 +47,6 @@ impl Transform {
         written: WrittenState,
     ) -> Transform {
         Transform {
-            input: Pending::default(),
             plugin,
             head,
             written,
@@ -78,32 +55,13 @@ impl Transform {
         }
     }
 
-    pub(super) fn has_work(&self) -> bool {
-        !self.input.data.is_empty()
-            || self.input.end.is_some()
-            || !matches!(*self.progress.lock(), Progress::Idle(_))
+    fn fail(&mut self, failed: &Failed) -> FilterError {
+        self.plugin.record(failed);
+        *self.progress.get_mut() = Progress::Ended;
+        if failed.cause == Cause::Backend { FilterError::PluginBackend } else { FilterError::Plugin }
     }
 
-    /// Transforms one chunk. If that ends the body, also returns its trailers, if any.
-    pub(super) async fn step(&mut self) -> Result<(Bytes, Option<Option<HeaderMap>>), PluginError> {
-        let progress = match std::mem::replace(self.progress.get_mut(), Progress::Failed(PluginError::Failed))
-        {
-            Progress::Idle(instance) => Progress::Calling(self.call(instance)),
-            other => other,
-        };
-        *self.progress.get_mut() = progress;
-        let called = match self.progress.get_mut() {
-            Progress::Calling(call) => call.await,
-            Progress::Failed(error) => return Err(*error),
-            Progress::Idle(_) => return Err(PluginError::Failed),
-        };
-        let (output, mut subject) = called.map_err(|failed| {
-            self.plugin.record(&failed);
-            let error =
-                if failed.cause == Cause::Backend { PluginError::BackendFailed } else { PluginError::Failed };
-            *self.progress.get_mut() = Progress::Failed(error);
-            error
-        })?;
+    fn finish(&mut self, (output, mut subject): (Vec<u8>, Subject)) -> Chunk {
         if let Some(state) = &subject.changes().state {
             self.written.lock().merge(state, self.head.state.as_deref());
         }
@@ -113,16 +71,16 @@ impl Transform {
             Some(instance) => (Progress::Idle(instance), None),
             None => {
                 let trailers = subject.overlay.into_map();
-                (Progress::Failed(PluginError::Failed), Some((!trailers.is_empty()).then_some(trailers)))
+                (Progress::Ended, Some((!trailers.is_empty()).then_some(trailers)))
             }
         };
         *self.progress.get_mut() = progress;
-        Ok((output.into(), end))
+        Chunk { data: output.into(), end }
     }
 
-    fn call(&mut self, instance: Box<Instance>) -> Call {
-        let chunk = self.input.data.split_to(self.input.data.len().min(MAX_CHUNK)).to_vec();
-        let end = if self.input.data.is_empty() { self.input.end.take() } else { None };
+    fn call(&mut self, instance: Box<Instance>, mut input: Chunk) -> Call {
+        metadata::remove_trailing_digests(&mut input);
+        let Chunk { data: chunk, end } = input;
         let (mut subject, is_end) =
             (Subject::forwarded(Hook::Transform, &self.head).with_body(&chunk, false), end.is_some());
         if let Some(trailers) = end.flatten() {
@@ -135,5 +93,21 @@ impl Transform {
         Box::pin(
             async move { plugin.call(subject, |exports| exports.transform, (handle(), chunk, is_end)).await },
         )
+    }
+}
+
+impl BodyFilter for Transform {
+    fn poll(&mut self, cx: &mut Context<'_>, input: &mut Chunk) -> Filtered {
+        if let Progress::Idle(_) = self.progress.get_mut() {
+            let Some(chunk) = input.split(MAX_CHUNK) else { return Poll::Ready(Ok(None)) };
+            if let Progress::Idle(instance) = std::mem::replace(self.progress.get_mut(), Progress::Ended) {
+                *self.progress.get_mut() = Progress::Calling(self.call(instance, chunk));
+            }
+        }
+        let Progress::Calling(call) = self.progress.get_mut() else {
+            return Poll::Ready(Err(FilterError::Plugin));
+        };
+        let called = ready!(call.as_mut().poll(cx)).map_err(|failed| self.fail(&failed))?;
+        Poll::Ready(Ok(Some(self.finish(called))))
     }
 }

@@ -113,10 +113,12 @@ impl wit::HostRequest for State {
     }
 
     fn header(&mut self, _: Req, name: String) -> Option<Vec<u8>> {
+        self.subject.seen.note(&name);
         self.request_headers(|headers| headers.first(&name))
     }
 
     fn header_all(&mut self, _: Req, name: String) -> Vec<Vec<u8>> {
+        self.subject.seen.note(&name);
         self.request_headers(|headers| headers.all(&name))
     }
 
@@ -205,14 +207,17 @@ impl wit::HostResponseHead for State {
     }
 
     fn header(&mut self, _: Resp, name: String) -> Option<Vec<u8>> {
+        self.subject.seen.note(&name);
         self.subject.overlay.first(&name)
     }
 
     fn header_all(&mut self, _: Resp, name: String) -> Vec<Vec<u8>> {
+        self.subject.seen.note(&name);
         self.subject.overlay.all(&name)
     }
 
     fn headers(&mut self, _: Resp) -> Vec<(String, Vec<u8>)> {
+        self.subject.seen.all = true;
         self.subject.overlay.list()
     }
 

@@ -69,7 +69,8 @@ impl Default for CompressSettings {
 }
 
 impl ContentCoding {
-    pub(crate) fn name(self) -> &'static str {
+    /// Its name in HTTP.
+    pub fn name(self) -> &'static str {
         match self {
             ContentCoding::Zstd => "zstd",
             ContentCoding::Br => "br",

@@ -1,5 +1,6 @@
 //! Conversions between [`Failure`] and other error types.
 
+use piko_body::FilterError;
 use piko_wire::framing::BadFraming;
 use pingora_error::{Error, ErrorSource, ErrorType};
 
@@ -33,6 +34,17 @@ impl Failure {
                 _ => Failure::BadRequest,
             },
             ErrorSource::Internal | ErrorSource::Unset => Failure::Internal,
+        }
+    }
+}
+
+impl From<FilterError> for Failure {
+    fn from(error: FilterError) -> Failure {
+        match error {
+            FilterError::TooLarge => Failure::BodyTooLarge,
+            FilterError::Plugin => Failure::Plugin,
+            FilterError::PluginBackend => Failure::PluginBackend,
+            FilterError::Internal => Failure::Internal,
         }
     }
 }

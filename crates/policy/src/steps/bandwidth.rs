@@ -3,12 +3,11 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use piko_body::{BodyFilter, BodyStream, Chunk, Filtered};
 use piko_units::Invalid;
 use tokio::time::{Sleep, sleep};
 
-use crate::body::{Body, BodyFilter, BodyFilters};
-use crate::failure::Failure;
+use crate::body::Body;
 use crate::limit::bandwidth::{Bandwidth, Throttle};
 use crate::rule::Rule;
 use crate::step::{Compile, PolicyStep, Source, Visit};
@@ -22,7 +21,6 @@ pub(super) struct BandwidthLimit {
 struct Pacer {
     throttle: Throttle,
     body: Body,
-    pending: Bytes,
     /// Set while a part that has been reserved is not yet due.
     delay: Option<Pin<Box<Sleep>>>,
 }
@@ -41,27 +39,17 @@ impl PolicyStep for BandwidthLimit {
         vec![&self.rule]
     }
 
-    fn add_body_filters(&self, visit: &Visit, body: Body, chain: &mut BodyFilters) {
+    fn add_body_filters(&self, visit: &Visit, body: Body, chain: &mut BodyStream) {
         for endpoint in &visit.endpoints {
-            chain.add(Pacer {
-                throttle: self.bandwidth.of(endpoint),
-                body,
-                pending: Bytes::new(),
-                delay: None,
-            });
+            chain.add(Pacer { throttle: self.bandwidth.of(endpoint), body, delay: None });
         }
     }
 }
 
 impl BodyFilter for Pacer {
-    fn push(&mut self, chunk: Bytes) -> Result<(), Failure> {
-        self.pending = chunk;
-        Ok(())
-    }
-
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
-        let length = self.pending.len().min(self.throttle.max_chunk());
-        if self.delay.is_none() {
+    fn poll(&mut self, cx: &mut Context<'_>, input: &mut Chunk) -> Filtered {
+        let length = input.data.len().min(self.throttle.max_chunk());
+        if self.delay.is_none() && length > 0 {
             let delay = match self.body {
                 Body::Request | Body::Upgraded => self.throttle.upload(length),
                 Body::Response => self.throttle.download(length),
@@ -72,10 +60,6 @@ impl BodyFilter for Pacer {
             ready!(delay.as_mut().poll(cx));
             self.delay = None;
         }
-        Poll::Ready(self.pending.split_to(length))
-    }
-
-    fn is_empty(&self) -> bool {
-        self.pending.is_empty()
+        Poll::Ready(Ok(input.split(length)))
     }
 }

@@ -2,11 +2,10 @@
 
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
+use piko_body::{BodyFilter, BodyStream, Chunk, FilterError, Filtered};
 use piko_units::Invalid;
 
-use crate::body::{Body, BodyFilter, BodyFilters};
-use crate::failure::Failure;
+use crate::body::Body;
 use crate::rule::Rule;
 use crate::step::{Compile, PolicyStep, Source, Visit};
 
@@ -18,7 +17,6 @@ pub(super) struct MaxBody {
 /// Aborts a body of unknown length before it exceeds the limit.
 struct SizeLimit {
     remaining: u64,
-    chunk: Bytes,
 }
 
 impl Compile for MaxBody {
@@ -43,9 +41,9 @@ impl PolicyStep for MaxBody {
         Some(self.max)
     }
 
-    fn add_body_filters(&self, _: &Visit, body: Body, chain: &mut BodyFilters) {
+    fn add_body_filters(&self, _: &Visit, body: Body, chain: &mut BodyStream) {
         if body == Body::Request {
-            chain.add(SizeLimit { remaining: self.max, chunk: Bytes::new() });
+            chain.add(SizeLimit { remaining: self.max });
         }
     }
 
@@ -55,17 +53,8 @@ impl PolicyStep for MaxBody {
 }
 
 impl BodyFilter for SizeLimit {
-    fn push(&mut self, chunk: Bytes) -> Result<(), Failure> {
-        self.remaining = self.remaining.checked_sub(chunk.len() as u64).ok_or(Failure::BodyTooLarge)?;
-        self.chunk = chunk;
-        Ok(())
-    }
-
-    fn poll_next(&mut self, _: &mut Context<'_>) -> Poll<Bytes> {
-        Poll::Ready(std::mem::take(&mut self.chunk))
-    }
-
-    fn is_empty(&self) -> bool {
-        self.chunk.is_empty()
+    fn poll(&mut self, _: &mut Context<'_>, input: &mut Chunk) -> Filtered {
+        self.remaining = self.remaining.checked_sub(input.data.len() as u64).ok_or(FilterError::TooLarge)?;
+        Poll::Ready(Ok(input.split(usize::MAX)))
     }
 }

@@ -3,7 +3,7 @@
 mod any_of;
 mod bandwidth;
 pub(crate) mod closed;
-pub(crate) mod compress;
+mod compress;
 mod cors;
 mod destinations;
 mod headers;

@@ -11,13 +11,14 @@ async fn a_body_passes_the_size_limit_and_then_the_pacer() {
     Fixture::new("a: {max_body: 3KiB, bandwidth: 1KiB}").evaluate(&mut live, "a").await.unwrap();
     let (mut chain, body) =
         (live.state.body_filters(Body::Request).unwrap(), Bytes::from_iter((0..3072).map(|i| i as u8)));
-    chain.push(body.clone()).unwrap();
+    chain.push(body.clone());
     let mut parts = Vec::new();
-    while !chain.is_empty() {
-        parts.push(chain.next().await.unwrap());
+    while chain.advance().await.unwrap() {
+        parts.push(chain.take_data());
     }
     assert_eq!((Bytes::from(parts.concat()), parts.len()), (body, 31));
-    assert_eq!(chain.push(Bytes::from_static(b"x")), Err(Failure::BodyTooLarge));
+    chain.push(Bytes::from_static(b"x"));
+    assert_eq!(chain.advance().await.map_err(Failure::from), Err(Failure::BodyTooLarge));
 }
 
 #[tokio::test]

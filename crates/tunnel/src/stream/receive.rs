@@ -298,7 +298,7 @@ impl Drop for Receiver {
 }
 
 /// Eviction notification from [`Receiver::stalled`]. Supports one waiting task at a time.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct StallWatch(Option<Arc<Slot>>);
 
 impl StallWatch {

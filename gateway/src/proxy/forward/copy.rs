@@ -1,4 +1,4 @@
-//! The steps of every relay: the filter of the head, and the copy of a body that nothing edits.
+//! The steps of every relay: the filter of the head, and the copy of the body.
 
 use pingora_http::ResponseHeader;
 use pingora_proxy::ProxyHttp as _;
@@ -6,13 +6,6 @@ use pingora_proxy::ProxyHttp as _;
 use super::attempt::Attempt;
 use super::error::AttemptError;
 use super::response_body::{Next, ResponseBody};
-
-/// Passes a chunk to the plugins that observe the body.
-pub(super) fn observe(attempt: &Attempt<'_>, data: &[u8], end: bool) {
-    if let Some(plugins) = &attempt.ctx.plugins {
-        plugins.observe(data, end);
-    }
-}
 
 /// Marks the start of the response and runs the `response_filter` phase.
 pub(super) async fn filter_head(
@@ -38,7 +31,6 @@ pub(super) async fn copy_body(
         match next {
             None => {}
             Some(Ok(Next::Data(data, end))) => {
-                observe(attempt, &data, end);
                 client.queue(data, end).map_err(AttemptError::Client)?;
                 ended = end;
                 // A large frame usually follows a small one (see `frame_size::unaligned`), and the two share a write.
@@ -51,7 +43,6 @@ pub(super) async fn copy_body(
                 }
             }
             Some(Ok(Next::End(trailers))) => {
-                observe(attempt, &[], true);
                 client.queue_end(trailers).map_err(AttemptError::Client)?;
                 ended = true;
             }

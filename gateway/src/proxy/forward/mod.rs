@@ -7,7 +7,6 @@ mod copy;
 mod early_data;
 mod error;
 pub(super) mod headers;
-mod held;
 mod last_hop;
 mod request_body;
 mod response;
@@ -17,6 +16,7 @@ mod send;
 mod upgrade;
 mod ws_frames;
 
+use http::header::RANGE;
 use piko_telemetry::traces::Recording;
 use piko_tunnel::stream::timeout;
 use piko_wire::framing::Framing;
@@ -80,7 +80,7 @@ pub(super) async fn forward(
         admitted,
     };
     while let Err(error) = dispatch(&mut request).await {
-        if request.fall_back(&error) {
+        if request.drop_range() || request.fall_back(&error) {
             continue;
         }
         if Failure::of(&error) == Failure::TunnelOverloaded {
@@ -154,6 +154,19 @@ impl Dispatch for Forward<'_> {
 }
 
 impl Forward<'_> {
+    /// Prepares a request for the whole body, if a plugin has refused a part of it.
+    fn drop_range(&mut self) -> bool {
+        let is_refused = self.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_whole_body());
+        if !is_refused
+            || !self.ctx.repeatable
+            || self.session.req_header_mut().remove_header(&RANGE).is_none()
+        {
+            return false;
+        }
+        self.ctx.attempts.excluded.pop();
+        true
+    }
+
     /// Moves on to the next fallback endpoint, if there is one and that is safe.
     fn fall_back(&mut self, error: &Error) -> bool {
         let failure = Failure::of(error);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
-use piko_plugin_host::BodyStream;
+use piko_body::BodyStream;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
 use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
@@ -19,7 +19,6 @@ use crate::downstream::exchange::BodyChunk;
 use crate::proxy::body_buffer::{advance_request, check_received};
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
-use piko_policy::BodyFilters;
 use piko_policy::Failure;
 use piko_policy::remove_identity;
 
@@ -33,7 +32,7 @@ pub(crate) struct RequestBody {
     /// Set once the body has been read completely, with its trailers if any.
     ended: Option<Option<HeaderMap>>,
     /// The chain of the current attempt.
-    filters: Option<BodyFilters>,
+    filters: Option<Box<BodyStream>>,
     /// The plugins that transform what the client sends, and the limit on that. The replay buffer has their output.
     transformed: Option<(Box<BodyStream>, Option<u64>)>,
 }
@@ -60,7 +59,7 @@ impl RequestBody {
         RequestBody { buffered, buffered_bytes, ended, transformed, ..RequestBody::new(false) }
     }
 
-    pub(crate) fn set_filters(&mut self, filters: Option<BodyFilters>) {
+    pub(crate) fn set_filters(&mut self, filters: Option<Box<BodyStream>>) {
         self.filters = filters;
     }
 
@@ -301,26 +300,26 @@ impl RequestBody {
 
 /// Sends a chunk through the body's filters, if it has any. Returns `false` if the upstream has stopped reading.
 pub(super) async fn send_filtered(
-    filters: &mut Option<BodyFilters>,
+    filters: &mut Option<Box<BodyStream>>,
     stream: &mut Sender,
     progress: &Progress,
     data: Bytes,
     end: bool,
 ) -> Result<bool, AttemptError> {
     let Some(filters) = filters else { return Ok(stream.data(data, end).await.is_ok()) };
-    filters.push(data).map_err(AttemptError::fatal)?;
+    filters.push(data);
+    if end {
+        filters.close(None);
+    }
     // Boxed so that it does not inflate every request's future.
     Box::pin(async {
-        loop {
-            let part = filters.next().await.map_err(AttemptError::fatal)?;
-            if stream.data(part, end && filters.is_empty()).await.is_err() {
+        while filters.advance().await.map_err(|error| AttemptError::fatal(error.into()))? {
+            if stream.data(filters.take_data(), filters.is_complete()).await.is_err() {
                 return Ok(false);
             }
             progress.touch();
-            if filters.is_empty() {
-                return Ok(true);
-            }
         }
+        Ok(true)
     })
     .await
 }

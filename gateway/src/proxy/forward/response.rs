@@ -1,8 +1,7 @@
 //! Relay of an upstream's response to the client.
 
 use bytes::Bytes;
-use http::{HeaderMap, Response};
-use piko_plugin_host::BodyStream;
+use http::{HeaderMap, Method, Response};
 use piko_tunnel::shutdown::activity;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
@@ -12,13 +11,12 @@ use super::attempt::Attempt;
 use super::copy::{copy_body, filter_head};
 use super::error::AttemptError;
 use super::headers::downstream_response;
-use super::held::relay_held;
 use super::last_hop;
 use super::response_body::ResponseBody;
 use crate::downstream::pages::Page;
-use crate::proxy::context::HeldResponse;
+use crate::proxy::filter::compress;
 use crate::route::Kind;
-use piko_policy::Body;
+use piko_policy::{Body, Failure};
 
 /// Sends the head and the body. If the body is truncated, the client still gets everything before the error.
 pub(super) async fn relay(
@@ -27,28 +25,21 @@ pub(super) async fn relay(
 ) -> Result<(), AttemptError> {
     let (head, body) = response.into_parts();
     last_hop::check_response(attempt, &head.headers)?;
-    let body = ResponseBody::new(body, attempt.ctx.body_filters(Body::Response));
-    let ended = body.is_ended();
+    let mut body = ResponseBody::new(body, attempt.ctx.body_filters(Body::Response));
     if grpc::may_stay_open(&head.headers) {
         attempt.release_permits();
         activity::mark_if_subscription(&attempt.session.req_header().method, &head.headers);
     }
     note_remote_agent(attempt, &head.headers);
     let mut head = ResponseHeader::from(downstream_response(head).map_err(AttemptError::fatal)?);
-    if let Some(page) = attempt.gateway.snapshot.pages.of_agent(&head, &attempt.session.req_header().headers)
-    {
-        return Box::pin(send_error_page(attempt, page, head)).await;
+    let page = attempt.gateway.snapshot.pages.of_agent(&head, &attempt.session.req_header().headers);
+    let has_hooks = attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_response());
+    if page.is_some() || has_hooks || attempt.ctx.compression().is_some() {
+        body = Box::pin(edit(attempt, &mut head, body, page)).await?;
+    } else {
+        filter_head(attempt, &mut head).await?;
     }
-    if attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_response())
-        || attempt.ctx.policy.as_ref().is_some_and(|state| state.may_compress())
-    {
-        let held = match ended {
-            true => HeldResponse::complete(Bytes::new()),
-            false => HeldResponse { body: BodyStream::default(), rest: Some(body) },
-        };
-        return Box::pin(relay_held(attempt, head, held)).await;
-    }
-    filter_head(attempt, &mut head).await?;
+    let ended = body.is_ended();
     attempt.client.queue_head(head, ended).map_err(AttemptError::Client)?;
     copy_body(attempt, body, ended).await
 }
@@ -60,12 +51,34 @@ pub(super) fn note_remote_agent(attempt: &mut Attempt<'_>, response: &HeaderMap)
     }
 }
 
-/// Gives a browser an HTML page in place of the agent's JSON error, whose body is not read.
-async fn send_error_page(
+/// Filters the head, and adds the filters of plugins and `compress` to the body. A browser gets `page` in place of the
+/// agent's JSON error.
+async fn edit(
     attempt: &mut Attempt<'_>,
-    page: &Page,
-    mut head: ResponseHeader,
-) -> Result<(), AttemptError> {
-    let body = page.render(&mut head, &attempt.session.req_header().headers).map_err(AttemptError::Client)?;
-    relay_held(attempt, head, HeldResponse::complete(body)).await
+    head: &mut ResponseHeader,
+    mut body: ResponseBody,
+    page: Option<&Page>,
+) -> Result<ResponseBody, AttemptError> {
+    if let Some(page) = page {
+        body = ResponseBody::complete(
+            page.render(head, &attempt.session.req_header().headers).map_err(AttemptError::Client)?,
+        );
+    }
+    attempt.ctx.response = Some(Box::new(body));
+    let filtered = filter_head(attempt, head).await;
+    let mut body = *attempt.ctx.response.take().ok_or(AttemptError::fatal(Failure::Internal))?;
+    filtered?;
+    // RFC 9110, section 9.3.2.
+    if attempt.session.req_header().method == Method::HEAD {
+        body = ResponseBody::complete(Bytes::new());
+    }
+    body.prefetch().await.map_err(|error| AttemptError::body(&error))?;
+    attempt.ctx.plugins.iter().for_each(|plugins| plugins.add_observer(body.chain()));
+    let (request, metrics) = (attempt.session.req_header(), &attempt.gateway.metrics);
+    if let Some(encoder) = compress::negotiate(attempt.ctx, request, head, body.is_ended(), metrics) {
+        body.chain().transform(encoder);
+        // So that it shares the head's write.
+        body.prefetch().await.map_err(|error| AttemptError::body(&error))?;
+    }
+    Ok(body)
 }

@@ -3,11 +3,12 @@
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
+use piko_body::{BodyStream, FilterError};
 use piko_tunnel::stream::receive::{ReceiveError, Receiver, StallWatch};
 use piko_wire::headers;
 
 use crate::route::transport::is_graceful_end;
-use piko_policy::{BodyFilters, Failure};
+use piko_policy::Failure;
 
 /// Chunks below this many bytes are coalesced with others that are ready.
 pub(crate) const SMALL_CHUNK: usize = 1 << 10;
@@ -17,10 +18,16 @@ pub(crate) const COALESCED_CHUNK: usize = 16 << 10;
 /// A response body. A chunk's window is released when the next one is requested, so a slow client applies backpressure
 /// to the service and no buffer grows in between.
 pub(crate) struct ResponseBody {
+    /// `None` once the chain needs no more of it, which cancels the stream.
+    source: Option<Source>,
+    chain: Option<Box<BodyStream>>,
+}
+
+/// The upstream's bytes.
+struct Source {
     body: Receiver,
     /// An error to report after the data that preceded it.
     error: Option<ReceiveError>,
-    filters: Option<BodyFilters>,
 }
 
 /// The next item of a response body.
@@ -38,52 +45,117 @@ pub(crate) enum BodyError {
     Filter(Failure),
 }
 
+impl From<FilterError> for BodyError {
+    fn from(error: FilterError) -> BodyError {
+        BodyError::Filter(error.into())
+    }
+}
+
 impl ResponseBody {
-    pub(crate) fn new(stream: Receiver, filters: Option<BodyFilters>) -> ResponseBody {
-        // A filter may pause the reader.
-        if filters.is_some() {
-            stream.extend_timeout();
+    pub(crate) fn new(body: Receiver, chain: Option<Box<BodyStream>>) -> ResponseBody {
+        ResponseBody {
+            chain: chain.filter(|_| !body.is_end_stream()),
+            source: Some(Source { body, error: None }),
         }
-        ResponseBody { body: stream, error: None, filters }
+    }
+
+    /// A body that takes the place of the upstream's.
+    pub(crate) fn complete(data: Bytes) -> ResponseBody {
+        ResponseBody { source: None, chain: Some(Box::new(BodyStream::complete(data))) }
+    }
+
+    /// The filters and what has passed them.
+    pub(crate) fn chain(&mut self) -> &mut BodyStream {
+        self.chain.get_or_insert_default()
     }
 
     /// Marks this as a byte stream, whose reader may pause for longer. See [`Receiver::extend_timeout`].
     pub(crate) fn extend_timeout(&self) {
-        self.body.extend_timeout();
+        self.source.iter().for_each(|source| source.body.extend_timeout());
     }
 
     /// Signals when the tunnel aborts this body because the client stopped reading.
     pub(crate) fn stalled(&self) -> StallWatch {
-        self.body.stalled()
+        self.source.as_ref().map(|source| source.body.stalled()).unwrap_or_default()
     }
 
     /// Whether the body has ended with nothing left to read. A pending error is reported by the next read.
     pub(crate) fn is_ended(&self) -> bool {
-        self.error.is_none()
-            && self.body.is_end_stream()
-            && self.filters.as_ref().is_none_or(BodyFilters::is_empty)
+        match &self.chain {
+            Some(chain) => chain.is_empty(),
+            None => self.source.as_ref().is_none_or(Source::is_ended),
+        }
     }
 
     /// Reads the next item. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Next, BodyError> {
-        match self.filters {
-            Some(_) => Box::pin(self.next_filtered()).await,
-            None => self.read().await.map_err(BodyError::Receive),
+        if let (Some(source), None) = (&mut self.source, &self.chain) {
+            return source.read().await.map_err(BodyError::Receive);
+        }
+        loop {
+            if let Some(next) = self.next_now() {
+                return next;
+            }
+            Box::pin(self.advance()).await?;
         }
     }
 
-    async fn next_filtered(&mut self) -> Result<Next, BodyError> {
-        if self.filters.as_ref().is_none_or(BodyFilters::is_empty) {
-            match (self.read().await.map_err(BodyError::Receive)?, &mut self.filters) {
-                (Next::Data(data, _), Some(filters)) => filters.push(data).map_err(BodyError::Filter)?,
-                (end, _) => return Ok(end),
+    /// Returns the next item or error if it is ready.
+    pub(crate) fn next_now(&mut self) -> Option<Result<Next, BodyError>> {
+        let Some(chain) = &mut self.chain else { return self.source.as_mut()?.next_now() };
+        self.source.take_if(|_| chain.is_complete());
+        match chain.take_data() {
+            data if data.is_empty() => chain.is_complete().then(|| Ok(Next::End(chain.take().1.flatten()))),
+            data => Some(Ok(Next::Data(data, chain.is_empty()))),
+        }
+    }
+
+    /// Runs the filters, or else reads from the upstream. Cancel safe.
+    pub(crate) async fn advance(&mut self) -> Result<(), BodyError> {
+        if self.chain().has_filters() {
+            // A filter may pause the reader.
+            self.extend_timeout();
+        }
+        let chain = self.chain.get_or_insert_default();
+        if !chain.advance().await? {
+            let source = self.source.as_mut().ok_or(FilterError::Internal)?;
+            let next = chain.idle(source.read()).await?.map_err(BodyError::Receive)?;
+            self.push(next);
+        }
+        Ok(())
+    }
+
+    /// Filters what has arrived with the head, so that an empty body or a failure is known before the head is sent.
+    pub(crate) async fn prefetch(&mut self) -> Result<(), BodyError> {
+        if let Some(source) = &mut self.source {
+            match source.read().now_or_never() {
+                Some(Ok(next)) => self.push(next),
+                Some(Err(error)) => source.error = Some(error),
+                None => {}
             }
         }
-        let part = match &mut self.filters {
-            Some(filters) => filters.next().await.map_err(BodyError::Filter)?,
-            None => Bytes::new(),
+        if self.chain().is_transformed() && self.chain().ready().is_empty() {
+            self.chain().advance().await?;
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, next: Next) {
+        let (data, end) = match next {
+            Next::Data(data, end) => (data, end.then_some(None)),
+            Next::End(trailers) => (Bytes::new(), Some(trailers)),
         };
-        Ok(Next::Data(part, self.is_ended()))
+        self.chain().push(data);
+        if let Some(trailers) = end {
+            self.chain().close(trailers);
+            self.source = None;
+        }
+    }
+}
+
+impl Source {
+    fn is_ended(&self) -> bool {
+        self.error.is_none() && self.body.is_end_stream()
     }
 
     async fn read(&mut self) -> Result<Next, ReceiveError> {
@@ -96,11 +168,7 @@ impl ResponseBody {
         }
     }
 
-    /// Returns the next data chunk or error if it is ready.
-    pub(crate) fn next_now(&mut self) -> Option<Result<Next, BodyError>> {
-        if self.filters.is_some() {
-            return None;
-        }
+    fn next_now(&mut self) -> Option<Result<Next, BodyError>> {
         if let Some(error) = self.error.take() {
             return Some(Err(BodyError::Receive(error)));
         }

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::Response;
+use http::header::{ACCEPT_ENCODING, TE};
+use http::{HeaderValue, Response};
 use piko_auth::Claims;
-use piko_plugin_host::{Answer, BodyError, BodyStream, Exchange, Outcome, ReadBody, RequestHead, Rewrite};
+use piko_plugin_host::{
+    Answer, BodyError, BodyStream, Exchange, Outcome, PluginError, ReadBody, RequestHead, Rewrite,
+};
 use piko_policy::head::{edit_headers, set_target};
 use piko_policy::{Destination, Failure, Stop};
-use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
+use piko_wire::{EndpointKey, grpc};
 use pingora_error::Result;
 use pingora_proxy::Session;
 use smol_str::{SmolStr, ToSmolStr as _};
@@ -100,12 +103,31 @@ async fn call(
     };
     let mut body = ClientBody { gateway, session, ctx, buffer: &mut pending.body, failure: None };
     let mut outcome = exchange.on_request(head, &mut body).await;
+    // WSGI servers read no body without a length, so a small one is transformed before it is sent.
+    if let (Outcome::Next { .. }, Framing::Length(declared)) = (&outcome, body.ctx.head.body)
+        && body.buffer.as_ref().is_some_and(|body| body.is_transformed())
+        && let Some(max) = exchange.buffer_limit(declared)
+        && Box::pin(body.fill(max)).await.is_err()
+    {
+        outcome = Outcome::Failed(PluginError::BodyUnreadable);
+    }
     let body_failure = body.failure;
     edit_headers(session.req_header_mut(), |headers| {
         // Copies only if a later hook or a failed call still holds them.
         *headers = Arc::unwrap_or_clone(borrowed);
-        if let Outcome::Next { edits, .. } = &mut outcome {
+        if let Outcome::Next { edits, .. } = &mut outcome
+            && !edits.is_empty()
+        {
+            if edits.iter().any(|edit| edit.name() == ACCEPT_ENCODING) {
+                let sent =
+                    headers.get_all(ACCEPT_ENCODING).iter().map(|value| (ACCEPT_ENCODING, value.clone()));
+                ctx.accept_encoding.get_or_insert_with(|| Box::new(sent.collect()));
+            }
             edits.drain(..).for_each(|edit| edit.apply(headers));
+            // A plugin may have made this a gRPC call, but cannot set a hop-by-hop header.
+            if grpc::content_type(headers).is_some() {
+                headers.insert(TE, HeaderValue::from_static("trailers"));
+            }
         }
     });
     (outcome, body_failure)

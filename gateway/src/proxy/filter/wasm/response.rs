@@ -13,7 +13,8 @@ use smol_str::ToSmolStr as _;
 
 use super::error::failure;
 use crate::proxy::body_buffer::fill_response;
-use crate::proxy::context::{HeldResponse, RequestContext};
+use crate::proxy::context::RequestContext;
+use crate::proxy::forward::response_body::ResponseBody;
 
 /// Runs the response hooks of the plugins that saw the request.
 pub(crate) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext) -> Result<()> {
@@ -29,7 +30,7 @@ pub(crate) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext)
     let replacement;
     (*response, replacement) = framed(edited, response.version);
     if let (Some(replacement), Some(held)) = (replacement, body.held) {
-        *held = HeldResponse::complete(replacement);
+        *held = ResponseBody::complete(replacement);
     }
     apply(exchange.response_edits(), response)
 }
@@ -69,7 +70,7 @@ pub(crate) fn apply(edits: &[Edit], response: &mut ResponseHeader) -> Result<()>
 /// The service's body.
 struct ServiceBody<'a> {
     /// `None` for an upgrade.
-    held: Option<&'a mut HeldResponse>,
+    held: Option<&'a mut ResponseBody>,
     failure: Option<Failure>,
 }
 
@@ -83,12 +84,12 @@ impl ReadBody for ServiceBody<'_> {
     }
 
     async fn fill(&mut self, max: usize) -> Result<(), BodyError> {
-        let Some(HeldResponse { body, rest }) = &mut self.held else { return Ok(()) };
-        self.failure = fill_response(body, rest.as_mut(), max).await.err();
+        let Some(body) = &mut self.held else { return Ok(()) };
+        self.failure = fill_response(body, max).await.err();
         self.failure.map_or(Ok(()), |_| Err(BodyError::Unreadable))
     }
 
     fn stream(&mut self) -> Option<&mut BodyStream> {
-        Some(&mut self.held.as_mut()?.body)
+        Some(self.held.as_mut()?.chain())
     }
 }

@@ -1,11 +1,13 @@
 //! The compressor of one response body.
 
 use std::io::{self, Write as _};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::config::ContentCoding;
+use crate::filter::{BodyFilter, Chunk, FilterError, Filtered, MAX_CHUNK};
+use crate::metadata::remove_trailing_digests;
 
 /// Each takes up to about 2 MiB for as long as its client reads. Further responses are sent uncompressed.
 static ENCODERS: Semaphore = Semaphore::const_new(512);
@@ -18,7 +20,8 @@ const GZIP_LEVEL: u32 = 4;
 
 /// Compresses a body as it streams.
 pub struct Encoder {
-    format: Format,
+    /// `None` after the end.
+    format: Option<Format>,
     _permit: SemaphorePermit<'static>,
 }
 
@@ -29,37 +32,47 @@ enum Format {
 }
 
 impl Encoder {
-    /// Returns `None` if too many responses are being compressed.
-    pub(crate) fn new(coding: ContentCoding) -> Option<Encoder> {
+    /// Returns `None` for an unknown coding, or if too many responses are being compressed.
+    pub fn new(coding: &str) -> Option<Encoder> {
         let _permit = ENCODERS.try_acquire().ok()?;
         let format = match coding {
-            ContentCoding::Zstd => {
+            "zstd" => {
                 let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), ZSTD_LEVEL).ok()?;
                 encoder.window_log(WINDOW_LOG).ok()?;
                 Format::Zstd(encoder)
             }
-            ContentCoding::Br => Format::Brotli(Box::new(brotli::CompressorWriter::new(
+            "br" => Format::Brotli(Box::new(brotli::CompressorWriter::new(
                 Vec::new(),
                 4096,
                 BROTLI_QUALITY,
                 WINDOW_LOG,
             ))),
-            ContentCoding::Gzip => {
+            "gzip" => {
                 Format::Gzip(flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL)))
             }
+            _ => return None,
         };
-        Some(Encoder { format, _permit })
+        Some(Encoder { format: Some(format), _permit })
     }
+}
 
-    /// Compresses a chunk. The result lets the client decode all input so far, so that a stream is never delayed.
-    ///
-    /// # Errors
-    /// If the compressor cannot allocate memory.
-    pub fn encode(&mut self, chunk: &[u8]) -> io::Result<Bytes> {
-        if chunk.is_empty() {
-            return Ok(Bytes::new());
-        }
-        let output = match &mut self.format {
+impl BodyFilter for Encoder {
+    fn poll(&mut self, _: &mut Context<'_>, input: &mut Chunk) -> Filtered {
+        let Some(mut chunk) = input.split(MAX_CHUNK) else { return Poll::Ready(Ok(None)) };
+        let encoded = match chunk.end {
+            Some(_) => self.format.take().map(|format| format.finish(&chunk.data)),
+            None => self.format.as_mut().map(|format| format.encode(&chunk.data)),
+        };
+        chunk.data = encoded.and_then(Result::ok).ok_or(FilterError::Internal)?;
+        remove_trailing_digests(&mut chunk);
+        Poll::Ready(Ok(Some(chunk)))
+    }
+}
+
+impl Format {
+    /// The result lets the client decode all input so far, so that a stream is never delayed.
+    fn encode(&mut self, chunk: &[u8]) -> io::Result<Bytes> {
+        let output = match self {
             Format::Zstd(encoder) => {
                 encoder.write_all(chunk).and_then(|()| encoder.flush()).map(|()| encoder.get_mut())
             }
@@ -73,12 +86,8 @@ impl Encoder {
         Ok(std::mem::take(output?).into())
     }
 
-    /// Compresses the last chunk, and ends the format's stream.
-    ///
-    /// # Errors
-    /// As [`Encoder::encode`].
-    pub fn finish(self, chunk: &[u8]) -> io::Result<Bytes> {
-        let output = match self.format {
+    fn finish(self, chunk: &[u8]) -> io::Result<Bytes> {
+        let output = match self {
             Format::Zstd(mut encoder) => encoder.write_all(chunk).and_then(|()| encoder.finish()),
             Format::Brotli(mut encoder) => encoder.write_all(chunk).map(|()| encoder.into_inner()),
             Format::Gzip(mut encoder) => encoder.write_all(chunk).and_then(|()| encoder.finish()),

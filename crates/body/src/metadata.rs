@@ -1,0 +1,76 @@
+//! The fields that describe a body's bytes, and what becomes of them after an edit.
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+
+use crate::filter::Chunk;
+
+/// In headers or trailers, of requests or responses.
+pub const DIGESTS: [HeaderName; 4] = [
+    HeaderName::from_static("content-digest"),
+    HeaderName::from_static("repr-digest"),
+    HeaderName::from_static("digest"),
+    HeaderName::from_static("content-md5"),
+];
+/// Precedes the coding at the end of a compressed response's entity tag. Apache's own mark is only `-gzip`.
+const MARK: &str = "-piko-";
+/// `If` is WebDAV's. `If-Range` is not mapped, since a range of other bytes must not match.
+const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, HeaderName::from_static("if")];
+
+/// Removes the digests from the trailers of a body that has changed.
+pub fn remove_trailing_digests(chunk: &mut Chunk) {
+    if let Some(end) = &mut chunk.end {
+        end.iter_mut().for_each(|trailers| DIGESTS.into_iter().for_each(|name| drop(trailers.remove(name))));
+        end.take_if(|trailers| trailers.is_empty());
+    }
+}
+
+/// A range of the new bytes would be served from the old ones.
+fn remove_stale(response: &mut HeaderMap) {
+    for name in
+        DIGESTS.into_iter().chain([header::CONTENT_LENGTH, header::ACCEPT_RANGES, header::CONTENT_RANGE])
+    {
+        response.remove(name);
+    }
+}
+
+/// Updates the head of a response whose content a plugin has changed.
+pub fn edited(response: &mut HeaderMap) {
+    remove_stale(response);
+    response.remove(header::ETAG);
+}
+
+/// Updates the head of a response that is compressed.
+pub fn encoded(response: &mut HeaderMap, coding: &'static str) {
+    remove_stale(response);
+    response.insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding));
+    if let Some(tag) = marked_tag(response, coding) {
+        response.insert(header::ETAG, tag);
+    }
+}
+
+/// The content coding of a message, unless it is plain.
+pub fn coding(headers: &HeaderMap) -> Option<String> {
+    let values = headers.get_all(header::CONTENT_ENCODING).iter();
+    let names = values.map(|value| String::from_utf8_lossy(value.as_bytes()).trim().to_ascii_lowercase());
+    names.filter(|name| !matches!(name.as_str(), "" | "identity")).reduce(|all, name| all + ", " + &name)
+}
+
+/// A strong `ETag` promises identical bytes (RFC 9110, section 8.8.1), so each coding needs its own. A weak one would
+/// fail every `If-Match`.
+pub fn marked_tag(response: &HeaderMap, coding: &str) -> Option<HeaderValue> {
+    let tag = response.get(header::ETAG)?.as_bytes();
+    let (opaque, quote) = tag.split_at(tag.len() - usize::from(tag.ends_with(b"\"")));
+    let marked = [opaque, MARK.as_bytes(), coding.as_bytes(), quote].concat();
+    HeaderValue::from_bytes(&marked).ok().filter(|_| !tag.starts_with(b"W/"))
+}
+
+/// Undoes [`marked_tag`] in a request's conditions.
+pub fn unmark_conditions(request: &mut HeaderMap) {
+    for (_, value) in request.iter_mut().filter(|(name, _)| CONDITIONS.contains(name)) {
+        let Some(text) = value.to_str().ok().filter(|text| text.contains(MARK)) else { continue };
+        let unmark = |text: String, coding| text.replace(&format!("{MARK}{coding}"), "");
+        if let Ok(unmarked) = ["zstd", "br", "gzip"].into_iter().fold(text.to_owned(), unmark).try_into() {
+            *value = unmarked;
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! A body on its way through its filters. It does no I/O: the node pushes what it receives, and takes what is ready.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Bytes, BytesMut};
+use http::HeaderMap;
+
+use crate::filter::{BodyFilter, Chunk, FilterError, MAX_CHUNK};
+
+/// A buffer that outgrows this is reserved whole, instead of being copied at each doubling. Unused pages cost nothing.
+const RESERVE_AFTER: usize = 512 << 10;
+
+/// The part of a body that is ready to be sent, and the filters that the rest still has to pass.
+#[derive(Default)]
+pub struct BodyStream {
+    ready: Chunk,
+    /// In the order that the body passes them, each with its input.
+    filters: Vec<(Chunk, Box<dyn BodyFilter>)>,
+    /// No more input is expected or wanted.
+    is_closed: bool,
+    received: u64,
+    /// By how many bytes edits have changed the length.
+    growth: Option<i64>,
+    is_transformed: bool,
+    /// Bytes handled since the task last yielded.
+    work: usize,
+    buffering: Option<Buffering>,
+}
+
+struct Buffering {
+    max: usize,
+    on_growth: Box<dyn Fn(usize) + Send + Sync>,
+}
+
+impl BodyStream {
+    /// A whole body.
+    pub fn complete(data: Bytes) -> BodyStream {
+        let mut stream = BodyStream::default();
+        stream.push(data);
+        stream.close(None);
+        stream
+    }
+
+    /// Sends the whole body through a filter that keeps its bytes, including those that were ready.
+    pub fn add(&mut self, filter: impl BodyFilter + 'static) {
+        self.filters.push((std::mem::take(&mut self.ready), Box::new(filter)));
+    }
+
+    /// Like [`BodyStream::add`], for a filter that changes them.
+    pub fn transform(&mut self, filter: impl BodyFilter + 'static) {
+        self.add(filter);
+        self.is_transformed = true;
+    }
+
+    /// Announces that about `max` bytes will be kept ready. `on_growth` gets their number, until they are taken.
+    pub fn buffer(&mut self, max: usize, on_growth: impl Fn(usize) + Send + Sync + 'static) {
+        self.buffering = Some(Buffering { max, on_growth: Box::new(on_growth) });
+    }
+
+    /// Adds received bytes.
+    pub fn push(&mut self, data: Bytes) {
+        if !self.is_closed {
+            self.received += data.len() as u64;
+            self.deliver(0, Chunk { data, end: None });
+        }
+    }
+
+    /// Ends the input.
+    pub fn close(&mut self, trailers: Option<HeaderMap>) {
+        if !self.is_closed {
+            self.deliver(0, Chunk { data: Bytes::new(), end: Some(trailers) });
+        }
+    }
+
+    /// Appends to the input of the filter at this position, or after the last to what is ready.
+    fn deliver(&mut self, at: usize, Chunk { data, end }: Chunk) {
+        let buffering = self.buffering.as_ref().filter(|_| at == self.filters.len());
+        let to = self.filters.get_mut(at).map_or(&mut self.ready, |(input, _)| input);
+        self.work += data.len();
+        if to.data.is_empty() {
+            to.data = data;
+        } else if !data.is_empty() {
+            // Does not copy an unshared buffer.
+            let mut all = BytesMut::from(std::mem::take(&mut to.data));
+            if let Some(Buffering { max, .. }) = buffering.filter(|_| all.len() > RESERVE_AFTER) {
+                all.reserve((max + RESERVE_AFTER).saturating_sub(all.len()));
+            }
+            all.extend_from_slice(&data);
+            to.data = all.freeze();
+        }
+        buffering.inspect(|buffering| (buffering.on_growth)(to.data.len()));
+        if end.is_some() {
+            (to.end, self.is_closed) = (end, true);
+            self.filters.drain(..at);
+        }
+    }
+
+    /// Steps the last filter that has work, so each holds at most one output. Returns whether more is ready, or `None` if
+    /// all need input.
+    fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<bool>, FilterError>> {
+        for at in (0..self.filters.len()).rev() {
+            let (input, filter) = &mut self.filters[at];
+            let (before, polled) = (input.data.len(), filter.poll(cx, input));
+            self.work += before - input.data.len();
+            if let Some(output) = ready!(polled)? {
+                let is_ready = at + 1 == self.filters.len() && !output.is_empty();
+                self.deliver(at + 1, output);
+                return Poll::Ready(Ok(Some(is_ready)));
+            }
+        }
+        Poll::Ready(Ok(None))
+    }
+
+    /// Runs the filters until more bytes or the end are ready. Returns `false` if that takes more input. Cancel safe.
+    ///
+    /// # Errors
+    /// If a filter has failed. The message must be aborted.
+    pub async fn advance(&mut self) -> Result<bool, FilterError> {
+        loop {
+            if self.work >= MAX_CHUNK {
+                self.work = 0;
+                tokio::task::yield_now().await;
+            }
+            match poll_fn(|cx| self.poll_step(cx)).await? {
+                Some(false) => {}
+                stepped => return Ok(stepped.is_some()),
+            }
+        }
+    }
+
+    /// Awaits more input, after [`BodyStream::advance`] has returned `false`.
+    ///
+    /// # Errors
+    /// If a filter fails meanwhile, as a transform does when it is evicted.
+    pub async fn idle<T>(&mut self, input: impl Future<Output = T>) -> Result<T, FilterError> {
+        let mut input = std::pin::pin!(input);
+        poll_fn(|cx| {
+            let _ = self.poll_step(cx)?;
+            input.as_mut().poll(cx).map(Ok)
+        })
+        .await
+    }
+
+    /// The bytes that are ready.
+    pub fn ready(&self) -> &Bytes {
+        &self.ready.data
+    }
+
+    /// Whether any filter has yet to see the end.
+    pub fn has_filters(&self) -> bool {
+        !self.filters.is_empty()
+    }
+
+    /// Whether nothing follows the bytes that are ready.
+    pub fn is_complete(&self) -> bool {
+        self.is_closed && !self.has_filters()
+    }
+
+    /// Whether it is complete, and has neither bytes nor trailers left.
+    pub fn is_empty(&self) -> bool {
+        self.is_complete() && self.ready.data.is_empty() && !matches!(self.ready.end, Some(Some(_)))
+    }
+
+    /// Whether a filter has changed the body or still does.
+    pub fn is_transformed(&self) -> bool {
+        self.is_transformed
+    }
+
+    /// Whether the body is transformed, or its start was replaced.
+    pub fn is_edited(&self) -> bool {
+        self.is_transformed || self.growth.is_some()
+    }
+
+/// The number of bytes that have been pushed.
+    pub fn received(&self) -> u64 {
+        self.received
+    }
+
+    /// The length after all edits, if it is known, given the length that the sender has declared. Call it before
+    /// [`BodyStream::take`].
+    pub fn length(&self, declared: Option<u64>) -> Option<u64> {
+        match self.is_transformed {
+            true => self.is_complete().then_some(self.ready.data.len() as u64),
+            false => declared?.checked_add_signed(self.growth.unwrap_or_default()),
+        }
+    }
+
+    /// Removes the bytes that are ready.
+    pub fn take_data(&mut self) -> Bytes {
+        self.buffering = None;
+        std::mem::take(&mut self.ready.data)
+    }
+
+    /// Like [`BodyStream::take_data`]. If they end the body, also returns that, with the trailers if any.
+    pub fn take(&mut self) -> (Bytes, Option<Option<HeaderMap>>) {
+        (self.take_data(), self.ready.end.take())
+    }
+
+    /// Replaces the first `len` bytes that are ready.
+    pub fn splice(&mut self, len: usize, replacement: &[u8]) {
+        self.ready.data = [replacement, self.ready.data.get(len..).unwrap_or_default()].concat().into();
+        *self.growth.get_or_insert_default() += replacement.len() as i64 - len as i64;
+    }
+}

@@ -1,0 +1,59 @@
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use bytes::Bytes;
+use http::HeaderMap;
+
+use crate::{BodyFilter, BodyStream, Decoder, Encoder, FilterError, MAX_CHUNK, metadata};
+
+async fn filter(
+    filter: impl BodyFilter + 'static,
+    input: &[u8],
+    size: usize,
+) -> Result<Vec<Bytes>, FilterError> {
+    let (mut stream, mut chunks, mut output) = (BodyStream::default(), input.chunks(size), Vec::new());
+    stream.transform(filter);
+    while !stream.is_complete() {
+        match stream.advance().await? {
+            true => output.push(stream.take_data()),
+            false => match chunks.next() {
+                Some(chunk) => stream.push(Bytes::copy_from_slice(chunk)),
+                None => {
+                    stream.close(Some(HeaderMap::from_iter(metadata::DIGESTS.map(|name| (name, 1.into())))))
+                }
+            },
+        }
+    }
+    assert!(stream.is_empty() || input.is_empty(), "digests remain");
+    Ok(output)
+}
+
+#[tokio::test]
+async fn every_coding_decodes_in_bounded_steps_and_detects_truncation() {
+    let text = "a line\n".repeat(50_000).into_bytes();
+    for coding in ["gzip", "br", "zstd"] {
+        let encoded = filter(Encoder::new(coding).unwrap(), &text, 100_000).await.unwrap().concat();
+        let decode = async |input: &[u8], size| filter(Decoder::new(coding).unwrap(), input, size).await;
+        for size in [1, 7, usize::MAX] {
+            let decoded = decode(&encoded, size).await.unwrap();
+            assert!(
+                decoded.concat() == text && decoded.iter().all(|chunk| chunk.len() <= MAX_CHUNK),
+                "{coding}"
+            );
+            assert!(decode(&encoded[..encoded.len() - 2], size).await.is_err(), "{coding}");
+        }
+        assert_eq!(decode(b"", 1).await.unwrap().concat(), b"");
+    }
+}
+
+#[test]
+fn a_large_buffer_stays_in_place() {
+    let (mut stream, chunk) = (BodyStream::default(), Bytes::from(vec![1; MAX_CHUNK]));
+    stream.buffer(16 << 20, drop);
+    let mut starts = Vec::new();
+    for _ in 0..256 {
+        stream.push(chunk.clone());
+        starts.push(stream.ready().as_ptr());
+    }
+    let whole = stream.take_data();
+    assert!(starts[10..].iter().all(|start| *start == whole.as_ptr()));
+}
