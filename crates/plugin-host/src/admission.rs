@@ -29,8 +29,8 @@ pub(crate) struct Admission {
     timeout: Duration,
     /// `max_instances`.
     running: FairQueue,
-    /// Calls with a large body, which leave half of the instances to others.
-    large: FairQueue,
+    /// Calls with a large body, up to the size of a chunk and above it. Each has a quarter of the instances.
+    large: [FairQueue; 2],
     /// Calls of clients for which the breaker is open, one at a time.
     probes: FairQueue,
     pub(crate) breaker: Breaker,
@@ -42,7 +42,7 @@ impl Admission {
         Admission {
             timeout: config.timeout.into(),
             running: FairQueue::new(max),
-            large: FairQueue::new((max / 2).clamp(1, LARGE_CALLS_PER_THREAD * slow_thread_count())),
+            large: [(max / 4).clamp(1, LARGE_CALLS_PER_THREAD * slow_thread_count()); 2].map(FairQueue::new),
             probes: FairQueue::new(1),
             breaker: Breaker::default(),
         }
@@ -95,7 +95,7 @@ impl Admission {
 
     fn class(&self, subject: &Subject) -> Option<&FairQueue> {
         if subject.is_large() {
-            return Some(&self.large);
+            return Some(&self.large[usize::from(subject.body_len > piko_body::MAX_CHUNK)]);
         }
         (subject.uses_breaker() && self.breaker.is_open_for(subject.client())).then_some(&self.probes)
     }

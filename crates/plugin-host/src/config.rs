@@ -67,9 +67,12 @@ pub struct PluginConfig {
     #[serde(default)]
     pub spare_instances: Option<u32>,
     /// Maximum calls that wait and bodies being transformed, each in an additional instance. Separately, it also limits
-    /// detached requests and bodies being buffered. A further quarter is reserved for clients that use few.
+    /// detached requests. A further quarter is reserved for clients that use few.
     #[serde(default = "default_max_waiting")]
     pub max_waiting: u32,
+    /// Memory limit for all instances that count toward `max_waiting`. Buffered bodies may take a quarter as much again.
+    #[serde(default = "default_max_waiting_memory")]
+    pub max_waiting_memory: ByteSize,
     /// Maximum backend requests in one call.
     #[serde(default = "default_max_fetches")]
     pub max_fetches: u32,
@@ -151,6 +154,11 @@ fn default_max_waiting() -> u32 {
     1024
 }
 
+/// A Rust instance has about 1 MiB, a JavaScript instance 10 to 24 MiB.
+fn default_max_waiting_memory() -> ByteSize {
+    ByteSize(2 << 30)
+}
+
 fn default_max_fetches() -> u32 {
     8
 }
@@ -182,6 +190,7 @@ impl PluginConfig {
             max_body: default_max_body(),
             tick: default_tick(),
             max_waiting: default_max_waiting(),
+            max_waiting_memory: default_max_waiting_memory(),
             max_fetches: default_max_fetches(),
             max_sleep: default_max_sleep(),
             max_cache: default_max_cache(),
@@ -296,6 +305,9 @@ impl PluginConfig {
         }
         if self.max_body.0 > (16 << 20).min(self.memory.0) {
             return Err(("max_body", "must be at most 16MiB, and not exceed memory".into()));
+        }
+        if self.max_waiting_memory.0 < self.memory.0.max(8 * self.max_body.0) {
+            return Err(("max_waiting_memory", "must be at least memory, and eight times max_body".into()));
         }
         if self.tick < HumanDuration::millis(100) {
             return Err(("tick", "must be at least 100ms".into()));

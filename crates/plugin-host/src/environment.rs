@@ -9,6 +9,7 @@ use tokio_util::task::TaskTracker;
 use crate::directory::Directory;
 use crate::fairness::FairLimit;
 use crate::metrics::Metrics;
+use crate::stalled::Parking;
 use crate::threads;
 use crate::time::Clock;
 
@@ -19,6 +20,7 @@ pub(crate) struct Environment {
     pub(crate) metrics: Metrics,
     /// Permits for waiting calls of all plugins, which bound the engine's instances.
     pub(crate) waiting: Arc<FairLimit>,
+    pub(crate) parking: Arc<Parking>,
     /// The runtime that started the host.
     pub(crate) runtime: Handle,
     /// Work that outlives its request, for shutdown to wait on.

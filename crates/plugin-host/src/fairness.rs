@@ -86,16 +86,16 @@ impl FairLimit {
         self.try_acquire_if(client, |_| true)
     }
 
-    /// `allows` gets the number of permits that the client holds.
+    /// `allows` learns whether the client may use a reserve.
     pub(crate) fn try_acquire_if(
         self: &Arc<Self>,
         client: Client,
-        allows: impl FnOnce(usize) -> bool,
+        allows: impl FnOnce(bool) -> bool,
     ) -> Option<FairPermit> {
         let mut held = self.held.lock();
         let own = held.by_client.get(&client).copied().unwrap_or_default();
         let reserve = if own < self.max.div_ceil(64) { self.max.div_ceil(4) } else { 0 };
-        if held.total >= self.max + reserve || !allows(own) {
+        if held.total >= self.max + reserve || !allows(reserve > 0) {
             return None;
         }
         held.total += 1;

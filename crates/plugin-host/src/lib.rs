@@ -50,6 +50,7 @@ mod request_state;
 mod shared;
 mod source;
 mod spares;
+mod stalled;
 mod store;
 mod subject;
 mod threads;

@@ -8,9 +8,6 @@ pub(crate) const MAX_PLUGINS: usize = 64;
 pub(crate) const MAX_CONFIGURED: u32 = 512;
 /// Maximum waiting calls across all plugins.
 pub(crate) const MAX_WAITING: u32 = 3072;
-/// Linear memory of one plugin, in bytes, above which no further call may wait. A Rust instance has about 1 MiB, a
-/// JavaScript instance 10 to 24 MiB.
-pub(crate) const MAX_WAITING_MEMORY: i64 = 2 << 30;
 /// Maximum operations on the shared store in one call.
 pub(crate) const MAX_STORE_OPERATIONS: u32 = 64;
 /// Maximum memory per instance in bytes. The engine reserves slots of this size.

@@ -25,6 +25,8 @@ use crate::wasi;
 const MAX_CALLS: u32 = 10_000;
 /// Calls that start on the slow threads after a timeout.
 const PENALTY_CALLS: u32 = 64;
+/// A call with a larger body starts on the slow threads, since copying it into the instance cannot be interrupted.
+const MAX_INLINE_BODY: usize = 256 << 10;
 
 /// The instances of one version.
 pub(crate) struct Pool {
@@ -95,7 +97,7 @@ impl Pool {
         P: ComponentNamedList + Lower + Send + Sync + 'static,
         R: ComponentNamedList + Lift + Send + Sync + 'static,
     {
-        let is_large = subject.is_large();
+        let (is_large, is_huge) = (subject.is_large(), subject.body_len > MAX_INLINE_BODY);
         let mut instance = self.take(subject).await?;
         let export = export(&instance.exports).ok_or_else(|| Failed::new(Cause::Init, "has no such hook"))?;
         let call = async move {
@@ -104,7 +106,7 @@ impl Pool {
                 Err(e) => Err(Failed::of_trap(&e, instance.store.data_mut())),
             }
         };
-        let done = self.run(Box::pin(call)).await;
+        let done = self.run(Box::pin(call), is_huge).await;
         // Small calls must not follow a large one onto the slow threads.
         if !is_large && done.as_ref().is_err_and(|failed| failed.cause == Cause::Deadline) {
             self.penalty_calls.store(PENALTY_CALLS, Relaxed);
@@ -120,9 +122,11 @@ impl Pool {
     async fn run<T: Send + 'static>(
         &self,
         mut call: impl Future<Output = Result<T, Failed>> + Unpin + Send + 'static,
+        is_huge: bool,
     ) -> Result<T, Failed> {
         // `checked_sub` stops at 0, so a race for the last one is harmless.
-        if self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+        if !is_huge && self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err()
+        {
             let inline = poll_fn(|cx| {
                 let _ticking = self.runtime.ticking();
                 match clock::detect_yield(|| std::pin::Pin::new(&mut call).poll(cx)) {
@@ -158,7 +162,7 @@ impl Pool {
         let state = instance.store.data_mut();
         state.clock = CallClock::start(self.admission.budget(&subject));
         state.waits.start(running, subject.client());
-        state.subject = subject;
+        (state.subject, state.waits.memory) = (subject, state.limiter.used);
         // Reset the deadline, which has long passed for a pooled instance.
         instance.store.set_epoch_deadline(1);
         Ok(instance)
@@ -189,6 +193,7 @@ impl Pool {
             return Ok(subject);
         }
         subject.changes().credit = self.admission.credit_after(&subject, state.clock.ran());
+        state.waits.memory = state.limiter.used;
         let is_pinned = state.waits.pin((&state.wait_limits, &state.shared));
         let failed = match (instance.exports.transform.is_some(), is_pinned) {
             (true, true) => {

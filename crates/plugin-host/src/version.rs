@@ -197,6 +197,17 @@ impl Version {
         }
     }
 
+    /// Warns of an eviction, and returns the failure of its message.
+    pub(crate) fn evicted(&self, what: &str) -> Failed {
+        if self.shared.may_log() {
+            warn!(
+                plugin = self.config.name,
+                "evicted the {what} that had stalled longest: see max_waiting and max_waiting_memory"
+            );
+        }
+        Failed::new(Cause::Busy, "")
+    }
+
     /// Counts and logs a failure.
     pub(crate) fn record(&self, failed: &Failed) {
         self.shared.failed(failed.cause);

@@ -4,6 +4,7 @@
 //! backend does not block the plugin's other calls. The wait is not charged to the call's CPU timeout.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use prometheus::IntGauge;
@@ -13,12 +14,15 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::clock::CallClock;
 use crate::config::PluginConfig;
 use crate::fairness::{Client, FairLimit, FairPermit};
-use crate::limits::{MAX_STORE_OPERATIONS, MAX_WAITING_MEMORY};
+use crate::limits::MAX_STORE_OPERATIONS;
 use crate::shared::Shared;
+use crate::stalled::Buffers;
 use crate::threads;
 
 /// Shorter sleeps return at once. Language runtimes use them to yield.
 const MIN_SLEEP: Duration = Duration::from_millis(1);
+/// Transforms that one call may evict to get a permit.
+const MAX_EVICTIONS: usize = 32;
 
 /// The error that aborts a call which waits too much.
 #[derive(Debug, thiserror::Error)]
@@ -39,14 +43,17 @@ pub(crate) struct WaitLimits {
     max_sleep: Duration,
     waiting: Arc<FairLimit>,
     pub(crate) detached: Arc<FairLimit>,
-    /// Bodies being buffered.
-    pub(crate) buffering: Arc<FairLimit>,
+    /// The linear memory of the instances that wait, and its limit.
+    memory: (Arc<AtomicUsize>, usize),
+    pub(crate) buffers: Arc<Buffers>,
 }
 
 /// The waits of one call.
 #[derive(Default)]
 pub(crate) struct Waits {
     pub(crate) client: Client,
+    /// The instance's linear memory, as of the start or the end of the call.
+    pub(crate) memory: usize,
     fetches: u32,
     store_operations: u32,
     slept: Duration,
@@ -68,17 +75,21 @@ struct Permit {
     _plugin: FairPermit,
     _node: FairPermit,
     gauge: IntGauge,
+    /// The total, and this instance's part.
+    memory: (Arc<AtomicUsize>, usize),
 }
 
 impl WaitLimits {
     pub(crate) fn new(config: &PluginConfig) -> WaitLimits {
-        let [waiting, detached, buffering] = [config.max_waiting; 3].map(FairLimit::new);
+        let [waiting, detached] = [config.max_waiting; 2].map(FairLimit::new);
+        let max_memory = config.max_waiting_memory.0 as usize;
         WaitLimits {
             max_fetches: config.max_fetches,
             max_sleep: config.max_sleep.into(),
             waiting,
             detached,
-            buffering,
+            memory: (Arc::default(), max_memory),
+            buffers: Buffers::new(max_memory / 4),
         }
     }
 }
@@ -94,7 +105,8 @@ impl Waits {
         if self.permit.is_none() {
             self.permit = Permit::acquire(limits, shared, self.client).map(Box::new);
         }
-        if self.permit.is_some() {
+        if let Some(Permit { memory: (total, own), .. }) = self.permit.as_deref_mut() {
+            total.fetch_add(self.memory.wrapping_sub(std::mem::replace(own, self.memory)), Relaxed);
             self.running = None;
         }
         self.permit.is_some()
@@ -160,19 +172,36 @@ impl Waits {
 impl Permit {
     fn acquire(limits: &WaitLimits, shared: &Shared, client: Client) -> Option<Permit> {
         // Like the permits, memory has a reserve for other clients.
-        let has_memory = |own| {
-            let reserve = if own == 0 { MAX_WAITING_MEMORY / 4 } else { 0 };
-            shared.memory.get() <= MAX_WAITING_MEMORY + reserve || shared.waiting.get() == 0
+        let (total, max) = &limits.memory;
+        let has_memory = |may_use_reserve| {
+            total.load(Relaxed) < max.saturating_add(if may_use_reserve { max / 4 } else { 0 })
         };
-        let _plugin = limits.waiting.try_acquire_if(client, has_memory)?;
-        let _node = shared.env.waiting.try_acquire(client)?;
-        shared.waiting.inc();
-        Some(Permit { _plugin, _node, gauge: shared.waiting.clone() })
+        for _ in 0..MAX_EVICTIONS {
+            let among = match (
+                limits.waiting.try_acquire_if(client, has_memory),
+                shared.env.waiting.try_acquire(client),
+            ) {
+                (Some(_plugin), Some(_node)) => {
+                    shared.waiting.inc();
+                    return Some(Permit {
+                        _plugin,
+                        _node,
+                        gauge: shared.waiting.clone(),
+                        memory: (total.clone(), 0),
+                    });
+                }
+                (None, _) => Some(shared.name.as_str()),
+                (_, None) => None,
+            };
+            shared.env.parking.evict(among).then_some(())?;
+        }
+        None
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         self.gauge.dec();
+        self.memory.0.fetch_sub(self.memory.1, Relaxed);
     }
 }

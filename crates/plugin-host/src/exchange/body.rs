@@ -4,8 +4,8 @@ use bytes::Bytes;
 use piko_body::{BodyFilter, BodyStream};
 
 use crate::failure::Failed;
-use crate::fairness::{Client, FairPermit};
 use crate::shared::Cause;
+use crate::stalled::Buffer;
 use crate::version::Version;
 
 /// A body that can be buffered. No plugin instance is held meanwhile.
@@ -67,7 +67,19 @@ pub(super) struct Buffered {
     pub(super) data: Bytes,
     pub(super) is_partial: bool,
     /// Held during the call too, which may queue.
-    _permit: FairPermit,
+    buffer: Buffer,
+}
+
+impl Buffered {
+    /// Awaits the hook's call, unless the body is evicted first.
+    pub(super) async fn during<T>(
+        &self,
+        plugin: &Version,
+        call: impl Future<Output = Result<T, Failed>>,
+    ) -> Result<T, Failed> {
+        self.buffer.meter()(self.data.len());
+        self.buffer.evicted.run_until_cancelled(call).await.ok_or_else(|| plugin.evicted("buffered body"))?
+    }
 }
 
 impl<B: ReadBody> EditedBody<'_, B> {
@@ -75,18 +87,19 @@ impl<B: ReadBody> EditedBody<'_, B> {
     pub(super) async fn buffer(
         &mut self,
         plugin: &Version,
-        client: Client,
         allows_partial: bool,
     ) -> Result<Result<Buffered, BodyError>, Failed> {
-        let permit =
-            plugin.pool.as_ref().and_then(|pool| pool.factory.wait_limits.buffering.try_acquire(client));
-        let _permit = permit.ok_or_else(|| Failed::new(Cause::Busy, "is buffering max_waiting bodies"))?;
-        self.source
-            .stream()
-            .into_iter()
-            .for_each(|stream| stream.buffer(plugin.config.max_body.0 as usize, drop));
-        let read = self.read(plugin.config.max_body.0 as usize, allows_partial).await;
-        Ok(read.map(|(data, is_partial)| Buffered { data, is_partial, _permit }))
+        let pool = plugin.pool.as_ref().ok_or_else(|| Failed::new(Cause::Loading, ""))?;
+        let (buffer, max) = (pool.factory.wait_limits.buffers.enter(), plugin.config.max_body.0 as usize);
+        if let Some(stream) = self.source.stream() {
+            stream.buffer(max, buffer.meter());
+        }
+        let read = buffer.evicted.run_until_cancelled(self.read(max, allows_partial)).await;
+        Ok(read.ok_or_else(|| plugin.evicted("buffered body"))?.map(|(data, is_partial)| Buffered {
+            data,
+            is_partial,
+            buffer,
+        }))
     }
 
     async fn read(&mut self, max: usize, allows_partial: bool) -> Result<(Bytes, bool), BodyError> {

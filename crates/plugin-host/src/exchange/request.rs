@@ -18,7 +18,6 @@ use crate::chain::Chain;
 use crate::component::Contract;
 use crate::exports::handle;
 use crate::failure::{Failed, PluginError};
-use crate::fairness::Client;
 use crate::head::RequestHead;
 use crate::hooks::Hook;
 use crate::log_limit::truncate;
@@ -198,15 +197,15 @@ impl Pass<'_> {
             return self.commit(plugin, Err(Failed::missing_hook(Hook::RequestBody)), source, None);
         }
         let mut body = EditedBody { source, replacement: &mut self.body };
-        let received = match body.buffer(plugin, Client::of(self.head.client), allows_partial).await {
+        let received = match body.buffer(plugin, allows_partial).await {
             Ok(Ok(received)) => received,
             Ok(Err(BodyError::TooLarge)) => return Err(PluginError::BodyTooLarge),
             Ok(Err(BodyError::Unreadable)) => return Err(PluginError::BodyUnreadable),
             Err(failed) => return self.commit(plugin, Err(failed), source, None),
         };
         let subject = self.subject(Hook::RequestBody).with_body(&received.data, received.is_partial);
-        let called =
-            plugin.call(subject, |exports| exports.request_body, (handle(), received.data.clone())).await;
+        let call = plugin.call(subject, |exports| exports.request_body, (handle(), received.data.clone()));
+        let called = received.during(plugin, call).await;
         self.commit(plugin, called, source, Some(&received))
     }
 

@@ -16,7 +16,6 @@ use crate::bindings::api::types::ResponseVerdict;
 use crate::component::Contract;
 use crate::exports::handle;
 use crate::failure::{Failed, PluginError};
-use crate::fairness::Client;
 use crate::head::ResponseHead;
 use crate::hooks::Hook;
 use crate::overlay::{Edit, HeaderOverlay, LocalResponse, is_bodiless};
@@ -161,7 +160,8 @@ impl Exchange {
             subject.with_body(&received.data, received.is_partial),
             (handle(), handle(), received.data.clone()),
         );
-        let (verdict, subject) = plugin.call(subject, |exports| exports.response_body, params).await?;
+        let call = plugin.call(subject, |exports| exports.response_body, params);
+        let (verdict, subject) = received.during(plugin, call).await?;
         let is_edited = subject.pins_instance() || subject.new_body().is_some();
         if is_decoded
             && (is_edited || subject.overlay.edits.iter().any(|edit| edit.name() == CONTENT_ENCODING))
@@ -187,9 +187,8 @@ impl Exchange {
         seen: Seen,
         allows_partial: bool,
     ) -> Result<Step, PluginError> {
-        let client = Client::of(self.head.as_ref().and_then(|head| head.client));
         let mut body = EditedBody { source, replacement: &mut response.body };
-        let called = match body.buffer(plugin, client, allows_partial).await {
+        let called = match body.buffer(plugin, allows_partial).await {
             Ok(Ok(mut received)) => {
                 let called = self.call_with_body(plugin, response, &mut received, seen).await;
                 return self.commit(plugin, called, response, source, Some(&received));

@@ -1,5 +1,6 @@
 //! One plugin's transform of one body: the calls of `on-transform` in the instance that requested it.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -10,12 +11,14 @@ use piko_body::{BodyFilter, Chunk, FilterError, Filtered, MAX_CHUNK, metadata};
 
 use crate::exports::handle;
 use crate::failure::Failed;
+use crate::fairness::Client;
 use crate::head::RequestHead;
 use crate::hooks::Hook;
 use crate::instance::Instance;
 use crate::overlay::HeaderOverlay;
 use crate::request_state::RequestState;
 use crate::shared::Cause;
+use crate::stalled::Parked;
 use crate::subject::Subject;
 use crate::version::Version;
 
@@ -33,10 +36,18 @@ pub(super) struct Transform {
 }
 
 enum Progress {
-    Idle(Box<Instance>),
+    Idle(Parked),
     /// Kept here, so that a canceled step loses nothing.
     Calling(Call),
     Ended,
+}
+
+fn park(instance: Box<Instance>, plugin: &Version, head: &RequestHead) -> Progress {
+    Progress::Idle(plugin.shared.env.parking.park(
+        instance,
+        plugin.shared.name.clone(),
+        Client::of(head.client),
+    ))
 }
 
 impl Transform {
@@ -46,13 +57,8 @@ impl Transform {
         head: Arc<RequestHead>,
         written: WrittenState,
     ) -> Transform {
-        Transform {
-            plugin,
-            head,
-            written,
-            credit: Duration::ZERO,
-            progress: Mutex::new(Progress::Idle(instance)),
-        }
+        let progress = Mutex::new(park(instance, &plugin, &head));
+        Transform { plugin, head, written, credit: Duration::ZERO, progress }
     }
 
     fn fail(&mut self, failed: &Failed) -> FilterError {
@@ -68,7 +74,7 @@ impl Transform {
         self.credit = subject.credit();
         subject.commit_state(&mut self.head);
         let (progress, end) = match subject.take_instance() {
-            Some(instance) => (Progress::Idle(instance), None),
+            Some(instance) => (park(instance, &self.plugin, &self.head), None),
             None => {
                 let trailers = subject.overlay.into_map();
                 (Progress::Ended, Some((!trailers.is_empty()).then_some(trailers)))
@@ -78,7 +84,7 @@ impl Transform {
         Chunk { data: output.into(), end }
     }
 
-    fn call(&mut self, instance: Box<Instance>, mut input: Chunk) -> Call {
+    fn call(&mut self, instance: Box<dyn Any + Send>, mut input: Chunk) -> Call {
         metadata::remove_trailing_digests(&mut input);
         let Chunk { data: chunk, end } = input;
         let (mut subject, is_end) =
@@ -98,11 +104,14 @@ impl Transform {
 
 impl BodyFilter for Transform {
     fn poll(&mut self, cx: &mut Context<'_>, input: &mut Chunk) -> Filtered {
-        if let Progress::Idle(_) = self.progress.get_mut() {
-            let Some(chunk) = input.split(MAX_CHUNK) else { return Poll::Ready(Ok(None)) };
-            if let Progress::Idle(instance) = std::mem::replace(self.progress.get_mut(), Progress::Ended) {
-                *self.progress.get_mut() = Progress::Calling(self.call(instance, chunk));
+        if let Progress::Idle(parked) = self.progress.get_mut() {
+            if input.is_empty() && parked.watch(cx.waker()) {
+                return Poll::Ready(Ok(None));
             }
+            let Some((instance, chunk)) = parked.take().zip(input.split(MAX_CHUNK)) else {
+                return Poll::Ready(Err(self.fail(&self.plugin.evicted("transform"))));
+            };
+            *self.progress.get_mut() = Progress::Calling(self.call(instance, chunk));
         }
         let Progress::Calling(call) = self.progress.get_mut() else {
             return Poll::Ready(Err(FilterError::Plugin));

@@ -66,6 +66,7 @@ impl HostOptions {
             clock: self.clock,
             metrics: Metrics::new(&self.registry),
             waiting: FairLimit::new(MAX_WAITING),
+            parking: Arc::default(),
             runtime: tokio::runtime::Handle::current(),
             background: TaskTracker::new(),
         })
