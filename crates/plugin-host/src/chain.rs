@@ -5,12 +5,12 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use piko_units::fold_name;
 
-use crate::bindings::api::types::Admission;
-use crate::failure::PluginError;
-use crate::head::Listener;
-use crate::hooks::{Hook, Hooks};
-use crate::log_limit::truncate;
-use crate::subject::Subject;
+use crate::call::failure::PluginError;
+use crate::call::subject::Subject;
+use crate::contract::bindings::api::types::Admission;
+use crate::contract::head::Listener;
+use crate::contract::hooks::{Hook, Hooks};
+use crate::node::log_limit::truncate;
 use crate::version::Version;
 
 /// The loaded plugins, in order. Immutable: a reload builds a new chain.

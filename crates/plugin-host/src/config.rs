@@ -8,10 +8,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_yaml::Value;
 
-use crate::builtin::Builtin;
+use crate::contract::overlay::MAX_BODY;
 use crate::grants::config::{BackendConfig, SecretConfig};
 use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS, MAX_TIMEOUT, MAX_WAITING};
-use crate::overlay::MAX_BODY;
+use crate::load::builtin::Builtin;
 use crate::remote::Remote;
 
 /// A plugin.

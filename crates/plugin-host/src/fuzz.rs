@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::bindings::api::types::Response;
-use crate::overlay::{HeaderOverlay, LocalResponse};
+use crate::contract::bindings::api::types::Response;
+use crate::contract::overlay::{HeaderOverlay, LocalResponse};
 
 /// Checks that reads reflect the edits made so far, and that neither edits nor responses contain reserved headers.
 ///

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::cache::Cache;
-use crate::component::{self, LoadError};
 use crate::config::PluginConfig;
-use crate::engine::Runtime;
-use crate::hooks::Hooks;
+use crate::contract::hooks::Hooks;
 use crate::host::HostOptions;
-use crate::instance::Factory;
-use crate::shared::Shared;
-use crate::source;
+use crate::instances::instance::Factory;
+use crate::load::cache::Cache;
+use crate::load::component::{self, LoadError};
+use crate::load::engine::Runtime;
+use crate::load::source;
+use crate::node::shared::Shared;
 
 /// The default cache directory: `$XDG_CACHE_HOME/piko/plugins` or `~/.cache/piko/plugins`. Returns `None` and logs a
 /// warning if it is unusable.

@@ -9,77 +9,45 @@
 //! The crate is independent of Pingora and the cluster: the node supplies heads and a [`Directory`], and applies the
 //! edits. No other crate depends on wasmtime.
 
-mod admission;
-mod bindings;
-mod breaker;
-mod builtin;
-#[cfg_attr(not(unix), path = "no_cache.rs")]
-mod cache;
+mod call;
 mod chain;
-mod clock;
-mod component;
 mod config;
-mod directory;
-mod engine;
-mod environment;
+mod contract;
+mod cpu;
 mod exchange;
-mod exports;
-mod failure;
-mod fairness;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod grants;
-mod handles;
-mod head;
-mod hooks;
 mod host;
-mod idle;
 mod imports;
 mod inspect;
-mod instance;
-mod kv;
+mod instances;
+mod isolation;
 mod limits;
-mod log_limit;
-mod memo;
-mod metrics;
-mod overlay;
-mod pool;
-mod released;
+mod load;
+mod node;
 mod remote;
-mod request_state;
-mod shared;
-mod source;
-mod spares;
-mod stalled;
-mod store;
-mod subject;
-mod threads;
-mod tick_rate;
-mod time;
-mod unload;
 mod version;
-mod wait;
-mod wasi;
 
-pub use builtin::{BUILTINS, Builtin, UnknownBuiltin};
+pub use call::failure::PluginError;
+pub use call::subject::Fallbacks;
 pub use chain::{Chain, ListenOutcome};
-pub use component::LoadError;
 pub use config::{Isolation, KvScope, OnError, PluginConfig};
-pub use directory::{Directory, SendError};
+pub use contract::head::{Certificate, Completion, Listener, Protocol, RequestHead, ResponseHead, TlsInfo};
+pub use contract::hooks::Hooks;
+#[doc(hidden)] // The name up to release 0.3.0, in `piko_gateway::plugin_host`.
+pub use contract::overlay::LocalResponse as Answer;
+pub use contract::overlay::{Edit, LocalResponse};
+pub use contract::released::Hook;
+pub use contract::request_state::RequestState;
 pub use exchange::{BodyError, Exchange, Outcome, ReadBody, Response, Rewrite};
-pub use failure::PluginError;
 pub use grants::config::{BackendConfig, SecretConfig};
-pub use head::{Certificate, Completion, Listener, Protocol, RequestHead, ResponseHead, TlsInfo};
-pub use hooks::Hooks;
 pub use host::status::PluginStatus;
 pub use host::{Host, HostError, HostOptions, ReloadCounts, When};
 pub use inspect::{ComponentInfo, default_cache, inspect};
-#[doc(hidden)] // The name up to release 0.3.0, in `piko_gateway::plugin_host`.
-pub use overlay::LocalResponse as Answer;
-pub use overlay::{Edit, LocalResponse};
+pub use load::builtin::{BUILTINS, Builtin, UnknownBuiltin};
+pub use load::component::LoadError;
+pub use node::directory::{Directory, SendError};
+pub use node::time::Clock;
 pub use piko_body::BodyStream;
-pub use released::Hook;
 pub use remote::{Remote, RemoteError};
-pub use request_state::RequestState;
-pub use subject::Fallbacks;
-pub use time::Clock;

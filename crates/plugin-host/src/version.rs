@@ -11,21 +11,21 @@ use tracing::warn;
 use wasmtime::component::{ComponentNamedList, Lift, Lower, TypedFunc};
 use wildmatch::WildMatch;
 
-use crate::bindings::api::types::Response;
-use crate::cache::Cache;
-use crate::component::{self, CompiledPlugin, Contract, LoadError};
+use crate::call::failure::{Failed, PluginError};
+use crate::call::subject::Subject;
 use crate::config::{OnError, PluginConfig};
-use crate::engine::Runtime;
-use crate::exports::{Export, Exports};
-use crate::failure::{Failed, PluginError};
-use crate::head::RequestHead;
-use crate::hooks::{Hook, Hooks};
-use crate::instance::{Factory, Instance};
-use crate::overlay::LocalResponse;
-use crate::pool::Pool;
-use crate::shared::{Cause, Shared};
-use crate::source;
-use crate::subject::Subject;
+use crate::contract::bindings::api::types::Response;
+use crate::contract::head::RequestHead;
+use crate::contract::hooks::{Hook, Hooks};
+use crate::contract::overlay::LocalResponse;
+use crate::instances::exports::{Export, Exports};
+use crate::instances::instance::{Factory, Instance};
+use crate::instances::pool::Pool;
+use crate::load::cache::Cache;
+use crate::load::component::{self, CompiledPlugin, Contract, LoadError};
+use crate::load::engine::Runtime;
+use crate::load::source;
+use crate::node::shared::{Cause, Shared};
 
 /// A plugin loaded from one file with one configuration.
 pub(crate) struct Version {

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use piko_body::{BodyFilter, BodyStream};
 
-use crate::failure::Failed;
-use crate::shared::Cause;
-use crate::stalled::Buffer;
+use crate::call::failure::Failed;
+use crate::isolation::stalled::Buffer;
+use crate::node::shared::Cause;
 use crate::version::Version;
 
 /// A body that can be buffered. No plugin instance is held meanwhile.

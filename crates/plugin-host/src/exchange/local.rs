@@ -7,10 +7,10 @@ use http::StatusCode;
 
 use super::response::{Response, edit_headers};
 use super::state::{Exchange, track};
-use crate::exports::handle;
-use crate::head::{RequestHead, ResponseHead};
-use crate::hooks::Hook;
-use crate::subject::Subject;
+use crate::call::subject::Subject;
+use crate::contract::head::{RequestHead, ResponseHead};
+use crate::contract::hooks::Hook;
+use crate::instances::exports::handle;
 
 impl Exchange {
     /// Runs the hooks in reverse order, for a response of the node, a policy or a plugin. A failure leaves the response

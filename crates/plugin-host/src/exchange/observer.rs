@@ -9,12 +9,12 @@ use tokio::sync::{Notify, oneshot};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::transform::WrittenState;
-use crate::exports::handle;
-use crate::failure::Failed;
-use crate::head::{Completion, RequestHead};
-use crate::hooks::Hook;
-use crate::shared::Cause;
-use crate::subject::Subject;
+use crate::call::failure::Failed;
+use crate::call::subject::Subject;
+use crate::contract::head::{Completion, RequestHead};
+use crate::contract::hooks::Hook;
+use crate::instances::exports::handle;
+use crate::node::shared::Cause;
 use crate::version::Version;
 
 /// Maximum bytes of one response that wait for the plugins.

@@ -8,9 +8,9 @@ use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
 use piko_body::{BodyStream, Decoder, metadata};
 
 use super::body::ReadBody as _;
-use crate::failure::Failed;
-use crate::shared::Cause;
-use crate::subject::Seen;
+use crate::call::failure::Failed;
+use crate::call::subject::Seen;
+use crate::node::shared::Cause;
 
 /// The decoder for a message, unless it is plain or the plugin has read its coding.
 pub(super) fn decoder(headers: &HeaderMap, seen: Seen) -> Result<Option<Decoder>, Failed> {

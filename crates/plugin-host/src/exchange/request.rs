@@ -13,16 +13,16 @@ use super::body::{BodyError, Buffered, EditedBody, ReadBody};
 use super::plain;
 use super::state::{Exchange, track};
 use super::transform::{Transform, WrittenState};
-use crate::bindings::api::types::{Admission, Response, Verdict};
+use crate::call::failure::{Failed, PluginError};
+use crate::call::subject::{Fallbacks, Subject};
 use crate::chain::Chain;
-use crate::component::Contract;
-use crate::exports::handle;
-use crate::failure::{Failed, PluginError};
-use crate::head::RequestHead;
-use crate::hooks::Hook;
-use crate::log_limit::truncate;
-use crate::overlay::{Edit, LocalResponse};
-use crate::subject::{Fallbacks, Subject};
+use crate::contract::bindings::api::types::{Admission, Response, Verdict};
+use crate::contract::head::RequestHead;
+use crate::contract::hooks::Hook;
+use crate::contract::overlay::{Edit, LocalResponse};
+use crate::instances::exports::handle;
+use crate::load::component::Contract;
+use crate::node::log_limit::truncate;
 use crate::version::Version;
 
 /// The chain's decision on a request.

@@ -12,15 +12,15 @@ use super::observer::Observer;
 use super::plain;
 use super::state::Exchange;
 use super::transform::Transform;
-use crate::bindings::api::types::ResponseVerdict;
-use crate::component::Contract;
-use crate::exports::handle;
-use crate::failure::{Failed, PluginError};
-use crate::head::ResponseHead;
-use crate::hooks::Hook;
-use crate::overlay::{Edit, HeaderOverlay, LocalResponse, is_bodiless};
-use crate::shared::Cause;
-use crate::subject::{Seen, Subject};
+use crate::call::failure::{Failed, PluginError};
+use crate::call::subject::{Seen, Subject};
+use crate::contract::bindings::api::types::ResponseVerdict;
+use crate::contract::head::ResponseHead;
+use crate::contract::hooks::Hook;
+use crate::contract::overlay::{Edit, HeaderOverlay, LocalResponse, is_bodiless};
+use crate::instances::exports::handle;
+use crate::load::component::Contract;
+use crate::node::shared::Cause;
 use crate::version::Version;
 
 /// A response after its hooks.

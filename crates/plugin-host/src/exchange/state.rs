@@ -9,10 +9,10 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::observer::{self, Observer};
 use super::transform::WrittenState;
 use crate::chain::Chain;
-use crate::head::{Completion, RequestHead};
-use crate::hooks::Hook;
-use crate::overlay::Edit;
-use crate::request_state::RequestState;
+use crate::contract::head::{Completion, RequestHead};
+use crate::contract::hooks::Hook;
+use crate::contract::overlay::Edit;
+use crate::contract::request_state::RequestState;
 use crate::version::Version;
 
 /// The plugins that saw a request, and their state. Dropping it runs their `on-complete`, so that happens exactly once.

@@ -9,17 +9,17 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use piko_body::{BodyFilter, Chunk, FilterError, Filtered, MAX_CHUNK, metadata};
 
-use crate::exports::handle;
-use crate::failure::Failed;
-use crate::fairness::Client;
-use crate::head::RequestHead;
-use crate::hooks::Hook;
-use crate::instance::Instance;
-use crate::overlay::HeaderOverlay;
-use crate::request_state::RequestState;
-use crate::shared::Cause;
-use crate::stalled::Parked;
-use crate::subject::Subject;
+use crate::call::failure::Failed;
+use crate::call::subject::Subject;
+use crate::contract::head::RequestHead;
+use crate::contract::hooks::Hook;
+use crate::contract::overlay::HeaderOverlay;
+use crate::contract::request_state::RequestState;
+use crate::instances::exports::handle;
+use crate::instances::instance::Instance;
+use crate::isolation::fairness::Client;
+use crate::isolation::stalled::Parked;
+use crate::node::shared::Cause;
 use crate::version::Version;
 
 type Call = BoxFuture<'static, Result<(Vec<u8>, Subject), Failed>>;

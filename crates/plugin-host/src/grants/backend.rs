@@ -16,10 +16,10 @@ use tracing::warn;
 use url::Url;
 
 use super::config::BackendConfig;
-use crate::bindings::api::fetch::{FetchError, FetchRequest};
-use crate::directory::SendError;
-use crate::overlay::{MAX_BODY, checked_headers};
-use crate::shared::Shared;
+use crate::contract::bindings::api::fetch::{FetchError, FetchRequest};
+use crate::contract::overlay::{MAX_BODY, checked_headers};
+use crate::node::directory::SendError;
+use crate::node::shared::Shared;
 
 /// Maximum size of the path and query that a plugin appends, in bytes.
 const MAX_PATH: usize = 8 << 10;

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use config::SecretConfig;
 
 use crate::config::PluginConfig;
-use crate::memo::Memo;
-use crate::shared::Shared;
+use crate::node::memo::Memo;
+use crate::node::shared::Shared;
 
 /// Maximum size of one file in bytes. The node keeps it in memory.
 const MAX_FILE: u64 = 256 << 20;

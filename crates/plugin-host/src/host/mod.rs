@@ -3,6 +3,7 @@
 mod slot;
 pub(crate) mod status;
 mod tick;
+mod unload;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,20 +18,20 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 
-use crate::cache::Cache;
 use crate::chain::Chain;
-use crate::component::LoadError;
 use crate::config::PluginConfig;
-use crate::directory::Directory;
-use crate::engine::Runtime;
-use crate::environment::Environment;
-use crate::fairness::FairLimit;
-use crate::hooks::Hook;
+use crate::contract::hooks::Hook;
+use crate::host::unload::DRAIN_TIMEOUT;
+use crate::isolation::fairness::FairLimit;
 use crate::limits::MAX_WAITING;
-use crate::metrics::Metrics;
-use crate::shared::Shared;
-use crate::time::Clock;
-use crate::unload::DRAIN_TIMEOUT;
+use crate::load::cache::Cache;
+use crate::load::component::LoadError;
+use crate::load::engine::Runtime;
+use crate::node::directory::Directory;
+use crate::node::environment::Environment;
+use crate::node::metrics::Metrics;
+use crate::node::shared::Shared;
+use crate::node::time::Clock;
 use crate::version::Version;
 
 /// Polling interval for plugin files. A change is picked up once two polls agree.

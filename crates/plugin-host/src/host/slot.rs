@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use piko_units::Backoff;
 use piko_units::file::Fingerprint;
 
-use crate::component::LoadError;
 use crate::config::PluginConfig;
+use crate::load::component::LoadError;
 use crate::version::Version;
 
 /// Delays before a failed download is retried.

@@ -11,7 +11,7 @@ use wildmatch::WildMatch;
 use super::Host;
 use super::slot::Slot;
 use crate::config::OnError;
-use crate::directory::Directory;
+use crate::node::directory::Directory;
 use crate::version::Version;
 
 /// Maximum endpoints compared with one pattern.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::hooks::Hook;
+use crate::contract::hooks::Hook;
 use crate::version::Version;
 
 /// Starts the version's timer unless it is running. It ends when the version is replaced or `stop` is cancelled.

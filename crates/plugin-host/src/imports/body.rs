@@ -1,9 +1,9 @@
 //! The `body` interface: the end of a body that is being transformed.
 
-use crate::bindings::api::body;
-use crate::bindings::api::types::{EditError, Header};
-use crate::hooks::Hook;
-use crate::store::State;
+use crate::call::store::State;
+use crate::contract::bindings::api::body;
+use crate::contract::bindings::api::types::{EditError, Header};
+use crate::contract::hooks::Hook;
 
 impl body::Host for State {
     fn finish(&mut self) -> Result<(), EditError> {

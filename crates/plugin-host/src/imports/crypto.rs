@@ -6,8 +6,8 @@ use ring::signature::{
 };
 
 use super::public_key::{Curve, PublicKey};
-use crate::bindings::api::crypto::{self, CryptoError};
-use crate::store::State;
+use crate::call::store::State;
+use crate::contract::bindings::api::crypto::{self, CryptoError};
 
 /// The sizes of an RSA modulus that `ring` verifies, in bytes.
 const RSA_MODULUS: std::ops::RangeInclusive<usize> = 256..=1024;

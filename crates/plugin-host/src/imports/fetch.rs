@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use wasmtime::format_err;
 
-use crate::bindings::api::fetch::{self, FetchError, FetchRequest};
-use crate::bindings::api::types::Response;
-use crate::directory::SendError;
+use crate::call::store::State;
+use crate::contract::bindings::api::fetch::{self, FetchError, FetchRequest};
+use crate::contract::bindings::api::types::Response;
+use crate::contract::overlay::is_reserved;
 use crate::grants::backend::{Backend, Prepared};
-use crate::overlay::is_reserved;
-use crate::store::State;
+use crate::node::directory::SendError;
 
 impl State {
     fn count_fetch(&mut self) -> wasmtime::Result<()> {

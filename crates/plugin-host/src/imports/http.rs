@@ -3,13 +3,13 @@
 use http::StatusCode;
 use wasmtime::component::Resource;
 
-use crate::bindings::api::types::{Certificate, EditError, Protocol};
-use crate::bindings::api::{http as wit, types};
-use crate::handles::{RequestRes, ResponseRes};
-use crate::hooks::Hook;
-use crate::overlay::{self, HeaderOverlay};
-use crate::store::State;
-use crate::subject::{Fallbacks, MAX_FALLBACKS};
+use crate::call::store::State;
+use crate::call::subject::{Fallbacks, MAX_FALLBACKS};
+use crate::contract::bindings::api::types::{Certificate, EditError, Protocol};
+use crate::contract::bindings::api::{http as wit, types};
+use crate::contract::handles::{RequestRes, ResponseRes};
+use crate::contract::hooks::Hook;
+use crate::contract::overlay::{self, HeaderOverlay};
 
 /// The header in which a node or an agent names its error.
 const ERROR_HEADER: &str = "x-piko-error";

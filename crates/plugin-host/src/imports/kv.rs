@@ -6,11 +6,11 @@ use std::time::Duration;
 use piko_store::{Store, StoreError};
 use wasmtime::format_err;
 
-use crate::bindings::api::counters::{self, Count};
-use crate::bindings::api::kv::{self, KvError};
+use crate::call::store::State;
 use crate::config::KvScope;
-use crate::kv::{MAX_KEY, MAX_VALUE};
-use crate::store::State;
+use crate::contract::bindings::api::counters::{self, Count};
+use crate::contract::bindings::api::kv::{self, KvError};
+use crate::node::kv::{MAX_KEY, MAX_VALUE};
 
 type KvResult<T> = wasmtime::Result<Result<T, KvError>>;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use rand::RngCore as _;
 use tracing::{Level, debug, enabled, error, info, warn};
 
-use crate::bindings::api::{cache, clock, files, log, metrics, random, router, secrets};
-use crate::log_limit::truncate;
-use crate::store::State;
+use crate::call::store::State;
+use crate::contract::bindings::api::{cache, clock, files, log, metrics, random, router, secrets};
+use crate::node::log_limit::truncate;
 
 /// Maximum endpoints returned by one query.
 const MAX_LISTED: usize = 1000;

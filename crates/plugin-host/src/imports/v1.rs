@@ -2,12 +2,12 @@
 
 use wasmtime::component::Resource;
 
-use crate::bindings::api;
-use crate::bindings::api::http::{HostRequest, HostResponseHead};
-use crate::bindings::api1::types::{EditError, Verdict};
-use crate::bindings::api1::{clock, http, kv, log, metrics, router, types};
-use crate::handles::{RequestRes, ResponseRes};
-use crate::store::State;
+use crate::call::store::State;
+use crate::contract::bindings::api;
+use crate::contract::bindings::api::http::{HostRequest, HostResponseHead};
+use crate::contract::bindings::api1::types::{EditError, Verdict};
+use crate::contract::bindings::api1::{clock, http, kv, log, metrics, router, types};
+use crate::contract::handles::{RequestRes, ResponseRes};
 
 /// Implements methods by calling those of the same name in a 0.2 trait. `edits` also converts their errors.
 macro_rules! delegate {

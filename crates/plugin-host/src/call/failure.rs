@@ -1,0 +1,105 @@
+//! Failed calls, and the classification of their causes.
+
+use piko_body::FilterError;
+
+use crate::call::store::State;
+use crate::call::wait::LimitExceeded;
+use crate::call::wasi;
+use crate::contract::hooks::Hook;
+use crate::node::log_limit::truncate;
+use crate::node::shared::Cause;
+
+/// The reason why plugins rejected a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PluginError {
+    /// A plugin with `on_error: deny` failed.
+    Failed,
+    /// The same, because a backend or the store failed.
+    BackendFailed,
+    /// The request body exceeds a plugin's `max_body`. `on_error` does not apply, since a client could otherwise bypass
+    /// the plugin.
+    BodyTooLarge,
+    /// Reading the body failed, for a reason that the reader knows.
+    BodyUnreadable,
+}
+
+impl From<FilterError> for PluginError {
+    fn from(error: FilterError) -> PluginError {
+        if error == FilterError::PluginBackend { PluginError::BackendFailed } else { PluginError::Failed }
+    }
+}
+
+/// A failed call.
+#[derive(Debug)]
+pub(crate) struct Failed {
+    pub(crate) cause: Cause,
+    pub(crate) detail: String,
+}
+
+/// The error that aborts a call at its deadline.
+#[derive(Debug, thiserror::Error)]
+#[error("took too long")]
+pub(crate) struct DeadlineExceeded;
+
+impl Failed {
+    pub(crate) fn new(cause: Cause, detail: impl Into<String>) -> Failed {
+        Failed { cause, detail: detail.into() }
+    }
+
+    /// A verdict that asks for a hook which the plugin lacks.
+    pub(crate) fn missing_hook(hook: Hook) -> Failed {
+        Failed::new(Cause::Invalid, format!("requested a body, but has no {}", hook.name()))
+    }
+
+    /// Classifies a wasmtime error into a metric cause and a log message, which includes the call's stderr.
+    pub(crate) fn of_trap(e: &wasmtime::Error, state: &mut State) -> Failed {
+        let mut failed = cause_of(e, state);
+        if let Some(stderr) = wasi::take_stderr(state) {
+            failed.detail =
+                truncate(&state.grants.redact(&format!("{}: {stderr}", failed.detail))).to_owned();
+        }
+        failed
+    }
+
+    /// An error that a hook returned.
+    pub(crate) fn of_error(message: &str, state: &State) -> Failed {
+        // An SDK catches the exception of a failed allocation.
+        if state.limiter.refused {
+            let detail = format!("{}: {}", out_of_memory(state), state.grants.redact(message));
+            return Failed::new(Cause::Memory, truncate(&detail));
+        }
+        let cause = if state.waits.dependency_failed { Cause::Backend } else { Cause::Error };
+        Failed::new(cause, truncate(&state.grants.redact(message)))
+    }
+}
+
+fn out_of_memory(state: &State) -> String {
+    format!("requested more memory than {} bytes", state.limiter.max)
+}
+
+fn cause_of(e: &wasmtime::Error, state: &State) -> Failed {
+    if e.downcast_ref::<DeadlineExceeded>().is_some() {
+        let (hook, budget) = (state.subject.hook.map_or("init", Hook::name), state.clock.timeout);
+        return Failed::new(
+            Cause::Deadline,
+            format!("took longer than its timeout in {hook}, with a budget of {budget:.0?} of CPU time"),
+        );
+    }
+    if let Some(limit) = e.downcast_ref::<LimitExceeded>() {
+        let cause = if matches!(limit, LimitExceeded::Waiting) { Cause::Busy } else { Cause::Limit };
+        return Failed::new(cause, limit.to_string());
+    }
+    // A guest usually traps when an allocation fails; report the limit as the cause.
+    if state.limiter.refused {
+        return Failed::new(Cause::Memory, out_of_memory(state));
+    }
+    // wasmtime has no type for this error, so match its message.
+    if e.root_cause().to_string().contains("fuel allocated for hostcalls has been exhausted") {
+        let max = state.max_hostcall_bytes();
+        return Failed::new(Cause::Invalid, format!("passed more than {max} bytes to the node in one call"));
+    }
+    match e.downcast_ref::<wasmtime::Trap>() {
+        Some(trap) => Failed::new(Cause::Trap, trap.to_string()),
+        None => Failed::new(Cause::Trap, format!("{:#}", e.root_cause())),
+    }
+}

@@ -1,0 +1,121 @@
+//! The hooks of the contract, and sets of them.
+
+use crate::contract::bindings::exports::lifecycle::HookSet;
+
+/// A function that a plugin may export. See wit/0.2/plugin.wit. It starts with the variants of [`crate::Hook`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hook {
+    Request,
+    RequestBody,
+    Response,
+    ResponseBody,
+    ResponseChunk,
+    Complete,
+    Listen,
+    Connect,
+    Tick,
+    Transform,
+    LocalResponse,
+    Unload,
+}
+
+/// Each hook's name in the contract and its flag in `lifecycle.hooks`, in the order of [`Hook`].
+const TABLE: [(Hook, &str, Option<HookSet>); Hook::COUNT] = [
+    (Hook::Request, "on-request", Some(HookSet::ON_REQUEST)),
+    (Hook::RequestBody, "on-request-body", Some(HookSet::ON_REQUEST_BODY)),
+    (Hook::Response, "on-response", Some(HookSet::ON_RESPONSE)),
+    (Hook::ResponseBody, "on-response-body", Some(HookSet::ON_RESPONSE_BODY)),
+    (Hook::ResponseChunk, "on-response-chunk", Some(HookSet::ON_RESPONSE_CHUNK)),
+    (Hook::Complete, "on-complete", Some(HookSet::ON_COMPLETE)),
+    (Hook::Listen, "on-listen", Some(HookSet::ON_LISTEN)),
+    (Hook::Connect, "on-connect", Some(HookSet::ON_CONNECT)),
+    (Hook::Tick, "on-tick", Some(HookSet::ON_TICK)),
+    (Hook::Transform, "on-transform", None),
+    (Hook::LocalResponse, "on-local-response", None),
+    (Hook::Unload, "on-unload", None),
+];
+
+impl From<crate::Hook> for Hook {
+    fn from(hook: crate::Hook) -> Hook {
+        TABLE[hook as usize].0
+    }
+}
+
+impl crate::Hook {
+    /// The function's name, such as `on-request`.
+    pub fn name(self) -> &'static str {
+        Hook::from(self).name()
+    }
+}
+
+impl Hook {
+    pub(crate) const COUNT: usize = 12;
+
+    pub(crate) fn all() -> impl Iterator<Item = Hook> {
+        TABLE.iter().map(|(hook, ..)| *hook)
+    }
+
+    /// The function's name, such as `on-request`.
+    pub(crate) fn name(self) -> &'static str {
+        TABLE[self as usize].1
+    }
+
+    /// The name without `on-`, which labels metrics and prefixes the interface name.
+    pub(crate) fn label(self) -> &'static str {
+        &self.name()["on-".len()..]
+    }
+}
+
+/// A set of hooks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Hooks(u16);
+
+impl Hooks {
+    /// Whether the set contains this hook.
+    pub fn has(self, hook: crate::Hook) -> bool {
+        self.contains(hook.into())
+    }
+
+    pub(crate) fn contains(self, hook: Hook) -> bool {
+        self.0 & (1 << hook as u16) != 0
+    }
+
+    /// Whether any hook runs on the response.
+    pub fn sees_response(self) -> bool {
+        self.contains(Hook::Response)
+            || self.contains(Hook::ResponseBody)
+            || self.contains(Hook::ResponseChunk)
+    }
+
+    /// The names of the hooks.
+    pub fn names(self) -> Vec<&'static str> {
+        Hook::all().filter(|hook| self.contains(*hook)).map(Hook::name).collect()
+    }
+}
+
+impl FromIterator<Hook> for Hooks {
+    fn from_iter<I: IntoIterator<Item = Hook>>(hooks: I) -> Hooks {
+        Hooks(hooks.into_iter().fold(0, |set, hook| set | 1 << hook as u16))
+    }
+}
+
+impl FromIterator<crate::Hook> for Hooks {
+    fn from_iter<I: IntoIterator<Item = crate::Hook>>(hooks: I) -> Hooks {
+        hooks.into_iter().map(Hook::from).collect()
+    }
+}
+
+impl Hooks {
+    /// The hooks whose flag is in `flags`, and those without a flag that `is_declared` accepts.
+    pub(crate) fn declared(flags: HookSet, is_declared: impl Fn(Hook) -> bool) -> Hooks {
+        let has =
+            |hook, flag: Option<HookSet>| flag.map_or_else(|| is_declared(hook), |flag| flags.contains(flag));
+        TABLE.iter().filter(|(hook, _, flag)| has(*hook, *flag)).map(|(hook, ..)| *hook).collect()
+    }
+}
+
+impl From<HookSet> for Hooks {
+    fn from(flags: HookSet) -> Hooks {
+        Hooks::declared(flags, |_| false)
+    }
+}

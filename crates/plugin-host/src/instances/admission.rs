@@ -1,0 +1,111 @@
+//! The queues that a call passes before it gets an instance, and its CPU budget.
+
+use std::time::Duration;
+
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+
+use crate::call::failure::Failed;
+use crate::call::subject::Subject;
+use crate::call::wait::Running;
+use crate::config::PluginConfig;
+use crate::contract::hooks::Hook;
+use crate::cpu::threads::slow_thread_count;
+use crate::isolation::breaker::Breaker;
+use crate::isolation::fairness::{Client, FairQueue};
+use crate::limits::{BYTES_PER_TIMEOUT, MAX_TIMEOUT, wall_timeout};
+use crate::node::shared::Cause;
+
+/// Minimum CPU timeout of `on-tick` and `on-unload`, which may handle large documents and delay no request.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a large call or `on-complete` may queue.
+const LONG_QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Large calls per slow thread. With more, they would share it for longer than their wall timeout.
+const LARGE_CALLS_PER_THREAD: usize = 4;
+/// Calls that one client may queue while the breaker is open for it.
+const MAX_QUEUED_PROBES: usize = 64;
+
+pub(crate) struct Admission {
+    timeout: Duration,
+    /// `max_instances`.
+    running: FairQueue,
+    /// Calls with a large body, up to the size of a chunk and above it. Each has a quarter of the instances.
+    large: [FairQueue; 2],
+    /// Calls of clients for which the breaker is open, one at a time.
+    probes: FairQueue,
+    pub(crate) breaker: Breaker,
+}
+
+impl Admission {
+    pub(crate) fn new(config: &PluginConfig) -> Admission {
+        let max = config.max_instances as usize;
+        Admission {
+            timeout: config.timeout.into(),
+            running: FairQueue::new(max),
+            large: [(max / 4).clamp(1, LARGE_CALLS_PER_THREAD * slow_thread_count()); 2].map(FairQueue::new),
+            probes: FairQueue::new(1),
+            breaker: Breaker::default(),
+        }
+    }
+
+    /// The CPU timeout of a call.
+    pub(crate) fn budget(&self, subject: &Subject) -> Duration {
+        match subject.hook {
+            Some(Hook::Tick | Hook::Unload) => self.timeout.max(BACKGROUND_TIMEOUT),
+            _ => (self.timeout * subject.timeouts() + subject.credit()).min(MAX_TIMEOUT),
+        }
+    }
+
+    /// The credit of a body after a call that ran for this long. It grows by the byte, so small chunks earn no more.
+    pub(crate) fn credit_after(&self, subject: &Subject, ran: Duration) -> Duration {
+        let earned = self.timeout * subject.body_len as u32 / BYTES_PER_TIMEOUT as u32;
+        (subject.credit() + earned).saturating_sub(ran).min(MAX_TIMEOUT)
+    }
+
+    /// Admits a call without a timer, which is the usual case.
+    pub(crate) fn try_admit(&self, subject: &Subject) -> Option<Running> {
+        let class = match self.class(subject) {
+            Some(queue) => Some(queue.try_acquire()?),
+            None => None,
+        };
+        Some(Running { _instance: self.running.try_acquire()?, _class: class })
+    }
+
+    pub(crate) async fn admit(&self, subject: &Subject) -> Result<Running, Failed> {
+        let waits_long = subject.is_large() || subject.hook == Some(Hook::Complete);
+        let (client, limit) =
+            (subject.client(), if waits_long { LONG_QUEUE_TIMEOUT } else { wall_timeout(self.timeout) });
+        let busy = || Failed::new(Cause::Busy, format!("no instance became available within {limit:?}"));
+        let class = match self.class(subject) {
+            None => None,
+            Some(queue) if subject.is_large() => {
+                Some(wait(queue, client, usize::MAX, limit).await.ok_or_else(busy)?)
+            }
+            Some(queue) => Some(
+                wait(queue, client, MAX_QUEUED_PROBES, limit)
+                    .await
+                    .ok_or_else(|| Failed::new(Cause::Open, ""))?,
+            ),
+        };
+        Ok(Running {
+            _instance: wait(&self.running, client, usize::MAX, limit).await.ok_or_else(busy)?,
+            _class: class,
+        })
+    }
+
+    fn class(&self, subject: &Subject) -> Option<&FairQueue> {
+        if subject.is_large() {
+            return Some(&self.large[usize::from(subject.body_len > piko_body::MAX_CHUNK)]);
+        }
+        (subject.uses_breaker() && self.breaker.is_open_for(subject.client())).then_some(&self.probes)
+    }
+}
+
+async fn wait(
+    queue: &FairQueue,
+    client: Client,
+    max_queued: usize,
+    limit: Duration,
+) -> Option<OwnedSemaphorePermit> {
+    timeout(limit, queue.acquire(client, max_queued)).await.ok().flatten()
+}

@@ -1,0 +1,52 @@
+//! Instances that are initialized ahead of demand, so that no request waits for a slow `init`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use tokio::time::timeout;
+
+use crate::instances::instance::Instance;
+use crate::instances::pool::Pool;
+
+impl Pool {
+    /// Takes an idle instance, and replaces it in the background. Waits for one for as long as `init` would take.
+    pub(crate) async fn take_spare(self: &Arc<Self>) -> Option<Box<Instance>> {
+        let take = async {
+            loop {
+                let (available, instance) = (self.spares.available.notified(), self.idle.take());
+                self.prepare_spares();
+                if instance.is_some() || self.idle.count().is_none() {
+                    return instance;
+                }
+                available.await;
+            }
+        };
+        timeout(self.spares.init_time, take).await.ok().flatten()
+    }
+
+    fn lacks_spares(&self) -> bool {
+        self.idle.count().is_some_and(|idle| idle < self.spares.count)
+    }
+
+    /// Creates the missing spares on the slow threads, one at a time.
+    pub(crate) fn prepare_spares(self: &Arc<Self>) {
+        if !self.lacks_spares() || self.spares.is_preparing.swap(true, Relaxed) {
+            return;
+        }
+        let pool = self.clone();
+        self.factory.shared.env.runtime.spawn(async move {
+            let (_ticking, creator) = (pool.runtime.ticking(), pool.clone());
+            let create = async move {
+                // A call that finds no instance creates one itself, and so reports a failure.
+                while creator.lacks_spares()
+                    && let Ok(instance) = creator.factory.create().await
+                {
+                    creator.idle.put(instance);
+                    creator.spares.available.notify_one();
+                }
+            };
+            let _ = pool.runtime.run_slow(create).await;
+            pool.spares.is_preparing.store(false, Relaxed);
+        });
+    }
+}

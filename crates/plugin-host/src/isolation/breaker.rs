@@ -1,0 +1,96 @@
+//! The circuit breaker of one plugin version, so that requests which crash it cannot force endless instantiation.
+//!
+//! A client can provoke any failure, so the breaker opens per client. Even then it only throttles: several users may
+//! share an address, and only a call shows whether their requests are healthy.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::isolation::fairness::Client;
+
+/// Consecutive failures that open the breaker.
+const FAILURE_THRESHOLD: u32 = 5;
+/// How long a failure counts.
+const WINDOW: Duration = Duration::from_secs(10);
+/// Bounds the clients that are tracked. Further ones still get only their share of the instances.
+const MAX_CLIENTS: usize = 4096;
+
+#[derive(Default)]
+pub(crate) struct Breaker {
+    /// Each client's consecutive failures, and the time of the last.
+    failures: Mutex<HashMap<Client, (u32, Instant)>>,
+    /// Spares the calls of a healthy plugin the lock.
+    has_failures: AtomicBool,
+}
+
+impl Breaker {
+    pub(crate) fn is_open_for(&self, client: Client) -> bool {
+        self.has_failures.load(Relaxed) && self.failures.lock().get(&client).is_some_and(is_open)
+    }
+
+    /// Whether it is open for any client.
+    pub(crate) fn is_open(&self) -> bool {
+        self.failures.lock().values().any(is_open)
+    }
+
+    pub(crate) fn succeeded(&self, client: Client) {
+        if self.has_failures.load(Relaxed) {
+            self.failures.lock().remove(&client);
+        }
+    }
+
+    /// Records a failure. Returns `true` if it opened the breaker.
+    pub(crate) fn failed(&self, client: Client) -> bool {
+        let mut failures = self.failures.lock();
+        let earlier =
+            failures.get(&client).map(|(count, last)| if last.elapsed() < WINDOW { *count } else { 0 });
+        if earlier.is_none() && failures.len() >= MAX_CLIENTS {
+            return false;
+        }
+        let count = earlier.unwrap_or_default().saturating_add(1);
+        failures.insert(client, (count, Instant::now()));
+        self.has_failures.store(true, Relaxed);
+        count == FAILURE_THRESHOLD
+    }
+
+    pub(crate) fn remove_expired(&self) {
+        let mut failures = self.failures.lock();
+        failures.retain(|_, (_, last)| last.elapsed() < WINDOW);
+        self.has_failures.store(!failures.is_empty(), Relaxed);
+    }
+}
+
+fn is_open((count, last): &(u32, Instant)) -> bool {
+    *count >= FAILURE_THRESHOLD && last.elapsed() < WINDOW
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn opens_for_one_client_until_it_succeeds() {
+        let (breaker, [one, other]) =
+            (Breaker::default(), ["192.0.2.1", "192.0.2.2"].map(|ip| Client::of(ip.parse().ok())));
+        assert_eq!(Vec::from_iter((1..=16).filter(|_| breaker.failed(one))), [5]);
+        breaker.succeeded(other);
+        assert!(breaker.is_open_for(one) && !breaker.is_open_for(other));
+        breaker.succeeded(one);
+        assert!(!breaker.is_open());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sporadic_failures_do_not_open_it() {
+        let breaker = Breaker::default();
+        for _ in 0..20 {
+            assert!(!breaker.failed(Client::default()));
+            tokio::time::advance(WINDOW).await;
+        }
+        breaker.remove_expired();
+        assert!(!breaker.has_failures.load(Relaxed));
+    }
+}
