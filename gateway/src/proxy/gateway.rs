@@ -14,8 +14,9 @@ use pingora_proxy::Session;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::compress;
 use super::context::RequestContext;
-use super::filter::{compress, request_id, wasm};
+use super::filter::{request_id, wasm};
 use super::local_reply::LocalReply;
 use crate::config::ProxyConfig;
 use crate::downstream::client::Client;

@@ -9,6 +9,7 @@ mod access_log;
 mod admission;
 mod admitted;
 mod body_buffer;
+mod compress;
 mod context;
 mod filter;
 mod forward;

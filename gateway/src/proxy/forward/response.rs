@@ -14,7 +14,7 @@ use super::headers::downstream_response;
 use super::last_hop;
 use super::response_body::ResponseBody;
 use crate::downstream::pages::Page;
-use crate::proxy::filter::compress;
+use crate::proxy::compress;
 use crate::route::Kind;
 use piko_policy::{Body, Failure};
 
