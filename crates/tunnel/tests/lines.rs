@@ -161,20 +161,22 @@ async fn an_idle_tunnel_has_one_ping_per_interval_of_the_agent() {
 
 #[tokio::test(start_paused = true)]
 async fn an_upload_times_out_for_its_client_but_not_for_the_line() {
-    let line = Line::new(1 << 20);
-    let [(mut sender, receiver), _down] = Tunnel::open(&line).await.stream(None).await;
-    let body = RecvBody::new(receiver, None);
-    let progress = body.progress();
-    let reading = tokio::spawn(async move {
-        progress.within(Some(10 * SECOND), http_body_util::BodyExt::collect(body)).await.is_some()
-    });
-    sender.data(vec![0; 100_000].into(), false).await.unwrap();
-    sleep(SECOND).await;
-    line.interrupt();
-    sleep(60 * SECOND).await;
-    assert!(!reading.is_finished());
-    line.restore();
-    assert!(!timeout(12 * SECOND, reading).await.unwrap().unwrap());
+    for (length, sent) in [(None, 100_000), (Some(250_000), 20_000)] {
+        let line = Line::new(1 << 20);
+        let [(mut sender, receiver), _down] = Tunnel::open(&line).await.stream(None).await;
+        let body = RecvBody::new(receiver, length);
+        let progress = body.progress();
+        let reading = tokio::spawn(async move {
+            progress.within(Some(10 * SECOND), http_body_util::BodyExt::collect(body)).await.is_some()
+        });
+        sender.data(vec![0; sent].into(), false).await.unwrap();
+        sleep(SECOND).await;
+        line.interrupt();
+        sleep(60 * SECOND).await;
+        assert!(!reading.is_finished());
+        line.restore();
+        assert!(!timeout(12 * SECOND, reading).await.unwrap().unwrap());
+    }
 }
 
 #[tokio::test(start_paused = true)]

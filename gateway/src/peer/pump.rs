@@ -52,19 +52,22 @@ pub(super) async fn pump(
 ) -> Result<(), Stop> {
     let body = body.filter(|body| !body.is_end_stream());
     let connect = parts.method == Method::CONNECT;
-    if let Some(body) = &body
-        && wants_byte_stream(&parts)
-    {
-        body.extend_timeout();
-    }
     // A node of an earlier release would take reports of progress for an endless series of informational responses.
     let reports_progress = body.is_some()
         && windows.can_move()
         && !wants_byte_stream(&parts)
         && !fits_retry_buffer(&parts.headers);
+    // An upload must outlast an outage of the tunnel. If it stalls otherwise, the other node times it out.
+    if let Some(body) = &body
+        && (wants_byte_stream(&parts) || reports_progress)
+    {
+        body.extend_timeout();
+    }
+    let length = piko_wire::framing::content_length(&parts.headers).ok().flatten().unwrap_or_default();
     let sent = attempt.transport.send_request(sender, Request::from_parts(parts, ()), body.is_none());
     let (response, mut upload) = sent.map_err(|_| Reason::REFUSED_STREAM)?;
-    let transfer = reports_progress.then(|| upload.transfer()).flatten();
+    let transfer =
+        reports_progress.then(|| upload.transfer()).flatten().inspect(|transfer| transfer.set_length(length));
     let up = async {
         match body {
             None => Ok(()),

@@ -134,3 +134,20 @@ async fn an_upload_does_not_time_out_while_the_line_delivers_it() {
     };
     assert_eq!(tokio::join!(upload(&nodes[0]), upload(&nodes[1])), (200, 200));
 }
+
+#[tokio::test]
+async fn a_relayed_upload_outlasts_the_stall_timeout_in_an_outage() {
+    let line = Line::new(1 << 20);
+    let (nodes, _agent, service) =
+        site(&line, &[QUICK[0], "--tunnel.ping-timeout=6s", "--tunnel.stall-timeout=3s"], &[]).await;
+    let served = service.served();
+    let outage = async {
+        eventually("the upload begins", || async { (service.served() > served).then_some(()) }).await;
+        line.interrupt();
+        gauge(&nodes[0], SUSPENDED, 1.0).await;
+        line.restore();
+    };
+    let (upload, ()) =
+        tokio::join!(send(nodes[1].proxy, "POST", "/upload", &APP, vec![0; 4 << 20].into()), outage);
+    assert_eq!(upload.unwrap().status, 200);
+}

@@ -56,6 +56,8 @@ struct Progress {
     sampled: u64,
     /// `bytes` when the line last explained a lack of progress.
     excused: u64,
+    /// The declared length, or 0.
+    length: u64,
     line: Arc<Line>,
 }
 
@@ -90,7 +92,8 @@ impl Windows {
                 bytes,
                 at: Instant::now(),
                 sampled: 0,
-                excused: 0,
+                excused: u64::MAX,
+                length: 0,
                 line: self.line().clone(),
             }),
             carrier: Mutex::new(Carrier::None),
@@ -131,6 +134,11 @@ impl Transfer {
         if progress.bytes - progress.sampled >= NOTIFY_AFTER {
             windows.transferring.notify_one();
         }
+    }
+
+    /// Records the message's `Content-Length`.
+    pub fn set_length(&self, length: u64) {
+        self.progress.lock().length = length;
     }
 
     /// The bytes since the last call.
@@ -177,14 +185,14 @@ impl Transfer {
     }
 
     /// Completes once the transfer has made no progress for `limit`. If the line was slow or down, that time starts
-    /// again when the line has delivered what it held.
+    /// again when the line has delivered what it held. A message that is not known to be large does not wait.
     pub async fn idle(&self, limit: Duration) {
         loop {
-            let (bytes, at, is_excused, line) = {
-                let Progress { bytes, at, excused, line, .. } = &*self.progress.lock();
-                (*bytes, *at, bytes == excused, line.clone())
+            let (bytes, length, at, is_excused, line) = {
+                let Progress { bytes, length, at, excused, line, .. } = &*self.progress.lock();
+                (*bytes, *length, *at, bytes == excused, line.clone())
             };
-            if bytes < TRANSFER.into() {
+            if bytes.max(length) < TRANSFER.into() {
                 return;
             } else if at.elapsed() < limit {
                 sleep_until(at + limit).await;

@@ -20,8 +20,11 @@ pub struct RecvBody {
 
 impl RecvBody {
     /// The body of a message whose `content-length`, if any, is `length`.
-    pub fn new(stream: Receiver, length: Option<u64>) -> Self {
-        RecvBody { stream, data_done: false, length, progress: Arc::default() }
+    pub fn new(mut stream: Receiver, length: Option<u64>) -> Self {
+        let progress = Arc::<Progress>::default();
+        stream.set_length(length.unwrap_or_default());
+        stream.transfer().inspect(|transfer| progress.follow(transfer));
+        RecvBody { stream, data_done: false, length, progress }
     }
 
     /// Returns the progress tracker, which counts every chunk that is read.

@@ -187,14 +187,22 @@ impl Receiver {
     }
 
     fn count(&mut self, bytes: usize) {
-        let Source::Streaming(Registered { windows, id, slot }) = &self.source else { return };
+        let Source::Streaming(Registered { windows, slot, .. }) = &self.source else { return };
         slot.touch(windows.now());
         if let Some(bulk) = &self.bulk {
             return bulk.transfer.0.count(bytes, windows);
         }
         self.read += bytes as u32;
-        if self.read >= TRANSFER {
+        self.set_length(self.read.into());
+    }
+
+    /// Makes this a transfer if a message of at least `length` bytes is one.
+    pub(super) fn set_length(&mut self, length: u64) {
+        if length >= TRANSFER.into()
+            && let (None, Source::Streaming(Registered { windows, id, .. })) = (&self.bulk, &self.source)
+        {
             let transfer = windows.transfer(*id, false, self.read);
+            transfer.0.set_length(length);
             if self.length == Length::Pinned {
                 transfer.0.offer(Carrier::Closed);
             }

@@ -120,8 +120,13 @@ async fn exchange(
     end_stream: bool,
 ) -> Result<(), AttemptError> {
     let progress = Progress::default();
-    if !end_stream && !fits_retry_buffer(&attempt.session.req_header().headers) {
-        stream.transfer().inspect(|transfer| progress.follow(transfer));
+    let headers = &attempt.session.req_header().headers;
+    if !end_stream
+        && !fits_retry_buffer(headers)
+        && let Some(transfer) = stream.transfer()
+    {
+        transfer.set_length(piko_wire::framing::content_length(headers).ok().flatten().unwrap_or_default());
+        progress.follow(&transfer);
     }
     let result = {
         let read_timeout = attempt.gateway.timeouts.request_body;
