@@ -20,6 +20,8 @@ use crate::{SessionError, Settings};
 const PING_BYTES: u64 = 17;
 /// The end whose turn it is pings this fraction of the interval early, so that its PING arrives in time.
 const LEAD: u32 = 32;
+/// Round trips that an acknowledgment may take. A full queue drops packets, and a retransmission waits up to three.
+const RTT_ALLOWANCE: u32 = 5;
 /// The most by which long round trips extend the wait for an acknowledgment.
 const MAX_RTT_ALLOWANCE: Duration = Duration::from_secs(30);
 
@@ -108,8 +110,10 @@ impl Keepalive {
             (Some(_), Some(since)) => since.max(self.timeout.last_activity()) + self.session_timeout,
             (Some(ping), None) => {
                 let usual = Duration::from_millis(self.rtts[0].min(self.rtts[1]).into());
-                let deadline =
-                    self.timeout.deadline(ping.at).max(ping.at + (2 * usual).min(MAX_RTT_ALLOWANCE));
+                let deadline = self
+                    .timeout
+                    .deadline(ping.at)
+                    .max(ping.at + (RTT_ALLOWANCE * usual).min(MAX_RTT_ALLOWANCE));
                 self.probe.map_or(deadline, |probe| probe.min(deadline))
             }
         }
