@@ -55,7 +55,8 @@ fn config(state: &State) {
 fn tunnels(state: &State) {
     let metrics = &state.metrics.targets;
     let tunnels = state.registry.tunnels();
-    metrics.tunnel_streams.set(tunnels.iter().map(|tunnel| tunnel.inflight() as i64).sum());
+    let unrouted = state.tunnels.unrouted();
+    metrics.tunnel_streams.set(tunnels.iter().chain(&unrouted).map(|tunnel| tunnel.inflight() as i64).sum());
     let mut rtts: Vec<Duration> = tunnels.iter().filter_map(|tunnel| tunnel.round_trip()).collect();
     rtts.sort_unstable();
     metrics.tunnel_rtt.reset();

@@ -213,15 +213,23 @@ pub(super) struct TunnelDetails {
     rtt_ms: Option<f64>,
 }
 
-/// `GET /status/upstream/tunnels`: the tunnels that have listeners or are suspended, by ID.
+/// `GET /status/upstream/tunnels`: the tunnels that have listeners or streams, or are suspended, by ID.
 pub(super) fn tunnels(state: &State) -> Vec<TunnelDetails> {
     let mut rows = BTreeMap::<_, TunnelDetails>::new();
-    for target in state.tunnels.suspended() {
+    for target in state.tunnels.unrouted() {
         let Kind::Agent { addr, agent_id: agent, version, .. } = target.kind().clone() else { continue };
         let (id, addr, inflight) = (target.id(), addr.to_string(), target.inflight());
         rows.insert(
             id,
-            TunnelDetails { id, agent, version, addr, inflight, suspended: true, ..TunnelDetails::default() },
+            TunnelDetails {
+                id,
+                agent,
+                version,
+                addr,
+                inflight,
+                suspended: target.line().is_suspended(),
+                ..TunnelDetails::default()
+            },
         );
     }
     for upstream in state.registry.endpoints().into_values().flatten() {

@@ -83,9 +83,14 @@ impl Tunnels {
         self.open.lock().iter().map(|(id, tunnel)| (*id, tunnel.agent.clone(), tunnel.listeners)).collect()
     }
 
-    /// The suspended tunnels. The registry has no upstreams for them.
-    pub(crate) fn suspended(&self) -> Vec<Arc<Target>> {
-        self.open.lock().values().filter_map(|tunnel| self.if_suspended(&tunnel.agent)).collect()
+    /// The tunnels that the registry has no upstreams for, but that are suspended or still have streams.
+    pub(crate) fn unrouted(&self) -> Vec<Arc<Target>> {
+        self.open.lock().values().filter_map(|tunnel| self.if_unrouted(tunnel)).collect()
+    }
+
+    fn if_unrouted(&self, tunnel: &Tunnel) -> Option<Arc<Target>> {
+        let target = self.bundles.target(tunnel.agent.bundle)?;
+        (target.line().is_suspended() || tunnel.listeners == 0 && target.inflight() > 0).then_some(target)
     }
 
     /// The agent's tunnel, if it is suspended.
@@ -93,9 +98,9 @@ impl Tunnels {
         self.bundles.target(agent.bundle).filter(|target| target.line().is_suspended())
     }
 
-    /// Drains one tunnel, or closes it if it is suspended. Returns `false` if it does not exist.
+    /// Drains one tunnel, or closes it if it is [unrouted](Tunnels::unrouted). Returns `false` if it does not exist.
     pub(crate) fn drain_one(&self, id: TargetId) -> bool {
-        let kick = |tunnel: &Tunnel| match self.if_suspended(&tunnel.agent) {
+        let kick = |tunnel: &Tunnel| match self.if_unrouted(tunnel) {
             Some(_) => self.bundles.abort(tunnel.agent.bundle),
             None => tunnel.leave.cancel(),
         };

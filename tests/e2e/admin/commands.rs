@@ -5,6 +5,7 @@ use std::net::TcpListener;
 
 use bytes::Bytes;
 use piko_test_support::client::{Error, HttpResponse, get, send};
+use piko_test_support::line::Line;
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, agent, run};
 use piko_test_support::service::Service;
@@ -327,4 +328,26 @@ async fn an_open_port_advises_a_signal_only_for_a_reload() {
         let error = String::from_utf8(piko_test_support::program::run(crate::piko(), args).stderr).unwrap();
         assert!(error.contains("set admin.auth") && error.contains("SIGHUP") == has_signal, "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_kick_closes_a_suspended_tunnel() {
+    let (operator, line, service) = (Operator::new(), Line::new(1 << 20), Service::start("one").await);
+    let node =
+        operator.cluster(1, &["--tunnel.ping-interval=200ms", "--tunnel.ping-timeout=2s"]).await.remove(0);
+    let _agent = agent(
+        piko(),
+        line.to(node.upstream).await,
+        &format!("app/{}", service.addr),
+        &["--tunnel.ping-interval=200ms"],
+    );
+    node.routes("app", 200).await;
+    line.interrupt();
+    let first = || async { operator.status(&node, "/status/upstream/tunnels").await[0].clone() };
+    let tunnel = eventually("the suspension", || async {
+        Some(first().await).filter(|tunnel| tunnel["suspended"] == true)
+    })
+    .await;
+    assert_eq!(operator.cli(&node, &["tunnels", "kick", &tunnel["id"].to_string()]).await.0, Some(0));
+    eventually("the tunnel closes", || async { first().await.is_null().then_some(()) }).await;
 }

@@ -74,24 +74,23 @@ async fn a_replacement_serves_while_the_old_tunnel_keeps_its_session() {
     gauge(&nodes[0], SUSPENDED, 1.0).await;
     line.restore();
     assert!(echoes(&mut session).await);
+    eventually("the old tunnel is listed without endpoints", || async {
+        let old = nodes[0].status("/status/upstream/tunnels").await[0].take();
+        (old["inflight"] == 1 && old["endpoints"][0].is_null() && old["suspended"].is_null()).then_some(())
+    })
+    .await;
+    gauge(&nodes[0], "piko_upstream_tunnel_streams", 1.0).await;
     drop(session);
     gauge(&nodes[0], "piko_upstream_tunnels", 1.0).await;
     nodes[1].routes("app", 200).await;
 }
 
 #[tokio::test]
-async fn a_kick_closes_a_suspended_tunnel_and_neither_end_waits_for_an_empty_one() {
+async fn neither_end_waits_for_an_empty_suspended_tunnel() {
     let line = Line::new(1 << 20);
-    let (mut nodes, _agent, service) = site(&line, &QUICK, &QUICK).await;
-    let mut session = session(&nodes[0]).await;
-    let mut idle = agent(piko(), line.to(nodes[0].upstream).await, &format!("idle/{}", service.addr), &QUICK);
-    nodes[0].routes("idle", 200).await;
+    let (mut nodes, mut idle, _service) = site(&line, &QUICK, &QUICK).await;
     line.interrupt();
-    gauge(&nodes[0], SUSPENDED, 2.0).await;
-    let kick = format!("/tunnels/kick?id={}", nodes[0].status("/status/upstream/tunnels").await[0]["id"]);
-    assert_eq!(send(nodes[0].admin, "POST", &kick, &[], "".into()).await.unwrap().status, 200);
-    assert!(!echoes(&mut session).await);
-    drop(session);
+    gauge(&nodes[0], SUSPENDED, 1.0).await;
     for program in [&mut idle, &mut nodes[0].program] {
         program.signal("TERM");
         assert!(program.ended("the exit").await.success());
