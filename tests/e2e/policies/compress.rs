@@ -92,7 +92,11 @@ async fn every_coding_decodes_and_no_stream_is_delayed() {
                     && head.contains("vary: accept-encoding"),
                 "{head}"
             );
-            assert_eq!(head.contains("etag: w/\"v1\""), path.contains("etag"), "{head}");
+            assert_eq!(
+                head.contains(&format!("etag: \"v1-piko-{coding}\"")),
+                path.contains("etag"),
+                "{head}"
+            );
         }
         for (endpoint, kind, is_compressed) in
             [("site", "plain", true), ("site", "event-stream", false), ("events", "event-stream", true)]
@@ -118,7 +122,7 @@ async fn other_responses_stay_as_they_are() {
         ("site", "", ("range", "bytes=0-9"), true),
         ("site", "", ("cache-control", "no-transform"), true),
         ("site", "&cache-control=public,no-transform", accepts, false),
-        ("site", "&status=206&content-range=bytes%200-9/99", accepts, false),
+        ("site", "&status=206&content-range=bytes%200-9/99", accepts, true),
         ("site", "&content-type=image/png", accepts, false),
         ("site", "&content-encoding=deflate", accepts, false),
         ("site", "&lines=3", accepts, false),

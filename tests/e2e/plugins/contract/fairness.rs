@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
 
 use super::streams::{CHUNKED, Streams};
 use crate::plugins::probe::{Probe, read_until};
@@ -31,8 +32,25 @@ async fn a_client_that_holds_every_stream_leaves_some_for_others() {
         held.push(s.exchange("x-a-response: same\r\n", 200, CHUNKED).await);
     }
     s.shows("/waiting", 4).await;
-    assert_eq!(s.send("/", &[("x-a-response", "same")], b"").await.status, 503);
     assert_eq!(s.send("/", &[("x-a-response", "same"), OTHER], b"").await.status, 200);
+    s.shows("/waiting", 4).await;
+    // Behind the same address, the stream that has been idle longest makes room.
+    assert_eq!(s.send("/", &[("x-a-response", "same")], b"").await.status, 200);
+    s.shows("/waiting", 3).await;
+}
+
+#[tokio::test]
+async fn stalled_uploads_from_the_same_address_fail_no_other_request() {
+    let limits =
+        json!({"max_waiting": 2, "memory": "8MiB", "max_body": "1MiB", "max_waiting_memory": "8MiB"});
+    let (s, mut held) = (Streams::one(limits).await, Vec::new());
+    for _ in 0..8 {
+        let mut client = s.open("POST /", "echo", "x-a-request: read\r\ncontent-length: 1000000\r\n").await;
+        let _ = client.write_all(&vec![0; 900_000]).await;
+        held.push(client);
+        assert_eq!(s.send("/", &[("x-a-request", "read")], b"small").await.status, 200);
+    }
+    s.shows("/errors/busy", 6).await;
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! The hooks and imports of plugin contract 0.2, in a real node.
 
 mod bodies;
+mod encodings;
 mod fairness;
 mod grants;
 mod hooks;

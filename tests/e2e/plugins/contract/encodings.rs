@@ -1,0 +1,67 @@
+//! Codings, ranges, lengths and validators of edited bodies, between curl and NGINX.
+
+use piko_test_support::free_addr;
+use piko_test_support::nginx::NginxProcess;
+use piko_test_support::program::agent;
+use serde_json::json;
+use tokio::process::Command;
+
+use super::streams::Streams;
+use crate::piko;
+
+/// Returns the lowercased head and the decoded body.
+async fn curl(s: &Streams, path: &str, args: &[&str]) -> (String, String) {
+    let mut curl = Command::new("curl");
+    curl.args(["-sSi", "--compressed", "--noproxy", "*", "-Hhost: site.test", "-Haccept-encoding: gzip"]);
+    let output = curl.args(args).arg(format!("http://{}{path}", s.node.proxy)).output().await.unwrap();
+    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let (head, body) = str::from_utf8(&output.stdout).unwrap().split_once("\r\n\r\n").unwrap();
+    (head.to_lowercase(), body.to_owned())
+}
+
+#[tokio::test]
+async fn edits_and_compression_work_in_front_of_nginx() {
+    let (dir, addr, text) = (tempfile::tempdir().unwrap(), free_addr(), "a secret line\n".repeat(5000));
+    for name in ["gzip", "plain"] {
+        std::fs::write(dir.path().join(name), &text).unwrap();
+    }
+    let gzip = "location /gzip { gzip on; gzip_proxied any; gzip_types *; }";
+    let conf =
+        format!("events {{}} http {{ server {{ listen {addr}; root {}; {gzip} }} }}", dir.path().display());
+    let _nginx = NginxProcess::start(conf, addr).await;
+    let s =
+        Streams::start(&[("a", json!({}))], json!({"proxy": {"endpoints": {"site": {"compress": true}}}}))
+            .await;
+    let _agent = agent(piko(), s.node.upstream, &format!("site/{addr}"), &[]);
+    s.node.upstreams(3).await;
+    for path in ["/gzip", "/plain"] {
+        let (head, body) = curl(&s, path, &["-Hx-a-response: upper"]).await;
+        assert!(
+            body == text.to_uppercase() && head.contains("content-encoding: gzip") && !head.contains("etag"),
+            "{head}"
+        );
+        let (head, body) = curl(&s, path, &["-Hx-a-response: upper", "-r2-5"]).await;
+        assert!(body == text.to_uppercase() && head.starts_with("http/1.1 200"), "{head}");
+        let (head, body) = curl(&s, path, &["-Hx-a-response: read"]).await;
+        assert!(body == text && head.contains("x-body: 70000 false"), "{head}");
+        assert_eq!(curl(&s, path, &["-Hx-a-response: read new"]).await.1, "new");
+    }
+    assert_eq!(curl(&s, "/plain", &["-r2-5"]).await.1, "secr");
+    let (head, _) = curl(&s, "/plain", &["-I"]).await;
+    let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
+    assert!(head.contains("content-encoding: gzip"), "{head}");
+    for (condition, status) in [("if-match", 200), ("if-none-match", 304)] {
+        let (head, _) = curl(&s, "/plain", &[&format!("-H{condition}: {tag}")]).await;
+        assert!(head.starts_with(&format!("http/1.1 {status}")) && head.contains(tag), "{head}");
+    }
+}
+
+#[tokio::test]
+async fn a_transformed_request_has_its_new_length_and_no_stale_digest() {
+    let s = Streams::one(json!({})).await;
+    // The blank line that `open` adds is the body.
+    let headers = "x-a-request: double\r\ncontent-md5: gQUbzCzxvt83giSwqT4odw==\r\ncontent-length: 2\r\n\r\n";
+    let _client = s.open("PUT /", "manual", headers).await;
+    let head = s.accept().await.1.to_lowercase();
+    assert!(head.contains("content-length: 4\r\n") && !head.contains("content-md5"), "{head}");
+}
