@@ -176,3 +176,12 @@ async fn nodes_follow_a_sentinel_failover() {
     assert_eq!(eval(nodes[0].proxy, "kv-get before").await, "shared");
     assert_password_is_hidden(&nodes).await;
 }
+
+#[tokio::test]
+async fn a_local_kv_needs_no_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let top = json!({ "store": { "url": format!("redis://{}", free_addr()), "on_error": "deny" } });
+    for node in cluster(piko(), 2, &[&configure(&dir, json!({"kv": "local"}), top)]).await {
+        assert_eq!(eval(node.proxy, "kv-increment hits; counter-add quota").await, "1; 1");
+    }
+}
