@@ -1,12 +1,9 @@
 //! Hides the model behind an OpenAI-compatible API, in streamed and complete responses.
 
 use piko_plugin_sdk::{
-    Chunk, Config, Plugin, Request, ResponseHead, ResponseVerdict, Result, Value, Verdict, plugin, serde_json,
+    Config, Plugin, Request, ResponseHead, ResponseVerdict, Result, Value, body, plugin, serde_json,
 };
 use serde::Deserialize;
-
-/// Bounds what is held back of one event.
-const MAX_LINE: usize = 1 << 20;
 
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -22,27 +19,6 @@ impl LlmRewrite {
         completion.as_object_mut()?.remove("system_fingerprint");
         Some(completion.to_string())
     }
-
-    fn rewrite_events(self) -> impl FnMut(&Request, Chunk) -> Result<Vec<u8>> {
-        // A chunk may end anywhere, so the last line waits for its end.
-        let mut held = Vec::new();
-        move |_, chunk| {
-            held.extend(chunk.data);
-            let whole = held.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-            let lines: Vec<u8> = held.drain(..if chunk.end { held.len() } else { whole }).collect();
-            if held.len() > MAX_LINE {
-                return Err("an event exceeds 1 MiB".into());
-            }
-            let mut output = Vec::new();
-            for line in lines.split_inclusive(|byte| *byte == b'\n') {
-                match line.strip_prefix(b"data:").and_then(|json| self.rewrite(json)) {
-                    Some(json) => output.extend(format!("data: {json}\n").bytes()),
-                    None => output.extend(line),
-                }
-            }
-            Ok(output)
-        }
-    }
 }
 
 #[plugin]
@@ -51,15 +27,16 @@ impl Plugin for LlmRewrite {
         config.parse()
     }
 
-    fn on_request(&self, request: &Request) -> Result<Verdict> {
-        request.remove_header("accept-encoding")?;
-        Ok(Verdict::Next)
-    }
-
     fn on_response(&self, _: &Request, response: &ResponseHead) -> Result<ResponseVerdict> {
         let media_type = response.header("content-type").unwrap_or_default();
         if media_type.starts_with("text/event-stream") {
-            response.transform_body(self.clone().rewrite_events())?;
+            let plugin = self.clone();
+            response.transform_body(body::events(move |_, mut event| {
+                if let Some(json) = event.data().and_then(|data| plugin.rewrite(data.as_bytes())) {
+                    event.set_data(&json);
+                }
+                Ok(event.into())
+            }))?;
         }
         Ok(if media_type.starts_with("application/json") {
             ResponseVerdict::ReadBody

@@ -1,4 +1,5 @@
-//! Bodies that are transformed as they stream. The functions of this module work only inside a transform.
+//! Bodies that are transformed as they stream. [`lines`] and [`events`] create a transform, and the other functions
+//! work only inside one.
 //!
 //! ```
 //! use piko_plugin_sdk::{Request, ResponseHead, mock};
@@ -8,7 +9,11 @@
 //! assert_eq!(mock::transform(&Request::get("/"), &["a", "b"]).unwrap(), [b"A", b"B"]);
 //! ```
 
+mod framing;
+
 use std::cell::Cell;
+
+pub use framing::{Event, events, lines};
 
 use crate::error::edit;
 use crate::response::text;
@@ -28,6 +33,8 @@ type Transform = Box<dyn FnMut(&Request, Chunk) -> Result<Vec<u8>>>;
 thread_local! {
     /// The node keeps this instance for one body.
     static TRANSFORM: Cell<Option<Transform>> = const { Cell::new(None) };
+    /// Whether [`finish`] was called for the current chunk.
+    static IS_FINISHED: Cell<bool> = const { Cell::new(false) };
 }
 
 pub(crate) fn register(transform: impl FnMut(&Request, Chunk) -> Result<Vec<u8>> + 'static) {
@@ -36,6 +43,7 @@ pub(crate) fn register(transform: impl FnMut(&Request, Chunk) -> Result<Vec<u8>>
 
 pub(crate) fn run(request: &Request, data: Vec<u8>, end: bool) -> Result<Vec<u8>> {
     let mut transform = TRANSFORM.take().ok_or("no hook has called transform_body")?;
+    IS_FINISHED.set(false);
     let output = transform(request, Chunk { data, end });
     TRANSFORM.set((!end).then_some(transform));
     output
@@ -43,7 +51,7 @@ pub(crate) fn run(request: &Request, data: Vec<u8>, end: bool) -> Result<Vec<u8>
 
 /// Ends the body after this chunk's output, as if it were complete. The rest of the input is discarded.
 pub fn finish() -> Result<(), EditError> {
-    edit("finish", "", sys::body::finish())
+    edit("finish", "", sys::body::finish()).inspect(|()| IS_FINISHED.set(true))
 }
 
 /// The trailers, which arrive with the last chunk.

@@ -29,6 +29,7 @@ const RUST: Template = &[
     ("sdk/macros/Cargo.toml", include_str!("../../../plugins/sdk-rust/macros/Cargo.toml")),
     ("sdk/macros/src/lib.rs", include_str!("../../../plugins/sdk-rust/macros/src/lib.rs")),
     ("sdk/src/body.rs", include_str!("../../../plugins/sdk-rust/src/body.rs")),
+    ("sdk/src/body/framing.rs", include_str!("../../../plugins/sdk-rust/src/body/framing.rs")),
     ("sdk/src/config.rs", include_str!("../../../plugins/sdk-rust/src/config.rs")),
     ("sdk/src/crypto.rs", include_str!("../../../plugins/sdk-rust/src/crypto.rs")),
     ("sdk/src/error.rs", include_str!("../../../plugins/sdk-rust/src/error.rs")),
