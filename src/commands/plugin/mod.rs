@@ -1,6 +1,7 @@
 //! The `piko plugin` command: tools for plugin authors that work without a node.
 
 mod bench;
+mod build;
 mod case;
 mod cases;
 mod dev;
@@ -8,10 +9,12 @@ mod harness;
 mod inspect;
 mod list;
 mod new;
+mod project;
 mod pull;
 mod push;
 mod run;
 mod sdks;
+mod toolchain;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -22,13 +25,14 @@ use piko_plugin_host::LoadError;
 
 use crate::commands::support::process::{self, Printer};
 
-/// List, create, check, test and benchmark plugins.
+/// List, create, build, check, test and benchmark plugins.
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// List the built-in plugins.
     #[command(after_help = "Example: piko plugin list")]
     List,
     New(new::Args),
+    Build(build::Args),
     Dev(dev::Args),
     /// Check that a file implements the plugin interface, and list its imports.
     #[command(after_help = "Example: piko plugin check plugin.wasm")]
@@ -51,6 +55,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List => list::run(),
         Command::New(args) => new::run(&args),
+        Command::Build(args) => build::run(&args),
         Command::Dev(args) => dev::run(&args),
         Command::Check { file } => check(&file),
         Command::Test(args) => process::block_on(cases::run(&args.file))?,

@@ -1,4 +1,7 @@
-//! `piko plugin test` and `run`: mock backends, bodies, the clock and hooks other than `on-request`.
+//! The commands that create, build, test and check plugins without a node.
+
+use std::path::Path;
+use std::process::{Command, Output};
 
 use piko_test_support::program::run;
 
@@ -7,7 +10,10 @@ use crate::piko;
 /// Runs `piko plugin` and returns its exit code, and stdout followed by stderr.
 fn plugin(args: &[&str]) -> (Option<i32>, String) {
     let args: Vec<&str> = ["plugin"].into_iter().chain(args.iter().copied()).collect();
-    let output = run(piko(), args.as_slice());
+    code_and_text(run(piko(), args.as_slice()))
+}
+
+fn code_and_text(output: Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
@@ -167,4 +173,33 @@ cases:
     let output =
         test_cases(&format!("plugin: {}{cases}", crate::plugins::hooks::component("streams").display()));
     assert_output(output, 0, &["3 of 3 as expected", "warning: needs a timeout of"]);
+}
+
+#[test]
+fn build_checks_its_output() {
+    let dir = tempfile::tempdir().unwrap();
+    let build =
+        |command| plugin(&["build", dir.path().to_str().unwrap(), "--wasm=a.wasm", "--build", command]);
+    assert_output(build("true"), 1, &["did not produce a.wasm"]);
+    assert_output(build("printf abc > a.wasm"), 0, &["built a.wasm (3 bytes)"]);
+    assert_output(build("false"), 1, &["build failed"]);
+}
+
+/// Like [`plugin`], in `dir` and with no program on the `PATH`.
+fn plugin_without_tools(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
+    let mut command = Command::new(piko());
+    code_and_text(
+        command.arg("plugin").args(args).current_dir(dir).env("PATH", dir.join("none")).output().unwrap(),
+    )
+}
+
+#[test]
+fn build_names_the_missing_toolchain() {
+    let dir = tempfile::tempdir().unwrap();
+    for (lang, hint) in
+        [("rust", "rustup.rs"), ("go", "go.dev"), ("ts", "nodejs.org"), ("python", "install make")]
+    {
+        assert_output(plugin_without_tools(dir.path(), &["new", lang, "--lang", lang]), 0, &[]);
+        assert_output(plugin_without_tools(dir.path(), &["build", lang]), 1, &["is missing", hint]);
+    }
 }

@@ -2,13 +2,12 @@
 
 use std::path::PathBuf;
 
+use crate::commands::plugin::project;
+
 /// Run a plugin in a local node, and rebuild and reload it whenever a source file changes.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko plugin dev my-plugin --upstream 4000")]
 pub(crate) struct Args {
-    /// Project directory. All other paths are relative to it.
-    #[arg(default_value = ".")]
-    pub(super) dir: PathBuf,
     /// Port for client requests, on loopback. 0 picks a free port.
     #[arg(long, value_name = "port", default_value = "8000")]
     pub(super) port: u16,
@@ -21,10 +20,6 @@ pub(crate) struct Args {
     /// YAML file with the plugin's keys, such as config, backends and secrets. Default: dev.yaml, if it exists.
     #[arg(long, value_name = "file")]
     pub(super) keys: Option<PathBuf>,
-    /// Shell command that builds the component. Default: detected from Cargo.toml, go.mod, package.json or Makefile.
-    #[arg(long, value_name = "command")]
-    pub(super) build: Option<String>,
-    /// Component that the build produces. Default: `plugin` in cases.yaml.
-    #[arg(long, value_name = "file")]
-    pub(super) wasm: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) project: project::Args,
 }

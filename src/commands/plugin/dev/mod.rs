@@ -2,26 +2,24 @@
 
 mod args;
 mod echo;
+mod keys;
 mod node;
 mod output;
-mod project;
 mod watch;
 
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 pub(super) use args::Args;
 use node::DevNode;
 use output::print_line;
-use project::Project;
 use watch::Watcher;
 
+use super::project::Project;
 use crate::commands::support::process;
 use crate::signal;
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    std::env::set_current_dir(&args.dir).with_context(|| format!("open {}", args.dir.display()))?;
-    let project = Project::detect(args)?;
+    let project = Project::open(&args.project)?;
     output::init();
     process::block_on(serve(args, &project))??;
     Ok(ExitCode::SUCCESS)
@@ -36,7 +34,7 @@ async fn serve(args: &Args, project: &Project) -> anyhow::Result<()> {
     };
     print_line(&format!("listening; try: curl http://{}/hello{example}", node.addr()));
     tokio::select! {
-        () = rebuild_on_change(project, &mut node) => {}
+        () = rebuild_on_change(args, project, &mut node) => {}
         () = signals.first.cancelled() => {}
     }
     tokio::select! {
@@ -46,11 +44,11 @@ async fn serve(args: &Args, project: &Project) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn rebuild_on_change(project: &Project, node: &mut DevNode) {
+async fn rebuild_on_change(args: &Args, project: &Project, node: &mut DevNode) {
     // Created before the first build, so that an edit during a build triggers another.
-    let mut watcher = Watcher::new(project.keys_file());
+    let mut watcher = Watcher::new(keys::file(args));
     loop {
-        match rebuild(project, node).await {
+        match rebuild(args, project, node).await {
             Ok(()) => print_line(&format!("loaded version {}; watching for changes", node.version())),
             Err(e) => {
                 process::error_chain(&e).lines().for_each(print_line);
@@ -64,8 +62,8 @@ async fn rebuild_on_change(project: &Project, node: &mut DevNode) {
     }
 }
 
-async fn rebuild(project: &Project, node: &mut DevNode) -> anyhow::Result<()> {
-    let plugin = project.plugin()?;
+async fn rebuild(args: &Args, project: &Project, node: &mut DevNode) -> anyhow::Result<()> {
+    let plugin = keys::read(args, &project.wasm)?;
     project.build().await?;
     node.load(plugin).await
 }
