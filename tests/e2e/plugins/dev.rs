@@ -25,6 +25,7 @@ async fn rebuilds_on_change_and_keeps_the_old_version_on_failure() {
     let mut dev = Program::start(piko(), &args.map(String::from));
     printed(&dev, "loaded version 1").await;
     let log = dev.log();
+    assert!(!log.contains("weakened a guard"), "{log}");
     let addr: SocketAddr =
         log.split("curl http://").nth(1).unwrap().split('/').next().unwrap().parse().unwrap();
     let with_key = |key| async move { get(addr, "/a", &[("x-api-key", key)]).await.unwrap() };

@@ -4,7 +4,7 @@ use std::fmt::{Debug, Write as _};
 
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -18,6 +18,8 @@ pub(super) const ACCESS_FIELDS: [&str; 7] =
 pub(super) fn init() {
     let filter = Targets::new()
         .with_target("piko", Level::WARN)
+        // Replacing the placeholder, or editing the keys, is no cause for alarm here.
+        .with_target("piko_gateway::config::weakened", LevelFilter::OFF)
         .with_target(ACCESS, Level::INFO)
         .with_target("piko_plugin_host", Level::DEBUG)
         .with_target("piko_plugin_host::host", Level::WARN);
