@@ -2,6 +2,7 @@
 plugin: waf.wasm
 max_body: 128B
 timeout: 5s
+memory: 128MiB
 config: |
   SecRule REQUEST_FILENAME "@streq /editor" "id:1000,phase:1,pass,nolog,ctl:ruleRemoveByTag=attack-xss"
 cases:

@@ -6,7 +6,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use piko_plugin_host::{Builtin, Isolation, PluginConfig, SecretConfig};
+use anyhow::{Context as _, ensure};
+use piko_plugin_host::{Builtin, Host, Isolation, PluginConfig, PluginError, SecretConfig};
 use piko_telemetry::log::LogConfig;
 use piko_units::{ByteSize, HumanDuration};
 use serde::Deserialize;
@@ -16,6 +17,7 @@ use super::case::Case;
 use super::harness::Harness;
 use super::harness::input::Time;
 use super::harness::mocks::{Backends, MockDirectory};
+use super::harness::scenario::{Scenario, Verdict};
 use crate::commands::support::exit::BadConfig;
 use crate::commands::support::process::Printer;
 
@@ -37,6 +39,7 @@ struct Cases {
     #[serde(default)]
     files: BTreeMap<String, PathBuf>,
     max_body: Option<ByteSize>,
+    memory: Option<ByteSize>,
     /// The `timeout` on the node. A case that would miss it gets a warning.
     timeout: Option<HumanDuration>,
     now: Option<Time>,
@@ -60,6 +63,10 @@ impl Cases {
         if let Some(max_body) = &self.max_body {
             plugin.max_body.0 = max_body.0;
         }
+        if let Some(memory) = &self.memory {
+            plugin.memory.0 = memory.0;
+        }
+        plugin.timeout = self.timeout.unwrap_or(plugin.timeout);
         let others = self.cases.iter().flat_map(|case| case.backends.keys().cloned()).collect();
         Harness::with(plugin, MockDirectory::new(self.live.clone(), self.backends.clone(), others), self.now)
     }
@@ -70,11 +77,15 @@ impl Cases {
 #[command(after_help = "Example: piko plugin test cases.yaml")]
 pub(crate) struct Args {
     /// YAML file with `plugin`, `config` and `cases`; `piko plugin new` creates one.
-    pub(super) file: PathBuf,
+    file: PathBuf,
+    /// Run the cases this many times, and show how the plugin's memory grows.
+    #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
+    repeat: u32,
 }
 
 /// Exits with 0 if all cases pass, 1 if any fails, and 78 if the file or the plugin is invalid.
-pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let path = args.file.as_path();
     // Only log plugin failures.
     crate::log::init(&LogConfig { level: "warn".into(), ..LogConfig::default() }, true);
     let invalid = |why: &dyn Display| BadConfig(format!("{}: {why}", path.display()));
@@ -110,5 +121,42 @@ pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
         failed += usize::from(!mismatches.is_empty());
     }
     writeln!(out, "{} of {} as expected", file.cases.len() - failed, file.cases.len())?;
+    if failed == 0 && args.repeat > 1 {
+        repeat(&file.cases, &harness, &host, args.repeat).await?;
+    }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs the rounds after the first. Only failures of the plugin count, since its state may change other results.
+async fn repeat(cases: &[Case], harness: &Harness, host: &Host, rounds: u32) -> anyhow::Result<()> {
+    let first = memory_kib(host)?;
+    // The peak, because replacing an instance would hide a leak.
+    let mut peak = first;
+    writeln!(Printer, "peak memory after round 1: {peak} KiB")?;
+    for round in 2..=rounds {
+        for case in cases {
+            let scenario = case.scenario()?;
+            if matches!(scenario, Scenario::Unload) {
+                continue;
+            }
+            harness.prepare(case.now, case.backends.clone());
+            let report = harness.run(host, scenario).await;
+            let has_failed = matches!(report.verdict, Verdict::Failed(PluginError::Failed));
+            ensure!(
+                !has_failed || case.compare(&report).is_empty(),
+                "{}: the plugin failed in round {round}, after a peak of {peak} KiB",
+                case.name()
+            );
+            peak = peak.max(memory_kib(host)?);
+        }
+        if round.is_power_of_two() || round == rounds {
+            writeln!(Printer, "peak memory after round {round}: {peak} KiB")?;
+        }
+    }
+    Ok(writeln!(Printer, "memory grew by {} KiB in {rounds} rounds", peak - first)?)
+}
+
+fn memory_kib(host: &Host) -> anyhow::Result<u64> {
+    let status = serde_json::to_value(host.status())?;
+    Ok(status[0]["memory_bytes"].as_u64().context("the plugin's memory is unknown")? >> 10)
 }

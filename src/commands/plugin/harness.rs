@@ -20,6 +20,9 @@ use piko_units::HumanDuration;
 use scenario::{Report, Scenario};
 use serde_yaml::Value;
 
+/// Generous, so that a busy machine does not fail the plugin.
+const MIN_TIMEOUT: HumanDuration = HumanDuration::secs(1);
+
 /// Arguments of `piko plugin run` and `bench`.
 #[derive(clap::Args)]
 #[group(id = "harness")]
@@ -80,6 +83,8 @@ impl Harness {
         };
         let flags = &args.run.0;
         let mut plugin = PluginConfig { config, ..PluginConfig::new("plugin", &args.file) };
+        // Generous, since no flag sets it.
+        plugin.memory.0 = 128 << 20;
         flags.grant(&mut plugin)?;
         Harness::with(plugin, MockDirectory::new(args.live.clone(), flags.mocks()?, Vec::new()), flags.now)
     }
@@ -97,10 +102,7 @@ impl Harness {
             );
             plugin.backends.insert(name, backend);
         }
-        // Generous, since a node takes its limit from its configuration.
-        plugin.memory.0 = 128 << 20;
-        // Generous, so that a busy machine does not fail the plugin.
-        plugin.timeout = HumanDuration::secs(1);
+        plugin.timeout = if plugin.timeout > MIN_TIMEOUT { plugin.timeout } else { MIN_TIMEOUT };
         // The real path is checked when the plugin loads.
         PluginConfig::validate(&[PluginConfig { path: "plugin.wasm".into(), ..plugin.clone() }])
             .map_err(|e| anyhow!("{}: {}", e.key.trim_start_matches("plugins[0]."), e.message))?;

@@ -58,7 +58,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Build(args) => build::run(&args),
         Command::Dev(args) => dev::run(&args),
         Command::Check { file } => check(&file),
-        Command::Test(args) => process::block_on(cases::run(&args.file))?,
+        Command::Test(args) => process::block_on(cases::run(&args))?,
         Command::Run(args) => process::block_on(run::run(&args))?,
         Command::Bench(args) => process::block_on(bench::run(&args))?,
         Command::Push(args) => push::run(&args),

@@ -203,3 +203,19 @@ fn build_names_the_missing_toolchain() {
         assert_output(plugin_without_tools(dir.path(), &["build", lang]), 1, &["is missing", hint]);
     }
 }
+
+#[test]
+fn cases_have_the_memory_of_a_node_and_repeat_shows_a_leak() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, chaos) = (dir.path().join("cases.yaml"), crate::plugins::hooks::component("chaos"));
+    let leak = |keys: &str, rounds: &str| {
+        let cases = "cases: [{request: GET /, headers: {x-chaos: leak}}]";
+        std::fs::write(&file, format!("{{plugin: '{}', {keys}, {cases}}}", chaos.display())).unwrap();
+        plugin(&["test", file.to_str().unwrap(), "--repeat", rounds])
+    };
+    assert_output(leak("config: 80", "1"), 1, &["0 of 1 as expected"]);
+    assert_output(leak("config: 80, memory: 128MiB", "1"), 0, &["1 of 1 as expected"]);
+    assert_output(leak("config: 0", "5"), 0, &["after round 5", "memory grew by 0 KiB"]);
+    // Four more MiB, and the allocator's overhead.
+    assert_output(leak("config: 1", "5"), 0, &["memory grew by 4"]);
+}

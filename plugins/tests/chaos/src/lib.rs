@@ -33,6 +33,11 @@ impl Plugin for Chaos {
                     all.push(std::hint::black_box(vec![1_u8; 1 << 20]));
                 }
             }
+            "leak" => {
+                let mib: usize = self.config.parse().expect("a number of MiB");
+                std::mem::forget(std::hint::black_box(Vec::<u8>::with_capacity(mib << 20)));
+                Verdict::Next
+            }
             "big-argument" => {
                 log::write(log::Level::Info, &"x".repeat(20 << 20));
                 Verdict::Next
