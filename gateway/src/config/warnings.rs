@@ -1,5 +1,7 @@
 //! Warnings about policies that are valid, but probably do not do what their author expects.
 
+mod routers;
+
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -34,6 +36,8 @@ pub(super) fn of_policies(proxy: &ProxyConfig, plugins: &[PluginConfig]) -> Vec<
     for (i, plugin) in plugins.iter().enumerate() {
         let misnamed = plugin.endpoints.iter().filter_map(|pattern| subdomain(pattern, &domains));
         warnings.extend(misnamed.map(|message| format!("plugins[{i}].endpoints: {message}")));
+        warnings
+            .extend(routers::bypass(proxy, plugin).map(|message| format!("plugins[{i}].config: {message}")));
     }
     warnings
 }

@@ -1,0 +1,102 @@
+//! The warning about targets of a built-in router that clients can also reach by name.
+
+use std::collections::BTreeSet;
+
+use piko_plugin_host::{Builtin, PluginConfig};
+use piko_policy::config::qualify;
+use piko_units::fold_name;
+use serde_json::Value;
+use wildmatch::WildMatch;
+
+use crate::config::ProxyConfig;
+
+/// One warning for all targets, since they have one fix.
+pub(super) fn bypass(proxy: &ProxyConfig, plugin: &PluginConfig) -> Option<String> {
+    let builtin = Builtin::find(&plugin.path).ok()??;
+    let config: Value = match plugin.config.as_str() {
+        Some(text) => serde_json::from_str(text).ok()?,
+        None => serde_json::to_value(&plugin.config).ok()?,
+    };
+    let (targets, routes_all) = targets(builtin.name, &config)?;
+    // Clients are meant to name an endpoint that the plugin lists.
+    let is_routed = |name: &str| {
+        plugin.endpoints.iter().any(|pattern| pattern == name || routes_all && matches(pattern, name))
+    };
+    let is_internal =
+        |name: &str| proxy.endpoints.iter().any(|(pattern, entry)| entry.internal && matches(pattern, name));
+    let exposed: BTreeSet<String> = targets
+        .into_iter()
+        .chain([&config["default"]])
+        .filter_map(Value::as_str)
+        .flat_map(|target| plugin.endpoints.iter().map(move |from| qualify(target, from)))
+        .filter(|name| !is_routed(name) && !is_internal(name))
+        .collect();
+    let names = Vec::from_iter(exposed).join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "clients can reach {names} by name, which bypasses this router and any guard before it; set \
+             proxy.endpoints.NAME.internal to true, or if that is intended, list NAME in the plugin's endpoints"
+        )
+    })
+}
+
+/// A router's targets other than `default`, and whether it routes or rejects every request that it sees.
+fn targets<'c>(builtin: &str, config: &'c Value) -> Option<(Vec<&'c Value>, bool)> {
+    let has_fallback = config["default"].is_string() || config["strict"].as_bool() == Some(true);
+    match builtin {
+        "path-router" => {
+            let routes = config["routes"].as_array()?;
+            let targets = routes.iter().map(|route| &route["endpoint"]);
+            Some((targets.collect(), has_fallback || routes.iter().any(is_catch_all)))
+        }
+        "body-router" => Some((config["routes"].as_object()?.values().collect(), has_fallback)),
+        "canary" => {
+            let targets = config["to"].as_array()?.iter().map(|target| &target["endpoint"]);
+            Some((targets.filter(|name| name.as_str() != config["endpoint"].as_str()).collect(), false))
+        }
+        // Only its backend knows the others.
+        "lookup" => Some((Vec::new(), true)),
+        _ => None,
+    }
+}
+
+fn is_catch_all(route: &Value) -> bool {
+    route["host"].as_str().is_none_or(|host| host == "*")
+        && route["path"].as_str().is_none_or(|path| path == "/")
+        && route["only_if_live"].as_bool() != Some(true)
+}
+
+fn matches(pattern: &str, name: &str) -> bool {
+    WildMatch::new(&fold_name(pattern)).matches(&fold_name(name))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_the_targets_that_clients_can_reach() {
+        let proxy: ProxyConfig = serde_yaml::from_str("endpoints: {'hidden-*': {internal: true}}").unwrap();
+        for (builtin, endpoints, config, expected) in [
+            ("path-router", "app", "{routes: [{endpoint: a}], default: b}", Some("a, b")),
+            ("path-router", "app", "{routes: [{endpoint: Hidden-a}], default: app}", None),
+            ("path-router", "acme/app", "{routes: [{endpoint: hidden-a}]}", Some("acme/hidden-a")),
+            ("path-router", "'*'", "{routes: [{path: /a, endpoint: a}]}", Some("a")),
+            ("path-router", "'*'", "{routes: [{path: /a, endpoint: a}, {endpoint: b}]}", None),
+            ("body-router", "'*'", "{routes: {x: a}, strict: true}", None),
+            ("body-router", "app", r#"'{"routes": {"x": "a"}}'"#, Some("a")),
+            ("canary", "'*'", "{endpoint: app, to: [{endpoint: app}, {endpoint: a}]}", Some("a")),
+            ("canary", "app, a", "{endpoint: app, to: [{endpoint: a}]}", None),
+            ("lookup", "app", "{default: a}", Some("a")),
+            ("maintenance", "app", "{default: a}", None),
+        ] {
+            let yaml =
+                format!("{{name: p, path: 'builtin:{builtin}', endpoints: [{endpoints}], config: {config}}}");
+            let warning = bypass(&proxy, &serde_yaml::from_str(&yaml).unwrap()).unwrap_or_default();
+            let names =
+                warning.strip_prefix("clients can reach ").and_then(|rest| rest.split(" by name").next());
+            assert_eq!(names, expected, "{yaml}");
+        }
+    }
+}
