@@ -5,6 +5,7 @@ mod build;
 mod case;
 mod cases;
 mod dev;
+mod examples;
 mod harness;
 mod inspect;
 mod list;

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
+use clap::builder::PossibleValuesParser;
 
-use super::sdks;
+use super::{examples, sdks};
 
 /// The plugin interface that this build implements.
 const WIT: &str = include_str!("../../../wit/plugin.wit");
@@ -86,11 +87,15 @@ const PYTHON: Template = &[
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko plugin new my-plugin --lang python")]
 pub(crate) struct Args {
-    /// Plugin name: lowercase letters, digits and -.
-    name: String,
+    /// Plugin name: lowercase letters, digits and -. Default with --example: the example's name.
+    #[arg(required_unless_present = "example")]
+    name: Option<String>,
     /// Programming language.
     #[arg(long, value_name = "lang", default_value = "rust")]
     lang: Lang,
+    /// Start from an example of the plugin cookbook, in its language.
+    #[arg(long, value_name = "name", conflicts_with = "lang", value_parser = PossibleValuesParser::new(examples::names()))]
+    example: Option<String>,
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
@@ -105,7 +110,10 @@ enum Lang {
     C,
 }
 
-pub(super) fn run(Args { name, lang }: &Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(Args { name, lang, example }: &Args) -> anyhow::Result<ExitCode> {
+    let example = example.as_deref();
+    let name = name.as_deref().or(example).unwrap_or_default();
+    let lang = if example == Some(examples::WAF) { Lang::Go } else { *lang };
     let is_valid = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !is_valid || !name.starts_with(|c: char| c.is_ascii_lowercase()) {
         bail!(
@@ -125,7 +133,9 @@ pub(super) fn run(Args { name, lang }: &Args) -> anyhow::Result<ExitCode> {
         Lang::Python => (&[PYTHON, COMMON], sdks::PYTHON, ""),
         Lang::C => (&[C], &[], ""),
     };
-    let template = parts.concat();
+    let replacements = example.map(examples::files).transpose()?.unwrap_or_default();
+    let mut template: Vec<(&str, &str)> = parts.concat();
+    template.extend(replacements.iter().map(|(path, text)| (*path, text.as_str())));
     let wasm = format!("{built}{ident}.wasm");
     for (path, text) in [("cases.yaml", CASES)].iter().chain(&template) {
         let text = text.replace("{{name}}", name).replace("{{ident}}", &ident).replace("{{wasm}}", &wasm);

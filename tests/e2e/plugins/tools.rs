@@ -219,3 +219,24 @@ fn cases_have_the_memory_of_a_node_and_repeat_shows_a_leak() {
     // Four more MiB, and the allocator's overhead.
     assert_output(leak("config: 1", "5"), 0, &["memory grew by 4"]);
 }
+
+#[test]
+fn new_creates_every_example_of_the_cookbook() {
+    let dir = tempfile::tempdir().unwrap();
+    let features = include_str!("../../../plugins/examples/Cargo.toml").lines();
+    for name in features.filter_map(|line| line.strip_suffix(" = []")).chain(["waf"]) {
+        assert_output(plugin_without_tools(dir.path(), &["new", "--example", name]), 0, &["created"]);
+        let read = |file: &str| std::fs::read_to_string(dir.path().join(name).join(file)).unwrap();
+        assert!(read("cases.yaml").contains(&format!("{}.wasm", name.replace('-', "_"))));
+        let mut keys: serde_json::Value = serde_yaml::from_str(&read("dev.yaml")).unwrap();
+        keys["name"] = name.into();
+        keys["path"] = "a.wasm".into();
+        serde_json::from_value::<piko_plugin_host::PluginConfig>(keys).unwrap();
+    }
+    assert_output(
+        plugin_without_tools(dir.path(), &["new", "mine", "--example=cors"]),
+        0,
+        &["created mine/"],
+    );
+    assert_output(plugin_without_tools(dir.path(), &["new", "--example=typo"]), 2, &["basic-auth"]);
+}

@@ -1,0 +1,87 @@
+//! The cookbook's examples, as files that replace those of a template.
+
+use anyhow::Context as _;
+use serde_yaml::{Mapping, Value};
+
+/// The only example in Go.
+pub(super) const WAF: &str = "waf";
+
+macro_rules! sources {
+    ($($name:literal: $module:ident),*) => {
+        &[$(($name, include_str!(concat!("../../../plugins/examples/src/", stringify!($module), ".rs")))),*]
+    };
+}
+
+const RUST: &[(&str, &str)] = sources! {
+    "ab-test": ab_test, "allow-list": allow_list, "audit": audit, "ban": ban, "basic-auth": basic_auth,
+    "block-list": block_list, "claim-router": claim_router, "client-cert": client_cert, "cors": cors,
+    "error-format": error_format, "fallback": fallback, "geo-ip": geo_ip, "llm-rewrite": llm_rewrite,
+    "mirror": mirror, "oidc": oidc, "opa": opa, "quota": quota, "response-cache": response_cache,
+    "tcp-router": tcp_router, "token-count": token_count, "wake": wake
+};
+
+/// The crates that some examples import, beyond those of the template.
+const CRATES: [(&str, &str); 4] = [
+    ("base64", r#""0.22""#),
+    ("ipnet", r#"{ version = "2", features = ["serde"] }"#),
+    ("sha2", r#""0.10""#),
+    ("subtle", r#""2""#),
+];
+
+pub(super) fn names() -> Vec<&'static str> {
+    RUST.iter().map(|(name, _)| *name).chain([WAF]).collect()
+}
+
+/// Paths and contents, with the placeholders of a template.
+pub(super) fn files(name: &str) -> anyhow::Result<Vec<(&'static str, String)>> {
+    let (mut files, mut cases) = match RUST.iter().find(|(other, _)| *other == name) {
+        Some((_, source)) => {
+            let all: Value = serde_yaml::from_str(include_str!("../../../plugins/examples/cases.yaml"))?;
+            (rust(source), all[name].as_mapping().context("the example has no cases")?.clone())
+        }
+        None => (waf(), serde_yaml::from_str(include_str!("../../../plugins/examples-go/waf/cases.yaml"))?),
+    };
+    cases.retain(|key, _| key.as_str() != Some("plugin"));
+    if cases.contains_key("files") {
+        files.push(("countries.csv", include_str!("../../../plugins/examples/countries.csv").into()));
+    }
+    files.push(("README.md", include_str!("templates/example.md").replace("{{example}}", name)));
+    files.push(("cases.yaml", "plugin: {{wasm}}\n".to_owned() + &serde_yaml::to_string(&cases)?));
+    files.push(("dev.yaml", serde_yaml::to_string(&dev_keys(cases))?));
+    Ok(files)
+}
+
+fn rust(source: &str) -> Vec<(&'static str, String)> {
+    let mut manifest = include_str!("templates/rust/Cargo.toml.in").to_owned();
+    for (name, version) in CRATES {
+        if source.contains(&format!("use {name}::")) {
+            manifest = manifest.replace("[dependencies]", &format!("[dependencies]\n{name} = {version}"));
+        }
+    }
+    vec![("Cargo.toml", manifest), ("src/lib.rs", source.into())]
+}
+
+fn waf() -> Vec<(&'static str, String)> {
+    vec![
+        ("plugin.go", include_str!("../../../plugins/examples-go/waf/plugin.go").into()),
+        ("go.mod", include_str!("../../../plugins/examples-go/waf/go.mod").replace("../../sdk-go", "./sdk")),
+        ("go.sum", include_str!("../../../plugins/examples-go/waf/go.sum").into()),
+        (
+            "Makefile",
+            include_str!("../../../plugins/examples-go/waf/Makefile").replace("waf.wasm", "{{wasm}}"),
+        ),
+    ]
+}
+
+/// Converts the keys of a cases file to those of a node. The echo service stands in for each backend.
+fn dev_keys(mut keys: Mapping) -> Mapping {
+    let entry = |key: &str, value: Value| Value::Mapping(Mapping::from_iter([(Value::from(key), value)]));
+    keys.retain(|key, _| !matches!(key.as_str(), Some("cases" | "live" | "now")));
+    for (_, backend) in keys.get_mut("backends").and_then(Value::as_mapping_mut).into_iter().flatten() {
+        *backend = entry("endpoint", "app".into());
+    }
+    for (_, secret) in keys.get_mut("secrets").and_then(Value::as_mapping_mut).into_iter().flatten() {
+        *secret = entry("value", secret.clone());
+    }
+    keys
+}
