@@ -133,8 +133,11 @@ fn report<T>(
     for finding in findings {
         let at = checked.positions.show(&finding.key).unwrap_or_else(|| shown.to_string());
         let message = format!("config: {at}: {}: {}", finding.key, finding.message);
+        // A plugin may reject its configuration only because a variable is not set here.
+        let lacks_variable = finding.key.starts_with("plugins[") && !checked.environment_errors.is_empty();
+        let anywhere = finding.anywhere && !lacks_variable;
         // The file may be meant for another machine, but a port conflict is an error on any.
-        match finding.harmless || !(live || finding.anywhere) {
+        match finding.harmless || !(live || anywhere) {
             true => warnings.push(message),
             false => errors.push(message),
         }

@@ -78,8 +78,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 /// The addresses of a node that conflict with another of its addresses.
 #[cfg(feature = "server")]
 fn port_conflicts(config: &Config) -> Vec<Invalid> {
-    let findings = Preflight::for_server(config).findings(false).into_iter();
-    findings.filter(|found| found.anywhere).map(|found| Invalid::new(found.key, found.message)).collect()
+    let findings = Preflight::for_server(config).port_conflicts().into_iter();
+    findings.map(|found| Invalid::new(found.key, found.message)).collect()
 }
 
 #[cfg(not(feature = "server"))]

@@ -240,3 +240,19 @@ fn new_creates_every_example_of_the_cookbook() {
     );
     assert_output(plugin_without_tools(dir.path(), &["new", "--example=typo"]), 2, &["basic-auth"]);
 }
+
+#[test]
+fn config_check_initializes_built_in_plugins_without_their_secrets() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("server.yaml");
+    let check = |provider: &str, flag: &str| {
+        let keys = "name: a, path: 'builtin:webhook-signature', secrets: {signing_key: {file: elsewhere}}";
+        std::fs::write(&file, format!("plugins: [{{{keys}, config: {{provider: '{provider}'}}}}]")).unwrap();
+        code_and_text(run(piko(), &["config", "check", flag, file.to_str().unwrap()]))
+    };
+    for flag in ["--kind=server", "--expand-env"] {
+        assert_output(check("standard", flag), 0, &[": ok"]);
+        assert_output(check("gitlub", flag), 78, &["plugins[0]", "gitlub"]);
+        assert_output(check("${PROVIDER_OF_ANOTHER_MACHINE}", flag), 0, &["warning"]);
+    }
+}

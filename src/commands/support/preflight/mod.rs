@@ -1,5 +1,5 @@
-//! Preflight checks of a configuration against its environment: files, certificates and, optionally, ports, names
-//! and plugins.
+//! Preflight checks of a configuration against its environment: files, certificates, built-in plugins and,
+//! optionally, ports, names and other plugins.
 //!
 //! A configuration may be checked on a different machine than it is meant for, so a missing resource is only a warning
 //! unless `--live` is set.
@@ -43,7 +43,7 @@ pub(crate) struct Preflight {
 impl Preflight {
     /// Runs the checks. `live` means that the configuration is meant for this machine.
     pub(crate) fn findings(&self, live: bool) -> Vec<Finding> {
-        let mut all = net::conflicts(&self.ports);
+        let mut all = self.port_conflicts();
         all.extend(self.files.iter().filter_map(|(key, path)| files::readable(key, path)));
         all.extend(self.server_tls.iter().flat_map(|(key, tls)| files::server(key, tls)));
         all.extend(self.client_tls.iter().flat_map(|(key, tls)| files::client(key, tls)));
@@ -52,10 +52,14 @@ impl Preflight {
             all.extend(self.ports.iter().filter_map(|(key, addr, udp)| net::free(key, addr, *udp)));
             all.extend(self.udp_ports.iter().filter_map(|(key, addr)| net::free_udp(key, *addr)));
             all.extend(self.hosts.iter().filter_map(|(key, host)| net::resolves(key, host)));
-            #[cfg(feature = "server")]
-            plugins::check(&self.plugins, &mut all);
         }
+        #[cfg(feature = "server")]
+        plugins::check(&self.plugins, live, &mut all);
         all
+    }
+
+    pub(crate) fn port_conflicts(&self) -> Vec<Finding> {
+        net::conflicts(&self.ports)
     }
 
     fn file(&mut self, key: impl Into<String>, path: Option<PathBuf>) {

@@ -2,22 +2,45 @@
 
 use std::sync::Arc;
 
-use piko_plugin_host::{Host, HostError, HostOptions, PluginConfig, When, default_cache};
+use piko_plugin_host::{
+    Builtin, Host, HostError, HostOptions, LoadError, PluginConfig, SecretConfig, When, default_cache,
+};
 
 use super::finding::Finding;
 use crate::commands::support::process;
 use crate::commands::support::static_directory::StaticDirectory;
 
-/// Adds the findings for `plugins`, which pairs each with its key.
-pub(super) fn check(plugins: &[(String, PluginConfig)], all: &mut Vec<Finding>) {
+/// Stands in for a secret of another machine. It is valid base64, which `webhook-signature` may require.
+const PLACEHOLDER: &str = "cGxhY2Vob2xkZXI=";
+
+/// Adds the findings for `plugins`, which pairs each with its key. Unless `live`, only built-in plugins are loaded.
+pub(super) fn check(plugins: &[(String, PluginConfig)], live: bool, all: &mut Vec<Finding>) {
     // Skip plugins that are already reported as unreadable.
-    let is_readable = |(key, _): &&(String, _)| all.iter().all(|finding| finding.key != *key);
-    let readable: Vec<_> = plugins.iter().filter(is_readable).collect();
-    all.extend(load(&readable));
+    let readable = plugins.iter().filter(|(key, _)| all.iter().all(|finding| finding.key != *key));
+    let selected: Vec<_> = if live {
+        readable.cloned().collect()
+    } else {
+        readable.filter_map(|(key, plugin)| Some((key.clone(), portable(plugin)?))).collect()
+    };
+    all.extend(load(&selected));
+}
+
+/// A built-in plugin without the files and variables of the machine that it is meant for.
+fn portable(plugin: &PluginConfig) -> Option<PluginConfig> {
+    Builtin::find(&plugin.path).ok()??;
+    let mut plugin = plugin.clone();
+    plugin.files.clear();
+    for backend in plugin.backends.values_mut() {
+        backend.tls = Default::default();
+    }
+    for secret in plugin.secrets.values_mut() {
+        *secret = SecretConfig { value: Some(PLACEHOLDER.to_owned().into()), ..SecretConfig::default() };
+    }
+    Some(plugin)
 }
 
 /// Loads each plugin separately, so that every invalid one is reported.
-fn load(plugins: &[&(String, PluginConfig)]) -> Vec<Finding> {
+fn load(plugins: &[(String, PluginConfig)]) -> Vec<Finding> {
     if plugins.is_empty() {
         return Vec::new();
     }
@@ -28,7 +51,7 @@ fn load(plugins: &[&(String, PluginConfig)]) -> Vec<Finding> {
     loaded.unwrap_or_else(|e| vec![Finding::new("plugins", format!("cannot be checked: {e:#}"))])
 }
 
-async fn load_each(plugins: &[&(String, PluginConfig)]) -> anyhow::Result<Vec<Finding>> {
+async fn load_each(plugins: &[(String, PluginConfig)]) -> anyhow::Result<Vec<Finding>> {
     // Not `plugin_cache_dir`: it must belong to the node's user, and this command often runs as another.
     let options = HostOptions::new(Arc::new(StaticDirectory::default()), default_cache());
     let host = Host::start(options, &[]).await?;
@@ -37,7 +60,12 @@ async fn load_each(plugins: &[&(String, PluginConfig)]) -> anyhow::Result<Vec<Fi
         match host.take(std::slice::from_ref(plugin), When::Reload).await {
             Ok(_) => {}
             Err(HostError::Plugin { name, path, source, .. }) => {
-                findings.push(Finding::new(key, format!("plugin {name:?}: {} {source}", path.display())));
+                let finding = Finding::new(key, format!("plugin {name:?}: {} {source}", path.display()));
+                // A node may expand the reference to a valid value.
+                let has_reference =
+                    serde_yaml::to_string(&plugin.config).is_ok_and(|text| text.contains("${"));
+                let is_invalid = matches!(source, LoadError::Refused(_)) && !has_reference;
+                findings.push(if is_invalid { finding.anywhere() } else { finding });
             }
             Err(e) => return Err(e.into()),
         }
