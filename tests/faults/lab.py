@@ -27,7 +27,7 @@ def enter():
         return
     if subprocess.run(["unshare", "--net", "true"], capture_output=True).returncode:
         print("skipped: network namespaces are not permitted here; run as root", file=sys.stderr)
-        sys.exit(0)
+        sys.exit(77)
     if not shutil.which(PIKO):
         print(f"there is no program at {PIKO}: make piko, or set PIKO", file=sys.stderr)
         sys.exit(1)

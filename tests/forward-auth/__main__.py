@@ -174,7 +174,7 @@ def main():
     oauth2_proxy = os.environ.get("OAUTH2_PROXY") or shutil.which("oauth2-proxy")
     if not oauth2_proxy:
         print("SKIPPED: oauth2-proxy is not on PATH; install it or set OAUTH2_PROXY")
-        return
+        sys.exit(77)
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         try:
             run(sys.argv[1], oauth2_proxy, Path(directory), stack)

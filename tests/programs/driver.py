@@ -362,7 +362,9 @@ def main():
     not_here = [(module, why) for module in modules if (why := missing(module))]
     modules = [module for module in modules if module not in dict(not_here)]
     for module, why in not_here:
-        print(f"{module.__name__}: not run: {why} here", flush=True)
+        print(f"SKIPPED {module.__name__}: {why} here", flush=True)
+    if not modules:
+        sys.exit("tests/programs: no program can run")
     HOSTS.flush()
     subprocess.run(["mount", "--bind", HOSTS.name, "/etc/hosts"], check=True)
     work = pathlib.Path(tempfile.mkdtemp(prefix="piko-programs-"))
