@@ -31,14 +31,14 @@ profile: ## Regenerate the optimization profile of the release builds
 	tools/profile/update
 
 plugins: ## Rebuild plugins/dist; needs `rustup target add wasm32-unknown-unknown`
-	tools/setup build
+	tools/setup lint
 	tools/plugins
 
 docs: ## Regenerate the references and config/*.yaml
 	tools/setup build
 	UPDATE_DOCS=1 cargo test --workspace --test reference
 
-lint: ## Check formatting, Clippy, dependencies, imports, scripts and links
+lint: ## Check formatting, Clippy, dependencies, imports, scripts, links and built plugins
 	tools/lint/all
 	cargo clippy --workspace --all-targets -- -D warnings
 
