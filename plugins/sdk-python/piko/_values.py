@@ -18,7 +18,7 @@ def encode(value: Data) -> bytes:
     if isinstance(value, str):
         return value.encode(errors="surrogateescape")
     # Unlike bytes(), memoryview rejects an integer.
-    return bytes(memoryview(value))
+    return value if type(value) is bytes else bytes(memoryview(value))
 
 
 def decode(value: bytes) -> str:

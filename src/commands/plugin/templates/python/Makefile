@@ -2,6 +2,7 @@
 .PHONY: build
 build: .venv/installed
 	VIRTUAL_ENV=$(CURDIR)/.venv .venv/bin/componentize-py -d sdk/wit -w full-plugin componentize -p . -p sdk piko._component -o {{ident}}.wasm
+	.venv/bin/python sdk/patch_runtime.py {{ident}}.wasm
 
 # Type stubs for editors and `MYPYPATH=sdk:bindings mypy --strict plugin.py`.
 bindings: .venv/installed
