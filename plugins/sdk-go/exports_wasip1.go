@@ -12,6 +12,7 @@ import (
 
 // run calls a hook and returns the address of a result<T, string>. The hook returns the words of T.
 func run(hook func() ([]uint32, error)) (result uint32) {
+	defer abi.CollectAfterSpike()
 	defer func() {
 		if value := recover(); value != nil {
 			result = failure(fmt.Sprintf("panic: %v%s", value, panicSite()))
