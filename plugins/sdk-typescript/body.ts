@@ -2,6 +2,7 @@
 
 import * as host from 'piko:plugin/body@0.2.0';
 import { attempt } from './errors.ts';
+import { collector } from './heap.ts';
 import type { Request } from './http.ts';
 import { type Bytes, adopt, bytes, decodeHeaders } from './values.ts';
 
@@ -47,7 +48,11 @@ export type Transform = (chunk: Chunk, request: Request) => Bytes | Promise<Byte
 let active: Transform | undefined;
 
 export function registerTransform(transform: Transform): void {
-  active = transform;
+  const collectIfDue = collector();
+  active = (chunk, request) => {
+    collectIfDue(chunk.data.length);
+    return transform(chunk, request);
+  };
 }
 
 export async function runTransform(request: Request, data: Uint8Array, end: boolean): Promise<Uint8Array> {

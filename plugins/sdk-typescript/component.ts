@@ -5,6 +5,7 @@ import { runTransform } from './body.ts';
 import './crypto.ts';
 import { connectHost } from './crypto/host.ts';
 import { describe } from './errors.ts';
+import { collector, resetLimits } from './heap.ts';
 import { Request, ResponseHead, parseClaims } from './http.ts';
 import type { Admission, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';
 import { Response, adopt, encodeHeaders } from './values.ts';
@@ -51,6 +52,11 @@ function admission(value: Admission | undefined) {
   return { tag: 'deny', val: value.deny };
 }
 
+function receive(body: Uint8Array): Uint8Array {
+  collector()(body.length);
+  return adopt(body);
+}
+
 /** `positions` returns the source position of each line of the bundle. */
 export function bind(plugin: Plugin, positions: () => string[]) {
   // The bindings turn a thrown string into the call's error, and trap on anything else.
@@ -68,6 +74,7 @@ export function bind(plugin: Plugin, positions: () => string[]) {
       hooks: () => Object.fromEntries(HOOKS.map((name) => [name, typeof plugin[name] === 'function'])),
       init: guard((config: string) => {
         connectHost();
+        resetLimits();
         return plugin.init?.(config);
       }),
     },
@@ -79,7 +86,7 @@ export function bind(plugin: Plugin, positions: () => string[]) {
     },
     requestBodyHook: {
       onRequestBody: guard(async (req: host.Request, body: Uint8Array) =>
-        verdict(await plugin.onRequestBody?.(new Request(req), adopt(body))),
+        verdict(await plugin.onRequestBody?.(new Request(req), receive(body))),
       ),
     },
     responseHook: {
@@ -89,12 +96,12 @@ export function bind(plugin: Plugin, positions: () => string[]) {
     },
     responseBodyHook: {
       onResponseBody: guard(async (req: host.Request, resp: host.ResponseHead, body: Uint8Array) =>
-        responseVerdict(await plugin.onResponseBody?.(new Request(req), new ResponseHead(resp), adopt(body))),
+        responseVerdict(await plugin.onResponseBody?.(new Request(req), new ResponseHead(resp), receive(body))),
       ),
     },
     responseChunkHook: {
       onResponseChunk: guard((req: host.Request, chunk: Uint8Array, end: boolean) =>
-        plugin.onResponseChunk?.(new Request(req), adopt(chunk), end),
+        plugin.onResponseChunk?.(new Request(req), receive(chunk), end),
       ),
     },
     transformHook: {
@@ -104,7 +111,7 @@ export function bind(plugin: Plugin, positions: () => string[]) {
     },
     localResponseHook: {
       onLocalResponse: guard((req: host.Request, resp: host.ResponseHead, body: Uint8Array) =>
-        plugin.onLocalResponse?.(new Request(req), new ResponseHead(resp), adopt(body)),
+        plugin.onLocalResponse?.(new Request(req), new ResponseHead(resp), receive(body)),
       ),
     },
     completeHook: {

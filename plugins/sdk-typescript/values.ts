@@ -17,11 +17,13 @@ export function bytes(value: Bytes): Uint8Array {
   throw new TypeError(`expected a string or Uint8Array, got ${typeof value}`);
 }
 
-/** Copies bytes from the bindings. They belong to another realm, so `instanceof Uint8Array` in a library would fail. */
+const { transfer } = ArrayBuffer.prototype as unknown as { transfer(this: ArrayBufferLike): ArrayBuffer };
+
+/** Moves bytes from the bindings. They belong to another realm, so `instanceof Uint8Array` in a library would fail. */
 export function adopt(value: Uint8Array): Uint8Array;
 export function adopt(value: Uint8Array | undefined): Uint8Array | undefined;
 export function adopt(value: Uint8Array | undefined): Uint8Array | undefined {
-  return value && new Uint8Array(value);
+  return value && new Uint8Array(transfer.call(value.buffer));
 }
 
 /** Decodes UTF-8, and replaces invalid sequences. */
