@@ -2,6 +2,7 @@
 
 export type { Chunk, Transform } from './body.ts';
 export { PikoError, type ErrorCode } from './errors.ts';
+export { events, lines, type Event } from './framing.ts';
 export type { Certificate, Claims, Protocol, Request, ResponseHead } from './http.ts';
 export { cache, count, fetch, fetchDetached, files, kv, log, metrics, router, secret } from './node.ts';
 export type { FetchOptions } from './node.ts';

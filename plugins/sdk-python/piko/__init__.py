@@ -7,6 +7,7 @@ file system at run time. For time, sleep and random numbers, use the standard li
 from . import cache, crypto, kv, log
 from ._body import Chunk, Transform
 from ._errors import Error
+from ._framing import Event, events, lines
 from ._http import Certificate, Request, Response, ResponseHead
 from ._node import add_metric, endpoints, fetch, fetch_detached, file_size, read_file, secret, upstreams
 from ._plugin import (
@@ -33,6 +34,7 @@ __all__ = [
     "Completion",
     "Deny",
     "Error",
+    "Event",
     "Listener",
     "Plugin",
     "Request",
@@ -45,10 +47,12 @@ __all__ = [
     "cache",
     "crypto",
     "endpoints",
+    "events",
     "fetch",
     "fetch_detached",
     "file_size",
     "kv",
+    "lines",
     "log",
     "read_file",
     "register",
