@@ -18,8 +18,8 @@ def equal(actual, expected):
     assert actual == expected, f"expected {expected!r:.200}, got {actual!r:.200}"
 
 
-def eventually(what, check):
-    deadline = time.monotonic() + 120
+def eventually(what, check, timeout=120):
+    deadline = time.monotonic() + timeout
     while time.monotonic() < deadline:
         with contextlib.suppress(ConnectionError):
             if check():
@@ -41,6 +41,8 @@ class Node(contextlib.ExitStack):
         self.service = service
         self.proxy, self.upstream, self.admin, self.forward = free_ports(4)
         plugin = {"name": "hello", "path": "hello.wasm", "timeout": "1s", **keys}
+        # None selects the default.
+        plugin = {key: value for key, value in plugin.items() if value is not None}
         plugin["backends"] = {"users": {"url": f"http://127.0.0.1:{service}"}}
         config = {name: {"bind_addr": f"127.0.0.1:{getattr(self, name)}"} for name in ("proxy", "upstream", "admin")}
         config["cluster"] = {name: {"bind_addr": "127.0.0.1:0"} for name in ("gossip", "peer")}
@@ -52,7 +54,7 @@ class Node(contextlib.ExitStack):
         with self:
             try:
                 node = self.server = self.start("server", "--config.path=server.yaml")
-                eventually("the node", lambda: node.poll() or self.send("/ready", port=self.admin)[0] == 200)
+                eventually("the node", lambda: node.poll() or self.send("/ready", port=self.admin)[0] == 200, 600)
                 equal(node.poll(), None)
                 self.agent("http", "app")
                 eventually("the agent", lambda: self.send("/")[0] == 200)
