@@ -14,7 +14,7 @@ macro_rules! sdk {
 
 pub(super) const GO: Files = sdk! { "sdk-go":
     "body.go", "cmd/piko-build/main.go", "cmd/piko-build/wrapper.LICENSE", "cmd/piko-build/wrapper.wasm",
-    "crypto.go", "errors.go", "exports_wasip1.go", "fetch.go",
+    "crypto.go", "errors.go", "exports_wasip1.go", "fetch.go", "framing.go", "internal/abi/collect.go",
     "go.mod", "handle.go", "headers.go", "http.go", "internal/abi/imports_other.go",
     "internal/abi/imports_wasip1.go", "internal/abi/memory.go", "internal/abi/realloc_wasip1.go",
     "node.go", "plugin.go", "store.go"
@@ -24,10 +24,11 @@ pub(super) const TYPESCRIPT: Files = sdk! { "sdk-typescript":
     "body.ts", "build.mjs", "component.ts", "crypto.ts", "crypto/curves.ts", "crypto/encoding.ts",
     "crypto/host.ts", "crypto/no-random.ts", "crypto/public-key.ts", "crypto/rsa.ts", "crypto/rsa-fallback.ts",
     "errors.ts", "host.d.ts", "http.ts", "index.ts", "node.ts", "plugin.ts",
-    "values.ts"
+    "engine.ts", "framing.ts", "heap.ts", "values.ts"
 };
 
 pub(super) const PYTHON: Files = sdk! { "sdk-python":
+    "patch_runtime.py", "piko/_framing.py",
     "piko/__init__.py", "piko/_body.py", "piko/_component.py", "piko/_errors.py", "piko/_http.py",
     "piko/_loader.py", "piko/_node.py", "piko/_plugin.py", "piko/_pyjwt.py", "piko/_stdlib.py",
     "piko/_values.py", "piko/cache.py", "piko/crypto.py", "piko/kv.py", "piko/log.py", "piko/py.typed"
