@@ -5,6 +5,7 @@ mod decoder;
 mod encoder;
 mod filter;
 pub mod metadata;
+mod plugin_error;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -12,4 +13,5 @@ mod tests;
 pub use decoder::Decoder;
 pub use encoder::Encoder;
 pub use filter::{BodyFilter, Chunk, FilterError, Filtered, MAX_CHUNK};
+pub use plugin_error::PluginError;
 pub use stream::BodyStream;

@@ -116,7 +116,7 @@ impl BodyStream {
     ///
     /// # Errors
     /// If a filter has failed. The message must be aborted.
-    pub async fn advance(&mut self) -> Result<bool, FilterError> {
+    pub async fn run_filters(&mut self) -> Result<bool, FilterError> {
         loop {
             if self.work >= MAX_CHUNK {
                 self.work = 0;
@@ -129,7 +129,7 @@ impl BodyStream {
         }
     }
 
-    /// Awaits more input, after [`BodyStream::advance`] has returned `false`.
+    /// Awaits more input, after [`BodyStream::run_filters`] has returned `false`.
     ///
     /// # Errors
     /// If a filter fails meanwhile, as a transform does when it is evicted.
@@ -143,7 +143,12 @@ impl BodyStream {
     }
 
     /// The bytes that are ready.
-    pub fn ready(&self) -> &Bytes {
+    pub fn ready(&self) -> &[u8] {
+        &self.ready.data
+    }
+
+    /// The same, to share without a copy.
+    pub fn ready_bytes(&self) -> &Bytes {
         &self.ready.data
     }
 
@@ -172,7 +177,7 @@ impl BodyStream {
         self.is_transformed || self.growth.is_some()
     }
 
-/// The number of bytes that have been pushed.
+    /// The number of bytes that have been pushed.
     pub fn received(&self) -> u64 {
         self.received
     }

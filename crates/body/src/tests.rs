@@ -13,7 +13,7 @@ async fn filter(
     let (mut stream, mut chunks, mut output) = (BodyStream::default(), input.chunks(size), Vec::new());
     stream.transform(filter);
     while !stream.is_complete() {
-        match stream.advance().await? {
+        match stream.run_filters().await? {
             true => output.push(stream.take_data()),
             false => match chunks.next() {
                 Some(chunk) => stream.push(Bytes::copy_from_slice(chunk)),

@@ -24,7 +24,7 @@ pub(super) async fn advance_request(
     idle_timeout: Option<Duration>,
 ) -> Result<()> {
     let failed = |error| Failure::from(error).into_error();
-    if body.advance().await.map_err(failed)? {
+    if body.run_filters().await.map_err(failed)? {
         return Ok(());
     }
     let (start, mut chunk) = (body.received(), body.idle(client.read(idle_timeout)).await.map_err(failed)??);

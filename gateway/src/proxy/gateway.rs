@@ -92,7 +92,7 @@ impl Gateway {
         if let Some(encoder) = compress::negotiate(ctx, request, &mut head, body.is_empty(), &self.metrics) {
             let mut stream = Box::new(BodyStream::complete(body));
             stream.transform(encoder);
-            while stream.advance().await.map_err(|error| Failure::from(error).into_error())? {}
+            while stream.run_filters().await.map_err(|error| Failure::from(error).into_error())? {}
             body = stream.take_data();
             head.insert_header(http::header::CONTENT_LENGTH, body.len())?;
         }

@@ -1,6 +1,6 @@
 //! Failed calls, and the classification of their causes.
 
-use piko_body::FilterError;
+pub use piko_body::PluginError;
 
 use crate::call::store::State;
 use crate::call::wait::LimitExceeded;
@@ -8,26 +8,6 @@ use crate::call::wasi;
 use crate::contract::hooks::Hook;
 use crate::node::log_limit::truncate;
 use crate::node::shared::Cause;
-
-/// The reason why plugins rejected a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PluginError {
-    /// A plugin with `on_error: deny` failed.
-    Failed,
-    /// The same, because a backend or the store failed.
-    BackendFailed,
-    /// The request body exceeds a plugin's `max_body`. `on_error` does not apply, since a client could otherwise bypass
-    /// the plugin.
-    BodyTooLarge,
-    /// Reading the body failed, for a reason that the reader knows.
-    BodyUnreadable,
-}
-
-impl From<FilterError> for PluginError {
-    fn from(error: FilterError) -> PluginError {
-        if error == FilterError::PluginBackend { PluginError::BackendFailed } else { PluginError::Failed }
-    }
-}
 
 /// A failed call.
 #[derive(Debug)]

@@ -42,7 +42,7 @@ impl ReadBody for Bytes {
 impl ReadBody for BodyStream {
     async fn read(&mut self, max: usize) -> Result<Bytes, BodyError> {
         self.fill(max).await?;
-        if self.ready().len() > max { Err(BodyError::TooLarge) } else { Ok(self.ready().clone()) }
+        if self.ready().len() > max { Err(BodyError::TooLarge) } else { Ok(self.ready_bytes().clone()) }
     }
 
     /// Uses only the input that has been pushed.
@@ -107,7 +107,8 @@ impl<B: ReadBody> EditedBody<'_, B> {
             Some(whole) => (whole.slice(..whole.len().min(max)), whole.len() > max),
             None if allows_partial && self.source.stream().is_some() => {
                 self.source.fill(max).await?;
-                let ready = self.source.stream().map(|stream| stream.ready().clone()).unwrap_or_default();
+                let ready =
+                    self.source.stream().map(|stream| stream.ready_bytes().clone()).unwrap_or_default();
                 (ready.slice(..ready.len().min(max)), ready.len() > max)
             }
             None => (self.source.read(max).await?, false),

@@ -106,7 +106,7 @@ impl Exchange {
     pub fn add_observer(&self, body: &mut BodyStream) {
         match &self.observer {
             Some(observer) if !body.is_complete() => body.add(observer.tap()),
-            _ => self.observe(body.ready(), true),
+            _ => self.observe(body.ready_bytes(), true),
         }
     }
 

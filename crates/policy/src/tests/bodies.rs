@@ -13,12 +13,12 @@ async fn a_body_passes_the_size_limit_and_then_the_pacer() {
         (live.state.body_filters(Body::Request).unwrap(), Bytes::from_iter((0..3072).map(|i| i as u8)));
     chain.push(body.clone());
     let mut parts = Vec::new();
-    while chain.advance().await.unwrap() {
+    while chain.run_filters().await.unwrap() {
         parts.push(chain.take_data());
     }
     assert_eq!((Bytes::from(parts.concat()), parts.len()), (body, 31));
     chain.push(Bytes::from_static(b"x"));
-    assert_eq!(chain.advance().await.map_err(Failure::from), Err(Failure::BodyTooLarge));
+    assert_eq!(chain.run_filters().await.map_err(Failure::from), Err(Failure::BodyTooLarge));
 }
 
 #[tokio::test]

@@ -313,7 +313,7 @@ pub(super) async fn send_filtered(
     }
     // Boxed so that it does not inflate every request's future.
     Box::pin(async {
-        while filters.advance().await.map_err(|error| AttemptError::fatal(error.into()))? {
+        while filters.run_filters().await.map_err(|error| AttemptError::fatal(error.into()))? {
             if stream.data(filters.take_data(), filters.is_complete()).await.is_err() {
                 return Ok(false);
             }

@@ -117,7 +117,7 @@ impl ResponseBody {
             self.extend_timeout();
         }
         let chain = self.chain.get_or_insert_default();
-        if !chain.advance().await? {
+        if !chain.run_filters().await? {
             let source = self.source.as_mut().ok_or(FilterError::Internal)?;
             let next = chain.idle(source.read()).await?.map_err(BodyError::Receive)?;
             self.push(next);
@@ -135,7 +135,7 @@ impl ResponseBody {
             }
         }
         if self.chain().is_transformed() && self.chain().ready().is_empty() {
-            self.chain().advance().await?;
+            self.chain().run_filters().await?;
         }
         Ok(())
     }
