@@ -5,33 +5,36 @@ import (
 	"runtime/metrics"
 )
 
-// A heap goal up to a quarter of the default memory limit needs no correction.
-const safeHeapGoal = 16 << 20
+// A heap of up to a quarter of the default memory limit needs no forced collection.
+const safeHeapSize = 16 << 20
 
 var (
-	goalSample = []metrics.Sample{{Name: "/gc/heap/goal:bytes"}}
+	samples = []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/gc/heap/goal:bytes"}}
 	// The lowest goal since the last forced collection, which reflects what the plugin keeps between calls.
 	baselineGoal uint64
 )
 
-func heapGoal() uint64 {
-	metrics.Read(goalSample)
-	return goalSample[0].Value.Uint64()
+func readHeap() (size, goal uint64) {
+	metrics.Read(samples)
+	return samples[0].Value.Uint64(), samples[1].Value.Uint64()
 }
 
-// CollectAfterSpike collects garbage if a hook's temporary values have inflated the heap goal.
+// CollectAfterSpike collects garbage if a hook's temporary values have inflated the heap or its goal.
 //
-// The runtime collects at twice the size that was live the last time. After a large body, that can be beyond the
-// memory limit, and a later request would fail. This charges the collection to the call that made it necessary.
+// Nothing preempts a hook and nothing runs between hooks, so a collection can stay unfinished while the heap grows.
+// After a large body, the next one can also be due only beyond the memory limit. Either would fail a later request.
+// This charges the collection to the call that made it necessary.
 func CollectAfterSpike() {
-	goal := heapGoal()
-	baselineGoal = min(baselineGoal, goal)
-	if goal <= max(safeHeapGoal, 2*baselineGoal) {
-		return
-	}
-	// Other goroutines run meanwhile, and must not release the hook's result.
+	// Other goroutines may run, and must not release the hook's result.
 	lock.Lock()
 	defer lock.Unlock()
-	runtime.GC()
-	baselineGoal = heapGoal()
+	size, goal := readHeap()
+	baselineGoal = min(baselineGoal, goal)
+	if max(size, goal) > max(safeHeapSize, 2*baselineGoal) {
+		runtime.GC()
+		_, baselineGoal = readHeap()
+	} else if size > goal {
+		// Lets the collector's worker catch up.
+		runtime.Gosched()
+	}
 }
