@@ -102,11 +102,17 @@ tunnel:
   # A stream is reset if its buffered data is not read for this long. Idle streams are not affected.
   # TCP connections and WebSockets get ten times as long. 0: no limit.
   stall_timeout: 1m
-  # Interval between keepalive PINGs.
+  # Interval between keepalive PINGs. A node adopts an agent's longer one, up to 10m, unless its own is
+  # below the default.
   ping_interval: 10s
-  # A tunnel is closed if a PING is outstanding and no data moves for this long. While data moves,
-  # the acknowledgment may take twelve times as long: on a slow link it queues behind earlier data.
+  # A tunnel is suspended if a PING is outstanding and no data moves for this long: it gets no new
+  # requests, and its agent dials a replacement.
   ping_timeout: 5s
+  # A suspended tunnel keeps its open streams until it has been silent for this long. 0: close it at once.
+  session_timeout: 2m
+  # TCP congestion control for what this end sends, on Linux: `auto` (BBR if the kernel allows it),
+  # `system`, or the name of an algorithm.
+  congestion_control: auto
 
 access_log:
   # `debug`, `info`, `warn` or `error`.
