@@ -117,8 +117,7 @@ impl Exchange {
 
     /// How much of a transformed request body of this length may be buffered, if it fits a plugin's `max_body`.
     pub fn buffer_limit(&self, length: u64) -> Option<usize> {
-        let transforming = self.visited().filter(|plugin| plugin.hooks.contains(Hook::Transform));
-        transforming
+        self.visited()
             .filter(|plugin| length <= plugin.config.max_body.0)
             .map(|plugin| plugin.config.max_output())
             .max()
