@@ -26,11 +26,18 @@ pub fn remove_trailing_digests(chunk: &mut Chunk) {
 
 /// A range of the new bytes would be served from the old ones.
 fn remove_stale(response: &mut HeaderMap) {
-    for name in
-        DIGESTS.into_iter().chain([header::CONTENT_LENGTH, header::ACCEPT_RANGES, header::CONTENT_RANGE])
-    {
+    for name in DIGESTS.into_iter().chain([header::CONTENT_LENGTH, header::ACCEPT_RANGES]) {
         response.remove(name);
     }
+    if is_byte_range(response) {
+        response.remove(header::CONTENT_RANGE);
+    }
+}
+
+/// Whether `Content-Range` describes the body's bytes. APIs also use it for pages of items, and a 416 for the length.
+pub fn is_byte_range(response: &HeaderMap) -> bool {
+    let range = response.get(header::CONTENT_RANGE).map(|range| range.as_bytes().to_ascii_lowercase());
+    range.is_some_and(|range| range.starts_with(b"bytes") && !range.starts_with(b"bytes */"))
 }
 
 /// Updates the head of a response whose content a plugin has changed.
@@ -52,7 +59,10 @@ pub fn encoded(response: &mut HeaderMap, coding: &'static str) {
 pub fn coding(headers: &HeaderMap) -> Option<String> {
     let values = headers.get_all(header::CONTENT_ENCODING).iter();
     let names = values.map(|value| String::from_utf8_lossy(value.as_bytes()).trim().to_ascii_lowercase());
-    names.filter(|name| !matches!(name.as_str(), "" | "identity")).reduce(|all, name| all + ", " + &name)
+    // All but `identity` are common mistakes, which browsers ignore.
+    names
+        .filter(|name| !matches!(name.as_str(), "" | "identity" | "none" | "utf-8" | "utf8" | "binary"))
+        .reduce(|all, name| all + ", " + &name)
 }
 
 /// A strong `ETag` promises identical bytes (RFC 9110, section 8.8.1), so each coding needs its own. A weak one would

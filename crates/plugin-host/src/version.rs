@@ -197,6 +197,11 @@ impl Version {
         }
     }
 
+    /// Like [`Version::settle`], for a failure that rejects the request whatever `on_error` says.
+    pub(crate) fn require<T>(&self, result: Result<T, Failed>) -> Result<T, PluginError> {
+        self.settle(result)?.ok_or(PluginError::Failed)
+    }
+
     /// Warns of an eviction, and returns the failure of its message.
     pub(crate) fn evicted(&self, what: &str) -> Failed {
         if self.shared.may_log() {

@@ -15,7 +15,9 @@ use crate::node::shared::Cause;
 /// The decoder for a message, unless it is plain or the plugin has read its coding.
 pub(super) fn decoder(headers: &HeaderMap, seen: Seen) -> Result<Option<Decoder>, Failed> {
     let coding = metadata::coding(headers).filter(|_| !seen.coding);
-    coding.map(|coding| Decoder::new(&coding).ok_or_else(undecodable)).transpose()
+    let unknown =
+        |coding: &str| Failed::new(Cause::Error, format!("cannot decode the content-encoding {coding:.40}"));
+    coding.map(|coding| Decoder::new(&coding).ok_or_else(|| unknown(&coding))).transpose()
 }
 
 pub(super) fn undecodable() -> Failed {

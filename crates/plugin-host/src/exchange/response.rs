@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{CONTENT_ENCODING, RANGE};
+use http::header::{CONTENT_ENCODING, CONTENT_RANGE, RANGE};
 use http::{HeaderMap, Method, StatusCode};
 use piko_body::metadata;
 
@@ -58,18 +58,34 @@ impl Exchange {
             if self.visited & (1 << i) == 0 || !plugin.hooks.sees_response() {
                 continue;
             }
+            // Several ranges would hide the content's type, by which a plugin decides what to edit.
+            if plugin.contract == Contract::V2 && !response.head.headers.contains_key(CONTENT_RANGE) {
+                self.require_whole(plugin, &response.head)?;
+            }
             let mut seen = Seen::default();
             let mut step = if plugin.hooks.contains(Hook::Response) {
-                let called = on_response(plugin, self.subject(Hook::Response, &response)).await;
-                if let Ok((verdict, subject)) = &called {
+                let called = loop {
+                    let mut called = on_response(plugin, self.subject(Hook::Response, &response)).await;
+                    let Ok((verdict, subject)) = &mut called else { break called };
                     seen = subject.seen;
-                    if subject.pins_instance()
-                        && !matches!(verdict, ResponseVerdict::Respond(_))
-                        && !self.prepare(plugin, &mut response, body, seen, true)?
-                    {
-                        continue;
+                    if !subject.pins_instance() || matches!(verdict, ResponseVerdict::Respond(_)) {
+                        break called;
                     }
-                }
+                    // A plugin that has read the coding may or may not decode it, so it is asked again without one.
+                    let repeats = seen.coding
+                        && matches!(plain::decoder(&response.head.headers, Seen::default()), Ok(Some(_)));
+                    self.prepare(
+                        plugin,
+                        &mut response,
+                        body,
+                        Seen { coding: seen.coding && !repeats, ..seen },
+                        true,
+                    )?;
+                    if !repeats {
+                        break called;
+                    }
+                    plugin.release(subject.take_instance());
+                };
                 self.commit(plugin, called, &mut response, body, None)?
             } else if plugin.hooks.contains(Hook::ResponseBody) {
                 Step::ReadBody { allows_partial: false }
@@ -78,8 +94,8 @@ impl Exchange {
             };
             if let Step::ReadBody { allows_partial } = step
                 && self.may_have_body(&response)
-                && self.prepare(plugin, &mut response, body, seen, allows_partial)?
             {
+                self.prepare(plugin, &mut response, body, seen, allows_partial)?;
                 step = Box::pin(self.on_response_body(plugin, &mut response, body, seen, allows_partial))
                     .await?;
             }
@@ -99,7 +115,26 @@ impl Exchange {
         !is_head && !status.is_informational() && !is_bodiless(status)
     }
 
-    /// Sees to it that a plugin gets a whole body, and a plain one if it `streams`. Returns `false` if it is skipped.
+    /// Fails for a range of bytes that the client chose. The caller may then request the whole response.
+    fn require_whole(&mut self, plugin: &Version, response: &ResponseHead) -> Result<(), PluginError> {
+        let is_part = response.status == StatusCode::PARTIAL_CONTENT
+            && (metadata::is_byte_range(&response.headers) || !response.headers.contains_key(CONTENT_RANGE));
+        let Some(request) =
+            self.head.as_ref().filter(|request| is_part && request.headers.contains_key(RANGE))
+        else {
+            return Ok(());
+        };
+        if !request.method.is_safe() || std::mem::replace(&mut self.wants_whole_body, true) {
+            plugin.record(&Failed::new(
+                Cause::Error,
+                "cannot get a whole body: the service responded with 206",
+            ));
+        }
+        Err(PluginError::Failed)
+    }
+
+    /// Sees to it that a plugin gets a whole body, and a plain one if it `streams`. `on_error` does not apply, since a
+    /// client could otherwise bypass the plugin.
     fn prepare(
         &mut self,
         plugin: &Version,
@@ -107,36 +142,21 @@ impl Exchange {
         source: &mut impl ReadBody,
         seen: Seen,
         streams: bool,
-    ) -> Result<bool, PluginError> {
-        if !self.may_have_body(response) {
-            return Ok(true);
+    ) -> Result<(), PluginError> {
+        if !seen.range {
+            self.require_whole(plugin, &response.head)?;
         }
-        let is_part = response.head.status == StatusCode::PARTIAL_CONTENT && !seen.range;
-        let is_range_request = self
-            .head
-            .as_ref()
-            .is_some_and(|head| head.method == Method::GET && head.headers.contains_key(RANGE));
-        if is_part && is_range_request && !std::mem::replace(&mut self.wants_whole_body, true) {
-            return Err(PluginError::Failed);
+        if streams && let Some(decoder) = plugin.require(plain::decoder(&response.head.headers, seen))? {
+            if self.may_have_body(response) {
+                plugin.require(EditedBody { source, replacement: &mut response.body }.transform(decoder))?;
+            }
+            edit_headers(
+                Arc::make_mut(&mut response.head.headers),
+                vec![Edit::Remove(CONTENT_ENCODING)],
+                true,
+            );
         }
-        let mut prepare = || {
-            if is_part {
-                return Err(Failed::new(
-                    Cause::Error,
-                    "cannot get a whole body: the service responded with 206",
-                ));
-            }
-            if streams && let Some(decoder) = plain::decoder(&response.head.headers, seen)? {
-                EditedBody { source: &mut *source, replacement: &mut response.body }.transform(decoder)?;
-                edit_headers(
-                    Arc::make_mut(&mut response.head.headers),
-                    vec![Edit::Remove(CONTENT_ENCODING)],
-                    true,
-                );
-            }
-            Ok(())
-        };
-        Ok(plugin.settle(prepare())?.is_some())
+        Ok(())
     }
 
     /// Calls the hook with a decoded copy of an encoded body. Unless it edits that, the client gets the original.

@@ -4,10 +4,12 @@ use piko_test_support::free_addr;
 use piko_test_support::nginx::NginxProcess;
 use piko_test_support::program::agent;
 use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::streams::Streams;
 use crate::piko;
+use crate::plugins::probe::read_until;
 
 /// Returns the lowercased head and the decoded body.
 async fn curl(s: &Streams, path: &str, args: &[&str]) -> (String, String) {
@@ -21,7 +23,7 @@ async fn curl(s: &Streams, path: &str, args: &[&str]) -> (String, String) {
 
 #[tokio::test]
 async fn edits_and_compression_work_in_front_of_nginx() {
-    let (dir, addr, text) = (tempfile::tempdir().unwrap(), free_addr(), "a secret line\n".repeat(5000));
+    let (dir, addr, text) = (tempfile::tempdir().unwrap(), free_addr(), "a secret line\n".repeat(4000));
     for name in ["gzip", "plain"] {
         std::fs::write(dir.path().join(name), &text).unwrap();
     }
@@ -43,10 +45,13 @@ async fn edits_and_compression_work_in_front_of_nginx() {
         let (head, body) = curl(&s, path, &["-Hx-a-response: upper", "-r2-5"]).await;
         assert!(body == text.to_uppercase() && head.starts_with("http/1.1 200"), "{head}");
         let (head, body) = curl(&s, path, &["-Hx-a-response: read"]).await;
-        assert!(body == text && head.contains("x-body: 70000 false"), "{head}");
+        assert!(body == text && head.contains("x-body: 56000 false"), "{head}");
         assert_eq!(curl(&s, path, &["-Hx-a-response: read new"]).await.1, "new");
     }
     assert_eq!(curl(&s, "/plain", &["-r2-5"]).await.1, "secr");
+    for args in [&["-r0-0,1-"][..], &["-I", "-r2-5", "-Hx-a-response: upper"]] {
+        assert!(curl(&s, "/plain", args).await.0.starts_with("http/1.1 200"), "{args:?}");
+    }
     let (head, _) = curl(&s, "/plain", &["-I"]).await;
     let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
     assert!(head.contains("content-encoding: gzip"), "{head}");
@@ -64,4 +69,20 @@ async fn a_transformed_request_has_its_new_length_and_no_stale_digest() {
     let _client = s.open("PUT /", "manual", headers).await;
     let head = s.accept().await.1.to_lowercase();
     assert!(head.contains("content-length: 4\r\n") && !head.contains("content-md5"), "{head}");
+}
+
+#[tokio::test]
+async fn a_page_of_items_is_transformed_and_no_coding_skips_a_transform() {
+    let s = Streams::one(json!({"on_error": "allow"})).await;
+    for (status, header, end, expected) in [
+        (206, "content-range: items 0-9/100", "SECRET", "items 0-9/100"),
+        (200, "content-encoding: UTF-8", "SECRET", " 200 "),
+        (200, "content-encoding: compress", "}", " 503 "),
+    ] {
+        let head = format!("{header}\r\ncontent-length: 6\r\n");
+        let (mut client, mut service) =
+            s.exchange("x-a-response: upper\r\nrange: items=0-9\r\n", status, &head).await;
+        let _ = service.write_all(b"secret").await;
+        assert!(read_until(&mut client, end).await.contains(expected), "{header}");
+    }
 }
