@@ -252,7 +252,7 @@ fn config_check_initializes_built_in_plugins_without_their_secrets() {
     };
     for flag in ["--kind=server", "--expand-env"] {
         assert_output(check("standard", flag), 0, &[": ok"]);
-        assert_output(check("gitlub", flag), 78, &["plugins[0]", "gitlub"]);
+        assert_output(check("gitlub", flag), 78, &["plugins[0]", "provider: expected one of"]);
         assert_output(check("${PROVIDER_OF_ANOTHER_MACHINE}", flag), 0, &["warning"]);
     }
 }
