@@ -177,6 +177,11 @@ impl BodyStream {
         self.is_transformed || self.growth.is_some()
     }
 
+    /// Whether it is complete, and has trailers.
+    pub fn has_trailers(&self) -> bool {
+        matches!(self.ready.end, Some(Some(_)))
+    }
+
     /// The number of bytes that have been pushed.
     pub fn received(&self) -> u64 {
         self.received
@@ -204,6 +209,7 @@ impl BodyStream {
 
     /// Replaces the first `len` bytes that are ready.
     pub fn splice(&mut self, len: usize, replacement: &[u8]) {
+        crate::metadata::remove_trailing_digests(&mut self.ready);
         self.ready.data = [replacement, self.ready.data.get(len..).unwrap_or_default()].concat().into();
         *self.growth.get_or_insert_default() += replacement.len() as i64 - len as i64;
     }

@@ -266,11 +266,16 @@ impl Exchange {
             edit_headers(Arc::make_mut(&mut response.head.headers), edits, is_edited);
         }
         let head = self.head.clone().filter(|_| instance.is_some() && self.may_have_body(response));
+        let is_service_body = response.body.is_none() && self.may_have_body(response);
         let mut body = EditedBody { source, replacement: &mut response.body };
         if let Some((received, new)) =
             received.zip(new).filter(|(received, new)| !received.is_partial || received.data != new)
         {
-            body.replace(received, new);
+            // A gRPC response has its status in the trailers.
+            match body.source.stream().filter(|stream| is_service_body && stream.has_trailers()) {
+                Some(stream) => stream.splice(received.data.len(), &new),
+                None => body.replace(received, new),
+            }
         }
         match (instance, head) {
             (Some(instance), Some(head)) => {

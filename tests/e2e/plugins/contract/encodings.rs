@@ -86,3 +86,16 @@ async fn a_page_of_items_is_transformed_and_no_coding_skips_a_transform() {
         assert!(read_until(&mut client, end).await.contains(expected), "{header}");
     }
 }
+
+#[tokio::test]
+async fn a_replaced_response_keeps_its_trailers() {
+    let s = Streams::one(json!({})).await;
+    let mut curl = Command::new("curl");
+    curl.args(["-sD-", "--noproxy", "*", "--http2-prior-knowledge", "-Hte: trailers", "-Hhost: manual.test"]);
+    curl.args(["-Hx-a-response: read new", &format!("http://{}", s.node.proxy)]);
+    let response = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nold\r\n0\r\nx-t: 1\r\n\r\n";
+    let (output, ()) =
+        tokio::join!(curl.output(), async { s.accept().await.0.write_all(response).await.unwrap() });
+    let output = String::from_utf8(output.unwrap().stdout).unwrap();
+    assert!(output.contains("new") && output.contains("x-t: 1"), "{output}");
+}
