@@ -127,6 +127,6 @@ mod tests {
             stream
         };
         let error = tokio::join!(after_a_silent_address(&plain), serve).0.unwrap_err();
-        assert!(!matches!(error, DialError::Late(..) | DialError::Connect(..)), "{error}");
+        assert!(error.to_string().contains("does not speak TLS"), "{error}");
     }
 }
