@@ -135,6 +135,8 @@ tunnel:
   stream_window: 2MiB
   connection_window: 48MiB
   stall_timeout: 30s
+  session_timeout: 5m
+  congestion_control: system
   ping_interval: 5s
   ping_timeout: 3s
 plugin_cache_dir: /var/cache/piko
