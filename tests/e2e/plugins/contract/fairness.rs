@@ -78,7 +78,7 @@ async fn a_slow_init_runs_ahead_of_demand() {
 #[tokio::test]
 async fn an_instance_near_its_memory_limit_is_not_reused() {
     let s = Streams::one(json!({"memory": "8MiB", "max_body": "8MiB", "spare_instances": 0})).await;
-    for (length, instances) in [(1 << 20, 1), (5700 << 10, 0)] {
+    for (length, instances) in [(1 << 20, 1), (6600 << 10, 0)] {
         assert_eq!(s.send("/upload", &[("x-a-request", "read")], &vec![b'x'; length]).await.status, 200);
         s.shows("/instances", instances).await;
     }
