@@ -77,9 +77,12 @@ async fn a_slow_init_runs_ahead_of_demand() {
 
 #[tokio::test]
 async fn an_instance_near_its_memory_limit_is_not_reused() {
-    let s = Streams::one(json!({"memory": "8MiB", "max_body": "8MiB", "spare_instances": 0})).await;
-    for (length, instances) in [(1 << 20, 1), (6600 << 10, 0)] {
+    let s =
+        Streams::one(json!({"memory": "8MiB", "max_body": "8MiB", "spare_instances": 0, "max_instances": 1}))
+            .await;
+    for (length, is_kept) in [(2 << 20, true), (4676 << 10, false)] {
         assert_eq!(s.send("/upload", &[("x-a-request", "read")], &vec![b'x'; length]).await.status, 200);
-        s.shows("/instances", instances).await;
+        let memory = s.node.metric("piko_plugin_memory_bytes").await;
+        assert_eq!(memory > f64::from(2 << 20), is_kept, "{memory}");
     }
 }
