@@ -98,9 +98,9 @@ impl Tunnels {
         self.bundles.target(agent.bundle).filter(|target| target.line().is_suspended())
     }
 
-    /// Drains one tunnel, or closes it if it is [unrouted](Tunnels::unrouted). Returns `false` if it does not exist.
+    /// Drains one tunnel, or closes it if it is suspended. Returns `false` if it does not exist.
     pub(crate) fn drain_one(&self, id: TargetId) -> bool {
-        let kick = |tunnel: &Tunnel| match self.if_unrouted(tunnel) {
+        let kick = |tunnel: &Tunnel| match self.if_suspended(&tunnel.agent) {
             Some(_) => self.bundles.abort(tunnel.agent.bundle),
             None => tunnel.leave.cancel(),
         };
