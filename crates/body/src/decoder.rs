@@ -20,6 +20,7 @@ pub struct Decoder {
     reader: Box<dyn Read + Send + Sync>,
     source: Source,
     is_brotli: bool,
+    is_deflate: bool,
     has_started: bool,
     needs_input: bool,
 }
@@ -39,6 +40,11 @@ impl Read for Source {
 }
 
 impl Decoder {
+    /// Whether the coding is known.
+    pub fn supports(coding: &str) -> bool {
+        matches!(coding, "gzip" | "x-gzip" | "deflate" | "br" | "zstd")
+    }
+
     /// Returns `None` for an unknown coding.
     pub fn new(coding: &str) -> Option<Decoder> {
         let source = Source::default();
@@ -53,7 +59,14 @@ impl Decoder {
             }
             _ => return None,
         };
-        Some(Decoder { reader, source, is_brotli: coding == "br", has_started: false, needs_input: true })
+        Some(Decoder {
+            reader,
+            source,
+            is_brotli: coding == "br",
+            is_deflate: coding == "deflate",
+            has_started: false,
+            needs_input: true,
+        })
     }
 }
 
@@ -66,8 +79,13 @@ impl BodyFilter for Decoder {
                 (false, Some(first)) if self.is_brotli && first & 0x7f == LARGE_WINDOW => {
                     return Poll::Ready(Err(FilterError::Plugin));
                 }
-                _ => *self.source.0.lock() = chunk,
+                // Some servers omit the zlib header (RFC 9110, section 8.4.1.2).
+                (false, Some(first)) if self.is_deflate && first & 0x0f != 8 => {
+                    self.reader = Box::new(flate2::read::DeflateDecoder::new(self.source.clone()));
+                }
+                _ => {}
             }
+            *self.source.0.lock() = chunk;
         }
         let (mut buffer, mut output) = (vec![0; MAX_CHUNK], Chunk::default());
         match self.reader.read(&mut buffer) {

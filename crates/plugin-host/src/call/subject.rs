@@ -46,11 +46,19 @@ pub(crate) struct Subject {
 pub(crate) struct Seen {
     pub(crate) coding: bool,
     pub(crate) range: bool,
+    pub(crate) status: bool,
     /// It has listed them.
     pub(crate) all: bool,
+    /// It has written to `cache` or `kv`.
+    pub(crate) stored: bool,
 }
 
 impl Seen {
+    /// A cache stores an encoded body with its headers, and need not look for the coding.
+    pub(crate) fn handles_coding(self) -> bool {
+        self.coding || self.all && self.stored
+    }
+
     pub(crate) fn note(&mut self, name: &str) {
         self.coding |= name.eq_ignore_ascii_case("content-encoding");
         self.range |= name.eq_ignore_ascii_case("content-range");

@@ -1,23 +1,63 @@
 //! Plain bytes for a plugin that does not handle content codings itself.
 
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::HeaderMap;
-use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
-use piko_body::{BodyStream, Decoder, metadata};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE};
+use http::{HeaderMap, StatusCode};
+use piko_body::{BodyFilter, BodyStream, Chunk, Decoder, Filtered, metadata};
 
 use super::body::ReadBody as _;
 use crate::call::failure::Failed;
 use crate::call::subject::Seen;
+use crate::contract::head::ResponseHead;
 use crate::node::shared::Cause;
+use crate::version::Version;
+
+/// A decoder whose failure is logged and counted as the plugin's.
+pub(super) struct PluginDecoder(Decoder, Arc<Version>);
+
+impl BodyFilter for PluginDecoder {
+    fn poll(&mut self, cx: &mut Context<'_>, input: &mut Chunk) -> Filtered {
+        let output = self.0.poll(cx, input);
+        if let Poll::Ready(Err(_)) = output {
+            self.1.record(&Failed::new(Cause::Error, "the body does not match its content-encoding"));
+        }
+        output
+    }
+}
 
 /// The decoder for a message, unless it is plain or the plugin has read its coding.
-pub(super) fn decoder(headers: &HeaderMap, seen: Seen) -> Result<Option<Decoder>, Failed> {
-    let coding = metadata::coding(headers).filter(|_| !seen.coding);
-    let unknown =
-        |coding: &str| Failed::new(Cause::Error, format!("cannot decode the content-encoding {coding:.40}"));
-    coding.map(|coding| Decoder::new(&coding).ok_or_else(|| unknown(&coding))).transpose()
+pub(super) fn decoder(
+    plugin: &Arc<Version>,
+    headers: &HeaderMap,
+    seen: Seen,
+) -> Result<Option<PluginDecoder>, Failed> {
+    let Some(coding) = metadata::coding(headers).filter(|_| !seen.coding) else { return Ok(None) };
+    let unknown = || Failed::new(Cause::Error, format!("cannot decode the content-encoding {coding:.40}"));
+    Ok(Some(PluginDecoder(Decoder::new(&coding).ok_or_else(unknown)?, plugin.clone())))
+}
+
+pub(super) fn can_decode(headers: &HeaderMap) -> bool {
+    metadata::coding(headers).is_some_and(|coding| Decoder::supports(&coding))
+}
+
+/// The head that the service would have sent without `Accept-Encoding` and, if `is_range`, without `Range`.
+pub(super) fn head(response: &ResponseHead, is_range: bool) -> ResponseHead {
+    let mut head = response.clone();
+    let headers = Arc::make_mut(&mut head.headers);
+    headers.remove(CONTENT_LENGTH);
+    if is_range {
+        head.status = StatusCode::OK;
+        let range = headers.remove(CONTENT_RANGE);
+        let length = range.and_then(|range| range.to_str().ok()?.rsplit_once('/')?.1.parse::<u64>().ok());
+        headers.extend(length.map(|length| (CONTENT_LENGTH, length.into())));
+    }
+    if can_decode(headers) {
+        headers.remove(CONTENT_ENCODING);
+    }
+    head
 }
 
 pub(super) fn undecodable() -> Failed {

@@ -243,8 +243,11 @@ impl Pass<'_> {
         let Some((step, mut subject)) = plugin.settle(checked)? else { return Ok(Step::Next) };
         let transforms =
             subject.pins_instance() && !matches!(step, Step::Respond(_)) && subject.new_body().is_none();
-        let decoder =
-            if transforms { plugin.require(plain::decoder(&self.head.headers, subject.seen))? } else { None };
+        let decoder = if transforms {
+            plugin.require(plain::decoder(plugin, &self.head.headers, subject.seen))?
+        } else {
+            None
+        };
         subject.commit_state(self.head);
         if let Some(changes) = &mut subject.changes {
             self.response_edits.append(&mut changes.response_headers.edits);

@@ -31,6 +31,8 @@ pub struct Response {
     pub body: Option<Bytes>,
 }
 
+type Called = Result<(ResponseVerdict, Subject), Failed>;
+
 /// A validated verdict.
 #[derive(PartialEq, Eq)]
 enum Step {
@@ -64,28 +66,19 @@ impl Exchange {
             }
             let mut seen = Seen::default();
             let mut step = if plugin.hooks.contains(Hook::Response) {
-                let called = loop {
-                    let mut called = on_response(plugin, self.subject(Hook::Response, &response)).await;
-                    let Ok((verdict, subject)) = &mut called else { break called };
+                let mut called = on_response(plugin, self.subject(Hook::Response, &response)).await;
+                if let Ok((verdict, subject)) = &mut called
+                    && self.may_decide_otherwise(plugin, &response.head, verdict, subject)
+                    && let Some(repeated) = Box::pin(self.repeat(plugin, &response.head, subject)).await?
+                {
+                    called = repeated;
+                }
+                if let Ok((verdict, subject)) = &called {
                     seen = subject.seen;
-                    if !subject.pins_instance() || matches!(verdict, ResponseVerdict::Respond(_)) {
-                        break called;
+                    if subject.pins_instance() && !matches!(verdict, ResponseVerdict::Respond(_)) {
+                        self.prepare(plugin, &mut response, body, seen, true)?;
                     }
-                    // A plugin that has read the coding may or may not decode it, so it is asked again without one.
-                    let repeats = seen.coding
-                        && matches!(plain::decoder(&response.head.headers, Seen::default()), Ok(Some(_)));
-                    self.prepare(
-                        plugin,
-                        &mut response,
-                        body,
-                        Seen { coding: seen.coding && !repeats, ..seen },
-                        true,
-                    )?;
-                    if !repeats {
-                        break called;
-                    }
-                    plugin.release(subject.take_instance());
-                };
+                }
                 self.commit(plugin, called, &mut response, body, None)?
             } else if plugin.hooks.contains(Hook::ResponseBody) {
                 Step::ReadBody { allows_partial: false }
@@ -115,15 +108,61 @@ impl Exchange {
         !is_head && !status.is_informational() && !is_bodiless(status)
     }
 
-    /// Fails for a range of bytes that the client chose. The caller may then request the whole response.
+    /// Whether the response is a range of bytes that the client chose.
+    fn is_range(&self, response: &ResponseHead) -> bool {
+        response.status == StatusCode::PARTIAL_CONTENT
+            && (metadata::is_byte_range(&response.headers) || !response.headers.contains_key(CONTENT_RANGE))
+            && self.head.as_ref().is_some_and(|request| request.headers.contains_key(RANGE))
+    }
+
+    /// Whether a plugin that edits bodies has decided by a coding or a status that the client chose.
+    fn may_decide_otherwise(
+        &self,
+        plugin: &Version,
+        response: &ResponseHead,
+        verdict: &ResponseVerdict,
+        subject: &Subject,
+    ) -> bool {
+        let seen = subject.seen;
+        (plugin.hooks.contains(Hook::ResponseBody) || plugin.hooks.contains(Hook::Transform))
+            && !matches!(verdict, ResponseVerdict::Respond(_))
+            && (seen.coding && plain::can_decode(&response.headers)
+                || seen.status && !seen.range && !wants_body(verdict, subject) && self.is_range(response))
+    }
+
+    /// Calls `on-response` with the head of the plain, whole response. Returns `None` if the `first` call stands.
+    async fn repeat(
+        &mut self,
+        plugin: &Version,
+        response: &ResponseHead,
+        first: &mut Subject,
+    ) -> Result<Option<Called>, PluginError> {
+        let (is_range, transforms) = (!first.seen.range && self.is_range(response), first.pins_instance());
+        plugin.release(first.take_instance());
+        let subject = |head| Subject::response(Hook::Response, self.head.clone(), head);
+        let plain = plain::head(response, is_range);
+        let mut called = on_response(plugin, subject(&plain)).await;
+        if let Ok((verdict, second)) = &mut called {
+            if !wants_body(verdict, second) {
+                // It transforms only encoded bodies, and needs an instance again.
+                return Ok(if transforms {
+                    Some(on_response(plugin, subject(response)).await)
+                } else {
+                    None
+                });
+            }
+            second.seen.coding = false;
+            if is_range {
+                plugin.release(second.take_instance());
+                self.require_whole(plugin, response)?;
+            }
+        }
+        Ok(Some(called))
+    }
+
+    /// Fails for a range. The caller may then request the whole response.
     fn require_whole(&mut self, plugin: &Version, response: &ResponseHead) -> Result<(), PluginError> {
-        let is_part = response.status == StatusCode::PARTIAL_CONTENT
-            && (metadata::is_byte_range(&response.headers) || !response.headers.contains_key(CONTENT_RANGE));
-        let Some(request) =
-            self.head.as_ref().filter(|request| is_part && request.headers.contains_key(RANGE))
-        else {
-            return Ok(());
-        };
+        let Some(request) = self.head.as_ref().filter(|_| self.is_range(response)) else { return Ok(()) };
         if !request.method.is_safe() || std::mem::replace(&mut self.wants_whole_body, true) {
             plugin.record(&Failed::new(
                 Cause::Error,
@@ -137,7 +176,7 @@ impl Exchange {
     /// client could otherwise bypass the plugin.
     fn prepare(
         &mut self,
-        plugin: &Version,
+        plugin: &Arc<Version>,
         response: &mut Response,
         source: &mut impl ReadBody,
         seen: Seen,
@@ -146,7 +185,9 @@ impl Exchange {
         if !seen.range {
             self.require_whole(plugin, &response.head)?;
         }
-        if streams && let Some(decoder) = plugin.require(plain::decoder(&response.head.headers, seen))? {
+        if streams
+            && let Some(decoder) = plugin.require(plain::decoder(plugin, &response.head.headers, seen))?
+        {
             if self.may_have_body(response) {
                 plugin.require(EditedBody { source, replacement: &mut response.body }.transform(decoder))?;
             }
@@ -164,9 +205,11 @@ impl Exchange {
         &self,
         plugin: &Version,
         response: &mut Response,
+        source: &mut impl ReadBody,
         received: &mut Buffered,
         seen: Seen,
-    ) -> Result<(ResponseVerdict, Subject), Failed> {
+    ) -> Called {
+        let encoded_len = received.data.len();
         let is_encoded = !seen.coding && metadata::coding(&response.head.headers).is_some();
         let (mut subject, mut is_decoded) = (self.subject(Hook::ResponseBody, response), false);
         let max = plugin.config.max_body.0 as usize;
@@ -191,8 +234,11 @@ impl Exchange {
                 vec![Edit::Remove(CONTENT_ENCODING)],
                 true,
             );
-            response.body = Some(received.data.clone());
-        } else if is_encoded && !is_decoded && !subject.seen.coding && !subject.seen.all {
+            match source.stream().filter(|stream| response.body.is_none() && stream.has_trailers()) {
+                Some(stream) => stream.splice(encoded_len, &received.data),
+                None => response.body = Some(received.data.clone()),
+            }
+        } else if is_encoded && !is_decoded && !subject.seen.handles_coding() {
             // It has taken the encoded bytes for the content.
             return Err(plain::undecodable());
         }
@@ -210,7 +256,7 @@ impl Exchange {
         let mut body = EditedBody { source, replacement: &mut response.body };
         let called = match body.buffer(plugin, allows_partial).await {
             Ok(Ok(mut received)) => {
-                let called = self.call_with_body(plugin, response, &mut received, seen).await;
+                let called = self.call_with_body(plugin, response, source, &mut received, seen).await;
                 return self.commit(plugin, called, response, source, Some(&received));
             }
             Ok(Err(BodyError::TooLarge)) => {
@@ -230,7 +276,7 @@ impl Exchange {
     fn commit(
         &mut self,
         plugin: &Arc<Version>,
-        called: Result<(ResponseVerdict, Subject), Failed>,
+        called: Called,
         response: &mut Response,
         source: &mut impl ReadBody,
         received: Option<&Buffered>,
@@ -296,7 +342,11 @@ pub(super) fn edit_headers(headers: &mut HeaderMap, edits: Vec<Edit>, is_body_ed
     edits.into_iter().for_each(|edit| edit.apply(headers));
 }
 
-async fn on_response(plugin: &Version, subject: Subject) -> Result<(ResponseVerdict, Subject), Failed> {
+fn wants_body(verdict: &ResponseVerdict, subject: &Subject) -> bool {
+    matches!(verdict, ResponseVerdict::ReadBody) || subject.pins_instance()
+}
+
+async fn on_response(plugin: &Version, subject: Subject) -> Called {
     match plugin.contract {
         Contract::V1 => {
             let next = |()| Ok(ResponseVerdict::Next);

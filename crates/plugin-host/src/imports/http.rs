@@ -185,6 +185,7 @@ impl wit::HostRequest for State {
 
 impl wit::HostResponseHead for State {
     fn status(&mut self, _: Resp) -> u16 {
+        self.subject.seen.status = true;
         self.subject.status.as_u16()
     }
 

@@ -76,6 +76,7 @@ impl kv::Host for State {
     }
 
     async fn set(&mut self, key: String, value: Vec<u8>, ttl_ms: Option<u64>) -> KvResult<()> {
+        self.subject.seen.stored = true;
         Ok(self.write(key, value, ttl_ms, false).await?.map(drop))
     }
 

@@ -100,6 +100,7 @@ impl cache::Host for State {
     }
 
     fn set(&mut self, key: String, value: Vec<u8>, ttl_ms: u64) {
+        self.subject.seen.stored = true;
         let expires = self.shared.env.clock.monotonic().saturating_add(Duration::from_millis(ttl_ms));
         self.grants.cache.set(key, value.into(), expires);
     }

@@ -100,7 +100,11 @@ impl Plugin for Streams {
     }
 
     fn on_response(&self, request: &Request, response: &ResponseHead) -> Result<ResponseVerdict> {
-        let action = self.action(request, "response");
+        let mut action = self.action(request, "response");
+        if let Some(rest) = action.strip_prefix("if-plain ") {
+            let is_plain = response.status() == 200 && response.header("content-encoding").is_none();
+            action = if is_plain { rest.to_owned() } else { String::new() };
+        }
         match action.split(' ').next().unwrap_or_default() {
             "" => {}
             "read" => return Ok(ResponseVerdict::ReadBody),

@@ -47,6 +47,14 @@ async fn edits_and_compression_work_in_front_of_nginx() {
         let (head, body) = curl(&s, path, &["-Hx-a-response: read"]).await;
         assert!(body == text && head.contains("x-body: 56000 false"), "{head}");
         assert_eq!(curl(&s, path, &["-Hx-a-response: read new"]).await.1, "new");
+        // Neither a coding nor a range gets around a plugin that selects by them.
+        for range in ["-Hrange:", "-r2-5"] {
+            assert!(
+                curl(&s, path, &["-Hx-a-response: if-plain upper", range]).await.1 == text.to_uppercase()
+            );
+            let (head, body) = curl(&s, path, &["-Hx-a-response: if-plain read", range]).await;
+            assert!(body == "read" && head.contains("x-body: 56000 false"), "{head}");
+        }
     }
     assert_eq!(curl(&s, "/plain", &["-r2-5"]).await.1, "secr");
     for args in [&["-r0-0,1-"][..], &["-I", "-r2-5", "-Hx-a-response: upper"]] {
@@ -93,9 +101,17 @@ async fn a_replaced_response_keeps_its_trailers() {
     let mut curl = Command::new("curl");
     curl.args(["-sD-", "--noproxy", "*", "--http2-prior-knowledge", "-Hte: trailers", "-Hhost: manual.test"]);
     curl.args(["-Hx-a-response: read new", &format!("http://{}", s.node.proxy)]);
-    let response = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nold\r\n0\r\nx-t: 1\r\n\r\n";
-    let (output, ()) =
-        tokio::join!(curl.output(), async { s.accept().await.0.write_all(response).await.unwrap() });
-    let output = String::from_utf8(output.unwrap().stdout).unwrap();
-    assert!(output.contains("new") && output.contains("x-t: 1"), "{output}");
+    // The second is a stored block without the zlib header.
+    for body in [&b"\r\n3\r\nold"[..], b"content-encoding: deflate\r\n\r\n8\r\n\x01\x03\0\xfc\xffold"] {
+        let response = [
+            b"HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked\r\n",
+            body,
+            b"\r\n0\r\nx-t: 1\r\n\r\n",
+        ]
+        .concat();
+        let (output, ()) =
+            tokio::join!(curl.output(), async { s.accept().await.0.write_all(&response).await.unwrap() });
+        let output = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert!(["x-body: 3 false", "new", "x-t: 1"].iter().all(|part| output.contains(part)), "{output}");
+    }
 }
