@@ -8,7 +8,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use piko_service::client::request::ServiceRequest;
 use piko_wire::failure::Failure;
 use piko_wire::path::{has_parent_segment, strip_prefix};
-use piko_wire::rewrite::{Url, is_http, map_cookies, map_urls, map_values, replace_prefix, same_host};
+use piko_wire::rewrite::{
+    Url, forwarded_quote, is_http, map_cookies, map_urls, map_values, replace_prefix, same_host,
+};
 
 /// The target of a WebDAV MOVE or COPY (RFC 4918, section 10.3).
 const DESTINATION: HeaderName = HeaderName::from_static("destination");
@@ -215,13 +217,14 @@ fn rewrite_forwarded(headers: &mut HeaderMap, client: &Origin, service: &Origin)
     for name in FORWARDED_ALIASES {
         headers.remove(name);
     }
+    let quote = forwarded_quote(&service.authority);
     map_values(headers, &header::FORWARDED, |value| {
         // RFC 7239, section 4. No valid host or scheme has a separator inside its quotes.
         let pairs = value.split_inclusive([',', ';']).map(|pair| {
             let name = pair.split('=').next().unwrap_or_default();
             let separator = &pair[pair.trim_end_matches([',', ';']).len()..];
             match name.trim().to_ascii_lowercase().as_str() {
-                "host" => format!("{name}=\"{}\"{separator}", service.authority),
+                "host" => format!("{name}={quote}{}{quote}{separator}", service.authority),
                 "proto" => format!("{name}={}{separator}", service.scheme),
                 _ => pair.to_owned(),
             }

@@ -57,6 +57,12 @@ impl<'a> Url<'a> {
     }
 }
 
+/// The quote around a host in `Forwarded`: none for a token (RFC 7239, section 4), since some services never unquote.
+pub fn forwarded_quote(host: &str) -> &'static str {
+    let is_token = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+    if !host.is_empty() && host.bytes().all(is_token) { "" } else { "\"" }
+}
+
 /// Whether a scheme is `http` or `https`.
 pub fn is_http(scheme: &str) -> bool {
     scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https")

@@ -65,6 +65,8 @@ async fn untrusted_forwarding_headers_are_replaced() {
         let own = "for=127.0.0.1;host=\"shop.example:8443\";proto=http";
         assert_eq!(one("forwarded"), serde_json::json!([own]));
     }
+    let portless = get(node.proxy, "/", &[&spoofed[..], &[("host", "shop.example")]].concat()).await.unwrap();
+    assert_eq!(echoed_headers(&portless)["forwarded"][0], "for=127.0.0.1;host=shop.example;proto=http");
     eventually("the log has the connection's address", || async {
         node.program.log().contains("\"client\":\"127.0.0.1:").then_some(())
     })

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use http::header::{Entry, FORWARDED, HeaderName};
 use http::{HeaderMap, HeaderValue};
 use piko_wire::headers::REAL_IP;
+use piko_wire::rewrite::forwarded_quote;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
 
@@ -160,7 +161,10 @@ fn address(item: &[u8]) -> Option<IpAddr> {
 fn element(from: &str, host: Option<&str>, scheme: &str) -> String {
     let (open, close) = if from.contains(':') { ("\"[", "]\"") } else { ("", "") };
     match host.filter(|host| !host.contains(['"', '\\'])) {
-        Some(host) => ["for=", open, from, close, ";host=\"", host, "\";proto=", scheme].concat(),
+        Some(host) => {
+            let quote = forwarded_quote(host);
+            ["for=", open, from, close, ";host=", quote, host, quote, ";proto=", scheme].concat()
+        }
         None => ["for=", open, from, close, ";proto=", scheme].concat(),
     }
 }
