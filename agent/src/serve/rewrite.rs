@@ -93,11 +93,8 @@ impl RequestRewriter {
     /// If the path escapes the prefix.
     pub(crate) fn apply(&self, head: &mut ServiceRequest) -> Result<Option<Box<ResponseRewriter>>, Failure> {
         // `Destination` has no defined meaning for other methods, so it is left alone.
-        if matches!(head.method.as_str(), "COPY" | "MOVE")
-            && let Some(named) = head.headers.get(DESTINATION)
-        {
-            let path = self.destination(named, head.host().unwrap_or_default())?;
-            path.map(|path| head.headers.insert(DESTINATION, path));
+        if matches!(head.method.as_str(), "COPY" | "MOVE") {
+            self.rewrite_destination(head)?;
         }
         if !self.stripped.is_empty() {
             head.path = self.strip(&head.path)?;
@@ -141,27 +138,35 @@ impl RequestRewriter {
         PathAndQuery::try_from(target).map_err(|_| Failure::PathOutside)
     }
 
-    /// Rewrites a WebDAV `Destination`. A URL on the client's host becomes a path, because services reject an
-    /// `https://` destination on a plain HTTP request. Returns `None` to leave it unchanged.
-    fn destination(&self, named: &HeaderValue, client: &str) -> Result<Option<HeaderValue>, Failure> {
-        let own = |url: &str| {
-            let Some((scheme, rest)) = url.split_once("://").filter(|_| !url.starts_with('/')) else {
-                return PathAndQuery::try_from(url).ok();
-            };
-            let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            let path = if path.is_empty() { "/" } else { path };
-            same_host(authority, client, scheme).then(|| PathAndQuery::try_from(path).ok())?
+    /// Moves a WebDAV `Destination` from the public origin to the one that the service sees. Apache and NGINX reject an
+    /// `https://` destination on a plain HTTP request, and Apache a bare path.
+    fn rewrite_destination(&self, head: &mut ServiceRequest) -> Result<(), Failure> {
+        let Some(named) = head.headers.get(DESTINATION) else { return Ok(()) };
+        let named = str::from_utf8(named.as_bytes()).unwrap_or_default();
+        let addressed = head.host().unwrap_or_default();
+        let (url, client) = (Url::parse(named), Origin::public(&head.headers, addressed));
+        let path = match url {
+            Some(url) => [addressed, &client.authority]
+                .iter()
+                .any(|own| same_host(url.authority, own, url.scheme))
+                .then_some(if url.rest.is_empty() { "/" } else { url.rest }),
+            None => named.starts_with('/').then_some(named),
         };
-        match named.to_str().ok().and_then(own) {
-            Some(path) => {
-                let path = if self.stripped.is_empty() { path } else { self.strip(&path)? };
-                let path = with_prefix(&self.prefix, &path)?.unwrap_or(path);
-                Ok(HeaderValue::from_str(path.as_str()).ok())
-            }
-            None if self.prefix.is_empty() => Ok(None),
+        let Some(path) = path.and_then(|path| PathAndQuery::try_from(path).ok()) else {
             // It may name the service directly and so escape the prefix.
-            None => Err(Failure::PathOutside),
+            return if self.prefix.is_empty() { Ok(()) } else { Err(Failure::PathOutside) };
+        };
+        let path = if self.stripped.is_empty() { path } else { self.strip(&path)? };
+        let path = with_prefix(&self.prefix, &path)?.unwrap_or(path);
+        let host = self.host.as_ref().map_or(addressed, Authority::as_str);
+        let port = split_port(host).1.unwrap_or(default_port(self.scheme));
+        let mapped = url.map_or_else(|| path.to_string(), |_| format!("{}://{host}{path}", self.scheme));
+        if url.is_some() && client.scheme != self.scheme {
+            // Radicale compares the destination's port with this one.
+            head.headers.insert(FORWARDED_PORT, port.into());
         }
+        head.headers.insert(DESTINATION, mapped.try_into().map_err(|_| Failure::PathOutside)?);
+        Ok(())
     }
 }
 
@@ -379,7 +384,7 @@ mod tests {
 
     /// NGINX and Apache reject an `https` destination, and a copy must not escape the prefix.
     #[test]
-    fn webdav_destination_becomes_a_path_under_the_prefix() {
+    fn webdav_destination_names_the_service_and_its_prefix() {
         let sent = |method: &str, prefix: &str, to: &str| {
             let mut request = head("/a", &[("destination", to)]);
             request.method = method.parse().unwrap();
@@ -387,10 +392,11 @@ mod tests {
             Ok(request.headers["destination"].to_str().unwrap().to_owned())
         };
         let moved = |prefix: &str, to: &str| sent("MOVE", prefix, to);
-        for to in ["https://shop.example/b%20c", "http://SHOP.example:80/b%20c", "/b%20c"] {
-            assert_eq!(moved("", to).as_deref(), Ok("/b%20c"), "{to}");
-            assert_eq!(moved("/lab", to).as_deref(), Ok("/lab/b%20c"), "{to}");
+        for to in ["https://shop.example/b%20c", "http://SHOP.example:80/b%20c"] {
+            assert_eq!(moved("", to).as_deref(), Ok("http://shop.example/b%20c"), "{to}");
+            assert_eq!(moved("/lab", to).as_deref(), Ok("http://shop.example/lab/b%20c"), "{to}");
         }
+        assert_eq!(moved("/lab", "/b").as_deref(), Ok("/lab/b"));
         let elsewhere = "http://localhost:8080/b";
         assert_eq!(moved("", elsewhere).as_deref(), Ok(elsewhere), "the service refuses it");
         for outside in [elsewhere, "http://shop.example/../b", "/..%2fb", "b", ""] {
