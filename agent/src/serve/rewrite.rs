@@ -280,9 +280,20 @@ impl ResponseRewriter {
         let (host, port) = split_port(authority);
         let own_port =
             self.addr.as_ref().map(|addr| addr.port_u16().unwrap_or(default_port(self.service.scheme)));
-        let own_host = || is_local(host) || self.own_hosts().any(|own| own.eq_ignore_ascii_case(host));
         same_host(authority, &self.service.authority, scheme)
-            || own_port == Some(port.unwrap_or(default_port(scheme))) && own_host()
+            || own_port == Some(port.unwrap_or(default_port(scheme))) && self.is_own_host(host)
+    }
+
+    fn is_own_host(&self, host: &str) -> bool {
+        is_local(host) || self.own_hosts().any(|own| own.eq_ignore_ascii_case(host))
+    }
+
+    /// The public authority of another port of the service's host, if the client has used a `PORT--NAME` host.
+    fn port_host(&self, authority: &str) -> Option<String> {
+        let ((host, port), (requested, name)) =
+            (split_port(authority), self.client.authority.split_once("--")?);
+        let is_sibling = self.addr.as_ref()?.port()?.as_str() == requested && self.is_own_host(host);
+        is_sibling.then(|| format!("{}--{name}", port.unwrap_or(default_port("http"))))
     }
 
     /// Maps a URL or an absolute path. Returns `None` if it belongs to another host or needs no mapping.
@@ -292,9 +303,11 @@ impl ResponseRewriter {
         };
         let named = if scheme.is_empty() { self.service.scheme } else { scheme };
         let https = named.eq_ignore_ascii_case("https");
-        if !is_http(named) || !self.is_own(authority, named) {
-            return None;
-        }
+        let public = match is_http(named) {
+            true if self.is_own(authority, named) => self.client.authority.clone(),
+            true if !https => self.port_host(authority)?,
+            _ => return None,
+        };
         let path = if path.is_empty() { String::new() } else { self.path(path)? };
         let scheme = match scheme {
             "" => String::new(),
@@ -302,7 +315,7 @@ impl ResponseRewriter {
             _ if https && self.service.scheme != "https" => "https:".to_owned(),
             _ => format!("{}:", self.client.scheme),
         };
-        Some(format!("{scheme}//{}{path}", self.client.authority))
+        Some(format!("{scheme}//{public}{path}"))
     }
 
     /// Replaces the prefix of a path with the route's. Returns `None` if the path is outside the prefix.
@@ -463,6 +476,14 @@ mod tests {
         }
         let none = RequestRewriter { rewrite_responses: false, ..rewriter(Some("localhost:8888"), "/lab") };
         assert!(none.apply(&mut head("/", &[])).unwrap().is_none());
+    }
+
+    #[test]
+    fn another_local_port_gets_its_port_host() {
+        let mut request = head("/", &[("x-forwarded-host", "8888--box.example")]);
+        let responses = rewriter(None, "").apply(&mut request).unwrap().unwrap();
+        assert_eq!(responses.url("http://localhost:3000/a").unwrap(), "http://3000--box.example/a");
+        assert_eq!(responses.url("http://other:3000/a"), None);
     }
 
     #[test]
