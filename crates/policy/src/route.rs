@@ -87,7 +87,7 @@ impl Route {
             Action::Serve | Action::Forward { .. } => return None,
         };
         let (prefix, rest) = self.strip(uri);
-        // The path has no empty segment or backslash, so the location cannot name another host.
+        // The rest starts with a single slash, so the location cannot name another host.
         let location = match prefix == uri.path() || self.pattern.trailing_slash.is_some() {
             true => format!("{target}{}", &rest[1..]),
             false => format!("{}{rest}", target.trim_end_matches('/')),

@@ -1,5 +1,5 @@
-//! Path matching for routes. Servers normalize paths in different ways, so [`segments`] rejects a path that they could
-//! read as different segments. An agent's routes only select a service, and accept such a path through [`strip_prefix`].
+//! Path matching for routes. Servers normalize paths in different ways, so [`RequestPath`] has only the segments
+//! that all of them agree on. An agent's routes only select a service, and accept such a path through [`strip_prefix`].
 
 use std::borrow::Cow;
 
@@ -22,6 +22,58 @@ pub fn segments(path: &str) -> Option<Vec<Segment<'_>>> {
     let path = path.strip_prefix('/')?;
     let segments = path.split_terminator('/').map(|segment| Segment::from(percent_decode_str(segment)));
     segments.map(|segment| is_plain(&segment).then_some(segment)).collect()
+}
+
+/// A request's path, as far as all servers read it alike.
+#[derive(Debug)]
+pub struct RequestPath<'a> {
+    /// The unambiguous segments at the start. A rest counts as one more, which matches no route's.
+    pub segments: Vec<Segment<'a>>,
+    /// If there is a rest: its first segment as the most lenient server reads it, which is empty if it finds none.
+    next: Option<Vec<u8>>,
+}
+
+impl<'a> RequestPath<'a> {
+    /// Returns `None` if the rest could change how the start is read.
+    pub fn parse(path: &'a str) -> Option<RequestPath<'a>> {
+        let mut segments = Vec::new();
+        for segment in path.strip_prefix('/')?.split_terminator('/') {
+            let segment = Segment::from(percent_decode_str(segment));
+            if !is_plain(&segment) {
+                let rest = decode_fully(strip(path, segments.len()).1.as_bytes())?;
+                let mut parts = rest.split(|byte| matches!(byte, b'/' | b'\\'));
+                let is_harmless = |part: &[u8]| matches!(part, b"" | b".") || is_plain(part);
+                if has_authority(path) || !parts.clone().all(is_harmless) {
+                    return None;
+                }
+                let next = parts.find(|part| is_plain(part)).unwrap_or_default().to_vec();
+                segments.push(Segment::Borrowed(b"/"));
+                return Some(RequestPath { segments, next: Some(next) });
+            }
+            segments.push(segment);
+        }
+        Some(RequestPath { segments, next: None })
+    }
+
+    /// Whether only some servers may find `prefix` at the start of the path or, if `is_whole`, as all of it.
+    pub fn is_ambiguous_for(&self, prefix: &[Segment<'_>], is_whole: bool) -> bool {
+        let (Some(next), Some((_, start))) = (&self.next, self.segments.split_last()) else { return false };
+        starts_with(prefix, start, Matching::Loose)
+            && prefix.get(start.len()).map_or(is_whole && next.is_empty(), |wanted| {
+                decode_fully(wanted).is_none_or(|wanted| eq_ignore_case(stem(&wanted), stem(next)))
+            })
+    }
+}
+
+/// Whether a URL parser would take the start of a path for a host.
+pub fn has_authority(path: &str) -> bool {
+    path.starts_with("//") || path.starts_with("/\\")
+}
+
+/// Percent-decodes until nothing changes. Returns `None` if that takes more rounds than a URL within a URL.
+fn decode_fully(text: &[u8]) -> Option<Vec<u8>> {
+    let decoded = (0..3).fold(text.to_vec(), |text, _| percent_decode(&text).collect());
+    (percent_decode(&decoded).count() == decoded.len()).then_some(decoded)
 }
 
 fn is_plain(segment: &[u8]) -> bool {

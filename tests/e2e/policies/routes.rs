@@ -60,6 +60,8 @@ async fn first_matching_route_reroutes_redirects_or_responds() {
         ("/api?q", "api /?q"),
         ("/%61pi/a", "api /a"),
         ("/apix", "shop /apix"),
+        ("/@acme%2fadmin", "shop /@acme%2fadmin"),
+        ("/api/a//b%252F/./c%5C", "api /a//b%252F/./c%5C"),
         ("/administrator", "shop /administrator"),
         ("/orders", "shop /orders"),
     ] {
@@ -79,7 +81,20 @@ async fn first_matching_route_reroutes_redirects_or_responds() {
     for path in ["/admin", "/admin/", "/admin/a", "/%61dmin", "/ADMIN", "/admin;a=b/c", "/api/admin"] {
         assert_eq!(cluster.get("shop", path, &[]).await.status, 404, "{path}");
     }
-    for path in ["/a/../admin", "/./admin", "/a/%2e%2E/admin", "/admin%2fa", "/a%5cb", "/a\\b", "//admin"] {
+    for path in [
+        "/a/../admin",
+        "/./admin",
+        "/a/%2e%2E/admin",
+        "/admin%2fa",
+        "/admin%255cb",
+        "/a\\..\\b",
+        "//admin",
+        "/%2Fadmin",
+        "/;a%2fb/admin",
+        "/api/%2fadmin",
+        "/old//a.example",
+        "/old/\\a.example",
+    ] {
         assert_eq!(outcome(&cluster.get("shop", path, &[]).await), (400, "ambiguous_path"), "{path}");
     }
     assert_eq!(cluster.service("shop").served(), served);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::{Method, header};
 use piko_units::Invalid;
 use piko_wire::Protocol;
-use piko_wire::path::{self, Matching};
+use piko_wire::path::{self, Matching, RequestPath};
 
 use crate::failure::Failure;
 use crate::request::Stop;
@@ -64,13 +64,27 @@ impl MatchRoutes {
             head.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| cx.follows_preflight);
         let announced = announced.and_then(|method| Method::from_bytes(method.as_bytes()).ok());
         let (method, path) = (announced.as_ref().unwrap_or(&head.method), head.uri.path());
-        let segments = path::segments(path).ok_or(Failure::AmbiguousPath)?;
+        let parsed = RequestPath::parse(path).ok_or(Failure::AmbiguousPath)?;
         let matches = |route: &Route, matching| {
-            route.pattern.matches(path, &segments, matching) && route.pattern.matches_method(method, matching)
+            route.pattern.matches(path, &parsed.segments, matching)
+                && route.pattern.matches_method(method, matching)
         };
         let is_taken = |route: &Arc<Route>| visit.routes_taken.iter().any(|taken| Arc::ptr_eq(taken, route));
         let (mut found, mut missed) = (None, Vec::new());
-        for route in self.0.iter().filter(|route| matches(route, Matching::Loose) && !is_taken(route)) {
+        for route in self.0.iter().filter(|route| !is_taken(route)) {
+            let pattern = &route.pattern;
+            if parsed.is_ambiguous_for(&pattern.segments, pattern.trailing_slash.is_some())
+                && pattern.matches_method(method, Matching::Loose)
+            {
+                return Err(Failure::AmbiguousPath);
+            }
+            if !matches(route, Matching::Loose) {
+                continue;
+            }
+            // A redirect or `strip_prefix` would move the rest to the start.
+            if route.opens && path::has_authority(path::strip(path, pattern.segments.len()).1) {
+                return Err(Failure::AmbiguousPath);
+            }
             if !route.opens || visit.is_exact && matches(route, Matching::Exact) {
                 found = Some(route);
                 break;

@@ -68,8 +68,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         code: "ambiguous_path",
         statuses: &[400],
         owner: Owner::Client,
-        meaning: "The endpoint has `routes`, and the path has a dot segment, an empty segment, a backslash, a \
-            control character or an encoded slash.",
+        meaning: "The endpoint has `routes`, and servers could read the path in ways that select different ones.",
         hint: "Normalize the path in the client, or move such values to the query.",
     },
 ];
