@@ -306,7 +306,8 @@ async fn a_body_on_an_upgrade_is_refused_and_the_connection_closed() {
 async fn header_names_with_an_underscore_follow_the_policy() {
     for (policy, expected) in [("drop", Some(false)), ("pass", Some(true)), ("reject", None)] {
         let (node, _service, _agent) = setup(&["--proxy.http.underscore-headers", policy]).await;
-        let headers = [("x-piko-endpoint", "my-endpoint"), ("X_Forwarded_For", "1.2.3.4"), ("x-other", "y")];
+        let headers =
+            [("x-piko-endpoint", "my-endpoint"), ("X_Forwarded_For", "1.2.3.4"), ("x-amz-meta-user_id", "y")];
         let response = get(node.proxy, "/", &headers).await.unwrap();
         match expected {
             Some(passed) => {
@@ -317,7 +318,9 @@ async fn header_names_with_an_underscore_follow_the_policy() {
                     "{policy}: {}",
                     response.text()
                 );
-                assert!(response.text().contains("x-other"));
+                assert!(response.text().contains("x-amz-meta-user_id"));
+                let is_traced = || passed || node.program.log().contains(r#""header":"x_forwarded_for""#);
+                eventually("a drop is logged", || async { is_traced().then_some(()) }).await;
             }
             None => {
                 assert_eq!((response.status, response.header("x-piko-error")), (400, "underscore_header"))

@@ -7,6 +7,7 @@ use pingora_error::Result;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
 
+use super::underscores;
 use crate::config::UnderscoreHeaders;
 use crate::downstream::client::Client;
 use crate::downstream::head::parse::ParsedHead;
@@ -70,10 +71,9 @@ pub(crate) fn parse_head(
     Ok(())
 }
 
-/// Removes identity headers and the destination, and applies the policy for underscores. CGI, WSGI and PHP map `X_Tenant` and `X-Tenant` to
-/// one name, so a client could otherwise spoof a header that a plugin or this node sets.
+/// Removes identity headers and the destination, and applies the policy for underscores.
 fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result<(), Failure> {
-    let underscored = |name: &HeaderName| policy != UnderscoreHeaders::Pass && name.as_str().contains('_');
+    let underscored = |name: &HeaderName| underscores::is_refused(name, policy);
     let spoofed =
         |name: &&HeaderName| underscored(name) || is_identity_header(name) || **name == headers::DESTINATION;
     if !head.headers.keys().any(|name| spoofed(&name)) {
@@ -83,6 +83,7 @@ fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result
         return Err(Failure::UnderscoreHeader);
     }
     let names: Vec<HeaderName> = head.headers.keys().filter(spoofed).cloned().collect();
+    names.iter().filter(|name| underscored(name)).for_each(underscores::log_drop);
     for name in names {
         head.remove_header(&name);
     }

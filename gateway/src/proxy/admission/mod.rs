@@ -1,6 +1,7 @@
 //! The operations of admission. [`super::lifecycle`] has their order.
 
 pub(super) mod head;
+mod underscores;
 
 use piko_policy::head::edit_headers;
 use piko_policy::{
