@@ -2,6 +2,7 @@
 
 mod json;
 mod logfmt;
+mod terminal;
 mod text;
 mod time;
 mod writer;
@@ -35,7 +36,12 @@ pub(crate) fn init(config: &LogConfig, terminal: bool) {
     };
     let lines: Box<dyn Layer<Registry> + Send + Sync> = if is_text {
         let colours = std::io::stderr().is_terminal() && color::is_enabled();
-        lines.fmt_fields(text::fields()).with_target(false).with_ansi(colours).boxed()
+        let lines = lines.fmt_fields(text::fields()).with_target(false).with_ansi(colours);
+        if config.format == LogFormat::Auto {
+            lines.map_event_format(terminal::Terminal).boxed()
+        } else {
+            lines.boxed()
+        }
     } else if config.format == LogFormat::Logfmt {
         lines.event_format(logfmt::Logfmt).boxed()
     } else {

@@ -236,6 +236,8 @@ async fn agent_prints_the_public_url_from_its_node() {
         "{printed}"
     );
     assert!(printed.contains('\u{2588}'), "the URL as a QR code, too: {printed}");
+    let is_request = |line: &str| line.contains("  200 ") && line.ends_with("shop  GET /") && line.len() < 50;
+    assert!(printed.lines().any(is_request), "{printed}");
     assert!(printed.contains("Press Ctrl-C again"), "printed at the first signal: {printed}");
     let again = printed.lines().filter(|line| line.contains("INFO") && !line.contains(" request"));
     assert_eq!(again.count(), 0, "not repeated as log lines: {printed}");
