@@ -113,7 +113,7 @@ pub(super) fn with_help(piko: clap::Command) -> clap::Command {
     };
     piko.about("The agent-only build of Piko: exposes local services through outbound tunnels to a cluster of nodes.")
         .after_help(format!(
-            "{}\nTo get started: piko agent http my-endpoint 4000 --connect.url https://tunnel.example.com", exit::HELP
+            "Example: piko agent http my-endpoint 4000 --connect.url https://tunnel.example.com\n{}", exit::HELP
         ))
         .mut_subcommands(|command| match command.get_name() {
             "config" => command.mut_subcommands(example),

@@ -85,7 +85,9 @@ const FAILED: u8 = 1;
     disable_version_flag = true,
     args_override_self = true,
     after_help = format!(
-        "{}\nTo get started: piko server, then piko agent http my-endpoint 4000, then piko status endpoints.",
+        "Examples: piko server                 # run a node on this machine\n          \
+                   piko agent http 3000        # share a local port through it\n          \
+                   piko init -h                # set up a public server\n{}",
         support::exit::HELP
     )
 )]
@@ -119,6 +121,13 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     agent_only::reject_server_command(&args).unwrap_or_else(|e| e.exit());
     // On a usage error, clap prints the message and exits with 2.
     let matches = command().try_get_matches_from(&args);
+    if matches.as_ref().is_err_and(|e| e.kind() == clap::error::ErrorKind::DisplayHelp)
+        && let Some(at) = args.iter().position(|arg| arg == "-h")
+    {
+        let help = support::short_help::render(command(), args.get(1..at).unwrap_or_default());
+        let _ = std::io::stdout().write_all(help.as_bytes());
+        return ExitCode::SUCCESS;
+    }
     let matches = matches.unwrap_or_else(|e| support::suggest::with_suggestion(e, &args).exit());
     let cli = Piko::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     match dispatch(cli.command, command) {

@@ -5,11 +5,11 @@ use clap::Command;
 use super::table::{Look, wrap};
 
 /// Maximum line width, matching clap's.
-const MAX_WIDTH: usize = 100;
+pub(super) const MAX_WIDTH: usize = 100;
 /// The column at which command descriptions start.
 const INDENT: usize = 15;
 /// The command groups in `piko --help`. Some commands are unavailable on Windows or in the agent-only build.
-const GROUPS: [(&str, &[&str]); 5] = [
+pub(super) const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["server", "agent", "forward", "demo"]),
     ("Inspect", &["status", "top", "agents", "explain", "events", "requests", "replay", "doctor"]),
     ("Operate", &["reload", "apply", "drain", "tunnels"]),

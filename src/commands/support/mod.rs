@@ -11,6 +11,7 @@ pub(crate) mod raw_path;
 #[cfg(any(unix, feature = "server"))]
 pub(crate) mod sandbox;
 pub(crate) mod secrets;
+pub(crate) mod short_help;
 #[cfg(feature = "server")]
 pub(crate) mod static_directory;
 pub(crate) mod suggest;

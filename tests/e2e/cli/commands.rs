@@ -158,6 +158,25 @@ async fn permission_denied_exits_with_77() {
 }
 
 #[test]
+fn short_help_fits_a_screen_and_starts_with_examples() {
+    for (command, expected) in [
+        ("", "completions"),
+        ("server", "--cluster.join"),
+        ("agent", "udp"),
+        ("agent http app", "--connect.token-file"),
+        ("forward tcp", "--to"),
+        ("doctor server", "--idle"),
+        ("requests", "--follow"),
+        ("token", "revoke"),
+    ] {
+        let output = Command::new(piko()).args(command.split_whitespace()).arg("-h").output().unwrap();
+        let help = String::from_utf8(output.stdout).unwrap();
+        assert!(output.status.success() && help.lines().count() < 40 && help.contains(expected), "{help}");
+        assert!(help.split("\n\n").nth(1).unwrap().starts_with("Examples:\n  piko "), "{help}");
+    }
+}
+
+#[test]
 fn help_has_headings_and_fits_a_terminal() {
     for command in ["server", "agent"] {
         let output = Command::new(piko()).args([command, "--help"]).env("COLUMNS", "100").output().unwrap();
