@@ -1,5 +1,8 @@
 # The endpoints to register, and the services behind them.
-listeners: []
+listeners:
+  - endpoint_id: my-endpoint
+    addr: localhost:4000
+    protocol: http  # or tcp, udp
 # Shorthand for HTTP listeners: `my-endpoint/localhost:4000`.
 endpoints: []
 

@@ -60,7 +60,8 @@ class CommandsTest(Case):
         output = self.execute(AGENT, "config", "check", self.write("broken.yaml", "listeners: ["), code=78)
         self.assertIn("broken.yaml:", output)
         self.assertNotIn(AGENT_ONLY, output)
-        self.assertEqual(self.execute(AGENT, "config", "print"), (ROOT / "config/agent.yaml").read_text())
+        defaults = self.execute(AGENT, "config", "print").split("listeners: []\n")[1]
+        self.assertIn(defaults, (ROOT / "config/agent.yaml").read_text())
 
     def test_tools_match_the_full_build(self):
         agent = self.write("agent.yaml", "listeners: [{endpoint_id: app, addr: '4000'}]")

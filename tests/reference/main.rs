@@ -59,6 +59,10 @@ fn metric_reference_is_current() {
 #[test]
 fn default_configuration_files_are_current() {
     for (kind, _) in configuration::KINDS {
-        check(&format!("config/{kind}.yaml"), &piko(&["config", "print", kind]));
+        // The sample starts with a listener. The printed defaults must expose nothing.
+        let listener = "listeners:\n  - endpoint_id: my-endpoint\n    addr: localhost:4000\n    protocol: http  # or tcp, udp\n";
+        let sample =
+            piko(&["config", "print", kind]).replacen("\nlisteners: []\n", &format!("\n{listener}"), 1);
+        check(&format!("config/{kind}.yaml"), &sample);
     }
 }

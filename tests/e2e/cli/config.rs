@@ -219,12 +219,8 @@ fn valid_files_pass_the_check() {
 }
 
 #[test]
-fn shipped_files_list_every_key_with_its_default() {
+fn schemas_refuse_unknown_keys() {
     for kind in ["server", "agent", "forward"] {
-        let printed = run(piko(), &["config", "print", kind]);
-        let shipped = std::fs::read_to_string(root().join(format!("config/{kind}.yaml"))).unwrap();
-        let printed = String::from_utf8(printed.stdout).unwrap();
-        assert_eq!(printed, shipped, "config/{kind}.yaml is stale: run `make docs`");
         let schema = run(piko(), &["config", "schema", kind]);
         let schema: serde_json::Value = serde_json::from_slice(&schema.stdout).unwrap();
         assert_eq!(schema["additionalProperties"], false, "editors should mark unknown keys");
