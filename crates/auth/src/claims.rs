@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 
 use piko_wire::{EndpointKey, TenantId};
 
+use crate::endpoints::EndpointGrant;
 use crate::ports::PortGrant;
 
 /// The claims of a verified token. Anything they do not grant is denied.
@@ -29,14 +30,31 @@ pub struct Claims {
 /// The endpoints that a token permits. A wildcard (`*.s3`) covers every endpoint below it.
 #[derive(Debug, Clone)]
 enum Endpoints {
-    Named(HashSet<String>),
+    Listed {
+        names: HashSet<String>,
+        prefixes: Box<[EndpointGrant]>,
+    },
     /// The token lists no endpoints, and `allow_all_endpoints` is set for its key.
     All,
 }
 
 impl Default for Endpoints {
     fn default() -> Self {
-        Endpoints::Named(HashSet::new())
+        Endpoints::listed(Vec::new())
+    }
+}
+
+impl Endpoints {
+    fn listed(grants: Vec<EndpointGrant>) -> Endpoints {
+        let (mut names, mut prefixes) = (HashSet::with_capacity(grants.len()), Vec::new());
+        for grant in grants {
+            if let EndpointGrant::Name(name) = grant {
+                names.insert(name);
+            } else {
+                prefixes.push(grant);
+            }
+        }
+        Endpoints::Listed { names, prefixes: prefixes.into() }
     }
 }
 
@@ -55,7 +73,7 @@ pub(super) struct Payload {
 struct Piko {
     /// Go encodes an unset slice as `null`, so tokens made with Piko's claims type have that for "no list".
     #[serde(default, deserialize_with = "null_as_empty")]
-    endpoints: Vec<String>,
+    endpoints: Vec<EndpointGrant>,
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     tenant: Option<TenantId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -77,8 +95,8 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> R
     T::deserialize(deserializer).map(Some)
 }
 
-fn null_as_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    Option::<Vec<String>>::deserialize(deserializer).map(Option::unwrap_or_default)
+fn null_as_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<EndpointGrant>, D::Error> {
+    Option::<Vec<EndpointGrant>>::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 impl Payload {
@@ -101,9 +119,7 @@ impl Payload {
         let endpoints = match (endpoints.is_empty(), allow_all) {
             // A token for the admin port is not one for every endpoint.
             (true, true) if admin.is_none() => Endpoints::All,
-            (false, _) if unknown.is_empty() || allow_all => {
-                Endpoints::Named(endpoints.into_iter().collect())
-            }
+            (false, _) if unknown.is_empty() || allow_all => Endpoints::listed(endpoints),
             // No endpoints are listed, or an unknown claim may have been meant to restrict the token.
             _ => Endpoints::default(),
         };
@@ -123,13 +139,27 @@ impl Claims {
     /// Whether the token permits this tenant's endpoint.
     pub fn permits(&self, key: &EndpointKey) -> bool {
         let named = match &self.endpoints {
-            Endpoints::Named(names) => {
+            Endpoints::Listed { names, prefixes } => {
                 names.contains(key.endpoint.as_str())
                     || key.endpoint.wildcards().any(|wildcard| names.contains(&wildcard))
+                    || prefixes.iter().any(|prefix| prefix.covers(&key.endpoint))
             }
             Endpoints::All => true,
         };
         named && self.allows_tenant(key.tenant.as_ref())
+    }
+
+    /// The permitted endpoints, for a message to the token's holder.
+    pub fn endpoint_summary(&self) -> String {
+        let grants = EndpointGrant::all(&self.all);
+        match &self.endpoints {
+            Endpoints::All => "every endpoint".into(),
+            _ if grants.is_empty() => "no endpoint".into(),
+            Endpoints::Listed { names, prefixes } if names.is_empty() && prefixes.is_empty() => {
+                "no endpoint, because of an unknown key under `piko`".into()
+            }
+            Endpoints::Listed { .. } => EndpointGrant::summary(&grants),
+        }
     }
 
     /// The custom domains that the token grants (`piko.hosts`), as signed.

@@ -45,7 +45,9 @@ pub fn token(input: &[u8]) {
         let Ok(payload) = serde_json::from_slice::<Value>(payload.trim_ascii_start()) else { continue };
         let names = payload["piko"]["endpoints"].as_array().cloned().unwrap_or_default();
         for endpoint in ["a", "b", "any-other"] {
-            let named = names.iter().any(|name| name == endpoint);
+            let named = names.iter().any(|name| {
+                name == endpoint || name["prefix"].as_str().is_some_and(|prefix| endpoint.starts_with(prefix))
+            });
             assert!(named || !permits(&claims, endpoint), "{endpoint} is not named in {payload}");
         }
     }

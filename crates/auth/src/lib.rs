@@ -7,6 +7,7 @@
 mod claims;
 mod config;
 mod denied;
+mod endpoints;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod guard;
@@ -23,6 +24,7 @@ mod verifier;
 pub use claims::Claims;
 pub use config::{AuthConfig, JwksConfig, KeyError};
 pub use denied::Denied;
+pub use endpoints::EndpointGrant;
 pub use guard::Guard;
 pub use id_token::{IdTokenError, IdTokenVerifier};
 pub use jwks::Jwks;

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
-use piko_auth::PortGrant;
 use piko_auth::sign::{ALGORITHMS, Signer};
+use piko_auth::{EndpointGrant, PortGrant};
 use piko_gateway::config::parse_host;
-use piko_wire::{EndpointId, TenantId};
+use piko_wire::TenantId;
 use serde_json::{Map, Value, json};
 
 use crate::commands::support::process::KEY_VARIABLE;
@@ -23,7 +23,8 @@ pub(crate) struct Args {
     /// File with the secret or PEM private key; `-` is standard input [env: PIKO_TOKEN_KEY, the key itself].
     #[arg(long, short, value_name = "FILE")]
     key_file: Option<String>,
-    /// Endpoints that the token permits; *.name permits all names under it. By default it permits none.
+    /// Endpoints that the token permits: a name, 'dev-*' for those with a prefix, or '*.name' for those under a name.
+    /// By default it permits none.
     #[arg(long, short, value_name = "NAME,...", value_delimiter = ',')]
     endpoints: Vec<String>,
     /// Custom domains that the agent may claim (piko.hosts); *.name grants all names under it.
@@ -103,9 +104,11 @@ fn claims(args: &Args) -> anyhow::Result<Map<String, Value>> {
         None => Map::new(),
     };
     let Args { endpoints, tenants, tenant, .. } = args;
-    for endpoint in endpoints {
-        endpoint.parse::<EndpointId>().with_context(|| format!("--endpoints: {endpoint:?}"))?;
-    }
+    let parse = |text: &String| {
+        text.parse::<EndpointGrant>()
+            .with_context(|| format!("--endpoints: {text:?} is not NAME, PREFIX* or *.NAME"))
+    };
+    let endpoints = endpoints.iter().map(parse).collect::<anyhow::Result<Vec<_>>>()?;
     for tenant in tenants.iter().chain(tenant) {
         tenant.parse::<TenantId>().with_context(|| format!("tenant {tenant:?}"))?;
     }

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use piko_auth::AdminScope;
 use piko_auth::sign::{self, Read};
+use piko_auth::{AdminScope, EndpointGrant};
 use serde_json::Value;
 
 use crate::commands::support::{process, secrets};
@@ -64,13 +64,11 @@ pub(super) fn describe(read: &Read, now: SystemTime) -> String {
         (Some(_), Some(scope)) => Some(scope.as_str().to_owned()),
         (Some(value), None) => Some(format!("none: {value} is neither read nor write")),
     };
+    let endpoints: Value = EndpointGrant::all(&read.claims).iter().map(ToString::to_string).collect();
     let lines = [
         ("signed by", of_header("alg")),
         ("key (kid)", of_header("kid")),
-        (
-            "endpoints",
-            Some(list(&piko["endpoints"]).unwrap_or_else(|| "none: not valid for any endpoint".into())),
-        ),
+        ("endpoints", Some(list(&endpoints).unwrap_or_else(|| "none: not valid for any endpoint".into()))),
         ("admin", admin),
         ("hosts", list(&piko["hosts"])),
         ("ports", list(&piko["ports"])),

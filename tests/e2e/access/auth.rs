@@ -10,10 +10,10 @@ use serde_json::json;
 use crate::cli::walkthrough::shipped;
 use crate::piko;
 
-const SECRET: &str = "a-secret-of-the-tests-of-32-bytes";
+pub(crate) const SECRET: &str = "a-secret-of-the-tests-of-32-bytes";
 
 /// An HS256 token.
-fn token(claims: serde_json::Value) -> String {
+pub(crate) fn token(claims: serde_json::Value) -> String {
     let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes());
     jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap()
 }

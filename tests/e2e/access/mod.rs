@@ -3,9 +3,10 @@
 mod admission;
 mod admission_property;
 mod anonymous_forward;
-mod auth;
+pub(crate) mod auth;
 mod client_cert;
 mod forward_auth;
+mod grants;
 pub(crate) mod login;
 pub(crate) mod login_github;
 pub(crate) mod login_provider;

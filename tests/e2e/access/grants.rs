@@ -1,0 +1,53 @@
+//! The endpoints that a token grants, and what an agent makes of them.
+
+use piko_test_support::program::{Node, agent, run};
+use piko_test_support::service::Service;
+use serde_json::{Value, json};
+
+use super::auth::{SECRET, token};
+use crate::piko;
+
+async fn node() -> Node {
+    let node = Node::start(piko(), &[], &[&format!("--upstream.auth.hmac-secret-key={SECRET}")]);
+    node.ready().await;
+    node
+}
+
+fn token_flag(endpoints: &Value) -> String {
+    format!("--connect.token={}", token(json!({"piko": {"endpoints": endpoints}})))
+}
+
+/// Returns the output of an agent that is not permitted.
+fn refusal(node: &Node, args: &[&str]) -> String {
+    let url = format!("--connect.url=http://{}", node.upstream);
+    let output = run(piko(), &[&["agent"], args, &[&url]].concat());
+    assert_eq!(output.status.code(), Some(77), "{args:?}: {output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[tokio::test]
+async fn prefix_grants_names_within_one_label() {
+    let (node, service, dir) = (node().await, Service::start("one").await, tempfile::tempdir().unwrap());
+    let key = dir.path().join("key");
+    std::fs::write(&key, SECRET).unwrap();
+    let issue = |grant: &str| run(piko(), &["token", "new", "-k", key.to_str().unwrap(), "-e", grant]);
+    for invalid in ["**", "*-dev", "a*b", "*.dev*", "a/*"] {
+        assert!(!issue(invalid).status.success(), "{invalid}");
+    }
+    let flag = format!("--connect.token={}", String::from_utf8(issue("dev-*").stdout).unwrap().trim());
+    let _agent = agent(piko(), node.upstream, &format!("dev-a/{}", service.addr), &[&flag]);
+    node.routes("dev-a", 200).await;
+    for name in ["dev", "Dev-a", "my-dev-a", "dev-a.s3", "*.dev-a"] {
+        refusal(&node, &["tcp", name, "1", &flag]);
+    }
+}
+
+#[tokio::test]
+async fn only_the_exact_object_is_a_prefix() {
+    let node = node().await;
+    for entry in
+        [json!("dev-*"), json!("*"), json!(["dev-"]), json!({}), json!({"prefix": "dev-", "not": "a"})]
+    {
+        refusal(&node, &["tcp", "dev-a", "1", &token_flag(&json!([entry]))]);
+    }
+}
