@@ -83,8 +83,11 @@ impl Registrations {
     /// The first refusal, if no listener got what it asked for.
     pub(crate) fn all_refused(&self) -> Option<AgentError> {
         let (code, message) = self.first_refusal.clone()?;
-        let none_left = self.public.values().all(|public| public.refused.is_some());
-        none_left.then_some(AgentError::Refused { code, message })
+        self.has_none_left().then_some(AgentError::Refused { code, message })
+    }
+
+    fn has_none_left(&self) -> bool {
+        self.public.values().all(|public| public.refused.is_some())
     }
 
     /// Waits until listeners have changed or refused ones are due, and returns the messages for the node. Cancel safe.
@@ -183,12 +186,13 @@ impl Registrations {
                 let Some(entry) = self.pending.remove(&id).or_else(|| self.claiming.remove(&id)) else {
                     return Ok(None);
                 };
-                // Whatever the code, a failed retry or a listener added at run time must not cost the others their
-                // tunnel.
+                // A refusal costs no other listener its tunnel. A new tunnel without any is given up.
                 let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
                 let is_transient =
                     matches!(code.as_str(), HOST_UNAVAILABLE | PORT_UNAVAILABLE | PLUGIN_FAILED);
-                if entry.required && !is_retry && !is_transient {
+                if entry.required && !is_retry && !is_transient && !self.is_pending() && self.has_none_left()
+                {
+                    let message = with_endpoint(entry.service.endpoint.as_str(), &message);
                     return Err(AgentError::Refused { code, message });
                 }
                 self.report(&entry, Public::default(), &code, &message);
@@ -259,7 +263,7 @@ impl Registrations {
         // A failed plugin call is retried, so the listener stays pending for its caller.
         let is_decided = code != PLUGIN_FAILED;
         if entry.required && is_decided {
-            self.first_refusal.get_or_insert_with(refusal);
+            self.first_refusal.get_or_insert_with(|| (code.to_owned(), with_endpoint(endpoint, message)));
         }
         entry.status.send_modify(|status| {
             if is_decided {
@@ -269,4 +273,10 @@ impl Registrations {
         });
         self.public.insert(endpoint.to_owned(), Public { refused: Some(reason), ..public });
     }
+}
+
+/// A node's reason for a refusal, with the listener's endpoint unless the node has named it.
+fn with_endpoint(endpoint: &str, message: &str) -> String {
+    let reason = printable(message);
+    if reason.contains(&format!(": {endpoint};")) { reason } else { format!("{endpoint}: {reason}") }
 }

@@ -387,7 +387,12 @@ impl Listeners<'_> {
             return Err(("duplicate_listener", format!("listener {id} is already open")));
         }
         if !self.agent.admitted.permits(&endpoint) {
-            return Err((NOT_PERMITTED, "endpoint not permitted".into()));
+            let permitted =
+                self.agent.admitted.claims().map(|claims| claims.endpoint_summary()).unwrap_or_default();
+            return Err((
+                NOT_PERMITTED,
+                format!("endpoint not permitted: {endpoint}; the token permits {permitted}"),
+            ));
         }
         if self.open.len() >= limits::MAX_LISTENERS {
             return Err((

@@ -1,5 +1,6 @@
 //! The endpoints that a token grants, and what an agent makes of them.
 
+use piko_test_support::eventually;
 use piko_test_support::program::{Node, agent, run};
 use piko_test_support::service::Service;
 use serde_json::{Value, json};
@@ -50,4 +51,16 @@ async fn only_the_exact_object_is_a_prefix() {
     {
         refusal(&node, &["tcp", "dev-a", "1", &token_flag(&json!([entry]))]);
     }
+}
+
+#[tokio::test]
+async fn refused_listener_is_named_and_the_others_are_served() {
+    let (node, service) = (node().await, Service::start("one").await);
+    let flag = token_flag(&json!(["app", {"prefix": "dev-"}]));
+    let expected = "endpoint not permitted: blog; the token permits app, dev-*";
+    let output = refusal(&node, &["--endpoints=blog/127.0.0.1:1,wiki/127.0.0.1:1", &flag]);
+    assert!(output.contains(expected) && output.contains("wiki"), "{output}");
+    let agent = agent(piko(), node.upstream, &format!("blog/{0},app/{0},wiki/{0}", service.addr), &[&flag]);
+    eventually("the refusal is logged", || async { agent.log().contains(expected).then_some(()) }).await;
+    node.routes("app", 200).await;
 }
