@@ -18,6 +18,8 @@ use crate::dial::cluster::Cluster;
 use crate::dial::proxy_env;
 use crate::dial::{NodeConnection, Purpose};
 use crate::error::AgentError;
+#[doc(hidden)] // For `piko doctor`; not part of the stable API.
+pub use crate::tunnel::dry_run::dry_run;
 
 /// A node that accepted the handshake.
 #[derive(Debug)]

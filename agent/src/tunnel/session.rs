@@ -30,7 +30,7 @@ use crate::registry::{Follower, Registry};
 use crate::serve::health::UnhealthyEndpoints;
 
 /// Time to register all listeners. A node responds immediately unless it is stuck.
-const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a tunnel that is on its way out checks for open streams.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -183,6 +183,14 @@ pub enum Message {
         #[serde(default)]
         retry_admission: bool,
     },
+    /// Agent: decide each [`Message::Listen`] of this tunnel, but register nothing. The node confirms with the same
+    /// message. The agent must wait for that, since earlier nodes ignore it.
+    DryRun,
+    /// Node: in a dry run, the listener would be registered.
+    Acceptable {
+        /// The listener ID from [`Message::Listen`].
+        id: u64,
+    },
     /// A message type from a later version. Ignored.
     #[serde(other)]
     Unknown,

@@ -67,8 +67,21 @@ pub(super) struct Shared {
 impl Shared {
     /// Checks that the endpoint's tenant may have another endpoint on this node.
     pub(super) fn check_tenant_limit(&self, endpoint: &EndpointKey) -> Result<(), Refusal> {
+        self.check_tenant_limit_after(endpoint, 0)
+    }
+
+    /// Like [`Shared::check_tenant_limit`], if the tenant had `planned` more endpoints.
+    pub(super) fn check_tenant_limit_after(
+        &self,
+        endpoint: &EndpointKey,
+        planned: usize,
+    ) -> Result<(), Refusal> {
         let max = self.options.per_tenant;
-        if endpoint.tenant.as_ref().is_some_and(|tenant| self.registry.tenant_endpoints(tenant) >= max) {
+        if endpoint
+            .tenant
+            .as_ref()
+            .is_some_and(|tenant| self.registry.tenant_endpoints(tenant) + planned >= max)
+        {
             return Err(("too_many_listeners", format!("a tenant has at most {max} endpoints on a node")));
         }
         Ok(())

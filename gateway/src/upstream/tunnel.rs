@@ -1,5 +1,7 @@
 //! One agent's tunnel and the control messages that add and remove its listeners.
 
+mod dry_run;
+
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -136,6 +138,9 @@ impl Listeners<'_> {
             };
             let reply = tokio::select! {
                 message = message => match message {
+                    Ok(Some(message)) if matches!(*message, Message::DryRun) && self.open.is_empty() => {
+                        return Box::pin(dry_run::serve(self, sender, receiver)).await;
+                    }
                     Ok(Some(message)) => match Box::pin(self.handle(message)).await {
                         Ok(reply) => reply,
                         Err(e) => return e,
@@ -369,6 +374,19 @@ impl Listeners<'_> {
             .map_err(|message| (INVALID_POLICY, message))
     }
 
+    fn check_permitted(&self, endpoint: &EndpointKey) -> Result<(), Refusal> {
+        if !self.agent.admitted.permits(endpoint) {
+            let permitted =
+                self.agent.admitted.claims().map(|claims| claims.endpoint_summary()).unwrap_or_default();
+            return Err((
+                NOT_PERMITTED,
+                format!("endpoint not permitted: {endpoint}; the token permits {permitted}"),
+            ));
+        }
+        Ok(())
+    }
+
+    /// A new reason for a refusal also belongs in [`dry_run`].
     fn listen(
         &mut self,
         id: u64,
@@ -386,14 +404,7 @@ impl Listeners<'_> {
         if self.open.contains_key(&id) {
             return Err(("duplicate_listener", format!("listener {id} is already open")));
         }
-        if !self.agent.admitted.permits(&endpoint) {
-            let permitted =
-                self.agent.admitted.claims().map(|claims| claims.endpoint_summary()).unwrap_or_default();
-            return Err((
-                NOT_PERMITTED,
-                format!("endpoint not permitted: {endpoint}; the token permits {permitted}"),
-            ));
-        }
+        self.check_permitted(&endpoint)?;
         if self.open.len() >= limits::MAX_LISTENERS {
             return Err((
                 "too_many_listeners",

@@ -12,5 +12,5 @@ mod tests;
 pub(crate) use binder::{PortBinder, PortErrors};
 pub(crate) use claim::{PublicPort, Record};
 pub(crate) use request::{Permissions, Refusal, ReservationRequest};
-pub(crate) use store::{Lease, Reservations};
+pub(crate) use store::{Lease, PlannedClaims, Reservations};
 pub(crate) use table::ReservationTable;

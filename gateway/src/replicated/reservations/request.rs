@@ -43,8 +43,7 @@ impl ReservationRequest {
     /// Validates the request and normalizes its hosts.
     pub(crate) fn checked(mut self, endpoint: &EndpointKey, protocol: Protocol) -> Result<Self, Refusal> {
         if endpoint.endpoint.is_wildcard() && !self.is_empty() {
-            let code = if self.hosts.is_empty() { PORT_UNAVAILABLE } else { HOST_UNAVAILABLE };
-            return Err((code, "a wildcard listener cannot have hosts or a port".into()));
+            return Err((self.refusal_code(), "a wildcard listener cannot have hosts or a port".into()));
         }
         if protocol == Protocol::Http && (self.port.is_some() || self.udp) {
             return Err((PORT_UNAVAILABLE, "only TCP and UDP listeners can have a port".into()));
@@ -108,6 +107,16 @@ impl ReservationRequest {
 
     pub(super) fn resource(&self, number: u16) -> Resource {
         Resource::Port(PublicPort { number, udp: self.udp })
+    }
+
+    /// The hosts, and the port that the request resolved to.
+    pub(super) fn resources(&self, port: Option<u16>) -> impl Iterator<Item = Resource> {
+        let hosts = self.hosts.iter().map(|host| Resource::Host(host.as_str().into()));
+        hosts.chain(port.map(|number| self.resource(number)))
+    }
+
+    pub(super) fn refusal_code(&self) -> &'static str {
+        if self.hosts.is_empty() { PORT_UNAVAILABLE } else { HOST_UNAVAILABLE }
     }
 
     pub(super) fn check_tls_mode(

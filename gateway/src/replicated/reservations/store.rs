@@ -76,6 +76,10 @@ pub(crate) struct Lease {
     pub(crate) port: Option<u16>,
 }
 
+/// The new claims of a dry run.
+#[derive(Default)]
+pub(crate) struct PlannedClaims(Vec<Claim>);
+
 impl Reservations {
     pub(crate) fn new(proxy: &ProxyConfig) -> Arc<Reservations> {
         let configured = Arc::new(ReservationTable::configured(proxy));
@@ -147,6 +151,33 @@ impl Reservations {
         }
     }
 
+    /// Decides as [`Reservations::acquire`] would after the `planned` claims, and only adds to those.
+    pub(crate) fn plan(
+        &self,
+        endpoint: &EndpointKey,
+        request: &ReservationRequest,
+        permissions: Permissions<'_>,
+        planned: &mut PlannedClaims,
+    ) -> Result<(), Refusal> {
+        self.refresh();
+        let mut table = ReservationTable::clone(&self.table.load_full());
+        for claim in &planned.0 {
+            table.insert(claim.clone());
+        }
+        // Held while a port is probed, or a listener that probes it too would be refused.
+        let state = self.state.lock();
+        let probe = |port: PublicPort| self.binder().map_or(Ok(()), |binder| binder.probe(port));
+        let port = request.decide(&table, endpoint, permissions, &probe)?;
+        let new: Vec<_> =
+            request.resources(port).filter(|resource| table.owner(resource) != Some(endpoint)).collect();
+        state
+            .check_capacity(endpoint, &new, planned.0.len())
+            .map_err(|message| (request.refusal_code(), message))?;
+        let claim = |resource| Claim { resource, endpoint: endpoint.clone(), since: u64::MAX, active: true };
+        planned.0.extend(new.into_iter().map(claim));
+        Ok(())
+    }
+
     fn claim(
         self: &Arc<Self>,
         endpoint: &EndpointKey,
@@ -160,12 +191,9 @@ impl Reservations {
         let table = self.table.load_full();
         let probe = |port: PublicPort| self.binder().map_or(Ok(()), |binder| binder.probe(port));
         let port = request.decide(&table, endpoint, permissions, &probe)?;
-        let hosts = request.hosts.iter().map(|host| Resource::Host(host.as_str().into()));
-        let resources = hosts.chain(port.map(|number| request.resource(number)));
         let (configured, resources): (Vec<_>, Vec<_>) =
-            resources.partition(|resource| table.is_configured(resource, endpoint));
-        let code = if request.hosts.is_empty() { PORT_UNAVAILABLE } else { HOST_UNAVAILABLE };
-        state.check_capacity(endpoint, &resources).map_err(|message| (code, message))?;
+            request.resources(port).partition(|resource| table.is_configured(resource, endpoint));
+        state.check_capacity(endpoint, &resources, 0).map_err(|message| (request.refusal_code(), message))?;
 
         let now = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
         let mut updated: Option<ReservationTable> = None;
@@ -291,10 +319,15 @@ impl Reservations {
 }
 
 impl State {
-    fn check_capacity(&self, endpoint: &EndpointKey, resources: &[Resource]) -> Result<(), String> {
+    fn check_capacity(
+        &self,
+        endpoint: &EndpointKey,
+        resources: &[Resource],
+        planned: usize,
+    ) -> Result<(), String> {
         let is_new =
             |resource: &&Resource| !self.local.contains_key(&(endpoint.clone(), (*resource).clone()));
-        let new = resources.iter().filter(is_new).count();
+        let new = resources.iter().filter(is_new).count() + planned;
         if self.local.len() + new > MAX_CLAIMS {
             return Err(format!("the agents of a node have at most {MAX_CLAIMS} hosts and ports"));
         }

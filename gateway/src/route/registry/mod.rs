@@ -92,6 +92,11 @@ impl Registry {
         self.tenant_counts.lock().get(tenant).copied().unwrap_or_default()
     }
 
+    /// Whether the route has an upstream on this node.
+    pub(crate) fn contains(&self, route: &RouteId) -> bool {
+        self.endpoints.read().contains_key(route)
+    }
+
     /// The local upstreams of a route.
     pub(super) fn lookup(&self, route: &RouteId) -> Option<Upstreams> {
         self.endpoints.read().get(route).cloned()

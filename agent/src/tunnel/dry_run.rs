@@ -1,0 +1,69 @@
+//! A tunnel on which a node decides listeners without registering them. See [`Message::DryRun`].
+
+use piko_tunnel::SessionError;
+use piko_tunnel::control::{ControlStream, Message};
+use piko_tunnel::session::agent::AgentSession;
+use tokio::time::timeout;
+
+use super::register::hold_streams;
+use super::registrations::Registrations;
+use super::session::LISTEN_TIMEOUT;
+use crate::agent::Agent;
+use crate::config::ResolvedListener;
+use crate::dial::Purpose;
+use crate::error::AgentError;
+use crate::registry::Registry;
+
+/// A node's decision on each listener, in order.
+type Decisions = Vec<Result<(), AgentError>>;
+
+/// Returns what a node would respond to `listeners`, or `None` if it has no dry run. Their endpoints must be distinct.
+///
+/// # Errors
+/// If the tunnel fails.
+pub async fn dry_run(agent: &Agent, listeners: &[ResolvedListener]) -> Result<Option<Decisions>, AgentError> {
+    let registry = Registry::new(agent.factory.all(listeners)?);
+    let mut follower = registry.follow();
+    follower.update();
+    let connection = agent.cluster.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
+    // Nodes report the cluster's size since the release that added the dry run.
+    if connection.nodes.is_none() {
+        return Ok(None);
+    }
+    let requests = Registrations::new(connection.node_id, follower).start();
+    let (mut session, control) = AgentSession::handshake(connection.io, &agent.settings).await?;
+    let mut held = Vec::new();
+    let decisions = tokio::select! {
+        done = timeout(LISTEN_TIMEOUT, exchange(control, &requests)) => {
+            done.unwrap_or(Err(SessionError::HandshakeTimeout(LISTEN_TIMEOUT)))
+        }
+        ended = hold_streams(&mut session, &mut held) => Err(ended),
+    };
+    Ok(Some(decisions?))
+}
+
+async fn exchange(mut control: ControlStream, requests: &[Message]) -> Result<Decisions, SessionError> {
+    control.send(&Message::DryRun).await?;
+    while control.recv().await?.ok_or(SessionError::Closed)? != Message::DryRun {}
+    let (mut sender, mut receiver) = control.split();
+    let send = async {
+        for request in requests {
+            sender.send(request).await?;
+        }
+        Ok::<_, SessionError>(())
+    };
+    let receive = async {
+        let mut decisions = Vec::new();
+        while decisions.len() < requests.len() {
+            match receiver.recv().await?.ok_or(SessionError::Closed)? {
+                Message::Acceptable { .. } => decisions.push(Ok(())),
+                Message::Refused { code, message, .. } => {
+                    decisions.push(Err(AgentError::Refused { code, message }))
+                }
+                _ => {}
+            }
+        }
+        Ok::<_, SessionError>(decisions)
+    };
+    tokio::try_join!(send, receive).map(|((), decisions)| decisions)
+}
