@@ -1,5 +1,6 @@
 //! Node assembly. This is the only module that knows every component.
 
+pub(crate) mod check;
 mod compat;
 mod compile;
 mod error;
@@ -72,7 +73,7 @@ impl Node {
     /// Binds every port and starts gossip. The node is not ready yet: call [`Node::join`] next. On failure, no port
     /// stays bound. Several nodes may share `workers`. Request spans are sent to `traces`.
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
-        // Find all configuration errors before binding a port.
+        // Find all configuration errors before binding a port. `check_startup` must find them too.
         let config = Arc::new(config);
         let data_dir = config.data_dir().map(DataDir::open).transpose()?;
         let dynamic = LocalCopy::load(&config.dynamic, data_dir.as_ref()).map_err(StartError::Setting)?;

@@ -51,10 +51,20 @@ struct Envelope<T> {
 impl DataDir {
     /// Creates the directory if necessary, and checks that it is writable.
     pub(crate) fn open(path: &Path) -> Result<DataDir, DataDirError> {
-        let failed = |action, error| DataDirError::Io { action, path: path.to_owned(), error };
         DataDir(path.to_owned()).create()?;
-        let probe = path.join("probe.tmp");
-        match create_private(&probe).map(drop).and_then(|()| fs::remove_file(&probe)) {
+        DataDir::if_writable(path, &path.join("probe.tmp"))
+    }
+
+    /// Checks that [`DataDir::open`] would succeed, without creating the directory: another user may run the node.
+    pub(crate) fn inspect(path: &Path) -> Result<DataDir, DataDirError> {
+        let existing =
+            path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
+        DataDir::if_writable(path, &existing.join(format!("piko-probe-{:x}.tmp", rand::random::<u64>())))
+    }
+
+    fn if_writable(path: &Path, probe: &Path) -> Result<DataDir, DataDirError> {
+        let failed = |action, error| DataDirError::Io { action, path: path.to_owned(), error };
+        match create_private(probe).map(drop).and_then(|()| fs::remove_file(probe)) {
             // A full disk must not keep the node down: what is stored can still be read.
             Err(error) if !is_full(&error) => Err(failed("write to", error)),
             _ => Ok(DataDir(path.to_owned())),

@@ -4,6 +4,7 @@ use piko_net::fd_limit;
 
 use super::report::Report;
 use crate::commands::support::preflight::Preflight;
+use crate::commands::support::process;
 
 /// Below this file descriptor limit, a burst of clients soon exhausts it. Nodes log a warning too.
 const MIN_FILE_DESCRIPTORS: u64 = 4096;
@@ -33,4 +34,14 @@ pub(super) fn check(report: &mut Report, preflight: &Preflight, live: bool) {
         Some(limit) => report.good("descriptors", format!("the limit is {limit} open files")),
         None => report.good("descriptors", "unlimited".to_owned()),
     }
+}
+
+/// Reports a failure of the command's own startup steps, unless [`check`] has found a problem, which it would repeat.
+pub(super) fn startup<T>(report: &mut Report, result: anyhow::Result<T>) -> Option<T> {
+    if let Err(error) = &result
+        && report.is_healthy()
+    {
+        report.problem("startup", process::error_chain(error), "the command would exit with this error");
+    }
+    result.ok()
 }

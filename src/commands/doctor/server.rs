@@ -24,11 +24,16 @@ pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Repor
     let admin = admin(config);
     let result = admin.get("/status/cluster/nodes").await;
     let (nodes, running) = match &result {
-        Ok(nodes) => (nodes.as_array().cloned(), true),
-        Err(e) => (None, !e.downcast_ref::<ClientError>().is_some_and(ClientError::is_unreachable)),
+        Ok(nodes) => (nodes.as_array().cloned(), nodes.is_array()),
+        // Any other response comes from a program that holds the node's port.
+        Err(e) => (
+            None,
+            matches!(e.downcast_ref::<ClientError>(), Some(ClientError::Status { message, status, .. })
+            if !message.is_empty() && matches!(status.as_u16(), 401 | 403 | 421 | 429 | 503)),
+        ),
     };
-    // A running node holds its own ports.
-    common::check(&mut report, &Preflight::for_server(config), !running);
+    common::check(&mut report, &Preflight::for_server(config).with_ports_held(running), true);
+    common::startup(&mut report, startup(config).await);
     config.warnings().into_iter().for_each(|warning| report.warn("configuration", warning, ""));
     match (&result, nodes) {
         (_, Some(nodes)) => {
@@ -40,13 +45,18 @@ pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Repor
             format!("the admin port responds, but not with the cluster state: {e:#}"),
             "set PIKO_STATUS_TOKEN to an admin token, or check whether another program uses the port",
         ),
-        _ => report.skip("node", format!("not running here: no response from {}", admin.url)),
+        _ => report.skip("node", format!("not running here: no node responds at {}", admin.url)),
     }
     join(&mut report, config, running).await;
     hosts::check(&mut report, &config.proxy, running.then_some(&admin)).await;
     logins::check(&mut report, &config.proxy).await;
     public::check(&mut report, config, idle_time).await;
     report
+}
+
+async fn startup(config: &Config) -> anyhow::Result<()> {
+    crate::traces::new(&config.traces)?;
+    Ok(piko_gateway::check_startup(config).await?)
 }
 
 /// A client for the local node's admin port.

@@ -234,3 +234,26 @@ fn stalled_tls_handshake_is_a_problem() {
     let (state, message) = check(&checks, "tls");
     assert!(state == "problem" && message.contains("no response") && code == Some(1), "{message}");
 }
+
+#[test]
+fn server_that_would_not_start_is_a_problem() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().display();
+    std::fs::write(dir.path().join("short"), "x").unwrap();
+    std::fs::write(dir.path().join("revocations.json"), "{").unwrap();
+    let ports = ["proxy", "upstream", "admin", "cluster.gossip", "cluster.peer"];
+    let ports = ports.map(|port| format!("--{port}.bind-addr={}", free_addr()));
+    for (flag, expected) in [
+        (format!("--data-dir={path}/new"), 0),
+        (format!("--data-dir={path}"), 1),
+        (format!("--data-dir={path}/short/data"), 1),
+        (format!("--cluster.secret-file={path}/short"), 1),
+        (format!("--proxy.error-pages.dir={path}/short"), 1),
+    ] {
+        let mut args = vec!["server", &flag];
+        args.extend(ports.iter().map(String::as_str));
+        let (checks, code) = doctor(&args);
+        assert_eq!(code, Some(expected), "{flag}: {checks:#?}");
+    }
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is created");
+}

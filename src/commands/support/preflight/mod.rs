@@ -30,6 +30,8 @@ pub(crate) struct Preflight {
     ports: Vec<(String, BindAddr, bool)>,
     /// Addresses to bind for UDP only.
     udp_ports: Vec<(String, SocketAddr)>,
+    /// The ports are not expected to be free.
+    ports_held: bool,
     server_tls: Vec<(String, ServerTlsConfig)>,
     client_tls: Vec<(String, ClientTlsConfig)>,
     /// Host names, with or without a port.
@@ -48,7 +50,7 @@ impl Preflight {
         all.extend(self.server_tls.iter().flat_map(|(key, tls)| files::server(key, tls)));
         all.extend(self.client_tls.iter().flat_map(|(key, tls)| files::client(key, tls)));
         all.extend(self.policies.iter().map(|invalid| Finding::new(&invalid.key, invalid.message.clone())));
-        if live {
+        if live && !self.ports_held {
             all.extend(self.ports.iter().filter_map(|(key, addr, udp)| net::free(key, addr, *udp)));
             all.extend(self.udp_ports.iter().filter_map(|(key, addr)| net::free_udp(key, *addr)));
             all.extend(self.hosts.iter().filter_map(|(key, host)| net::resolves(key, host)));

@@ -61,6 +61,11 @@ impl Preflight {
         preflight
     }
 
+    /// For a running node, which holds its own ports. Conflicts among them are still found.
+    pub(crate) fn with_ports_held(self, ports_held: bool) -> Preflight {
+        Preflight { ports_held, ..self }
+    }
+
     fn jwks(&mut self, key: String, endpoint: &str) {
         let path = endpoint.strip_prefix("file://").map(PathBuf::from);
         self.file(format!("{key}.jwks.endpoint"), path);
