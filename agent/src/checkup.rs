@@ -16,6 +16,7 @@ use tokio_rustls::TlsConnector;
 use crate::config::{AgentConfig, ConnectConfig, HttpScheme, Listener, ServiceAddr, Transport};
 use crate::dial::cluster::Cluster;
 use crate::dial::proxy_env;
+use crate::dial::token::Tokens;
 use crate::dial::{NodeConnection, Purpose};
 use crate::error::AgentError;
 #[doc(hidden)] // For `piko doctor`; not part of the stable API.
@@ -71,6 +72,18 @@ pub struct Trouble {
 pub fn proxy(connect: &ConnectConfig) -> Result<Option<String>, AgentError> {
     let url = connect.parsed_url().map_err(AgentError::Config)?;
     Ok(proxy_env::proxy(connect, &url)?.map(|proxy| proxy.name()))
+}
+
+/// The token that a node would get, if it can be read. For `piko`; not part of the stable API.
+#[doc(hidden)]
+pub async fn token(connect: &ConnectConfig) -> Option<String> {
+    let bearer = |name: http::HeaderName| {
+        Some(connect.headers.map().get(name)?.to_str().ok()?.split_once(' ')?.1.to_owned())
+    };
+    if let Some(token) = bearer(piko_wire::headers::AUTHORIZATION) {
+        return Some(token);
+    }
+    Tokens::new(connect).ok()?.fetch().await.ok()?.or_else(|| bearer(http::header::AUTHORIZATION))
 }
 
 /// Performs the tunnel handshake over one transport and disconnects, without registering listeners.
