@@ -18,9 +18,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixStream};
 use crate::piko;
 use crate::tunnels::tcp::forward;
 
-const KEY: &str = "a-key-that-only-these-tests-sign-with";
+pub(crate) const KEY: &str = "a-key-that-only-these-tests-sign-with";
 
-fn token(endpoint: &str) -> String {
+pub(crate) fn token(endpoint: &str) -> String {
     let key = jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes());
     jsonwebtoken::encode(&Default::default(), &json!({"piko": {"endpoints": [endpoint]}}), &key).unwrap()
 }

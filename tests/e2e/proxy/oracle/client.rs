@@ -35,7 +35,13 @@ fn common_headers(case: &Case) -> Headers {
 }
 
 /// Sends the case over HTTP/1 and reads the response. With `again`, also checks that the connection is reusable.
-pub(super) async fn send_http1(to: SocketAddr, case: &Case, again: bool) -> Result<ReadMessage, Error> {
+/// `origin` precedes the target, for a forward proxy.
+pub(super) async fn send_http1(
+    to: SocketAddr,
+    origin: &str,
+    case: &Case,
+    again: bool,
+) -> Result<ReadMessage, Error> {
     let version = u8::from(case.version != Version::Http10);
     let mut headers = vec![("Host".to_owned(), HOST.to_owned())];
     headers.extend(common_headers(case));
@@ -58,7 +64,7 @@ pub(super) async fn send_http1(to: SocketAddr, case: &Case, again: bool) -> Resu
     if !connection.is_empty() {
         headers.push(("Connection".into(), connection.join(", ")));
     }
-    let line = format!("{} {} HTTP/1.{version}", case.method, case.target);
+    let line = format!("{} {origin}{} HTTP/1.{version}", case.method, case.target);
     let head = head(&line, &headers, &case.framing, case.body.0.len());
     let mut stream = TcpStream::connect(to).await?;
     stream.set_nodelay(true)?;
@@ -98,7 +104,7 @@ pub(super) async fn send_http1(to: SocketAddr, case: &Case, again: bool) -> Resu
         }
     };
     if again {
-        let next = format!("GET /again HTTP/1.1\r\nHost: {HOST}\r\nX-Piko-Endpoint: oracle\r\n\r\n");
+        let next = format!("GET {origin}/again HTTP/1.1\r\nHost: {HOST}\r\nX-Piko-Endpoint: oracle\r\n\r\n");
         let next = async {
             write.write_all(next.as_bytes()).await?;
             reader.response(false).await

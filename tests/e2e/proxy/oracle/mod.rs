@@ -6,6 +6,7 @@
 
 #![allow(clippy::print_stderr, reason = "prints the seed that reproduces a failure")]
 
+mod access;
 mod case;
 mod client;
 mod recorder;
@@ -15,15 +16,19 @@ mod wire;
 
 use std::net::SocketAddr;
 
-use piko_test_support::program::{Node, Program, agent, cluster};
-use piko_test_support::within;
+use piko_test_support::program::{Node, Program, cluster};
+use piko_test_support::{eventually, free_addr, within};
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestRng, TestRunner};
+use serde_json::json;
 
+use access::{Access, tls_relay};
 use case::{Body, Case, Framing, Headers, Version, nominated};
 use recorder::Recorder;
 use wire::ReadMessage;
 
+use crate::agent::destinations::{KEY, token};
+use crate::certificates::tls::Files;
 use crate::piko;
 
 /// Enough to cover each pair of choices in a few seconds. 100,000 cases take half an hour.
@@ -145,7 +150,7 @@ fn sorted(mut seen: ReadMessage) -> ReadMessage {
 /// Runs a case. Returns the normalized request seen by the service and response seen by the client.
 async fn exchange(
     case: &Case,
-    to: SocketAddr,
+    (to, origin): (SocketAddr, &str),
     recorder: &Recorder,
     direct: bool,
 ) -> Result<(ReadMessage, ReadMessage), String> {
@@ -155,7 +160,7 @@ async fn exchange(
         _ if use_http2 => client::send_http2(to, case).await,
         version => {
             let stays = version != Version::Http10 && !case.response.early && !direct;
-            client::send_http1(to, case, stays).await
+            client::send_http1(to, origin, case, stays).await
         }
     };
     let response = result.map_err(|error| format!("no answer: {error}"))?;
@@ -163,7 +168,8 @@ async fn exchange(
         return Err(format!("answered {code} instead of its service"));
     }
     let mut recorded = recorder.recorded().ok_or("the service has read nothing")?;
-    check_request_id(&mut recorded, case, direct)?;
+    recorded.validate().and(response.validate())?;
+    check_request_id(&mut recorded, case, direct || !origin.is_empty())?;
     if case.response.early {
         recorded.body = Body::default();
     }
@@ -177,38 +183,95 @@ fn number(variable: &str) -> Option<u64> {
 /// A recording service behind two nodes and an agent.
 struct Fixture {
     runtime: tokio::runtime::Runtime,
-    nodes: Vec<Node>,
+    access: Access,
+    /// For each node, where HTTP/1 and HTTP/2 clients connect.
+    addrs: Vec<[SocketAddr; 2]>,
+    /// What precedes the targets.
+    origin: String,
     recorder: Recorder,
-    _agent: Program,
+    _running: (Vec<Node>, Vec<Program>, Files),
 }
 
 impl Fixture {
     /// With `h2`, the service speaks HTTP/2.
-    fn open(h2: bool) -> Fixture {
+    fn open(h2: bool, access: Access) -> Fixture {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let (nodes, recorder, agent) = runtime.block_on(async {
-            // Scripted 503s cause no ejection, because the only upstream is never ejected.
-            let nodes = cluster(piko(), 2, &["--proxy.access-log.disable"]).await;
-            let recorder = if h2 { Recorder::start_h2().await } else { Recorder::start().await };
-            let scheme = if h2 { "h2c" } else { "http" };
-            let endpoint = format!("oracle/{scheme}://{}", recorder.addr);
-            let agent = agent(piko(), nodes[0].upstream, &endpoint, &["--access-log.disable"]);
-            for node in &nodes {
-                node.routes("oracle", 200).await;
+        let recorder =
+            runtime.block_on(async { if h2 { Recorder::start_h2().await } else { Recorder::start().await } });
+        let (files, service) =
+            (Files::make(), format!("{}://{}", if h2 { "h2c" } else { "http" }, recorder.addr));
+        let mut proxy = json!({"access_log": {"disable": true}});
+        let (mut listener, mut origin) = (json!({"endpoint_id": "oracle", "addr": service}), String::new());
+        match access {
+            Access::Plain => {}
+            Access::Tls => proxy["tls"] = json!({"cert": files.path("cert"), "key": files.path("key")}),
+            Access::Policies => {
+                proxy["endpoints"] = json!({"oracle": {"compress": true, "routes": [{"path": "/moved-away", "redirect": "/"}]}});
             }
-            (nodes, recorder, agent)
-        });
-        Fixture { runtime, nodes, recorder, _agent: agent }
+            Access::ForwardProxy => {
+                proxy["auth"] = json!({"hmac_secret_key": KEY});
+                listener =
+                    json!({"endpoint_id": "oracle", "protocol": "tcp", "destinations": [recorder.addr]});
+                origin = service;
+            }
+        }
+        let config = |name: &str, config: serde_json::Value| {
+            std::fs::write(files.path(name), config.to_string()).unwrap();
+            files.flag("config.path", name)
+        };
+        // Scripted 503s cause no ejection, because the only upstream is never ejected.
+        let nodes = runtime.block_on(cluster(
+            piko(),
+            2,
+            &[&config(
+                "server.yaml",
+                json!({"proxy": proxy, "cluster": {"secret": if access == Access::Tls { KEY } else { "" }}}),
+            )],
+        ));
+        let url = |addr| format!("--connect.url=http://{addr}");
+        let agent = config("agent.yaml", json!({"listeners": [listener], "access_log": {"disable": true}}));
+        let mut programs = vec![Program::start(piko(), &["agent".into(), agent, url(nodes[0].upstream)])];
+        let addrs = Vec::from_iter(nodes.iter().map(|node| match access {
+            Access::Plain | Access::Policies => [node.proxy; 2],
+            Access::Tls => {
+                ["http/1.1", "h2"].map(|alpn| runtime.block_on(tls_relay(node.proxy, &files, alpn)))
+            }
+            Access::ForwardProxy => {
+                let addr = free_addr();
+                let args = [
+                    "forward",
+                    "proxy",
+                    &addr.to_string(),
+                    "oracle",
+                    &url(node.proxy),
+                    "--connect.token",
+                    &token("oracle"),
+                ]
+                .map(str::to_owned);
+                programs.push(Program::start(piko(), &args));
+                [addr; 2]
+            }
+        }));
+        let probe = table::cases().swap_remove(0);
+        for [addr, _] in &addrs {
+            runtime.block_on(eventually("the node routes", || async {
+                client::send_http1(*addr, &origin, &probe, false).await.ok().filter(|seen| seen.line == "200")
+            }));
+        }
+        Fixture { runtime, access, addrs, origin, recorder, _running: (nodes, programs, files) }
     }
 
     /// Sends a case directly and through the tunnel, and fails if the service or client sees a difference.
     fn compare(&self, case: &Case) -> Result<(), String> {
         self.runtime.block_on(within(&format!("{case:?}"), async {
-            let direct = exchange(case, self.recorder.addr, &self.recorder, true).await;
+            let direct = exchange(case, (self.recorder.addr, ""), &self.recorder, true).await;
             let (recorded, read) = direct.map_err(|e| format!("directly: {e}"))?;
-            let node = &self.nodes[usize::from(case.relayed)];
-            let (recorded_through, read_through) = exchange(case, node.proxy, &self.recorder, false).await?;
+            let to = self.addrs[usize::from(case.relayed)][usize::from(case.version == Version::Http2)];
+            let (mut recorded_through, mut read_through) =
+                exchange(case, (to, &self.origin), &self.recorder, false).await?;
+            self.access.undo(&mut recorded_through, &recorded);
+            self.access.undo(&mut read_through, &read);
             if recorded != recorded_through {
                 return Err(format!("the service reads\n{recorded_through:#?}\ninstead of\n{recorded:#?}"));
             }
@@ -221,9 +284,10 @@ impl Fixture {
 }
 
 /// Runs random cases from `strategy` against an HTTP/2 or HTTP/1 service.
-fn compare_all(h2: bool, strategy: &impl Strategy<Value = Case>) {
-    let fixture = Fixture::open(h2);
-    let cases = number("PIKO_ORACLE_CASES").and_then(|n| n.try_into().ok()).unwrap_or(CASES);
+fn compare_all(h2: bool, access: Access, strategy: &impl Strategy<Value = Case>) {
+    let fixture = Fixture::open(h2, access);
+    let default = if access == Access::Plain { CASES } else { CASES / 3 };
+    let cases = number("PIKO_ORACLE_CASES").and_then(|n| n.try_into().ok()).unwrap_or(default);
     let seed = number("PIKO_ORACLE_SEED").unwrap_or(SEED);
     eprintln!("PIKO_ORACLE_SEED={seed} PIKO_ORACLE_CASES={cases}");
     let mut bytes = [1; 16];
@@ -231,7 +295,8 @@ fn compare_all(h2: bool, strategy: &impl Strategy<Value = Case>) {
     let config = Config { cases, failure_persistence: None, max_shrink_iters: 2_000, ..Config::default() };
     // Bodies consume many random numbers and need no unpredictability, so use the fast generator.
     let mut runner = TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::XorShift, &bytes));
-    let outcome = runner.run(strategy, |case| fixture.compare(&case).map_err(TestCaseError::fail));
+    let outcome =
+        runner.run(strategy, |case| fixture.compare(&access.adapt(case)).map_err(TestCaseError::fail));
     if let Err(failure) = outcome {
         panic!("PIKO_ORACLE_SEED={seed}: {failure}");
     }
@@ -239,19 +304,34 @@ fn compare_all(h2: bool, strategy: &impl Strategy<Value = Case>) {
 
 #[test]
 fn tunnel_is_transparent_to_an_http1_service() {
-    compare_all(false, &case::cases());
+    compare_all(false, Access::Plain, &case::cases());
+}
+
+#[test]
+fn tls_is_transparent() {
+    compare_all(false, Access::Tls, &case::cases());
+}
+
+#[test]
+fn routes_and_compression_are_transparent() {
+    compare_all(false, Access::Policies, &case::cases());
+}
+
+#[test]
+fn forward_proxy_is_transparent() {
+    compare_all(false, Access::ForwardProxy, &case::cases());
 }
 
 #[test]
 fn tunnel_is_transparent_to_an_http2_service() {
-    compare_all(true, &case::cases_for_h2_services());
+    compare_all(true, Access::Plain, &case::cases_for_h2_services());
 }
 
 /// Covers every combination of method, version and framing, against both kinds of service.
 #[test]
 fn every_method_version_and_framing_is_preserved() {
     for h2 in [false, true] {
-        let fixture = Fixture::open(h2);
+        let fixture = Fixture::open(h2, Access::Plain);
         for case in table::cases() {
             if let Err(difference) = fixture.compare(&case) {
                 panic!("HTTP/2 service: {h2}\n{case:#?}\n{difference}");

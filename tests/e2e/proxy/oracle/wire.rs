@@ -22,6 +22,24 @@ pub(super) struct ReadMessage {
 }
 
 impl ReadMessage {
+    /// Refuses what a strict server does: a repeated singleton header, ambiguous framing and invalid characters.
+    pub(super) fn validate(&self) -> Result<(), String> {
+        const SINGLE: [&str; 7] = [
+            "host",
+            "content-length",
+            "transfer-encoding",
+            "upgrade",
+            "x-forwarded-for",
+            "x-forwarded-host",
+            "x-forwarded-proto",
+        ];
+        let count = |name: &str| self.headers.iter().filter(|(other, _)| other == name).count();
+        let is_valid = SINGLE.iter().all(|name| count(name) <= 1)
+            && count("content-length") + count("transfer-encoding") <= 1
+            && super::client::map(&self.headers).is_ok();
+        if is_valid { Ok(()) } else { Err(format!("malformed or repeated headers: {:?}", self.headers)) }
+    }
+
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
     }
