@@ -5,10 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use piko_wire::failure::{self, LOGIN_REQUIRED};
 use piko_wire::headers;
-
-/// The error code for an unauthenticated request.
-const CODE: &str = "login_required";
 
 /// A listener's credentials.
 #[derive(Clone)]
@@ -51,8 +49,12 @@ fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
 }
 
 /// Responds with 401 and a Basic challenge.
-pub(crate) fn challenge(respond: &mut SendResponse<Bytes>, method: &Method) -> StatusCode {
-    let body = Bytes::from(format!("{{\"error\":\"log in with user and password\",\"code\":\"{CODE}\"}}\n"));
+pub(crate) fn challenge(
+    respond: &mut SendResponse<Bytes>,
+    method: &Method,
+    request_id: Option<&HeaderValue>,
+) -> StatusCode {
+    let body = Bytes::from(failure::body(LOGIN_REQUIRED.message, LOGIN_REQUIRED.code, None, request_id));
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::UNAUTHORIZED;
     let out = response.headers_mut();
@@ -60,7 +62,7 @@ pub(crate) fn challenge(respond: &mut SendResponse<Bytes>, method: &Method) -> S
     out.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     out.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
     out.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    out.insert(headers::ERROR, HeaderValue::from_static(CODE));
+    out.insert(headers::ERROR, HeaderValue::from_static(LOGIN_REQUIRED.code));
     let is_head = *method == Method::HEAD;
     if let Ok(mut send) = respond.send_response(response, is_head)
         && !is_head

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use piko_wire::failure::Failure as AgentFailure;
+use piko_wire::failure::{Failure as AgentFailure, LOGIN_REQUIRED};
 use piko_wire::{grpc, headers};
 use pingora_error::Result;
 use pingora_http::ResponseHeader;
@@ -85,7 +85,7 @@ impl Pages {
         let nodes = Failure::ALL.iter().map(|failure| (failure.reply(), failure.page_message()));
         let nodes: Vec<_> =
             nodes.map(|(row, message)| Row { status: row.status, code: row.code, message }).collect();
-        let agents = AgentFailure::ALL.iter().map(|failure| failure.row());
+        let agents = AgentFailure::ALL.iter().map(|failure| failure.row()).chain([LOGIN_REQUIRED]);
         let agents: Vec<_> =
             agents.map(|row| Row { status: row.status, code: row.code, message: row.message }).collect();
         let known = |name: &str| {

@@ -18,7 +18,7 @@ use http::{StatusCode, header};
 use piko_policy::Stop;
 use piko_policy::head::edit_headers;
 use piko_tunnel::boxed::boxed;
-use piko_wire::failure::Failure as AgentFailure;
+use piko_wire::failure::{Failure as AgentFailure, LOGIN_REQUIRED};
 use piko_wire::{Protocol, headers};
 use pingora_core::upstreams::peer::HttpPeer;
 use pingora_error::{Error, Result};
@@ -242,5 +242,6 @@ fn response_head(session: &Session) -> Option<&ResponseHeader> {
 /// The error code of a response that the agent generated in place of its service.
 fn agent_error_code(session: &Session) -> Option<&'static str> {
     let code = response_head(session)?.headers.get(headers::ERROR)?;
-    AgentFailure::of(code.as_bytes()).map(|failure| failure.row().code)
+    let login = (code == LOGIN_REQUIRED.code).then_some(LOGIN_REQUIRED.code);
+    AgentFailure::of(code.as_bytes()).map(|failure| failure.row().code).or(login)
 }

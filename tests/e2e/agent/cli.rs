@@ -62,6 +62,9 @@ async fn served_directory_requires_basic_auth() {
         let refused = fetch("/", more).await;
         assert_eq!((refused.status, refused.header("x-piko-error")), (401, "login_required"), "{more:?}");
         assert!(refused.header("www-authenticate").starts_with("Basic realm="), "{more:?}");
+        assert!(refused.text().contains(refused.header("x-request-id")), "{refused:?}");
+        let is_page = refused.header("content-type").starts_with("text/html");
+        assert_eq!(is_page, more.contains(&("accept", "text/html")));
     }
     let good = ("authorization", "Basic bWU6c2VjcmV0IHdvcmQ=");
     let page = fetch("/", &[good]).await;

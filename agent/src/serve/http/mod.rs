@@ -109,7 +109,7 @@ pub(crate) async fn serve(
         recording.body_unread();
     }
     let served = match head {
-        _ if unauthorized => Ok(basic_auth::challenge(&mut respond, &method).into()),
+        _ if unauthorized => Ok(basic_auth::challenge(&mut respond, &method, request_id.as_ref()).into()),
         Err(failure) => Err(failure.into()),
         Ok((response_rewriter, head)) => {
             let (respond, ctx) = (&mut respond, ctx(response_rewriter));

@@ -79,6 +79,10 @@ pub struct Row {
     pub hint: &'static str,
 }
 
+/// The challenge of a listener's `basic_auth`. It is not a [`Failure`], since it says nothing about the service.
+pub const LOGIN_REQUIRED: Row =
+    row(StatusCode::UNAUTHORIZED, "login_required", "log in with user and password", "");
+
 impl Failure {
     /// All failures.
     pub const ALL: [Failure; 28] = [
