@@ -7,6 +7,7 @@ pub(crate) mod exchange;
 pub(crate) mod h1;
 pub(crate) mod h2;
 pub(crate) mod head;
+mod page_text;
 pub(crate) mod pages;
 pub(crate) mod raw;
 pub(crate) mod session;

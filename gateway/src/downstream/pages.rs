@@ -15,7 +15,8 @@ use pingora_http::ResponseHeader;
 
 use piko_policy::Failure;
 
-const BUILTIN_PAGE: &str = include_str!("page.html");
+use super::page_text;
+
 /// Template variable for the request ID.
 const ID_PLACEHOLDER: &str = "{{request_id}}";
 /// Maximum page size, in bytes. A page is sent with every error and kept in memory once per error code.
@@ -147,7 +148,7 @@ impl Row {
     /// Selects the template by code, then status, then `error.html`, then the built-in page.
     fn page(&self, files: &HashMap<String, String>) -> Page {
         let file = [self.code, self.status.as_str(), "error"].into_iter().find_map(|name| files.get(name));
-        let text = file.map_or(BUILTIN_PAGE, String::as_str);
+        let text = file.cloned().unwrap_or_else(|| page_text::template(self.code, self.status));
         let text = text.replace("{{status}}", self.status.as_str());
         let text = text.replace("{{code}}", self.code).replace("{{words}}", self.message);
         Page { builtin: file.is_none(), has_id: text.contains(ID_PLACEHOLDER), body: text.into() }

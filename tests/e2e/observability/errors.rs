@@ -88,6 +88,8 @@ async fn browsers_get_an_error_page_from_node_and_agent() {
                 let text = page.text();
                 assert!(text.contains(message) && text.contains(code) && text.contains("502"), "{text}");
                 assert!(!text.contains("{{"), "{text}");
+                let hop = if endpoint == "down" { "Service" } else { "Agent" };
+                assert!(text.contains(&format!(r#"class="failed"><b>{hop}<"#)), "{text}");
                 assert!(text.contains(page.header("x-request-id")), "the page shows the request ID: {text}");
             }
             let head = send(node.proxy, "HEAD", "/", &headers, Bytes::new()).await.unwrap();
