@@ -76,7 +76,7 @@ async fn agents_of_all_nodes_are_filtered_and_paged() {
         ] {
             assert_eq!(names(&page(node, query).await), expected, "{query}");
         }
-        for query in ["tennant=acme", "limit=0", "limit=1001", "after=x"] {
+        for query in ["tennant=acme", "tenant=", "subject=", "label=", "limit=0", "limit=1001", "after=x"] {
             assert_eq!(
                 get(node.admin, &format!("/status/cluster/agents?{query}"), &[]).await.unwrap().status,
                 400,

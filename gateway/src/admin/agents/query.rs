@@ -9,6 +9,7 @@ use crate::events::AgentIdentity;
 const DEFAULT_LIMIT: usize = 100;
 /// Keeps a node's page below 2 MiB with the largest labels.
 const MAX_LIMIT: usize = 1000;
+const FILTERS: [&str; 5] = ["name", "tenant", "subject", "version", "label"];
 const PARAMETERS: [&str; 9] =
     ["name", "tenant", "subject", "version", "label", "find", "limit", "after", "forward"];
 
@@ -33,6 +34,11 @@ impl AgentQuery {
         if let Some((name, _)) = pairs().find(|(name, _)| !PARAMETERS.contains(&&**name)) {
             return Err(format!("unknown parameter {name:.64?}; use {}", PARAMETERS.join(", ")));
         }
+        // So would an unset variable in a script.
+        if let Some((name, _)) = pairs().find(|(name, value)| value.is_empty() && FILTERS.contains(&&**name))
+        {
+            return Err(format!("{name} is empty; give it a value, or omit it to match every agent"));
+        }
         let limit = value(query, "limit").map_or(Ok(DEFAULT_LIMIT), |limit| limit.parse());
         let limit = limit.ok().filter(|limit| (1..=MAX_LIMIT).contains(limit));
         let after = value(query, "after").map(|cursor| {
@@ -42,7 +48,7 @@ impl AgentQuery {
         Ok(AgentQuery {
             exact: ["name", "tenant", "subject", "version"].map(|name| value(query, name)),
             labels: pairs()
-                .filter(|(name, label)| name == "label" && !label.is_empty())
+                .filter(|(name, _)| name == "label")
                 .map(|(_, label)| label.into_owned())
                 .collect(),
             search: value(query, "find").map(|_| Search::of(query)),
