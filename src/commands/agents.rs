@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use hyper::Method;
@@ -13,6 +14,8 @@ use crate::commands::support::process;
 
 /// The page size for `--all`, which is the largest that a node allows.
 const MAX_LIMIT: &str = "1000";
+/// The last second that RFC 3339 can express.
+const MAX_TIME: u64 = 253_402_300_799;
 
 /// List the agents that are connected to any node.
 #[derive(clap::Args)]
@@ -22,7 +25,7 @@ const MAX_LIMIT: &str = "1000";
 pub(crate) struct Args {
     #[command(flatten)]
     admin: AdminArgs,
-    /// Only agents with this text in their name, labels, subject, tenant, version, platform or ID.
+    /// Only agents with this text in their name, endpoints, labels, subject, tenant, version, platform or ID.
     #[arg(value_name = "TEXT")]
     find: Option<String>,
     /// Only agents with this name.
@@ -68,7 +71,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let filters = filters.into_iter().filter_map(|(key, value)| Some((key, value.as_deref()?)));
     let query: Vec<_> = filters.chain(args.label.iter().map(|label| ("label", label.as_str()))).collect();
     let page = process::block_on_current_thread(fetch(&admin, &query, args.after, args.all))??;
-    let rows: Vec<_> = page["agents"].as_array().into_iter().flatten().map(row).collect();
+    let mut rows: Vec<_> = page["agents"].as_array().into_iter().flatten().map(row).collect();
+    for column in ["tenant", "subject", "labels", "expires"] {
+        if rows.iter().all(|row| row[column].is_null() || row[column] == json!({})) {
+            rows.iter_mut()
+                .filter_map(Value::as_object_mut)
+                .for_each(|row| row.retain(|name, _| name != column));
+        }
+    }
     let shown = match args.json {
         true => crate::json::pretty(&page)?,
         false if rows.is_empty() => "no agent matches\n".to_owned(),
@@ -115,6 +125,12 @@ async fn fetch(
 
 fn row(agent: &Value) -> Value {
     let tunnels = agent["tunnels"].as_array().map_or(&[][..], Vec::as_slice);
+    let mut endpoints = agent["endpoints"].as_array().cloned().unwrap_or_default();
+    endpoints.extend(
+        agent["more_endpoints"].as_u64().filter(|more| *more > 0).map(|more| json!(format!("+{more}"))),
+    );
+    let expiry =
+        agent["token_expires_at"].as_u64().map(|at| UNIX_EPOCH + Duration::from_secs(at.min(MAX_TIME)));
     json!({
         "name": if agent["name"].is_null() { &agent["agent_id"] } else { &agent["name"] },
         "tenant": agent["tenant"],
@@ -122,11 +138,14 @@ fn row(agent: &Value) -> Value {
         "labels": agent["labels"],
         "version": agent["version"],
         "platform": agent["platform"],
+        "id": agent["agent_id"],
+        "endpoints": endpoints,
         "tunnels": match tunnels.iter().filter(|tunnel| tunnel["suspended"] == true).count() {
             0 => json!(tunnels.len()),
             suspended => json!(format!("{} ({suspended} suspended)", tunnels.len())),
         },
         "connected": agent["connected_at"],
+        "expires": expiry.map(|at| humantime::format_rfc3339_seconds(at).to_string()),
         "in": size(&agent["bytes_in"]),
         "out": size(&agent["bytes_out"]),
     })

@@ -35,7 +35,7 @@ pub(super) fn collect(state: &State, query: Option<&str>) -> NodeStats {
     let search = Search::of(query);
     let mut tunnels = view::tunnels(state);
     tunnels.sort_by_cached_key(|tunnel| {
-        let mut texts = tunnel.endpoints.iter().chain([&tunnel.agent, &tunnel.addr]);
+        let mut texts = tunnel.endpoints.iter().chain([&tunnel.agent, &tunnel.addr]).chain(&tunnel.name);
         Reverse((texts.any(|text| search.is_in(text)), tunnel.inflight))
     });
     tunnels.truncate(MAX_TUNNELS);

@@ -189,6 +189,9 @@ pub(super) fn agents(state: &State) -> Vec<AgentRow> {
 pub(super) struct TunnelDetails {
     id: TargetId,
     pub(super) agent: String,
+    /// The agent's name, if reported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) name: Option<String>,
     /// The agent's version, if reported.
     version: Option<String>,
     pub(super) addr: String,
@@ -254,6 +257,9 @@ pub(super) fn tunnels(state: &State) -> Vec<TunnelDetails> {
         if upstream.has_policy {
             row.with_policy.insert(upstream.route.to_string());
         }
+    }
+    for (id, agent, _) in state.tunnels.agents() {
+        rows.entry(id).and_modify(|row| row.name.clone_from(&agent.info.name));
     }
     rows.into_values().collect()
 }

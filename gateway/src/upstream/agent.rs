@@ -17,7 +17,7 @@ pub(crate) struct Agent {
     pub(super) id: String,
     /// The version that it reports.
     pub(super) version: Option<String>,
-    pub(super) info: AgentInfo,
+    pub(crate) info: AgentInfo,
     /// The tenant and endpoints that its token grants.
     pub(super) admitted: Grant,
     /// The name under which it adds lanes.
@@ -54,6 +54,11 @@ impl Agent {
             subject: self.admitted.claims().and_then(|claims| Some(claims.subject()?.to_owned())),
             version: self.version.clone(),
         }
+    }
+
+    /// The `exp` claim of its current token, in seconds since the epoch.
+    pub(crate) fn token_expires_at(&self) -> Option<u64> {
+        Some(self.admitted.claims()?.json().get("exp")?.as_f64()? as u64)
     }
 
     pub(crate) fn usage(&self) -> TunnelUsage {

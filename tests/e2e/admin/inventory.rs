@@ -72,6 +72,7 @@ async fn agents_of_all_nodes_are_filtered_and_paged() {
             ("subject=site-4", &["a.1"]),
             ("label=odd%3D1&label=rack", &["a", "a-1", all[5]]),
             ("name=a&version=0.0.0", &[]),
+            ("find=web4", &["a.1"]),
             ("find=RACK%3D0", &["B"]),
         ] {
             assert_eq!(names(&page(node, query).await), expected, "{query}");
@@ -88,7 +89,10 @@ async fn agents_of_all_nodes_are_filtered_and_paged() {
     let (table, hint) =
         (String::from_utf8(listed.stdout).unwrap(), String::from_utf8(listed.stderr).unwrap());
     assert!(
-        table.lines().count() == 6 && table.contains("odd=0 rack=4") && hint.contains("--after"),
+        table.lines().count() == 6
+            && table.contains("odd=0 rack=4")
+            && table.contains("acme/web3")
+            && hint.contains("--after"),
         "{table}{hint}"
     );
 
@@ -142,6 +146,7 @@ async fn token_command_is_retried_and_run_again_before_the_token_expires() {
         })
         .await;
         assert_eq!(row["labels"], json!({"rack": "12"}));
+        assert_eq!(row["token_expires_at"], claims["exp"]);
         assert!(row["name"].is_string() && !agent.log().contains(&token));
     }
 }

@@ -5,7 +5,7 @@
 
 mod query;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -19,6 +19,8 @@ use crate::events::{AgentIdentity, TunnelUsage};
 use query::{AgentQuery, Key};
 
 pub(super) const PATH: &str = "/status/cluster/agents";
+/// Endpoint names per row. An agent may have thousands.
+const MAX_ENDPOINTS: usize = 8;
 
 #[derive(Serialize, Deserialize)]
 struct Page {
@@ -38,6 +40,12 @@ struct AgentRow {
     /// The sums of its open tunnels.
     bytes_in: u64,
     bytes_out: u64,
+    #[serde(default)]
+    endpoints: Vec<String>,
+    #[serde(default)]
+    more_endpoints: usize,
+    /// The earliest of its tunnels, in seconds since the epoch.
+    token_expires_at: Option<u64>,
     tunnels: Vec<TunnelRow>,
 }
 
@@ -97,16 +105,31 @@ pub(super) async fn collect(query: Option<&str>, state: &State) -> AdminResponse
 fn local_rows(query: &AgentQuery, state: &State) -> Rows {
     let (mut rows, node) =
         (Rows { rows: BTreeMap::new(), limit: query.limit, has_more: false }, state.table.local_id());
+    let mut by_tunnel = BTreeMap::<_, BTreeSet<String>>::new();
+    for upstream in state.registry.endpoints().into_values().flatten() {
+        by_tunnel.entry(upstream.tunnel).or_default().insert(upstream.route.endpoint.to_string());
+    }
     for (id, tunnel, listeners) in state.tunnels.agents() {
+        let names = by_tunnel.remove(&id).unwrap_or_default();
         let agent = tunnel.identity();
         let key = query::key(&agent);
-        if query.after.as_ref().is_none_or(|after| key > *after) && query.matches(&agent) {
+        if query.after.as_ref().is_none_or(|after| key > *after) && query.matches(&agent, &names) {
             let usage = tunnel.usage();
             let (connected_at, bytes_in, bytes_out) =
                 (usage.connected_at.clone(), usage.bytes_in, usage.bytes_out);
             let suspended = state.tunnels.if_suspended(&tunnel).is_some();
             let tunnels = vec![TunnelRow { node: node.clone(), id: id.into(), listeners, suspended, usage }];
-            rows.add(key, AgentRow { agent, connected_at, bytes_in, bytes_out, tunnels });
+            let row = AgentRow {
+                agent,
+                connected_at,
+                bytes_in,
+                bytes_out,
+                more_endpoints: names.len().saturating_sub(MAX_ENDPOINTS),
+                endpoints: names.into_iter().take(MAX_ENDPOINTS).collect(),
+                token_expires_at: tunnel.token_expires_at(),
+                tunnels,
+            };
+            rows.add(key, row);
         }
     }
     rows
@@ -118,6 +141,11 @@ impl Rows {
             row.connected_at = row.connected_at.min(known.connected_at);
             row.bytes_in = row.bytes_in.saturating_add(known.bytes_in);
             row.bytes_out = row.bytes_out.saturating_add(known.bytes_out);
+            row.token_expires_at = row.token_expires_at.into_iter().chain(known.token_expires_at).min();
+            // An agent's tunnels have the same listeners, unless one is starting, draining or suspended.
+            if (known.endpoints.len(), known.more_endpoints) > (row.endpoints.len(), row.more_endpoints) {
+                (row.endpoints, row.more_endpoints) = (known.endpoints, known.more_endpoints);
+            }
             row.tunnels.splice(..0, known.tunnels);
         }
         self.rows.insert(key, row);

@@ -1,5 +1,7 @@
 //! The filters and the page of `GET /status/cluster/agents`.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
@@ -57,7 +59,7 @@ impl AgentQuery {
         })
     }
 
-    pub(super) fn matches(&self, agent: &AgentIdentity) -> bool {
+    pub(super) fn matches(&self, agent: &AgentIdentity, endpoints: &BTreeSet<String>) -> bool {
         let (fields, labels) =
             ([&agent.info.name, &agent.tenant, &agent.subject, &agent.version], &agent.info.labels);
         let has_label = |label: &String| match label.split_once('=') {
@@ -65,8 +67,12 @@ impl AgentQuery {
             None => labels.contains_key(label),
         };
         let is_found = |search: &Search| {
-            let mut texts =
-                fields.into_iter().chain([&agent.info.platform]).flatten().chain([&agent.agent_id]);
+            let mut texts = fields
+                .into_iter()
+                .chain([&agent.info.platform])
+                .flatten()
+                .chain([&agent.agent_id])
+                .chain(endpoints);
             texts.any(|text| search.is_in(text))
                 || labels.iter().any(|(key, value)| search.is_in(&format!("{key}={value}")))
         };
