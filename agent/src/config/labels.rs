@@ -54,7 +54,10 @@ impl<'de> Visitor<'de> for LabelsVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Labels, A::Error> {
         let mut labels = Labels::default();
-        while let Some((key, Text(value))) = map.next_entry()? {
+        while let Some(key) = map.next_key::<String>()? {
+            let invalid =
+                |_| A::Error::custom(format!("the label {key:?} must be text or a number; quote its value"));
+            let Text(value) = map.next_value().map_err(invalid)?;
             labels.0.insert(key, value);
         }
         Ok(labels)

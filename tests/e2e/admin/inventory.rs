@@ -150,3 +150,11 @@ async fn token_command_is_retried_and_run_again_before_the_token_expires() {
         assert!(row["name"].is_string() && !agent.log().contains(&token));
     }
 }
+
+#[test]
+fn an_invalid_label_is_named() {
+    let dir = TempDir::new().unwrap();
+    let file = config(&dir, "agent.yaml", &json!({"connect": {"labels": {"prod": true}}}));
+    let message = String::from_utf8(run(piko(), &["agent", &file]).stderr).unwrap();
+    assert!(message.contains(r#"the label "prod""#), "{message}");
+}
