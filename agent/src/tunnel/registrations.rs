@@ -99,7 +99,7 @@ impl Registrations {
             changes = self.listeners.changed() => self.apply(changes),
             () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => {
                 self.retry_at = None;
-                std::mem::take(&mut self.refused).into_iter().map(|entry| self.request(entry)).collect()
+                std::mem::take(&mut self.refused).into_iter().flat_map(|entry| self.request(entry)).collect()
             }
             () = sleep_until(self.overlap_until.unwrap_or_else(Instant::now)), if self.overlap_until.is_some() => {
                 self.overlap_until = None;
@@ -131,14 +131,14 @@ impl Registrations {
             // A node routes to a listener before its confirmation arrives.
             self.services.insert(entry.id, entry.service.clone());
             let previous = replaced.remove(&entry.service.endpoint);
-            messages.push(self.request(entry));
+            messages.extend(self.request(entry));
             // Also if the node refuses the new listener, which may have been meant to restrict access.
             messages.extend(previous.map(|id| Message::Unlisten { id }));
         }
         messages
     }
 
-    fn request(&mut self, entry: Arc<Entry>) -> Message {
+    fn request(&mut self, entry: Arc<Entry>) -> Vec<Message> {
         let service = &entry.service;
         let message = Message::Listen {
             id: entry.id,
@@ -151,8 +151,9 @@ impl Registrations {
             previous_port: Some(service.granted_port.load(Relaxed)).filter(|port| *port != 0),
             udp: service.udp,
         };
+        let basic_auth = service.basic_auth.is_some().then_some(Message::BasicAuth { id: entry.id });
         self.pending.insert(entry.id, entry);
-        message
+        std::iter::once(message).chain(basic_auth).collect()
     }
 
     /// Handles the node's response to a `listen`. Returns the listener if it is now registered, and whether the node

@@ -126,6 +126,11 @@ pub enum Message {
         /// Human-readable reason, for the agent's log.
         message: String,
     },
+    /// Agent: it checks a password for the listener that it has just requested. For display only.
+    BasicAuth {
+        /// The listener ID from [`Message::Listen`].
+        id: u64,
+    },
     /// Agent: stop routing to a listener. Streams in flight continue.
     Unlisten {
         /// The listener ID from [`Message::Listen`].

@@ -45,6 +45,8 @@ pub(crate) struct Upstream {
     status: AtomicU8,
     /// The agent's health check reports the service as down.
     down: AtomicBool,
+    /// The agent reports that it checks a password.
+    basic_auth: AtomicBool,
     /// Allocated at the first failure: most upstreams never have one.
     pub(super) health: LazyLock<Box<Mutex<Health>>>,
 }
@@ -76,6 +78,7 @@ impl Upstream {
             successes,
             status,
             down,
+            basic_auth: AtomicBool::new(false),
             health: LazyLock::new(Box::default),
         })
     }
@@ -83,6 +86,14 @@ impl Upstream {
     /// The combined status from outlier detection and the agent's health check.
     pub(super) fn status(&self) -> UpstreamStatus {
         if self.is_down() { UpstreamStatus::Ejected } else { self.passive_status() }
+    }
+
+    pub(super) fn has_basic_auth(&self) -> bool {
+        self.basic_auth.load(Relaxed)
+    }
+
+    pub(super) fn set_basic_auth(&self, is_checked: bool) {
+        self.basic_auth.store(is_checked, Relaxed);
     }
 
     pub(super) fn is_down(&self) -> bool {

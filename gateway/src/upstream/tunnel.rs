@@ -337,6 +337,9 @@ impl Listeners<'_> {
                 self.reports.forget(id);
                 self.entry.set_listeners(self.open.len());
             }
+            Message::BasicAuth { id } => {
+                self.open.get(&id).into_iter().for_each(Registration::set_basic_auth)
+            }
             Message::Leaving => self.leaving.start(&mut self.open),
             Message::Health { id: Some(id), healthy: Some(healthy), .. } => {
                 let is_deferred = self.reports.defer(id, healthy);

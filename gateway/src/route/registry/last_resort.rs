@@ -15,6 +15,7 @@ impl Registration {
         };
         let upstream = Upstream::new(old.target.clone(), old.route.clone(), options);
         upstream.set_down(old.is_down());
+        upstream.set_basic_auth(old.has_basic_auth());
         self.registry.change(&old.route, |all| all.push(upstream.clone()));
         *self = Registration { registry: self.registry.clone(), upstream };
     }

@@ -309,6 +309,10 @@ impl Registration {
         &self.upstream.route
     }
 
+    pub(crate) fn set_basic_auth(&self) {
+        self.upstream.set_basic_auth(true);
+    }
+
     /// Removes the upstream from routing, on all nodes. A tunnel's other listeners on the endpoint stay.
     pub(crate) fn withdraw(&self) {
         self.registry.change(self.route(), |all| all.retain(|other| !Arc::ptr_eq(other, &self.upstream)));
