@@ -33,6 +33,8 @@ pub(crate) struct Entry {
     /// It has a public port, or selects the endpoint by SNI.
     pub(crate) is_for_tcp: bool,
     pub(crate) is_dynamic: bool,
+    /// A route lets anonymous clients through to a service.
+    pub(crate) has_public_route: bool,
 }
 
 /// A compiled entry from a dynamic source. Its clones share their rate limits.
@@ -77,6 +79,10 @@ impl Entry {
             protocol: config.protocol,
             is_for_tcp: config.port.is_some() || config.tls.is_some(),
             is_dynamic: false,
+            has_public_route: config
+                .routes
+                .iter()
+                .any(|route| route.public && route.redirect.is_none() && route.respond.is_none()),
         })
     }
 

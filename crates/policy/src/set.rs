@@ -55,7 +55,7 @@ pub struct PolicySet {
     /// The endpoints that routes lead to, folded.
     route_targets: PatternMap<()>,
     has_rules: bool,
-    anonymous_forward: bool,
+    pub(crate) anonymous_forward: bool,
     pub(crate) has_logins: bool,
     /// `None` if `proxy.logins` is empty, and in a set for simulations.
     pub(crate) logins: Option<Logins>,

@@ -62,6 +62,11 @@ pub(crate) trait PolicyStep: Send + Sync {
         false
     }
 
+    /// The names of its rules, if they keep out an anonymous client. For display.
+    fn guards(&self) -> Vec<&'static str> {
+        Vec::new()
+    }
+
     /// Its key, if a client could bypass it by sending HTTP over a TCP connection.
     fn http_only(&self) -> Option<&'static str> {
         None

@@ -11,6 +11,7 @@ mod event_stream;
 mod events;
 mod explain;
 mod explainer;
+mod exposure;
 mod forward;
 mod hints;
 mod hosts;

@@ -6,10 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use piko_policy::Protection;
 use piko_wire::{EndpointKey, NodeId};
 use serde::Serialize;
 use serde_json::Value;
 
+use super::config_status;
+use super::exposure::{self, Exposure};
 use super::hints;
 use super::peers;
 use super::query::Search;
@@ -31,6 +34,8 @@ pub(super) struct Overview {
     nodes: Vec<NodeRow>,
     endpoints: Vec<EndpointRow>,
     more_endpoints: usize,
+    /// The number of endpoints by protection, including those not listed.
+    protection: BTreeMap<Protection, usize>,
     tunnels: Vec<Value>,
     more_tunnels: usize,
     plugins: Vec<Value>,
@@ -61,6 +66,8 @@ struct EndpointRow {
     nodes: BTreeSet<NodeId>,
     #[serde(flatten)]
     rate: Rate,
+    #[serde(flatten)]
+    exposure: Exposure,
 }
 
 #[derive(Serialize)]
@@ -76,13 +83,22 @@ struct ErrorRow {
 pub(super) async fn collect(state: &State, query: Option<&str>) -> Overview {
     let nodes = state.table.nodes();
     let reports = join_all(nodes.iter().map(|node| fetch_stats(state, node, query))).await;
-    merge(
+    let snapshot = state.snapshot.load_full();
+    let exposures = exposure::collect(&snapshot, &nodes, &reports, &config_status::digest(state));
+    let mut overview = merge(
         state.table.local_id(),
-        state.snapshot.load().guards.operators.requires_token(),
+        snapshot.guards.operators.requires_token(),
         &nodes,
         reports,
+        exposures,
         &Search::of(query),
-    )
+    );
+    for row in &mut overview.endpoints {
+        if let Ok(endpoint) = row.endpoint.parse::<EndpointKey>() {
+            row.exposure.add_addresses(&endpoint, &snapshot.addresses);
+        }
+    }
+    overview
 }
 
 /// The statistics of one node, or `None` if it does not respond.
@@ -98,6 +114,7 @@ fn merge(
     takes_orders: bool,
     nodes: &[NodeView],
     reports: Vec<Option<NodeStats>>,
+    mut exposures: BTreeMap<String, Exposure>,
     search: &Search,
 ) -> Overview {
     let mut overview = Overview {
@@ -106,6 +123,7 @@ fn merge(
         nodes: Vec::new(),
         endpoints: Vec::new(),
         more_endpoints: 0,
+        protection: BTreeMap::new(),
         tunnels: Vec::new(),
         more_tunnels: 0,
         plugins: Vec::new(),
@@ -123,7 +141,7 @@ fn merge(
                 row.nodes.insert(id.clone());
             }
         }
-        let NodeStats { node: mut now, digest, endpoints: rates, errors: failures, tunnels, plugins } =
+        let NodeStats { node: mut now, digest, endpoints: rates, errors: failures, tunnels, plugins, .. } =
             node_stats.unwrap_or_default();
         // The `sum` of no floats is -0.0.
         let per_s = rates.values().fold(0.0, |sum, rate| sum + rate.per_s);
@@ -166,13 +184,23 @@ fn merge(
             links: node.links.clone(),
         });
     }
-    let rows = endpoints.into_iter().map(|(endpoint, row)| EndpointRow { endpoint, ..row });
+    for protection in exposures.values().filter_map(|exposure| exposure.protection) {
+        *overview.protection.entry(protection).or_default() += 1;
+    }
+    let rows = endpoints.into_iter().map(|(endpoint, row)| EndpointRow {
+        exposure: exposures.remove(&endpoint).unwrap_or_default(),
+        endpoint,
+        ..row
+    });
     overview.endpoints = rows.collect();
     let first = |is_match, busy| if is_match { f64::INFINITY } else { busy };
     overview.more_endpoints = busiest(&mut overview.endpoints, |row| {
         let is_match =
             search.is_in(&row.endpoint) || row.nodes.iter().any(|node| search.is_in(node.as_str()));
-        first(is_match, row.rate.per_s)
+        // Among idle endpoints, keep the open ones.
+        let floor = if row.exposure.protection == Some(Protection::Open) { f64::EPSILON } else { 0.0 };
+        let rank = if row.exposure.matches(search) { f64::MAX } else { row.rate.per_s.max(floor) };
+        first(is_match, rank)
     });
     overview.more_tunnels += busiest(&mut overview.tunnels, |row| {
         first(search.is_within(row), row["inflight"].as_f64().unwrap_or(0.0))
@@ -249,7 +277,7 @@ mod tests {
         }))
         .unwrap();
         let reports = vec![Some(reports), None, None];
-        let overview = merge("a".parse().unwrap(), true, &nodes, reports, &Search::of(None));
+        let overview = merge("a".parse().unwrap(), true, &nodes, reports, BTreeMap::new(), &Search::of(None));
         let shown = serde_json::to_value(&overview).unwrap();
         assert_eq!(shown["nodes"][0]["phase"], "serving");
         assert!(!shown.to_string().contains("-0.0"), "{shown}");
@@ -282,7 +310,8 @@ mod tests {
         let found = |query| {
             let reports = vec![Some(serde_json::from_value(reports.clone()).unwrap())];
             let nodes = [node("a", Status::Active, &listed)];
-            let overview = merge("a".parse().unwrap(), true, &nodes, reports, &Search::of(query));
+            let overview =
+                merge("a".parse().unwrap(), true, &nodes, reports, BTreeMap::new(), &Search::of(query));
             assert_eq!((overview.endpoints.len(), overview.more_endpoints), (MAX_ROWS, 2));
             (
                 overview.endpoints.iter().any(|row| row.endpoint == "zOO"),

@@ -1,7 +1,7 @@
 //! Statistics of one node: requests by endpoint, errors by code, tunnels and plugins. `overview.rs` merges them.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,8 @@ pub(super) struct NodeStats {
     pub(super) digest: Option<String>,
     pub(super) endpoints: BTreeMap<String, Rate>,
     pub(super) errors: BTreeMap<String, Failures>,
+    /// By route. `None` from an older node.
+    pub(super) listener_guards: Option<BTreeMap<String, BTreeSet<String>>>,
     pub(super) tunnels: Vec<Value>,
     pub(super) plugins: Vec<Value>,
 }
@@ -46,6 +48,7 @@ pub(super) fn collect(state: &State, query: Option<&str>) -> NodeStats {
         digest: Some(config_status::digest(state)),
         endpoints,
         errors,
+        listener_guards: Some(state.registry.listener_guards()),
         tunnels: tunnels.iter().map(|tunnel| json(serde_json::to_value(tunnel))).collect(),
         plugins: state.plugins.status().iter().map(|plugin| json(serde_json::to_value(plugin))).collect(),
     }

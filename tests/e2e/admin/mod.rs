@@ -5,6 +5,7 @@ mod commands;
 mod endpoint_view;
 mod events;
 mod explain;
+mod exposure;
 mod inventory;
 mod openapi;
 mod status;

@@ -111,6 +111,12 @@ impl ListenerGuard {
         self.has_destinations
     }
 
+    /// The names of the rules that keep out an anonymous client.
+    pub fn guards(&self) -> impl Iterator<Item = &'static str> {
+        let ips = self.allow_ips.as_ref().filter(|networks| !networks.is_universal()).map(|_| "ips");
+        ips.into_iter().chain(self.logins.first().map(|_| "login"))
+    }
+
     /// Tells the agent which policy a stream has passed, and the destination that its client named.
     ///
     /// # Errors

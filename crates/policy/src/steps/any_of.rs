@@ -71,6 +71,12 @@ impl PolicyStep for AnyOf {
         }
     }
 
+    fn guards(&self) -> Vec<&'static str> {
+        let methods = || self.methods.iter().map(|(_, method)| method);
+        let admits_all = methods().any(|method| matches!(method, Method::Ips(ips) if ips.is_universal()));
+        methods().filter(|_| self.enforce && !admits_all).map(Method::name).collect()
+    }
+
     fn authenticates(&self) -> bool {
         self.enforce
     }

@@ -15,6 +15,10 @@ impl PolicyStep for Closed {
         Check::Ready(cx.violate(&self.0, true, Failure::PolicyUnavailable))
     }
 
+    fn guards(&self) -> Vec<&'static str> {
+        vec!["closed"]
+    }
+
     /// No client passes, so a listener that needs authenticated clients may wait for its policy.
     fn authenticates(&self) -> bool {
         true

@@ -36,6 +36,11 @@ impl PolicyStep for IpLists {
         self.lists.iter().map(|(rule, ..)| rule).collect()
     }
 
+    fn guards(&self) -> Vec<&'static str> {
+        let restricts = self.lists.iter().any(|(_, ips, must_contain)| *must_contain && !ips.is_universal());
+        if self.enforce && restricts { vec!["ips"] } else { Vec::new() }
+    }
+
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, _: &'a mut Visit) -> Check<'a> {
         Check::Ready(self.check_client(cx))
     }

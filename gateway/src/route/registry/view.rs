@@ -1,6 +1,6 @@
 //! Read-only views of the registry for status output and metrics.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +83,23 @@ impl Registry {
             }
         }
         views
+    }
+
+    /// The names of the listeners' own guards, for each route on which every listener has one.
+    pub(crate) fn listener_guards(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let all: Vec<_> = self.endpoints.read().values().flat_map(|all| all.iter().cloned()).collect();
+        let (mut guarded, mut open) = (BTreeMap::<&RouteId, BTreeSet<String>>::new(), BTreeSet::new());
+        for upstream in &all {
+            let mut guards: Vec<_> = upstream.policy.iter().flat_map(|policy| policy.guards()).collect();
+            guards.extend(upstream.has_basic_auth().then_some("basic_auth"));
+            if guards.is_empty() {
+                open.insert(&upstream.route);
+            } else {
+                guarded.entry(&upstream.route).or_default().extend(guards.into_iter().map(str::to_owned));
+            }
+        }
+        guarded.retain(|route, _| !open.contains(route));
+        guarded.into_iter().map(|(route, guards)| (route.to_string(), guards)).collect()
     }
 
     /// The tunnel with this ID, if it has a listener.

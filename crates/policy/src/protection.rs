@@ -1,0 +1,63 @@
+//! A summary of what keeps anonymous clients from an endpoint, for display. In doubt, it understates.
+
+use piko_wire::{Protocol, RouteKey};
+use serde::Serialize;
+
+use crate::set::PolicySet;
+
+/// From weakest to strongest. Plugins and the service's own checks do not count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Protection {
+    /// No guard applies.
+    Open,
+    /// It may be open.
+    Unknown,
+    /// Some routes are public.
+    Partial,
+    /// It is as open as the endpoints that lead to it.
+    Internal,
+    /// Every client must pass a guard.
+    Protected,
+}
+
+impl PolicySet {
+    /// The protection of a listener by this node's policies, and the names of the guards. `is_public` is whether a
+    /// public port or a TLS server name leads to it, whose clients need no token.
+    pub fn protection(&self, route: &RouteKey, is_public: bool) -> (Protection, Vec<&'static str>) {
+        let (is_tcp, is_wildcard) = (route.protocol == Protocol::Tcp, route.endpoint.endpoint.is_wildcard());
+        let unless = |is_waived: bool| if is_waived { Protection::Partial } else { Protection::Protected };
+        let (mut found, mut guards) = (Protection::Open, Vec::new());
+        let (mut skips_token, mut has_public_route) = (is_tcp && is_public, false);
+        for matched in self.policy(&route.endpoint).entries {
+            let entry = matched.entry;
+            let opens = entry.has_public_route && !is_tcp;
+            has_public_route |= opens;
+            if entry.internal.is_some() {
+                (found, skips_token) = (found.max(Protection::Internal), true);
+            }
+            for step in entry.steps() {
+                skips_token |= step.authenticates();
+                for guard in step.guards() {
+                    // Neither need apply to every name under a wildcard.
+                    let is_unsure = is_wildcard && (guard == "closed" || entry.pattern.contains('?'));
+                    found = found.max(if is_unsure {
+                        Protection::Unknown
+                    } else {
+                        unless(opens && step.authenticates())
+                    });
+                    guards.push(guard);
+                }
+            }
+        }
+        let needs_token = self.keys.needs_token(route.endpoint.tenant.as_ref());
+        if !skips_token && (needs_token || is_tcp && !self.anonymous_forward) {
+            // A name under a wildcard may have an entry or a port that waives the token.
+            let is_unsure = is_wildcard && (is_tcp || self.has_policies());
+            found = found.max(if is_unsure { Protection::Unknown } else { unless(has_public_route) });
+            guards.push(if needs_token { "token" } else { "closed" });
+        }
+        (found, guards)
+    }
+}
