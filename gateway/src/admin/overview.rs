@@ -53,6 +53,7 @@ struct NodeRow {
     tunnels: Value,
     requests: Value,
     per_s: f64,
+    failed_per_s: f64,
     links: BTreeSet<NodeId>,
 }
 
@@ -75,6 +76,8 @@ struct ErrorRow {
     code: String,
     #[serde(flatten)]
     failures: Failures,
+    /// Those that had it last, on each node.
+    endpoints: BTreeSet<String>,
     means: Option<String>,
     helps: Option<String>,
 }
@@ -130,7 +133,7 @@ fn merge(
         errors: Vec::new(),
     };
     let mut endpoints = BTreeMap::<String, EndpointRow>::new();
-    let mut errors = BTreeMap::<String, Failures>::new();
+    let mut errors = BTreeMap::<String, (Failures, BTreeSet<String>)>::new();
     for (node, node_stats) in nodes.iter().zip(reports) {
         let id = &node.identity.id;
         if node.status == Status::Active {
@@ -141,10 +144,19 @@ fn merge(
                 row.nodes.insert(id.clone());
             }
         }
-        let NodeStats { node: mut now, digest, endpoints: rates, errors: failures, tunnels, plugins, .. } =
-            node_stats.unwrap_or_default();
+        let NodeStats {
+            node: mut now,
+            digest,
+            endpoints: rates,
+            errors: failures,
+            mut error_endpoints,
+            tunnels,
+            plugins,
+            ..
+        } = node_stats.unwrap_or_default();
         // The `sum` of no floats is -0.0.
         let per_s = rates.values().fold(0.0, |sum, rate| sum + rate.per_s);
+        let failed_per_s = rates.values().fold(0.0, |sum, rate| sum + rate.failed_per_s);
         for (name, rate) in rates {
             // Show an endpoint without upstreams only while it has traffic, since those requests fail.
             if !endpoints.contains_key(&name) && rate.per_s == 0.0 && rate.in_flight == 0 {
@@ -156,7 +168,9 @@ fn merge(
             row.rate.add(&rate);
         }
         for (code, failed) in failures {
-            let sum = errors.entry(code).or_default();
+            let recent = error_endpoints.remove(&code).unwrap_or_default();
+            let (sum, names) = errors.entry(code).or_default();
+            names.extend(recent);
             sum.total += failed.total;
             sum.per_minute += failed.per_minute;
         }
@@ -181,6 +195,7 @@ fn merge(
             tunnels: take("tunnels"),
             requests: take("requests"),
             per_s,
+            failed_per_s,
             links: node.links.clone(),
         });
     }
@@ -210,10 +225,10 @@ fn merge(
     overview
 }
 
-fn error_row(code: String, failures: Failures) -> ErrorRow {
+fn error_row(code: String, (failures, endpoints): (Failures, BTreeSet<String>)) -> ErrorRow {
     let entry = hints::of(&code);
     let (means, helps) = entry.map(|entry| (entry.means, entry.helps)).unzip();
-    ErrorRow { code, failures, means, helps }
+    ErrorRow { code, failures, endpoints, means, helps }
 }
 
 /// Keeps the busiest [`MAX_ROWS`] rows in their original order. Returns the number removed.

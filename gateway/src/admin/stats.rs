@@ -14,6 +14,8 @@ use super::{config_status, view};
 
 /// Maximum tunnels listed, busiest first.
 const MAX_TUNNELS: usize = 200;
+/// Maximum endpoints named for an error code, most recent first.
+const MAX_ERROR_ENDPOINTS: usize = 5;
 
 /// One node's statistics, as sent to the node that merges them.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -25,6 +27,7 @@ pub(super) struct NodeStats {
     pub(super) digest: Option<String>,
     pub(super) endpoints: BTreeMap<String, Rate>,
     pub(super) errors: BTreeMap<String, Failures>,
+    pub(super) error_endpoints: BTreeMap<String, Vec<String>>,
     /// By route. `None` from an older node.
     pub(super) listener_guards: Option<BTreeMap<String, BTreeSet<String>>>,
     pub(super) tunnels: Vec<Value>,
@@ -48,6 +51,7 @@ pub(super) fn collect(state: &State, query: Option<&str>) -> NodeStats {
         digest: Some(config_status::digest(state)),
         endpoints,
         errors,
+        error_endpoints: state.metrics.endpoints.by_error(MAX_ERROR_ENDPOINTS),
         listener_guards: Some(state.registry.listener_guards()),
         tunnels: tunnels.iter().map(|tunnel| json(serde_json::to_value(tunnel))).collect(),
         plugins: state.plugins.status().iter().map(|plugin| json(serde_json::to_value(plugin))).collect(),

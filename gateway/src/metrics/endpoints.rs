@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use piko_telemetry::metrics::{counters, gauges, latencies};
 use piko_wire::EndpointKey;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
@@ -49,6 +49,8 @@ struct Series {
     in_flight: IntGauge,
     /// The time of the last request, in milliseconds since the metrics were created.
     last_request: AtomicU64,
+    /// When each error code last occurred.
+    errors: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
 /// Cumulative counts of one endpoint.
@@ -120,6 +122,23 @@ impl EndpointMetrics {
         known.chain(other.filter(|(_, other)| other.requests > 0)).collect()
     }
 
+    /// By error code, up to `max` tracked endpoints that had it last.
+    pub(crate) fn by_error(&self, max: usize) -> BTreeMap<String, Vec<String>> {
+        let mut all = Vec::new();
+        for (name, series) in &self.slots.read().tracked {
+            all.extend(series.errors.lock().iter().map(|(code, at)| (*at, *code, name.clone())));
+        }
+        all.sort_unstable();
+        let mut by_error = BTreeMap::<String, Vec<String>>::new();
+        for (_, code, name) in all.into_iter().rev() {
+            let names = by_error.entry(code.to_owned()).or_default();
+            if names.len() < max {
+                names.push(name.to_string());
+            }
+        }
+        by_error
+    }
+
     fn age(&self, now: Instant) -> u64 {
         u64::try_from(now.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
     }
@@ -185,6 +204,7 @@ impl Series {
             bytes_out: bytes.with_label_values(&[label, "out"]),
             in_flight: in_flight.with_label_values(&[label]),
             last_request: AtomicU64::new(0),
+            errors: Mutex::default(),
         }
     }
 }
@@ -201,6 +221,10 @@ impl Series {
 }
 
 impl EndpointRequest {
+    pub(crate) fn record_error(&self, code: &'static str) {
+        self.series.errors.lock().insert(code, Instant::now());
+    }
+
     /// Records the completed request. `status` is 0 if there was no response. Sizes are body bytes.
     pub(crate) fn done(self, status: u16, elapsed: Duration, bytes_in: usize, bytes_out: usize) {
         let class = usize::from(status / 100).min(CLASSES.len() - 1);

@@ -215,15 +215,18 @@ impl ProxyHttp for Gateway {
         let (elapsed, received, sent) =
             (ctx.started.elapsed(), session.body_bytes_read(), session.body_bytes_sent());
         self.metrics.proxy.observe(&session.req_header().method, status, elapsed, ctx.request_size, sent);
-        let known = || self.metrics.endpoints.enter_known(ctx.listener.as_ref()?);
-        if let Some(endpoint) = ctx.endpoint_metrics.take().or_else(known) {
-            endpoint.done(status, elapsed, received, sent);
-        }
         let code = match ctx.failure {
             Some(failure) => Some(failure.reply().code),
             None => agent_error_code(session)
                 .inspect(|code| self.metrics.proxy.errors.with_label_values(&[code]).inc()),
         };
+        let known = || self.metrics.endpoints.enter_known(ctx.listener.as_ref()?);
+        if let Some(endpoint) = ctx.endpoint_metrics.take().or_else(known) {
+            if let Some(code) = code {
+                endpoint.record_error(code);
+            }
+            endpoint.done(status, elapsed, received, sent);
+        }
         ctx.plugins.iter_mut().for_each(|plugins| plugins.collect_state());
         access_log::log(&self.access_log, session, ctx, status, code, elapsed);
         trace::finish(session, ctx, status, code);

@@ -113,6 +113,9 @@ async fn browsers_get_an_error_page_from_node_and_agent() {
     }
     // An error page is counted under its error code.
     assert!(nodes[1].metric("piko_proxy_errors_total{code=\"service_refused\"}").await >= 5.0);
+    let overview = nodes[0].status("/status/overview").await;
+    let refused = overview["errors"].as_array().unwrap().iter().find(|row| row["code"] == "service_refused");
+    assert_eq!(refused.unwrap()["endpoints"][0], "down");
     drop(down);
 }
 
