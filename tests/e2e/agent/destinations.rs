@@ -32,12 +32,12 @@ pub(crate) fn config(dir: &TempDir, name: &str, config: &Value) -> String {
     format!("--config.path={}", path.display())
 }
 
-async fn guarded_nodes(count: usize) -> Vec<Node> {
+pub(super) async fn guarded_nodes(count: usize) -> Vec<Node> {
     cluster(piko(), count, &[&format!("--proxy.auth.hmac-secret-key={KEY}")]).await
 }
 
 /// Starts an agent with one tunnel, and waits until the node has its listeners.
-async fn agent(node: &Node, dir: &TempDir, listeners: Value) -> Program {
+pub(super) async fn agent(node: &Node, dir: &TempDir, listeners: Value) -> Program {
     let connect = json!({"url": format!("http://{}", node.upstream), "tunnels": 1});
     let file = config(dir, "agent.yaml", &json!({"connect": connect, "listeners": listeners}));
     let agent = Program::start(piko(), &["agent".into(), file]);
@@ -45,7 +45,7 @@ async fn agent(node: &Node, dir: &TempDir, listeners: Value) -> Program {
     agent
 }
 
-fn site(destinations: &[String]) -> Value {
+pub(super) fn site(destinations: &[String]) -> Value {
     json!({"endpoint_id": "site", "protocol": "tcp", "destinations": destinations})
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn dial(node: &Node, token: &str, endpoint: &str, to: &str) -> 
     .await
 }
 
-async fn proxy(node: &Node, more: &[&str]) -> (SocketAddr, Program) {
+pub(super) async fn proxy(node: &Node, more: &[&str]) -> (SocketAddr, Program) {
     let addr = free_addr();
     let (listen, url) = (addr.to_string(), format!("--connect.url=http://{}", node.proxy));
     let args = [&["forward", "proxy", &listen], more, &[&url]].concat();
@@ -72,7 +72,7 @@ async fn proxy(node: &Node, more: &[&str]) -> (SocketAddr, Program) {
 }
 
 /// Runs curl, and returns the body and the status, or else its error message.
-async fn curl(args: &str) -> String {
+pub(super) async fn curl(args: &str) -> String {
     let mut curl = tokio::process::Command::new("curl");
     let output = curl
         .args(["-sS", "--noproxy", "", "-w", " %{http_code}"])

@@ -4,6 +4,7 @@ mod cli;
 pub(crate) mod destinations;
 mod discovery;
 mod egress_proxy;
+mod forward_proxy;
 mod in_process;
 mod inspect;
 pub(crate) mod library;

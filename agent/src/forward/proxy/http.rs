@@ -1,12 +1,11 @@
 //! The HTTP side of the proxy: CONNECT (RFC 9110, section 9.3.6), and the absolute-form requests (RFC 9112, section
 //! 3.2.2) that clients send for `http://` URLs.
 
-use std::convert::Infallible;
 use std::io;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self as client, SendRequest};
@@ -16,11 +15,13 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use piko_service::io::copy::copy_bidirectional;
+use piko_service::limits::MAX_HEADERS;
 use piko_tunnel::io::BoxIo;
 use piko_wire::failure::Failure;
 use piko_wire::{DestinationAddr, headers};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::message;
 use super::session::{Access, HANDSHAKE_TIMEOUT, Session};
 use crate::error::{AgentError, DialError};
 
@@ -29,7 +30,7 @@ type Body = Either<Incoming, String>;
 /// One client connection. Its requests are sequential.
 struct Connection<'a> {
     access: &'a Access,
-    /// Both ends of an accepted CONNECT.
+    /// Both ends of an accepted CONNECT or upgrade.
     tunnel: Mutex<Option<(OnUpgrade, BoxIo)>>,
     origin: Mutex<Option<Origin>>,
 }
@@ -51,11 +52,14 @@ struct Refusal {
 pub(super) async fn serve(client: BoxIo, access: &Access) -> io::Result<()> {
     let connection = Connection { access, tunnel: Mutex::default(), origin: Mutex::default() };
     let service = service_fn(|request| async {
-        Ok::<_, Infallible>(connection.handle(request).await.unwrap_or_else(Refusal::into_response))
+        let response =
+            connection.handle(request).await.unwrap_or_else(|refusal| Some(refusal.into_response()));
+        response.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionAborted))
     });
     server::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HANDSHAKE_TIMEOUT)
+        .max_headers(MAX_HEADERS)
         .half_close(true)
         .preserve_header_case(true)
         .title_case_headers(true)
@@ -69,7 +73,8 @@ pub(super) async fn serve(client: BoxIo, access: &Access) -> io::Result<()> {
 }
 
 impl Connection<'_> {
-    async fn handle(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
+    /// `None` closes the connection without a response.
+    async fn handle(&self, mut request: Request<Incoming>) -> Result<Option<Response<Body>>, Refusal> {
         let destination = destination(&request)?;
         let login = basic_login(request.headers());
         let session = self.access.session(login.as_ref().and_then(|login| login.split_once(':')));
@@ -83,39 +88,59 @@ impl Connection<'_> {
         }
         let far = self.dial(&session, &destination).await?;
         *self.tunnel.lock() = Some((hyper::upgrade::on(&mut request), far));
-        Ok(Response::new(Either::Right(String::new())))
+        Ok(Some(empty(StatusCode::OK)))
     }
 
     async fn forward(
         &self,
         mut request: Request<Incoming>,
         key: (Session, DestinationAddr),
-    ) -> Result<Response<Body>, Refusal> {
-        let uri = std::mem::take(request.uri_mut());
-        *request.uri_mut() = uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
-        *request.version_mut() = Version::HTTP_11;
-        remove_hop_by_hop(request.headers_mut());
-        // The target replaces `Host` (RFC 9112, section 3.2.2).
-        let host = uri.authority().and_then(|authority| authority.as_str().rsplit('@').next()?.parse().ok());
-        request.headers_mut().extend(host.map(|host: HeaderValue| (header::HOST, host)));
-        let last = self.origin.lock().take();
-        let mut origin = match last.filter(|origin| origin.key == key && origin.sender.is_ready()) {
+    ) -> Result<Option<Response<Body>>, Refusal> {
+        if message::max_forwards(&request) == Some(0) {
+            // An echo of TRACE would show the client's credentials to a script.
+            let is_trace = request.method() == Method::TRACE;
+            return Ok(Some(empty(if is_trace { StatusCode::NOT_IMPLEMENTED } else { StatusCode::OK })));
+        }
+        message::edit_request(&mut request);
+        let upgrade =
+            request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
+        let last = self.origin.lock().take().filter(|origin| origin.key == key && origin.sender.is_ready());
+        let is_reused = last.is_some();
+        let mut origin = match last {
             Some(origin) => origin,
-            None => {
-                let far = TokioIo::new(self.dial(&key.0, &key.1).await?);
-                let handshake = client::Builder::new().preserve_header_case(true).handshake(far).await;
-                let (sender, driver) = handshake.map_err(|_| Failure::Closed)?;
-                Origin { key, sender, _driver: AbortOnDropHandle::new(tokio::spawn(driver)) }
-            }
+            None => self.open(key).await?,
         };
-        let mut response = origin.sender.send_request(request).await.map_err(|e| match e.is_parse() {
-            true => Failure::BadResponse,
-            false => Failure::Closed,
-        })?;
+        let mut response = match origin.sender.send_request(request).await {
+            Ok(response) => response,
+            Err(error) if error.is_parse() => return Err(Failure::BadResponse.into()),
+            // The server may have closed it as idle. Clients retry after a close (RFC 9112, section 9.3.1), not a 502.
+            Err(_) if is_reused => return Ok(None),
+            Err(_) => return Err(Failure::Closed.into()),
+        };
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let near = upgrade.ok_or(Failure::UnexpectedUpgrade)?;
+            let far = hyper::upgrade::on(&mut response).await.map_err(|_| Failure::Closed)?;
+            let far: BoxIo = Box::new(TokioIo::new(far));
+            *self.tunnel.lock() = Some((near, far));
+        }
         *self.origin.lock() = Some(origin);
-        remove_hop_by_hop(response.headers_mut());
-        *response.version_mut() = Version::HTTP_11;
-        Ok(response.map(Either::Left))
+        message::edit_response(&mut response);
+        Ok(Some(response.map(Either::Left)))
+    }
+
+    async fn open(&self, key: (Session, DestinationAddr)) -> Result<Origin, Refusal> {
+        let far = TokioIo::new(self.dial(&key.0, &key.1).await?);
+        let (sender, driver) = client::Builder::new()
+            .max_headers(MAX_HEADERS)
+            .preserve_header_case(true)
+            .title_case_headers(true)
+            // A proxy repairs both (RFC 9112, sections 5.1 and 5.2).
+            .allow_spaces_after_header_name_in_responses(true)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .handshake(far)
+            .await
+            .map_err(|_| Failure::Closed)?;
+        Ok(Origin { key, sender, _driver: AbortOnDropHandle::new(tokio::spawn(driver.with_upgrades())) })
     }
 
     async fn dial(&self, session: &Session, destination: &DestinationAddr) -> Result<BoxIo, Refusal> {
@@ -150,7 +175,7 @@ fn destination<B>(request: &Request<B>) -> Result<DestinationAddr, Refusal> {
     let invalid = |message| Refusal { message, ..Failure::InvalidDestination.into() };
     let port = match (request.method(), uri.scheme_str()) {
         (&Method::CONNECT, None) => uri.port_u16(),
-        (_, Some("http")) => uri.port_u16().or(uri
+        (_, Some("http" | "ws")) => uri.port_u16().or(uri
             .authority()
             .and_then(|authority| authority.as_str().ends_with(authority.host()).then_some(80))),
         _ => None,
@@ -169,15 +194,10 @@ fn basic_login(request: &HeaderMap) -> Option<String> {
     String::from_utf8(decoded).ok()
 }
 
-/// RFC 9110, section 7.6.1. hyper rebuilds the framing from the headers that describe it.
-fn remove_hop_by_hop(fields: &mut HeaderMap) {
-    let (nominated, _) = headers::normalize_connection(fields).unwrap_or_default();
-    for name in nominated.iter().chain(&[header::CONNECTION, header::UPGRADE, header::PROXY_AUTHORIZATION]) {
-        fields.remove(name);
-    }
-    for name in headers::CONNECTION_ONLY {
-        fields.remove(name);
-    }
+fn empty(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Either::Right(String::new()));
+    *response.status_mut() = status;
+    response
 }
 
 impl From<Failure> for Refusal {

@@ -1,6 +1,7 @@
 //! `piko forward proxy`: SOCKS5 and HTTP on one port. The first byte tells them apart.
 
 mod http;
+mod message;
 mod session;
 mod socks;
 

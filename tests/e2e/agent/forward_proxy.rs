@@ -1,0 +1,102 @@
+//! What `piko forward proxy` does to plain HTTP, and how a forwarder reaches the cluster.
+
+use std::net::SocketAddr;
+
+use piko_test_support::nginx::NginxProcess;
+use piko_test_support::program::{Node, Program};
+use piko_test_support::{free_addr, within};
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::destinations::{agent, curl, guarded_nodes, proxy, site, token};
+
+/// A proxy to every port of 127.0.0.1.
+struct Site {
+    proxy: SocketAddr,
+    _running: (Program, Program, Node, TempDir),
+}
+
+impl Site {
+    async fn start() -> Site {
+        let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
+        let agent = agent(&node, &dir, json!([site(&["127.0.0.1:*".into()])])).await;
+        let (proxy, forwarder) = proxy(&node, &["site", &format!("--connect.token={}", token("site"))]).await;
+        Site { proxy, _running: (forwarder, agent, node, dir) }
+    }
+
+    /// Sends `request`, in which `ORIGIN` stands for a new server. Returns the client's and the server's connection.
+    async fn send(&self, request: &str) -> (TcpStream, TcpStream) {
+        let origin = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let request = request.replace("ORIGIN", &origin.local_addr().unwrap().to_string());
+        let mut client = TcpStream::connect(self.proxy).await.unwrap();
+        client.write_all(request.as_bytes()).await.unwrap();
+        (client, within("a connection", origin.accept()).await.unwrap().0)
+    }
+}
+
+async fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let mut text = String::new();
+    while !text.ends_with(end) {
+        text.push(within(end, stream.read_u8()).await.expect(&text).into());
+    }
+    text
+}
+
+async fn nginx() -> (SocketAddr, NginxProcess) {
+    let addr = free_addr();
+    let echo = "$http_host|$request_uri|$http_via|$http_max_forwards|$http_te|$http_upgrade";
+    let config = format!("events {{}} http {{ server {{ listen {addr}; return 200 '{echo}'; }} }}");
+    (addr, NginxProcess::start(config, addr).await)
+}
+
+#[tokio::test]
+async fn nginx_accepts_forwarded_requests() {
+    let (site, (to, _nginx)) = (Site::start().await, nginx().await);
+    for (flags, expected) in [
+        ("-H Host:other", "1.1 piko|||"),
+        ("-0 -H Host: -H Via:first", "first, 1.0 piko|||"),
+        ("-X OPTIONS -H Max-Forwards:3", "1.1 piko|2||"),
+        ("-H Max-Forwards:0", "1.1 piko|0||"),
+        ("-H TE:gzip,trailers", "1.1 piko||trailers|"),
+        ("-H Transfer-Encoding:chunked -d body", "1.1 piko|||"),
+        ("-H Connection:upgrade -H Upgrade:h2c", "1.1 piko|||"),
+    ] {
+        let seen = curl(&format!("-x {} {flags} http://{to}/a?b", site.proxy)).await;
+        assert_eq!(seen, format!("{to}|/a?b|{expected} 200"), "{flags}");
+    }
+    assert_eq!(curl(&format!("-x {} -X OPTIONS -H Max-Forwards:0 http://{to}", site.proxy)).await, " 200");
+}
+
+#[tokio::test]
+async fn an_upgrade_passes_only_if_requested() {
+    let (site, upgrade) = (Site::start().await, "Connection: Upgrade\r\nUpgrade: websocket\r\n");
+    let switched = format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}\r\nhello");
+    for scheme in ["http", "ws"] {
+        let (mut client, mut server) =
+            site.send(&format!("GET {scheme}://ORIGIN/ HTTP/1.1\r\n{upgrade}\r\n")).await;
+        let request = read_until(&mut server, "\r\n\r\n").await;
+        server.write_all(switched.as_bytes()).await.unwrap();
+        for head in [request, read_until(&mut client, "hello").await] {
+            assert!(upgrade.lines().all(|line| head.matches(line).count() == 1), "{head}");
+        }
+        client.write_all(b"<data>.").await.unwrap();
+        assert_eq!(read_until(&mut server, ".").await, "<data>.");
+    }
+    let (mut client, mut server) = site.send("GET http://ORIGIN/ HTTP/1.1\r\n\r\n").await;
+    read_until(&mut server, "\r\n\r\n").await;
+    server.write_all(switched.as_bytes()).await.unwrap();
+    assert!(read_until(&mut client, "\r\n").await.contains("502"));
+}
+
+#[tokio::test]
+async fn many_headers_pass_and_a_sloppy_response_is_repaired() {
+    let (site, many) = (Site::start().await, "X-Many: 1\r\n".repeat(150));
+    let (mut client, mut server) = site.send(&format!("GET http://ORIGIN/ HTTP/1.1\r\n{many}\r\n")).await;
+    assert!(read_until(&mut server, "\r\n\r\n").await.contains(&many));
+    let sloppy = "X-Fold : a\r\n b\r\nContent-Length: 9\r\nTransfer-Encoding: chunked\r\n";
+    server.write_all(format!("HTTP/1.1 200 OK\r\n{many}{sloppy}\r\n0\r\n\r\n").as_bytes()).await.unwrap();
+    let head = read_until(&mut client, "\r\n\r\n").await;
+    assert!(head.contains(&many) && head.contains("X-Fold: a b\r\n") && !head.contains("Length"), "{head}");
+}
