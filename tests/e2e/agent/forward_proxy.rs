@@ -100,3 +100,19 @@ async fn many_headers_pass_and_a_sloppy_response_is_repaired() {
     let head = read_until(&mut client, "\r\n\r\n").await;
     assert!(head.contains(&many) && head.contains("X-Fold: a b\r\n") && !head.contains("Length"), "{head}");
 }
+
+#[tokio::test]
+async fn only_targets_are_percent_encoded() {
+    let (site, (to, _nginx)) = (Site::start().await, nginx().await);
+    let body = "GET /<a>?\"b\" HTTP/1.1\r\n\r\n.";
+    let post = format!(
+        "POST http://ORIGIN/<a> HTTP/1.1\r\nLink: <a>\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let (mut client, mut server) =
+        site.send(&format!("{post}GET http://{to}?q={{\"a\":1}} HTTP/1.1\r\n\r\n")).await;
+    let seen = read_until(&mut server, body).await;
+    assert!(seen.starts_with("POST /%3Ca%3E ") && seen.contains("Link: <a>"), "{seen}");
+    server.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    read_until(&mut client, "|/?q={%22a%22:1}|").await;
+}

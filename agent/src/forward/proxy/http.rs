@@ -2,6 +2,7 @@
 //! 3.2.2) that clients send for `http://` URLs.
 
 use std::io;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -19,10 +20,12 @@ use piko_service::limits::MAX_HEADERS;
 use piko_tunnel::io::BoxIo;
 use piko_wire::failure::Failure;
 use piko_wire::{DestinationAddr, headers};
+use tokio::io::{BufReader, join, split};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::message;
 use super::session::{Access, HANDSHAKE_TIMEOUT, Session};
+use super::target::{Position, TargetEncoder};
 use crate::error::{AgentError, DialError};
 
 type Body = Either<Incoming, String>;
@@ -51,10 +54,12 @@ struct Refusal {
 
 pub(super) async fn serve(client: BoxIo, access: &Access) -> io::Result<()> {
     let connection = Connection { access, tunnel: Mutex::default(), origin: Mutex::default() };
-    let service = service_fn(|request| async {
-        let response =
-            connection.handle(request).await.unwrap_or_else(|refusal| Some(refusal.into_response()));
-        response.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionAborted))
+    let ((reader, writer), position) = (split(client), Arc::new(Mutex::new(Position::Path)));
+    let reader = TargetEncoder { reader: BufReader::new(reader), position: position.clone() };
+    let client: BoxIo = Box::new(join(reader, writer));
+    let service = service_fn(|request: Request<Incoming>| {
+        *position.lock() = Position::after(&request);
+        connection.respond(request)
     });
     server::Builder::new()
         .timer(TokioTimer::new())
@@ -73,6 +78,11 @@ pub(super) async fn serve(client: BoxIo, access: &Access) -> io::Result<()> {
 }
 
 impl Connection<'_> {
+    async fn respond(&self, request: Request<Incoming>) -> io::Result<Response<Body>> {
+        let response = self.handle(request).await.unwrap_or_else(|refusal| Some(refusal.into_response()));
+        response.ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
+    }
+
     /// `None` closes the connection without a response.
     async fn handle(&self, mut request: Request<Incoming>) -> Result<Option<Response<Body>>, Refusal> {
         let destination = destination(&request)?;

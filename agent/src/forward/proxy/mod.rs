@@ -4,6 +4,7 @@ mod http;
 mod message;
 mod session;
 mod socks;
+mod target;
 
 use std::sync::Arc;
 
