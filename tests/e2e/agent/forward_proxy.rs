@@ -116,3 +116,15 @@ async fn only_targets_are_percent_encoded() {
     server.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
     read_until(&mut client, "|/?q={%22a%22:1}|").await;
 }
+
+#[tokio::test]
+async fn an_idle_connection_is_closed_without_a_reset() {
+    let site = Site::start().await;
+    let unused = TcpStream::connect(site.proxy).await.unwrap();
+    let (used, mut server) = site.send("GET http://ORIGIN/ HTTP/1.1\r\n\r\n").await;
+    read_until(&mut server, "\r\n\r\n").await;
+    server.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    for mut client in [unused, used] {
+        within("the end", client.read_to_end(&mut Vec::new())).await.unwrap();
+    }
+}

@@ -20,7 +20,7 @@ use piko_service::limits::MAX_HEADERS;
 use piko_tunnel::io::BoxIo;
 use piko_wire::failure::Failure;
 use piko_wire::{DestinationAddr, headers};
-use tokio::io::{BufReader, join, split};
+use tokio::io::{AsyncWriteExt as _, BufReader, join, split};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::message;
@@ -61,7 +61,7 @@ pub(super) async fn serve(client: BoxIo, access: &Access) -> io::Result<()> {
         *position.lock() = Position::after(&request);
         connection.respond(request)
     });
-    server::Builder::new()
+    let mut serving = server::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HANDSHAKE_TIMEOUT)
         .max_headers(MAX_HEADERS)
@@ -69,10 +69,16 @@ pub(super) async fn serve(client: BoxIo, access: &Access) -> io::Result<()> {
         .preserve_header_case(true)
         .title_case_headers(true)
         .serve_connection(TokioIo::new(client), service)
-        .with_upgrades()
-        .await
-        .map_err(io::Error::other)?;
-    let Some((upgrade, far)) = connection.tunnel.into_inner() else { return Ok(()) };
+        .with_upgrades();
+    let ended = (&mut serving).await;
+    let client = serving.into_parts().map(|parts| parts.io.into_inner());
+    match (ended, client) {
+        // Dropping an idle connection would reset it (RFC 9112, section 9.5).
+        (Err(error), Some(mut client)) if error.is_timeout() => return client.shutdown().await,
+        (ended, _) => ended.map_err(io::Error::other)?,
+    }
+    let tunnel = connection.tunnel.lock().take();
+    let Some((upgrade, far)) = tunnel else { return Ok(()) };
     let near = TokioIo::new(upgrade.await.map_err(io::Error::other)?);
     copy_bidirectional(near, far, std::future::pending(), false).await
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use piko_service::io::abort::AbortOnDrop;
 use piko_tunnel::io::rewind;
 use piko_wire::EndpointKey;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
@@ -31,7 +31,10 @@ impl Proxy {
     }
 
     pub(super) async fn serve(self: Arc<Self>, mut client: AbortOnDrop) {
-        let Ok(Ok(first)) = timeout(HANDSHAKE_TIMEOUT, client.read_u8()).await else { return };
+        let Ok(Ok(first)) = timeout(HANDSHAKE_TIMEOUT, client.read_u8()).await else {
+            let _ = client.shutdown().await;
+            return;
+        };
         let ended = match first {
             crate::socks::VERSION => socks::serve(client, &self.0).await,
             SOCKS4 => return warn!("a client tried SOCKS4; configure it with socks5h://"),
