@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use piko_test_support::nginx::NginxProcess;
 use piko_test_support::program::{Node, Program};
-use piko_test_support::{free_addr, within};
+use piko_test_support::{eventually, free_addr, within};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -127,4 +127,20 @@ async fn an_idle_connection_is_closed_without_a_reset() {
     for mut client in [unused, used] {
         within("the end", client.read_to_end(&mut Vec::new())).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn failed_handshakes_are_logged_without_the_token() {
+    let node = guarded_nodes(1).await.remove(0);
+    let (addr, program) = proxy(&node, &[]).await;
+    // Java truncates the length to one byte.
+    let mut java = TcpStream::connect(addr).await.unwrap();
+    java.write_all(format!("\x05\x01\x02\x01\x04site\x0f{}", "z".repeat(271)).as_bytes()).await.unwrap();
+    for login in ["", "site:zzzz@"] {
+        curl(&format!("-x http://{login}{addr} http://{}", free_addr())).await;
+    }
+    for part in ["255 bytes", r#""code":"unauthenticated""#, r#""code":"invalid_token""#] {
+        eventually(part, || async { program.log().contains(part).then_some(()) }).await;
+    }
+    assert!(!program.log().contains("zzzz"));
 }

@@ -22,6 +22,7 @@ use piko_wire::failure::Failure;
 use piko_wire::{DestinationAddr, headers};
 use tokio::io::{AsyncWriteExt as _, BufReader, join, split};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
 
 use super::message;
 use super::session::{Access, HANDSHAKE_TIMEOUT, Session};
@@ -75,6 +76,7 @@ pub(super) async fn serve(client: BoxIo, access: &Access) -> io::Result<()> {
     match (ended, client) {
         // Dropping an idle connection would reset it (RFC 9112, section 9.5).
         (Err(error), Some(mut client)) if error.is_timeout() => return client.shutdown().await,
+        (Err(error), _) if error.is_parse() => warn!(%error, "invalid HTTP request"),
         (ended, _) => ended.map_err(io::Error::other)?,
     }
     let tunnel = connection.tunnel.lock().take();
@@ -91,14 +93,15 @@ impl Connection<'_> {
 
     /// `None` closes the connection without a response.
     async fn handle(&self, mut request: Request<Incoming>) -> Result<Option<Response<Body>>, Refusal> {
-        let destination = destination(&request)?;
+        let destination = destination(&request).inspect_err(Refusal::log)?;
         let login = basic_login(request.headers());
         let session = self.access.session(login.as_ref().and_then(|login| login.split_once(':')));
         let session = session.ok_or_else(|| Refusal {
             status: StatusCode::PROXY_AUTHENTICATION_REQUIRED,
             code: "unauthenticated".into(),
             message: "send the endpoint as the proxy's user name, and a token as its password".into(),
-        })?;
+        });
+        let session = session.inspect_err(Refusal::log)?;
         if request.method() != Method::CONNECT {
             return self.forward(request, (session, destination)).await;
         }
@@ -224,6 +227,11 @@ impl From<Failure> for Refusal {
 }
 
 impl Refusal {
+    /// Not a warning: many clients log in only after a challenge.
+    fn log(&self) {
+        info!(code = %self.code, error = %self.message, "request refused");
+    }
+
     fn into_response(self) -> Response<Body> {
         let Refusal { status, code, message } = self;
         let body = format!("{}\n", serde_json::json!({ "error": message, "code": code }));

@@ -56,6 +56,8 @@ impl Access {
         let dialed = self.dialer.dial_as(endpoint, Some(destination.clone()), credentials).await;
         // A client that swaps user name and password would put its token here.
         let endpoint = Some(endpoint.as_str()).filter(|name| !name.starts_with("eyJ"));
-        dialed.inspect_err(|error| warn!(endpoint, %destination, %error, "connection refused"))
+        dialed.inspect_err(
+            |error| warn!(endpoint, %destination, code = error.code(), %error, "connection refused"),
+        )
     }
 }

@@ -1,7 +1,7 @@
 //! The server side of SOCKS5 (RFC 1928): the CONNECT command, with a user name and password (RFC 1929) if the proxy
 //! has no endpoint.
 
-use std::io::{ErrorKind, Result};
+use std::io::{Error, ErrorKind, Result};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use piko_service::io::abort::AbortOnDrop;
@@ -9,12 +9,16 @@ use piko_service::io::copy::copy_bidirectional;
 use piko_wire::DestinationAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::session::{Access, HANDSHAKE_TIMEOUT, Session};
 use crate::error::{AgentError, DialError};
 use crate::socks::{
     CONNECT, DOMAIN, IPV4, IPV6, NO_ACCEPTABLE_METHOD, NO_AUTHENTICATION, PASSWORD, PASSWORD_VERSION, VERSION,
 };
+
+/// With a longer password, curl disconnects, and Java sends its excess where the request belongs.
+const LOGIN_HINT: &str = "log in with an endpoint and a token of at most 255 bytes; for a longer one, use this port as an HTTP proxy";
 
 /// RFC 1928, section 6.
 #[derive(Clone, Copy)]
@@ -36,13 +40,16 @@ pub(super) async fn serve(mut client: AbortOnDrop, access: &Access) -> Result<()
         let session = authenticate(&mut client, access).await?;
         Result::Ok((session, read_request(&mut client).await?))
     };
-    let (session, destination) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+    let handshake = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|late| Err(late.into()));
+    let hint = access.endpoint.is_none().then_some(LOGIN_HINT);
+    let (session, destination) =
+        handshake.inspect_err(|error| warn!(%error, hint, "SOCKS5 handshake failed"))?;
     match access.dial(&session, &destination).await {
         Ok(far) => {
             client.write_all(&Reply::Succeeded.encode()).await?;
             copy_bidirectional(client, far, std::future::pending(), false).await
         }
-        Err(error) => refuse(&mut client, &Reply::of(&error).encode()).await,
+        Err(error) => refuse(&mut client, &Reply::of(&error).encode(), error.code()).await,
     }
 }
 
@@ -52,7 +59,7 @@ async fn authenticate(client: &mut AbortOnDrop, access: &Access) -> Result<Sessi
         return client.write_all(&[VERSION, NO_AUTHENTICATION]).await.map(|()| session);
     }
     if !methods.contains(&PASSWORD) {
-        return refuse(client, &[VERSION, NO_ACCEPTABLE_METHOD]).await;
+        return refuse(client, &[VERSION, NO_ACCEPTABLE_METHOD], "no supported login method").await;
     }
     client.write_all(&[VERSION, PASSWORD]).await?;
     let (version, user, password) =
@@ -61,7 +68,7 @@ async fn authenticate(client: &mut AbortOnDrop, access: &Access) -> Result<Sessi
     // Only a node can verify the token, so an invalid one fails the request instead.
     match access.session(login).filter(|_| version == PASSWORD_VERSION) {
         Some(session) => client.write_all(&[PASSWORD_VERSION, 0]).await.map(|()| session),
-        None => refuse(client, &[PASSWORD_VERSION, 1]).await,
+        None => refuse(client, &[PASSWORD_VERSION, 1], "invalid login").await,
     }
 }
 
@@ -72,16 +79,16 @@ async fn read_request(client: &mut AbortOnDrop) -> Result<DestinationAddr> {
         IPV6 => Ipv6Addr::from(client.read_u128().await?).to_string(),
         // Chromium sends IP addresses this way too.
         DOMAIN => String::from_utf8_lossy(&read_prefixed(client).await?).into_owned(),
-        _ => return refuse(client, &Reply::AddressTypeNotSupported.encode()).await,
+        _ => return refuse(client, &Reply::AddressTypeNotSupported.encode(), "malformed request").await,
     };
     let port = client.read_u16().await?;
     let host = if host.starts_with('[') { host } else { piko_service::bracketed(&host) };
     match format!("{host}:{port}").parse() {
         _ if version != VERSION || command != CONNECT => {
-            refuse(client, &Reply::CommandNotSupported.encode()).await
+            refuse(client, &Reply::CommandNotSupported.encode(), "only CONNECT is supported").await
         }
         Ok(destination) => Ok(destination),
-        Err(_) => refuse(client, &Reply::NotAllowed.encode()).await,
+        Err(_) => refuse(client, &Reply::NotAllowed.encode(), "invalid destination").await,
     }
 }
 
@@ -107,10 +114,10 @@ async fn read_password(client: &mut AbortOnDrop) -> Result<Vec<u8>> {
 }
 
 /// Sends a last message. Always fails.
-async fn refuse<T>(client: &mut AbortOnDrop, message: &[u8]) -> Result<T> {
+async fn refuse<T>(client: &mut AbortOnDrop, message: &[u8], reason: &str) -> Result<T> {
     client.write_all(message).await?;
     client.shutdown().await?;
-    Err(ErrorKind::PermissionDenied.into())
+    Err(Error::new(ErrorKind::PermissionDenied, reason))
 }
 
 impl Reply {
