@@ -77,6 +77,17 @@ impl Cluster {
         self.options.prefer_websocket = true;
     }
 
+    /// The host and port that a dial connects to: the forward proxy's, or else the cluster's.
+    pub(crate) fn first_hop(&self) -> (&str, u16) {
+        let DialOptions { proxy, url, .. } = &self.options;
+        proxy.as_ref().map_or((url.host(), url.port()), |proxy| proxy.host_and_port())
+    }
+
+    /// Connects directly from now on. Returns whether there was a forward proxy.
+    pub(crate) fn bypass_proxy(&mut self) -> bool {
+        self.options.proxy.take().is_some()
+    }
+
     /// The source of the token, if nodes authenticate the agent by it. `x-piko-authorization` would take precedence.
     pub(crate) fn renewable_token(&self) -> Option<watch::Receiver<Source>> {
         (!self.options.headers.contains_key(piko_wire::headers::AUTHORIZATION))

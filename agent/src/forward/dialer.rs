@@ -12,7 +12,7 @@ use crate::error::{AgentError, DialError};
 
 /// Opens TCP connections to endpoints, through the proxy port of the cluster.
 pub struct Dialer {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     timeout: Duration,
 }
 

@@ -2,6 +2,7 @@
 
 mod dialer;
 mod listen;
+mod loops;
 mod proxy;
 mod udp;
 #[cfg(unix)]
@@ -57,7 +58,9 @@ impl Forwarder {
         if wanted.is_empty() && config.proxies.is_empty() {
             return Err(AgentError::NoPorts);
         }
-        let dialer = Arc::new(Dialer::new(&config.connect())?.keep_alive());
+        let mut dialer = Dialer::new(&config.connect())?.keep_alive();
+        loops::prevent(&mut dialer.cluster, config).await.map_err(AgentError::Config)?;
+        let dialer = Arc::new(dialer);
         let (mut ports, mut proxies, mut udp_ports) = (Vec::new(), Vec::new(), Vec::new());
         for (i, (port, text)) in wanted.into_iter().zip(&config.ports).enumerate() {
             let (key, addr, endpoint) = (format!("ports[{i}].addr"), port.addr.to_string(), port.endpoint);

@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::destinations::{agent, curl, guarded_nodes, proxy, site, token};
+use crate::piko;
 
 /// A proxy to every port of 127.0.0.1.
 struct Site {
@@ -143,4 +144,30 @@ async fn failed_handshakes_are_logged_without_the_token() {
         eventually(part, || async { program.log().contains(part).then_some(()) }).await;
     }
     assert!(!program.log().contains("zzzz"));
+}
+
+#[tokio::test]
+async fn a_forwarder_never_dials_itself() {
+    let node = guarded_nodes(1).await.remove(0);
+    // Proxy variables do not apply to the usual spellings of loopback.
+    let url = format!("--connect.url=http://[::ffff:127.0.0.1]:{}", node.proxy.port());
+    let args = |addr: SocketAddr, flag: &str| {
+        ["forward", "proxy", &addr.to_string(), "site", flag].map(str::to_owned)
+    };
+    for scheme in ["http", "socks5h"] {
+        let addr = free_addr();
+        let variables =
+            [("HTTP_PROXY", format!("{scheme}://localhost:{}", addr.port())), ("NO_PROXY", "none".into())];
+        let program = Program::start_with(piko(), &args(addr, &url), &variables);
+        eventually("it skips the proxy", || async { program.log().contains("itself").then_some(()) }).await;
+        eventually("it listens", || async { TcpStream::connect(addr).await.ok() }).await;
+        let response = curl(&format!("-x {addr} http://{}", free_addr())).await;
+        assert!(response.contains("missing_authorization"), "{response}");
+    }
+    for flag in ["url", "proxy-url"] {
+        let addr = free_addr();
+        let mut program = Program::start(piko(), &args(addr, &format!("--connect.{flag}=http://{addr}")));
+        assert!(!program.ended("it exits").await.success());
+        assert!(program.log().contains("own address"), "{}", program.log());
+    }
 }

@@ -120,24 +120,29 @@ impl Proxy {
         Err(failed(error))
     }
 
+    /// The proxy's host, without brackets, and its port.
+    pub(crate) fn host_and_port(&self) -> (&str, u16) {
+        let default_port = match &self.kind {
+            Kind::Http { tls: None, .. } => 80,
+            Kind::Http { tls: Some(_), .. } => 443,
+            Kind::Socks { .. } => 1080,
+        };
+        let host = self.address.host().unwrap_or_default().trim_matches(['[', ']']);
+        (host, self.address.port_u16().unwrap_or(default_port))
+    }
+
     async fn connect_to_proxy(&self) -> Result<(BoxIo, SocketAddr), ProxyError> {
         let name = || format!("proxy {}", self.address);
         let failed = |e: io::Error| ProxyError::Failed(name(), e);
-        let host = self.address.host().unwrap_or_default().trim_matches(['[', ']']);
-        let (tls, default_port) = match &self.kind {
-            Kind::Http { tls: None, .. } => (None, 80),
-            Kind::Http { tls: Some(tls), .. } => (Some(tls.current().config), 443),
-            Kind::Socks { .. } => (None, 1080),
-        };
-        let port = self.address.port_u16().unwrap_or(default_port);
+        let (host, port) = self.host_and_port();
         let found = dns::lookup(host, port).await.map_err(failed)?;
         let stream = dial::connect(found, Some(SILENCE)).await.map_err(failed)?;
         limit_unsent(&stream);
         let addr = stream.peer_addr().map_err(failed)?;
-        let Some(tls) = tls else { return Ok((Box::new(stream), addr)) };
+        let Kind::Http { tls: Some(tls), .. } = &self.kind else { return Ok((Box::new(stream), addr)) };
         let server = ServerName::try_from(host.to_owned());
         let server = server.map_err(|e| failed(io::Error::other(e)))?;
-        match TlsConnector::from(tls).connect(server, stream).await {
+        match TlsConnector::from(tls.current().config).connect(server, stream).await {
             Ok(stream) => Ok((Box::new(stream), addr)),
             Err(e) => Err(ProxyError::Tls(name(), e)),
         }
