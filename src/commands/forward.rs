@@ -135,7 +135,11 @@ async fn pipe(config: ForwardConfig) -> anyhow::Result<ExitCode> {
     const CHUNK_SIZE: usize = 64 << 10;
     let signals = signal::shutdown().or_any_hangup();
     let port = config.resolve().map_err(ConfigError::Invalid)?.pop().context("an endpoint")?;
-    let dialer = Dialer::new(&config.connect())?.keep_alive();
+    let mut connect = config.connect();
+    if let Some((tenant, _)) = config.ports[0].endpoint_id.split_once('/') {
+        connect.tenant_id = tenant.into();
+    }
+    let dialer = Dialer::new(&connect)?.keep_alive();
     let remote = match config.destinations.get(&0) {
         Some(destination) => dialer.dial_to(&port.endpoint, destination).await,
         None => dialer.dial(&port.endpoint).await,

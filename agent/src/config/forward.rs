@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use piko_net::tls::ClientTlsConfig;
 use piko_telemetry::log::LogConfig;
 use piko_units::{BindAddr, ConfigSpec, HumanDuration, Invalid, Secret, text_or_number};
-use piko_wire::{DestinationAddr, EndpointId};
+use piko_wire::{DestinationAddr, EndpointId, EndpointKey};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +55,7 @@ struct PortEntry {
     #[serde(deserialize_with = "text_or_number")]
     #[schemars(extend("type" = ["string", "integer"]))]
     addr: String,
-    /// The endpoint to forward connections to.
+    /// The endpoint to forward connections to: `NAME` or `TENANT/NAME`.
     endpoint_id: String,
     /// The `HOST:PORT` to connect to, if the endpoint's listener has `destinations`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -106,6 +106,12 @@ impl PortConfig {
     pub fn new(addr: impl Into<String>, endpoint_id: impl Into<String>) -> Self {
         PortConfig { addr: addr.into(), endpoint_id: endpoint_id.into(), udp: false }
     }
+
+    /// Validates and returns the endpoint of the port at position `i`.
+    pub(crate) fn endpoint(&self, i: usize) -> Result<EndpointKey, Invalid> {
+        let id = &self.endpoint_id;
+        id.parse().map_err(|e| Invalid::new(format!("ports[{i}].endpoint_id"), format!("{id:?}: {e}")))
+    }
 }
 
 /// A forwarder's connection to the cluster.
@@ -118,6 +124,10 @@ pub struct ForwardConnectConfig {
     pub token: Secret,
     /// File that contains the token. Reread for each connection.
     pub token_file: Option<PathBuf>,
+    /// Program and arguments that print a token, run without a shell before each connection.
+    pub token_command: Vec<String>,
+    /// The tenant whose keys verify the token, unless an endpoint is written as `TENANT/NAME`.
+    pub tenant_id: String,
     /// Time limit for connecting to an endpoint.
     pub timeout: HumanDuration,
     /// Extra headers for the handshake request, such as an API key that a plugin requires: `x-api-key: KEY`.
@@ -138,7 +148,7 @@ pub struct ForwardConnectConfig {
 pub struct Port {
     /// The listen address.
     pub addr: BindAddr,
-    /// The endpoint to forward connections to.
+    /// The endpoint to forward connections to, without its tenant.
     pub endpoint: EndpointId,
     /// See [`PortConfig::udp`].
     pub udp: bool,
@@ -150,6 +160,8 @@ impl Default for ForwardConnectConfig {
             url: "http://localhost:8000".into(),
             token: Secret::default(),
             token_file: None,
+            token_command: Vec::new(),
+            tenant_id: String::new(),
             timeout: HumanDuration::secs(30),
             headers: ExtraHeaders::default(),
             transport: Transport::Auto,
@@ -166,9 +178,7 @@ impl ForwardConfig {
             let key = |name: &str| format!("ports[{i}].{name}");
             let addr = LocalAddr::parse(&key("addr"), &port.addr)?.addr;
             self.destination(i)?;
-            let endpoint = port.endpoint_id.parse();
-            let endpoint = endpoint
-                .map_err(|e| Invalid::new(key("endpoint_id"), format!("{:?}: {e}", port.endpoint_id)))?;
+            let endpoint = port.endpoint(i)?.endpoint;
             if port.udp && self.connect.transport == Transport::Websocket {
                 return Err(Invalid::new(
                     "connect.transport",
@@ -193,11 +203,33 @@ impl ForwardConfig {
 
     /// Converts the `connect` section to the agent's type.
     pub fn connect(&self) -> ConnectConfig {
-        let ForwardConnectConfig { url, token, token_file, timeout, headers, transport, proxy_url, tls } =
-            self.connect.clone();
+        let ForwardConnectConfig {
+            url,
+            token,
+            token_file,
+            token_command,
+            tenant_id,
+            timeout,
+            headers,
+            transport,
+            proxy_url,
+            tls,
+        } = self.connect.clone();
         // The remaining keys apply only to tunnels.
         let none = ConnectConfig::default();
-        ConnectConfig { url, token, token_file, timeout, headers, transport, proxy_url, tls, ..none }
+        ConnectConfig {
+            url,
+            token,
+            token_file,
+            token_command,
+            tenant_id,
+            timeout,
+            headers,
+            transport,
+            proxy_url,
+            tls,
+            ..none
+        }
     }
 }
 

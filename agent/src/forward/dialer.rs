@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use piko_tunnel::io::BoxIo;
-use piko_wire::{DestinationAddr, EndpointId};
+use piko_wire::{DestinationAddr, EndpointId, EndpointKey};
 
 use crate::config::{ConnectConfig, parse_destination};
 use crate::dial::Purpose;
@@ -62,8 +62,9 @@ impl Dialer {
     }
 
     /// Opens a stream for the framed datagrams of one UDP flow.
-    pub(super) async fn dial_udp(&self, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
-        self.open(Purpose::Udp(endpoint.clone()), endpoint, &Credentials::default()).await
+    pub(super) async fn dial_udp(&self, key: &EndpointKey) -> Result<BoxIo, AgentError> {
+        let credentials = Credentials { tenant: key.tenant.clone(), token: None };
+        self.open(Purpose::Udp(key.endpoint.clone()), &key.endpoint, &credentials).await
     }
 
     async fn open(

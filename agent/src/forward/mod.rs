@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use piko_service::io::abort::AbortOnDrop;
 use piko_service::io::copy::copy_bidirectional;
-use piko_wire::{DestinationAddr, EndpointId};
+use piko_wire::{DestinationAddr, EndpointId, EndpointKey};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -36,12 +36,12 @@ pub struct Forwarder {
 
 /// Where the connections of a TCP port go.
 struct Remote {
-    endpoint: EndpointId,
+    endpoint: EndpointKey,
     destination: Option<DestinationAddr>,
 }
 
 struct BoundUdpPort {
-    endpoint: EndpointId,
+    endpoint: EndpointKey,
     socket: UdpSocket,
     is_localhost: bool,
     /// The same port on `::1`, for a port on `localhost`.
@@ -63,7 +63,8 @@ impl Forwarder {
         let dialer = Arc::new(dialer);
         let (mut ports, mut proxies, mut udp_ports) = (Vec::new(), Vec::new(), Vec::new());
         for (i, (port, text)) in wanted.into_iter().zip(&config.ports).enumerate() {
-            let (key, addr, endpoint) = (format!("ports[{i}].addr"), port.addr.to_string(), port.endpoint);
+            let (key, addr) = (format!("ports[{i}].addr"), port.addr.to_string());
+            let endpoint = text.endpoint(i).map_err(AgentError::Config)?;
             let local = LocalAddr::parse(&key, &text.addr).map_err(AgentError::Config)?;
             let failed = move |source| AgentError::Bind { key, addr, source };
             if port.udp {
@@ -108,8 +109,9 @@ impl Forwarder {
         let tcp = self
             .ports
             .iter()
-            .filter_map(|(listener, remote)| Some((listener.addr()?, remote.endpoint.clone())));
-        let udp = |port: &BoundUdpPort| Some((port.socket.local_addr().ok()?, port.endpoint.clone()));
+            .filter_map(|(listener, remote)| Some((listener.addr()?, remote.endpoint.endpoint.clone())));
+        let udp =
+            |port: &BoundUdpPort| Some((port.socket.local_addr().ok()?, port.endpoint.endpoint.clone()));
         tcp.chain(self.udp_ports.iter().filter_map(udp)).collect()
     }
 
@@ -143,7 +145,8 @@ impl Forwarder {
 
 async fn forward(near: AbortOnDrop, remote: Arc<Remote>, dialer: Arc<Dialer>) {
     let Remote { endpoint, destination } = &*remote;
-    match dialer.dial_as(endpoint, destination.clone(), &Credentials::default()).await {
+    let credentials = Credentials { tenant: endpoint.tenant.clone(), token: None };
+    match dialer.dial_as(&endpoint.endpoint, destination.clone(), &credentials).await {
         Ok(far) => {
             let ended = copy_bidirectional(near, far, std::future::pending(), false).await;
             debug!(%endpoint, ?ended, "connection ended");

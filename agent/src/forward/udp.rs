@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use piko_net::udp::{self, Activity, FlowAddrs, FlowTable};
 use piko_net::{Counts, LimiterConfig};
-use piko_wire::EndpointId;
+use piko_wire::EndpointKey;
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -52,7 +52,7 @@ impl Queue {
 /// Forwards datagrams until `stop` is canceled.
 pub(super) async fn serve(
     socket: UdpSocket,
-    endpoint: EndpointId,
+    endpoint: EndpointKey,
     dialer: Arc<Dialer>,
     stop: CancellationToken,
 ) {
@@ -119,7 +119,7 @@ struct Flow {
 }
 
 impl Flow {
-    async fn run(self, endpoint: &EndpointId, dialer: &Dialer) {
+    async fn run(self, endpoint: &EndpointKey, dialer: &Dialer) {
         let Flow { socket, addrs, mut queued, activity, ended } = self;
         let stream = match ended.run_until_cancelled(dialer.dial_udp(endpoint)).await {
             Some(Ok(stream)) => stream,

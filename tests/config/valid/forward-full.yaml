@@ -7,6 +7,8 @@ ports:
 connect:
   url: https://piko.example.com:8000
   token: my-token
+  token_command: []
+  tenant_id: acme
   timeout: 15s
   headers: ["x-api-key: my-key"]
   transport: auto

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::destinations::{agent, curl, guarded_nodes, proxy, site, token};
+use super::destinations::{agent, config, curl, guarded_nodes, proxy, site, token};
 use crate::piko;
 
 /// A proxy to every port of 127.0.0.1.
@@ -169,5 +169,34 @@ async fn a_forwarder_never_dials_itself() {
         let mut program = Program::start(piko(), &args(addr, &format!("--connect.{flag}=http://{addr}")));
         assert!(!program.ended("it exits").await.success());
         assert!(program.log().contains("own address"), "{}", program.log());
+    }
+}
+
+#[tokio::test]
+async fn a_forwarder_sends_its_tenant_and_the_token_of_a_command() {
+    let dir = TempDir::new().unwrap();
+    for (mode, endpoint, tenant) in [
+        ("tcp", "db", "globex"),
+        ("tcp", "acme/db", "acme"),
+        ("udp", "acme/db", "acme"),
+        ("-", "acme/db", "acme"),
+    ] {
+        let (node, addr) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), free_addr().to_string());
+        let url = format!("http://{}", node.local_addr().unwrap());
+        let connect = json!({"url": url, "tenant_id": "globex", "token_command": ["echo", "fetched"]});
+        let file = config(&dir, "forward.yaml", &json!({"connect": connect}));
+        let (command, listen) = if mode == "-" { ("tcp", mode) } else { (mode, addr.as_str()) };
+        let program =
+            Program::start(piko(), &["forward", command, listen, endpoint, &file].map(str::to_owned));
+        eventually("it listens", || async {
+            (mode == "-" || program.log().contains("forwarding")).then_some(())
+        })
+        .await;
+        let _client = TcpStream::connect(&addr).await;
+        std::net::UdpSocket::bind("127.0.0.1:0").unwrap().send_to(b"x", &addr).unwrap();
+        let head = read_until(&mut within("a dial", node.accept()).await.unwrap().0, "\r\n\r\n").await;
+        for part in ["/db HTTP", "Bearer fetched", &format!("x-piko-tenant-id: {tenant}")] {
+            assert!(head.contains(part), "{mode} {endpoint}: {head}");
+        }
     }
 }
