@@ -28,6 +28,8 @@ const MAX_REFRESH_DELAY: Duration = Duration::from_secs(3600);
 
 /// How long the output of `connect.token_command` is reused. Short, so that a refused token is soon replaced.
 const COMMAND_REUSE: Duration = Duration::from_secs(2);
+/// How long handshakes use the last token after a failure, so that not each of them waits for a provider that hangs.
+const PROVIDER_BACKOFF: Duration = Duration::from_secs(5);
 
 /// A function of the embedding program that fetches a token.
 pub(crate) type Provider = Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
@@ -57,7 +59,11 @@ impl Source {
 }
 
 /// The current source.
-pub(crate) struct Tokens(watch::Sender<Source>);
+pub(crate) struct Tokens {
+    source: watch::Sender<Source>,
+    /// When the provider last failed a handshake.
+    failed_at: parking_lot::Mutex<Option<Instant>>,
+}
 
 impl Tokens {
     /// Checks that the token is valid as a header value, and that its file is readable.
@@ -72,33 +78,51 @@ impl Tokens {
                     .map_err(|message| AgentError::Config(Invalid::new("connect.token", message)))?,
             ),
         };
-        Ok(Tokens(watch::Sender::new(source)))
+        Ok(Tokens { source: watch::Sender::new(source), failed_at: parking_lot::Mutex::default() })
     }
 
     /// Replaces the source with a provider.
     pub(crate) fn set_provider(&self, provider: Provider) {
-        self.0.send_replace(Source::Provider(provider, None));
+        self.source.send_replace(Source::Provider(provider, None));
     }
 
     /// Replaces the source with a token.
     pub(crate) fn set(&self, token: &str) -> Result<(), &'static str> {
-        self.0.send_replace(Source::Set(parse(token)?));
+        self.source.send_replace(Source::Set(parse(token)?));
         Ok(())
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Source> {
-        self.0.subscribe()
+        self.source.subscribe()
     }
 
-    /// The token for a handshake.
+    /// The token for a handshake. While a provider fails, its last token serves until it expires.
     pub(crate) async fn fetch(&self) -> Result<Option<String>, AgentError> {
-        let source = self.0.borrow().clone();
+        let is_failing = self.failed_at.lock().is_some_and(|at| at.elapsed() < PROVIDER_BACKOFF);
+        if is_failing && let Some(token) = self.last_valid() {
+            return Ok(Some(token));
+        }
+        self.fetch_fresh().await.or_else(|error| {
+            let Some(token) = self.last_valid() else { return Err(error) };
+            *self.failed_at.lock() = Some(Instant::now());
+            warn!(%error, "failed to fetch a token; using the last one");
+            Ok(Some(token))
+        })
+    }
+
+    fn last_valid(&self) -> Option<String> {
+        let Source::Provider(_, last) = self.source.borrow().clone() else { return None };
+        last.filter(|token| expiry(token).is_none_or(|at| UNIX_EPOCH.elapsed().is_ok_and(|now| now < at)))
+    }
+
+    async fn fetch_fresh(&self) -> Result<Option<String>, AgentError> {
+        let source = self.source.borrow().clone();
         match source {
             Source::Configured(token) | Source::Set(token) => Ok(token),
             Source::File(path) => read(&path),
             Source::Provider(provider, _) => {
                 let token = call(&provider).await.map_err(AgentError::TokenProvider)?;
-                self.0.send_if_modified(|source| match source {
+                self.source.send_if_modified(|source| match source {
                     Source::Provider(_, last) => std::mem::replace(last, token.clone()) != token,
                     _ => false,
                 });
@@ -124,7 +148,7 @@ impl Tokens {
             tokio::select! {
                 // Cannot fail: `self` is the sender.
                 _ = source.changed() => {}
-                () = due => if let Err(error) = self.fetch().await {
+                () = due => if let Err(error) = self.fetch_fresh().await {
                     warn!(%error, "failed to refresh the token; will retry");
                 },
             }
@@ -161,10 +185,15 @@ async fn call(provider: &Provider) -> Result<Option<String>, String> {
 /// Two thirds of the time that a JWT has left, which leaves time for retries. `None` if it has no expiry, or has
 /// expired: the tunnels have then closed, and each handshake calls the provider.
 fn refresh_delay(token: &str, now: SystemTime) -> Option<Duration> {
-    let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let expiry = serde_json::from_slice::<serde_json::Value>(&claims).ok()?.get("exp")?.as_f64()?;
-    let left = Duration::try_from_secs_f64(expiry).ok()?.checked_sub(now.duration_since(UNIX_EPOCH).ok()?)?;
+    let left = expiry(token)?.checked_sub(now.duration_since(UNIX_EPOCH).ok()?)?;
     Some((left / 3 * 2).clamp(MIN_REFRESH_DELAY, MAX_REFRESH_DELAY))
+}
+
+/// A JWT's `exp`, as the time since the Unix epoch.
+fn expiry(token: &str) -> Option<Duration> {
+    let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let seconds = serde_json::from_slice::<serde_json::Value>(&claims).ok()?.get("exp")?.as_f64()?;
+    Duration::try_from_secs_f64(seconds).ok()
 }
 
 fn read(path: &Path) -> Result<Option<String>, AgentError> {
@@ -199,6 +228,17 @@ mod tests {
             assert_eq!(delay(claims), None, "{claims}");
         }
         assert_eq!(refresh_delay("opaque", now), None);
+    }
+
+    #[tokio::test]
+    async fn the_last_token_of_a_failing_provider_serves_until_it_expires() {
+        for (claims, is_valid) in [(r#"{"exp":1e12}"#, true), ("{}", true), (r#"{"exp":1}"#, false)] {
+            let last = Some(format!("e30.{}.x", URL_SAFE_NO_PAD.encode(claims)));
+            let provider: Provider = Arc::new(|| Box::pin(async { Err("down".to_owned()) }));
+            let tokens = Tokens::new(&ConnectConfig::default()).unwrap();
+            tokens.source.send_replace(Source::Provider(provider, last.clone()));
+            assert_eq!(tokens.fetch().await.ok(), is_valid.then_some(last), "{claims}");
+        }
     }
 
     #[test]
