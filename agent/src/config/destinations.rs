@@ -3,9 +3,26 @@
 use piko_service::Address;
 use piko_units::Invalid;
 use piko_wire::DestinationList;
+use serde::{Deserialize as _, Deserializer, Serializer};
 
 use super::address::{HttpAddr, HttpScheme, Protocol, ServiceAddr};
 use super::listener::ListenerConfig;
+
+/// The only item of a list that was written empty. In the public `Vec`, no item means that the key is unset.
+const NONE: &str = "(no destinations)";
+
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let items = Vec::<String>::deserialize(deserializer)?;
+    Ok(if items.is_empty() { vec![NONE.into()] } else { items })
+}
+
+pub(super) fn serialize<S: Serializer>(items: &[String], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(as_written(items))
+}
+
+pub(super) fn as_written(items: &[String]) -> &[String] {
+    if items == [NONE] { &[] } else { items }
+}
 
 /// Returns the list, and the address that stands for it in [`super::Listener::service`].
 pub(super) fn resolve(key: &str, config: &ListenerConfig) -> Result<(DestinationList, ServiceAddr), Invalid> {
@@ -21,13 +38,15 @@ pub(super) fn resolve(key: &str, config: &ListenerConfig) -> Result<(Destination
         let message = format!("conflicts with destinations: {reason}; remove one of them");
         return Err(Invalid::new(format!("{key}.{name}"), message));
     }
-    let list = DestinationList::parse(&config.destinations).map_err(|(i, e)| {
+    let items = as_written(&config.destinations);
+    let list = DestinationList::parse(items).map_err(|(i, e)| {
         Invalid::new(format!("{key}.destinations[{i}]"), format!("{:?} {e}", config.destinations[i]))
     })?;
-    let service = match (config.protocol, list.only_host()) {
+    let host = list.only_host().map(|host| host.to_bare_string());
+    let service = match (config.protocol, host.or_else(|| items.is_empty().then(|| "localhost".to_owned()))) {
         (Protocol::Tcp, _) => ServiceAddr::Tcp(Address::Tcp { host: "*".into(), port: 0 }),
         (Protocol::Http, Some(host)) => {
-            let place = Address::Tcp { host: host.to_bare_string(), port: 0 };
+            let place = Address::Tcp { host, port: 0 };
             ServiceAddr::Http(HttpAddr { scheme: HttpScheme::Http, place, prefix: String::new() })
         }
         (Protocol::Http, None) => {

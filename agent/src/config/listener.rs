@@ -16,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::address::{HttpAddr, HttpScheme, Protocol, ServiceAddr};
+use super::destinations;
 use super::health::{Health, HealthConfig};
 use super::policy::{LoginConfig, credentials, non_empty};
 use super::route::{Route, RouteConfig};
@@ -35,8 +36,10 @@ pub struct ListenerConfig {
     #[schemars(example = "localhost:4000", extend("type" = ["string", "integer"]))]
     pub addr: String,
     /// In place of `addr`, the addresses that clients may name: `db.example.com:5432`, `*.example.com:443`,
-    /// `10.1.0.0/16:8000-8099` or `[fd00::/8]:*`. An HTTP listener has one host, as in `localhost:3000-9999`.
+    /// `10.1.0.0/16:8000-8099` or `[fd00::/8]:*`. An HTTP listener has one host, as in `localhost:3000-9999`. An empty
+    /// list permits nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "destinations::deserialize", serialize_with = "destinations::serialize")]
     pub destinations: Vec<String>,
     /// `http`, `tcp` or `udp`.
     #[serde(default)]

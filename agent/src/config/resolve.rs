@@ -62,11 +62,15 @@ impl AgentConfig {
     pub(crate) fn resolve_listener(
         &self,
         key: &str,
-        config: ListenerConfig,
+        mut config: ListenerConfig,
     ) -> Result<ResolvedListener, Invalid> {
         let endpoint: EndpointId = config.endpoint_id.parse().map_err(|e| {
             Invalid::new(format!("{key}.endpoint_id"), format!("{:?}: {e}", config.endpoint_id))
         })?;
+        // Next to `addr`, an empty list spells the default.
+        if !config.addr.is_empty() && destinations::as_written(&config.destinations).is_empty() {
+            config.destinations.clear();
+        }
         let (allowed, service) = match config.destinations.is_empty() {
             true => (None, service(&config).map_err(|message| Invalid::new(format!("{key}.addr"), message))?),
             false => {

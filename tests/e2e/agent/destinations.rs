@@ -358,3 +358,24 @@ async fn a_port_host_is_authorized_as_its_endpoint() {
     }
     assert_eq!(other.served(), 0);
 }
+
+#[tokio::test]
+async fn an_empty_list_permits_nothing() {
+    let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
+    let service = Service::start("db").await;
+    let (to, token, denied) = (service.addr.to_string(), token("site"), "destination_not_allowed");
+    let fixed = json!({"endpoint_id": "fixed", "addr": to, "destinations": []});
+    let agent = agent(&node, &dir, json!([site(&[]), fixed])).await;
+    let mut file: Value =
+        serde_json::from_slice(&std::fs::read(dir.path().join("agent.yaml")).unwrap()).unwrap();
+    // Deleting the last line of a YAML list leaves null.
+    for (list, expected) in
+        [(json!([to]), "ok"), (json!([]), denied), (json!([to]), "ok"), (Value::Null, denied)]
+    {
+        file["listeners"][0]["destinations"] = list;
+        config(&dir, "agent.yaml", &file);
+        agent.signal("HUP");
+        eventually(expected, || async { (dial(&node, &token, "site", &to).await == expected).then_some(()) })
+            .await;
+    }
+}
