@@ -6,11 +6,12 @@ use h2::Reason;
 use http::{HeaderMap, HeaderValue};
 use piko_tunnel::liveness::suspicion::PING_AFTER;
 use piko_tunnel::stream::classify::{FailureClass, overload_reason, tunnel_lost_reason};
-use piko_wire::{RouteId, headers};
+use piko_wire::{DestinationAddr, RouteId, headers};
 use tokio::time::timeout;
 
 use crate::route::dispatch::Attempts;
 use crate::route::outlier::{Fault, Outcome};
+use crate::route::retry::missed_destination;
 use crate::route::transport::{PendingResponse, ResponseHead, StreamError, StreamErrorKind, Transport};
 use crate::route::{InFlight, Kind, Router};
 
@@ -52,7 +53,8 @@ pub(super) struct RelayAttempt<'a> {
     pub(super) response_headers: Vec<(http::HeaderName, http::HeaderValue)>,
     pub(super) upstream: InFlight,
     pub(super) transport: Transport,
-    /// The request has no body, so this node can replay it.
+    pub(super) destination: Option<&'a DestinationAddr>,
+    /// The request has no body, or its data is held back until the response, so this node can replay it.
     pub(super) bodiless: bool,
     /// It is also idempotent.
     pub(super) repeatable: bool,
@@ -109,8 +111,12 @@ impl RelayAttempt<'_> {
             let class = FailureClass::of_response(response.headers());
             let outcome = Outcome::of(response.status(), class, &self.router.rules());
             self.upstream.record(outcome);
-            let not_reached = class == Some(FailureClass::NotReached) && self.can_retry_locally();
-            if not_reached || self.probe_timeout.is_some() && matches!(outcome, Outcome::Bad(_)) {
+            let not_reached = class.is_some_and(|class| {
+                class == FailureClass::NotReached || missed_destination(response.headers(), self.destination)
+            });
+            if not_reached && self.can_retry_locally()
+                || self.probe_timeout.is_some() && matches!(outcome, Outcome::Bad(_))
+            {
                 return Err(Stop::Elsewhere);
             }
         }

@@ -24,6 +24,7 @@ use piko_tunnel::stream::classify::timeout_reason;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
 use piko_tunnel::stream::send::{SendBodyError, Sender};
 use piko_wire::{grpc, headers};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::attempt::{RelayAttempt, Stop};
@@ -44,13 +45,13 @@ pub(super) fn wants_byte_stream(request: &request::Parts) -> bool {
 /// Copies the request and the response until the response is complete or either fails. Dropping an unfinished stream
 /// resets it, so the agent sees CANCEL if the client disconnects.
 pub(super) async fn pump(
-    (parts, body): (request::Parts, Option<Receiver>),
+    (parts, body): (request::Parts, &mut Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
     windows: &Arc<Windows>,
     sender: RequestSender,
     attempt: &RelayAttempt<'_>,
 ) -> Result<(), Stop> {
-    let body = body.filter(|body| !body.is_end_stream());
+    body.take_if(|body| body.is_end_stream());
     let connect = parts.method == Method::CONNECT;
     // A node of an earlier release would take reports of progress for an endless series of informational responses.
     let reports_progress = body.is_some()
@@ -58,7 +59,7 @@ pub(super) async fn pump(
         && !wants_byte_stream(&parts)
         && !fits_retry_buffer(&parts.headers);
     // An upload must outlast an outage of the tunnel. If it stalls otherwise, the other node times it out.
-    if let Some(body) = &body
+    if let Some(body) = body.as_ref()
         && (wants_byte_stream(&parts) || reports_progress)
     {
         body.extend_timeout();
@@ -68,13 +69,18 @@ pub(super) async fn pump(
     let (response, mut upload) = sent.map_err(|_| Reason::REFUSED_STREAM)?;
     let transfer =
         reports_progress.then(|| upload.transfer()).flatten().inspect(|transfer| transfer.set_length(length));
+    let responded = Notify::new();
     let up = async {
-        match body {
+        // A retry needs the data unread.
+        if attempt.bodiless && body.is_some() {
+            responded.notified().await;
+        }
+        match body.take() {
             None => Ok(()),
             Some(body) => send_up(body, upload).await,
         }
     };
-    let down = send_down(response, transfer, respond, windows, connect, attempt);
+    let down = send_down(response, transfer, respond, windows, connect, attempt, &responded);
     tokio::pin!(up, down);
     tokio::select! {
         done = &mut down => match done? {
@@ -114,6 +120,7 @@ async fn send_down(
     windows: &Arc<Windows>,
     connect: bool,
     attempt: &RelayAttempt<'_>,
+    responded: &Notify,
 ) -> Result<Remainder, Stop> {
     let mut informational = 0;
     let response = loop {
@@ -146,6 +153,7 @@ async fn send_down(
     };
     // After the head, a silent service is no reason to suspect the tunnel.
     drop(pending);
+    responded.notify_one();
     let (mut parts, body) = response.into_parts();
     attempt.name_agent(&mut parts.headers);
     for (name, value) in &attempt.response_headers {

@@ -61,7 +61,9 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
     };
     let windows = &body.windows().clone();
     if let Some((node, Hop::Last)) = hop.next() {
-        if let Err(reason) = detour(router, &node, route, (head, Some(body)), &mut respond, windows).await {
+        if let Err(reason) =
+            detour(router, &node, route, (head, &mut Some(body)), &mut respond, windows).await
+        {
             debug!(%endpoint, node.id = %node, ?reason, "failed to forward a peer's request");
             respond.send_reset(reason);
         }
@@ -134,13 +136,19 @@ impl Dispatch for Relay<'_> {
         };
         let Relay { router, route, repeatable, .. } = *self;
         let (attempts, bodiless) = (&self.attempts, self.body.as_ref().is_none_or(Receiver::is_end_stream));
+        let destination = self.destination.as_deref();
+        // Agents with destinations are never ejected, so the other node's retry could meet the same one each time.
+        let holds_data = destination.is_some()
+            && wants_byte_stream(&head)
+            && !head.headers.contains_key(headers::UPGRADE_BODY);
         let mut attempt = RelayAttempt {
             router,
             route,
             attempts,
             upstream,
             transport,
-            bodiless,
+            destination,
+            bodiless: bodiless || holds_data,
             may_retry: head.method == Method::CONNECT
                 || head.method.is_idempotent()
                     && (bodiless || wants_byte_stream(&head) || fits_retry_buffer(&head.headers)),
@@ -157,16 +165,18 @@ impl Dispatch for Relay<'_> {
         }
         AsSent::remove(&mut head.headers);
         let guard = attempt.upstream.policy().map(|guard| &**guard);
-        if let Err(failure) =
-            ListenerGuard::address_stream(guard, self.destination.as_deref(), &mut head.headers)
-        {
+        if let Err(failure) = ListenerGuard::address_stream(guard, destination, &mut head.headers) {
+            if copy.is_some() {
+                self.head = copy;
+                return Err(Failed { point: FailurePoint::NothingSent, error: Some(Reason::REFUSED_STREAM) });
+            }
             last_hop::deny(failure.into(), Vec::new(), &head, self.respond);
             return Ok(());
         }
         if self.last_hop.policies.has_logins() {
             piko_login::strip_cookies(&mut head.headers);
         }
-        let Err(stop) = pump((head, self.body.take()), self.respond, self.windows, sender, &attempt).await
+        let Err(stop) = pump((head, &mut self.body), self.respond, self.windows, sender, &attempt).await
         else {
             return Ok(());
         };
@@ -220,7 +230,7 @@ async fn detour(
     router: &Router,
     node: &NodeId,
     route: &RouteId,
-    request: (request::Parts, Option<Receiver>),
+    request: (request::Parts, &mut Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
     windows: &Arc<Windows>,
 ) -> Result<(), Reason> {
@@ -234,6 +244,7 @@ async fn detour(
         attempts,
         upstream,
         transport,
+        destination: None,
         bodiless: false,
         repeatable: false,
         may_retry: false,

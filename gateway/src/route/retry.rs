@@ -4,7 +4,10 @@
 //! still buffered.
 
 use crate::route::transport::{StreamError, StreamErrorKind};
+use http::HeaderMap;
 use piko_policy::Failure;
+use piko_wire::failure::Failure as AgentFailure;
+use piko_wire::{DestinationAddr, headers};
 
 /// Maximum attempts per request, including the first. When a node is killed, its link, a detour to it and the last
 /// lanes of both may fail in succession within a millisecond.
@@ -65,6 +68,16 @@ pub(crate) fn classify(error: &StreamError) -> (FailurePoint, Failure) {
         StreamErrorKind::Reset => (FailurePoint::Reset, Failure::Truncated),
         StreamErrorKind::TunnelLost => (FailurePoint::TunnelLost, Failure::Unreachable),
         StreamErrorKind::RemoteTunnelLost => (FailurePoint::RemoteTunnelLost, Failure::Unreachable),
+    }
+}
+
+/// Whether a response says that this agent does not reach a destination. Another may have a different list or network.
+pub(crate) fn missed_destination(response: &HeaderMap, destination: Option<&DestinationAddr>) -> bool {
+    match response.get(headers::ERROR).and_then(|code| AgentFailure::of(code.as_bytes())) {
+        Some(AgentFailure::DestinationNotAllowed | AgentFailure::InvalidDestination) => true,
+        // Only a TCP connection names a host, and it can time out only while connecting.
+        Some(AgentFailure::Timeout) => destination.is_some_and(|destination| destination.host.is_some()),
+        _ => false,
     }
 }
 

@@ -379,3 +379,28 @@ async fn an_empty_list_permits_nothing() {
             .await;
     }
 }
+
+#[tokio::test]
+async fn the_agent_that_reaches_a_destination_is_found_through_one_node_and_two() {
+    let (nodes, dir) = (guarded_nodes(2).await, TempDir::new().unwrap());
+    let (service, closed) = (Service::start("db").await, free_addr().to_string());
+    let (to, token) = (service.addr.to_string(), token("site"));
+    let fixed = json!({"endpoint_id": "site", "protocol": "tcp", "addr": closed});
+    let connect = json!({"url": format!("http://{}", nodes[0].upstream), "tunnels": 1});
+    let _agents = [("a", site(&[service.addr.to_string()])), ("b", site(&[closed])), ("c", fixed)].map(
+        |(name, listener)| {
+            let file =
+                config(&dir, &format!("{name}.yaml"), &json!({"connect": connect, "listeners": [listener]}));
+            Program::start(piko(), &["agent".into(), file])
+        },
+    );
+    nodes[0].upstreams(3).await;
+    for node in &nodes {
+        assert_eq!(dial(node, &token, "site", &free_addr().to_string()).await, "destination_not_allowed");
+        let (local, _forward) =
+            forward(node.proxy, "site", &[&format!("--to={to}"), &format!("--connect.token={token}")]).await;
+        for _ in 0..40 {
+            assert_eq!(get(local, "/", &[]).await.unwrap().status, 200);
+        }
+    }
+}

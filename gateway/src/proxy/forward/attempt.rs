@@ -25,7 +25,7 @@ use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::route::limiter::Permit;
 use crate::route::outlier::{Fault, Outcome};
-use crate::route::retry::FailurePoint;
+use crate::route::retry::{FailurePoint, missed_destination};
 use crate::route::transport::{PendingResponse, ResponseHead, Transport};
 use crate::route::{InFlight, fits_retry_buffer};
 use piko_policy::Failure;
@@ -85,7 +85,8 @@ impl Attempt<'_> {
     /// Whether readmitting the relaying node leaves an alternative.
     pub(super) fn readmit_relay(&mut self, point: FailurePoint, has_body: bool) -> bool {
         let upstreams = self.gateway.router.remote_upstreams(&self.admitted.route, &self.upstream);
-        let has_body = has_body || self.ctx.head.upgrade.is_some();
+        // The relaying node itself retries a byte stream to a destination.
+        let has_body = has_body || self.ctx.head.upgrade.is_some() && self.ctx.head.destination.is_none();
         self.ctx.attempts.readmit_relay(point, has_body, upstreams) && self.has_alternative()
     }
 
@@ -174,8 +175,12 @@ impl Attempt<'_> {
         let class = FailureClass::of_response(response.headers());
         let outcome = Outcome::of(response.status(), class, &self.gateway.router.rules());
         self.upstream.record(outcome);
+        let destination = self.ctx.head.destination.as_deref();
         match (class, outcome) {
-            (Some(FailureClass::NotReached), _) => {
+            (Some(class), _)
+                if class == FailureClass::NotReached
+                    || missed_destination(response.headers(), destination) =>
+            {
                 Err(AttemptError::Declined(FailurePoint::NotReached, response.into()))
             }
             (_, Outcome::Bad(_)) if self.probe_timeout.is_some() => {

@@ -40,7 +40,12 @@ pub(super) async fn run(
     {
         return Ok(());
     }
-    add_hop_headers(attempt, &mut head, span).map_err(AttemptError::fatal)?;
+    add_hop_headers(attempt, &mut head, span).map_err(|failure| match failure {
+        Failure::DestinationNotAllowed if attempt.has_alternative() => {
+            AttemptError::Upstream(FailurePoint::NothingSent, failure)
+        }
+        _ => AttemptError::fatal(failure),
+    })?;
     let request = Request::from_parts(head, ());
     if attempt.ctx.head.upgrade.is_some() {
         return Box::pin(send_upgrade(attempt, sender, request, body)).await;
