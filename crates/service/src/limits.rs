@@ -17,6 +17,8 @@ pub(crate) const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 pub(crate) const MAX_STALLED_PER_DESTINATION: usize = 32;
 /// Stalled attempts per listener, as in a scan of addresses that do not respond.
 pub(crate) const MAX_STALLED_PER_LISTENER: usize = 256;
+/// Attempts per listener that wait for a slow DNS lookup. A pool that fills up waits for one lookup many times.
+pub(crate) const MAX_AWAITING_DNS: usize = 512;
 /// Concurrent streams across all tunnels and lanes. A reset stream counts until its task ends, so a node that rapidly
 /// opens and resets streams cannot exhaust memory.
 pub const MAX_ACTIVE_STREAMS: usize = 2 * MAX_STREAMS as usize;

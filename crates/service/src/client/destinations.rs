@@ -14,12 +14,13 @@ use piko_net::socket::SILENCE;
 use piko_tunnel::io::BoxIo;
 use piko_wire::{DestinationAddr, DestinationHost, DestinationList};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::connect::{self, ConnectTimer, Connector};
 use super::error::{Failure, classify_connect};
 use crate::limits::{
-    CONNECT_TIMEOUT, MAX_STALLED_PER_DESTINATION, MAX_STALLED_PER_LISTENER, STALL_THRESHOLD,
+    CONNECT_TIMEOUT, MAX_AWAITING_DNS, MAX_STALLED_PER_DESTINATION, MAX_STALLED_PER_LISTENER, STALL_THRESHOLD,
 };
 
 /// The destinations of one listener.
@@ -29,6 +30,7 @@ pub struct Destinations {
     inspector: Option<SocketAddr>,
     /// The number of stalled attempts, by destination.
     stalled: Mutex<HashMap<DestinationAddr, usize>>,
+    awaiting_dns: Semaphore,
 }
 
 /// Counts an attempt as stalled until dropped.
@@ -37,7 +39,12 @@ struct Stalled<'a>(&'a Destinations, &'a DestinationAddr);
 impl Destinations {
     /// `inspector` is never dialed, whatever the list says.
     pub fn new(list: Arc<DestinationList>, inspector: Option<SocketAddr>) -> Destinations {
-        Destinations { list, inspector, stalled: Mutex::default() }
+        Destinations {
+            list,
+            inspector,
+            stalled: Mutex::default(),
+            awaiting_dns: Semaphore::new(MAX_AWAITING_DNS),
+        }
     }
 
     /// The allow list.
@@ -78,12 +85,21 @@ impl Destinations {
         if self.stalled.lock().get(destination).is_some_and(|count| *count >= MAX_STALLED_PER_DESTINATION) {
             return Err(Failure::DestinationOverloaded);
         }
-        let mut attempt = pin!(async { connect::open(self.resolve(destination).await?, keepalive).await });
-        if let Ok(result) = timeout(STALL_THRESHOLD, &mut attempt).await {
-            return result;
-        }
-        let _stalled = Stalled::enter(self, destination).ok_or(Failure::DestinationOverloaded)?;
-        timeout(CONNECT_TIMEOUT - STALL_THRESHOLD, attempt).await.map_err(|_| connect::timed_out())?
+        let attempt = self.open(destination, self.resolve(destination), keepalive);
+        timeout(CONNECT_TIMEOUT, Box::pin(attempt)).await.map_err(|_| connect::timed_out())?
+    }
+
+    /// A slow lookup says nothing about the destination, so it has a limit of its own.
+    async fn open(
+        &self,
+        destination: &DestinationAddr,
+        lookup: impl Future<Output = Result<Vec<SocketAddr>, Failure>>,
+        keepalive: Option<Duration>,
+    ) -> Result<TcpStream, Failure> {
+        let addrs =
+            limit_if_slow(lookup, || self.awaiting_dns.try_acquire().map_err(|_| Failure::Dns)).await?;
+        let enter = || Stalled::enter(self, destination).ok_or(Failure::DestinationOverloaded);
+        limit_if_slow(connect::open(addrs, keepalive), enter).await
     }
 
     /// Returns the permitted addresses of a destination, of which there is at least one.
@@ -111,6 +127,19 @@ impl Destinations {
             own.port() == addr.port() && (own.ip() == ip || own.ip().is_unspecified() || ip.is_unspecified())
         })
     }
+}
+
+/// Runs `step`, which needs a permit to continue past [`STALL_THRESHOLD`].
+async fn limit_if_slow<T, P>(
+    step: impl Future<Output = Result<T, Failure>>,
+    acquire: impl FnOnce() -> Result<P, Failure>,
+) -> Result<T, Failure> {
+    let mut step = pin!(step);
+    if let Ok(result) = timeout(STALL_THRESHOLD, &mut step).await {
+        return result;
+    }
+    let _permit = acquire()?;
+    step.await
 }
 
 impl<'a> Stalled<'a> {
@@ -152,6 +181,22 @@ mod tests {
             Err(Failure::DestinationNotAllowed)
         );
         assert!(all.resolve(&"127.0.0.1:4041".parse().unwrap()).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_slow_lookup_is_not_a_stalled_attempt() {
+        let service = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (all, addr) = (Arc::new(destinations("db:1", None)), service.local_addr().unwrap());
+        let mut attempts = tokio::task::JoinSet::new();
+        for _ in 0..2 * MAX_STALLED_PER_DESTINATION {
+            let (all, destination) = (all.clone(), "db:1".parse::<DestinationAddr>().unwrap());
+            let lookup = async move {
+                tokio::time::sleep(STALL_THRESHOLD * 3 / 2).await;
+                Ok(vec![addr])
+            };
+            attempts.spawn(async move { all.open(&destination, lookup, None).await });
+        }
+        assert!(attempts.join_all().await.iter().all(Result::is_ok));
     }
 
     #[test]
