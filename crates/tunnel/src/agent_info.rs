@@ -31,7 +31,9 @@ impl AgentInfo {
     /// Adds the description to a handshake.
     pub fn write(&self, headers: &mut HeaderMap) {
         let encoded = STANDARD.encode(serde_json::to_vec(self).unwrap_or_default());
-        headers.extend(HeaderValue::try_from(encoded).map(|value| (AGENT_INFO, value)));
+        if let Ok(value) = HeaderValue::try_from(encoded) {
+            headers.insert(AGENT_INFO, value);
+        }
     }
 
     /// Reads the description in a handshake. One that is invalid or exceeds a limit is ignored.
