@@ -8,6 +8,9 @@ use url::Url;
 use super::proxy::{ProxyConfig, ProxyTenantConfig};
 use super::public_url::{Public, PublicUrl};
 
+/// The subdomain for `piko forward`. A certificate for the endpoint's own would publish its name (RFC 6962).
+pub(crate) const FORWARD_LABEL: &str = "forward";
+
 /// The settings that determine public addresses.
 pub(crate) struct Addresses {
     /// `proxy.public_url`, or derived from `proxy.domains`.
@@ -16,6 +19,8 @@ pub(crate) struct Addresses {
     domains: HashMap<TenantId, String>,
     /// Supplies the scheme and port for a custom domain.
     template: Option<PublicUrl>,
+    /// ACME orders a certificate for each subdomain, instead of a wildcard.
+    orders_each_name: bool,
 }
 
 impl Addresses {
@@ -32,15 +37,17 @@ impl Addresses {
             public: proxy.public(),
             domains: proxy.tenants().filter_map(domain).collect(),
             template: proxy.public().or_else(bound),
+            orders_each_name: proxy.acme.is_enabled() && proxy.acme.dns_command.is_empty(),
         }
     }
 
     /// The URLs of a listener with these custom domains. TCP endpoints are reached through `piko forward`, which can use
-    /// any host of the port.
+    /// any host of the port that has a certificate.
     pub(crate) fn urls(&self, endpoint: &EndpointKey, protocol: Protocol, hosts: &[String]) -> Public {
         let public = self.by_name(endpoint);
         if protocol == Protocol::Tcp {
-            return Public { proxy: public.proxy.or(public.url), url: None };
+            let own = public.url.filter(|_| !self.orders_each_name);
+            return Public { proxy: public.proxy.or(own).or_else(|| self.forward_url(endpoint)), url: None };
         }
         let host = hosts.iter().find(|host| !host.starts_with('*'));
         match host.and_then(|host| self.template.as_ref()?.with_host(host)) {
@@ -52,8 +59,13 @@ impl Addresses {
     /// `HOST:PORT` of a public port, if a public name of the node is known.
     pub(crate) fn port(&self, endpoint: &EndpointKey, port: u16) -> Option<String> {
         let public = self.by_name(endpoint);
-        let url = Url::parse(&public.url.or(public.proxy)?).ok()?;
+        let url = Url::parse(&public.proxy.or(public.url).or_else(|| self.forward_url(endpoint))?).ok()?;
         Some(format!("{}:{port}", url.host_str()?))
+    }
+
+    fn forward_url(&self, endpoint: &EndpointKey) -> Option<String> {
+        self.by_name(&EndpointKey { tenant: endpoint.tenant.clone(), endpoint: FORWARD_LABEL.parse().ok()? })
+            .url
     }
 
     fn by_name(&self, endpoint: &EndpointKey) -> Public {

@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use acme::certificate_name;
 pub use acme::{AcmeChallenge, AcmeConfig, CertificateConfig, ExternalAccountConfig};
-pub(crate) use addresses::Addresses;
+pub(crate) use addresses::{Addresses, FORWARD_LABEL};
 pub use advertise::advertised;
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;

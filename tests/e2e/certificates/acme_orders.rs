@@ -156,7 +156,8 @@ async fn only_usable_names_are_ordered_and_invalid_ones_are_reported() {
             .unwrap()
             .contains("rename")
     );
-    assert_eq!(site.requests(NEW_ORDER).len(), 1);
+    site.valid(&node, "forward.piko.test").await;
+    assert_eq!(site.requests(NEW_ORDER).len(), 2, "none for db.piko.test");
 }
 
 #[tokio::test]

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use piko_net::tls::ServerTls;
-use piko_wire::Protocol;
+use piko_wire::{Protocol, RouteId};
 use url::Url;
 
 use crate::cluster::Table;
-use crate::config::{ProxyConfig, TlsMode, certificate_name, normal_domain};
+use crate::config::{FORWARD_LABEL, ProxyConfig, TlsMode, certificate_name, normal_domain};
 use crate::replicated::reservations::Reservations;
 
 /// Endpoints of one tenant that get a certificate under its domains. More need a wildcard.
@@ -82,8 +82,12 @@ impl Names {
             }
             // A subdomain serves only HTTP. An order would publish the name of a private TCP or UDP endpoint.
             for key in endpoints.iter().take(MAX_ENDPOINTS) {
-                let label = key.endpoint.as_str();
-                if !label.contains('.') && self.table.has_upstream(&key.by(Protocol::Http).into()) {
+                let serves = |protocol| self.table.has_upstream(&key.by(protocol).into());
+                let is_http = serves(Protocol::Http);
+                let own = Some(key.endpoint.as_str()).filter(|label| is_http && !label.contains('.'));
+                let is_forwarded =
+                    serves(Protocol::Tcp) || self.table.has_upstream(&RouteId::udp(key.clone()));
+                for label in own.into_iter().chain(is_forwarded.then_some(FORWARD_LABEL)) {
                     let hosts = domains.iter().map(|domain| format!("{label}.{domain}"));
                     found.extend(hosts.filter(|host| {
                         !reservations.host(host).is_some_and(|claim| is_passthrough(&claim.tls))
@@ -101,8 +105,9 @@ impl Names {
 
 fn own_hosts(config: &ProxyConfig) -> Vec<String> {
     let callbacks = config.logins.values().filter_map(|login| Url::parse(login.callback.as_ref()?).ok());
-    let callbacks = callbacks.filter(|url| url.scheme() == "https");
-    callbacks.filter_map(|url| url.domain().map(str::to_owned)).chain([config.agent_host.clone()]).collect()
+    let shared = Url::parse(&config.public_url).ok().filter(|_| !config.public_url.contains('*'));
+    let urls = callbacks.chain(shared).filter(|url| url.scheme() == "https");
+    urls.filter_map(|url| url.domain().map(str::to_owned)).chain([config.agent_host.clone()]).collect()
 }
 
 fn domains(config: &ProxyConfig) -> Vec<(String, Vec<String>)> {
