@@ -18,6 +18,10 @@ pub struct Public {
     pub hosts: Vec<String>,
     /// Why the node did not grant the listener's hosts or port.
     pub refused: Option<String>,
+    /// Why an HTTP endpoint has no `url`, or another has no `proxy`. Nodes up to 0.4.0 give no reason.
+    pub no_url: Option<String>,
+    /// The node authenticates the endpoint's clients.
+    pub needs_credentials: bool,
 }
 
 impl Public {

@@ -33,6 +33,11 @@ pub(crate) struct Credentials {
 }
 
 impl Cluster {
+    /// The host of the connect URL, unless it uses TLS.
+    pub(crate) fn plain_host(&self) -> Option<String> {
+        self.tls.is_none().then(|| self.options.url.host().to_owned())
+    }
+
     /// Reads the token and TLS files without connecting.
     pub(crate) fn new(connect: &ConnectConfig) -> Result<Cluster, AgentError> {
         let tokens = Tokens::new(connect)?;

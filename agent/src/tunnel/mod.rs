@@ -2,6 +2,7 @@
 
 pub(crate) mod accept;
 pub(crate) mod dry_run;
+mod announce;
 pub(crate) mod lanes;
 pub(crate) mod plan;
 mod rate;

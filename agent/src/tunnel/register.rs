@@ -15,7 +15,8 @@ pub(super) async fn listen(
     registrations: &mut Registrations,
     (sender, receiver): (&mut ControlSender, &mut ControlReceiver),
 ) -> Result<(), AgentError> {
-    sender.send(&Message::Features { retry_admission: true }).await?;
+    let host = registrations.dialed_host.take();
+    sender.send(&Message::Features { retry_admission: true, details: true, host }).await?;
     for message in registrations.start() {
         sender.send(&message).await?;
     }

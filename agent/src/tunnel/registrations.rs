@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use piko_tunnel::control::{HOST_UNAVAILABLE, INVALID_POLICY, Message, PLUGIN_FAILED, PORT_UNAVAILABLE};
+use piko_tunnel::control::{
+    HOST_UNAVAILABLE, INVALID_POLICY, ListenerDetails, Message, PLUGIN_FAILED, PORT_UNAVAILABLE,
+};
 use piko_units::Backoff;
 use piko_wire::NodeId;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
+use super::announce;
 use super::services::Services;
 use crate::error::AgentError;
 use crate::public_url::{Public, printable};
@@ -43,6 +46,10 @@ pub(crate) struct Registrations {
     backoff: Backoff,
     /// The code and message of the first refusal of a listener from the configuration.
     first_refusal: Option<(String, String)>,
+    /// See [`Message::Features`].
+    pub(super) dialed_host: Option<String>,
+    /// Those of the listener that the node confirms next.
+    details: Option<Box<ListenerDetails>>,
     /// Where each endpoint is reachable, or why it is not.
     pub(crate) public: BTreeMap<String, Public>,
 }
@@ -61,6 +68,8 @@ impl Registrations {
             overlap_until: None,
             backoff: Backoff::new(MIN_RETRY_DELAY, Duration::from_secs(15)),
             first_refusal: None,
+            dialed_host: None,
+            details: None,
             public: BTreeMap::new(),
         }
     }
@@ -160,7 +169,12 @@ impl Registrations {
     /// had refused it before.
     pub(crate) fn on_message(&mut self, message: Message) -> Result<Option<(Arc<Entry>, bool)>, AgentError> {
         match message {
+            Message::Details(details) => {
+                self.details = Some(details);
+                Ok(None)
+            }
             Message::Listening { id, url, proxy, policy_enforced, priority, hosts, port, address } => {
+                let details = self.details.take().unwrap_or_default();
                 let Some(entry) = self.pending.remove(&id) else { return Ok(None) };
                 if let Err(message) = self.check_policy(&entry.service, policy_enforced, priority) {
                     if entry.required {
@@ -176,7 +190,16 @@ impl Registrations {
                         self.overlap_until.map(|until| until.min(Instant::now() + LATE_STREAMS));
                 }
                 let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
-                let public = Public::from_node(url.as_deref(), proxy.as_deref());
+                let public = Public {
+                    no_url: details.no_url.as_deref().map(printable),
+                    needs_credentials: details.needs_credentials,
+                    ..Public::from_node(url.as_deref(), proxy.as_deref())
+                };
+                if let Some(timeout) =
+                    details.timeout_ms.filter(|_| entry.status.borrow().first_response.is_none())
+                {
+                    announce::check_timeout(&entry.service, timeout);
+                }
                 self.granted(&entry, public.with_grants(&hosts, port, address.as_deref()), port);
                 if port.is_some() || !hosts.is_empty() {
                     self.claiming.insert(id, entry.clone());
@@ -248,6 +271,10 @@ impl Registrations {
             info!(node.id = %node_id, %endpoint, hosts = public.hosts.join(", "), "hosts granted");
         }
         entry.status.send_modify(|status| {
+            // Once for all tunnels.
+            if status.first_response.is_none() || status.public != public {
+                announce::urls(entry, &public);
+            }
             status.first_response.get_or_insert(Ok(()));
             status.public = public.clone();
         });

@@ -110,6 +110,7 @@ impl Tunnel {
             return Ok(DialResult::Known);
         }
         let mut tunnel = Tunnel::begin(connection, &settings, streams, listeners).await?;
+        tunnel.registrations.dialed_host = cluster.plain_host();
         match tokio::time::timeout(LISTEN_TIMEOUT, tunnel.register()).await {
             Ok(done) => done.map(|()| DialResult::Tunnel(Box::new(tunnel))),
             Err(_) => Err(SessionError::HandshakeTimeout(LISTEN_TIMEOUT).into()),

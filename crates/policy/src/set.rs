@@ -128,7 +128,7 @@ impl PolicySet {
     }
 
     /// Whether the endpoint's clients need a token, or must pass `access.any_of`.
-    pub(crate) fn authenticates(&self, endpoint: &EndpointKey) -> bool {
+    pub fn authenticates(&self, endpoint: &EndpointKey) -> bool {
         let has_any_of = |matched: &Matched<'_>| matched.entry.steps().any(|step| step.authenticates());
         self.keys.needs_token(endpoint.tenant.as_ref())
             || self.policy(endpoint).entries.iter().any(has_any_of)

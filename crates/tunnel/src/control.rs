@@ -54,6 +54,21 @@ pub struct ListenerLogin {
     pub allow_emails: Vec<String>,
 }
 
+/// How a node treats the clients of a listener. For display only.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ListenerDetails {
+    /// Why the listener has no URL, and how to get one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub no_url: Option<String>,
+    /// The node authenticates the clients.
+    pub needs_credentials: bool,
+    /// The node's timeout for response headers, in milliseconds, if it has one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub timeout_ms: Option<u64>,
+}
+
 /// Fields with their default are omitted, so that messages without them stay as in earlier versions.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
@@ -187,6 +202,12 @@ pub enum Message {
         /// It retries a listener that is refused with [`PLUGIN_FAILED`]. An earlier agent would exit.
         #[serde(default)]
         retry_admission: bool,
+        /// It reads [`Message::Details`].
+        #[serde(default, skip_serializing_if = "is_default")]
+        details: bool,
+        /// The host that it dialed without TLS. A node without a public URL derives one from it, for display.
+        #[serde(default, skip_serializing_if = "is_default")]
+        host: Option<String>,
     },
     /// Agent: decide each [`Message::Listen`] of this tunnel, but register nothing. The node confirms with the same
     /// message. The agent must wait for that, since earlier nodes ignore it.
@@ -196,6 +217,8 @@ pub enum Message {
         /// The listener ID from [`Message::Listen`].
         id: u64,
     },
+    /// Node: more about the listener of the next [`Message::Listening`].
+    Details(Box<ListenerDetails>),
     /// A message type from a later version. Ignored.
     #[serde(other)]
     Unknown,

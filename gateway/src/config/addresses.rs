@@ -1,8 +1,9 @@
 //! The public addresses of a listener, which its agent displays.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 
-use piko_wire::{EndpointKey, Protocol, TenantId};
+use piko_wire::{DestinationAddr, EndpointKey, Protocol, TenantId};
 use url::Url;
 
 use super::proxy::{ProxyConfig, ProxyTenantConfig};
@@ -21,6 +22,8 @@ pub(crate) struct Addresses {
     template: Option<PublicUrl>,
     /// ACME orders a certificate for each subdomain, instead of a wildcard.
     orders_each_name: bool,
+    agent_host: String,
+    port_hosts: bool,
 }
 
 impl Addresses {
@@ -38,7 +41,34 @@ impl Addresses {
             domains: proxy.tenants().filter_map(domain).collect(),
             template: proxy.public().or_else(bound),
             orders_each_name: proxy.acme.is_enabled() && proxy.acme.dns_command.is_empty(),
+            agent_host: proxy.agent_host.clone(),
+            port_hosts: proxy.port_hosts,
         }
+    }
+
+    /// The addresses for an agent that has dialed `host`, if the node has no public name of its own.
+    pub(crate) fn at_host(proxy: &ProxyConfig, host: &str) -> Option<Addresses> {
+        let has_name =
+            !proxy.public_url.is_empty() || proxy.domains.first().is_some_and(|domain| domain != "localhost");
+        let bound = proxy.bind_addr.socket();
+        if has_name || proxy.has_tls() || bound.port() == 0 {
+            return None;
+        }
+        let ip = host.parse::<IpAddr>().ok();
+        let is_local = host.eq_ignore_ascii_case("localhost") || ip.is_some_and(|ip| ip.is_loopback());
+        let authority = match (bound.ip(), ip) {
+            (own, _) if is_local && (own.is_unspecified() || own == IpAddr::from([127, 0, 0, 1])) => {
+                format!("*.localhost:{}", bound.port())
+            }
+            (own, _) if own.is_loopback() && !is_local => return None,
+            (own, _) if !own.is_unspecified() => bound.to_string(),
+            (_, Some(IpAddr::V6(ip))) => format!("[{ip}]:{}", bound.port()),
+            _ => format!("{host}:{}", bound.port()),
+        };
+        Some(Addresses {
+            public: PublicUrl::parse(&format!("http://{authority}")).ok()?,
+            ..Addresses::new(proxy)
+        })
     }
 
     /// The URLs of a listener with these custom domains. TCP endpoints are reached through `piko forward`, which can use
@@ -52,6 +82,7 @@ impl Addresses {
         let host = hosts.iter().find(|host| !host.starts_with('*'));
         match host.and_then(|host| self.template.as_ref()?.with_host(host)) {
             Some(url) => Public { url: Some(url), proxy: None },
+            None if self.conflict(endpoint).is_some() => Public { url: None, ..public },
             None => public,
         }
     }
@@ -61,6 +92,41 @@ impl Addresses {
         let public = self.by_name(endpoint);
         let url = Url::parse(&public.proxy.or(public.url).or_else(|| self.forward_url(endpoint))?).ok()?;
         Some(format!("{}:{port}", url.host_str()?))
+    }
+
+    /// Why [`Addresses::urls`] has none for the endpoint.
+    pub(crate) fn no_url(&self, endpoint: &EndpointKey) -> &'static str {
+        match (&self.public, &endpoint.tenant) {
+            (_, Some(tenant)) if !self.domains.contains_key(tenant) => {
+                "the tenant has no domain; set its domains in the node's proxy.tenants"
+            }
+            (Some(public), tenant) if public.is_wildcard() || tenant.is_some() => {
+                match endpoint.endpoint.is_wildcard() {
+                    true => "a wildcard endpoint has one for each name under it",
+                    false => self.conflict(endpoint).unwrap_or(
+                        "the name cannot be a subdomain; use up to 63 letters, digits and inner hyphens, \
+                     and --host for a domain of your own",
+                    ),
+                }
+            }
+            _ => "the node has no domain for endpoints; set its proxy.public_url with a * for the name",
+        }
+    }
+
+    /// Why hosts of the form `PORT--NAME` do not work.
+    pub(crate) fn no_port_hosts(&self) -> Option<&'static str> {
+        (!self.port_hosts).then_some("clients cannot name a port; set the node's proxy.port_hosts")
+    }
+
+    /// Why the endpoint's subdomain leads elsewhere.
+    fn conflict(&self, endpoint: &EndpointKey) -> Option<&'static str> {
+        let url = Url::parse(&self.by_name(endpoint).url?).ok()?;
+        let host = url.host_str()?;
+        if host.eq_ignore_ascii_case(&self.agent_host) {
+            return Some("agents connect under this name (proxy.agent_host); choose another");
+        }
+        (self.port_hosts && DestinationAddr::split_port_host(host).is_some())
+            .then_some("the name selects a port of another endpoint (proxy.port_hosts); choose another")
     }
 
     fn forward_url(&self, endpoint: &EndpointKey) -> Option<String> {

@@ -68,6 +68,11 @@ impl PublicUrl {
         Some(shown(&url))
     }
 
+    /// Whether each endpoint has a subdomain.
+    pub(crate) fn is_wildcard(&self) -> bool {
+        self.domain.is_some()
+    }
+
     /// The port, if the scheme is `https`.
     pub(crate) fn https_port(&self) -> Option<u16> {
         self.url.port_or_known_default().filter(|_| self.url.scheme() == "https")
@@ -86,15 +91,17 @@ impl PublicUrl {
             && !name.starts_with('-')
             && !name.ends_with('-')
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+        // Browsers and curl resolve subdomains of localhost (RFC 6761, section 6.3), but most programs do not.
+        let local = (domain.as_deref() == Some("localhost")).then(|| shown(&self.url));
         if let Some(domain) = domain.filter(|_| is_label) {
             let mut url = self.url.clone();
             if url.set_host(Some(&format!("{name}.{domain}"))).is_ok() {
-                return Public { url: Some(shown(&url)), proxy: None };
+                return Public { url: Some(shown(&url)), proxy: local };
             }
         }
         // With a wildcard URL, no single host is known to reach this port.
         let proxy = self.domain.is_none().then(|| shown(&self.url));
-        Public { url: None, proxy }
+        Public { url: None, proxy: proxy.or(local) }
     }
 }
 
@@ -122,7 +129,7 @@ mod tests {
         );
         assert_eq!(
             public_urls("http://*.localhost:8000/", "a-1", None),
-            (some("http://a-1.localhost:8000"), None)
+            (some("http://a-1.localhost:8000"), some("http://localhost:8000"))
         );
         assert_eq!(public_urls("https://*.example.com", "a.b", None), (None, None));
         assert_eq!(public_urls("https://*.example.com", "*.s3", None), (None, None));

@@ -1,6 +1,7 @@
 //! The upstream port, where agents open tunnels and register listeners.
 
 mod admit;
+mod advertise;
 mod agent;
 mod changes;
 mod cluster_size;

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use piko_plugin_host::{Hook, ListenOutcome};
 use piko_tunnel::control::{
-    ControlReceiver, ControlSender, INVALID_POLICY, ListenerPolicy, Message, NOT_PERMITTED, PLUGIN_FAILED,
+    ControlReceiver, ControlSender, INVALID_POLICY, ListenerDetails, ListenerPolicy, Message, NOT_PERMITTED,
+    PLUGIN_FAILED,
 };
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::node;
@@ -20,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::admit::{self, Listen};
+use super::advertise;
 use super::agent::Agent;
 use super::changes::Changes;
 use super::leaving::Leaving;
@@ -71,10 +73,13 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
         target: target.clone(),
         open: HashMap::new(),
         claimed: HashMap::new(),
-        reports: Reports::default(),
+        reports: Box::default(),
         changes: Changes::default(),
         leaving: Leaving::default(),
         retries_admission: false,
+        reads_details: false,
+        dialed_host: None,
+        details: None,
         entry: shared.options.tunnels.enter(target.id(), agent),
     };
     let leave = listeners.entry.leave.clone();
@@ -108,11 +113,17 @@ struct Listeners<'a> {
     open: HashMap<u64, Registration>,
     /// The listeners with hosts, a port or UDP. Separate, so that the others need no memory for it.
     claimed: HashMap<u64, Claimed>,
-    reports: Reports,
+    /// Boxed to keep the tunnel's task in its size class.
+    reports: Box<Reports>,
     changes: Changes,
     leaving: Leaving,
     /// See [`Message::Features`].
     retries_admission: bool,
+    reads_details: bool,
+    /// See [`Message::Features`].
+    dialed_host: Option<Box<str>>,
+    /// To be sent before the next reply.
+    details: Option<Box<ListenerDetails>>,
     entry: Entry<'a>,
 }
 
@@ -141,7 +152,7 @@ impl Listeners<'_> {
                     Ok(Some(message)) if matches!(*message, Message::DryRun) && self.open.is_empty() => {
                         return Box::pin(dry_run::serve(self, sender, receiver)).await;
                     }
-                    Ok(Some(message)) => match Box::pin(self.handle(message)).await {
+                    Ok(Some(message)) => match Box::pin(self.handle(message, sender)).await {
                         Ok(reply) => reply,
                         Err(e) => return e,
                     },
@@ -259,7 +270,11 @@ impl Listeners<'_> {
         info!(agent.addr = %addr, agent.id = id, agent.name = info.name, agent.version = version, endpoints, "agent connected");
     }
 
-    async fn handle(&mut self, message: Box<Message>) -> Result<Option<Message>, SessionError> {
+    async fn handle(
+        &mut self,
+        message: Box<Message>,
+        sender: &mut ControlSender,
+    ) -> Result<Option<Message>, SessionError> {
         match *message {
             Message::Renew { token } => {
                 let listeners = self.admitted();
@@ -278,6 +293,9 @@ impl Listeners<'_> {
                     }
                     Err(refusal) => Err(refusal),
                 };
+                if let Some(details) = self.details.take() {
+                    sender.send(&Message::Details(details)).await?;
+                }
                 Ok(Some(reply.unwrap_or_else(|(code, message)| Message::Refused {
                     id,
                     code: code.into(),
@@ -347,7 +365,11 @@ impl Listeners<'_> {
                     self.report(id, healthy);
                 }
             }
-            Message::Features { retry_admission } => self.retries_admission = retry_admission,
+            Message::Features { retry_admission, details, ref host } => {
+                (self.retries_admission, self.reads_details) = (retry_admission, details);
+                self.dialed_host =
+                    host.as_deref().filter(|host| host.len() <= advertise::MAX_HOST).map(Box::from);
+            }
             // Load reports, and messages from newer agents.
             _ => {}
         }
@@ -428,7 +450,14 @@ impl Listeners<'_> {
             self.claimed.insert(id, Claimed { request, lease, plugin_allowed });
         }
         let snapshot = self.shared.snapshot.load();
-        let Public { url, proxy } = snapshot.addresses.urls(&endpoint, protocol, &hosts);
+        let (Public { url, proxy }, details) = advertise::listener(
+            &snapshot,
+            self.dialed_host.as_deref(),
+            (&endpoint, protocol),
+            &hosts,
+            policy,
+        );
+        self.details = self.reads_details.then_some(details);
         let address = port.and_then(|port| snapshot.addresses.port(&endpoint, port));
         debug!(%endpoint, protocol = route.protocol_name(), agent.addr = %self.agent.addr, "registered endpoint");
         self.changes.count(Instant::now());

@@ -31,8 +31,9 @@ pub(super) struct Line {
     service: String,
     tcp: bool,
     udp: bool,
-    /// Clients name the address.
-    has_destinations: bool,
+    /// If clients name the address, a port that they may name.
+    destination_port: Option<u16>,
+    has_password: bool,
 }
 
 impl Line {
@@ -47,13 +48,34 @@ impl Line {
             service,
             tcp,
             udp: listener.udp,
-            has_destinations: !listener.destinations().is_empty(),
+            destination_port: listener
+                .destinations()
+                .first()
+                .map(|destination| first_port(destination).unwrap_or(80)),
+            has_password: listener.basic_auth.is_some(),
         }
+    }
+
+    /// The client's command, given the endpoint's own URL or the one that endpoints share.
+    fn command(&self, url: Option<&str>, proxy: Option<&str>) -> Option<String> {
+        // Clients cannot name a wildcard.
+        let endpoint = self.endpoint.replace('*', "any");
+        Some(match (self.tcp, self.destination_port, url) {
+            (true, Some(_), _) => format!("piko forward proxy 1080 {endpoint} --connect.url {}", proxy?),
+            (true, None, _) => {
+                let protocol = if self.udp { "udp" } else { "tcp" };
+                let port = if self.service.ends_with(":9000") { 9001 } else { 9000 };
+                format!("piko forward {protocol} 127.0.0.1:{port} {endpoint} --connect.url {}", proxy?)
+            }
+            (false, Some(port), _) => format!("curl {}", url?.replacen("://", &format!("://{port}--"), 1)),
+            (false, None, Some(url)) => format!("curl {url}"),
+            (false, None, None) => format!("curl {} -H \"x-piko-endpoint: {endpoint}\"", proxy?),
+        })
     }
 
     /// The endpoint's URL, as clients must write it.
     fn with_port(&self, url: String) -> String {
-        if self.has_destinations { url.replacen("://", "://PORT--", 1) } else { url }
+        if self.destination_port.is_some() { url.replacen("://", "://PORT--", 1) } else { url }
     }
 }
 
@@ -70,10 +92,9 @@ impl Screen {
             Event::Connected { node_id, public } => {
                 let served: String = self.lines.iter().map(|line| self.served(line, public)).collect();
                 let first = self.lines.first();
-                let example_command =
-                    first.filter(|line| needs_example(line, public)).map_or_else(String::new, |line| {
-                        format!("\nTry: {}\n\n", self.example_command(line, public))
-                    });
+                let example_command = first
+                    .and_then(|line| self.example(line, public.get(&line.endpoint)?))
+                    .unwrap_or_default();
                 let inspector = self.inspector.map(|addr| format!("\nInspector: http://{addr}\n"));
                 let inspector = inspector.unwrap_or_default();
                 let qr_code =
@@ -94,10 +115,13 @@ impl Screen {
 
     fn served(&self, line: &Line, public: &BTreeMap<String, Public>) -> String {
         let Line { endpoint, service, .. } = line;
-        let Public { url, address, hosts, refused, .. } = public.get(endpoint).cloned().unwrap_or_default();
+        let Public { url, address, hosts, refused, no_url, .. } =
+            public.get(endpoint).cloned().unwrap_or_default();
         if let Some(reason) = refused {
             return format!("  {endpoint} refused: {reason}\n");
         }
+        let no_url = no_url.filter(|_| address.is_none() && hosts.is_empty());
+        let no_url = no_url.map(|reason| format!("    No URL: {reason}\n")).unwrap_or_default();
         let url = url.map(|url| line.with_port(url));
         let scheme = if line.udp { "udp" } else { "tcp" };
         let address = address.map(|address| match address.starts_with(':') {
@@ -108,7 +132,7 @@ impl Screen {
         let in_url = url.as_deref().and_then(|url| Url::parse(url).ok()?.host_str().map(str::to_owned));
         let hosts = hosts.into_iter().filter(|host| Some(host) != in_url.as_ref());
         let names = std::iter::once(url.unwrap_or_else(|| endpoint.clone())).chain(hosts).chain(address);
-        names.fold(String::new(), |all, name| format!("{all}  {name} → {service}\n"))
+        names.fold(String::new(), |all, name| format!("{all}  {name} → {service}\n")) + no_url.as_str()
     }
 
     /// The host of the connect URL.
@@ -117,33 +141,36 @@ impl Screen {
         host.unwrap_or_else(|| "localhost".to_owned())
     }
 
-    /// An example command to reach a listener. Assumes the default proxy port if the node advertises no URL.
-    fn example_command(
-        &self,
-        line @ Line { endpoint, tcp, udp, has_destinations, .. }: &Line,
-        public: &BTreeMap<String, Public>,
-    ) -> String {
-        let advertised = public.get(endpoint).cloned().unwrap_or_default();
-        if let Some(url) = advertised.url {
-            return format!("curl {}", line.with_port(url));
+    /// A command that reaches the listener. Notes have their own lines, so that the command can be pasted.
+    fn example(&self, line: &Line, public: &Public) -> Option<String> {
+        if public.refused.is_some() {
+            return None;
         }
-        let (proxy, caveat) = match advertised.proxy {
-            Some(proxy) => (proxy, ""),
-            None => (format!("http://{}:8000", self.host()), "   (if the cluster's proxy port is 8000)"),
-        };
-        match tcp {
-            true if *udp => {
-                format!("piko forward udp 127.0.0.1:9000 {endpoint} --connect.url {proxy}{caveat}")
-            }
-            true if *has_destinations => {
-                format!("piko forward proxy 1080 {endpoint} --connect.url {proxy}{caveat}")
-            }
-            false if *has_destinations => {
-                format!("curl {proxy} -H \"Host: PORT--{endpoint}.DOMAIN\"{caveat}")
-            }
-            true => format!("piko forward tcp 127.0.0.1:9000 {endpoint} --connect.url {proxy}{caveat}"),
-            false => format!("curl {proxy} -H \"x-piko-endpoint: {endpoint}\"{caveat}"),
+        if let Some(address) = &public.address {
+            let (host, port) =
+                address.rsplit_once(':').filter(|_| !line.udp && line.service.ends_with(":22"))?;
+            let host = if host.is_empty() { self.host() } else { host.to_owned() };
+            let is_plain = host.chars().all(|c| c.is_ascii_alphanumeric() || ".-:[]".contains(c));
+            let port: u16 = port.parse().ok().filter(|_| is_plain)?;
+            return Some(format!("\nTry: ssh -p {port} {}\n\n", host.trim_matches(['[', ']'])));
         }
+        // Older nodes report neither a URL nor a reason.
+        let is_guess = public.url.is_none() && public.proxy.is_none() && public.no_url.is_none();
+        let guess =
+            (is_guess && self.url.starts_with("http:")).then(|| format!("http://{}:8000", self.host()));
+        let mut lines =
+            vec![line.command(public.url.as_deref(), public.proxy.as_deref().or(guess.as_deref()))?];
+        let notes = [
+            (is_guess, "This assumes that the node's proxy port is 8000."),
+            (line.has_password, "Add -u USER to enter the password."),
+            (
+                public.needs_credentials && line.tcp,
+                "The node checks clients: pass a token with --connect.token-file.",
+            ),
+            (public.needs_credentials && !line.tcp, "The node checks clients: add your credentials."),
+        ];
+        lines.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
+        Some(format!("\nTry: {}\n\n", lines.join("\n     ")))
     }
 }
 
@@ -153,9 +180,9 @@ pub(super) fn grants(public: &BTreeMap<String, Public>) -> Vec<(Option<String>, 
     public.values().map(|public| (port(public), public.refused.is_some())).collect()
 }
 
-/// A public port needs no `piko forward`, and a refused listener has nothing to try.
-fn needs_example(line: &Line, public: &BTreeMap<String, Public>) -> bool {
-    public.get(&line.endpoint).is_none_or(|public| public.address.is_none() && public.refused.is_none())
+/// The first port of a destination such as `localhost:3000-3999`.
+fn first_port(destination: &str) -> Option<u16> {
+    destination.rsplit(':').next()?.split(['-', ',']).next()?.parse().ok()
 }
 
 /// The public URL of a listener as a QR code.
@@ -167,10 +194,7 @@ fn qr_code(line: &Line, public: &BTreeMap<String, Public>) -> String {
             let lines = code.render::<Dense1x2>().build();
             lines.lines().fold("\n".to_owned(), |all, line| all + "  \x1b[30;107m" + line + "\x1b[0m\n")
         }
-        None => {
-            "\nNo QR code: the endpoint has no public URL. Set `proxy.public_url: https://*.example.com` on the nodes.\n"
-                .to_owned()
-        }
+        None => "\nNo QR code: the endpoint has no URL.\n".to_owned(),
     }
 }
 
@@ -194,7 +218,8 @@ mod tests {
             service: "localhost:1".into(),
             tcp,
             udp: false,
-            has_destinations: false,
+            destination_port: None,
+            has_password: false,
         };
         Screen::new(vec![line], url.into(), None, false)
     }
@@ -253,7 +278,9 @@ mod tests {
         let nothing = Public::default;
         let http = output(false, "http://gateway.example.com:8001", nothing());
         assert!(
-            http.contains("Try: curl http://gateway.example.com:8000 -H \"x-piko-endpoint: db\"   (if the"),
+            http.contains(
+                "Try: curl http://gateway.example.com:8000 -H \"x-piko-endpoint: db\"\n     This assumes"
+            ),
             "{http}"
         );
         let tcp = output(true, "http://[::1]:8001", nothing());

@@ -127,7 +127,7 @@ async fn start_nodes(count: u16, proxy: u16) -> anyhow::Result<Vec<Node>> {
         {
             *bind = any.clone();
         }
-        config.proxy.public_url = format!("http://localhost:{proxy}");
+        config.proxy.public_url = format!("http://*.localhost:{proxy}");
         config.cluster.gossip.bind_addr = Some(any.clone());
         config.cluster.peer.bind_addr = Some(any);
         config.cluster.secret = Some(secret.clone().into());
@@ -196,10 +196,7 @@ fn print_welcome(nodes: &[Node], base: u16) -> std::io::Result<()> {
     let (port, admin) = (base, base + 2);
     writeln!(out, "\nAn agent serves the endpoint `{ENDPOINT}`. Try it:\n")?;
     writeln!(out, "  curl http://localhost:{port} -H \"x-piko-endpoint: {ENDPOINT}\"")?;
-    writeln!(
-        out,
-        "  curl --connect-to {ENDPOINT}.example.com:{port}:localhost:{port} http://{ENDPOINT}.example.com:{port}"
-    )?;
+    writeln!(out, "  curl http://{ENDPOINT}.localhost:{port}")?;
     writeln!(out, "  {piko} status cluster nodes --server.url http://localhost:{admin}\n")?;
     plugins::print_instructions(&mut out, port)?;
     writeln!(out, "To expose your own service on port 4000 as the endpoint `mine`:\n")?;

@@ -167,7 +167,7 @@ async fn the_demo_runs_a_whole_cluster() {
         piko().display()
     );
     let typed = Program::start("script".as_ref(), &["-qfc", &line, "/dev/null"].map(str::to_owned));
-    let shown = format!("Try: curl http://localhost:{base} -H \"x-piko-endpoint: typed\"\r\n");
+    let shown = format!("Try: curl http://typed.localhost:{base}\r\n");
     eventually("the curl command is shown", || async { typed.log().contains(&shown).then_some(()) }).await;
 
     demo.signal("INT");

@@ -1,0 +1,46 @@
+//! The log lines for a listener that a node has confirmed.
+
+use std::time::Duration;
+
+use piko_units::HumanDuration;
+use tracing::{info, warn};
+
+use crate::config::AgentConfig;
+use crate::public_url::Public;
+use crate::registry::Entry;
+use crate::service::{IN_PROCESS, Service, Target};
+
+const NO_REASON: &str =
+    "the node reports none; check its proxy.public_url, and that the name can be a subdomain";
+
+/// Logs where clients reach the listener, or why they cannot.
+pub(super) fn urls(entry: &Entry, public: &Public) {
+    let (endpoint, service) = (entry.service.endpoint.as_str(), entry.service.addr.as_str());
+    let url = public.url.as_ref().map(|url| match entry.service.target {
+        Target::HttpPorts(_) => url.replacen("://", "://PORT--", 1),
+        _ => url.clone(),
+    });
+    let (url, address) = (url.as_deref(), public.address.as_deref());
+    let proxy = public.proxy.as_deref().filter(|_| url.is_none());
+    let no_url = public.no_url.as_deref().or(proxy.is_none().then_some(NO_REASON));
+    let no_url = no_url.filter(|_| url.or(address).is_none() && public.hosts.is_empty());
+    if entry.required {
+        // A terminal omits this target, because the command lists the initial listeners itself.
+        info!(target: "piko_agent::agent", endpoint, service, url, address, proxy, no_url, "endpoint published");
+    } else {
+        info!(endpoint, service, url, address, proxy, no_url, "endpoint published");
+    }
+}
+
+/// Warns about a configured timeout that the node's would preempt.
+pub(super) fn check_timeout(service: &Service, node_ms: u64) {
+    let is_longer = service.timeout.is_none_or(|timeout| timeout > Duration::from_millis(node_ms));
+    if is_longer && service.addr != IN_PROCESS && service.timeout != AgentConfig::default().timeout.limit() {
+        warn!(
+            endpoint = service.endpoint.as_str(),
+            "timeout is longer than the node's, which responds 504 after {}; also raise proxy.timeout on the node, \
+             or the endpoint's timeout in proxy.endpoints",
+            HumanDuration::millis(node_ms)
+        );
+    }
+}

@@ -1,0 +1,41 @@
+//! What a node reports to an agent about how clients reach a listener.
+
+use piko_tunnel::control::{ListenerDetails, ListenerPolicy};
+use piko_wire::{EndpointKey, Protocol};
+
+use crate::config::{Addresses, Public};
+use crate::snapshot::Snapshot;
+
+/// Maximum length of the host that an agent reports (RFC 1035, section 2.3.4).
+pub(super) const MAX_HOST: usize = 253;
+
+const NO_FORWARD: &str = "the node admits no anonymous clients to TCP and UDP endpoints; open a public port with \
+                          --remote-port auto, or set the node's proxy.auth";
+
+/// The URLs that work for a listener, and its details. `dialed` is the node's host, according to the agent.
+pub(super) fn listener(
+    snapshot: &Snapshot,
+    dialed: Option<&str>,
+    (endpoint, protocol): (&EndpointKey, Protocol),
+    hosts: &[String],
+    policy: Option<&ListenerPolicy>,
+) -> (Public, Box<ListenerDetails>) {
+    let proxy = &snapshot.config.proxy;
+    let derived =
+        dialed.filter(|_| endpoint.tenant.is_none()).and_then(|host| Addresses::at_host(proxy, host));
+    let addresses = derived.as_ref().unwrap_or(&*snapshot.addresses);
+    let (is_tcp, needs_credentials) = (protocol == Protocol::Tcp, snapshot.policies.authenticates(endpoint));
+    let closed = match is_tcp {
+        true => (!proxy.anonymous_forward && !needs_credentials).then_some(NO_FORWARD),
+        false => addresses.no_port_hosts().filter(|_| policy.is_some_and(|policy| policy.destinations)),
+    };
+    let public = if closed.is_some() { Public::default() } else { addresses.urls(endpoint, protocol, hosts) };
+    let is_missing = if is_tcp { public.proxy.is_none() } else { public.url.is_none() };
+    let timeout = snapshot.policies.policy(endpoint).timeout().unwrap_or(proxy.timeout).limit();
+
+    let mut details = Box::<ListenerDetails>::default();
+    details.no_url = is_missing.then(|| closed.unwrap_or_else(|| addresses.no_url(endpoint)).to_owned());
+    details.needs_credentials = needs_credentials;
+    details.timeout_ms = timeout.filter(|_| !is_tcp).map(|timeout| timeout.as_millis() as u64);
+    (public, details)
+}
