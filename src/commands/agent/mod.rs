@@ -10,6 +10,7 @@ mod file;
 #[cfg(unix)]
 mod lookup;
 mod name;
+mod probe;
 mod reload;
 mod screen;
 #[cfg(unix)]
@@ -291,7 +292,8 @@ async fn serve(
     let url = config.connect.shown_url();
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
-    let lines = checks::listeners(&config)?.iter().map(Line::new).collect();
+    let listeners = checks::listeners(&config)?;
+    let lines = listeners.iter().map(Line::new).collect();
     let sources = discovery::Sources::new(&config).await?;
     let (to_directory, incoming) = mpsc::channel(1);
     let agent =
@@ -300,10 +302,14 @@ async fn serve(
     let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-agent", &instance));
     let screen = RefCell::new(Screen::new(lines, url, agent.inspector(), qr));
     let (announced, reconciler) = (RefCell::new(None), agent.reconciler());
+    let mut probes = probe::start(&listeners);
+    drop(listeners);
     let reloads = async {
         loop {
             reload_requests.notified().await;
             if let Some(listeners) = file.as_ref().and_then(|file| file.reload(&reconciler)) {
+                probes.abort_all();
+                probes = probe::start(&listeners);
                 screen.borrow_mut().lines = listeners.iter().map(Line::new).collect();
             }
         }
