@@ -1,6 +1,6 @@
 //! The checks of an agent's configuration that depend on this process, at startup and on reload.
 
-use piko_agent::config::{AgentConfig, ResolvedListener};
+use piko_agent::config::{AgentConfig, ListenerConfig, ResolvedListener, parse_addr};
 use piko_config::ConfigError;
 use piko_units::Invalid;
 
@@ -29,4 +29,39 @@ pub(super) fn reject_unused_basic_auth(config: &AgentConfig) -> Result<(), Confi
     let message = "only applies to `piko agent http`, so these listeners would be unprotected; unset it and set \
         basic_auth on each listener in the configuration file";
     Err(ConfigError::Invalid(Invalid::new(BASIC_AUTH_VARIABLE, message)))
+}
+
+/// Fails if the command's listener, which replaces those of the file, would publish one's endpoint or service without
+/// one of its guards.
+pub(super) fn reject_dropped_guards(config: &AgentConfig, own: &ListenerConfig) -> Result<(), ConfigError> {
+    let guards = |listener: &ListenerConfig| {
+        [
+            ("basic_auth", listener.basic_auth.is_some()),
+            ("allow_ips", !listener.allow_ips.is_empty()),
+            ("logins", !listener.logins.is_empty()),
+            ("upgrades", !listener.upgrades.iter().any(|upgrade| upgrade == "*")),
+        ]
+    };
+    let service = |listener: &ListenerConfig| {
+        Some(
+            parse_addr(&listener.addr, listener.protocol)
+                .ok()?
+                .to_string()
+                .replace("//127.0.0.1:", "//localhost:"),
+        )
+    };
+    for (i, listener) in config.listeners.iter().enumerate() {
+        let is_same = listener.endpoint_id.eq_ignore_ascii_case(&own.endpoint_id)
+            || service(listener).is_some_and(|addr| Some(addr) == service(own));
+        let mut pairs = guards(listener).into_iter().zip(guards(own));
+        if is_same && let Some(((key, _), _)) = pairs.find(|((_, in_file), (_, kept))| *in_file && !*kept) {
+            let message = format!(
+                "this command replaces the file's listeners, so {} would be unprotected; use `piko agent start` \
+                 with this file, or give this command the same protection",
+                own.endpoint_id
+            );
+            return Err(ConfigError::Invalid(Invalid::new(format!("listeners[{i}].{key}"), message)));
+        }
+    }
+    Ok(())
 }

@@ -202,6 +202,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let has_file = listener.is_none() && flags.path().is_some();
     if let Some(listener) = listener {
+        checks::reject_dropped_guards(&config, &listener)?;
         config.listeners = vec![listener];
         config.endpoints.clear();
         config.discovery = DiscoveryConfig::default();
