@@ -99,20 +99,27 @@ pub(crate) fn for_https(error: &hyper::Error) -> &'static str {
 pub(crate) fn for_refusal(status: StatusCode, message: &str, by_node: bool, forwards: bool) -> &'static str {
     let has = |text: &str| message.contains(text);
     match status.as_u16() {
+        301 | 302 | 307 | 308 => {
+            " (redirected: if the port redirects to HTTPS, use https:// and the TLS port)"
+        }
         404 if has("clients use") => "",
         404 | 421 if forwards && (by_node || has("page not found")) => {
             " (that port does not accept clients; use the proxy port, 8000 by default)"
         }
         400 if has("missing endpoint") => {
-            " (that port is for clients; agents connect to the upstream port, 8001 by default)"
+            " (that port is for clients; agents connect to the upstream port, 8001 by default, or to proxy.agent_host)"
         }
         400 if forwards && has("invalid endpoint") => " (nodes up to 0.3.0 do not support destinations)",
         400 if has("invalid destination") => " (name one with --to HOST:PORT, or use `piko forward proxy`)",
-        401 if has("missing authorization") => {
-            " (the node requires a token: set connect.token-file; create one with `piko token new`)"
+        401 if forwards && has("missing authorization") => {
+            " (set connect.token-file; if you did, the node has no proxy.auth to verify tokens: set that, or open a \
+             public port with the agent's --remote-port auto)"
         }
-        401 if has("expired") || has("revoked") => " (create a new one with `piko token new`)",
-        401 if has("invalid token") => " (check it with `piko token verify`)",
+        401 if has("missing authorization") => {
+            " (the node requires a token: set connect.token-file; to create one, see `piko token new -h`)"
+        }
+        401 if has("expired") || has("revoked") => " (create a new one; see `piko token new -h`)",
+        401 if has("invalid token") => " (to check it, see `piko token verify -h`)",
         404 if by_node || has("page not found") => {
             " (that port does not accept agents; use the upstream port, 8001 by default)"
         }
