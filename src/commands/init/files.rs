@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
+use piko_auth::EndpointGrant;
 use piko_auth::sign::{self, Signer};
 use serde_json::{Map, Value, json};
 
@@ -15,16 +16,22 @@ use crate::commands::support::secrets;
 pub(super) const CONFIG: &str = "server.yaml";
 pub(super) const KEY: &str = "agents.key";
 pub(super) const TOKEN: &str = "agent.token";
+const ADMIN_KEY: &str = "admin.key";
+pub(super) const ADMIN_TOKEN: &str = "admin.token";
 const SECRET: &str = "cluster.secret";
 
-/// Lifetime of the first token.
+/// Lifetime of the first tokens.
 pub(super) const TOKEN_DAYS: u64 = 365;
 /// The upstream, admin, gossip and peer ports.
 pub(super) const PRIVATE_PORTS: RangeInclusive<u16> = 8001..=8004;
 
 /// Fails if `dir` has one of the files.
 pub(super) fn check_absent(dir: &Path, is_packaged: bool) -> anyhow::Result<()> {
-    let names: &[&str] = if is_packaged { &[KEY, TOKEN] } else { &[CONFIG, KEY, TOKEN, SECRET] };
+    let names: &[&str] = if is_packaged {
+        &[KEY, TOKEN, ADMIN_KEY, ADMIN_TOKEN]
+    } else {
+        &[CONFIG, KEY, TOKEN, ADMIN_KEY, ADMIN_TOKEN, SECRET]
+    };
     if let Some(path) = names.iter().map(|name| dir.join(name)).find(|path| path.symlink_metadata().is_ok()) {
         let hint = match dir == Path::new(package::DIR) {
             true => "piko-server.service reads only this directory, so move the file aside to start over",
@@ -39,22 +46,28 @@ pub(super) fn check_absent(dir: &Path, is_packaged: bool) -> anyhow::Result<()> 
 pub(super) fn write(site: &Site) -> anyhow::Result<String> {
     // With a key pair, the configuration holds no secret and the signing key can leave the server.
     let pair = sign::new_pair("ES256")?;
-    let token = Signer::from_text(&pair.private)?.sign(&claims(site)?, None)?;
-    let (config, secret) = (config(site, &pair.public), secrets::random()?);
+    let token = Signer::from_text(&pair.private)?.sign(&claims(agent_grants(site))?, None)?;
+    // A separate key, or the admin port would accept agents' tokens.
+    let admin = sign::new_pair("ES256")?;
+    let admin_claims = claims(json!({ "endpoints": [], "admin": "write" }))?;
+    let admin_line = Signer::from_text(&admin.private)?.sign(&admin_claims, None)? + "\n";
+    let (config, secret) = (config(site, [pair.public.as_str(), admin.public.as_str()]), secrets::random()?);
     let (token_line, secret_line) = (format!("{token}\n"), format!("{secret}\n"));
     std::fs::create_dir_all(&site.dir).with_context(|| format!("create {}", site.dir.display()))?;
-    let [key_file, token_file, secret_file, config_file] =
-        [KEY, TOKEN, SECRET, CONFIG].map(|name| site.dir.join(name));
+    let [key_file, token_file, admin_key_file, admin_token_file, secret_file, config_file] =
+        [KEY, TOKEN, ADMIN_KEY, ADMIN_TOKEN, SECRET, CONFIG].map(|name| site.dir.join(name));
     let files = [
         (key_file.as_path(), pair.private.as_str(), true),
         (token_file.as_path(), token_line.as_str(), true),
+        (admin_key_file.as_path(), admin.private.as_str(), true),
+        (admin_token_file.as_path(), admin_line.as_str(), true),
         (secret_file.as_path(), secret_line.as_str(), true),
         (config_file.as_path(), config.as_str(), false),
     ];
     if !site.is_packaged {
         return secrets::write_all_new(&files).map(|()| token);
     }
-    let keys = &files[..2];
+    let keys = &files[..4];
     secrets::write_all_new(keys)?;
     package::add_secret(&site.dir, &secret)
         .and_then(|()| package::replace(&config_file, &config))
@@ -62,10 +75,15 @@ pub(super) fn write(site: &Site) -> anyhow::Result<String> {
     Ok(token)
 }
 
-fn claims(site: &Site) -> anyhow::Result<Map<String, Value>> {
+fn agent_grants(Site { endpoint, .. }: &Site) -> Value {
+    let prefix = EndpointGrant::Prefix { prefix: format!("{endpoint}-") };
+    json!({ "endpoints": [endpoint.to_string(), prefix], "ports": ["auto"] })
+}
+
+fn claims(grants: Value) -> anyhow::Result<Map<String, Value>> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")?.as_secs();
     let mut claims = Map::new();
-    claims.insert("piko".into(), json!({ "endpoints": [site.endpoint.to_string()] }));
+    claims.insert("piko".into(), grants);
     claims.insert("jti".into(), format!("{:032x}", rand::random::<u128>()).into());
     claims.insert("iat".into(), now.into());
     claims.insert("exp".into(), (now + TOKEN_DAYS * 24 * 3600).into());
@@ -77,7 +95,7 @@ fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-fn config(site: &Site, public_key: &str) -> String {
+fn config(site: &Site, public_keys: [&str; 2]) -> String {
     let Site { domain, https_port, http_port, .. } = site;
     let (url, email) = (quoted(&site.url("*")), quoted(&site.email));
     let (data_dir, secret) = match site.is_packaged {
@@ -91,7 +109,8 @@ fn config(site: &Site, public_key: &str) -> String {
     if let Some(path) = &site.acme_ca {
         authority += &format!("\n    tls: {{root_cas: {}}}", quoted(&path.to_string_lossy()));
     }
-    let public_key = public_key.lines().collect::<Vec<_>>().join("\n      ");
+    let [public_key, admin_key] = public_keys.map(|key| key.lines().collect::<Vec<_>>().join("\n      "));
+    let ports = site.public_ports();
     format!(
         r#"# A public Piko server. See docs/start/public-server.md.
 
@@ -108,6 +127,9 @@ proxy:
   trusted_proxies: []
   # Without proxy.auth, `piko forward` would let anyone reach TCP and UDP endpoints. See docs/guides/tcp.md.
   anonymous_forward: false
+  ports:
+    # For agents with --remote-port, if their token grants it.
+    range: {ports}
   acme:
     email: {email}{authority}
 
@@ -121,6 +143,11 @@ upstream:
 
 admin:
   bind_addr: 127.0.0.1:8002
+  open_probes: true
+  auth:
+    # Verifies the tokens that {ADMIN_KEY} signs, such as {ADMIN_TOKEN}.
+    ecdsa_public_key: |
+      {admin_key}
 
 cluster:
   {secret}

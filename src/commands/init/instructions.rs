@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::files::{CONFIG, KEY, TOKEN, TOKEN_DAYS};
+use super::files::{ADMIN_TOKEN, CONFIG, KEY, TOKEN, TOKEN_DAYS};
 use super::package;
 use super::site::{AGENT_LABEL, Site};
 
@@ -11,6 +11,8 @@ pub(super) fn render(site: &Site, token: &str) -> String {
     let Site { domain, endpoint, https_port, http_port, .. } = site;
     let (config, key) = (shell_word(&site.path(CONFIG)), shell_word(&site.path(KEY)));
     let (agent_url, url) = (site.url(AGENT_LABEL), site.url(endpoint.as_ref()));
+    let (token_file, admin) = (shell_word(&site.path(TOKEN)), shell_word(&site.path(ADMIN_TOKEN)));
+    let (ports, password) = (site.public_ports(), format!("{:016x}", rand::random::<u64>()));
     let dir = site.dir.display();
     let start = start_step(site, &config);
     format!(
@@ -27,11 +29,30 @@ pub(super) fn render(site: &Site, token: &str) -> String {
 
    PIKO_CONNECT_TOKEN={token} piko agent http {endpoint} 3000 --connect.url {agent_url}
 
-The service is then public at {url}
+Within seconds it has a certificate, and is public at {url}
 
-The token is a secret, and is also in {TOKEN}. It permits only `{endpoint}` and expires in {TOKEN_DAYS} days.
-More tokens:      piko token new --key-file {key} --endpoints NAME --expires {TOKEN_DAYS}d
-Troubleshooting:  piko doctor server --config.path {config}
+The token is a secret, and is also in {TOKEN}. It permits `{endpoint}`, `{endpoint}-*` and public ports for {TOKEN_DAYS} days.
+To share more, first run this in each terminal:
+
+   export PIKO_CONNECT_URL={agent_url} PIKO_CONNECT_TOKEN={token}
+
+Another port, under a generated name:
+   piko agent http 4000
+With a user and password:
+   PIKO_BASIC_AUTH=guest:{password} piko agent http {endpoint}-private 5000
+SSH, on a public port (open TCP ports {ports} on this server):
+   piko agent tcp {endpoint}-ssh 22 --remote-port auto
+
+On this server, as the user who ran this command:
+
+List the endpoints:
+   piko status endpoints --token-file {admin}
+Create another token:
+   piko token new --key-file {key} --endpoints 'dev-*' --ports auto --expires {TOKEN_DAYS}d --out dev.token
+Revoke a token, and disconnect its agents:
+   piko token revoke {token_file} --token-file {admin}
+Troubleshoot:
+   PIKO_STATUS_TOKEN=$(cat {admin}) piko doctor server --config.path {config}
 "
     )
 }

@@ -19,7 +19,7 @@ use site::Site;
 /// Set up a public server with automatic certificates.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko init --domain example.com --email ops@example.com\n\
-                  Writes server.yaml, agents.key, agent.token and cluster.secret. Existing files are never replaced.\n\
+                  Writes server.yaml, agents.key, agent.token, admin.key, admin.token and cluster.secret. Existing files are never replaced.\n\
                   With the Debian package, pass --dir /etc/piko. That fills in the package's empty server.yaml, and its server.env.")]
 pub(crate) struct Args {
     /// Domain whose subdomains are the endpoints. Prompted for on a terminal.
@@ -28,7 +28,7 @@ pub(crate) struct Args {
     /// Contact address for the certificate authority. Prompted for on a terminal.
     #[arg(long, value_name = "ADDRESS", value_parser = input::email)]
     email: Option<String>,
-    /// The endpoint that the first token permits.
+    /// The endpoint that the first token permits, along with NAME-*.
     #[arg(long, value_name = "NAME", default_value = "app", value_parser = input::endpoint)]
     endpoint: EndpointId,
     /// Directory for the configuration, the keys and the node's data.

@@ -30,6 +30,13 @@ impl Site {
         }
     }
 
+    /// A range of 100 public ports that has neither of the node's.
+    pub(super) fn public_ports(&self) -> String {
+        let taken = [self.https_port / 100, self.http_port / 100];
+        let hundreds = (150..152).find(|hundreds| !taken.contains(hundreds)).unwrap_or(152);
+        format!("{hundreds}00-{hundreds}99")
+    }
+
     /// The path of a file in the directory.
     pub(super) fn path(&self, name: &str) -> String {
         self.dir.join(name).display().to_string()

@@ -232,7 +232,7 @@ async fn three_commands_publish_a_service() {
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8(output.stdout).unwrap();
     assert!(printed.contains("*.piko.test.  A "), "{printed}");
-    for name in ["agents.key", "agent.token", "cluster.secret"] {
+    for name in ["agents.key", "agent.token", "admin.key", "admin.token", "cluster.secret"] {
         let mode = std::fs::metadata(dir.path().join(name)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }
