@@ -9,4 +9,5 @@ pub(crate) mod migrate;
 mod migrate_defaults;
 mod migrate_go;
 mod migrate_policies;
+mod printed;
 pub(crate) mod walkthrough;

@@ -118,7 +118,8 @@ async fn the_demo_runs_a_whole_cluster() {
     };
     let started = tokio::time::timeout(4 * piko_test_support::DEADLINE, started).await;
     assert!(started.is_ok(), "the demo prints its instructions: {}", demo.log());
-    let (proxy, upstream) = (([127, 0, 0, 1], base).into(), ([127, 0, 0, 1], base + 1).into());
+    let (proxy, upstream): (_, std::net::SocketAddr) =
+        (([127, 0, 0, 1], base).into(), ([127, 0, 0, 1], base + 1).into());
     for _ in 0..6 {
         let response = get(proxy, "/x", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
         assert!(response.text().contains("GET /x"), "{}", response.text());
@@ -142,6 +143,12 @@ async fn the_demo_runs_a_whole_cluster() {
         output.status.success() && String::from_utf8_lossy(&output.stdout).contains("status: active"),
         "{output:?}"
     );
+    for command in log.lines().filter(|line| line.starts_with("  curl ")) {
+        let needs_key = command.ends_with("/orders");
+        let shell = super::printed::Shell::new();
+        shell.prints(&format!("{command} -i"), if needs_key { "401 " } else { "200 OK" }).await;
+    }
+    let own = log.lines().find(|line| line.contains(" agent http mine 4000 ")).unwrap();
     // A second demo reports the port conflict.
     let second = run(piko(), &["demo", &format!("--port-base={base}")]);
     let stderr = String::from_utf8_lossy(&second.stderr).into_owned();
@@ -149,7 +156,8 @@ async fn the_demo_runs_a_whole_cluster() {
     assert!(stderr.contains(&format!("port {base}")) && stderr.contains("--port-base"), "{stderr}");
 
     let service = Service::start("one").await;
-    let _agent = agent(piko(), upstream, &format!("mine/{}", service.addr), &[]);
+    let own = format!("exec {}", own.replace(" 4000 ", &format!(" {} ", service.addr)));
+    let _agent = Program::start("sh".as_ref(), &["-c".to_owned(), own]);
     eventually("the agent's endpoint is served by every node", || async {
         let mut served = 0;
         for _ in 0..3 {

@@ -1,0 +1,218 @@
+//! The commands and URLs that Piko prints, pasted into a shell.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use piko_test_support::pebble::Pebble;
+use piko_test_support::program::{Node, Program};
+use piko_test_support::service::Service;
+use piko_test_support::{eventually, free_addr};
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::piko;
+
+const BODY: &str = "the-service";
+
+/// A shell in an empty directory, with `piko` on its path.
+pub(super) struct Shell {
+    dir: TempDir,
+    /// The lines that run before each command.
+    profile: String,
+}
+
+impl Shell {
+    pub(super) fn new() -> Shell {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(piko(), dir.path().join("piko")).unwrap();
+        let proxies = "http_proxy https_proxy all_proxy no_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY";
+        let profile = format!("cd {}; PATH=$PWD:$PATH; unset {proxies}\n", dir.path().display());
+        Shell { dir, profile }
+    }
+
+    fn start(&self, command: &str) -> Program {
+        Program::start(Path::new("sh"), &["-c".to_owned(), format!("{}exec env {command}", self.profile)])
+    }
+
+    /// The program stops when its terminal closes.
+    fn on_terminal(&self, command: &str) -> Program {
+        self.start(&format!("script -qfc \"exec env --default-signal=HUP {command}\" /dev/null"))
+    }
+
+    async fn run(&self, command: &str, code: i32) -> String {
+        let mut program = self.start(command);
+        assert_eq!(program.ended(command).await.code(), Some(code), "{command}");
+        program.log()
+    }
+
+    /// Repeats the command until its output has `expected`.
+    pub(super) async fn prints(&self, command: &str, expected: &str) {
+        eventually(command, || async {
+            let mut program = self.start(command);
+            program.ended(command).await;
+            program.log().contains(expected).then_some(())
+        })
+        .await;
+    }
+}
+
+/// Waits for a whole line that has `text`.
+async fn line_with(program: &Program, text: &str) -> String {
+    eventually(text, || async {
+        let log = program.log();
+        let line = log.split_inclusive('\n').find(|line| line.contains(text) && line.ends_with('\n'));
+        line.map(|line| line.trim().to_owned())
+    })
+    .await
+}
+
+async fn suggestion(agent: &Program) -> String {
+    line_with(agent, "Try: ").await.replace("Try: ", "")
+}
+
+async fn published(agent: &Program, field: &str) -> String {
+    let line: Value = serde_json::from_str(&line_with(agent, "endpoint published").await).unwrap();
+    line[field].as_str().unwrap().to_owned()
+}
+
+/// A CONNECT proxy that leads every name to `target`, in place of the wildcard DNS record.
+async fn proxy_to(target: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let mut client = BufReader::new(client);
+                while client.read_line(&mut String::new()).await? > 2 {}
+                client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+                tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(target).await?).await
+            });
+        }
+    });
+    addr
+}
+
+/// Only ports differ from the printed commands.
+#[tokio::test]
+async fn init_leads_to_shared_services_and_a_revoked_token() {
+    let (mut shell, mut pebble) = (Shell::new(), Pebble::new(piko()));
+    let (http, tls, public) = (free_addr(), free_addr(), free_addr());
+    pebble.start(http.port(), tls.port()).await;
+    let init = format!(
+        "piko init --domain piko.test --email ops@piko.test --acme-directory {} --acme-ca {} --http-port {} --https-port {}",
+        pebble.directory(),
+        pebble.api_ca(),
+        http.port(),
+        tls.port()
+    );
+    let printed = shell.run(&init, 0).await;
+    let command = |text: &str| printed.lines().find(|line| line.contains(text)).unwrap().trim().to_owned();
+    let server = format!(
+        "{} --proxy.bind-addr={tls} --proxy.redirect-bind-addr={http} --proxy.ports.range={1}-{1}",
+        command("piko server "),
+        public.port()
+    );
+    let node = Node::start(piko(), &[], &server.split(' ').skip(2).collect::<Vec<_>>());
+    node.ready().await;
+    let (proxy, root) = (proxy_to(tls).await, pebble.root());
+    shell.profile += &format!(
+        "export HTTPS_PROXY=http://{proxy} CURL_CA_BUNDLE={root} PIKO_CONNECT_TLS_ROOT_CAS={root}\n"
+    );
+    let service = Service::start(BODY).await;
+    let share = |port: &str| {
+        let line = printed.lines().find(|line| line.contains("piko agent ") && line.contains(port)).unwrap();
+        line.replace(port, &format!(" {}", service.addr.port()))
+    };
+
+    let first = shell.on_terminal(&share(" 3000"));
+    shell.prints(&suggestion(&first).await, BODY).await;
+    shell.prints(&format!("curl {}", command("is public at").rsplit(' ').next().unwrap()), BODY).await;
+    shell.profile += &format!("{}\n", command("export "));
+    let [second, private, ssh] = [" 4000", " 5000", " 22"].map(|port| shell.start(&share(port)));
+    let url = published(&second, "url").await;
+    assert!(url.starts_with("https://app-"), "{url}");
+    shell.prints(&format!("curl {url}"), BODY).await;
+    let (url, login) = (published(&private, "url").await, command("PIKO_BASIC_AUTH"));
+    shell.prints(&format!("curl -i {url}"), "www-authenticate").await;
+    shell.prints(&format!("curl {url} -u {}", login.split(['=', ' ']).nth(1).unwrap()), BODY).await;
+    shell.prints(&format!("curl --connect-to ::127.0.0.1: {}", published(&ssh, "address").await), BODY).await;
+
+    shell
+        .run("piko token new --key-file agents.key --endpoints Agents,my_app,api.dev,db --out odd.token", 0)
+        .await;
+    for (listener, reason) in [
+        ("http Agents", "agent_host"),
+        ("http my_app", "subdomain"),
+        ("http api.dev", "subdomain"),
+        ("tcp db", "--remote-port auto"),
+    ] {
+        let agent = shell
+            .start(&format!("PIKO_CONNECT_TOKEN=$(cat odd.token) piko agent {listener} {}", service.addr));
+        assert!(published(&agent, "no_url").await.contains(reason));
+    }
+    shell.prints(&format!("{} --connect.url http://{http}", share(" 4000")), "use https://").await;
+
+    let admin = |text: &str| format!("{} --server.url http://{}", command(text), node.admin);
+    shell.prints(&admin("piko status "), "app-ssh").await;
+    shell.run(&admin("piko status ").replace("admin.token", "agent.token"), 77).await;
+    shell.run(&command("piko token new "), 0).await;
+    shell.run(&admin("piko token revoke "), 0).await;
+    line_with(&second, "revoked").await;
+    let refusal = shell.run(&share(" 3000"), 77).await;
+    shell.run(refusal.rsplit('`').nth(1).unwrap(), 0).await;
+    let other = shell.start(&format!("PIKO_CONNECT_TOKEN=$(cat dev.token) {}", share(" 4000")));
+    shell.prints(&format!("curl {}", published(&other, "url").await), BODY).await;
+}
+
+async fn local_node() -> (Node, Shell) {
+    let (node, mut shell) = (Node::start(piko(), &[], &[]), Shell::new());
+    node.ready().await;
+    shell.profile += &format!("export PIKO_CONNECT_URL=http://{}\n", node.upstream);
+    (node, shell)
+}
+
+#[tokio::test]
+async fn suggestions_work_on_a_local_node() {
+    let ((node, shell), service) = (local_node().await, Service::start(BODY).await);
+    for name in ["", "Shop", "my_app", "api.dev", "'*.s3'"] {
+        let agent = shell.on_terminal(&format!("piko agent http {name} {}", service.addr));
+        shell.prints(&suggestion(&agent).await, BODY).await;
+    }
+    let (agent, local) = (shell.on_terminal(&format!("piko agent tcp db {}", service.addr)), free_addr());
+    let _forward = shell.start(&suggestion(&agent).await.replace("127.0.0.1:9000", &local.to_string()));
+    shell.prints(&format!("curl {local}"), BODY).await;
+    let agent = shell.start(&format!("piko agent http app {}", service.addr));
+    assert_eq!(published(&agent, "url").await, format!("http://app.localhost:{}", node.proxy.port()));
+}
+
+#[tokio::test]
+async fn agent_warns_about_a_closed_port_and_a_preempted_timeout() {
+    let ((_node, shell), closed) = (local_node().await, free_addr());
+    let open = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = open.local_addr().unwrap();
+    let agent = shell.start(&format!("piko agent http app {addr} --route /api={closed} --timeout 5m"));
+    assert!(line_with(&agent, "nothing is listening").await.contains(&closed.to_string()));
+    line_with(&agent, "504 after 1m").await;
+    open.set_nonblocking(true).unwrap();
+    assert!(open.accept().is_err(), "a listening service gets no probe");
+}
+
+#[tokio::test]
+async fn a_command_cannot_drop_a_guard_of_the_file() {
+    let ((_node, shell), port) = (local_node().await, free_addr().port());
+    let command = |listener: &str| format!("piko agent http {listener} --config.path agent.yaml");
+    for (key, value) in
+        [("basic_auth", "'a:b'"), ("logins", "[{name: staff}]"), ("allow_ips", "[10.0.0.0/8]")]
+    {
+        let file = format!("listeners: [{{endpoint_id: app, addr: {port}, {key}: {value}}}]");
+        std::fs::write(shell.dir.path().join("agent.yaml"), file).unwrap();
+        for listener in [format!("App {}", free_addr()), format!("127.0.0.1:{port}")] {
+            assert!(shell.run(&command(&listener), 78).await.contains(&format!("listeners[0].{key}")));
+        }
+    }
+    for listener in [format!("app {port} --allow-ip 10.0.0.1"), format!("other {}", free_addr())] {
+        published(&shell.start(&command(&listener)), "url").await;
+    }
+}
