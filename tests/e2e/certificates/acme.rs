@@ -41,7 +41,7 @@ listen agents
 ";
 
 /// Starts a node that has its files in `dir`, and adds the account settings to `proxy.acme`.
-async fn start(pebble: &Pebble, dir: &Path, join: &[SocketAddr], mut proxy: Value) -> Node {
+pub(super) async fn start(pebble: &Pebble, dir: &Path, join: &[SocketAddr], mut proxy: Value) -> Node {
     proxy["acme"]["email"] = "ops@piko.test".into();
     proxy["acme"]["directory"] = pebble.directory().into();
     proxy["acme"]["tls"] = json!({"root_cas": pebble.api_ca()});
