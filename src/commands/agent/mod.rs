@@ -24,8 +24,8 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use clap::ArgAction;
 use piko_agent::config::{
-    AgentConfig, DiscoveryConfig, HostHeader, ListenerConfig, LoginConfig, Protocol, ProxyProtocol,
-    RouteConfig,
+    AgentConfig, ConnectConfig, DiscoveryConfig, HostHeader, ListenerConfig, LoginConfig, Protocol,
+    ProxyProtocol, RouteConfig,
 };
 use piko_agent::{Agent, Event};
 use piko_config::{ConfigError, Flags};
@@ -43,7 +43,7 @@ use screen::{Line, Screen};
 const DEFAULT_INSPECTOR_ADDR: &str = "127.0.0.1:4040";
 
 /// Help for the positional arguments of `agent http` and `agent tcp`.
-const TARGET_HELP: &str = "Endpoint name (generated if omitted) and service address: 4000, host:port, \
+const TARGET_HELP: &str = "Endpoint name (default: from the token, or random) and service address: 4000, host:port, \
     unix:/run/app.sock or, for http, a URL";
 
 /// Help for `--host`.
@@ -92,7 +92,7 @@ enum Command {
     /// Expose a UDP service.
     #[command(after_help = "Example: piko agent udp my-dns 53 --remote-port auto")]
     Udp {
-        /// Endpoint name (generated if omitted) and service address: 53 or host:port.
+        /// Endpoint name (default: from the token, or random) and service address: 53 or host:port.
         #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required = true)]
         what: Vec<String>,
         #[arg(long, value_name = "PORT|auto", help = REMOTE_PORT_HELP)]
@@ -177,13 +177,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let listener = match &args.command {
         None | Some(Command::Start(_)) => None,
         Some(Command::Tcp { what, proxy_protocol, remote_port, host, listener, .. }) => {
-            let (endpoint, addr) = endpoint_and_addr(what, None)?;
+            let (endpoint, addr) = endpoint_and_addr(what, None, &config.connect)?;
             let listener = listener.config(endpoint, addr, Protocol::Tcp);
             let (remote_port, hosts) = (remote_port.clone().unwrap_or_default(), host.clone());
             Some(ListenerConfig { proxy_protocol: *proxy_protocol, remote_port, hosts, ..listener })
         }
         Some(Command::Udp { what, remote_port, listener, .. }) => {
-            let (endpoint, addr) = endpoint_and_addr(what, None)?;
+            let (endpoint, addr) = endpoint_and_addr(what, None, &config.connect)?;
             let listener = listener.config(endpoint, addr, Protocol::Tcp);
             Some(ListenerConfig {
                 udp: true,
@@ -197,7 +197,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 .inspect
                 .bind_addr
                 .get_or_insert(DEFAULT_INSPECTOR_ADDR.parse().expect("a constant address is valid"));
-            Some(http.listener()?)
+            Some(http.listener(&config.connect)?)
         }
     };
     let has_file = listener.is_none() && flags.path().is_some();
@@ -217,15 +217,19 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     process::block_on_current_thread(serve(config, file, qr, process::threads()?))?
 }
 
-/// Resolves the positional arguments. The endpoint name is generated if omitted, and `--serve` replaces the address.
-fn endpoint_and_addr(what: &[String], directory: Option<&str>) -> anyhow::Result<(String, String)> {
+/// Resolves the positional arguments. The endpoint name is chosen if omitted, and `--serve` replaces the address.
+fn endpoint_and_addr(
+    what: &[String],
+    directory: Option<&str>,
+    connect: &ConnectConfig,
+) -> anyhow::Result<(String, String)> {
     Ok(match (what, directory) {
         ([endpoint, _, ..], Some(_)) => {
             bail!("--serve cannot be used with ADDR: specify only the endpoint, {endpoint}")
         }
         ([endpoint], Some(path)) => (endpoint.clone(), format!("file://{path}")),
-        ([], Some(path)) => (name::generate(), format!("file://{path}")),
-        ([addr], None) => (name::generate(), addr.clone()),
+        ([], Some(path)) => (name::choose(connect)?, format!("file://{path}")),
+        ([addr], None) => (name::choose(connect)?, addr.clone()),
         ([endpoint, addr, ..], None) => (endpoint.clone(), addr.clone()),
         ([], None) => unreachable!("clap requires one"),
     })
@@ -246,8 +250,8 @@ fn parse_route(text: &str) -> Result<RouteConfig, ConfigError> {
 }
 
 impl HttpArgs {
-    fn listener(&self) -> anyhow::Result<ListenerConfig> {
-        let (endpoint, addr) = endpoint_and_addr(&self.what, self.serve.as_deref())?;
+    fn listener(&self, connect: &ConnectConfig) -> anyhow::Result<ListenerConfig> {
+        let (endpoint, addr) = endpoint_and_addr(&self.what, self.serve.as_deref(), connect)?;
         let mut listener = self.listener.config(endpoint, addr, Protocol::Http);
         let login =
             |name: &String| LoginConfig { name: name.clone(), allow_emails: self.allow_email.clone() };

@@ -1,4 +1,15 @@
-//! Random endpoint names that are easy to read aloud and unlikely to collide.
+//! The endpoint of a command that names none: the token's, or a random one that is easy to read aloud.
+
+use piko_agent::checkup;
+use piko_agent::config::ConnectConfig;
+use piko_auth::{EndpointGrant, sign};
+use piko_wire::EndpointId;
+
+use crate::commands::support::exit::NotPermitted;
+use crate::commands::support::process;
+
+/// Maximum length of a DNS label (RFC 1035, section 2.3.4).
+const MAX_LABEL: usize = 63;
 
 /// Short words that sound distinct.
 const ADJECTIVES: [&str; 32] = [
@@ -14,8 +25,41 @@ const NOUNS: [&str; 32] = [
 /// Omits the easily confused 0, o, 1 and l.
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
+/// Chooses a name that the token permits. The agent itself reports a token that cannot be read.
+pub(super) fn choose(connect: &ConnectConfig) -> anyhow::Result<String> {
+    let token = process::block_on_current_thread(checkup::token(connect))?;
+    let token = token.and_then(|token| sign::read(&token).ok());
+    let grants = token.map(|token| EndpointGrant::all(&token.claims)).unwrap_or_default();
+    let (random, mut names, mut under_wildcard) = (generate(), Vec::new(), None);
+    for grant in &grants {
+        match grant {
+            EndpointGrant::Prefix { prefix } => {
+                let room = MAX_LABEL.saturating_sub(prefix.len()).clamp(1, random.len());
+                return Ok(format!("{prefix}{}", &random[random.len() - room..]));
+            }
+            EndpointGrant::Name(name) if name.parse::<EndpointId>().is_ok() => match name.strip_prefix('*') {
+                Some(suffix) => under_wildcard = Some(format!("{random}{suffix}")),
+                None => names.push(name.as_str()),
+            },
+            _ => {}
+        }
+    }
+    names.dedup();
+    match (&names[..], under_wildcard) {
+        ([name], _) => Ok((*name).to_owned()),
+        (_, Some(name)) => Ok(name),
+        ([], None) => Ok(random),
+        // A guess could take traffic from the agent of another service.
+        (_, None) => {
+            let permitted = EndpointGrant::summary(&grants);
+            Err(NotPermitted(format!("the token permits {permitted}: name one of them before the address"))
+                .into())
+        }
+    }
+}
+
 /// Generates a name like `quiet-otter-x7k2`, one of 2^30.
-pub(super) fn generate() -> String {
+fn generate() -> String {
     let number: u32 = rand::random();
     let five_bits = |from: u32| (number >> from & 31) as usize;
     let end: String = (0..4).map(|i| char::from(LETTERS[five_bits(10 + 5 * i)])).collect();

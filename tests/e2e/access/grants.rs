@@ -1,8 +1,8 @@
 //! The endpoints that a token grants, and what an agent makes of them.
 
-use piko_test_support::eventually;
-use piko_test_support::program::{Node, agent, run};
+use piko_test_support::program::{Node, Program, agent, run};
 use piko_test_support::service::Service;
+use piko_test_support::{eventually, free_addr};
 use serde_json::{Value, json};
 
 use super::auth::{SECRET, token};
@@ -63,4 +63,22 @@ async fn refused_listener_is_named_and_the_others_are_served() {
     let agent = agent(piko(), node.upstream, &format!("blog/{0},app/{0},wiki/{0}", service.addr), &[&flag]);
     eventually("the refusal is logged", || async { agent.log().contains(expected).then_some(()) }).await;
     node.routes("app", 200).await;
+}
+
+#[tokio::test]
+async fn omitted_name_comes_from_the_token() {
+    let node = node().await;
+    let url = format!("--connect.url=http://{}", node.upstream);
+    for (protocol, grants, expected) in [
+        ("http", json!(["my-app"]), "my-app"),
+        ("tcp", json!(["db", {"prefix": "dev-"}]), "dev-"),
+        ("udp", json!(["*.team"]), ".team"),
+    ] {
+        let args =
+            ["agent", protocol, &free_addr().to_string(), &url, &token_flag(&grants)].map(str::to_owned);
+        let _agent = Program::start(piko(), &args);
+        eventually(expected, || async { node.program.log().contains(expected).then_some(()) }).await;
+    }
+    let output = refusal(&node, &["tcp", "1", &token_flag(&json!(["web", "ssh"]))]);
+    assert!(output.contains("permits web, ssh: name one"), "{output}");
 }
