@@ -1,10 +1,13 @@
 //! The checks of an agent's configuration that depend on this process, at startup and on reload.
 
+use std::num::NonZero;
+
+use piko_agent::Agent;
 use piko_agent::config::{AgentConfig, ListenerConfig, ResolvedListener, parse_addr};
 use piko_config::ConfigError;
 use piko_units::Invalid;
 
-use super::directory;
+use super::{directory, discovery};
 use crate::commands::support::process::BASIC_AUTH_VARIABLE;
 
 /// Returns the listeners, if their directories can be served.
@@ -64,4 +67,16 @@ pub(super) fn reject_dropped_guards(config: &AgentConfig, own: &ListenerConfig) 
         }
     }
     Ok(())
+}
+
+/// Takes the steps of `piko agent start` up to its first connection, for `piko doctor`. `None` if it has no listeners.
+pub(crate) async fn startup(config: &AgentConfig) -> anyhow::Result<Option<Agent>> {
+    reject_unused_basic_auth(config)?;
+    let (traces, _) = crate::traces::new(&config.traces)?;
+    if listeners(config)?.is_empty() && !config.discovery.is_enabled() {
+        return Ok(None);
+    }
+    discovery::Sources::new(config).await?;
+    let (to_directory, _) = tokio::sync::mpsc::channel(1);
+    Ok(Some(Agent::with_file_server(config.clone(), NonZero::<usize>::MIN, &traces, to_directory)?))
 }

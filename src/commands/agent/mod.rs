@@ -1,7 +1,7 @@
 //! The `piko agent` command. Supports both `agent http my-endpoint 4000` and the original Piko's
 //! `--endpoints my-endpoint/localhost:4000`.
 
-mod checks;
+pub(super) mod checks;
 #[cfg_attr(not(unix), path = "no_directory.rs")]
 mod directory;
 mod discovery;
@@ -9,7 +9,7 @@ mod discovery;
 mod file;
 #[cfg(unix)]
 mod lookup;
-mod name;
+pub(super) mod name;
 mod probe;
 mod reload;
 mod screen;

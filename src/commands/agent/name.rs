@@ -25,11 +25,15 @@ const NOUNS: [&str; 32] = [
 /// Omits the easily confused 0, o, 1 and l.
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
-/// Chooses a name that the token permits. The agent itself reports a token that cannot be read.
+/// The unverified grants of the agent's token. Empty if it cannot be read, which the agent itself reports.
+pub(crate) async fn token_grants(connect: &ConnectConfig) -> Vec<EndpointGrant> {
+    let token = checkup::token(connect).await.and_then(|token| sign::read(&token).ok());
+    token.map(|token| EndpointGrant::all(&token.claims)).unwrap_or_default()
+}
+
+/// Chooses a name that the token permits.
 pub(super) fn choose(connect: &ConnectConfig) -> anyhow::Result<String> {
-    let token = process::block_on_current_thread(checkup::token(connect))?;
-    let token = token.and_then(|token| sign::read(&token).ok());
-    let grants = token.map(|token| EndpointGrant::all(&token.claims)).unwrap_or_default();
+    let grants = process::block_on_current_thread(token_grants(connect))?;
     let (random, mut names, mut under_wildcard) = (generate(), Vec::new(), None);
     for grant in &grants {
         match grant {

@@ -1,21 +1,32 @@
 //! Agent checks: connectivity to the nodes, tunnel transports and local services.
 
+use std::io::ErrorKind;
+
+use http_body_util::{BodyExt as _, Limited};
 use piko_agent::AgentError;
 use piko_agent::checkup::{self, ReachedNode};
-use piko_agent::config::{AgentConfig, ConnectConfig, Listener, ServiceAddr, Transport};
+use piko_agent::config::{AgentConfig, ConnectConfig, Listener, ResolvedListener, ServiceAddr, Transport};
 use piko_agent::discovery::Problem;
 use piko_agent::discovery::docker::Docker;
 use tokio::time::timeout;
 
 use super::report::Report;
-use super::{common, net};
+use super::{common, listeners, net};
+use crate::commands::agent::checks;
 use crate::commands::support::preflight::Preflight;
+
+/// Enough for the metrics of an agent with the maximum number of listeners.
+const MAX_METRICS: usize = 64 << 20;
 
 /// Runs all checks for an agent with this configuration.
 pub(super) async fn check(config: &AgentConfig) -> Report {
     let mut report = Report::default();
     // Not a live check: a running agent holds its port, and names are resolved below.
     common::check(&mut report, &Preflight::for_agent(config), false);
+    let agent = common::startup(&mut report, checks::startup(config).await).flatten();
+    if config.server.enabled {
+        metrics_port(&mut report, config).await;
+    }
     match checkup::proxy(&config.connect) {
         Ok(Some(proxy)) => {
             let message = format!("nodes are reached through {proxy}, which resolves names and connects");
@@ -24,10 +35,33 @@ pub(super) async fn check(config: &AgentConfig) -> Report {
         Ok(None) => connectivity(&mut report, &config.connect).await,
         Err(e) => report.problem("proxy", e.to_string(), "correct connect.proxy_url"),
     }
-    tunnel(&mut report, config).await;
+    let is_connected = tunnel(&mut report, config).await;
     services(&mut report, config).await;
-    discovery(&mut report, config).await;
+    let mut all = config.resolve_all().unwrap_or_default();
+    discovery(&mut report, config, &mut all).await;
+    if let Some(agent) = agent.filter(|_| is_connected) {
+        listeners::check(&mut report, &agent, &config.connect, all).await;
+    }
     report
+}
+
+/// Checks that `server.bind_addr` is free, or held by an agent, which may be the one that is being checked.
+async fn metrics_port(report: &mut Report, config: &AgentConfig) {
+    let addr = config.server.bind_addr.socket();
+    let Err(e) = std::net::TcpListener::bind(addr) else { return };
+    let is_agent = async {
+        let url = format!("http://{}/metrics", net::local_addr_of(addr));
+        let body = net::get(&url, &Default::default()).await.ok()?.into_body();
+        let metrics = Limited::new(body, MAX_METRICS).collect().await.ok()?.to_bytes();
+        Some(String::from_utf8_lossy(&metrics).contains("piko_agent_"))
+    };
+    if e.kind() != ErrorKind::AddrInUse || timeout(net::TIMEOUT, is_agent).await != Ok(Some(true)) {
+        report.problem(
+            "config server.bind_addr",
+            format!("cannot listen on {addr}: {e}"),
+            "use another address",
+        );
+    }
 }
 
 /// Checks DNS, TCP, TLS and clock skew for `connect.url`.
@@ -55,8 +89,8 @@ async fn connectivity(report: &mut Report, connect: &ConnectConfig) {
     }
 }
 
-/// Checks that a node accepts a tunnel over each transport.
-async fn tunnel(report: &mut Report, config: &AgentConfig) {
+/// Checks that a node accepts a tunnel over each transport. Returns whether the configured one works.
+async fn tunnel(report: &mut Report, config: &AgentConfig) -> bool {
     let connect = &config.connect;
     let upgrade = checkup::reach(connect, Transport::Upgrade).await;
     let websocket = checkup::reach(connect, Transport::Websocket).await;
@@ -89,12 +123,14 @@ async fn tunnel(report: &mut Report, config: &AgentConfig) {
         (Err(e), Err(other)) if !refused(other) => report.problem("tunnel by WebSocket", e.to_string(), ""),
         (Err(_), Err(_)) => {}
     }
-    let Ok(reached) = upgrade.or(websocket) else { return };
+    let Ok(reached) = upgrade.or(websocket) else { return false };
     version(report, reached.node_version.as_deref());
-    match checkup::line(config).await {
-        Ok(found) => line(report, &found, &config.tunnel.congestion_control, reached.addr.ip().is_loopback()),
+    let measured = checkup::line(config).await;
+    match &measured {
+        Ok(found) => line(report, found, &config.tunnel.congestion_control, reached.addr.ip().is_loopback()),
         Err(e) => report.skip("line", format!("not measured: {e}")),
     }
+    measured.is_ok()
 }
 
 fn line(report: &mut Report, line: &checkup::Line, setting: &str, is_loopback: bool) {
@@ -142,7 +178,8 @@ fn version(report: &mut Report, theirs: Option<&str>) {
     }
 }
 
-async fn discovery(report: &mut Report, config: &AgentConfig) {
+/// Adds the valid listeners of containers to `all`.
+async fn discovery(report: &mut Report, config: &AgentConfig, all: &mut Vec<ResolvedListener>) {
     if config.discovery.kubernetes.is_some() {
         report.skip("kubernetes", "see the agent's log, and the Events of each object".to_owned());
     }
@@ -153,11 +190,13 @@ async fn discovery(report: &mut Report, config: &AgentConfig) {
             return report.problem("docker", error, "check discovery.docker.host, and that the engine runs");
         }
     };
-    let invalid = listing
-        .listeners
-        .iter()
-        .filter_map(|found| found.resolve(config).err().map(|reason| Problem::new(&found.origin, &reason)));
-    let invalid: Vec<_> = invalid.collect();
+    let mut invalid = Vec::new();
+    for found in &listing.listeners {
+        match found.resolve(config) {
+            Ok(listener) => all.push(listener),
+            Err(reason) => invalid.push(Problem::new(&found.origin, &reason)),
+        }
+    }
     report.good("docker", format!("listeners from labels: {}", listing.listeners.len() - invalid.len()));
     for problem in listing.problems.iter().chain(&invalid) {
         report.warn(&problem.origin, problem.reason.clone(), "correct its piko labels; it is not published");
@@ -167,7 +206,7 @@ async fn discovery(report: &mut Report, config: &AgentConfig) {
 async fn services(report: &mut Report, config: &AgentConfig) {
     let Ok(listeners) = config.resolve_all() else { return };
     if listeners.is_empty() && !config.discovery.is_enabled() {
-        report.skip("services", "no listeners are configured".to_owned());
+        report.skip("services", "no listeners are configured; an agent needs one to start".to_owned());
     }
     for listener in &listeners {
         let name = format!("service of {}", listener.endpoint);

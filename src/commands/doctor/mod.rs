@@ -2,6 +2,7 @@
 
 mod agent;
 mod common;
+mod listeners;
 mod net;
 mod report;
 

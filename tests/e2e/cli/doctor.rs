@@ -6,11 +6,12 @@ use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, agent, cluster, run};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, free_addr};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::access::auth::{SECRET, token};
 use crate::certificates::tls::Files;
 use crate::cli::walkthrough::shipped;
 use crate::piko;
@@ -46,8 +47,10 @@ async fn healthy_agent_passes() {
     let url = format!("--connect.url=http://localhost:{}", node.upstream.port());
     let endpoint = format!("--endpoints=my-endpoint/{}", service.addr);
     // The agent may already be running and holding its own port.
-    let own = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = format!("--server.bind-addr={}", own.local_addr().unwrap());
+    let port = format!("--server.bind-addr={}", free_addr());
+    let running =
+        agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &["--server.enabled", &port]);
+    node.routes("my-endpoint", 200).await;
     let (checks, code) = doctor(&["agent", &url, &endpoint, "--server.enabled", &port]);
     // `localhost` may also resolve to IPv6, where no node listens.
     let left: Vec<_> = failed_checks(&checks).into_iter().filter(|name| !name.contains("[::1]")).collect();
@@ -63,7 +66,11 @@ async fn healthy_agent_passes() {
     ] {
         check(&checks, name);
     }
+    drop(running);
     node.upstreams(0).await;
+    let taken = format!("--server.bind-addr={}", node.proxy);
+    let (checks, _) = doctor(&["agent", &url, &endpoint, "--server.enabled", &taken]);
+    assert_eq!(check(&checks, "config server.bind_addr").0, "problem");
 }
 
 #[tokio::test]
@@ -216,7 +223,7 @@ async fn server_reports_cluster_state_and_problems() {
 fn udp_services_are_skipped_and_routes_are_checked() {
     let (dir, closed) = (tempfile::tempdir().unwrap(), free_addr().to_string());
     let path = dir.path().join("agent.yaml");
-    let config = serde_json::json!({"connect": {"url": format!("http://{closed}")}, "listeners": [
+    let config = json!({"connect": {"url": format!("http://{closed}")}, "listeners": [
         {"endpoint_id": "dns", "addr": closed, "protocol": "udp"},
         {"endpoint_id": "web", "addr": closed, "routes": [{"path": "/api", "addr": closed}]},
     ]});
@@ -256,4 +263,39 @@ fn server_that_would_not_start_is_a_problem() {
         assert_eq!(code, Some(expected), "{flag}: {checks:#?}");
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is created");
+}
+
+#[tokio::test]
+async fn listeners_are_decided_by_the_node_but_not_registered() {
+    let (dir, service, port) =
+        (tempfile::tempdir().unwrap(), Service::start("one").await, free_addr().port());
+    let flags =
+        [format!("--upstream.auth.hmac-secret-key={SECRET}"), format!("--proxy.ports.range={port}-{port}")];
+    let node = Node::start(piko(), &[], &[&flags[0], &flags[1], "--log.level=debug"]);
+    node.ready().await;
+    let cases = [
+        ("dev-web", json!({"hosts": ["granted.test"]}), "would register"),
+        ("blog", json!({}), "endpoint_not_permitted"),
+        ("dev-host", json!({"hosts": ["other.test"]}), "host_unavailable"),
+        ("dev-login", json!({"logins": [{"name": "staff"}]}), "invalid_policy"),
+        ("dev-first", json!({"protocol": "tcp", "remote_port": "auto"}), "would register"),
+        ("dev-second", json!({"protocol": "tcp", "remote_port": "auto"}), "port_unavailable"),
+    ];
+    let listeners = cases.clone().map(|(name, mut listener, _)| {
+        listener["endpoint_id"] = name.into();
+        listener["addr"] = service.addr.to_string().into();
+        listener
+    });
+    let grants = json!({"endpoints": [{"prefix": "dev-"}], "hosts": ["granted.test"], "ports": ["auto"]});
+    let connect =
+        json!({"url": format!("http://{}", node.upstream), "token": token(json!({"piko": grants}))});
+    let path = dir.path().join("agent.yaml");
+    std::fs::write(&path, json!({"connect": connect, "listeners": listeners}).to_string()).unwrap();
+    let (checks, code) = doctor(&["agent", &format!("--config.path={}", path.display())]);
+    assert_eq!(code, Some(1));
+    for (name, _, expected) in cases {
+        assert!(check(&checks, &format!("listener {name}")).1.contains(expected), "{name}: {checks:#?}");
+    }
+    assert!(!node.program.log().contains("registered endpoint"));
+    assert!(TcpStream::connect(("127.0.0.1", port)).await.is_err(), "the port stays closed");
 }
