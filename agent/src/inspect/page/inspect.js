@@ -80,7 +80,7 @@ function formatTime(ms) {
 }
 
 function drawList() {
-  const make = ({ id }) => el("li", { id: `r${id}`, role: "option", onclick: () => select(id) });
+  const make = ({ id }) => el("li", { id: `r${id}`, role: "option", onclick: () => select(id, revealDetail) });
   fill($("list"), requests, (one) => one.id, make, drawRow);
   $("none").hidden = requests.length > 0;
   if (selected !== null && $(`r${selected}`)) $("list").setAttribute("aria-activedescendant", `r${selected}`);
@@ -109,16 +109,24 @@ function drawHistogram() {
   }
   const maxCount = Math.max(1, ...counts);
   const label = (end) => end === Infinity ? "more" : end < 1000 ? `<${end} ms` : `<${end / 1000} s`;
-  $("histogram").replaceChildren(...BUCKETS.map((end, n) =>
-    el("div", { title: `${counts[n]} requests ${label(end)}` },
-      el("meter", { min: 0, max: maxCount, value: counts[n], "aria-label": `${label(end)}: ${counts[n]} requests` }), label(end))));
+  const tick = (end) => end === Infinity ? "more" : end < 100 ? `${end}ms` : `${end / 1000}s`;
+  $("histogram").replaceChildren(...BUCKETS.map((end, n) => {
+    const bar = el("span"), title = `${label(end)}: ${counts[n]} requests`;
+    bar.style.height = `${1 + Math.ceil(47 * counts[n] / maxCount)}px`;
+    return el("div", { title, role: "img", "aria-label": title }, String(counts[n] || ""), bar, tick(end));
+  }));
 }
 
-function select(id) {
+/** In the one-column layout, the request is below the list. */
+function revealDetail() {
+  if ($("detail").offsetTop > $("left").offsetTop) $("detail").scrollIntoView();
+}
+
+function select(id, onShown) {
   if (marked !== null && marked !== id) {
     const other = marked;
     marked = null;
-    compare(other, id).catch((error) => say(error.message));
+    compare(other, id).then(onShown).catch((error) => say(error.message));
     return;
   }
   selected = id;
@@ -126,7 +134,7 @@ function select(id) {
   history.replaceState(null, "", `#${id}`);
   drawList();
   $(`r${id}`)?.scrollIntoView({ block: "nearest" });
-  show(id).catch((error) => say(error.message));
+  show(id).then(onShown).catch((error) => say(error.message));
 }
 
 /** Clears the selection, so that shortcuts cannot replay or edit it. */
