@@ -31,7 +31,7 @@ def check_endpoint_view(browser, page, token, send_request, evil, shots):
     eventually("the endpoint's agent", lambda: "Endpoint web" in text() and "agent-" in text())
     assert browser.js("document.activeElement.id") == "endpoint-title"
     eventually("a line in the latency chart", has_latency_line)
-    labels = browser.js("[...document.querySelectorAll('.charts [role=img]')].map((chart) => chart.ariaLabel)")
+    labels = browser.js("[...document.querySelectorAll('#endpoint [role=img]')].map((chart) => chart.ariaLabel)")
     assert len(labels) == 3 and all("peak" in label for label in labels), labels
     for theme in ("light", "dark"):
         browser.theme(theme)

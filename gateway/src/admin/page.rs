@@ -10,6 +10,7 @@ const PAGE: &str = include_str!("page/index.html");
 const SCRIPT: &str = include_str!("page/ui.js");
 const ENDPOINT_SCRIPT: &str = include_str!("page/endpoint.js");
 const CHART_SCRIPT: &str = include_str!("page/chart.js");
+const SUMMARY_SCRIPT: &str = include_str!("page/summary.js");
 const STYLE: &str = include_str!("page/ui.css");
 
 /// Serves a file of the page, or returns `None` for any other path. `needs_token` is whether the API requires a token.
@@ -25,6 +26,7 @@ pub(super) fn handle(method: &Method, path: &str, needs_token: bool) -> Option<A
         "/ui/ui.js" => (SCRIPT, "text/javascript; charset=utf-8"),
         "/ui/endpoint.js" => (ENDPOINT_SCRIPT, "text/javascript; charset=utf-8"),
         "/ui/chart.js" => (CHART_SCRIPT, "text/javascript; charset=utf-8"),
+        "/ui/summary.js" => (SUMMARY_SCRIPT, "text/javascript; charset=utf-8"),
         "/ui/ui.css" => (STYLE, "text/css; charset=utf-8"),
         "/ui/base.js" => (page::SCRIPT, "text/javascript; charset=utf-8"),
         // Saves the page from probing with a request whose 401 would show up as a console error.

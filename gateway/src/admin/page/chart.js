@@ -53,10 +53,12 @@ export function drawChart(figure, points, format) {
   const title = figure.querySelector("figcaption span")?.textContent;
   figure.querySelector(".value")?.replaceChildren(current);
   figure.querySelector("div")?.replaceChildren(svg("svg", { role: "img", "aria-label": `${title}: ${summary}` },
-    svg("text", { x: 0, y: 12 }, format(max)),
-    svg("svg", { y: 18, width: "100%", height: 110, viewBox: "0 0 100 100", preserveAspectRatio: "none" },
+    svg("text", { x: 0, y: "15%" }, format(max)),
+    svg("svg", { y: "20%", width: "100%", height: "60%", viewBox: "0 0 100 100", preserveAspectRatio: "none" },
       svg("path", { class: "grid", d: "M0 0H100M0 50H100M0 100H100" }),
+      // Closes each connected run along the axis.
+      svg("path", { class: "area", d: path.replace(/M(\S+)[^M]*/g, "$&V100H$1Z") }),
       svg("path", { class: "line", d: path })),
-    svg("text", { x: 0, y: 145 }, `${minutes} min ago`),
-    svg("text", { x: "100%", y: 145, "text-anchor": "end" }, "now")));
+    svg("text", { x: 0, y: "98%" }, `${minutes} min ago`),
+    svg("text", { x: "100%", y: "98%", "text-anchor": "end" }, "now")));
 }

@@ -2,6 +2,7 @@
 
 import { $, el, fill, say, still } from "./base.js";
 import { endpointLink, selectedEndpoint, showEndpoint, switchView } from "./endpoint.js";
+import { showHealth, showTotals } from "./summary.js";
 
 // Poll interval while the page is visible, in milliseconds.
 const EVERY = 2000;
@@ -9,6 +10,17 @@ const EVERY = 2000;
 const ANSWER = 5000, ORDER = 20_000;
 // A node returns at least this many matching rows, if that many exist.
 const MANY = 200;
+const IS_PHONE = matchMedia("(max-width: 700px)").matches;
+// The rows of a table before "Show more".
+const FIRST_ROWS = IS_PHONE ? 10 : 20;
+// From weakest to strongest.
+const PROTECTION = {
+  open: ["Open", "No guard applies. Plugins and the service's own login do not count."],
+  unknown: ["Unknown", "It may be open: nodes differ, are older or do not respond, or the name is a wildcard."],
+  partial: ["Partial", "Some routes are open to anyone."],
+  internal: ["Internal", "It is as open as the endpoints that lead to it."],
+  protected: ["Protected", "Every client must pass a guard."],
+};
 
 // Never persisted.
 let token = "";
@@ -43,7 +55,7 @@ function parse(text) {
 
 const rate = (value) => value === 0 ? "0" : value < 0.1 ? "< 0.1" : value < 10 ? value.toFixed(1) : Math.round(value).toString();
 const ms = (value) => value === null ? "–" : `${value < 10 ? value.toFixed(1) : Math.round(value)} ms`;
-const utc = (seconds) => seconds ? `${new Date(1000 * seconds).toISOString().slice(0, 16).replace("T", " ")} UTC` : "–";
+const utc = (seconds) => seconds && seconds < Date.UTC(10_000) / 1000 ? `${new Date(1000 * seconds).toISOString().slice(0, 16).replace("T", " ")} UTC` : "–";
 const isExpired = (certificate) => Boolean(certificate.expires_at) && 1000 * certificate.expires_at < Date.now();
 const size = (bytes) => {
   const power = Math.min(4, Math.floor(Math.log2(bytes || 1) / 10));
@@ -51,6 +63,13 @@ const size = (bytes) => {
 };
 const known = (value) => value ?? "no response";
 const number = (title, text, look) => ({ title, text, look, class: "number" });
+const protectionOf = (one) => one.upstreams ? (Object.hasOwn(PROTECTION, one.protection) ? one.protection : "unknown") : null;
+const isFailing = (one) => one.failed_per_s > 0 || one.aside > 0 || one.upstreams === 0;
+const listOf = (names, max, more = 0) => {
+  const rest = Math.max(0, names.length - max) + more;
+  return names.slice(0, max).join(", ") + (rest ? ` and ${rest.toLocaleString("en")} more` : "");
+};
+const agentOf = (tunnel) => tunnel.name ? `${tunnel.name} (${tunnel.agent})` : tunnel.agent;
 
 // Whether a node's policies differ from those of most nodes. Without a majority, all differ.
 function hasDrifted(node) {
@@ -58,7 +77,8 @@ function hasDrifted(node) {
   return Boolean(node.digest) && digests.filter((digest) => digest === node.digest).length * 2 <= digests.length;
 }
 
-// Per section: the row key, the columns, the row's command, and the text for an empty table.
+// Per section: the row key, the columns, the row's command, and the text for an empty table. A column's `find` is
+// the text that the filter searches, if there is more than it shows.
 const PARTS = {
   nodes: {
     key: (node) => node.id,
@@ -73,7 +93,7 @@ const PARTS = {
       number("Requests/s", (node) => rate(node.per_s)),
       number("In flight", (node) => node.requests ?? "–"),
       number("Tunnels", (node) => node.tunnels ?? "–"),
-      { title: "Links to", text: (node) => node.links.join(", ") || "–", look: (node) => isCut(node) ? "worst" : "" },
+      { title: "Links to", text: (node) => node.links.join(", ") || (isCut(node) ? "none" : "–"), class: "wrap", look: (node) => isCut(node) ? "worst" : "" },
     ],
     order: (node) => node.phase === "serving" && overview.nodes.length > 1 ? DRAIN : node.phase === "drained" ? UNDRAIN : null,
   },
@@ -81,10 +101,11 @@ const PARTS = {
     key: (error) => error.code,
     columns: [
       { title: "Code", text: (error) => error.code, look: (error) => error.per_minute > 0 ? "worst" : "" },
+      { title: "Last seen on", text: (error) => listOf(error.endpoints ?? [], 5), class: "wrap" },
       number("Per minute", (error) => rate(error.per_minute)),
       number("Since start", (error) => error.total),
-      { title: "Meaning", text: (error) => error.means ?? "" },
-      { title: "Suggested fix", text: (error) => error.helps ?? "" },
+      { title: "Meaning", text: (error) => error.means ?? "", class: "wrap" },
+      { title: "Suggested fix", text: (error) => error.helps ?? "", class: "wrap" },
     ],
     none: "No request has failed since the nodes started.",
   },
@@ -92,28 +113,37 @@ const PARTS = {
     key: (one) => one.endpoint,
     columns: [
       { title: "Endpoint", text: (one) => one.endpoint, link: (one) => one.upstreams === null ? null : endpointLink(one.endpoint) },
+      { title: "URL", text: (one) => one.url ?? one.address ?? "", link: (one) => /^https?:\/\//.test(one.url) ? one.url : null },
+      { title: "Protocol", text: (one) => (one.protocols ?? []).join(", ").toUpperCase() },
+      { title: "Protection", look: protectionOf, badge: (one) => PROTECTION[protectionOf(one)]?.[1],
+        text: (one) => [PROTECTION[protectionOf(one)]?.[0], one.guards?.join(", ")].filter(Boolean).join(": ") },
       number("Upstreams", (one) => one.upstreams ?? "–", (one) => one.upstreams === 0 ? "worst" : ""),
-      number("Ejected", (one) => one.aside, (one) => one.aside ? "bad" : ""),
+      number("Ejected", (one) => one.aside || "", (one) => one.aside ? "bad" : ""),
       number("Requests/s", (one) => rate(one.per_s)),
-      number("Failed/s", (one) => rate(one.failed_per_s), (one) => one.failed_per_s ? "worst" : ""),
+      number("Failed/s", (one) => one.failed_per_s ? rate(one.failed_per_s) : "", (one) => one.failed_per_s ? "worst" : ""),
       number("In flight", (one) => one.in_flight),
-      number("Mean latency", (one) => ms(one.per_s ? 1000 * one.busy / one.per_s : null)),
-      { title: "Nodes", text: (one) => one.nodes.join(", ") || "–" },
+      number("Latency", (one) => ms(one.per_s ? 1000 * one.busy / one.per_s : null)),
+      { title: "Nodes", text: (one) => overview.nodes.length > 1 ? listOf(one.nodes, 2) : "", find: (one) => one.nodes, class: "wrap" },
     ],
     none: "No endpoints. To start an agent: piko agent http my-endpoint 4000",
   },
   agents: {
+    limit: Infinity,
     key: (agent) => JSON.stringify([agent.name, agent.tenant, agent.subject, agent.agent_id]),
     columns: [
       { title: "Name", text: (agent) => agent.name ?? "–" },
+      { title: "Endpoints", text: (agent) => listOf(agent.endpoints ?? [], 3, agent.more_endpoints), class: "wrap",
+        // The node has also searched the endpoints that it does not list.
+        find: (agent) => [agent.endpoints, found] },
       { title: "Tenant", text: (agent) => agent.tenant ?? "–" },
       { title: "Subject", text: (agent) => agent.subject ?? "–" },
-      { title: "Labels", text: (agent) => Object.entries(agent.labels).map((label) => label.join("=")).join(", ") },
+      { title: "Labels", text: (agent) => Object.entries(agent.labels).map((label) => label.join("=")).join(", "), class: "wrap" },
       { title: "Version", text: (agent) => agent.version ?? "–" },
       { title: "Platform", text: (agent) => agent.platform ?? "–" },
       { title: "ID", text: (agent) => agent.agent_id },
       number("Tunnels", (agent) => agent.tunnels.length),
-      { title: "Connected", text: (agent) => utc(Date.parse(agent.connected_at) / 1000) },
+      { title: "Connected", text: (agent) => utc(Date.parse(agent.connected_at) / 1000), class: "wrap" },
+      { title: "Token expires", text: (agent) => utc(agent.token_expires_at), class: "wrap" },
       number("Bytes in", (agent) => size(agent.bytes_in)),
       number("Bytes out", (agent) => size(agent.bytes_out)),
     ],
@@ -124,10 +154,10 @@ const PARTS = {
     columns: [
       { title: "Tunnel", text: (tunnel) => tunnel.id },
       { title: "Node", text: (tunnel) => tunnel.node },
-      { title: "Agent", text: (tunnel) => tunnel.agent },
+      { title: "Agent", text: agentOf },
       { title: "Version", text: (tunnel) => tunnel.version ?? "–" },
       { title: "Address", text: (tunnel) => tunnel.addr },
-      { title: "Endpoints", text: (tunnel) => tunnel.endpoints.join(", ") },
+      { title: "Endpoints", text: (tunnel) => listOf(tunnel.endpoints, 3), find: (tunnel) => tunnel.endpoints, class: "wrap" },
       number("In flight", (tunnel) => tunnel.inflight),
       number("Round trip", (tunnel) => ms(tunnel.rtt_ms)),
     ],
@@ -140,13 +170,13 @@ const PARTS = {
       { title: "Plugin", text: (plugin) => plugin.name },
       { title: "Node", text: (plugin) => plugin.node },
       { title: "State", text: (plugin) => plugin.state, look: (plugin) => plugin.state === "active" ? "good" : "worst" },
-      { title: "Unmatched patterns", text: (plugin) => (plugin.unmatched_endpoints ?? []).join(", ") },
+      { title: "Unmatched patterns", text: (plugin) => (plugin.unmatched_endpoints ?? []).join(", "), class: "wrap" },
       number("Calls", (plugin) => plugin.calls),
       number("Denials", (plugin) => plugin.denials),
       number("Errors", (plugin) => Object.values(plugin.errors).reduce((sum, n) => sum + n, 0)),
       number("Memory", (plugin) => `${(plugin.memory_bytes / 1048576).toFixed(1)} MiB`),
     ],
-    none: "No plugin is configured.",
+    none: "",
   },
   certificates: {
     key: (one) => `${one.source} ${one.name} ${one.index}`,
@@ -155,7 +185,7 @@ const PARTS = {
       { title: "Source", text: (one) => one.source === "acme" ? "ACME" : one.source },
       { title: "State", text: (one) => one.state, look: (one) => ({ valid: "good", pending: "bad" })[one.state] ?? "worst" },
       { title: "Expires", text: (one) => utc(one.expires_at), look: (one) => isExpired(one) ? "worst" : "" },
-      { title: "Error", text: (one) => one.error ?? "" },
+      { title: "Error", text: (one) => one.error ?? "", class: "wrap" },
     ],
     none: "",
   },
@@ -172,7 +202,7 @@ const UNDRAIN = {
   send: (node) => ask(`drain?forward=${encodeURIComponent(node.id)}`, "DELETE"), done: "node resumed",
 };
 const KICK = {
-  label: "Kick", name: (tunnel) => `Reconnect ${tunnel.agent}?`,
+  label: "Kick", name: (tunnel) => `Reconnect ${agentOf(tunnel)}?`,
   words: "The agent opens a new tunnel, to another node if possible, and completes its in-flight requests on this one.",
   send: (tunnel) => ask(`tunnels/kick?id=${tunnel.id}&forward=${encodeURIComponent(tunnel.node)}`, "POST"), done: "reconnect requested",
 };
@@ -185,9 +215,13 @@ const isCut = (node) => node.status === "active"
 function table(id) {
   const titles = PARTS[id].columns.map((column) => el("th", { scope: "col", role: "columnheader", class: column.class ?? "" }, column.title));
   if (PARTS[id].order) titles.push(el("th", { scope: "col", role: "columnheader" }, "Action"));
+  PARTS[id].limit ??= FIRST_ROWS;
+  $(id).open = !IS_PHONE || id === "endpoints";
+  $(id).firstElementChild.append(el("span", { class: "count" }));
   $(id).append(
-    el("table", { role: "table", "aria-labelledby": `${id}-title` },
-      el("thead", { role: "rowgroup" }, el("tr", { role: "row" }, ...titles)), el("tbody", { role: "rowgroup" })),
+    el("div", { class: "scroll", tabindex: 0 }, el("table", { role: "table", "aria-labelledby": `${id}-title` },
+      el("thead", { role: "rowgroup" }, el("tr", { role: "row" }, ...titles)), el("tbody", { role: "rowgroup" }))),
+    el("button", { type: "button", class: "more", hidden: "", onclick: () => { PARTS[id].limit += 100; show(); } }, "Show more"),
     el("p", { class: "hint" }));
 }
 
@@ -197,23 +231,40 @@ function row(part) {
   return made;
 }
 
-const matches = (part, one, wanted) => part.columns.some((column) => String(column.text(one)).toLowerCase().includes(wanted));
+const matches = (part, one, wanted) => part.columns.some((column) => String((column.find ?? column.text)(one)).toLowerCase().includes(wanted));
 
 /** Updates only changed cells, to preserve focus and selection. */
 function draw(id, more) {
   const part = PARTS[id], wanted = filter();
   const shown = overview[id].filter((one) => matches(part, one, wanted));
-  fill($(id).querySelector("tbody"), shown, part.key, () => row(part), (made, one) => {
+  fill($(id).querySelector("tbody"), shown.slice(0, part.limit), part.key, () => row(part), (made, one) => {
     part.columns.forEach((column, at) => {
       const cell = made.cells[at], text = String(column.text(one));
-      const href = column.link?.(one);
-      if (cell.textContent !== text) cell.replaceChildren(href ? el("a", { href }, text) : text);
+      const href = column.link?.(one), title = column.badge?.(one);
+      if (cell.textContent !== text) {
+        // Leaving the page would discard the token.
+        const target = href?.startsWith("#") ? "_self" : "_blank";
+        cell.replaceChildren(href ? el("a", { href, target, rel: "noreferrer" }, text) : title ? el("span", { class: "badge", title }, text) : text);
+      }
       cell.className = `${column.class ?? ""} ${column.look?.(one) ?? ""}`.trim();
+      cell.classList.toggle("long", /\S{40}/.test(text) || text.length > 40 && !column.class);
     });
     if (part.order) offer(made.lastElementChild, overview.takes_orders ? part.order(one) : null, one);
   });
-  $(id).querySelector("table").hidden = shown.length === 0;
+  hideEmptyColumns($(id).querySelector("table"));
+  $(id).querySelector(".scroll").hidden = shown.length === 0;
+  $(id).querySelector(".more").hidden = shown.length <= part.limit;
+  const count = (shown.length + (wanted ? 0 : more ?? 0)).toLocaleString("en");
+  $(id).querySelector(".count").textContent = count + (wanted && more && shown.length >= MANY ? "+" : "");
   $(id).querySelector(".hint").textContent = hint(part, overview[id].length, shown.length, more, wanted);
+}
+
+function hideEmptyColumns(table) {
+  const [head, ...rows] = table.rows;
+  for (const { cellIndex } of head.cells) {
+    const isEmpty = rows.every((row) => ["", "–"].includes(row.cells[cellIndex].textContent));
+    for (const row of table.rows) row.cells[cellIndex].hidden = isEmpty;
+  }
 }
 
 /** The text below a table. When a node truncates its rows, it keeps those that match the filter. */
@@ -221,13 +272,13 @@ function hint(part, all, shown, more, wanted) {
   if (all === 0) return part.none;
   if (more && found !== wanted) return "Searching…";
   if (shown === 0) return "No rows match the filter.";
-  return more && (wanted === "" || shown >= MANY) ? `Showing the busiest; ${more} more hidden.` : "";
+  return more && (wanted === "" || shown >= MANY) ? "Only the busiest are listed. The filter searches all." : "";
 }
 
 /** Renders the row's command button, if it has one. */
 function offer(cell, order, one) {
   if (cell.firstChild?.textContent === order?.label) return;
-  cell.replaceChildren(...(order ? [el("button", { type: "button", "aria-label": `${order.label}: ${one.agent ?? one.id}`,
+  cell.replaceChildren(...(order ? [el("button", { type: "button", "aria-label": `${order.label}: ${agentOf(one) ?? one.id}`,
     onclick: () => makeSure(order, one) }, order.label)] : []));
 }
 
@@ -256,7 +307,7 @@ function showCertificates() {
   draw("certificates");
   const more = matching.length > MANY ? ` ${matching.length - MANY} more hidden.` : "";
   $("certificates").querySelector(".hint").textContent = matching.length ? `On this node.${more}` : "No rows match the filter.";
-  $("certificates").hidden = $("certificates-link").hidden = certificates.length === 0;
+  $("certificates").hidden = certificates.length === 0;
 }
 
 /** The nodes filter and page the agents, of which there may be thousands. */
@@ -266,7 +317,8 @@ function showAgents() {
   const empty = found !== filter() ? "Searching…" : found ? "No rows match the filter." : "No agent is connected.";
   const missing = agents?.unresponsive.length ? ` No response from ${agents.unresponsive.join(", ")}.` : "";
   $("agents").querySelector(".hint").textContent =
-    agents ? ($("agents").querySelector("table").hidden ? empty : "") + missing : "This node is too old to list agents.";
+    agents ? ($("agents").querySelector(".scroll").hidden ? empty : "") + missing : "This node is too old to list agents.";
+  if (agents?.next || cursors.length) $("agents").querySelector(".count").textContent = `page ${cursors.length + 1}`;
   $("agents-previous").disabled = cursors.length === 0;
   $("agents-next").disabled = !agents?.next;
   $("agents-pages").hidden = cursors.length === 0 && !agents?.next;
@@ -285,20 +337,44 @@ async function fetchOptional(path) {
 const fetchCertificates = async () => (await fetchOptional("status/certificates") ?? []).map((one, index) => ({ ...one, index }));
 const fetchAgents = (find) => fetchOptional(`status/cluster/agents?${new URLSearchParams({ find, limit: 50, after: cursors.at(-1) ?? "" })}`);
 
+/** Failing endpoints come first, then open ones. In a long list, traffic counts too, but coarsely, so that rows stay put. */
+function sortEndpoints() {
+  const traffic = (one) => overview.endpoints.length > FIRST_ROWS ? Math.ceil(Math.log10(1 + one.per_s)) : 0;
+  const strength = (one) => Object.keys(PROTECTION).indexOf(protectionOf(one));
+  overview.endpoints.sort((a, b) => isFailing(b) - isFailing(a) || traffic(b) - traffic(a) || strength(a) - strength(b));
+}
+
+function findProblems() {
+  const nodes = (test) => overview.nodes.filter((node) => node.status !== "left" && test(node)).map((node) => node.id);
+  const problems = Object.entries({
+    "Not responding": nodes((node) => !node.phase),
+    "Not serving": nodes((node) => node.phase && node.phase !== "serving"),
+    "Missing peer links": nodes(isCut),
+    "Policies differ": nodes(hasDrifted),
+    "Failing endpoints": overview.endpoints.filter(isFailing).map((one) => one.endpoint),
+    "Inactive plugins": overview.plugins.filter((one) => one.state !== "active").map((one) => one.name),
+    "Failing certificates": certificates.filter((one) => one.error || isExpired(one)).map((one) => one.name),
+  });
+  return problems.filter(([, names]) => names.length).map(([problem, names]) => `${problem}: ${listOf([...new Set(names)], 3)}`);
+}
+
 function show() {
+  showHealth(findProblems());
+  sortEndpoints();
   draw("nodes");
   draw("errors");
   draw("endpoints", overview.more_endpoints);
   showAgents();
   draw("tunnels", overview.more_tunnels);
   draw("plugins");
+  $("plugins").hidden = overview.plugins.length === 0;
   showCertificates();
-  const all = overview.nodes.reduce((sum, node) => sum + node.per_s, 0);
   const orders = overview.takes_orders ? "" : "; read-only (set admin.auth to enable actions)";
-  $("state").textContent = `${overview.nodes.length} nodes, ${rate(all)} requests/s${orders}`;
+  $("state").textContent = `${overview.nodes.length} ${overview.nodes.length === 1 ? "node" : "nodes"}${orders}`;
 }
 
-const filter = () => $("filter").value.trim().toLowerCase();
+// Nodes search names, so a pasted URL stands for its first label.
+const filter = () => $("filter").value.trim().toLowerCase().replace(/^https?:\/\/([^.:/]+).*/, "$1");
 
 /** Fetches the overview and renders it, after awaiting `wait` if given. */
 async function refresh(wait) {
@@ -322,6 +398,7 @@ async function refresh(wait) {
     if (mine !== turn) return;
     [overview, certificates, agents, found, came] = [told, listed, page, wanted, new Date()];
     $("login").hidden = true;
+    showTotals(overview, rate);
     show();
   } catch (error) {
     if (error.status === 401) {
@@ -331,6 +408,7 @@ async function refresh(wait) {
     if (error.status === 400) $("login").hidden = true;
     const old = came ? `; last updated ${came.toLocaleTimeString()}` : "";
     $("state").textContent = `${error.message}, retrying${old}`;
+    showHealth(["What this page shows may be out of date."], "No response");
   }
 }
 
