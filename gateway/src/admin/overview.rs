@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use http::uri::Authority;
 use piko_policy::Protection;
 use piko_wire::{EndpointKey, NodeId};
 use serde::Serialize;
@@ -21,6 +22,7 @@ use super::state::State;
 use super::stats;
 use super::stats::NodeStats;
 use crate::cluster::{NodeView, Status};
+use crate::config::Addresses;
 
 /// Maximum endpoint rows and tunnel rows. The busiest are kept.
 const MAX_ROWS: usize = 500;
@@ -82,8 +84,8 @@ struct ErrorRow {
     helps: Option<String>,
 }
 
-/// Queries all nodes and merges their statistics.
-pub(super) async fn collect(state: &State, query: Option<&str>) -> Overview {
+/// Queries all nodes and merges their statistics. `host` is the request's `Host`.
+pub(super) async fn collect(state: &State, query: Option<&str>, host: Option<&str>) -> Overview {
     let nodes = state.table.nodes();
     let reports = join_all(nodes.iter().map(|node| fetch_stats(state, node, query))).await;
     let snapshot = state.snapshot.load_full();
@@ -96,9 +98,13 @@ pub(super) async fn collect(state: &State, query: Option<&str>) -> Overview {
         exposures,
         &Search::of(query),
     );
+    let host = host.and_then(|host| host.parse::<Authority>().ok());
+    let derived = host
+        .and_then(|host| Addresses::at_host(&snapshot.config.proxy, host.host().trim_matches(['[', ']'])));
     for row in &mut overview.endpoints {
         if let Ok(endpoint) = row.endpoint.parse::<EndpointKey>() {
-            row.exposure.add_addresses(&endpoint, &snapshot.addresses);
+            let derived = derived.as_ref().filter(|_| endpoint.tenant.is_none());
+            row.exposure.add_addresses(&endpoint, derived.unwrap_or(&*snapshot.addresses));
         }
     }
     overview

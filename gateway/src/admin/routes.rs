@@ -93,7 +93,8 @@ async fn dispatch(request: &Request<Incoming>, state: &State) -> AdminResponse {
         return requests::handle(inspector_query, state).await;
     }
     if request.method() == Method::GET && request.uri().path() == "/status/overview" {
-        return json(&overview::collect(state, request.uri().query()).await);
+        let host = request.headers().get(http::header::HOST).and_then(|host| host.to_str().ok());
+        return json(&overview::collect(state, request.uri().query(), host).await);
     }
     // With `?forward=` and this node's ID, only its own agents are listed, as for any other node.
     if request.uri().path() == agents::PATH && value(request.uri().query(), "forward").is_none() {
