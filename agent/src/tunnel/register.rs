@@ -1,5 +1,7 @@
 //! Listener registration: the `listen` messages of a new tunnel, and the node's confirmations.
 
+use std::collections::VecDeque;
+
 use h2::Reason;
 use piko_service::limits::MAX_ACTIVE_STREAMS;
 use piko_tunnel::SessionError;
@@ -10,6 +12,9 @@ use piko_tunnel::session::agent::{AgentSession, Incoming};
 use super::registrations::Registrations;
 use crate::error::AgentError;
 
+/// A node responds to each listener with up to two messages.
+const MAX_READ_AHEAD: usize = 2 * piko_tunnel::limits::MAX_LISTENERS;
+
 /// Registers every listener and waits for the node's responses.
 pub(super) async fn listen(
     registrations: &mut Registrations,
@@ -17,13 +22,48 @@ pub(super) async fn listen(
 ) -> Result<(), AgentError> {
     let host = registrations.dialed_host.take();
     sender.send(&Message::Features { retry_admission: true, details: true, host }).await?;
-    for message in registrations.start() {
-        sender.send(&message).await?;
+    let messages = registrations.start();
+    let send = async {
+        for message in &messages {
+            sender.send(message).await?;
+        }
+        Ok::<(), AgentError>(())
+    };
+    let receive = async {
+        while registrations.is_pending() {
+            registrations.on_message(receiver.recv().await?.ok_or(SessionError::Closed)?)?;
+        }
+        Ok::<(), AgentError>(())
+    };
+    // Concurrently, for the reason given at `read_ahead`.
+    tokio::try_join!(send, receive).map(drop)
+}
+
+/// Queues the node's messages while the agent is sending: a node stops reading once its responses fill the stream's
+/// window. Returns only on an error. Cancel safe.
+pub(super) async fn read_ahead(
+    receiver: &mut ControlReceiver,
+    queue: &mut VecDeque<Message>,
+) -> SessionError {
+    while queue.len() < MAX_READ_AHEAD {
+        match receiver.recv().await {
+            Ok(Some(message)) => queue.push_back(message),
+            Ok(None) => break,
+            Err(e) => return e,
+        }
     }
-    while registrations.is_pending() {
-        registrations.on_message(receiver.recv().await?.ok_or(SessionError::Closed)?)?;
+    std::future::pending().await
+}
+
+/// The next message, starting with those that [`read_ahead`] has queued. Cancel safe.
+pub(super) async fn next_message(
+    receiver: &mut ControlReceiver,
+    queue: &mut VecDeque<Message>,
+) -> Result<Option<Message>, SessionError> {
+    match queue.pop_front() {
+        Some(message) => Ok(Some(message)),
+        None => receiver.recv().await,
     }
-    Ok(())
 }
 
 /// Accepts streams into `held`, without serving them, until the tunnel ends. Cancel safe.

@@ -184,6 +184,7 @@ impl Tunnel {
         drain: CancellationToken,
     ) -> SessionError {
         let Tunnel { node_id, mut session, mut sender, mut receiver, streams, mut registrations, .. } = self;
+        let mut received = std::collections::VecDeque::new();
         let grants = supervisor.as_ref().map(|supervisor| supervisor.grants.clone());
         let announce = |registrations: &Registrations| {
             if let Some(grants) = &grants {
@@ -212,7 +213,7 @@ impl Tunnel {
         loop {
             tokio::select! {
                 ended = accept_all(&mut session, &services, &streams) => return ended,
-                message = receiver.recv(), if control_open => match message {
+                message = register::next_message(&mut receiver, &mut received), if control_open => match message {
                     Ok(Some(Message::Drain { .. })) => notify(Notice::Drain).await,
                     Ok(Some(Message::Replaced)) => streams.shutdown.replaced.cancel(),
                     Ok(Some(Message::Renewed)) => renewal.accepted(),
@@ -258,7 +259,11 @@ impl Tunnel {
                 }
                 updates = registrations.updates(), if listening => {
                     let updates: Vec<_> = renewal.pending().into_iter().chain(updates).collect();
-                    if let Err(e) = send_all(&mut session, &mut sender, &updates, (&services, &streams)).await {
+                    let sent = tokio::select! {
+                        sent = send_all(&mut session, &mut sender, &updates, (&services, &streams)) => sent,
+                        e = register::read_ahead(&mut receiver, &mut received), if control_open => Err(e),
+                    };
+                    if let Err(e) = sent {
                         return e;
                     }
                 }

@@ -213,3 +213,15 @@ async fn a_changed_listener_keeps_its_public_port() {
     })
     .await;
 }
+
+/// Both the requests and the responses exceed the window of the control stream.
+#[tokio::test]
+async fn thousands_of_listeners_register_at_startup_and_on_reload() {
+    let (node, service) = (cluster(piko(), 1, &[]).await.remove(0), Service::start("one").await);
+    let listeners =
+        |count: usize| (0..count).map(|n| http(&format!("a{n:060}"), &service)).collect::<Value>();
+    let agent = Agent::start(&node, listeners(4000)).await;
+    agent.reload(listeners(8000)).await;
+    node.upstreams(8000).await;
+    assert!(!node.program.log().contains("agent disconnected"));
+}
