@@ -56,7 +56,24 @@ pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Repor
 
 async fn startup(config: &Config) -> anyhow::Result<()> {
     crate::traces::new(&config.traces)?;
+    #[cfg(unix)]
+    if let Some(dir) = config.plugin_cache_dir.as_ref().filter(|_| !config.plugins.is_empty()) {
+        plugin_cache(dir).map_err(|e| anyhow::anyhow!("plugin_cache_dir: {}: {e}", dir.display()))?;
+    }
     Ok(piko_gateway::check_startup(config).await?)
+}
+
+/// Neither creates the directory nor checks its owner, since another user may run the node.
+#[cfg(unix)]
+fn plugin_cache(dir: &std::path::Path) -> std::io::Result<()> {
+    use std::os::unix::fs::MetadataExt as _;
+    match std::fs::metadata(dir) {
+        Ok(meta) if !meta.is_dir() || meta.mode() & 0o077 != 0 => {
+            Err(std::io::Error::other("must be a directory that is inaccessible to others (chmod 700)"))
+        }
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e),
+        _ => Ok(()),
+    }
 }
 
 /// A client for the local node's admin port.

@@ -247,12 +247,16 @@ fn server_that_would_not_start_is_a_problem() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display();
     std::fs::write(dir.path().join("short"), "x").unwrap();
+    let plugin = json!({"name": "keys", "path": "builtin:api-key", "config": {"keys": [{"tenant": "a", "sha256": "a".repeat(64)}]}});
+    let cache = json!({"plugin_cache_dir": dir.path().join("short"), "plugins": [plugin]});
+    std::fs::write(dir.path().join("cache.yaml"), cache.to_string()).unwrap();
     std::fs::write(dir.path().join("revocations.json"), "{").unwrap();
     let ports = ["proxy", "upstream", "admin", "cluster.gossip", "cluster.peer"];
     let ports = ports.map(|port| format!("--{port}.bind-addr={}", free_addr()));
     for (flag, expected) in [
         (format!("--data-dir={path}/new"), 0),
         (format!("--data-dir={path}"), 1),
+        (format!("--config.path={path}/cache.yaml"), 1),
         (format!("--data-dir={path}/short/data"), 1),
         (format!("--cluster.secret-file={path}/short"), 1),
         (format!("--proxy.error-pages.dir={path}/short"), 1),
@@ -262,7 +266,7 @@ fn server_that_would_not_start_is_a_problem() {
         let (checks, code) = doctor(&args);
         assert_eq!(code, Some(expected), "{flag}: {checks:#?}");
     }
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is created");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 3, "nothing is created");
 }
 
 #[tokio::test]
