@@ -1,11 +1,13 @@
 """What the programs share: where a way leads, steps, and how to run a command."""
 
+import contextlib
 import dataclasses
 import hashlib
 import pathlib
 import socket
 import ssl
 import subprocess
+import time
 
 # No step takes longer than this.
 STEP_SECONDS = 60
@@ -57,6 +59,17 @@ def sh(command, input=None, ok=True, **more):
     if ok and done.returncode != 0:
         raise RuntimeError(f"exit {done.returncode}: {text[-300:]}")
     return text
+
+
+def until(words, check, seconds=40):
+    end = time.monotonic() + seconds
+    while True:
+        with contextlib.suppress(Exception):
+            if check():
+                return
+        if time.monotonic() > end:
+            raise TimeoutError(f"not in {seconds} s: {words}")
+        time.sleep(0.1)
 
 
 def pattern(size):

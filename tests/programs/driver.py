@@ -23,6 +23,7 @@ import time
 import traceback
 
 import common
+from common import until
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -54,17 +55,6 @@ def free_port():
         with socket.socket() as s, contextlib.suppress(OSError):
             s.bind(("127.0.0.1", 10_000 + next(PORTS) % 2000))
             return s.getsockname()[1]
-
-
-def until(words, check, seconds=40):
-    end = time.monotonic() + seconds
-    while True:
-        with contextlib.suppress(Exception):
-            if check():
-                return
-        if time.monotonic() > end:
-            raise TimeoutError(f"not in {seconds} s: {words}")
-        time.sleep(0.1)
 
 
 def listens(port, at="127.0.0.1"):
