@@ -13,6 +13,11 @@ import time
 STEP_SECONDS = 60
 # All ways, in the order in which they are gone.
 WAYS = ["direct", "one node", "two nodes", "HTTPS", "NGINX", "HAProxy", "Caddy", "Envoy"]
+# On a server from `piko init`: as generated, and with a route and `compress`.
+INIT_WITH_POLICIES = "init with policies"
+INIT_WAYS = ["init", INIT_WITH_POLICIES]
+# The prefix for a command that refuses to run as root. It keeps access to the run's files.
+UNPRIVILEGED = ["unshare", "--map-user=nobody", "--map-group=nogroup"]
 
 
 @dataclasses.dataclass
@@ -32,7 +37,12 @@ class Way:
 
     @property
     def authority(self):
-        return f"{self.host}:{self.port}"
+        return self.host if self.tls and self.port == 443 else f"{self.host}:{self.port}"
+
+    @property
+    def slug(self):
+        """A name for what this way creates on the service."""
+        return self.name.lower().replace(" ", "-")
 
     def url(self, path="/", scheme="http"):
         return f"{scheme}{'s' if self.tls else ''}://{self.authority}{path}"

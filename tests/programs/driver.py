@@ -24,6 +24,7 @@ import traceback
 
 import common
 from common import until
+from support import public_server
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -67,7 +68,7 @@ HOSTS = tempfile.NamedTemporaryFile("w", suffix="-hosts")
 
 def hosts(way):
     """The program's name leads this way."""
-    pathlib.Path(HOSTS.name).write_text(f"127.0.0.1 localhost\n{way.addr} {way.host}\n")
+    pathlib.Path(HOSTS.name).write_text(f"127.0.0.1 localhost agents.{DOMAIN} login.{DOMAIN}\n{way.addr} {way.host}\n")
 
 
 class Processes:
@@ -102,9 +103,13 @@ def programs(names):
     return [importlib.import_module(name) for name in names or files]
 
 
+def init_ways(module):
+    return common.INIT_WAYS if getattr(module, "INIT", False) else []
+
+
 def missing(module):
     """Why it cannot run here, in words; nothing where it can."""
-    needs = [need for need in module.NEEDS if not shutil.which(need)]
+    needs = [need for need in module.NEEDS + (public_server.NEEDS if init_ways(module) else []) if not shutil.which(need)]
     return f"no {', '.join(needs)}" if needs else getattr(module, "cannot", lambda: None)()
 
 
@@ -157,6 +162,12 @@ def balancer(name, processes, work, ports):
     return own[8000], grpc
 
 
+def listener(module, port):
+    scheme = "h2c://" if module.KIND == "h2c" else ""
+    return {"endpoint_id": module.__name__, "addr": f"{scheme}127.0.0.1:{port}",
+            "protocol": "tcp" if module.KIND == "tcp" else "http"} | getattr(module, "LISTENER", {})
+
+
 def cluster(processes, work, modules, ports):
     """Three nodes, an agent at the first for all programs, balancers. {way: (address, port, port for gRPC)}"""
     same = {8000: free_port(), 8001: free_port(), 8002: free_port()}
@@ -175,9 +186,7 @@ def cluster(processes, work, modules, ports):
         # Without one, nodes take gossip only from the address that a connection comes from, and that is 127.0.0.1.
         processes.start(f"node-{n}", command, env=os.environ | {"PIKO_CLUSTER_SECRET": "a secret of the tests"})
         until(f"node {n} listens", lambda: listens(same[8002], at))  # noqa: B023
-    scheme = {"http": "", "tcp": "", "h2c": "h2c://"}
-    listeners = [{"endpoint_id": module.__name__, "addr": f"{scheme[module.KIND]}127.0.0.1:{ports[module.__name__]}",
-                  "protocol": "tcp" if module.KIND == "tcp" else "http"} | getattr(module, "LISTENER", {}) for module in modules]
+    listeners = [listener(module, ports[module.__name__]) for module in modules]
     for at in ("127.0.0.2", "127.0.0.5"):
         agent = {"listeners": listeners, "connect": {"url": f"http://{at}:{same[8001]}"}}
         (work / f"agent-{at}.yaml").write_text(json.dumps(agent))
@@ -201,7 +210,7 @@ def normal(value, ways):
     """A step's value without what is each way's own: its port, its folder, its scheme."""
     text = value if isinstance(value, str) else json.dumps(value, sort_keys=True, default=str)
     for way in ways:
-        text = text.replace(str(way.work), "WORK").replace(f"{way.host}:{way.port}", "HOST:PORT").replace(f":{way.port}", ":PORT")
+        text = text.replace(str(way.work), "WORK").replace(way.authority, "HOST:PORT").replace(f":{way.port}", ":PORT")
     return text.replace("https://", "http://").replace("wss://", "ws://")
 
 
@@ -223,7 +232,7 @@ def one_step(function, way):
         signal.alarm(0)
 
 
-def run_program(module, processes, work, port, proxies):
+def run_program(module, processes, work, port, proxies, public):
     """{step: {way: value}}"""
     name = module.__name__
     before = len(processes.running)
@@ -248,12 +257,16 @@ def run_program(module, processes, work, port, proxies):
             own.mkdir()
             host = getattr(module, "DIRECT_HOST", None) if way == "direct" else None
             ways.append(common.Way(way, host or f"{name}.{DOMAIN}", addr, at, own, way == "HTTPS" and module.KIND != "tcp"))
+        for way in init_ways(module):
+            own = pathlib.Path(tempfile.mkdtemp(prefix="way-init-", dir=folder))
+            ways.append(common.Way(way, f"{name}.{DOMAIN}", "127.0.0.1", public_server.PORT, own, tls=True))
         steps = [f for f in vars(module).values() if getattr(f, "is_step", False)]
         for way in ways:
             hosts(way)
-            for function in steps:
-                value = one_step(function, way)
-                results.setdefault(function.__name__, {})[way.name] = normal(value, ways)
+            with public.serving(module, listener(module, port), way) if way.name in common.INIT_WAYS else contextlib.nullcontext():
+                for function in steps:
+                    value = one_step(function, way)
+                    results.setdefault(function.__name__, {})[way.name] = normal(value, ways)
     finally:
         processes.stop(before)
     return results
@@ -283,22 +296,25 @@ def excerpts(one, other):
 
 def report(all_results, not_here):
     """The page, and how many differences have no reason."""
+    columns = WAYS[1:] + common.INIT_WAYS
     page = [
         "# Compatibility\n",
         "Unmodified servers and their usual clients run the same steps directly and through Piko: one node, two nodes, HTTPS, and three",
         "nodes behind each load balancer with its [shipped configuration](guides/load-balancer.md). A cell counts the steps whose result",
         "matches the direct run; the rest are explained [below](#differences). `make programs` generates this page.\n",
+        "Some also run on a [server from `piko init`](start/public-server.md): as generated, and with a route and `compress` as policies.\n",
         f"Tested with {common.sh([PIKO, '--version'])}, {build()}.\n",
-        "| Program | " + " | ".join(WAYS[1:]) + " |",
-        "|---|" + "---|" * len(WAYS[1:]),
+        "| Program | " + " | ".join(columns) + " |",
+        "|---|" + "---|" * len(columns),
     ]
     unexplained, details = 0, []
     for module, results in all_results:
         cells = []
-        for way in WAYS[1:]:
+        tested = WAYS[1:] + init_ways(module)
+        for way in tested:
             same = sum(values[way] == values["direct"] for values in results.values())
             cells.append(f"{same} of {len(results)}")
-        page.append(f"| [{module.__name__}](../tests/programs/{module.__name__}.py): {about(module)} | " + " | ".join(cells) + " |")
+        page.append(f"| [{module.__name__}](../tests/programs/{module.__name__}.py): {about(module)} | " + " | ".join(cells) + " |" * (1 + len(columns) - len(cells)))
         for name, values in results.items():
             if values["direct"].startswith("FAILED"):
                 unexplained += 1
@@ -306,14 +322,14 @@ def report(all_results, not_here):
             reasons = getattr(module, "REASONS", {})
             # Ways that differ in the same manner are one row.
             rows = {}
-            for way in WAYS[1:]:
+            for way in tested:
                 if values[way] != values["direct"]:
                     rows.setdefault((values[way], reasons.get((name, way)) or reasons.get(name)), []).append(way)
             for (value, reason), ways in rows.items():
                 unexplained += reason is None
                 details.append((module.__name__, name, ways, values["direct"], value, reason or "**unexplained**"))
     for module, why in not_here:
-        page.append(f"| {module.__name__}: {about(module)} | not run: {why} here |" + " |" * (len(WAYS) - 2))
+        page.append(f"| {module.__name__}: {about(module)} | not run: {why} here |" + " |" * (len(columns) - 1))
     page.append("\n## Differences\n")
     if details:
         page += ["| Program | Path | Steps | Reason |", "|---|---|---|---|"]
@@ -324,7 +340,7 @@ def report(all_results, not_here):
             row[0].extend(way for way in ways if way not in row[0])
             row[1].extend([step] * (step not in row[1]))
         for (program, why), (ways, steps, direct, through) in rows.items():
-            ways = "all" if len(ways) == len(WAYS) - 1 else ", ".join(ways)
+            ways = "all" if len(ways) == len(WAYS[1:] + init_ways(sys.modules[program])) else ", ".join(ways)
             # Only unexplained differences, which are bold, show the raw results.
             if why.startswith("**"):
                 why += f": {direct} directly, {through} through Piko"
@@ -343,6 +359,8 @@ def main():
         names = given or [p.stem for p in HERE.glob("*.py")]
         texts = [(HERE / f"{name}.py").read_text() for name in names if (HERE / f"{name}.py").exists()]
         needed = {pip for text in texts for pips in re.findall(r"^PIP = (.*)$", text, re.M) for pip in json.loads(pips)}
+        if any(re.search(r"^INIT = True$", text, re.M) for text in texts):
+            needed.update(public_server.PIP)
         # A few programs are run on the ways that are here; all of them on all ways.
         print("\n".join(sorted(needed.union(() if given else PIP_BALANCERS))))
         return
@@ -355,6 +373,10 @@ def main():
         print(f"SKIPPED {module.__name__}: {why} here", flush=True)
     if not modules:
         sys.exit("tests/programs: no program can run")
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    # aria2 resolves no names on a machine whose only address is 127.0.0.1.
+    subprocess.run(["ip", "address", "add", "127.0.0.2/8", "dev", "lo"], check=True)
+    HOSTS.write("127.0.0.1 localhost\n")
     HOSTS.flush()
     subprocess.run(["mount", "--bind", HOSTS.name, "/etc/hosts"], check=True)
     work = pathlib.Path(tempfile.mkdtemp(prefix="piko-programs-"))
@@ -364,14 +386,15 @@ def main():
     all_results = []
     try:
         proxies = cluster(processes, work, modules, ports)
+        public = public_server.PublicServer(PIKO, DOMAIN, processes, work) if any(map(init_ways, modules)) else None
         for module in modules:
             begin = time.monotonic()
             try:
-                results = run_program(module, processes, work, ports[module.__name__], proxies)
+                results = run_program(module, processes, work, ports[module.__name__], proxies, public)
             except Exception as e:  # noqa: BLE001: the others are still worth a run
-                results = {"starts": {way: f"FAILED {e}" for way in WAYS}}
+                results = {"starts": {way: f"FAILED {e}" for way in WAYS + init_ways(module)}}
             all_results.append((module, results))
-            wrong = sum(values[way] != values["direct"] for values in results.values() for way in WAYS[1:])
+            wrong = sum(values[way] != values["direct"] for values in results.values() for way in values)
             broken = sum(values["direct"].startswith("FAILED") for values in results.values())
             print(f"{module.__name__}: {len(results)} steps, {wrong} differ, {broken} fail direct, {time.monotonic() - begin:.0f} s", flush=True)
             if wrong or broken:
