@@ -12,7 +12,7 @@ INIT = True
 REASONS = {
     ("metadata_with_an_underscore", "NGINX"): "NGINX drops such headers unless `underscores_in_headers` is on",
     ("signed_if_match", INIT_WITH_POLICIES): "The node restores the ETag of a compressed response in `If-Match`, which "
-    "breaks a signature over that header; boto3 itself requests no compression",
+    "breaks a signature over that header; only a tag that was read with a presigned URL is affected",
 }
 
 USER, PASSWORD = "anna", "wonderland"

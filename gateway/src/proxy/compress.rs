@@ -26,7 +26,9 @@ pub(crate) fn negotiate(
     add_vary(response, "accept-encoding");
     let coding = choose(&settings.encodings, ctx.accept_encoding.as_deref().unwrap_or(&request.headers));
     let coding = coding
-        .filter(|_| !request.headers.contains_key(header::RANGE) && !forbids_transform(&request.headers));
+        .filter(|_| !request.headers.contains_key(header::RANGE) && !forbids_transform(&request.headers))
+        // AWS Signature Version 4 covers `If-Match`, so the tag could not be mapped back.
+        .filter(|_| !request.headers.contains_key("x-amz-date"));
     if response.status == StatusCode::NOT_MODIFIED {
         let tag = cached_tag(settings, &request.headers, &response.headers, coding)?;
         let _ = response.insert_header(header::ETAG, tag);

@@ -121,6 +121,7 @@ async fn other_responses_stay_as_they_are() {
         ("site", "", ("accept-encoding", "identity"), true),
         ("site", "", ("range", "bytes=0-9"), true),
         ("site", "", ("cache-control", "no-transform"), true),
+        ("site", "", ("x-amz-date", "20260101T000000Z"), true),
         ("site", "&cache-control=public,no-transform", accepts, false),
         ("site", "&status=206&content-range=bytes%200-9/99", accepts, true),
         ("site", "&content-type=image/png", accepts, false),
