@@ -97,6 +97,17 @@ async fn first_matching_route_reroutes_redirects_or_responds() {
     ] {
         assert_eq!(outcome(&cluster.get("shop", path, &[]).await), (400, "ambiguous_path"), "{path}");
     }
+    for (from, to, status) in [
+        ("/a", "https://shop.example/ADMIN/a", 403),
+        ("/api/a", "/api/admin", 403),
+        ("/api/a", "/api/b", 200),
+    ] {
+        assert_eq!(
+            cluster.send("MOVE", "shop", from, &[("destination", to)], 0).await.status,
+            status,
+            "{to}"
+        );
+    }
     assert_eq!(cluster.service("shop").served(), served);
     assert_eq!(destination(&cluster.get("front", "/a%2fb//c", &[]).await), "front /a%2fb//c", "no routes");
 }

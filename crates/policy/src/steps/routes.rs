@@ -7,6 +7,7 @@ use http::{Method, header};
 use piko_units::Invalid;
 use piko_wire::Protocol;
 use piko_wire::path::{self, Matching, RequestPath};
+use piko_wire::rewrite::Url;
 
 use crate::failure::Failure;
 use crate::request::Stop;
@@ -38,7 +39,7 @@ impl PolicyStep for MatchRoutes {
         if cx.request.protocol != Protocol::Http {
             return Check::Ready(Ok(()));
         }
-        visit.route = match self.find(cx, visit) {
+        visit.route = match self.select(cx, visit) {
             Ok(route) => route.cloned(),
             Err(failure) => return Check::Ready(Err(failure.into())),
         };
@@ -56,14 +57,43 @@ impl PolicyStep for MatchRoutes {
 }
 
 impl MatchRoutes {
+    /// A WebDAV COPY or MOVE also writes to its `Destination`, which must not get around that path's route.
+    fn select(&self, cx: &Context<'_>, visit: &Visit) -> Result<Option<&Arc<Route>>, Failure> {
+        let head = &cx.request.head;
+        let found = self.find(cx, visit, head.uri.path())?;
+        if !["COPY", "MOVE"].iter().any(|method| method.eq_ignore_ascii_case(head.method.as_str())) {
+            return Ok(found);
+        }
+        for named in head.headers.get_all("destination") {
+            let named = String::from_utf8_lossy(named.as_bytes());
+            let target =
+                Url::parse(&named).filter(|url| !url.scheme.is_empty()).map_or(&*named, |url| url.rest);
+            // The service may or may not remove a query, and the prefix that routes have stripped.
+            let paths = [Some(target), target.split(['?', '#']).next()].into_iter().flatten();
+            for path in
+                paths.flat_map(|path| [Some(path), path::strip_prefix(path, &cx.effects.stripped)]).flatten()
+            {
+                let other = self.find(cx, visit, path)?;
+                let is_public = |route: Option<&Arc<Route>>| route.is_some_and(|route| route.public);
+                if other.map(Arc::as_ptr) != found.map(Arc::as_ptr)
+                    && other.is_some_and(|route| route.is_bypassed_by(None))
+                    || is_public(found) && !is_public(other)
+                {
+                    return Err(Failure::AccessDenied);
+                }
+            }
+        }
+        Ok(found)
+    }
+
     /// A route that restricts matches every spelling. One that opens matches only the exact one, and rejects the others if
     /// they would get around it: `/ADMIN` must not reach the service because `/admin` goes to a guarded endpoint.
-    fn find(&self, cx: &Context<'_>, visit: &Visit) -> Result<Option<&Arc<Route>>, Failure> {
+    fn find(&self, cx: &Context<'_>, visit: &Visit, path: &str) -> Result<Option<&Arc<Route>>, Failure> {
         let head = &cx.request.head;
         let announced =
             head.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| cx.follows_preflight);
         let announced = announced.and_then(|method| Method::from_bytes(method.as_bytes()).ok());
-        let (method, path) = (announced.as_ref().unwrap_or(&head.method), head.uri.path());
+        let method = announced.as_ref().unwrap_or(&head.method);
         let parsed = RequestPath::parse(path).ok_or(Failure::AmbiguousPath)?;
         let matches = |route: &Route, matching| {
             route.pattern.matches(path, &parsed.segments, matching)
