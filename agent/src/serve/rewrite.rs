@@ -9,11 +9,14 @@ use piko_service::client::request::ServiceRequest;
 use piko_wire::failure::Failure;
 use piko_wire::path::{has_parent_segment, strip_prefix};
 use piko_wire::rewrite::{
-    Url, forwarded_quote, is_http, map_cookies, map_urls, map_values, replace_prefix, same_host,
+    Url, forwarded_quote, is_http, map_bracketed, map_cookies, map_urls, map_values, replace_prefix,
+    same_host,
 };
 
 /// The target of a WebDAV MOVE or COPY (RFC 4918, section 10.3).
 const DESTINATION: HeaderName = HeaderName::from_static("destination");
+/// WebDAV's conditions, which may name their resources (RFC 4918, section 10.4).
+const IF: HeaderName = HeaderName::from_static("if");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
@@ -96,6 +99,11 @@ impl RequestRewriter {
         if matches!(head.method.as_str(), "COPY" | "MOVE") {
             self.rewrite_destination(head)?;
         }
+        if (self.host.is_some() || self.prefix != self.stripped) && head.headers.contains_key(IF) {
+            let addressed = head.host().unwrap_or_default().to_owned();
+            let client = Origin::public(&head.headers, &addressed);
+            map_bracketed(&mut head.headers, &IF, |url| self.service_url(url, &addressed, &client).ok()?);
+        }
         if !self.stripped.is_empty() {
             head.path = self.strip(&head.path)?;
             if let Ok(value) = HeaderValue::from_str(&self.stripped) {
@@ -144,7 +152,23 @@ impl RequestRewriter {
         let Some(named) = head.headers.get(DESTINATION) else { return Ok(()) };
         let named = str::from_utf8(named.as_bytes()).unwrap_or_default();
         let addressed = head.host().unwrap_or_default();
-        let (url, client) = (Url::parse(named), Origin::public(&head.headers, addressed));
+        let client = Origin::public(&head.headers, addressed);
+        let Some(mapped) = self.service_url(named, addressed, &client)? else {
+            // It may name the service directly and so escape the prefix.
+            return if self.prefix.is_empty() { Ok(()) } else { Err(Failure::PathOutside) };
+        };
+        if let Some(url) = Url::parse(&mapped).filter(|_| client.scheme != self.scheme) {
+            // Radicale compares the destination's port with this one.
+            let port = split_port(url.authority).1.unwrap_or(default_port(self.scheme));
+            head.headers.insert(FORWARDED_PORT, port.into());
+        }
+        head.headers.insert(DESTINATION, mapped.try_into().map_err(|_| Failure::PathOutside)?);
+        Ok(())
+    }
+
+    /// A public URL or absolute path, as the service knows it. `None` if it names anything else.
+    fn service_url(&self, named: &str, addressed: &str, client: &Origin) -> Result<Option<String>, Failure> {
+        let url = Url::parse(named);
         let path = match url {
             Some(url) => [addressed, &client.authority]
                 .iter()
@@ -152,21 +176,11 @@ impl RequestRewriter {
                 .then_some(if url.rest.is_empty() { "/" } else { url.rest }),
             None => named.starts_with('/').then_some(named),
         };
-        let Some(path) = path.and_then(|path| PathAndQuery::try_from(path).ok()) else {
-            // It may name the service directly and so escape the prefix.
-            return if self.prefix.is_empty() { Ok(()) } else { Err(Failure::PathOutside) };
-        };
+        let Some(path) = path.and_then(|path| PathAndQuery::try_from(path).ok()) else { return Ok(None) };
         let path = if self.stripped.is_empty() { path } else { self.strip(&path)? };
         let path = with_prefix(&self.prefix, &path)?.unwrap_or(path);
         let host = self.host.as_ref().map_or(addressed, Authority::as_str);
-        let port = split_port(host).1.unwrap_or(default_port(self.scheme));
-        let mapped = url.map_or_else(|| path.to_string(), |_| format!("{}://{host}{path}", self.scheme));
-        if url.is_some() && client.scheme != self.scheme {
-            // Radicale compares the destination's port with this one.
-            head.headers.insert(FORWARDED_PORT, port.into());
-        }
-        head.headers.insert(DESTINATION, mapped.try_into().map_err(|_| Failure::PathOutside)?);
-        Ok(())
+        Ok(Some(url.map_or_else(|| path.to_string(), |_| format!("{}://{host}{path}", self.scheme))))
     }
 }
 
@@ -410,6 +424,11 @@ mod tests {
             assert_eq!(moved("/lab", to).as_deref(), Ok("http://shop.example/lab/b%20c"), "{to}");
         }
         assert_eq!(moved("/lab", "/b").as_deref(), Ok("/lab/b"));
+        let saved = written(
+            &rewriter(None, "/lab"),
+            head("/a", &[("if", "<https://shop.example/a> (<urn:uuid:1>)")]),
+        );
+        assert_eq!(saved.headers()["if"], "<http://shop.example/lab/a> (<urn:uuid:1>)");
         let elsewhere = "http://localhost:8080/b";
         assert_eq!(moved("", elsewhere).as_deref(), Ok(elsewhere), "the service refuses it");
         for outside in [elsewhere, "http://shop.example/../b", "/..%2fb", "b", ""] {

@@ -108,7 +108,12 @@ pub fn map_urls(headers: &mut HeaderMap, map: impl Fn(&str) -> Option<String>) {
         let bare = url.trim_matches(['\'', '"', ' ']);
         Some(format!("{before}{}", url.replacen(bare, &map(bare)?, 1)))
     });
-    map_values(headers, &header::LINK, |value| {
+    map_bracketed(headers, &header::LINK, map);
+}
+
+/// Replaces each `<URL>` in a header for which `map` returns one.
+pub fn map_bracketed(headers: &mut HeaderMap, name: &HeaderName, map: impl Fn(&str) -> Option<String>) {
+    map_values(headers, name, |value| {
         let links = value.split_inclusive('<').map(|part| {
             let mapped = part.split_once('>').and_then(|(url, rest)| Some(format!("{}>{rest}", map(url)?)));
             mapped.unwrap_or_else(|| part.to_owned())
