@@ -148,7 +148,10 @@ impl ConnectConfig {
             return Err(invalid_tunnels());
         }
         if !self.token.is_empty() && self.token_file.is_some() {
-            return Err(Invalid::new("connect.token_file", "cannot be set together with connect.token"));
+            return Err(Invalid::new(
+                "connect.token_file",
+                "cannot be set together with connect.token; remove that, or unset PIKO_CONNECT_TOKEN",
+            ));
         }
         self.tls.validate("connect.tls")
     }

@@ -104,7 +104,7 @@ pub(crate) fn for_refusal(status: StatusCode, message: &str, by_node: bool, forw
         }
         404 if has("clients use") => "",
         404 | 421 if forwards && (by_node || has("page not found")) => {
-            " (that port does not accept clients; use the proxy port, 8000 by default)"
+            " (that port does not accept clients; use the proxy port, 8000 by default, or the URL that the agent prints)"
         }
         400 if has("missing endpoint") => {
             " (that port is for clients; agents connect to the upstream port, 8001 by default, or to proxy.agent_host)"

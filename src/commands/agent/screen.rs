@@ -165,7 +165,7 @@ impl Screen {
             (line.has_password, "Add -u USER to enter the password."),
             (
                 public.needs_credentials && line.tcp,
-                "The node checks clients: pass a token with --connect.token-file.",
+                "The node checks clients: if it requires a token, add --connect.token-file.",
             ),
             (public.needs_credentials && !line.tcp, "The node checks clients: add your credentials."),
         ];
