@@ -51,7 +51,8 @@ impl<R: AsyncBufRead + Unpin> AsyncRead for TargetEncoder<R> {
         let line = buffered.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
         for &byte in line.iter().take(out.remaining() / "%00".len()) {
             match (*position, byte) {
-                (Position::Path, b'<' | b'>' | b'`') | (Position::Query, b'<' | b'>' | b'"') => {
+                (Position::Path, b'<' | b'>' | b'`' | 0x80..)
+                | (Position::Query, b'<' | b'>' | b'"' | 0x80..) => {
                     out.put_slice(percent_encode_byte(byte).as_bytes());
                 }
                 _ => out.put_slice(&[byte]),
