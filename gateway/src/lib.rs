@@ -17,7 +17,6 @@ mod ingress;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.
 pub mod node;
-mod overlay;
 mod peer;
 mod plugins;
 mod proxy;

@@ -9,7 +9,7 @@ use piko_policy::{Domains, PolicySet, Settings};
 
 use crate::config::{Addresses, Config, ListenerTrustWarning, ProxyConfig, TrustedProxies};
 use crate::downstream::pages::Pages;
-use crate::overlay::Overlay;
+use crate::dynamic::Overlay;
 use crate::plugins::LiveChain;
 use crate::replicated::reservations::ReservationTable;
 use crate::route::limiter::Limiter;

@@ -17,9 +17,9 @@ use tracing::info;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
 use super::{authorize, commands};
+use crate::dynamic::{self, Document, Edits, EntryError, EntryKey, MAX_DOCUMENT_BYTES, MAX_ENTRY_BYTES};
 use crate::dynamic::{Change, WriteError, Written};
 use crate::events::Event;
-use crate::overlay::{self, Document, Edits, EntryError, EntryKey, MAX_DOCUMENT_BYTES, MAX_ENTRY_BYTES};
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum errors in a response, and entries in an event.
@@ -91,11 +91,11 @@ async fn read(resource: &Resource, state: &State) -> AdminResponse {
     let response = match resource {
         Resource::Document => {
             let (_guard, document) = (state.query_lock.lock().await, document.clone());
-            let rendered = spawn_blocking(move || json(&overlay::render(&document))).await;
+            let rendered = spawn_blocking(move || json(&dynamic::render(&document))).await;
             rendered.unwrap_or_else(|e| error(StatusCode::INTERNAL_SERVER_ERROR, "internal", &e.to_string()))
         }
         Resource::Entry(key) => match document.get(key) {
-            Some((_, entry)) => json(&overlay::redacted(entry)),
+            Some((_, entry)) => json(&dynamic::redacted(entry)),
             None => return refusal(WriteError::NoSuchEntry),
         },
     };
@@ -171,8 +171,8 @@ async fn read_edits(resource: Resource, body: Incoming) -> Result<Edits, WriteEr
         _ => return Err(invalid("the body is incomplete".into())),
     };
     let parsed = spawn_blocking(move || match resource {
-        Resource::Document => overlay::parse_document(&body),
-        Resource::Entry(key) => overlay::parse_entry(&key, &body),
+        Resource::Document => dynamic::parse_document(&body),
+        Resource::Entry(key) => dynamic::parse_entry(&key, &body),
     });
     parsed.await.map_err(|e| invalid(e.to_string()))?.map_err(invalid)
 }

@@ -9,7 +9,7 @@ use tokio::task::spawn_blocking;
 use super::store::StoreSource;
 use super::url::UrlSource;
 use crate::config::DynamicConfig;
-use crate::overlay::Document;
+use crate::dynamic::Document;
 use crate::runtime::data_dir::{DataDir, DataFile};
 
 const FILE: &str = "dynamic.json";

@@ -3,13 +3,21 @@
 //! Every node keeps a copy of the document, in memory and in `data_dir`. Changes are never gossiped: a node that has
 //! written to the store only tells the others to read it.
 
+mod compile;
 mod copy;
+mod document;
+mod format;
 mod peers;
+mod redaction;
 mod service;
 mod store;
 mod url;
 mod write;
 
+pub(crate) use compile::{EntryError, MAX_ENTRY_BYTES, Overlay};
 pub(crate) use copy::LocalCopy;
+pub(crate) use document::{Document, Edits, EntryKey, MAX_DOCUMENT_BYTES, Record};
+pub(crate) use format::{parse_document, parse_entry, render};
+pub(crate) use redaction::{KeyChange, diff, redacted, restore_secrets};
 pub(crate) use service::{Dynamic, DynamicParts, Publisher};
 pub(crate) use write::{Change, WriteError, Written};

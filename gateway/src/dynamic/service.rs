@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::copy::LocalCopy;
 use super::peers;
-use crate::overlay::{Document, Overlay};
+use crate::dynamic::{Document, Overlay};
 use crate::replicated::LinkedPeers;
 use crate::snapshot::Current;
 

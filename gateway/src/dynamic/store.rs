@@ -10,7 +10,7 @@ use std::sync::Arc;
 use piko_store::{Store, StoreError};
 use tracing::warn;
 
-use crate::overlay::{Document, EntryKey, Record};
+use crate::dynamic::{Document, EntryKey, Record};
 
 const KEY: &str = "config";
 /// A random value that every write replaces. Revisions would repeat after a failover.

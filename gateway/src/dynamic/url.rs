@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use url::Url;
 
 use crate::config::DynamicConfig;
-use crate::overlay::{Document, MAX_DOCUMENT_BYTES, parse_document};
+use crate::dynamic::{Document, MAX_DOCUMENT_BYTES, parse_document};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT: HeaderValue = HeaderValue::from_static("application/json, application/yaml, */*;q=0.1");

@@ -11,7 +11,7 @@ use super::copy::Source;
 use super::peers::{self, NodeResult, Synced};
 use super::service::Dynamic;
 use crate::config::weakened::WeakenedGuard;
-use crate::overlay::{Document, Edits, EntryError, EntryKey, KeyChange, Overlay, diff, restore_secrets};
+use crate::dynamic::{Document, Edits, EntryError, EntryKey, KeyChange, Overlay, diff, restore_secrets};
 
 /// Attempts of one write while other nodes write too.
 const MAX_ATTEMPTS: u64 = 20;

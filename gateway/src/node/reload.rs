@@ -9,7 +9,7 @@ use piko_units::ConfigSpec as _;
 use tokio::time::timeout;
 
 use super::error::{StartError, setting};
-use crate::overlay::Overlay;
+use crate::dynamic::Overlay;
 use crate::replicated::revocation::Revocations;
 use crate::runtime::tasks::Tasks;
 use crate::snapshot::Guards;

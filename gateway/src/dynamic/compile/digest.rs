@@ -8,8 +8,8 @@ use ring::digest::{Context, SHA256, digest};
 use ring::hmac;
 use serde_json::json;
 
-use super::document::Document;
 use crate::config::{AuthMethodConfig, Config, EndpointConfig};
+use crate::dynamic::document::Document;
 
 /// The part of the digest that changes only with a reload.
 pub(super) struct FileDigest {

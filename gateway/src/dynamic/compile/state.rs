@@ -9,11 +9,11 @@ use piko_units::Invalid;
 use piko_wire::TenantId;
 
 use super::digest;
-use super::document::{Document, EntryKey};
 use super::entry::Endpoint;
-use super::format::TenantEntry;
 use super::scope::Scope;
 use crate::config::Config;
+use crate::dynamic::document::{Document, EntryKey};
+use crate::dynamic::format::TenantEntry;
 
 /// Maximum characters of an error message, which may quote an entry.
 const MAX_MESSAGE: usize = 1000;

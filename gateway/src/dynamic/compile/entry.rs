@@ -7,9 +7,9 @@ use piko_units::Invalid;
 use piko_wire::TenantId;
 use serde_json::Value;
 
-use super::format::{ENDPOINT, TENANT, TenantEntry};
 use super::scope::Scope;
 use crate::config::{EndpointConfig, TenantConfig};
+use crate::dynamic::format::{ENDPOINT, TENANT, TenantEntry};
 
 /// Maximum size of one entry as JSON. A fixed response has up to half of it.
 pub(crate) const MAX_ENTRY_BYTES: usize = 128 << 10;

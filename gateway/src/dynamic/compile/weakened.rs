@@ -4,10 +4,10 @@ use std::collections::HashSet;
 
 use piko_wire::TenantId;
 
-use super::document::EntryKey;
 use super::state::Overlay;
 use crate::config::weakened::{WeakenedGuard, weakened_guards};
 use crate::config::{Config, TenantConfig};
+use crate::dynamic::document::EntryKey;
 
 impl Overlay {
     /// Lists what `self` admits that `before` did not. Both have the same file.

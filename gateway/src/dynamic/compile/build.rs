@@ -8,12 +8,12 @@ use piko_policy::{DynamicEntry, PolicyLoader};
 use piko_units::Invalid;
 use serde_json::Value;
 
-use super::document::{Document, EntryKey};
 use super::entry::{self, Endpoint};
-use super::format::TenantEntry;
 use super::scope::Scope;
 use super::state::{Checked, EntryError, Overlay};
 use crate::config::{AddressClaims, Config, EndpointConfig, ProxyTenantConfig};
+use crate::dynamic::document::{Document, EntryKey};
+use crate::dynamic::format::TenantEntry;
 
 /// Maximum public ports of all entries. Each holds a file descriptor on every node.
 const MAX_PORTS: usize = 1000;

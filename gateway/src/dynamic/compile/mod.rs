@@ -4,10 +4,7 @@
 
 mod build;
 mod digest;
-mod document;
 mod entry;
-mod format;
-mod redaction;
 mod scope;
 mod state;
 #[cfg(test)]
@@ -15,8 +12,5 @@ mod state;
 mod tests;
 mod weakened;
 
-pub(crate) use document::{Document, Edits, EntryKey, MAX_DOCUMENT_BYTES, Record};
 pub(crate) use entry::MAX_ENTRY_BYTES;
-pub(crate) use format::{parse_document, parse_entry, render};
-pub(crate) use redaction::{KeyChange, diff, redacted, restore_secrets};
 pub(crate) use state::{EntryError, Overlay};

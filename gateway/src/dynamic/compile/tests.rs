@@ -3,7 +3,7 @@ use std::sync::Arc;
 use piko_policy::PolicyLoader;
 use serde_json::json;
 
-use super::*;
+use crate::dynamic::*;
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
 const FILE: &str = "
