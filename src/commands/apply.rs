@@ -1,17 +1,21 @@
 //! The `piko apply` command.
 
-use std::io::Read as _;
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
 use hyper::Method;
-use piko_config::escape;
 use piko_config::limits::MAX_BYTES;
+use piko_config::{Fragment, escape};
+use piko_gateway::config::Config;
 use serde_json::Value;
 
 use crate::commands::client::admin::{Admin, AdminArgs};
 use crate::commands::reload::weakened_guards;
 use crate::commands::support::process;
+
+/// The number of keys that lead to an entry, as in `proxy.endpoints.NAME`.
+const ENTRY_DEPTH: usize = 3;
 
 /// Write policies and tenants to a cluster that has dynamic.store.
 #[derive(clap::Args)]
@@ -19,10 +23,10 @@ use crate::commands::support::process;
                   All entries apply, or none. See docs/guides/configuration-api.md.\n\
                   Exit codes: 69 node unreachable, 77 token missing or rejected, 1 refused or not confirmed by every node")]
 pub(crate) struct Args {
-    /// YAML or JSON with proxy.endpoints, proxy.tenants and upstream.tenants, or - for standard input.
-    #[arg(long, short, value_name = "FILE")]
-    file: String,
-    /// Delete the dynamic entries that the file does not have.
+    /// YAML or JSON with proxy.endpoints, proxy.tenants and upstream.tenants, or - for standard input. Repeatable.
+    #[arg(long, short, value_name = "FILE", required = true)]
+    file: Vec<String>,
+    /// Delete the dynamic entries that no file has.
     #[arg(long)]
     prune: bool,
     /// Check the file and show the diff, but change nothing.
@@ -33,13 +37,16 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let document = read(&args.file).with_context(|| format!("read {}", escape(&args.file)))?;
+    let document = match &args.file[..] {
+        [file] => read(file)?,
+        files => read_all(files)?,
+    };
     let admin = Admin::new(args.admin)?;
     let method = if args.prune { Method::PUT } else { Method::PATCH };
     let query = [("dry_run", if args.dry_run { "true" } else { "false" })];
     let response =
         process::block_on_current_thread(admin.send_body(method, "/config", &query, document.into()))?;
-    let response = response.with_context(|| format!("failed to apply {}", escape(&args.file)))?;
+    let response = response.with_context(|| format!("failed to apply {}", escape(&args.file.join(", "))))?;
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (changes, nodes) = (list(&response["changes"]), list(&response["nodes"]));
@@ -74,14 +81,39 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn read(file: &str) -> anyhow::Result<Vec<u8>> {
-    let (mut document, limit) = (Vec::new(), MAX_BYTES as u64 + 1);
-    match file {
-        "-" => std::io::stdin().take(limit).read_to_end(&mut document)?,
-        path => std::fs::File::open(path)?.take(limit).read_to_end(&mut document)?,
-    };
-    if document.len() > MAX_BYTES {
-        bail!("is larger than the limit of {} MiB", MAX_BYTES >> 20);
+fn read(file: &str) -> anyhow::Result<String> {
+    piko_units::file::read_text_limited(Path::new(file), MAX_BYTES as u64)
+        .with_context(|| format!("read {}", escape(file)))
+}
+
+/// Joins the files into one document, so that they apply as one write.
+fn read_all(files: &[String]) -> anyhow::Result<String> {
+    let (fragment, mut document) = (Fragment::<Config>::default(), Value::Null);
+    for file in files {
+        let part = fragment.parse(read(file)?.as_bytes());
+        if let Err(message) = part.and_then(|part| merge(&mut document, part, &[])) {
+            bail!("{}: {}", escape(file), escape(&message));
+        }
     }
-    Ok(document)
+    Ok(document.to_string())
+}
+
+/// `into` is null where no earlier file has the key. The node finds duplicates in a list.
+fn merge(into: &mut Value, part: Value, path: &[&str]) -> Result<(), String> {
+    let key = || if path.is_empty() { "the document".to_owned() } else { path.join(".") };
+    match (into, part) {
+        (_, Value::Null) => return Err(format!("{}: has no value; for none, write {{}} or []", key())),
+        (into, Value::Object(fields)) if path.len() < ENTRY_DEPTH && (into.is_null() || into.is_object()) => {
+            if into.is_null() {
+                *into = serde_json::json!({});
+            }
+            for (name, value) in fields {
+                merge(&mut into[name.as_str()], value, &[path, &[name.as_str()]].concat())?;
+            }
+        }
+        (Value::Array(items), Value::Array(more)) => items.extend(more),
+        (into, part) if into.is_null() => *into = part,
+        _ => return Err(format!("{}: is also in an earlier file; keep it in one", key())),
+    }
+    Ok(())
 }

@@ -131,6 +131,7 @@ async fn write(
         let mut edits = edits.clone();
         match (&resource, &head.method) {
             (Resource::Document, &Method::PUT) => document.delete_others(&mut edits),
+            (Resource::Document, _) => dynamic::keep_other_sections(&mut edits, document),
             (_, &Method::DELETE) if revision.is_none() => return Err(WriteError::NoSuchEntry),
             _ => {}
         }

@@ -82,6 +82,18 @@ fn section(value: Option<Value>, key: &str) -> Result<Map<String, Value>, String
     }
 }
 
+/// Adds to each tenant in `edits` the section that only `current` has. A document lists the two sections apart.
+pub(crate) fn keep_other_sections(edits: &mut Edits, current: &Document) {
+    let sections = |json: &str| serde_json::from_str::<Map<String, Value>>(json).unwrap_or_default();
+    for (key, json) in edits.iter_mut().filter(|(key, _)| key.is_tenant()) {
+        if let (Some(json), Some((_, stored))) = (json, current.get(key)) {
+            let mut entry = sections(stored);
+            entry.extend(sections(json));
+            *json = canonical(entry.into());
+        }
+    }
+}
+
 /// Parses one entry, which is not checked yet.
 pub(crate) fn parse_entry(key: &EntryKey, text: &[u8]) -> Result<Edits, String> {
     let entry = if key.is_tenant() { TENANT.parse(text) } else { ENDPOINT.parse(text) };

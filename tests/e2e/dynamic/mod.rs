@@ -4,6 +4,7 @@ mod api;
 mod drift;
 mod failover;
 mod tenants;
+mod undo;
 mod url;
 
 use std::path::PathBuf;

@@ -1,0 +1,58 @@
+//! Writes that must not remove more than they name, and the recovery from those that did.
+
+use piko_test_support::program::run;
+
+use super::*;
+
+const KEY: &str = "the-secret-of-a-tenant-of-32-bytes";
+
+fn clients() -> String {
+    format!(
+        "proxy: {{endpoints: {{shop: {PRIVATE}}}, tenants: {{acme: {{auth: {{hmac_secret_key: {KEY}-c}}}}}}}}\n"
+    )
+}
+
+fn agents(id: &str) -> String {
+    format!("upstream: {{tenants: [{{id: {id}, auth: {{hmac_secret_key: {KEY}-{id}}}}}]}}\n")
+}
+
+fn write_file(cluster: &Cluster, name: &str, contents: impl AsRef<[u8]>) -> String {
+    let path = cluster.dir.path().join(name);
+    std::fs::write(&path, contents).unwrap();
+    path.display().to_string()
+}
+
+/// Runs a command against the first node. Returns its output, or its error.
+fn cli(cluster: &Cluster, args: &[&str]) -> Result<String, String> {
+    let url = format!("--server.url=http://{}", cluster.nodes[0].admin);
+    let token = write_file(cluster, "token", admin_token("write"));
+    let output = run(piko(), &[args, &[url.as_str(), "--token-file", token.as_str()]].concat());
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+async fn filled(nodes: usize, redis: &Redis) -> Cluster {
+    let cluster = Cluster::with_store(nodes, redis, json!({})).await;
+    call(&cluster.nodes[0], "PUT /config", &[clients(), agents("acme")].concat()).await;
+    cluster
+}
+
+#[tokio::test]
+async fn apply_changes_only_what_its_files_name() {
+    let redis = Redis::start().await;
+    let cluster = filled(1, &redis).await;
+    let utf16: Vec<_> = agents("acme").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let (a, b) = (write_file(&cluster, "a", clients()), write_file(&cluster, "b", utf16));
+    for file in [&a, &b] {
+        assert!(cli(&cluster, &["apply", "-f", file]).unwrap().contains("no changes;"));
+    }
+    let prune = |text: &str| {
+        cli(&cluster, &["apply", "-f", &a, "-f", &b, "-f", &write_file(&cluster, "c", text), "--prune"])
+    };
+    assert!(prune(&agents("beta")).unwrap().contains("1 change;"));
+    assert!(prune(&clients()).unwrap_err().contains("proxy.endpoints.shop: is also in an earlier file"));
+    assert!(prune(&agents("acme")).unwrap_err().contains("acme is a duplicate"));
+    for truncated in ["", "proxy:", "upstream:\n  tenants:"] {
+        assert!(prune(truncated).unwrap_err().contains("has no value"));
+    }
+}
