@@ -120,7 +120,7 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     #[cfg(not(feature = "server"))]
     agent_only::reject_server_command(&args).unwrap_or_else(|e| e.exit());
     // On a usage error, clap prints the message and exits with 2.
-    let matches = command().try_get_matches_from(&args);
+    let matches = parse(&args);
     if matches.as_ref().is_err_and(|e| e.kind() == clap::error::ErrorKind::DisplayHelp)
         && let Some(at) = args.iter().position(|arg| arg == "-h")
     {
@@ -140,6 +140,13 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             ExitCode::from(exit_code(&error))
         }
     }
+}
+
+fn parse(args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
+    let mut command = command();
+    let matches = command.try_get_matches_from_mut(args)?;
+    support::repeated::check(&command, args)?;
+    Ok(matches)
 }
 
 /// Whether systemd started this process directly (systemd.exec(5)).

@@ -50,7 +50,7 @@ impl<T: ConfigSpec> Flags<T> {
     }
 
     /// Combines these flags with those of the parent command, as in `piko agent --log.level debug http 4000`. This
-    /// command's flags take precedence.
+    /// command's flags take precedence, and lists add up.
     pub fn with_parent(&self, parent: &Flags<T>) -> Flags<T> {
         Flags { matches: [&self.matches[..], &parent.matches[..]].concat(), config: PhantomData }
     }
@@ -74,8 +74,8 @@ impl<T: ConfigSpec> Flags<T> {
             return Vec::new();
         }
         let spellings = std::iter::once(key.path.as_str()).chain(old_spellings::<T>(key));
-        let mut values: Vec<_> =
-            spellings.filter_map(|name| Some((name.to_owned(), self.given(name)?))).collect();
+        let given = |name: &str| if key.shape == Shape::List { self.list(name) } else { self.given(name) };
+        let mut values: Vec<_> = spellings.filter_map(|name| Some((name.to_owned(), given(name)?))).collect();
         if let Some(section) = access_log_switch(key) {
             values.extend(self.switch(section).map(|on| (section.to_owned(), vec![(!on).to_string()])));
         }
@@ -94,6 +94,13 @@ impl<T: ConfigSpec> Flags<T> {
     /// The values on the command line for one flag.
     pub(crate) fn given(&self, id: &str) -> Option<Vec<String>> {
         Some(self.matches_with(id)?.get_many::<String>(id).into_iter().flatten().cloned().collect())
+    }
+
+    /// The values for the flag of a list, starting with those of the parent command.
+    fn list(&self, id: &str) -> Option<Vec<String>> {
+        self.matches_with(id)?;
+        let levels = self.matches.iter().rev().filter_map(|matches| matches.get_many::<String>(id));
+        Some(levels.flatten().cloned().collect())
     }
 
     fn switch(&self, id: &str) -> Option<bool> {

@@ -8,6 +8,7 @@ pub(crate) mod help;
 pub(crate) mod preflight;
 pub(crate) mod process;
 pub(crate) mod raw_path;
+pub(crate) mod repeated;
 #[cfg(any(unix, feature = "server"))]
 pub(crate) mod sandbox;
 pub(crate) mod secrets;

@@ -56,3 +56,21 @@ async fn apply_changes_only_what_its_files_name() {
         assert!(prune(truncated).unwrap_err().contains("has no value"));
     }
 }
+
+#[test]
+fn a_repeated_flag_drops_no_input_silently() {
+    for (line, code, message) in [
+        ("token revoke --id a --id=b --server.url=none", 2, "error: --id takes one value"),
+        ("drain --forward a --node b --server.url=none", 2, "error: --node takes one value"),
+        (
+            "agent --config.path missing-a start --config.path missing-b",
+            78,
+            "warning: --config.path takes one",
+        ),
+        ("server --log.level info --log.level warn --config.path missing", 78, "error: "),
+    ] {
+        let output = run(piko(), &line.split(' ').collect::<Vec<_>>());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(code) && stderr.starts_with(message), "{line}: {stderr}");
+    }
+}
