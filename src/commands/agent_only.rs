@@ -15,6 +15,7 @@ use super::{agent, config, doctor, forward, migrate, requests, shell, token};
 const SERVER_COMMANDS: &[&[&str]] = &[
     &["agents"],
     &["apply"],
+    &["export"],
     &["bench"],
     &["cert"],
     &["cluster"],

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use super::{
-    agent, agents, apply, cert, cluster, config, doctor, drain, events, explain, forward, init, migrate,
-    plugin, reload, requests, server, shell, status, token, tunnels,
+    agent, agents, apply, cert, cluster, config, doctor, drain, events, explain, export, forward, init,
+    migrate, plugin, reload, requests, server, shell, status, token, tunnels,
 };
 #[cfg(unix)]
 use super::{bench, demo, service, top};
@@ -35,6 +35,7 @@ pub(super) enum Command {
     Init(init::Args),
     Reload(reload::Args),
     Apply(apply::Args),
+    Export(export::Args),
     Drain(drain::Args),
     Tunnels(tunnels::Args),
     #[command(subcommand)]
@@ -76,6 +77,7 @@ pub(super) fn dispatch(command: Command, piko: fn() -> clap::Command) -> anyhow:
         Command::Config(command) => config::run(command),
         Command::Init(args) => init::run(args),
         Command::Apply(args) => apply::run(args),
+        Command::Export(args) => export::run(args),
         Command::Reload(args) => reload::run(args),
         Command::Drain(args) => drain::run(args),
         Command::Tunnels(args) => tunnels::run(args),

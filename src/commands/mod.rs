@@ -32,6 +32,8 @@ mod events;
 #[cfg(feature = "server")]
 mod explain;
 #[cfg(feature = "server")]
+mod export;
+#[cfg(feature = "server")]
 mod full;
 #[cfg(feature = "server")]
 mod init;

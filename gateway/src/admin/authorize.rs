@@ -3,6 +3,7 @@
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use piko_auth::{AdminScope, Denied};
 
+use super::config_api::EXPORT_PATH;
 use super::query::value;
 use super::requests;
 use super::response::{AdminResponse, error};
@@ -26,8 +27,9 @@ pub(super) async fn refusal<B>(request: &Request<B>, auth: &AdminAuth) -> Option
         Err(Denied::KeysUnavailable) if is_local_query && path == "/health" => return None,
         Err(denied) => return Some(unauthenticated(denied)),
     };
-    // Captured requests hold the data of clients, which a token for monitoring must not reveal.
-    let only_reads = is_query(method) && requests::parse(method, path, query).is_none();
+    // Captured requests hold the data of clients and an export holds keys, which a token for monitoring must not reveal.
+    let only_reads =
+        is_query(method) && path != EXPORT_PATH && requests::parse(method, path, query).is_none();
     let needed = if only_reads { AdminScope::Read } else { AdminScope::Write };
     let message = match AdminScope::of(claims.json()) {
         Some(scope) if scope >= needed => return None,

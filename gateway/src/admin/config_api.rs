@@ -1,4 +1,4 @@
-//! The configuration API: `/config`, `/config/endpoints/NAME` and `/config/tenants/ID`.
+//! The configuration API: `/config`, `/config/export`, `/config/endpoints/NAME` and `/config/tenants/ID`.
 //!
 //! Every node serves the same document, so these routes ignore `?forward=`.
 
@@ -21,6 +21,7 @@ use crate::dynamic::{self, Document, Edits, EntryError, EntryKey, MAX_DOCUMENT_B
 use crate::dynamic::{Change, WriteError, Written};
 use crate::events::Event;
 
+pub(super) const EXPORT_PATH: &str = "/config/export";
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum errors in a response, and entries in an event.
 const MAX_LISTED: usize = 20;
@@ -29,6 +30,8 @@ const MAX_LISTED: usize = 20;
 #[derive(Clone)]
 pub(super) enum Resource {
     Document,
+    /// The document with its secrets.
+    Export,
     Entry(EntryKey),
 }
 
@@ -36,6 +39,7 @@ impl Resource {
     pub(super) fn of(path: &str) -> Option<Resource> {
         match path.strip_prefix("/config")? {
             "" => Some(Resource::Document),
+            _ if path == EXPORT_PATH => Some(Resource::Export),
             rest => EntryKey::parse(&percent_decode_str(rest.strip_prefix('/')?).decode_utf8().ok()?)
                 .map(Resource::Entry),
         }
@@ -44,7 +48,7 @@ impl Resource {
     /// `None` if it does not exist.
     fn revision(&self, document: &Document) -> Option<u64> {
         match self {
-            Resource::Document => Some(document.revision),
+            Resource::Document | Resource::Export => Some(document.revision),
             Resource::Entry(key) => document.get(key).map(|(revision, _)| revision),
         }
     }
@@ -66,12 +70,16 @@ pub(super) async fn handle(
 ) -> AdminResponse {
     let allowed = match resource {
         Resource::Document => "GET, HEAD, PUT, PATCH",
+        Resource::Export => "GET, HEAD",
         Resource::Entry(_) => "GET, HEAD, PUT, DELETE",
     };
     if !allowed.split(", ").any(|method| method == request.method()) {
         let mut response = super::response::status(StatusCode::METHOD_NOT_ALLOWED);
         response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
         return response;
+    }
+    if matches!(resource, Resource::Export) {
+        return export(request.headers(), state).await;
     }
     if authorize::is_query(request.method()) {
         return read(&resource, state).await;
@@ -84,14 +92,26 @@ pub(super) async fn handle(
     )
 }
 
+async fn export(headers: &HeaderMap, state: &State) -> AdminResponse {
+    if let Some(refusal) = commands::refusal(state, EXPORT_PATH, false) {
+        return refusal;
+    }
+    let subject = subject(headers, state).await;
+    info!(subject, "configuration export requested by admin command");
+    let mut response = read(&Resource::Export, state).await;
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
 async fn read(resource: &Resource, state: &State) -> AdminResponse {
     let Some(document) = state.snapshot.load().overlay.document.clone() else {
         return refusal(WriteError::Starting);
     };
     let response = match resource {
-        Resource::Document => {
+        Resource::Document | Resource::Export => {
+            let render = if matches!(resource, Resource::Export) { dynamic::export } else { dynamic::render };
             let (_guard, document) = (state.query_lock.lock().await, document.clone());
-            let rendered = spawn_blocking(move || json(&dynamic::render(&document))).await;
+            let rendered = spawn_blocking(move || json(&render(&document))).await;
             rendered.unwrap_or_else(|e| error(StatusCode::INTERNAL_SERVER_ERROR, "internal", &e.to_string()))
         }
         Resource::Entry(key) => match document.get(key) {
@@ -172,7 +192,7 @@ async fn read_edits(resource: Resource, body: Incoming) -> Result<Edits, WriteEr
         _ => return Err(invalid("the body is incomplete".into())),
     };
     let parsed = spawn_blocking(move || match resource {
-        Resource::Document => dynamic::parse_document(&body),
+        Resource::Document | Resource::Export => dynamic::parse_document(&body),
         Resource::Entry(key) => dynamic::parse_entry(&key, &body),
     });
     parsed.await.map_err(|e| invalid(e.to_string()))?.map_err(invalid)
@@ -193,9 +213,13 @@ fn matches(headers: &HeaderMap, name: HeaderName, revision: Option<u64>) -> Opti
     Some(revision.is_some_and(|revision| tags.any(|tag| is_same(tag.trim(), revision))))
 }
 
-async fn announce(Written { revision, changes, .. }: &Written, headers: &HeaderMap, state: &State) {
+async fn subject(headers: &HeaderMap, state: &State) -> Option<String> {
     let admitted = state.auth().guard.admit(headers, None).await.ok();
-    let subject = admitted.and_then(|admitted| admitted.claims?.subject().map(str::to_owned));
+    admitted.and_then(|admitted| admitted.claims?.subject().map(str::to_owned))
+}
+
+async fn announce(Written { revision, changes, .. }: &Written, headers: &HeaderMap, state: &State) {
+    let subject = subject(headers, state).await;
     info!(revision, changes = changes.len(), subject, "configuration changed by admin command");
     let listed =
         changes.iter().take(MAX_LISTED).map(|Change { entry, action, .. }| (entry.to_string(), *action));

@@ -6,11 +6,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use piko_config::limits::MAX_VALUES;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of a document in bytes, as text and as the sum of its entries.
 pub(crate) const MAX_DOCUMENT_BYTES: usize = piko_config::limits::MAX_BYTES;
 const MAX_ENTRIES: usize = 50_000;
+/// What the sections around the entries add to [`Document::export_size`].
+const EMPTY_EXPORT_SIZE: [usize; 3] = [0, 66, 6];
 /// Above this number, the older half is dropped.
 const MAX_TOMBSTONES: usize = if cfg!(test) { 4 } else { 10_000 };
 
@@ -107,15 +110,23 @@ impl Document {
         let mut next = Document { revision, ..self.clone() };
         next.records.extend(edits.into_iter().map(|(key, json)| (key, Record { revision, json })));
         next.drop_old_tombstones();
-        let sizes = next.entries().map(|(key, json)| key.0.len() + json.len());
-        let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
-        if count > MAX_ENTRIES || bytes > MAX_DOCUMENT_BYTES {
-            let limit = format!("{MAX_ENTRIES} entries and {} MiB", MAX_DOCUMENT_BYTES >> 20);
-            return Err(format!(
-                "the document would have {count} entries in {bytes} bytes; the limit is {limit}"
-            ));
+        let limits = [(MAX_ENTRIES, "entries"), (MAX_DOCUMENT_BYTES, "bytes"), (MAX_VALUES, "values")];
+        for (i, (size, (limit, unit))) in next.export_size().into_iter().zip(limits).enumerate() {
+            // A merge or an earlier version may have exceeded a limit, which must not prevent a deletion.
+            if size > limit && size > self.export_size()[i] {
+                return Err(format!("the document would have {size} {unit}; the limit is {limit} {unit}"));
+            }
         }
         Ok(Some(next))
+    }
+
+    /// Upper bounds of the entries, bytes and values of an export, which must be within the limits to be restored.
+    fn export_size(&self) -> [usize; 3] {
+        self.entries().fold(EMPTY_EXPORT_SIZE, |[entries, bytes, values], (key, json)| {
+            // Each section of a tenant has its ID.
+            let names = key.0.len() + if key.is_tenant() { key.name().len() } else { 0 };
+            [entries + 1, bytes + names + json.len(), values + count_values(json)]
+        })
     }
 
     fn drop_old_tombstones(&mut self) {
@@ -169,6 +180,20 @@ pub(super) fn canonical(mut entry: serde_json::Value) -> Arc<str> {
     entry.to_string().into()
 }
 
+/// The scalars, lists and mappings in canonical JSON. Parsing every entry would slow each write down.
+fn count_values(json: &str) -> usize {
+    let (mut count, mut in_string, mut bytes) = (1, false, json.as_bytes().iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => _ = bytes.next(),
+            b',' | b'[' | b'{' if !in_string && !matches!(bytes.as_slice(), [b']' | b'}', ..]) => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
 type Pair<'d> = (&'d EntryKey, Option<&'d Record>, Option<&'d Record>);
 
 #[cfg(test)]
@@ -208,6 +233,17 @@ mod tests {
         let merged = write(&base, 1, Some(1)).merge(&write(&write(&base, 2, Some(2)), 0, None));
         let names: Vec<_> = merged.entries().map(|(key, _)| key.name()).collect();
         assert_eq!(names, ["1", "2"]);
+    }
+
+    #[test]
+    fn values_are_limited_across_writes() {
+        assert_eq!(count_values(r#"{"a":[1,"\",["],"b":{}}"#), 5);
+        let half: Arc<str> = format!("[{}0]", "0,".repeat(MAX_VALUES / 2)).into();
+        let add =
+            |to: &Document, name: &str| to.edit([(EntryKey::endpoint(name), Some(half.clone()))].into());
+        let [a, b, c] = ["a", "b", "c"].map(|name| add(&Document::default(), name).unwrap().unwrap());
+        assert!(add(&a, "b").unwrap_err().contains("the limit is 500000 values"));
+        assert!(a.merge(&b).merge(&c).edit([(EntryKey::endpoint("a"), None)].into()).is_ok());
     }
 
     #[test]

@@ -102,9 +102,18 @@ pub(crate) fn parse_entry(key: &EntryKey, text: &[u8]) -> Result<Edits, String> 
 
 /// The document in the form that [`parse_document`] reads, with secrets redacted.
 pub(crate) fn render(document: &Document) -> Value {
+    render_with(document, redacted)
+}
+
+/// Like [`render`], with the secrets.
+pub(crate) fn export(document: &Document) -> Value {
+    render_with(document, |json| serde_json::from_str(json).unwrap_or_default())
+}
+
+fn render_with(document: &Document, read: fn(&str) -> Value) -> Value {
     let (mut endpoints, mut clients, mut agents) = (Map::new(), Map::new(), Vec::new());
     for (key, json) in document.entries() {
-        let (name, mut entry) = (key.name().to_owned(), redacted(json));
+        let (name, mut entry) = (key.name().to_owned(), read(json));
         if !key.is_tenant() {
             endpoints.insert(name, entry);
             continue;

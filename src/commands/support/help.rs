@@ -12,7 +12,7 @@ const INDENT: usize = 15;
 pub(super) const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["server", "agent", "forward", "demo"]),
     ("Inspect", &["status", "top", "agents", "explain", "events", "requests", "replay", "doctor"]),
-    ("Operate", &["reload", "apply", "drain", "tunnels"]),
+    ("Operate", &["reload", "apply", "export", "drain", "tunnels"]),
     ("Set up", &["init", "config", "token", "cert", "cluster", "service", "plugin", "migrate"]),
     ("Shell", &["completions", "man"]),
 ];

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use super::*;
 
 /// Sends an inline command, and returns the first line of the reply.
-async fn command(server: SocketAddr, line: &str) -> String {
+pub(super) async fn command(server: SocketAddr, line: &str) -> String {
     let mut connection = BufReader::new(TcpStream::connect(server).await.unwrap());
     connection.write_all(format!("AUTH {}\r\n{line}\r\n", Redis::PASSWORD).as_bytes()).await.unwrap();
     let mut lines = connection.lines();

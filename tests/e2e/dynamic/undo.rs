@@ -2,6 +2,7 @@
 
 use piko_test_support::program::run;
 
+use super::failover::command;
 use super::*;
 
 const KEY: &str = "the-secret-of-a-tenant-of-32-bytes";
@@ -72,5 +73,31 @@ fn a_repeated_flag_drops_no_input_silently() {
         let output = run(piko(), &line.split(' ').collect::<Vec<_>>());
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(code) && stderr.starts_with(message), "{line}: {stderr}");
+    }
+}
+
+#[tokio::test]
+async fn an_export_undoes_a_prune_and_the_loss_of_every_copy() {
+    let redis = Redis::start().await;
+    let mut cluster = filled(2, &redis).await;
+    let backup = cli(&cluster, &["export", "-"]).unwrap();
+    assert_eq!(backup.matches(KEY).count(), 2);
+    for is_lost in [false, true] {
+        call(&cluster.nodes[0], "PUT /config", &agents("beta")).await;
+        if is_lost {
+            drop(cluster);
+            command(redis.addr, "FLUSHALL").await;
+            cluster = Cluster::with_store(2, &redis, json!({})).await;
+        }
+        cli(&cluster, &["apply", "-f", &write_file(&cluster, "backup", &backup), "--prune"]).unwrap();
+        assert_eq!(cli(&cluster, &["export", "-"]).unwrap(), backup);
+        assert_eq!(outcome(&cluster.nodes[1], "shop").await, "access_denied");
+    }
+
+    let (open, reader) = (Node::start(piko(), &[], &[]), format!("Bearer {}", admin_token("read")));
+    open.ready().await;
+    for (node, code) in [(&cluster.nodes[0], "insufficient_scope"), (&open, "open_port")] {
+        let refused = get(node.admin, "/config/export", &[("authorization", reader.as_str())]).await.unwrap();
+        assert_eq!(refused.header("x-piko-error"), code);
     }
 }

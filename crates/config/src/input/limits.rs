@@ -7,7 +7,7 @@ pub const MAX_BYTES: usize = 16 << 20;
 /// Bytes of text once aliases are expanded.
 pub(crate) const MAX_EXPANDED_BYTES: usize = 2 * MAX_BYTES;
 /// Scalars, lists and mappings once aliases are expanded: 50 for each of 10,000 listeners.
-pub(crate) const MAX_VALUES: usize = 500_000;
+pub const MAX_VALUES: usize = 500_000;
 /// Keys of one mapping. Each entry of `proxy.tenants` grows to a few KiB of defaults.
 pub(crate) const MAX_KEYS: usize = 50_000;
 /// Levels of nesting. The deepest key of the schema has 7.
