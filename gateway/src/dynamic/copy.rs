@@ -1,16 +1,18 @@
 //! A node's copy of the document, and the file that keeps it across restarts.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use piko_store::StoreHandle;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
+use super::discarded::Discarded;
 use super::store::StoreSource;
 use super::url::UrlSource;
 use crate::config::DynamicConfig;
 use crate::dynamic::Document;
-use crate::runtime::data_dir::{DataDir, DataFile};
+use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 const FILE: &str = "dynamic.json";
 const FORMAT: u32 = 1;
@@ -28,11 +30,16 @@ pub(crate) struct LocalCopy {
     pub(super) is_current: bool,
     file: Option<DataFile<Saved>>,
     saved: Option<Arc<Document>>,
+    /// The file's modification time after this process last wrote it.
+    written_at: Option<SystemTime>,
+    discarded: Discarded,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Saved {
     from_store: bool,
+    /// The document's identity in the store.
+    id: Option<String>,
     document: Arc<Document>,
 }
 
@@ -49,7 +56,9 @@ impl LocalCopy {
         let saved = file.as_ref().map(DataFile::read).transpose().map_err(|e| e.to_string())?.flatten();
         let is_foreign = saved.as_ref().is_some_and(|saved| saved.from_store != config.store);
         let source = match config.store {
-            true => Source::Store(StoreSource::new(is_foreign)),
+            true => {
+                Source::Store(StoreSource::new(is_foreign, saved.as_ref().and_then(|saved| saved.id.clone())))
+            }
             false => Source::Url(Box::new(
                 UrlSource::new(config).map_err(|e| format!("{}: {}", e.key, e.message))?,
             )),
@@ -61,6 +70,8 @@ impl LocalCopy {
             document,
             is_current: false,
             file,
+            written_at: None,
+            discarded: Discarded::new(data_dir.cloned()),
         }))
     }
 
@@ -68,9 +79,8 @@ impl LocalCopy {
         match &mut self.source {
             Source::Url(source) => source.pull(&mut self.document).await,
             Source::Store(source) => {
-                source
-                    .pull(&*store.current().ok_or("dynamic.store: needs store.url")?, &mut self.document)
-                    .await
+                let store = store.current().ok_or("dynamic.store: needs store.url")?;
+                source.pull(&store, &mut self.document, &mut self.discarded).await
             }
         }
     }
@@ -81,13 +91,31 @@ impl LocalCopy {
         if self.saved.as_ref().is_some_and(|saved| Arc::ptr_eq(saved, &document)) {
             return Ok(());
         }
-        let from_store = matches!(&self.source, Source::Store(source) if !source.is_foreign);
-        let saved = Saved { from_store, document: document.clone() };
-        spawn_blocking(move || file.overwrite(&saved))
-            .await
-            .map_err(|e| e.to_string())?
-            .map_err(|e| e.to_string())?;
+        let (from_store, id) = match &self.source {
+            Source::Store(source) => (!source.is_foreign, source.id.clone()),
+            Source::Url(_) => (false, None),
+        };
+        // A file that this process did not write may be a restored backup. The copy of a URL is only a cache.
+        let (existing, written_at) = (file.clone(), self.written_at);
+        let found =
+            blocking(move || if modified(&existing) == written_at { Ok(None) } else { existing.read() });
+        if let Some(found) = found.await?.filter(|found| found.from_store) {
+            self.discarded.add(found.document, &document, "the source has replaced the copy in data_dir");
+        }
+        self.discarded.save().await?;
+        let saved = Saved { from_store, id, document: document.clone() };
+        self.written_at = blocking(move || file.overwrite(&saved).map(|()| modified(&file))).await?;
         self.saved = Some(document);
         Ok(())
     }
+}
+
+fn modified(file: &DataFile<Saved>) -> Option<SystemTime> {
+    file.path().metadata().ok()?.modified().ok()
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, DataDirError> + Send + 'static,
+) -> Result<T, String> {
+    spawn_blocking(work).await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
 }

@@ -5,6 +5,7 @@
 
 mod compile;
 mod copy;
+mod discarded;
 mod document;
 mod format;
 mod peers;

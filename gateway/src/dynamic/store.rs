@@ -2,7 +2,7 @@
 //!
 //! A field is an entry's key, and its value `REVISION JSON`, without the JSON for a tombstone. A node merges what it reads
 //! with its own copy, and writes back what the store has lost. So neither an empty server nor a stale replica removes an
-//! entry.
+//! entry. A copy of another document is never merged.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,9 +10,12 @@ use std::sync::Arc;
 use piko_store::{Store, StoreError};
 use tracing::warn;
 
+use super::discarded::Discarded;
 use crate::dynamic::{Document, EntryKey, Record};
 
 const KEY: &str = "config";
+/// A random value that identifies the document for life. Version 0.4.0 neither writes nor removes it.
+const ID: &str = ".id";
 /// A random value that every write replaces. Revisions would repeat after a failover.
 const VERSION: &str = ".version";
 /// The version before the last write, if [`CHANGES`] has all of that write.
@@ -29,11 +32,13 @@ pub(super) struct StoreSource {
     version: Option<String>,
     /// The document came from another source. It may fill an empty store, but is not merged into any other.
     pub(super) is_foreign: bool,
+    /// The [`ID`] of this node's document.
+    pub(super) id: Option<String>,
 }
 
 impl StoreSource {
-    pub(super) fn new(is_foreign: bool) -> StoreSource {
-        StoreSource { version: None, is_foreign }
+    pub(super) fn new(is_foreign: bool, id: Option<String>) -> StoreSource {
+        StoreSource { version: None, is_foreign, id }
     }
 
     /// Brings `document` and the store up to date with each other. `document` may advance despite an error.
@@ -41,6 +46,7 @@ impl StoreSource {
         &mut self,
         store: &Store,
         document: &mut Option<Arc<Document>>,
+        discarded: &mut Discarded,
     ) -> Result<(), String> {
         if let Some(current) = document.as_mut()
             && self.follow(store, current).await?
@@ -51,25 +57,46 @@ impl StoreSource {
             self.version = None;
             let mut fields = store.hash(KEY).await.map_err(unavailable)?;
             let version = fields.remove(VERSION).unwrap_or_default();
-            let stored = decode(&fields)?;
-            let own = document.as_deref().filter(|_| !self.is_foreign || version.is_empty());
-            let merged = Arc::new(own.map_or_else(|| stored.clone(), |own| own.merge(&stored)));
-            self.is_foreign &= version.is_empty();
+            let (id, stored) = (fields.remove(ID), decode(&fields)?);
+            let is_empty = version.is_empty();
+            if let Some(own) =
+                document.take_if(|own| !is_empty && !self.is_same_document(own, &stored, id.as_deref()))
+            {
+                discarded.add(own, &stored, "this node's copy is not of the store's document");
+                (self.id, self.is_foreign) = (None, false);
+            }
+            let merged = Arc::new(document.as_ref().map_or_else(|| stored.clone(), |own| own.merge(&stored)));
             *document = Some(merged.clone());
-            if *merged == stored {
+            let lacks_id = id.is_none() && !is_empty;
+            self.id = id.or(self.id.take());
+            if *merged == stored && !lacks_id {
                 self.version = Some(version);
                 return Ok(());
             }
+            // Before the write, which may succeed without a response.
+            let stored = Arc::new(stored);
+            discarded.add(stored.clone(), &merged, "the store is older than this node's copy");
             if self.commit(store, &version, &stored, &merged).await? {
                 let entries = merged.differences(&stored).count();
-                warn!(
-                    entries,
-                    "dynamic.store: the store lacked entries; restored them from this node's copy"
-                );
+                if entries > 0 {
+                    warn!(
+                        entries,
+                        "dynamic.store: the store lacked entries; restored them from this node's copy"
+                    );
+                }
                 return Ok(());
             }
         }
         Err("dynamic.store: the store lacks entries, and keeps changing".into())
+    }
+
+    /// Whether both are copies of one document. Where an ID is missing, a write that both have shows it.
+    fn is_same_document(&self, own: &Document, stored: &Document, stored_id: Option<&str>) -> bool {
+        match (self.id.as_deref(), stored_id) {
+            _ if self.is_foreign => false,
+            (Some(id), Some(stored_id)) => id == stored_id,
+            _ => own.records.iter().any(|(key, record)| stored.records.get(key) == Some(record)),
+        }
     }
 
     /// Returns whether the store is at most one write ahead, and applies that write.
@@ -120,7 +147,9 @@ impl StoreSource {
         let changes = (is_small && only_sets).then(|| fields.iter().cloned().collect::<HashMap<_, _>>());
         let changes = changes.and_then(|changes| serde_json::to_string(&changes).ok());
         let next_version = hex::encode(rand::random::<[u8; 16]>());
+        let id = self.id.clone().unwrap_or_else(|| next_version.clone());
         fields.extend([
+            (ID, id.clone()),
             (VERSION, next_version.clone()),
             (PREVIOUS, version.to_owned()),
             (CHANGES, changes.unwrap_or_default()),
@@ -128,7 +157,7 @@ impl StoreSource {
         ]);
         let is_written = store.update_hash(KEY, (VERSION, version), &fields).await.map_err(unavailable)?;
         if is_written {
-            (self.version, self.is_foreign) = (Some(next_version), false);
+            (self.version, self.id, self.is_foreign) = (Some(next_version), Some(id), false);
         }
         Ok(is_written)
     }

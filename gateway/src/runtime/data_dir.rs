@@ -152,6 +152,11 @@ impl<T: Serialize + DeserializeOwned> DataFile<T> {
 
     /// Replaces the file durably. The caller has read it since the node started.
     pub(crate) fn overwrite(&self, data: &T) -> Result<(), DataDirError> {
+        self.overwrite_bare(&Envelope { format: self.format, data })
+    }
+
+    /// Like [`DataFile::overwrite`] without the format, for a file that the node does not read back.
+    pub(crate) fn overwrite_bare(&self, data: &impl Serialize) -> Result<(), DataDirError> {
         let temporary = self.path.with_extension("tmp");
         self.replace(&temporary, data).map_err(|error| {
             // Frees the space of a partial write. The file may not exist.
@@ -160,9 +165,9 @@ impl<T: Serialize + DeserializeOwned> DataFile<T> {
         })
     }
 
-    fn replace(&self, temporary: &Path, data: &T) -> io::Result<()> {
+    fn replace(&self, temporary: &Path, data: &impl Serialize) -> io::Result<()> {
         let mut file = create_private(temporary)?;
-        file.write_all(&serde_json::to_vec(&Envelope { format: self.format, data })?)?;
+        file.write_all(&serde_json::to_vec(data)?)?;
         file.sync_all()?;
         drop(file);
         fs::rename(temporary, &self.path)?;

@@ -101,3 +101,61 @@ async fn an_export_undoes_a_prune_and_the_loss_of_every_copy() {
         assert_eq!(refused.header("x-piko-error"), code);
     }
 }
+
+fn data(cluster: &Cluster, name: &str) -> PathBuf {
+    cluster.file(0).with_extension("data").join(name)
+}
+
+/// Removes and returns the one copy that the first node has discarded.
+async fn take_discarded(cluster: &Cluster) -> String {
+    // Waits for the node to read the store and save the result.
+    call(&cluster.nodes[0], "PATCH /config", "{}").await;
+    let files: Vec<_> =
+        data(cluster, "discarded").read_dir().unwrap().map(|file| file.unwrap().path()).collect();
+    assert_eq!(files.len(), 1);
+    let text = std::fs::read_to_string(&files[0]).unwrap();
+    std::fs::remove_file(&files[0]).unwrap();
+    text
+}
+
+async fn restart_with(cluster: &mut Cluster, copy: &str) {
+    cluster.nodes[0].program.kill();
+    std::fs::write(data(cluster, "dynamic.json"), copy).unwrap();
+    cluster.nodes[0].restart();
+    cluster.nodes[0].ready().await;
+}
+
+#[tokio::test]
+async fn a_restored_copy_that_loses_to_a_prune_is_kept() {
+    let redis = Redis::start().await;
+    let mut cluster = filled(1, &redis).await;
+    let export = cli(&cluster, &["export", "-"]).unwrap();
+    let copy = std::fs::read_to_string(data(&cluster, "dynamic.json")).unwrap();
+    assert_eq!(command(redis.addr, "COPY piko:config backup").await, ":1");
+    call(&cluster.nodes[0], "PUT /config", "{}").await;
+    assert!(!data(&cluster, "discarded").exists());
+
+    restart_with(&mut cluster, &copy).await;
+    assert_eq!(take_discarded(&cluster).await, export.trim());
+    call(&cluster.nodes[0], "PUT /config/endpoints/blog", "{}").await;
+    command(redis.addr, "RENAME backup piko:config").await;
+    assert_eq!(take_discarded(&cluster).await, export.trim());
+    std::fs::write(data(&cluster, "dynamic.json"), copy).unwrap();
+    call(&cluster.nodes[0], "PUT /config/endpoints/wiki", "{}").await;
+    assert_eq!(take_discarded(&cluster).await, export.trim());
+}
+
+#[tokio::test]
+async fn a_copy_of_another_document_is_not_merged() {
+    let (redis, other) = (Redis::start().await, Redis::start().await);
+    let (mut production, staging) = (filled(1, &redis).await, filled(1, &other).await);
+    let export = cli(&production, &["export", "-"]).unwrap();
+    call(&staging.nodes[0], "PUT /config", &agents("tester")).await;
+    let copy = std::fs::read_to_string(data(&staging, "dynamic.json")).unwrap();
+    // Version 0.4.0 saves no ID.
+    for copy in [copy.replace("\"id\"", "\"unknown\""), copy] {
+        restart_with(&mut production, &copy).await;
+        assert!(take_discarded(&production).await.contains("tester"));
+        assert_eq!(cli(&production, &["export", "-"]).unwrap(), export);
+    }
+}

@@ -1,0 +1,66 @@
+//! Copies of the document that lost entries to another. An operator may have restored one, so it is kept as an export.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::Value;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::{Document, export};
+use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
+
+const DIRECTORY: &str = "discarded";
+/// A node that missed a write while it was down also discards its copy, so they would pile up.
+const MAX_COPIES: usize = 10;
+/// Maximum entries that a warning names.
+const MAX_LISTED: usize = 20;
+
+pub(super) struct Discarded {
+    data_dir: Option<DataDir>,
+    unsaved: Vec<Arc<Document>>,
+    /// The revisions of the latest copy and its replacement. A retry reports them again.
+    last: Option<(u64, u64)>,
+}
+
+impl Discarded {
+    pub(super) fn new(data_dir: Option<DataDir>) -> Discarded {
+        Discarded { data_dir, unsaved: Vec::new(), last: None }
+    }
+
+    /// Logs the entries of `copy` that `replacement` changes or lacks. If there are any, the copy is to be saved.
+    pub(super) fn add(&mut self, copy: Arc<Document>, replacement: &Document, reason: &str) {
+        let lost =
+            copy.entries().filter(|(key, json)| replacement.get(key).is_none_or(|(_, new)| new != *json));
+        let lost: Vec<_> = lost.map(|(key, _)| key.as_str()).collect();
+        let revisions = (copy.revision, replacement.revision);
+        if lost.is_empty() || self.last.replace(revisions) == Some(revisions) {
+            return;
+        }
+        let entries = lost[..lost.len().min(MAX_LISTED)].join(", ");
+        warn!(count = lost.len(), entries, "dynamic: discarded entries, because {reason}");
+        if self.data_dir.is_some() && self.unsaved.len() < MAX_COPIES && !self.unsaved.contains(&copy) {
+            self.unsaved.push(copy);
+        }
+    }
+
+    pub(super) async fn save(&mut self) -> Result<(), String> {
+        while let (Some(data_dir), Some(copy)) = (self.data_dir.clone(), self.unsaved.last().cloned()) {
+            let written = spawn_blocking(move || write(&data_dir, &copy)).await;
+            written.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+            self.unsaved.pop();
+        }
+        Ok(())
+    }
+}
+
+fn write(data_dir: &DataDir, copy: &Document) -> Result<(), DataDirError> {
+    let directory = data_dir.subdirectory(DIRECTORY)?;
+    let mut earlier = directory.files::<Value>(0)?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let file = directory.file::<Value>(&format!("{now}-{}.json", copy.revision), 0);
+    file.overwrite_bare(&export(copy))?;
+    warn!(file = %file.path().display(), "dynamic: kept the discarded copy; `piko apply -f FILE` restores it");
+    earlier.sort_by(|a, b| b.path().cmp(a.path()));
+    earlier.iter().skip(MAX_COPIES - 1).try_for_each(DataFile::remove)
+}
