@@ -50,7 +50,10 @@ pub(crate) fn parse_document(text: &[u8]) -> Result<Edits, String> {
     for (id, tenant) in section(proxy.remove("tenants"), "proxy.tenants")? {
         entries.insert(EntryKey::tenant(&id), json!({ "proxy": tenant }));
     }
-    let Value::Array(tenants) = upstream.remove("tenants").unwrap_or(json!([])) else {
+    // Go encodes an empty list as null. In YAML, that is also what a truncated file has.
+    let is_json = || serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok();
+    let tenants = upstream.remove("tenants").filter(|tenants| !(tenants.is_null() && is_json()));
+    let Value::Array(tenants) = tenants.unwrap_or(json!([])) else {
         return Err("upstream.tenants: expected a list; for none, write []".into());
     };
     for (i, mut tenant) in tenants.into_iter().enumerate() {

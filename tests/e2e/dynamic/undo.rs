@@ -47,6 +47,7 @@ async fn apply_changes_only_what_its_files_name() {
     for file in [&a, &b] {
         assert!(cli(&cluster, &["apply", "-f", file]).unwrap().contains("no changes;"));
     }
+    call(&cluster.nodes[0], "PATCH /config", r#"{"upstream": {"tenants": null}}"#).await;
     let prune = |text: &str| {
         cli(&cluster, &["apply", "-f", &a, "-f", &b, "-f", &write_file(&cluster, "c", text), "--prune"])
     };
