@@ -63,6 +63,11 @@ impl RouteConfig {
                            or dot segments";
             return invalid("path", format!("{:?} {message}", self.path));
         }
+        if let Some(syntax) = pattern_syntax(&self.path) {
+            let fix = "routes have no parameters, lists or regular expressions; use the prefix before it, or \
+                       percent-encode a literal character";
+            return invalid("path", format!("{:?} contains {syntax:?}, but {fix}", self.path));
+        }
         for method in &self.methods {
             // These are valid tokens, but no request that reaches a route has one.
             if method.contains(['*', '|'])
@@ -139,6 +144,13 @@ impl RouteConfig {
     }
 }
 
+/// What marks a path as another router's pattern. Literal paths such as `/v1/jobs:run` and `/$metadata` have none.
+fn pattern_syntax(path: &str) -> Option<&'static str> {
+    let marks = ["{", "}", "<", ">", "[", "]", "|", "^", "/:", ".:", "-:", "(:", "/(", ".+", ",/", " /"];
+    let path = path.trim_start_matches(['=', ' ']);
+    marks.into_iter().find(|mark| path.contains(mark)).or(path.ends_with('$').then_some("$"))
+}
+
 /// The paths and methods of a route.
 pub(crate) struct RequestPattern {
     pub(crate) segments: Vec<Segment<'static>>,
@@ -195,5 +207,20 @@ impl RespondConfig {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::pattern_syntax;
+
+    #[test]
+    fn patterns_of_other_routers_differ_from_literal_paths() {
+        for path in ["/a/{id}", "= /a/:id", "/<int:id>", "/[id]", "/(a|b)", "/a/.+", "/a$", "/a, /b"] {
+            assert!(pattern_syntax(path).is_some(), "{path}");
+        }
+        for path in ["= /a", "/v1/jobs:run", "/$metadata", "/Items(1)", "/c++", "/~a/@b", "/%7Bid%7D"] {
+            assert_eq!(pattern_syntax(path), None, "{path}");
+        }
     }
 }
