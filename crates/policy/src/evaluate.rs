@@ -94,6 +94,10 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             Evaluation::new(self.set, self.request, &mut state).pass(destination, Origin::Plugin).await;
         let is_allowed = matches!(next, Ok(None)) && state.effects.is_permitted;
         self.state.effects.consumed.append(&mut state.effects.consumed);
+        // The check may have spent a refresh token, so its cookies are sent even if the fallback is never used.
+        let cookies = &mut self.state.effects.response_headers;
+        state.effects.response_headers.retain(|cookie| !cookies.contains(cookie));
+        cookies.append(&mut state.effects.response_headers);
         if is_allowed {
             self.state.fallbacks.push_back(state);
         }

@@ -125,7 +125,7 @@ impl PolicyState {
 
     /// Adds the policy of the next fallback endpoint, and writes its identity to the request's `headers`.
     pub fn enter_fallback(&mut self, headers: &mut HeaderMap) {
-        let Some(mut next) = self.fallbacks.pop_front() else { return };
+        let Some(next) = self.fallbacks.pop_front() else { return };
         for (entry, visit) in next.visits {
             match self.visits.iter_mut().find(|(known, _)| Arc::ptr_eq(known, &entry)) {
                 Some((_, known)) => known.endpoints = visit.endpoints,
@@ -133,7 +133,6 @@ impl PolicyState {
             }
         }
         self.effects.reserve(next.effects.reserved.iter());
-        self.effects.response_headers.append(&mut next.effects.response_headers);
         self.effects.set_request_headers(next.effects.request_headers);
         self.effects.identity = next.effects.identity;
         self.effects.write_identity(headers);

@@ -12,8 +12,12 @@ const LOGOUT: &str = "http://shop.example.com/.piko/login/logout";
 
 /// Edits the `proxy` section, and reloads every node.
 async fn reload(setup: &Setup, edit: impl FnOnce(&mut Value)) {
+    reload_file(setup, |config| edit(&mut config["proxy"])).await;
+}
+
+async fn reload_file(setup: &Setup, edit: impl FnOnce(&mut Value)) {
     let mut config: Value = serde_json::from_slice(&std::fs::read(&setup.file).unwrap()).unwrap();
-    edit(&mut config["proxy"]);
+    edit(&mut config);
     std::fs::write(&setup.file, config.to_string()).unwrap();
     for node in &setup.nodes {
         let reloads = || node.program.log().matches("\"reloaded\"").count();
@@ -156,4 +160,24 @@ async fn doctor_checks_discovery_and_prints_the_callback() {
             && line("staff").ends_with("http://login.example.com/.piko/login/callback")
     );
     assert!(line("own").starts_with("PROBLEM") && line("own").contains("use exactly that"), "{report}");
+}
+
+#[tokio::test]
+async fn a_fallback_that_is_denied_or_unused_still_renews_the_cookie() {
+    let (setup, url) = (setup(1).await, "http://open.example.com/");
+    let probe = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plugins/probe.wasm");
+    let plugins = json!([{ "name": "probe", "path": probe, "timeout": "5s", "endpoints": ["open"] }]);
+    reload_file(&setup, |config| config["plugins"] = plugins).await;
+    setup.provider.state.lock().expires_in = 1;
+    for fallback in ["admin", "shop"] {
+        let mut browser = Browser::new(&setup);
+        let start = browser.get(url, &[PAGE[0], ("x-on-request", "set-endpoint shop")]).await;
+        browser.follow(start.header("location"), 3).await;
+        let command = format!("set-fallbacks {fallback} idempotent");
+        eventually("the cookie is renewed", || async {
+            let response = browser.clone().get(url, &[("x-on-request", &command)]).await;
+            (response.status == 200 && response.headers.contains_key("set-cookie")).then_some(())
+        })
+        .await;
+    }
 }
