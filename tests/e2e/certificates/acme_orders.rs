@@ -119,6 +119,25 @@ async fn a_deactivated_account_is_replaced_and_a_new_email_is_sent() {
 }
 
 #[tokio::test]
+async fn a_new_authoritys_wildcard_replaces_the_certificates_that_it_covers() {
+    let (mut staging, mut production) = (plain_site().await, plain_site().await);
+    staging.config["proxy"]["acme"]["names"] = json!(["app.piko.test"]);
+    let node = staging.start().await;
+    staging.valid(&node, "app.piko.test").await;
+    stop(node).await;
+    production.config["data_dir"] = staging.config["data_dir"].clone();
+    let acme = &mut production.config["proxy"]["acme"];
+    acme["names"] = json!(["*.piko.test"]);
+    acme["challenges"] = json!(["dns-01"]);
+    acme["dns_command"] = json!(production.pebble.dns_command());
+    for _ in 0..2 {
+        let node = production.start().await;
+        serves(node.proxy, "app.piko.test", &production.pebble.root(), "HTTP/1.1").await;
+        stop(node).await;
+    }
+}
+
+#[tokio::test]
 async fn the_previous_secret_keeps_every_certificate() {
     let mut site = plain_site().await;
     let node = site.start().await;

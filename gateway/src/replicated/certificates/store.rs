@@ -57,11 +57,27 @@ impl State {
     }
 
     fn set_certified(&mut self, name: &str, certified: Option<Arc<CertifiedKey>>) {
-        self.tls.iter().for_each(|tls| tls.set_managed(name, certified.clone()));
         match certified {
             Some(certified) => self.certified.insert(name.to_owned(), certified),
             None => self.certified.remove(name),
         };
+        self.publish(name);
+        if let Some(suffix) = name.strip_prefix('*').filter(|_| self.tls.is_some()) {
+            self.certified.keys().filter(|name| name.ends_with(suffix)).for_each(|name| self.publish(name));
+        }
+    }
+
+    fn publish(&self, name: &str) {
+        let Some(tls) = &self.tls else { return };
+        tls.set_managed(name, self.certified.get(name).filter(|_| !self.yields_to_wildcard(name)).cloned());
+    }
+
+    /// Whether a certificate is from another authority, and a wildcard of the configured one covers its name. No order
+    /// replaces it then, and handshakes would prefer it.
+    fn yields_to_wildcard(&self, name: &str) -> bool {
+        let wildcard = || self.records.get(&format!("*.{}", name.split_once('.')?.1));
+        self.records.get(name).is_some_and(|record| record.directory != self.directory)
+            && wildcard().is_some_and(|record| record.directory == self.directory && record.version > now())
     }
 }
 
@@ -87,17 +103,19 @@ impl Store {
     }
 
     pub(super) fn set_directory(&self, directory: &str) {
-        directory.clone_into(&mut self.state.lock().directory);
+        let mut state = self.state.lock();
+        directory.clone_into(&mut state.directory);
+        state.certified.keys().for_each(|name| state.publish(name));
     }
 
     /// Starts or stops serving the certificates.
     pub(super) fn serve_on(&self, tls: Option<ServerTls>) {
         let mut state = self.state.lock();
-        for (name, certified) in &state.certified {
+        for name in state.certified.keys() {
             state.tls.iter().for_each(|tls| tls.set_managed(name, None));
-            tls.iter().for_each(|tls| tls.set_managed(name, Some(certified.clone())));
         }
         state.tls = tls;
+        state.certified.keys().for_each(|name| state.publish(name));
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Arc<Record>> {
@@ -148,10 +166,11 @@ impl Store {
             }
             state.digest ^= digest(&current);
         }
-        state.set_certified(&record.name, certified.map(Arc::new));
         state.digest ^= digest(&record);
         state.unsaved.entry(record.name.clone()).or_default();
-        state.records.insert(record.name.clone(), Arc::new(record));
+        let name = record.name.clone();
+        state.records.insert(name.clone(), Arc::new(record));
+        state.set_certified(&name, certified.map(Arc::new));
         Ok(true)
     }
 
