@@ -127,6 +127,17 @@ impl<T: Serialize + DeserializeOwned> DataFile<T> {
         }
     }
 
+    /// Renames the file to `NAME.NUMBER.old`, with the first free number from `number` on.
+    pub(crate) fn rename_to_old(&self, number: i64) -> Result<(), DataDirError> {
+        let mut paths = (number..i64::MAX).map(|number| self.path.with_extension(format!("{number}.old")));
+        let failed = |error| DataDirError::Io { action: "rename", path: self.path.clone(), error };
+        let kept =
+            paths.find(|path| !path.exists()).ok_or_else(|| failed(ErrorKind::AlreadyExists.into()))?;
+        fs::rename(&self.path, &kept).map_err(failed)?;
+        tracing::warn!(path = %kept.display(), "kept a file that this node cannot read or decrypt");
+        Ok(())
+    }
+
     /// Reads the file. Returns `None` if it does not exist.
     pub(crate) fn read(&self) -> Result<Option<T>, DataDirError> {
         let path = || self.path.clone();

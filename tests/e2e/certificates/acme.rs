@@ -90,7 +90,9 @@ async fn http_01_issues_a_certificate_and_a_corrupt_file_is_kept() {
     serves(node.proxy, "two.test", &pebble.root(), ANY).await;
     let name = file.file_name().unwrap().to_str().unwrap();
     eventually("the file is reported", || async { node.program.log().contains(name).then_some(()) }).await;
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), "corrupt");
+    let kept =
+        eventually("the file is kept", || async { std::fs::read(file.with_extension("0.old")).ok() }).await;
+    assert_eq!(kept, b"corrupt");
 }
 
 #[tokio::test]

@@ -228,3 +228,20 @@ async fn a_reload_changes_files_and_switches_acme() {
     assert!(output.contains("need a restart") && output.contains("proxy.certificates"), "{output}");
     https(node.proxy, "second.test", &ca).await.unwrap();
 }
+
+#[tokio::test]
+async fn empty_files_cost_one_order() {
+    let site = plain_site().await;
+    let data = site.dir.path().join("data");
+    std::fs::create_dir_all(data.join("certificates")).unwrap();
+    let files = ["certificates/one.test.json", "certificates/_account.json", "orders.json"]
+        .map(|name| data.join(name));
+    files.iter().for_each(|file| std::fs::write(file, "").unwrap());
+    for _ in 0..2 {
+        let node = site.start().await;
+        site.valid(&node, "one.test").await;
+        stop(node).await;
+    }
+    assert_eq!([NEW_ACCOUNT, NEW_ORDER].map(|path| site.requests(path).len()), [1, 1]);
+    assert!(files.iter().all(|file| file.with_extension("0.old").exists()));
+}

@@ -12,7 +12,7 @@ use super::pace::Pace;
 use super::record::now;
 use super::seal::Sealers;
 use crate::config::AcmeChallenge;
-use crate::runtime::data_dir::{DataDir, DataFile};
+use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 const FILE: &str = "orders.json";
 const FILE_FORMAT: u32 = 1;
@@ -63,7 +63,7 @@ pub(super) struct Orders {
 }
 
 impl Orders {
-    /// An unreadable file is logged and left alone, since certificates can be ordered without it.
+    /// An unreadable file is logged and ignored, since certificates can be ordered without it.
     pub(super) fn load(data_dir: &DataDir, sealers: Sealers) -> Arc<Orders> {
         let file = data_dir.file(FILE, FILE_FORMAT);
         let saved = file.read().inspect_err(|error| error!(%error, "ignoring the state of ACME orders"));
@@ -146,7 +146,11 @@ impl Orders {
             std::mem::take(is_dirty).then(|| saved.clone())
         };
         let Some(saved) = saved else { return };
-        let result = file.write(&saved).map_err(|error| error.to_string());
+        let result = match file.write(&saved) {
+            Err(DataDirError::Corrupt { .. }) => file.rename_to_old(0).and_then(|()| file.write(&saved)),
+            result => result,
+        };
+        let result = result.map_err(|error| error.to_string());
         if let Err(error) = &result {
             self.update(|_| true);
             if last_error.as_ref() != Some(error) {

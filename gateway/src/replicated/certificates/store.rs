@@ -8,7 +8,7 @@ use piko_net::tls::ServerTls;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio_rustls::rustls::sign::CertifiedKey;
-use tracing::{error, warn};
+use tracing::error;
 
 use super::record::{ACCOUNT, Record, is_obsolete, now};
 use super::seal::Sealers;
@@ -251,12 +251,14 @@ impl Store {
 
     fn write(&self, record: &Record) -> Result<(), String> {
         let file = self.file(&record.name);
-        // What this node cannot read, it must not replace. A key under another secret is kept beside the new one.
+        // A damaged file, or a key under another secret, is kept beside the new one. A newer format stays in place.
         if let Err(error) = self.read(&file) {
-            let Ok(Some(Stored { encrypted: true, record: old })) = file.read() else { return Err(error) };
-            let kept = file.path().with_extension(format!("{}.old", old.version));
-            std::fs::rename(file.path(), &kept).map_err(|_| error)?;
-            warn!(path = %kept.display(), "kept a certificate file that this cluster secret does not decrypt");
+            let number = match file.read() {
+                Ok(Some(old)) => old.record.version,
+                Err(DataDirError::Corrupt { .. }) => 0,
+                _ => return Err(error),
+            };
+            file.rename_to_old(number).map_err(|error| error.to_string())?;
         }
         self.dir.create().map_err(|error| error.to_string())?;
         let mut record = record.clone();
@@ -331,15 +333,16 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_file_is_reported_and_kept() {
+    fn a_file_of_a_newer_format_is_reported_and_kept() {
+        let newer = r#"{"format": 2, "data": {}}"#;
         let root = tempfile::tempdir().unwrap();
         let path = open(&root).file(NAME).path().to_owned();
-        fs::write(&path, "garbage").unwrap();
+        fs::write(&path, newer).unwrap();
         let store = open(&root);
         assert_eq!(store.insert(record("ca", 2200)), Ok(true));
         store.save_blocking();
-        assert!(store.save_error(NAME).unwrap().contains("is corrupt"));
-        assert_eq!(fs::read_to_string(&path).unwrap(), "garbage");
+        assert!(store.save_error(NAME).unwrap().contains("has format 2"));
+        assert_eq!(fs::read_to_string(&path).unwrap(), newer);
         fs::remove_file(&path).unwrap();
         store.save_blocking();
         assert_eq!(store.save_error(NAME), None);
