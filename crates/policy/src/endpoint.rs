@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::config::Affinity;
 use crate::entry::Entry;
+use crate::steps::CLOSED;
 
 /// The result of one lookup in a [`crate::PolicySet`].
 #[derive(Default)]
@@ -50,6 +51,13 @@ impl<'s> EndpointPolicy<'s> {
     /// How a client's requests stay with one agent.
     pub fn affinity(&self) -> Option<&'s Affinity> {
         self.most_specific(|entry| entry.affinity.as_ref())
+    }
+
+    /// Whether clients can address the endpoint: it is neither internal nor closed.
+    pub fn is_reachable(&self) -> bool {
+        self.entries
+            .iter()
+            .all(|Matched { entry, .. }| entry.internal.is_none() && entry.step(CLOSED).is_none())
     }
 
     /// Whether a request has anything to pass.

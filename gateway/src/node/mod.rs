@@ -152,6 +152,7 @@ impl Node {
             info!(redirect.addr = %addr, "redirecting to HTTPS");
         }
         let certificate_parts = CertificateParts {
+            snapshot: shared.snapshot.clone(),
             reservations: shared.reservations.clone(),
             table: cluster.table(),
             links: shared.routing.links.clone(),

@@ -159,12 +159,18 @@ async fn only_usable_names_are_ordered_and_invalid_ones_are_reported() {
     let mut site = plain_site().await;
     site.config["proxy"]["domains"] = json!(["piko.test"]);
     site.config["proxy"]["acme"]["names"] = json!([]);
+    site.config["proxy"]["endpoints"] = json!({"pay*": {"internal": true}});
     let (node, service) = (site.start().await, free_addr());
     let args =
         ["agent", "tcp", "db", &service.to_string(), &format!("--connect.url=http://{}", node.upstream)];
     let _tcp = Program::start(piko(), &args.map(str::to_owned));
     eventually("the TCP endpoint registers", || async {
         site.command(&node, &["status", "endpoints"]).await.1.contains("db").then_some(())
+    })
+    .await;
+    let _internal = agent(piko(), node.upstream, &format!("payroll/{service}"), &[]);
+    eventually("the internal endpoint registers", || async {
+        site.command(&node, &["status", "endpoints"]).await.1.contains("payroll").then_some(())
     })
     .await;
     let _http = ["my_app", "web"].map(|name| agent(piko(), node.upstream, &format!("{name}/{service}"), &[]));
@@ -176,7 +182,7 @@ async fn only_usable_names_are_ordered_and_invalid_ones_are_reported() {
             .contains("rename")
     );
     site.valid(&node, "forward.piko.test").await;
-    assert_eq!(site.requests(NEW_ORDER).len(), 2, "none for db.piko.test");
+    assert_eq!(site.requests(NEW_ORDER).len(), 2, "none for db and payroll");
 }
 
 #[tokio::test]

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use piko_net::tls::ServerTls;
-use piko_wire::{Protocol, RouteId};
+use piko_wire::{EndpointKey, Protocol, RouteId};
 use url::Url;
 
+use super::service::CertificateParts;
 use crate::cluster::Table;
 use crate::config::{FORWARD_LABEL, ProxyConfig, TlsMode, certificate_name, normal_domain};
 use crate::replicated::reservations::Reservations;
+use crate::snapshot::Current;
 
 /// Endpoints of one tenant that get a certificate under its domains. More need a wildcard.
 const MAX_ENDPOINTS: usize = 1000;
@@ -39,35 +41,35 @@ pub(super) struct Names {
     domains: Vec<(String, Vec<String>)>,
     reservations: Arc<Reservations>,
     table: Arc<Table>,
+    snapshot: Current,
     tls: ServerTls,
 }
 
 impl Names {
-    pub(super) fn new(
-        config: &ProxyConfig,
-        reservations: Arc<Reservations>,
-        table: Arc<Table>,
-        tls: ServerTls,
-    ) -> Names {
+    pub(super) fn new(config: &ProxyConfig, parts: &CertificateParts, tls: ServerTls) -> Names {
         Names {
             listed: config.acme.names.iter().filter_map(|name| certificate_name(name)).collect(),
             own_hosts: own_hosts(config),
             has_wildcards: !config.acme.dns_command.is_empty(),
             domains: domains(config),
-            reservations,
-            table,
+            reservations: parts.reservations.clone(),
+            table: parts.table.clone(),
+            snapshot: parts.snapshot.clone(),
             tls,
         }
     }
 
     pub(super) fn current(&self) -> Selection {
         let reservations = self.reservations.table();
+        // An order publishes the name in certificate transparency logs. A closed endpoint may turn out to be internal.
+        let policies = self.snapshot.load().policies.clone();
+        let is_served = |endpoint: &EndpointKey| policies.policy(endpoint).is_reachable();
         let is_passthrough = |tls: &Option<TlsMode>| matches!(tls, Some(TlsMode::Passthrough));
         let (mut found, mut crowded) = (self.own_hosts.clone(), Vec::new());
         found.extend(
             reservations
                 .hosts()
-                .filter(|(_, claim)| !is_passthrough(&claim.tls))
+                .filter(|(_, claim)| !is_passthrough(&claim.tls) && is_served(&claim.endpoint))
                 .map(|(host, _)| host.to_owned()),
         );
         for (prefix, domains) in &self.domains {
@@ -81,7 +83,7 @@ impl Names {
                 crowded.extend(wildcards.map(|wildcard| (wildcard, TOO_MANY)));
             }
             // A subdomain serves only HTTP. An order would publish the name of a private TCP or UDP endpoint.
-            for key in endpoints.iter().take(MAX_ENDPOINTS) {
+            for key in endpoints.iter().take(MAX_ENDPOINTS).filter(|key| is_served(key)) {
                 let serves = |protocol| self.table.has_upstream(&key.by(protocol).into());
                 let is_http = serves(Protocol::Http);
                 let own = Some(key.endpoint.as_str()).filter(|label| is_http && !label.contains('.'));

@@ -34,11 +34,13 @@ use crate::replicated::peers::LinkedPeers;
 use crate::replicated::reservations::Reservations;
 use crate::route::Links;
 use crate::runtime::tasks::Tasks;
+use crate::snapshot::Current;
 
 /// The node components that certificates use.
 pub(crate) struct CertificateParts {
     pub(crate) reservations: Arc<Reservations>,
     pub(crate) table: Arc<Table>,
+    pub(crate) snapshot: Current,
     pub(crate) links: Arc<Links>,
     pub(crate) events: Events,
     pub(crate) registry: Registry,
@@ -97,8 +99,7 @@ impl Certificates {
         if let Some(files) = prepared.files {
             tls.replace_files(files);
         }
-        let CertificateParts { reservations, table, .. } = &self.parts;
-        let names = Names::new(config, reservations.clone(), table.clone(), tls.clone());
+        let names = Names::new(config, &self.parts, tls.clone());
         match (prepared.authority, prepared.stored, self.acme.load_full()) {
             (Some(authority), _, Some(running)) => {
                 running.authority.store(Arc::new(authority));
@@ -119,8 +120,7 @@ impl Certificates {
     /// Follows a change of the tenants' domains.
     pub(crate) fn set_names(&self, config: &ProxyConfig) {
         let (Some(tls), Some(running)) = (&self.source.tls, self.acme.load_full()) else { return };
-        let CertificateParts { reservations, table, .. } = &self.parts;
-        running.names.store(Arc::new(Names::new(config, reservations.clone(), table.clone(), tls.clone())));
+        running.names.store(Arc::new(Names::new(config, &self.parts, tls.clone())));
     }
 
     fn start_acme(
