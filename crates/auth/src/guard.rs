@@ -95,7 +95,7 @@ impl Guard {
         !self.requires_token() && (before.requires_token() || before.tenants.keys().any(freed))
     }
 
-    /// The key sets in use. The caller must run [`Jwks::keep`] for each.
+    /// The key sets in use, which may repeat. The caller must run [`Jwks::keep`] once for each.
     pub fn key_sets(&self) -> impl Iterator<Item = Arc<Jwks>> {
         self.default_verifier.iter().chain(self.tenants.values()).filter_map(Verifier::key_set)
     }
@@ -108,8 +108,9 @@ impl Guard {
         }
     }
 
-    /// Replaces its new, empty key sets with matching ones from `known`, whose refresh tasks must already be running.
-    pub fn reuse_key_sets(&mut self, known: &[Arc<Jwks>]) {
+    /// Replaces its new, empty key sets with matching ones from `known`, and adds the others to it, so that all
+    /// tenants and ports with the same settings share one.
+    pub fn reuse_key_sets(&mut self, known: &mut Vec<Arc<Jwks>>) {
         let verifiers = self.default_verifier.iter_mut().chain(self.tenants.values_mut());
         verifiers.for_each(|verifier| verifier.reuse_key_sets(known));
     }

@@ -209,9 +209,13 @@ impl Verifier {
     }
 
     /// See [`Guard::reuse_key_sets`](super::Guard::take_over).
-    pub(super) fn reuse_key_sets(&mut self, known: &[Arc<Jwks>]) {
+    pub(super) fn reuse_key_sets(&mut self, known: &mut Vec<Arc<Jwks>>) {
         if let Keys::Jwks(jwks) = &mut self.keys {
-            *jwks = jwks.clone().reuse_from(known);
+            let shared = jwks.clone().reuse_from(known);
+            if Arc::ptr_eq(&shared, jwks) {
+                known.push(shared.clone());
+            }
+            *jwks = shared;
         }
     }
 

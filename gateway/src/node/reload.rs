@@ -1,5 +1,6 @@
 //! The keys that a reload applies, and the ports' guards across it.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,8 +82,9 @@ impl Guards {
         let config = &overlay.config;
         // A program that embeds a node may not have validated its configuration.
         config.validate_complete().map_err(setting)?;
-        let ready = |mut guard: Guard| {
-            guard.reuse_key_sets(known);
+        let mut known = known.to_vec();
+        let mut ready = |mut guard: Guard| {
+            guard.reuse_key_sets(&mut known);
             guard.set_revocations(revocations.shared());
             Arc::new(guard)
         };
@@ -113,10 +115,11 @@ impl Guards {
         }
     }
 
-    /// The key sets of all ports.
+    /// The distinct key sets of all ports.
     pub(crate) fn key_sets(&self) -> Vec<Arc<Jwks>> {
         let guards = [&self.clients, &self.agents, &self.operators];
-        guards.into_iter().flat_map(|guard| guard.key_sets()).collect()
+        let (all, mut seen) = (guards.into_iter().flat_map(|guard| guard.key_sets()), HashSet::new());
+        all.filter(|keys| seen.insert(Arc::as_ptr(keys))).collect()
     }
 
     /// Starts refreshing the key sets that are not in `known`, and returns them.

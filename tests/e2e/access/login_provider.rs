@@ -46,6 +46,7 @@ pub(crate) struct State {
     /// UserInfo responds with 429.
     pub(crate) is_throttled: bool,
     pub(crate) refreshes: usize,
+    pub(crate) key_fetches: usize,
     /// Requests with a code or refresh token that is not valid.
     pub(crate) refusals: usize,
     /// The authorization request of each unused code and refresh token.
@@ -113,6 +114,7 @@ async fn respond(
             (200, document)
         }
         "/keys" => {
+            state.key_fetches += 1;
             let set: Value = serde_json::from_str(PUBLIC_KEYS).unwrap();
             let key =
                 json!({ "kty": "RSA", "kid": state.key_id.to_string(), "n": set["rsa"]["n"], "e": "AQAB" });

@@ -181,3 +181,14 @@ async fn a_fallback_that_is_denied_or_unused_still_renews_the_cookie() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn tenants_of_one_provider_share_its_key_set() {
+    let setup = setup(1).await;
+    let tenant =
+        json!({ "auth": { "jwks": { "endpoint": format!("http://{}/keys", setup.provider.addr) } } });
+    reload(&setup, |proxy| proxy["tenants"] = (0..20).map(|i| (format!("t{i}"), tenant.clone())).collect())
+        .await;
+    // A reload waits for the first fetch, and then requests another.
+    assert!((1..=2).contains(&setup.provider.state.lock().key_fetches));
+}

@@ -201,7 +201,7 @@ async fn a_reload_while_the_source_is_down_loses_no_keys() {
     longer.jwks.stale_ttl = HumanDuration::secs(1_000_000);
     for (config, is_known) in [(same, true), (longer, false)] {
         let mut guard = Guard::new(&config).unwrap();
-        guard.reuse_key_sets(std::slice::from_ref(&known));
+        guard.reuse_key_sets(&mut vec![known.clone()]);
         let set = guard.key_sets().next().unwrap();
         assert_eq!(Arc::ptr_eq(&set, &known), is_known, "one task fetches for both");
         assert!(set.keys(Some("one")).await.is_ok());
