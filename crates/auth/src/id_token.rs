@@ -14,6 +14,9 @@ use crate::token::{Header, Token, Validation};
 /// The token comes straight from the provider, so its times only guard against a wrong clock.
 const LEEWAY: Duration = Duration::from_secs(300);
 
+/// The two spellings that Google documents for `iss`. Its discovery document has the first.
+pub const GOOGLE_ISSUERS: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
+
 /// The reason an ID token was rejected. The message does not quote the token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -59,18 +62,28 @@ impl IdTokenVerifier {
     /// If the signature, issuer, audience, times or nonce are wrong.
     pub fn verify(&self, token: &str, nonce: Option<&str>) -> Result<Map<String, Value>, IdTokenError> {
         let mut claims = self.signed_claims(token)?;
-        for name in ["exp", "nbf"] {
+        for name in ["exp", "nbf", "iat", "auth_time"] {
             if let Some(seconds) = claims.get(name).and_then(Value::as_str).and_then(parse_time) {
                 claims.insert(name.to_owned(), seconds.into());
             }
         }
+        if let Some(issuer) = claims.get_mut("iss").filter(|issuer| **issuer == GOOGLE_ISSUERS[1])
+            && self.validation.issuer == GOOGLE_ISSUERS[0]
+        {
+            *issuer = GOOGLE_ISSUERS[0].into();
+        }
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
         self.validation.check(&claims, now).map_err(describe)?;
         let text = |name: &str| claims.get(name).and_then(Value::as_str);
-        let is_shared = claims.get("aud").and_then(Value::as_array).is_some_and(|all| all.len() > 1);
+        let issued = claims.get("iat").and_then(Value::as_f64);
         let flaw = if !claims.contains_key("exp") {
             "it has no expiry"
-        } else if is_shared && text("azp") != Some(&self.validation.audience) {
+        } else if issued.is_none_or(|issued| !(0.0..=now + LEEWAY.as_secs_f64()).contains(&issued)) {
+            "its iat is missing or in the future; check this node's clock"
+        } else if claims
+            .get("azp")
+            .is_some_and(|party| !party.is_null() && *party != self.validation.audience)
+        {
             "it was issued to another client"
         } else if nonce.is_some() && text("nonce") != nonce {
             "its nonce belongs to another login"
@@ -78,6 +91,12 @@ impl IdTokenVerifier {
             return Ok(claims);
         };
         Err(IdTokenError::Invalid(flaw))
+    }
+
+    /// Whether verified claims show that the user has authenticated since a time, in Unix seconds.
+    pub fn has_authenticated_since(claims: &Map<String, Value>, since: u64) -> bool {
+        let time = claims.get("auth_time").and_then(Value::as_f64);
+        time.is_some_and(|time| time + LEEWAY.as_secs_f64() >= since as f64)
     }
 
     fn signed_claims(&self, token: &str) -> Result<Map<String, Value>, IdTokenError> {
@@ -125,7 +144,8 @@ mod tests {
     const FUTURE: u64 = 4_000_000_000;
 
     fn token(changes: &Value, secret: &str) -> String {
-        let mut claims = json!({ "iss": "https://id.test", "aud": "piko", "exp": FUTURE, "nonce": "n" });
+        let mut claims =
+            json!({ "iss": "https://id.test", "aud": "piko", "iat": 1, "exp": FUTURE, "nonce": "n" });
         let fields = claims.as_object_mut().unwrap();
         fields.extend(changes.as_object().unwrap().clone());
         fields.retain(|_, value| !value.is_null());
@@ -155,6 +175,16 @@ mod tests {
         ] {
             let result = verifier(Some("s")).verify(&token(&changes, "s"), Some("n"));
             assert_eq!(result.is_ok(), is_valid, "{changes}: {result:?}");
+        }
+    }
+
+    #[test]
+    fn only_google_may_omit_the_scheme_of_its_issuer() {
+        let google = IdTokenVerifier::new(GOOGLE_ISSUERS[0], "piko", None, Some("s")).unwrap();
+        let from = |issuer: &str| token(&json!({ "iss": issuer }), "s");
+        assert!(google.verify(&from("accounts.google.com"), None).is_ok());
+        for issuer in ["id.test", "accounts.google.com"] {
+            assert!(verifier(Some("s")).verify(&from(issuer), None).is_err());
         }
     }
 

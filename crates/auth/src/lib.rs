@@ -26,7 +26,7 @@ pub use config::{AuthConfig, JwksConfig, KeyError};
 pub use denied::Denied;
 pub use endpoints::EndpointGrant;
 pub use guard::Guard;
-pub use id_token::{IdTokenError, IdTokenVerifier};
+pub use id_token::{GOOGLE_ISSUERS, IdTokenError, IdTokenVerifier};
 pub use jwks::Jwks;
 pub use jwks::key_set::KeySetError;
 pub use ports::PortGrant;

@@ -140,6 +140,14 @@ impl LoginConfig {
         if let Some(name) = self.auth_params.keys().find(|name| RESERVED_PARAMS.contains(&name.as_str())) {
             return invalid(&format!("auth_params.{name}"), "the node sets this parameter; remove it");
         }
+        if self.auth_params.contains_key("max_age") {
+            if self.provider == ProviderKind::Github {
+                return invalid("auth_params.max_age", "GitHub ignores this parameter; remove it");
+            }
+            if self.max_age().is_none() {
+                return invalid("auth_params.max_age", "expected a number of seconds, such as \"3600\"");
+            }
+        }
         if let Some(callback) = &self.callback
             && http_url(callback).is_none_or(|url| url.path() != CALLBACK_PATH || url.query().is_some())
         {
@@ -209,6 +217,11 @@ impl LoginConfig {
     /// The URL that the provider sends browsers to after a login that starts at `origin`.
     pub fn redirect_uri(&self, origin: &str) -> String {
         self.callback.clone().unwrap_or_else(|| format!("{origin}{CALLBACK_PATH}"))
+    }
+
+    /// The `max_age` of an authorization request, in seconds.
+    pub(crate) fn max_age(&self) -> Option<u64> {
+        self.auth_params.get("max_age")?.parse().ok()
     }
 
     /// The `scope` of an authorization request.

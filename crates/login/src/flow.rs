@@ -44,6 +44,9 @@ pub(crate) struct Flow {
     /// The creation time of the ended session that the browser had at the start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replaces: Option<u64>,
+    /// With `max_age`, the earliest acceptable `auth_time`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    min_auth_time: Option<u64>,
 }
 
 impl Login {
@@ -71,6 +74,7 @@ impl Login {
             verifier: random_token(),
             long_target: long_target.map(hash),
             replaces,
+            min_auth_time: self.config.max_age().map(|age| now().saturating_sub(age)),
         };
         let sealed = self.sealer.seal(Purpose::State, now() + FLOW_LIFETIME, &flow)?;
         url.query_pairs_mut()
@@ -121,7 +125,13 @@ impl Login {
             ));
         }
         let redirect_uri = &self.config.redirect_uri(&flow.origin);
-        let grant = Grant { code, verifier: &flow.verifier, nonce: &flow.nonce, redirect_uri };
+        let grant = Grant {
+            code,
+            verifier: &flow.verifier,
+            nonce: &flow.nonce,
+            redirect_uri,
+            min_auth_time: flow.min_auth_time,
+        };
         let session = self.provider.redeem(grant).await?;
         if has_unverified_email(&session.profile.claims) {
             let subject = session.profile.claims.get("sub").and_then(|subject| subject.as_str());

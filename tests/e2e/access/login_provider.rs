@@ -137,7 +137,10 @@ async fn respond(
             }
         },
         "/userinfo" if state.is_throttled => (429, json!({})),
-        "/userinfo" => (200, json!({ "sub": "user-1", "groups": state.groups })),
+        "/userinfo" => (
+            200,
+            json!({ "sub": state.claims.get("sub").unwrap_or(&json!("user-1")), "groups": state.groups }),
+        ),
         path if path.starts_with("/login/oauth/") || path.starts_with("/api/v3/") => {
             return Ok(state.github.respond(&head, &params));
         }

@@ -192,3 +192,30 @@ async fn tenants_of_one_provider_share_its_key_set() {
     // A reload waits for the first fetch, and then requests another.
     assert!((1..=2).contains(&setup.provider.state.lock().key_fetches));
 }
+
+/// The status at which a login ends if the ID token has these claims.
+async fn status_with(setup: &Setup, claims: &Value) -> u16 {
+    setup.provider.state.lock().claims = claims.as_object().unwrap().clone();
+    let mut browser = Browser::new(setup);
+    let handover = browser.follow(SHOP, 3).await;
+    match browser.get(&handover, &PAGE).await.status {
+        303 => browser.get(SHOP, &[]).await.status,
+        status => status,
+    }
+}
+
+#[tokio::test]
+async fn an_id_token_needs_a_subject_valid_times_and_this_client() {
+    let setup = setup(1).await;
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    for claims in
+        [json!({ "sub": "" }), json!({ "iat": null }), json!({ "iat": now + 3000 }), json!({ "azp": "api" })]
+    {
+        assert_eq!(status_with(&setup, &claims).await, 400, "{claims}");
+    }
+    assert_eq!(status_with(&setup, &json!({ "aud": ["api", "piko"], "auth_time": 1 })).await, 200);
+    reload(&setup, |proxy| proxy["logins"]["staff"]["auth_params"] = json!({ "max_age": "600" })).await;
+    for (time, status) in [(Some(now - 500), 200), (Some(now - 1000), 400), (None, 400)] {
+        assert_eq!(status_with(&setup, &json!({ "auth_time": time })).await, status, "{time:?}");
+    }
+}

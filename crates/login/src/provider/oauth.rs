@@ -18,6 +18,7 @@ pub(crate) struct Grant<'a> {
     pub(crate) verifier: &'a str,
     pub(crate) nonce: &'a str,
     pub(crate) redirect_uri: &'a str,
+    pub(crate) min_auth_time: Option<u64>,
 }
 
 pub(super) struct TokenEndpoint {

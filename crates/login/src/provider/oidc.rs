@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use piko_auth::IdTokenError;
+use piko_auth::{IdTokenError, IdTokenVerifier};
 use serde_json::Value;
 
 use super::discovery::{Metadata, Oidc};
@@ -24,6 +24,12 @@ impl Oidc {
         let id_token = (tokens.id_token.as_deref())
             .ok_or_else(|| LoginError::unavailable("the token response has no ID token"))?;
         let claims = self.verify(&metadata, id_token, Some(grant.nonce)).await?;
+        if grant.min_auth_time.is_some_and(|since| !IdTokenVerifier::has_authenticated_since(&claims, since))
+        {
+            return Err(LoginError::invalid(
+                "invalid ID token: its auth_time is missing or older than auth_params.max_age",
+            ));
+        }
         if claims.get("_claim_names").is_some_and(|names| names.get("groups").is_some()) {
             tracing::warn!(
                 issuer = self.issuer,
@@ -121,7 +127,7 @@ fn with_subject(mut claims: Claims) -> Option<Claims> {
     if subject.is_number() {
         *subject = subject.to_string().into();
     }
-    subject.is_string().then_some(claims)
+    subject.as_str().is_some_and(|subject| !subject.trim().is_empty()).then_some(claims)
 }
 
 /// A provider that does not rotate refresh tokens may send none (RFC 6749, section 6).
