@@ -32,7 +32,7 @@ type HostFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 pub enum Authentication {
     /// A logged-in user whom the rules allow.
     Session {
-        /// From the ID token and UserInfo. `email` is absent if `email_verified` is false.
+        /// From the ID token and UserInfo. `email` is absent if it is unverified.
         claims: Arc<Map<String, Value>>,
         /// Set-Cookie values of a refreshed session. Send them with any response, or a rotated token is lost.
         set_cookies: Vec<HeaderValue>,

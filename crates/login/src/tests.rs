@@ -245,3 +245,18 @@ fn a_nested_claim_of_userinfo_is_withdrawn_under_its_path() {
     assert!(profile.updated(None).claims.is_empty());
     assert!(!profile.updated(None).filtered(&KeepAll(""), "b").is_complete_for("b"));
 }
+
+#[test]
+fn google_vouches_only_for_the_addresses_that_it_hosts() {
+    for (email, domain, is_unverified) in [
+        ("a@example.com", None, true),
+        ("a@notgmail.com", None, true),
+        ("a@example.com", Some("example.com"), false),
+        ("a@Gmail.com", None, false),
+        ("a@project.iam.gserviceaccount.com", None, false),
+    ] {
+        let token =
+            json!({ "iss": "accounts.google.com", "email": email, "email_verified": true, "hd": domain });
+        assert_eq!(crate::has_unverified_email(token.as_object().unwrap()), is_unverified, "{token}");
+    }
+}

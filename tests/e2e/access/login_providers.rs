@@ -219,3 +219,12 @@ async fn an_id_token_needs_a_subject_valid_times_and_this_client() {
         assert_eq!(status_with(&setup, &json!({ "auth_time": time })).await, status, "{time:?}");
     }
 }
+
+#[tokio::test]
+async fn an_address_that_entra_marks_as_unverified_passes_no_rule() {
+    let setup = setup(1).await;
+    require(&setup, json!({ "email": ["*@example.com"] })).await;
+    for (flag, status) in [(json!(false), 403), (json!("0"), 403), (json!(true), 200), (json!("1"), 200)] {
+        assert_eq!(status_with(&setup, &json!({ "xms_edov": flag })).await, status, "{flag}");
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use piko_auth::GOOGLE_ISSUERS;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -77,12 +78,30 @@ fn is_within(path: &str, name: &str) -> bool {
     path.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-/// Whether the provider marks the email address as unverified, which makes it no address. Some send the flag as a
-/// string or a number, and some send none because they verify every address.
+/// Whether the provider does not vouch for the email address, which makes it no address. `xms_edov` is Entra's flag.
+/// Some providers send none because they verify every address.
 pub fn has_unverified_email(claims: &Claims) -> bool {
-    match claims.get("email_verified") {
-        None | Some(Value::Null) => false,
-        Some(Value::String(flag)) => !flag.eq_ignore_ascii_case("true") && flag != "1",
-        Some(flag) => *flag != true && *flag != 1,
+    ["email_verified", "xms_edov"].into_iter().filter_map(|name| claims.get(name)).any(is_false)
+        || has_third_party_email_at_google(claims)
+}
+
+/// Providers also send flags as strings or numbers, and a session keeps the values that rules accept as a list.
+fn is_false(flag: &Value) -> bool {
+    match flag {
+        Value::Null => false,
+        Value::String(flag) => !flag.eq_ignore_ascii_case("true") && flag != "1",
+        Value::Array(flags) => flags.is_empty() || flags.iter().any(is_false),
+        flag => *flag != true && *flag != 1,
     }
+}
+
+/// Google verifies such an address only once, so the account outlives its owner's access to the mailbox.
+fn has_third_party_email_at_google(claims: &Claims) -> bool {
+    let text = |name: &str| claims.get(name).and_then(Value::as_str);
+    let own = ["@gmail.com", "@googlemail.com", ".gserviceaccount.com"];
+    text("iss").is_some_and(|issuer| GOOGLE_ISSUERS.contains(&issuer))
+        && text("hd").is_none_or(str::is_empty)
+        && text("email")
+            .map(str::to_ascii_lowercase)
+            .is_some_and(|email| !own.iter().any(|own| email.ends_with(own)))
 }

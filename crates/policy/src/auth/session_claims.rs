@@ -8,7 +8,7 @@ use crate::config::LoginRuleConfig;
 use crate::matcher::claims::{ClaimRules, Claims, as_list};
 
 /// Kept whole. Listeners' rules, which the configuration does not show, use only `email`.
-const IDENTITY: [&str; 3] = ["sub", "email", "email_verified"];
+const IDENTITY: [&str; 4] = ["sub", "email", "email_verified", "xms_edov"];
 
 pub(crate) struct SessionClaims(ClaimRules);
 
