@@ -67,6 +67,10 @@ pub struct LoginConfig {
     /// The provider's issuer URL, exactly as in its discovery document, such as `https://accounts.google.com`. Required
     /// for `oidc`.
     pub issuer: String,
+    /// For `oidc`: the URL of the discovery document, which may have a query. If unset, `/.well-known/openid-configuration`
+    /// under `issuer`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discovery_url: Option<String>,
     /// For `github`: the address of GitHub Enterprise, such as `https://github.example.com`. If unset, github.com.
     pub base_url: Option<String>,
     /// The client ID. Required.
@@ -98,6 +102,7 @@ impl Default for LoginConfig {
         LoginConfig {
             provider: ProviderKind::Oidc,
             issuer: String::new(),
+            discovery_url: None,
             base_url: None,
             client_id: String::new(),
             client_secret: Secret::default(),
@@ -174,6 +179,16 @@ impl LoginConfig {
         Some(match (self.provider, url) {
             (ProviderKind::Oidc, _) if self.base_url.is_some() => {
                 ("base_url", "is only for `provider: github`")
+            }
+            (ProviderKind::Github, _) if self.discovery_url.is_some() => {
+                ("discovery_url", "is not for GitHub")
+            }
+            _ if self.discovery_url.as_deref().is_some_and(|url| http_url(url).is_none()) => (
+                "discovery_url",
+                "expected a URL, such as https://id.example.com/.well-known/openid-configuration",
+            ),
+            (ProviderKind::Oidc, None) if self.issuer.contains('?') => {
+                ("issuer", "an issuer has no query; if discovery needs one, set discovery_url")
             }
             (ProviderKind::Oidc, None) => {
                 ("issuer", "expected the provider's issuer URL, such as https://id.example.com")

@@ -80,6 +80,7 @@ fn every_key_has_an_equivalent_flag() {
     config.upstream.tenants.clear();
     config.proxy.tenants.clear();
     config.proxy.endpoints.clear();
+    config.proxy.logins.clear();
     config.proxy.certificates.clear();
     config.events.webhooks.clear();
     config.traces.headers.clear();

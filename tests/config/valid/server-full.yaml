@@ -7,6 +7,8 @@ proxy:
   timeout: 20s
   endpoints:
     reports: {timeout: 10m, in_flight: 50, affinity: {cookie: at}, protocol: http}
+  logins:
+    staff: {issuer: "https://id.example.com", discovery_url: "https://id.example.com/metadata?appid=piko", client_id: piko}
   trusted_proxies: [203.0.113.0/24, "2001:db8::7"]
   proxy_protocol: true
   domains: [tunnel.example.com]

@@ -41,6 +41,8 @@ pub(crate) struct State {
     pub(crate) claims: serde_json::Map<String, Value>,
     pub(crate) expires_in: u64,
     pub(crate) key_id: u32,
+    /// As at Entra, only discovery with `appid` leads to the key.
+    pub(crate) has_application_key: bool,
     pub(crate) is_down: bool,
     pub(crate) has_wrong_nonce: bool,
     /// UserInfo responds with 429.
@@ -106,13 +108,14 @@ async fn respond(
                 "token_endpoint": format!("{issuer}/token"),
                 "userinfo_endpoint": format!("{issuer}/userinfo"),
                 "end_session_endpoint": format!("{issuer}/logout"),
-                "jwks_uri": format!("{issuer}/keys"),
+                "jwks_uri": format!("{issuer}/keys?{}", head.uri.query().unwrap_or_default()),
                 "response_types_supported": ["code"],
                 "subject_types_supported": ["public"],
                 "id_token_signing_alg_values_supported": ["RS256"],
             });
             (200, document)
         }
+        "/keys" if state.has_application_key && !params.contains_key("appid") => (200, json!({ "keys": [] })),
         "/keys" => {
             state.key_fetches += 1;
             let set: Value = serde_json::from_str(PUBLIC_KEYS).unwrap();

@@ -228,3 +228,13 @@ async fn an_address_that_entra_marks_as_unverified_passes_no_rule() {
         assert_eq!(status_with(&setup, &json!({ "xms_edov": flag })).await, status, "{flag}");
     }
 }
+
+#[tokio::test]
+async fn discovery_url_finds_the_key_of_an_application() {
+    let setup = setup(1).await;
+    setup.provider.state.lock().has_application_key = true;
+    assert_eq!(Browser::new(&setup).get(SHOP, &PAGE).await.status, 503);
+    let url = format!("http://{}/.well-known/openid-configuration?appid=piko", setup.provider.addr);
+    reload(&setup, |proxy| proxy["logins"]["staff"]["discovery_url"] = url.into()).await;
+    assert_eq!(status_with(&setup, &json!({})).await, 200);
+}

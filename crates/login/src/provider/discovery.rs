@@ -42,13 +42,17 @@ struct Cache {
 pub(crate) struct Oidc {
     pub(super) client: Client,
     pub(super) issuer: String,
+    discovery_url: String,
     /// Held during a fetch, so that concurrent requests share it.
     cache: Mutex<Cache>,
 }
 
 impl Oidc {
-    pub(super) fn new(client: Client, issuer: String) -> Oidc {
-        Oidc { client, issuer, cache: Mutex::default() }
+    pub(super) fn new(client: Client, config: &LoginConfig) -> Oidc {
+        let issuer = config.issuer.clone();
+        let standard = || format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let discovery_url = config.discovery_url.clone().unwrap_or_else(standard);
+        Oidc { client, issuer, discovery_url, cache: Mutex::default() }
     }
 
     /// The current metadata, or the last known while the provider is down. Fetches again if the cache holds `outdated`.
@@ -79,8 +83,8 @@ impl Oidc {
 
     /// OpenID Connect Discovery, section 4.
     pub(super) async fn discover(&self) -> Result<Metadata, String> {
-        let location = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
-        let document: Value = serde_json::from_slice(&self.fetch(&location).await?).unwrap_or_default();
+        let location = &self.discovery_url;
+        let document: Value = serde_json::from_slice(&self.fetch(location).await?).unwrap_or_default();
         match document["issuer"].as_str() {
             Some(issuer) if issuer == self.issuer => {}
             Some(issuer) if issuer.contains("{tenantid}") => {

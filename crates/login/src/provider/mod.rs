@@ -29,7 +29,7 @@ impl Provider {
         let tls = LiveClientTls::load(&config.tls).map_err(|e| format!("{key}.tls: {e}"))?;
         let client = Client::new(config.client_id.clone(), secret, tls);
         Ok(match config.provider {
-            ProviderKind::Oidc => Provider::Oidc(Oidc::new(client, config.issuer.clone())),
+            ProviderKind::Oidc => Provider::Oidc(Oidc::new(client, config)),
             ProviderKind::Github => Provider::GitHub(
                 GitHub::new(client, config.provider_url()).map_err(|e| format!("{key}.base_url: {e}"))?,
             ),
