@@ -7,10 +7,11 @@ use http::header::{LINK, RETRY_AFTER};
 use serde_json::Value;
 use url::Url;
 
+use super::github_claims::claims;
 use super::oauth::{Client, Grant, TokenEndpoint};
 use crate::error::LoginError;
 use crate::seal::now;
-use crate::session::claims::{Claims, Profile};
+use crate::session::claims::Profile;
 use crate::session::data::{Refresh, Session};
 
 /// Seconds until the claims are fetched again. The token itself does not expire.
@@ -121,35 +122,4 @@ impl GitHub {
 
 fn unavailable(cause: impl std::fmt::Display) -> LoginError {
     LoginError::unavailable(format!("request to GitHub's API failed: {cause}"))
-}
-
-/// The subject is the user's ID, because a name can pass to another account.
-fn claims(user: &Value, emails: &[Value], orgs: &[Value], teams: &[Value]) -> Option<Claims> {
-    let text = |item: &Value| item.as_str().map(str::to_owned);
-    let verified = || emails.iter().filter(|email| email["verified"] == true);
-    let orgs: Vec<_> = orgs.iter().filter_map(|org| text(&org["login"])).collect();
-    let team = |team: &Value| {
-        Some(format!("{}/{}", team["organization"]["login"].as_str()?, team["slug"].as_str()?))
-    };
-    let teams: Vec<_> = teams.iter().filter_map(team).collect();
-    // GitHub's names are case-insensitive, and rules are not.
-    let spellings =
-        |names: &[String]| names.iter().flat_map(|name| [name.clone(), name.to_lowercase()]).collect();
-    let mut claims = Claims::from_iter([
-        ("sub".to_owned(), user["id"].as_u64()?.to_string().into()),
-        ("login".to_owned(), spellings(&[text(&user["login"])?])),
-        (
-            "emails".to_owned(),
-            spellings(&verified().filter_map(|email| text(&email["email"])).collect::<Vec<_>>()),
-        ),
-        ("orgs".to_owned(), spellings(&orgs)),
-        ("teams".to_owned(), spellings(&teams)),
-        ("groups".to_owned(), [orgs, teams].concat().into()),
-    ]);
-    match verified().find(|email| email["primary"] == true) {
-        Some(primary) => drop(claims.insert("email".to_owned(), primary["email"].clone())),
-        None if emails.is_empty() => {}
-        None => drop(claims.insert("email_verified".to_owned(), false.into())),
-    }
-    Some(claims)
 }

@@ -2,6 +2,7 @@
 
 mod discovery;
 mod github;
+mod github_claims;
 pub(crate) mod oauth;
 mod oidc;
 mod transport;
