@@ -260,3 +260,19 @@ fn google_vouches_only_for_the_addresses_that_it_hosts() {
         assert_eq!(crate::has_unverified_email(token.as_object().unwrap()), is_unverified, "{token}");
     }
 }
+
+#[test]
+fn a_github_rule_must_be_able_to_match() {
+    let github = LoginConfig { provider: ProviderKind::Github, ..config() };
+    let is_valid = |rule: &str| {
+        rule.split_once('=').is_some_and(|(claim, value)| github.check_rule(claim, value).is_ok())
+    };
+    for rule in
+        ["sub=*", "sub=7", "login=a_corp", "teams=Acme/*", "teams=*", "groups=acme", "emails=*@a.test"]
+    {
+        assert!(is_valid(rule), "{rule}");
+    }
+    for rule in ["org=acme", "sub=octocat", "login=@a", "orgs=a/b", "teams=b", "teams=a/B", "groups=a:b"] {
+        assert!(!is_valid(rule), "{rule}");
+    }
+}

@@ -330,8 +330,7 @@ impl ProxyConfig {
         endpoints: &BTreeMap<String, EndpointConfig>,
         has_token_keys: bool,
     ) -> Result<(), Invalid> {
-        let logins: Vec<_> = self.logins.keys().map(String::as_str).collect();
-        let providers = AuthProviders { logins: &logins, has_token_keys, has_tls: self.has_tls() };
+        let providers = AuthProviders { logins: &self.logins, has_token_keys, has_tls: self.has_tls() };
         piko_policy::config::validate(endpoints, &providers, self.http.passes_underscores())
     }
 }

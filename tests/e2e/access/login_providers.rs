@@ -115,6 +115,7 @@ async fn github_admits_by_email_organization_and_team() {
         200
     );
     assert_eq!(status(json!({ "teams": ["other/team-1"] })).await, 403);
+    assert_eq!(status(json!({ "groups": ["acme/team-1"] })).await, 200);
     assert_eq!(status(email.clone()).await, 200);
 
     let mut browser = Browser::new(&setup);

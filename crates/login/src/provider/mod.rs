@@ -86,6 +86,17 @@ impl Provider {
 }
 
 impl LoginConfig {
+    /// Checks one accepted value of a rule on a claim.
+    ///
+    /// # Errors
+    /// If no user of the provider can match it.
+    pub fn check_rule(&self, claim: &str, pattern: &str) -> Result<(), String> {
+        match self.provider {
+            ProviderKind::Oidc => Ok(()),
+            ProviderKind::Github => github_claims::check_rule(claim, pattern),
+        }
+    }
+
     /// Fetches what a login needs from the provider, without credentials, and returns any warnings.
     ///
     /// # Errors

@@ -1,5 +1,8 @@
 //! Access rules: `proxy.endpoints.NAME.access`.
 
+use std::collections::BTreeMap;
+
+use piko_login::LoginConfig;
 use piko_units::Invalid;
 use piko_wire::DestinationList;
 use schemars::JsonSchema;
@@ -70,8 +73,8 @@ pub struct TokenRuleConfig {
 
 /// The parts of `proxy` that methods refer to.
 pub struct AuthProviders<'a> {
-    /// The names in `proxy.logins`.
-    pub logins: &'a [&'a str],
+    /// `proxy.logins`.
+    pub logins: &'a BTreeMap<String, LoginConfig>,
     /// The port or a tenant has keys to verify tokens with.
     pub has_token_keys: bool,
     /// The port has a certificate.
@@ -115,13 +118,7 @@ impl AuthMethodConfig {
         let AuthMethodConfig { login, token, basic_auth, client_cert, ips, forward_auth } = self;
         let invalid = |name: &str, message: String| Err(Invalid::new(format!("{key}.{name}"), message));
         match (login, token, basic_auth, client_cert, ips, forward_auth) {
-            (Some(login), None, None, None, None, None) if !providers.logins.contains(&&*login.name) => {
-                let known = providers.logins.join(", ");
-                invalid("login.name", format!("{:?} is not in proxy.logins [{known}]", login.name))
-            }
-            (Some(login), None, None, None, None, None) => {
-                check_claims(&login.claims, &format!("{key}.login"))
-            }
+            (Some(login), None, None, None, None, None) => login.validate(&format!("{key}.login"), providers),
             (None, Some(_), None, None, None, None) if !providers.has_token_keys => {
                 invalid("token", "needs keys to verify tokens with; set proxy.auth".into())
             }
@@ -141,6 +138,23 @@ impl AuthMethodConfig {
                  item; for any valid token, write `token: {}`",
             )),
         }
+    }
+}
+
+impl LoginRuleConfig {
+    fn validate(&self, key: &str, providers: &AuthProviders<'_>) -> Result<(), Invalid> {
+        let Some(login) = providers.logins.get(&self.name) else {
+            let known = Vec::from_iter(providers.logins.keys().map(String::as_str)).join(", ");
+            return Err(Invalid::new(
+                format!("{key}.name"),
+                format!("{:?} is not in proxy.logins [{known}]", self.name),
+            ));
+        };
+        for (claim, values) in &self.claims {
+            let checked = values.iter().try_for_each(|value| login.check_rule(claim, &value.pattern()));
+            checked.map_err(|message| Invalid::new(format!("{key}.claims.{claim}"), message))?;
+        }
+        check_claims(&self.claims, key)
     }
 }
 

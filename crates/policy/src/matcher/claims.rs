@@ -84,7 +84,7 @@ fn accepts(name: &str, pattern: &WildMatch, value: &Value) -> bool {
 }
 
 impl ClaimValue {
-    fn pattern(&self) -> String {
+    pub(crate) fn pattern(&self) -> String {
         match self {
             ClaimValue::Text(text) => text.clone(),
             ClaimValue::Integer(number) => number.to_string(),

@@ -82,8 +82,12 @@ struct Live {
 impl Fixture {
     fn new(endpoints: &str) -> Fixture {
         let endpoints = serde_yaml::from_str(&format!("{{{endpoints}}}")).unwrap();
-        validate(&endpoints, &AuthProviders { logins: &[], has_token_keys: true, has_tls: false }, false)
-            .unwrap();
+        validate(
+            &endpoints,
+            &AuthProviders { logins: &Default::default(), has_token_keys: true, has_tls: false },
+            false,
+        )
+        .unwrap();
         let own: AuthConfig = serde_yaml::from_str("hmac_secret_key: secret").unwrap();
         let settings = Settings {
             anonymous_forward: true,
