@@ -122,7 +122,7 @@ impl Login {
 
     async fn renew(self: Arc<Self>, entry: Arc<SealedSession>) -> RefreshResult {
         let Some(refresh) = &entry.session.refresh else { return Ok(entry) };
-        let session = self.provider.refresh(&entry.session, &refresh.token).await.inspect_err(|error| {
+        let session = self.provider.refresh(&entry.session, refresh).await.inspect_err(|error| {
             if let LoginError::ProviderUnavailable(_) = error {
                 tracing::warn!(login = self.name, %error, "cannot refresh a login session");
             }

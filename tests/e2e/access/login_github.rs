@@ -5,9 +5,11 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use http::{Response, request};
 use http_body_util::Full;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::access::login_provider::CLIENT_SECRET;
+
+type Headers = Vec<(&'static str, &'static str)>;
 
 /// One user, who is in the organization `Acme` and in its teams `team-0` to `team-149`.
 #[derive(Default)]
@@ -16,10 +18,25 @@ pub(crate) struct GitHub {
     /// The token lacks `user:email`.
     pub(crate) hides_emails: bool,
     pub(crate) is_throttled: bool,
+    /// Tokens expire, as those of a GitHub App.
+    pub(crate) expires_in: Option<u64>,
+    /// Each one revokes the previous tokens.
+    pub(crate) refreshes: usize,
+    /// The status, headers and message that replace the list of teams.
+    pub(crate) teams_error: Option<(u16, Headers, &'static str)>,
     code: Option<String>,
 }
 
 impl GitHub {
+    fn tokens(&self) -> Value {
+        let mut tokens = json!({ "access_token": format!("gho_{}", self.refreshes), "token_type": "bearer" });
+        if let Some(seconds) = self.expires_in {
+            tokens["expires_in"] = seconds.into();
+            tokens["refresh_token"] = format!("ghr_{}", self.refreshes).into();
+        }
+        tokens
+    }
+
     pub(crate) fn respond(
         &mut self,
         head: &request::Parts,
@@ -38,18 +55,20 @@ impl GitHub {
             // Errors have status 200, and the body is a form unless JSON is requested.
             "/login/oauth/access_token" => match params.get("client_secret") {
                 _ if header("accept") != "application/json" => (200, json!("access_token=gho_1")),
+                Some(secret) if secret == CLIENT_SECRET && params["grant_type"] == "refresh_token" => {
+                    let is_valid = params["refresh_token"] == format!("ghr_{}", self.refreshes);
+                    self.refreshes += usize::from(is_valid);
+                    (200, if is_valid { self.tokens() } else { json!({ "error": "bad_refresh_token" }) })
+                }
                 Some(secret)
                     if secret == CLIENT_SECRET && self.code.take().as_ref() == params.get("code") =>
                 {
-                    (
-                        200,
-                        json!({ "access_token": "gho_1", "scope": "read:org,user:email", "token_type": "bearer" }),
-                    )
+                    (200, self.tokens())
                 }
                 Some(secret) if secret == CLIENT_SECRET => (200, json!({ "error": "bad_verification_code" })),
                 _ => (200, json!({ "error": "incorrect_client_credentials" })),
             },
-            _ if header("authorization") != "Bearer gho_1" => {
+            _ if header("authorization") != format!("Bearer gho_{}", self.refreshes) => {
                 (401, json!({ "message": "Requires authentication" }))
             }
             _ if self.is_throttled => {
@@ -62,6 +81,13 @@ impl GitHub {
                 (200, json!([{ "email": "old@example.org", "primary": false, "verified": true }, primary]))
             }
             "/api/v3/user/orgs" => (200, json!([{ "login": "Acme", "id": 2 }])),
+            "/api/v3/user/teams" if self.teams_error.is_some() => {
+                let (status, headers, message) = self.teams_error.clone().unwrap();
+                response = headers
+                    .into_iter()
+                    .fold(response, |response, (name, value)| response.header(name, value));
+                (status, json!({ "message": message }))
+            }
             "/api/v3/user/teams" => {
                 let size = params.get("per_page").map_or(30, |size| size.parse::<usize>().unwrap().min(100));
                 let first = (params["page"].parse::<usize>().unwrap() - 1) * size;

@@ -97,12 +97,35 @@ async fn logout_continues_as_the_provider_needs() {
     }
 }
 
-#[tokio::test]
-async fn github_admits_by_email_organization_and_team() {
-    let setup = setup(2).await;
-    let (state, base_url) = (&setup.provider.state, format!("http://{}", setup.provider.addr));
+async fn github_setup(nodes: usize) -> Setup {
+    let setup = setup(nodes).await;
+    let base_url = format!("http://{}", setup.provider.addr);
     let login = json!({ "provider": "github", "base_url": base_url, "client_id": "piko", "client_secret": CLIENT_SECRET });
     reload(&setup, |proxy| proxy["logins"]["staff"] = login).await;
+    require(&setup, json!({ "teams": ["acme/team-1"] })).await;
+    setup
+}
+
+#[tokio::test]
+async fn an_expiring_github_token_is_refreshed_also_across_an_outage() {
+    let setup = github_setup(2).await;
+    let (state, browser) = (&setup.provider.state, tokio::sync::Mutex::new(Browser::new(&setup)));
+    state.lock().github.expires_in = Some(1);
+    browser.lock().await.follow(SHOP, 3).await;
+    for (error, expected) in [(Some((502, vec![], "Server Error")), 503), (None, 200)] {
+        state.lock().github.teams_error = error;
+        eventually("the session is refreshed", || async {
+            (browser.lock().await.get(SHOP, &[]).await.status == expected).then_some(())
+        })
+        .await;
+    }
+    assert!(state.lock().github.refreshes >= 2);
+}
+
+#[tokio::test]
+async fn github_admits_by_email_organization_and_team() {
+    let setup = github_setup(2).await;
+    let state = &setup.provider.state;
     let status = async |claims: Value| {
         require(&setup, claims).await;
         let mut browser = Browser::new(&setup);

@@ -8,13 +8,13 @@ use serde_json::Value;
 use url::Url;
 
 use super::github_claims::claims;
-use super::oauth::{Client, Grant, TokenEndpoint};
+use super::oauth::{Client, Grant, TokenEndpoint, Tokens};
 use crate::error::LoginError;
 use crate::seal::now;
 use crate::session::claims::Profile;
-use crate::session::data::{Refresh, Session};
+use crate::session::data::{Refresh, Renewal, Session};
 
-/// Seconds until the claims are fetched again. The token itself does not expire.
+/// Seconds until the claims are fetched again.
 const VALIDITY: u64 = 600;
 /// Pages of 100 items. Memberships beyond them grant nothing.
 const MAX_PAGES: usize = 30;
@@ -61,11 +61,29 @@ impl GitHub {
 
     pub(super) async fn redeem(&self, grant: Grant<'_>) -> Result<Session, LoginError> {
         let tokens = self.client.redeem(&self.token_endpoint, &grant).await?;
-        self.session(now(), &tokens.access_token).await
+        self.session(now(), first_refresh(tokens)).await
     }
 
-    /// The session of the user of an access token, which takes the place of a refresh token.
-    pub(super) async fn session(&self, created: u64, token: &str) -> Result<Session, LoginError> {
+    /// Fetches the claims again, with a new access token if the current one would not outlast them.
+    pub(super) async fn refresh(&self, session: &Session, current: &Refresh) -> Result<Session, LoginError> {
+        let Some(renewal) = current.renewal.as_ref().filter(|renewal| renewal.expires <= now() + VALIDITY)
+        else {
+            let next = Refresh { renewal: current.renewal.clone(), ..Refresh::new(&current.token, VALIDITY) };
+            return self.session(session.created, next).await;
+        };
+        let next = first_refresh(self.client.refresh(&self.token_endpoint, &renewal.refresh_token).await?);
+        match self.session(session.created, next.clone()).await {
+            Err(LoginError::ProviderUnavailable(error)) => {
+                tracing::warn!(%error, "cannot renew the claims of a login session");
+                Ok(session.with_tokens(Some(next)))
+            }
+            result => result,
+        }
+    }
+
+    /// The session of the user of an access token.
+    async fn session(&self, created: u64, refresh: Refresh) -> Result<Session, LoginError> {
+        let token = refresh.token.as_str();
         let list = |path| self.list(path, token);
         let responses = async {
             tokio::try_join!(
@@ -79,8 +97,7 @@ impl GitHub {
         let ((user, _), emails, orgs, teams) = responses.map_err(|_| unavailable("it timed out"))??;
         let claims = claims(&user, &emails, &orgs, &teams)
             .ok_or_else(|| LoginError::invalid("GitHub's response names no user"))?;
-        let refresh = Some(Refresh::new(token, VALIDITY));
-        Ok(Session { created, profile: Profile::new(claims, None), id_token: None, refresh })
+        Ok(Session { created, profile: Profile::new(claims, None), id_token: None, refresh: Some(refresh) })
     }
 
     async fn list(&self, path: &str, token: &str) -> Result<Vec<Value>, LoginError> {
@@ -118,6 +135,15 @@ impl GitHub {
             }
         }
     }
+}
+
+/// The tokens of a GitHub App expire, and come with a refresh token that works once.
+fn first_refresh(tokens: Tokens) -> Refresh {
+    let expires = tokens.expires_in.map(|seconds| now().saturating_add(seconds));
+    let renewal =
+        tokens.refresh_token.zip(expires).map(|(refresh_token, expires)| Renewal { refresh_token, expires });
+    let validity = tokens.expires_in.filter(|_| renewal.is_some()).unwrap_or(VALIDITY).clamp(1, VALIDITY);
+    Refresh { renewal, ..Refresh::new(&tokens.access_token, validity) }
 }
 
 fn unavailable(cause: impl std::fmt::Display) -> LoginError {

@@ -13,7 +13,7 @@ use url::Url;
 
 use crate::config::{LoginConfig, ProviderKind};
 use crate::error::LoginError;
-use crate::session::data::Session;
+use crate::session::data::{Refresh, Session};
 use discovery::Oidc;
 use github::GitHub;
 use oauth::{Client, Grant};
@@ -77,10 +77,10 @@ impl Provider {
     }
 
     /// Renews the claims of a session. Fails with [`LoginError::Invalid`] if the provider refuses, for any reason.
-    pub(crate) async fn refresh(&self, session: &Session, token: &str) -> Result<Session, LoginError> {
+    pub(crate) async fn refresh(&self, session: &Session, refresh: &Refresh) -> Result<Session, LoginError> {
         match self {
-            Provider::Oidc(oidc) => oidc.refresh(session, token).await,
-            Provider::GitHub(github) => github.session(session.created, token).await,
+            Provider::Oidc(oidc) => oidc.refresh(session, &refresh.token).await,
+            Provider::GitHub(github) => github.refresh(session, refresh).await,
         }
     }
 }

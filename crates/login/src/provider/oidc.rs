@@ -14,8 +14,6 @@ use crate::session::data::{Refresh, Session};
 
 /// In seconds, for a token response without `expires_in`.
 const DEFAULT_VALIDITY: u64 = 3600;
-/// Seconds until a refresh whose claims were unavailable is repeated.
-const RETRY_DELAY: u64 = 5;
 
 impl Oidc {
     pub(super) async fn redeem(&self, grant: Grant<'_>) -> Result<Session, LoginError> {
@@ -55,12 +53,9 @@ impl Oidc {
                 let id_token = tokens.id_token.or_else(|| session.id_token.clone());
                 Ok(Session { created: session.created, profile, id_token, refresh })
             }
-            // The provider may have rotated the token, so the session takes the new one. The old claims keep their expiry.
             Err(LoginError::ProviderUnavailable(error)) => {
                 tracing::warn!(%error, "cannot renew the claims of a login session");
-                let (tokens, retry_at) = (refresh.zip(session.refresh.as_ref()), now() + RETRY_DELAY);
-                let refresh = tokens.map(|(new, old)| Refresh { token: new.token, retry_at, ..*old });
-                Ok(Session { refresh, ..session.clone() })
+                Ok(session.with_tokens(refresh))
             }
             Err(error) => Err(error),
         }

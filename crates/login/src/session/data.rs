@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::claims::Profile;
+use super::refreshes::RETRY_DELAY;
 use crate::seal::now;
 
 /// A logged-in user. Times are Unix seconds.
@@ -20,6 +21,15 @@ impl Session {
     pub(crate) fn is_stale(&self, now: u64) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| now >= refresh.expires)
     }
+
+    /// The session after a refresh that got `tokens`, which may be rotated, but no claims. The old claims keep their expiry.
+    pub(crate) fn with_tokens(&self, tokens: Option<Refresh>) -> Session {
+        let retry_at = now() + RETRY_DELAY.as_secs();
+        let both = tokens.zip(self.refresh.as_ref());
+        let refresh =
+            both.map(|(new, old)| Refresh { issued: old.issued, expires: old.expires, retry_at, ..new });
+        Session { refresh, ..self.clone() }
+    }
 }
 
 /// A refresh token, and the validity of the access token that came with it.
@@ -31,13 +41,30 @@ pub(crate) struct Refresh {
     /// No refresh is due before this time.
     #[serde(default)]
     pub(crate) retry_at: u64,
+    /// For GitHub, where `token` is the access token, if that expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) renewal: Option<Renewal>,
+}
+
+/// The means to replace an expiring access token.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Renewal {
+    pub(crate) refresh_token: String,
+    /// The expiry of the access token.
+    pub(crate) expires: u64,
 }
 
 impl Refresh {
     /// For an access token that was just issued, and is valid for `validity` seconds.
     pub(crate) fn new(token: &str, validity: u64) -> Refresh {
         let issued = now();
-        Refresh { token: token.to_owned(), issued, expires: issued.saturating_add(validity), retry_at: 0 }
+        Refresh {
+            token: token.to_owned(),
+            issued,
+            expires: issued.saturating_add(validity),
+            retry_at: 0,
+            renewal: None,
+        }
     }
 
     /// Whether at most `percent` of the validity remains.

@@ -19,7 +19,7 @@ use crate::seal::SALT_CHARS;
 /// Longer than a refresh can take.
 const RETENTION: Duration = Duration::from_secs(60);
 /// How soon a refresh is repeated if the provider was unavailable.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Bounds memory, and the requests in flight to the provider.
 const MAX_ENTRIES: usize = 4096;
 
