@@ -134,7 +134,7 @@ impl Login {
         };
         let session = self.provider.redeem(grant).await?;
         if has_unverified_email(&session.profile.claims) {
-            let subject = session.profile.claims.get("sub").and_then(|subject| subject.as_str());
+            let subject = session.subject();
             tracing::warn!(
                 login = self.name,
                 subject,

@@ -262,3 +262,22 @@ async fn discovery_url_finds_the_key_of_an_application() {
     reload(&setup, |proxy| proxy["logins"]["staff"]["discovery_url"] = url.into()).await;
     assert_eq!(status_with(&setup, &json!({})).await, 200);
 }
+
+#[tokio::test]
+async fn a_github_outage_creates_no_session_and_a_rate_limit_pauses_the_user() {
+    let exhausted = vec![("x-ratelimit-remaining", "0"), ("x-ratelimit-reset", "4000000000")];
+    for (error, afterwards) in [
+        ((403, vec![], "You have exceeded a secondary rate limit."), 503),
+        ((429, vec![("retry-after", "3600")], ""), 503),
+        ((403, exhausted, ""), 503),
+        ((400, vec![], "Bad Request"), 303),
+    ] {
+        let setup = github_setup(1).await;
+        for (error, expected) in [(Some(error), 503), (None, afterwards)] {
+            setup.provider.state.lock().github.teams_error = error;
+            let mut browser = Browser::new(&setup);
+            let callback = browser.follow(SHOP, 2).await;
+            assert_eq!(browser.get(&callback, &PAGE).await.status, expected);
+        }
+    }
+}

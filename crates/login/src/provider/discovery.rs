@@ -127,7 +127,7 @@ impl Oidc {
     }
 
     async fn fetch(&self, url: &str) -> Result<Bytes, String> {
-        match self.client.transport.get(url, None).await {
+        match self.client.transport.get(url, None, None).await {
             Ok(response) if response.status().is_success() => Ok(response.into_body()),
             Ok(response) => Err(format!("{url}: status {}", response.status())),
             Err(outage) => Err(format!("{url}: {outage}")),

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use http::header::{LINK, RETRY_AFTER};
+use http::header::LINK;
 use serde_json::Value;
 use url::Url;
 
 use super::github_claims::claims;
 use super::oauth::{Client, Grant, TokenEndpoint, Tokens};
+use super::transport::Outage;
 use crate::error::LoginError;
 use crate::seal::now;
 use crate::session::claims::Profile;
@@ -50,8 +51,8 @@ impl GitHub {
     /// Checks that the API is there: it refuses a request for the user that has no token.
     pub(super) async fn check(&self) -> Result<(), String> {
         let url = format!("{}/user", self.api);
-        match self.client.transport.get(&url, None).await.map(|response| response.status()) {
-            Ok(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => Ok(()),
+        match self.client.transport.get(&url, None, None).await.map(|response| response.status()) {
+            Ok(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) | Err(Outage::Throttled(_)) => Ok(()),
             Ok(status) => {
                 Err(format!("{url}: status {status}; base_url must be the address of GitHub's web pages"))
             }
@@ -61,7 +62,7 @@ impl GitHub {
 
     pub(super) async fn redeem(&self, grant: Grant<'_>) -> Result<Session, LoginError> {
         let tokens = self.client.redeem(&self.token_endpoint, &grant).await?;
-        self.session(now(), first_refresh(tokens)).await
+        self.session(now(), None, first_refresh(tokens)).await
     }
 
     /// Fetches the claims again, with a new access token if the current one would not outlast them.
@@ -69,10 +70,12 @@ impl GitHub {
         let Some(renewal) = current.renewal.as_ref().filter(|renewal| renewal.expires <= now() + VALIDITY)
         else {
             let next = Refresh { renewal: current.renewal.clone(), ..Refresh::new(&current.token, VALIDITY) };
-            return self.session(session.created, next).await;
+            return self.session(session.created, session.subject(), next).await;
         };
-        let next = first_refresh(self.client.refresh(&self.token_endpoint, &renewal.refresh_token).await?);
-        match self.session(session.created, next.clone()).await {
+        let next = first_refresh(
+            self.client.refresh(&self.token_endpoint, &renewal.refresh_token, session.subject()).await?,
+        );
+        match self.session(session.created, session.subject(), next.clone()).await {
             Err(LoginError::ProviderUnavailable(error)) => {
                 tracing::warn!(%error, "cannot renew the claims of a login session");
                 Ok(session.with_tokens(Some(next)))
@@ -82,30 +85,37 @@ impl GitHub {
     }
 
     /// The session of the user of an access token.
-    async fn session(&self, created: u64, refresh: Refresh) -> Result<Session, LoginError> {
+    async fn session(
+        &self,
+        created: u64,
+        subject: Option<&str>,
+        refresh: Refresh,
+    ) -> Result<Session, LoginError> {
         let token = refresh.token.as_str();
-        let list = |path| self.list(path, token);
         let responses = async {
-            tokio::try_join!(
-                self.get("user", token),
-                list("user/emails"),
-                list("user/orgs"),
-                list("user/teams")
-            )
+            let (user, _) = self.get("user", token, subject).await?;
+            let subject = user["id"].as_u64().map(|id| id.to_string());
+            let list = |path| self.list(path, token, subject.as_deref());
+            let lists = tokio::try_join!(list("user/emails"), list("user/orgs"), list("user/teams"))?;
+            Ok::<_, LoginError>((user, lists))
         };
         let responses = tokio::time::timeout(TIMEOUT, responses).await;
-        let ((user, _), emails, orgs, teams) = responses.map_err(|_| unavailable("it timed out"))??;
+        let (user, (emails, orgs, teams)) = responses.map_err(|_| unavailable("it timed out"))??;
         let claims = claims(&user, &emails, &orgs, &teams)
             .ok_or_else(|| LoginError::invalid("GitHub's response names no user"))?;
         Ok(Session { created, profile: Profile::new(claims, None), id_token: None, refresh: Some(refresh) })
     }
 
-    async fn list(&self, path: &str, token: &str) -> Result<Vec<Value>, LoginError> {
+    async fn list(&self, path: &str, token: &str, subject: Option<&str>) -> Result<Vec<Value>, LoginError> {
         let mut all = Vec::new();
         for page in 1..=MAX_PAGES {
-            let (items, has_next) = self.get(&format!("{path}?per_page=100&page={page}"), token).await?;
-            let Value::Array(items) = items else { break };
-            all.extend(items);
+            let (items, has_next) =
+                self.get(&format!("{path}?per_page=100&page={page}"), token, subject).await?;
+            match items {
+                Value::Array(items) => all.extend(items),
+                Value::Null if page == 1 => {}
+                _ => return Err(unavailable(format!("page {page} of {path} is not a list"))),
+            }
             if !has_next {
                 break;
             }
@@ -114,25 +124,23 @@ impl GitHub {
     }
 
     /// The resource, or null if the token may not read it, and whether it has another page.
-    async fn get(&self, path: &str, token: &str) -> Result<(Value, bool), LoginError> {
+    async fn get(&self, path: &str, token: &str, subject: Option<&str>) -> Result<(Value, bool), LoginError> {
         let url = format!("{}/{path}", self.api);
-        let response = self.client.transport.get(&url, Some(token)).await.map_err(unavailable)?;
+        let response = self.client.transport.get(&url, Some(token), subject).await.map_err(unavailable)?;
         let headers = response.headers();
-        let is_throttled = headers.contains_key(RETRY_AFTER)
-            || headers.get("x-ratelimit-remaining").is_some_and(|remaining| remaining == "0");
+        let body = serde_json::from_slice::<Value>(response.body()).ok().filter(|body| !body.is_null());
         match response.status() {
             status if status.is_success() => {
                 let links = headers.get(LINK).and_then(|links| links.to_str().ok()).unwrap_or_default();
-                let body =
-                    serde_json::from_slice(response.body()).map_err(|_| unavailable("it is not JSON"))?;
-                Ok((body, links.contains("rel=\"next\"")))
+                Ok((body.ok_or_else(|| unavailable("it is not JSON"))?, links.contains("rel=\"next\"")))
             }
             StatusCode::UNAUTHORIZED => Err(LoginError::invalid("GitHub has revoked the user's token")),
-            _ if is_throttled => Err(unavailable("the rate limit is exceeded")),
-            status => {
+            // GitHub's own refusals are JSON, unlike those of a proxy or a maintenance page.
+            status @ (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) if body.is_some() => {
                 tracing::warn!(path, %status, "GitHub withholds claims; check the login's scopes");
                 Ok((Value::Null, false))
             }
+            status => Err(unavailable(Outage::Status(status))),
         }
     }
 }

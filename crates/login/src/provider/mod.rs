@@ -5,6 +5,7 @@ mod github;
 mod github_claims;
 pub(crate) mod oauth;
 mod oidc;
+mod throttle;
 mod transport;
 
 use piko_net::tls::LiveClientTls;

@@ -64,7 +64,7 @@ impl Client {
             ("code_verifier", grant.verifier),
             ("redirect_uri", grant.redirect_uri),
         ];
-        self.request(endpoint, &params).await.map_err(|error| match error {
+        self.request(endpoint, &params, None).await.map_err(|error| match error {
             TokenError::Refused(code) if matches!(&*code, "invalid_grant" | "bad_verification_code") => {
                 LoginError::invalid("the provider rejected the login as expired or already used")
             }
@@ -76,15 +76,25 @@ impl Client {
     }
 
     /// Any refusal ends the session. Providers disagree on its code: Dex sends `invalid_request`.
-    pub(super) async fn refresh(&self, endpoint: &TokenEndpoint, token: &str) -> Result<Tokens, LoginError> {
+    pub(super) async fn refresh(
+        &self,
+        endpoint: &TokenEndpoint,
+        token: &str,
+        subject: Option<&str>,
+    ) -> Result<Tokens, LoginError> {
         let params = [("grant_type", "refresh_token"), ("refresh_token", token)];
-        self.request(endpoint, &params).await.map_err(|error| match error {
+        self.request(endpoint, &params, subject).await.map_err(|error| match error {
             TokenError::Refused(code) => LoginError::invalid(failed(&code)),
             TokenError::Outage(cause) => LoginError::unavailable(failed(&cause)),
         })
     }
 
-    async fn request(&self, endpoint: &TokenEndpoint, params: &[(&str, &str)]) -> Result<Tokens, TokenError> {
+    async fn request(
+        &self,
+        endpoint: &TokenEndpoint,
+        params: &[(&str, &str)],
+        subject: Option<&str>,
+    ) -> Result<Tokens, TokenError> {
         let mut head =
             Request::post(endpoint.url.as_str()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let (mut params, secret) = (params.to_vec(), self.secret.expose());
@@ -98,7 +108,7 @@ impl Client {
             head = head.header(AUTHORIZATION, format!("Basic {credentials}"));
         }
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(params).finish();
-        let response = self.transport.send(head, form.into()).await;
+        let response = self.transport.send(head, form.into(), subject).await;
         let response = response.map_err(|outage| TokenError::Outage(outage.to_string()))?;
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let text = |name: &str| body[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);

@@ -46,7 +46,7 @@ impl Oidc {
 
     pub(super) async fn refresh(&self, session: &Session, token: &str) -> Result<Session, LoginError> {
         let metadata = self.metadata(None).await?;
-        let tokens = self.client.refresh(&metadata.token_endpoint, token).await?;
+        let tokens = self.client.refresh(&metadata.token_endpoint, token, session.subject()).await?;
         let refresh = next_refresh(&tokens, Some(token));
         match self.renew_profile(&metadata, session, &tokens).await {
             Ok(profile) => {
@@ -101,7 +101,11 @@ impl Oidc {
         subject: Option<&Value>,
     ) -> Result<Option<Claims>, LoginError> {
         let Some(url) = &metadata.userinfo_url else { return Ok(None) };
-        let response = self.client.transport.get(url.as_str(), Some(&tokens.access_token)).await;
+        let response = self
+            .client
+            .transport
+            .get(url.as_str(), Some(&tokens.access_token), subject.and_then(Value::as_str))
+            .await;
         let response = response
             .map_err(|outage| LoginError::unavailable(format!("UserInfo request failed: {outage}")))?;
         let status = response.status();

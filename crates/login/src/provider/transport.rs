@@ -8,10 +8,15 @@ use http::{Request, Response, StatusCode, request};
 use piko_net::http_client::{HttpClient, HttpError, Limits};
 use piko_net::tls::LiveClientTls;
 
+use super::throttle::{Pauses, requested_pause};
+
 /// A browser waits for these requests. The largest responses list a user's groups.
 const LIMITS: Limits = Limits { timeout: Duration::from_secs(10), max_body: 1 << 20 };
 
-pub(super) struct Transport(HttpClient);
+pub(super) struct Transport {
+    client: HttpClient,
+    pauses: Pauses,
+}
 
 /// The provider has not decided on a request. Any other response is its decision.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +25,8 @@ pub(super) enum Outage {
     Http(#[from] HttpError),
     #[error("status {0}")]
     Status(StatusCode),
+    #[error("the provider is rate limiting requests for another {}s", .0.as_secs())]
+    Throttled(Duration),
     #[error("cannot build the request: {0}")]
     Request(#[from] http::Error),
 }
@@ -27,19 +34,37 @@ pub(super) enum Outage {
 impl Transport {
     /// Follows no redirect, which could forward a code or the client secret to another server.
     pub(super) fn new(tls: LiveClientTls) -> Transport {
-        Transport(HttpClient::new(tls, LIMITS).without_redirects())
+        Transport { client: HttpClient::new(tls, LIMITS).without_redirects(), pauses: Pauses::default() }
     }
 
-    pub(super) async fn get(&self, url: &str, access_token: Option<&str>) -> Result<Response<Bytes>, Outage> {
+    pub(super) async fn get(
+        &self,
+        url: &str,
+        access_token: Option<&str>,
+        subject: Option<&str>,
+    ) -> Result<Response<Bytes>, Outage> {
         let request = match access_token {
             Some(token) => Request::get(url).header(AUTHORIZATION, format!("Bearer {token}")),
             None => Request::get(url),
         };
-        self.send(request, Bytes::new()).await
+        self.send(request, Bytes::new(), subject).await
     }
 
-    pub(super) async fn send(&self, head: request::Builder, body: Bytes) -> Result<Response<Bytes>, Outage> {
-        let response = self.0.send(head.header(ACCEPT, "application/json").body(body)?).await?;
+    /// `subject` is the user that the request is for, if known. Nothing is sent during their pause.
+    pub(super) async fn send(
+        &self,
+        head: request::Builder,
+        body: Bytes,
+        subject: Option<&str>,
+    ) -> Result<Response<Bytes>, Outage> {
+        if let Some(pause) = subject.and_then(|subject| self.pauses.remaining(subject)) {
+            return Err(Outage::Throttled(pause));
+        }
+        let response = self.client.send(head.header(ACCEPT, "application/json").body(body)?).await?;
+        if let Some(pause) = requested_pause(&response) {
+            subject.into_iter().for_each(|subject| self.pauses.start(subject, pause));
+            return Err(Outage::Throttled(pause));
+        }
         match response.status() {
             status if status.is_server_error() || matches!(status.as_u16(), 408 | 429) => {
                 Err(Outage::Status(status))

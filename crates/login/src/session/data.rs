@@ -17,6 +17,10 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    pub(crate) fn subject(&self) -> Option<&str> {
+        self.profile.claims.get("sub")?.as_str()
+    }
+
     /// Whether the claims have outlived their access token, and so admit no request.
     pub(crate) fn is_stale(&self, now: u64) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| now >= refresh.expires)
