@@ -140,7 +140,11 @@ impl Guard {
         // Always, because the connection that the token opens is checked against later revocations.
         claims.fingerprint = claims.id().is_none().then(|| fingerprint(token).into());
         let admitted = self.scope.admit(selection, claims)?;
-        if admitted.claims.as_ref().is_some_and(|claims| self.revocations.load().revokes(claims)) {
+        if admitted
+            .claims
+            .as_ref()
+            .is_some_and(|claims| self.revocations.load().revokes(claims, admitted.tenant.as_ref()))
+        {
             return Err(Denied::Revoked);
         }
         // `x-piko-authorization` is never forwarded, regardless of this setting.

@@ -1,6 +1,6 @@
 //! Revoked tokens.
 //!
-//! Lists merge without coordination: an entry only ever widens, and disappears only by expiring.
+//! Lists merge without coordination: the times of an entry only ever advance, and it disappears only by expiring.
 
 use std::collections::HashMap;
 
@@ -24,7 +24,7 @@ pub enum RevocationKind {
     Id,
     /// The `sub` claim, in tokens issued up to the time of the revocation.
     Subject,
-    /// The [`fingerprint`] of a token that has no `jti`.
+    /// The [`fingerprint`] of a token that has no `jti`. See also [`Revocation::of_tenant`].
     Fingerprint,
 }
 
@@ -41,11 +41,53 @@ pub struct Revocation {
     pub revoked_at: u64,
     /// When the last matching token expires, if known.
     pub expires_at: Option<u64>,
+    /// When it was last extended to tokens that are issued later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked_at: Option<u64>,
+    /// When that block was last lifted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifted_at: Option<u64>,
 }
 
 impl Revocation {
     /// Maximum length of `value` in bytes. OpenID Connect limits subjects to 255.
     pub const MAX_VALUE_LEN: usize = 255;
+
+    /// An entry without a tenant, an expiry or a block.
+    pub fn new(kind: RevocationKind, value: String, revoked_at: u64) -> Revocation {
+        Revocation {
+            kind,
+            value,
+            tenant: None,
+            revoked_at,
+            expires_at: None,
+            blocked_at: None,
+            lifted_at: None,
+        }
+    }
+
+    /// An entry for all tokens of a tenant so far. It is encoded as a fingerprint that equals the tenant's ID, because
+    /// 0.4.0 refuses a whole list, from a peer or from disk, that has an unknown kind.
+    pub fn of_tenant(tenant: TenantId, revoked_at: u64) -> Revocation {
+        let entry = Revocation::new(RevocationKind::Fingerprint, tenant.as_str().to_owned(), revoked_at);
+        Revocation { tenant: Some(tenant), ..entry }
+    }
+
+    /// Whether it was made by [`Revocation::of_tenant`].
+    pub fn is_whole_tenant(&self) -> bool {
+        self.kind == RevocationKind::Fingerprint
+            && self.tenant.as_ref().is_some_and(|id| id.as_str() == self.value)
+    }
+
+    /// Whether it names a holder of tokens, who may get new ones.
+    pub fn names_holder(&self) -> bool {
+        self.kind == RevocationKind::Subject || self.is_whole_tenant()
+    }
+
+    /// Whether it also refuses new tokens. A block wins a tie.
+    pub fn is_blocked(&self) -> bool {
+        self.blocked_at.is_some() && self.blocked_at >= self.lifted_at
+    }
 
     /// Whether `value` is short enough to store and safe to print.
     pub fn is_valid(&self) -> bool {
@@ -67,9 +109,16 @@ impl Revocation {
         if self.kind != RevocationKind::Subject {
             return same_tenant || self.tenant.is_none();
         }
-        // A token without `iat` cannot show that it is newer.
-        let issued_at = claims.json().get("iat").and_then(Value::as_f64);
-        same_tenant && issued_at.is_none_or(|at| at as u64 <= self.revoked_at)
+        same_tenant && self.covers_issue_time(claims)
+    }
+
+    fn covers_issue_time(&self, claims: &Claims) -> bool {
+        match claims.json().get("iat").and_then(Value::as_f64) {
+            _ if self.is_blocked() => true,
+            Some(issued_at) => issued_at as u64 <= self.revoked_at,
+            // It cannot show that it is newer. But a tenant whose issuer omits `iat` needs a way back.
+            None => !(self.is_whole_tenant() && self.lifted_at > Some(self.revoked_at)),
+        }
     }
 
     fn digest(&self) -> u128 {
@@ -100,6 +149,8 @@ impl RevocationList {
         if let Some(known) = entries.iter_mut().find(|known| known.has_key_of(&entry)) {
             self.digest ^= known.digest();
             known.revoked_at = known.revoked_at.max(entry.revoked_at);
+            known.blocked_at = known.blocked_at.max(entry.blocked_at);
+            known.lifted_at = known.lifted_at.max(entry.lifted_at);
             known.expires_at = known.expires_at.zip(entry.expires_at).map(|(a, b)| a.max(b));
             self.digest ^= known.digest();
             return;
@@ -129,8 +180,12 @@ impl RevocationList {
         self.digest
     }
 
-    /// Whether the token is revoked.
-    pub fn revokes(&self, claims: &Claims) -> bool {
+    /// Whether the token is revoked. It acts for `tenant`, which need not be its own.
+    pub fn revokes(&self, claims: &Claims, tenant: Option<&TenantId>) -> bool {
+        let has_tenant = |tenant: &TenantId| {
+            let mut entries = self.by_value.get(tenant.as_str()).into_iter().flatten();
+            entries.any(|entry| entry.is_whole_tenant() && entry.covers_issue_time(claims))
+        };
         let has = |kind: RevocationKind, value: Option<&str>| {
             let entries = value.and_then(|value| self.by_value.get(value));
             entries.into_iter().flatten().any(|entry| entry.kind == kind && entry.applies_to(claims))
@@ -138,7 +193,8 @@ impl RevocationList {
         self.count > 0
             && (has(RevocationKind::Id, claims.id())
                 || has(RevocationKind::Subject, claims.subject())
-                || has(RevocationKind::Fingerprint, claims.fingerprint.as_deref()))
+                || has(RevocationKind::Fingerprint, claims.fingerprint.as_deref())
+                || claims.tenant().into_iter().chain(tenant).any(has_tenant))
     }
 }
 
@@ -162,12 +218,12 @@ mod tests {
     use crate::claims::Payload;
 
     fn entry(kind: RevocationKind, revoked_at: u64, expires_at: Option<u64>) -> Revocation {
-        Revocation { kind, value: "a".into(), tenant: None, revoked_at, expires_at }
+        Revocation { expires_at, ..Revocation::new(kind, "a".into(), revoked_at) }
     }
 
     fn revokes(entry: Revocation, claims: Value) -> bool {
         let claims = serde_json::from_value::<Payload>(claims).unwrap().claims(false, Duration::ZERO);
-        RevocationList::from_iter([entry]).revokes(&claims)
+        RevocationList::from_iter([entry]).revokes(&claims, None)
     }
 
     #[test]

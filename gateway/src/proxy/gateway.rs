@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use piko_auth::{Claims, Denied};
 use piko_body::BodyStream;
 use piko_policy::Failure;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::shutdown::StreamTracker;
+use piko_wire::TenantId;
 use pingora_error::Result;
 use pingora_proxy::Session;
 use tokio::sync::watch;
@@ -21,7 +23,7 @@ use super::local_reply::LocalReply;
 use crate::config::ProxyConfig;
 use crate::downstream::client::Client;
 use crate::metrics::Metrics;
-use crate::replicated::revocation::Revocations;
+use crate::replicated::revocation::{Holder, Revocations};
 use crate::route::Router;
 use crate::runtime::phase::Phase;
 use crate::snapshot::Snapshot;
@@ -69,6 +71,20 @@ impl Gateway {
     pub(super) fn close_if_draining(&self, client: &Client) {
         if self.is_draining() {
             client.set_keep_alive(false);
+        }
+    }
+
+    /// Runs `work`, for an endpoint of `tenant`, unless the token's access is withdrawn first.
+    pub(super) async fn while_authorized<T>(
+        &self,
+        claims: &Claims,
+        tenant: Option<&TenantId>,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Denied> {
+        tokio::select! {
+            biased;
+            () = self.revocations.revoked(claims, tenant, Holder::Client) => Err(Denied::Revoked),
+            result = work => Ok(result),
         }
     }
 

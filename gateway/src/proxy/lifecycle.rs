@@ -99,7 +99,7 @@ impl ProxyHttp for Gateway {
     async fn proxy_upstream_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
         let mut admitted = ctx.admitted.take().ok_or_else(|| Failure::Internal.into_error())?;
         ctx.connection = connection::observe_request(session.req_header());
-        let claims = admitted.claims.take();
+        let token = admitted.claims.take().map(|claims| (claims, admitted.route.endpoint.tenant.clone()));
         let is_udp_flow = ctx.head.is_udp_flow();
         let forwarding = boxed(|| forward(self, session, ctx, &mut admitted));
         debug_assert!(size_of_val(&*forwarding) <= MAX_FORWARD_FUTURE, "{}", size_of_val(&*forwarding));
@@ -110,8 +110,8 @@ impl ProxyHttp for Gateway {
             }
             self.streams.track(forwarding).await.unwrap_or_else(|| Err(Failure::Draining.into_error()))
         };
-        match claims {
-            Some(claims) => boxed(|| self.revocations.until_revoked(&claims, forwarding))
+        match &token {
+            Some((claims, tenant)) => boxed(|| self.while_authorized(claims, tenant.as_ref(), forwarding))
                 .await
                 .map_err(|denied| Failure::Denied(denied).into_error())??,
             None => forwarding.await?,

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::timer::sleep;
-use crate::replicated::revocation::Revocations;
+use crate::replicated::revocation::{Holder, Revocations};
 
 /// How long before token expiry an agent is asked to reconnect. In-flight requests have this long to finish.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30);
@@ -111,7 +111,9 @@ impl Grant {
     pub(super) async fn ended(&self, revocations: &Revocations, leave: CancellationToken) -> TokenEnd {
         match &self.token {
             // Boxed for the reason given in `timer.rs`.
-            Some(token) => Box::pin(follow(token.subscribe(), revocations, leave)).await,
+            Some(token) => {
+                Box::pin(follow(token.subscribe(), self.tenant.as_ref(), revocations, leave)).await
+            }
             None => std::future::pending().await,
         }
     }
@@ -119,6 +121,7 @@ impl Grant {
 
 async fn follow(
     mut tokens: watch::Receiver<Token>,
+    tenant: Option<&TenantId>,
     revocations: &Revocations,
     leave: CancellationToken,
 ) -> TokenEnd {
@@ -126,7 +129,7 @@ async fn follow(
         let token = tokens.borrow_and_update().clone();
         tokio::select! {
             biased;
-            () = revocations.revoked(&token.claims) => return TokenEnd::Revoked,
+            () = revocations.revoked(&token.claims, tenant, Holder::Agent) => return TokenEnd::Revoked,
             () = expiry(&token, &leave) => return TokenEnd::Expired,
             Ok(()) = tokens.changed() => {}
         }

@@ -3,8 +3,6 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use piko_auth::Revocation;
-use piko_wire::TenantId;
 use serde_json::{Value, json};
 
 use crate::commands::client::admin::{Admin, AdminArgs};
@@ -32,17 +30,18 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn format_list(response: Value) -> anyhow::Result<String> {
-    let entries: Vec<Revocation> = serde_json::from_value(response).context("read the revocations")?;
+    let entries: Vec<Value> = serde_json::from_value(response).context("read the revocations")?;
     if entries.is_empty() {
         return Ok("no token is revoked\n".to_owned());
     }
     let rows = entries.iter().map(|entry| {
         json!({
-            "kind": entry.kind,
-            "value": entry.value,
-            "tenant": entry.tenant.as_ref().map_or("-", TenantId::as_str),
-            "revoked": timestamp(entry.revoked_at),
-            "expires": entry.expires_at.map_or_else(|| "never".to_owned(), timestamp),
+            "kind": entry["kind"],
+            "value": entry["value"],
+            "tenant": entry["tenant"].as_str().unwrap_or("-"),
+            "revoked": entry["revoked_at"].as_u64().map(timestamp),
+            "expires": entry["expires_at"].as_u64().map_or_else(|| "never".to_owned(), timestamp),
+            "blocked": if entry["blocked"] == true { "yes" } else { "no" },
         })
     });
     Ok(table(&rows.collect::<Value>(), Look::of_stdout()))

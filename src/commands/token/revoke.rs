@@ -15,9 +15,11 @@ use crate::commands::support::{process, secrets};
 /// Revoke tokens on all nodes, and close their tunnels.
 #[derive(clap::Args)]
 #[command(
-    group(clap::ArgGroup::new("selector").required(true).args(["file", "id", "subject"])),
+    group(clap::ArgGroup::new("selector").args(["file", "id", "subject"])),
+    group(clap::ArgGroup::new("tokens").required(true).multiple(true).args(["file", "id", "subject", "tenant"])),
     after_help = "Examples: PIKO_STATUS_TOKEN=… piko token revoke agent.token\n          \
-                  PIKO_STATUS_TOKEN=… piko token revoke --subject device-17 --tenant acme\n\
+                  PIKO_STATUS_TOKEN=… piko token revoke --subject device-17 --tenant acme\n          \
+                  PIKO_STATUS_TOKEN=… piko token revoke --tenant acme --block\n\
                   A revocation cannot be undone; issue a new token instead.\n\
                   Exit codes: 1 a node did not confirm or save it, 69 node unreachable, 77 admin token missing or rejected"
 )]
@@ -31,12 +33,19 @@ pub(crate) struct Args {
     /// Revoke all tokens issued until now with this subject (sub).
     #[arg(long, value_name = "TEXT")]
     subject: Option<String>,
-    /// Tenant of the tokens. Default: the default tenant for a subject, otherwise any tenant.
+    /// Tenant of the tokens; alone, revoke all its tokens issued until now. Default: the default tenant for a subject,
+    /// otherwise any tenant.
     #[arg(long, value_name = "TEXT")]
     tenant: Option<String>,
     /// Time within which the tokens expire, such as 30d; the revocation is then dropped. Default: keep it forever.
     #[arg(long, value_name = "TIME", value_parser = secrets::parse_lifetime, conflicts_with = "file")]
     expires: Option<Duration>,
+    /// Also refuse new tokens of the subject or tenant, until --lift.
+    #[arg(long, conflicts_with_all = ["file", "id", "expires"])]
+    block: bool,
+    /// Lift a block. Tokens issued before it stay revoked.
+    #[arg(long, conflicts_with_all = ["file", "id", "expires", "block"])]
+    lift: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -48,17 +57,18 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (kind, value, expires_at) = selector(&args)?;
     let expires_at = expires_at.map(|at| at.to_string());
     let mut query = vec![(kind, value.as_str())];
-    query.extend(args.tenant.as_deref().map(|tenant| ("tenant", tenant)));
+    query.extend(args.tenant.as_deref().filter(|_| kind != "tenant").map(|tenant| ("tenant", tenant)));
+    query.extend(args.block.then_some(("block", "true")));
+    query.extend(args.lift.then_some(("lift", "true")));
     query.extend(expires_at.as_deref().map(|at| ("expires_at", at)));
     let admin = Admin::new(args.admin)?;
     let response = process::block_on_current_thread(admin.send(Method::POST, "/revocations", &query))??;
 
     let nodes =
         response["nodes"].as_array().context("the response lists no nodes; is this an admin port?")?;
-    let confirmed = nodes.iter().filter(|node| node["storage"].is_string()).count();
     let output = match args.json {
         true => crate::json::pretty(&response)?,
-        false => format!("revoked {kind} {value} on {confirmed} of {} nodes\n", nodes.len()),
+        false => summary(&response["revocation"], nodes, args.lift),
     };
     process::print(output.as_bytes())?;
     for warning in nodes.iter().filter_map(warning) {
@@ -91,7 +101,52 @@ fn selector(args: &Args) -> anyhow::Result<(&'static str, String, Option<u64>)> 
             bail!("--subject is a whole token; pass the file that contains it instead")
         }
         (.., Some(subject)) => Ok(("subject", subject.clone(), expires_at)),
-        (None, None, None) => bail!("specify a token file, --id or --subject"),
+        (None, None, None) => Ok((
+            "tenant",
+            args.tenant.clone().context("specify a token file, --id, --subject or --tenant")?,
+            expires_at,
+        )),
+    }
+}
+
+/// What was revoked, what that closed, and what it leaves open.
+fn summary(entry: &Value, nodes: &[Value], is_lift: bool) -> String {
+    let [kind, value, tenant] =
+        ["kind", "value", "tenant"].map(|key| entry[key].as_str().unwrap_or_default());
+    let scope = match (kind, tenant) {
+        ("tenant", _) => String::new(),
+        ("subject", "") => " of the default tenant".to_owned(),
+        (_, "") => " of any tenant".to_owned(),
+        _ => format!(" of tenant {tenant}"),
+    };
+    let confirmed = nodes.iter().filter(|node| node["storage"].is_string()).count();
+    let target = format!("{kind} {value}{scope} on {confirmed} of {} nodes", nodes.len());
+    if is_lift {
+        return format!("lifted the block of {target}\ntokens issued before the block stay revoked\n");
+    }
+    let counts = ["tunnels", "connections"]
+        .map(|key| nodes.iter().filter_map(|node| node["closed"][key].as_u64()).sum::<u64>());
+    let plural = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    let mut closed = match counts {
+        [0, 0] => "nothing: no tunnel or client connection had such a token".to_owned(),
+        [tunnels, clients] => {
+            format!("{} and {}", plural(tunnels, "tunnel"), plural(clients, "client connection"))
+        }
+    };
+    let silent = nodes.iter().filter(|node| node["closed"].is_null()).count() as u64;
+    if silent == nodes.len() as u64 {
+        closed = "an unknown number of connections: no node sent a count".to_owned();
+    } else if silent > 0 {
+        closed += &format!(" (not counting {} that sent no count)", plural(silent, "node"));
+    }
+    let mut text = format!("revoked {target}\nclosed {closed}\n");
+    if (kind, tenant, counts) == ("subject", "", [0, 0]) {
+        text += "for a subject of another tenant, add --tenant; `piko agents` shows each agent's\n";
+    }
+    text + match kind {
+        _ if entry["blocked"] == true => "new tokens are refused until you lift the block with --lift\n",
+        "subject" | "tenant" => "new tokens are still accepted; to refuse them too, add --block\n",
+        _ => "",
     }
 }
 

@@ -222,7 +222,9 @@ async fn revocation_closes_the_connections_of_a_client_on_every_node() {
     let (revoked, other) =
         ([hold(&near, token(1)).await, hold(&far, token(1)).await], hold(&far, token(2)).await);
     setup.write("client", &token(1));
-    assert!(setup.token(&near, &["revoke", &setup.path("client")]).status.success());
+    let output = setup.token(&near, &["revoke", &setup.path("client")]);
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("0 tunnels and 2 client"), "{output:?}");
     for mut stream in revoked {
         assert!(
             crate::plugins::probe::read_until(&mut stream, "\r\n\r\n").await.starts_with("HTTP/1.1 401 ")
@@ -288,4 +290,42 @@ async fn token_as_an_argument_is_rejected_and_not_printed() {
         assert!(!output.status.success() && !format!("{output:?}").contains(token), "{output:?}");
     }
     assert!(!node.program.log().contains(token));
+}
+
+#[tokio::test]
+async fn a_tenant_is_blocked_until_lifted_and_the_command_reports_what_it_closed() {
+    let (setup, service) = (Setup::new(), Service::start("one").await);
+    let mut near = setup.node(None, &[SECRET, &setup.data_dir("near")]);
+    let mut far = setup.node(Some(&near), &[SECRET]);
+    ready(&near).await;
+    ready(&far).await;
+    let issue = |tenant: &str| {
+        sign(json!({ "sub": "hq", "iat": now(), "piko": { "endpoints": ["web"], "tenant": tenant } }))
+    };
+    let revoke = |node: &Node, args: &[&str]| {
+        String::from_utf8(setup.token(node, &[&["revoke"], args].concat()).stdout).unwrap()
+    };
+    let (old, other) = (issue("acme"), issue("globex"));
+    let _agent = agent(piko(), far.upstream, &format!("web/{}", service.addr), &["--connect.token", &old]);
+    eventually("the agent is reachable", || async { (request(&near, &old).await.0 == 200).then_some(()) })
+        .await;
+
+    let output = revoke(&near, &["--subject=hq"]);
+    for part in ["of the default tenant", "closed nothing", "--tenant", "new tokens are still accepted"] {
+        assert!(output.contains(part), "{output}");
+    }
+    assert!(!setup.token(&near, &["revoke", "--subject=hq", "--lift"]).status.success());
+    let output = revoke(&near, &["--tenant=acme", "--block"]);
+    assert!(output.contains("revoked tenant acme on 2 of 2 nodes\nclosed 1 tunnel "), "{output}");
+    assert!(is_revoked(&far, &issue("acme")).await && !is_revoked(&far, &other).await);
+
+    far.program.kill();
+    near.program.kill();
+    near.restart();
+    ready(&near).await;
+    assert!(is_revoked(&near, &issue("acme")).await);
+    revoke(&near, &["--tenant=acme", "--lift"]);
+    assert!(is_revoked(&near, &old).await && !is_revoked(&near, &issue("acme")).await);
+    revoke(&near, &["--tenant=acme", "--subject=hq", "--block"]);
+    assert!(is_revoked(&near, &issue("acme")).await);
 }

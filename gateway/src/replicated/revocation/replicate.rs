@@ -1,7 +1,7 @@
 //! Replication of revocations.
 //!
 //! ```text
-//! POST /piko/v1/node/revoked?ENTRY   → the peer's storage state; ENTRY is percent-encoded JSON
+//! POST /piko/v1/node/revoked?ENTRY   → the peer's confirmation; ENTRY is percent-encoded JSON
 //! GET  /piko/v1/node/revoked?DIGEST  → 204 if the peer's list has that digest, else the list
 //! ```
 //! The node that takes a command pushes it to every other. Like admin commands, revocations cross only links that are
@@ -13,9 +13,10 @@ use async_trait::async_trait;
 use http::{Method, Response, StatusCode};
 use piko_auth::Revocation;
 use piko_wire::NodeId;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tracing::warn;
 
+use super::closed::Closed;
 use super::store::{Revocations, Storage};
 use crate::peer::query::{QueryError, QueryResponse};
 use crate::replicated::anti_entropy::{FANOUT, PeerResponse, Replica, Replicator, argument, status};
@@ -28,7 +29,40 @@ pub(crate) struct NodeResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     storage: Option<Storage>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    closed: Option<Closed>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Push {
+    #[serde(flatten)]
+    entry: Revocation,
+    /// Whether the sender reads [`Confirmation::Report`].
+    #[serde(default)]
+    report: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Confirmation {
+    Report {
+        storage: Storage,
+        closed: Closed,
+    },
+    /// From or to 0.4.0 and earlier.
+    Stored(Storage),
+}
+
+impl NodeResult {
+    fn new(id: NodeId, result: Result<Confirmation, String>) -> NodeResult {
+        let (storage, closed, error) = match result {
+            Ok(Confirmation::Report { storage, closed }) => (Some(storage), Some(closed), None),
+            Ok(Confirmation::Stored(storage)) => (Some(storage), None, None),
+            Err(error) => (None, None, Some(error)),
+        };
+        NodeResult { id, storage, closed, error }
+    }
 }
 
 #[async_trait]
@@ -70,19 +104,21 @@ impl Replica for Revocations {
 impl Replicator<Revocations> {
     /// Enforces a revocation here and on every active node. This node's result comes first.
     pub(crate) async fn revoke(&self, entry: &Revocation) -> Vec<NodeResult> {
-        Revocations::merge(&self.local, vec![entry.clone()]);
-        let json = serde_json::to_string(entry).unwrap_or_default();
-        let (storage, responses) = tokio::join!(self.local.save(), self.announce(Revocations::PATH, &json));
-        let mut results = vec![NodeResult { id: self.peers.local_id(), storage: Some(storage), error: None }];
+        let merged = Revocations::merge(&self.local, vec![entry.clone()]);
+        let json = serde_json::to_string(&Push { entry: entry.clone(), report: true }).unwrap_or_default();
+        let (storage, closed, responses) =
+            tokio::join!(self.local.save(), merged.closed(), self.announce(Revocations::PATH, &json));
+        let mut results =
+            vec![NodeResult::new(self.peers.local_id(), Ok(Confirmation::Report { storage, closed }))];
         for (id, response) in responses {
             let result = match response {
                 Err(error) if !self.is_enabled => Err(format!("{error}, or revoke on each node")),
-                response => response.and_then(|response| confirmation(&response)),
+                response => response.and_then(|response| confirmation(&response, entry)),
             };
             if let Err(error) = &result {
                 warn!(node.id = %id, %error, "a node did not confirm a revocation");
             }
-            results.push(NodeResult { id, storage: result.as_ref().ok().copied(), error: result.err() });
+            results.push(NodeResult::new(id, result));
         }
         results
     }
@@ -105,17 +141,31 @@ impl Replicator<Revocations> {
     }
 
     async fn handle_push(&self, json: &str) -> PeerResponse {
-        let Ok(entry) = serde_json::from_str(json) else { return status(StatusCode::BAD_REQUEST) };
-        if !Revocations::merge(&self.local, vec![entry]) {
+        let Ok(Push { entry, report }) = serde_json::from_str(json) else {
+            return status(StatusCode::BAD_REQUEST);
+        };
+        let merged = Revocations::merge(&self.local, vec![entry]);
+        if !merged.is_complete {
             return status(StatusCode::CONFLICT);
         }
-        Response::new(serde_json::to_vec(&self.local.save().await).unwrap_or_default().into())
+        let (storage, closed) = tokio::join!(self.local.save(), merged.closed());
+        let confirmation =
+            if report { Confirmation::Report { storage, closed } } else { Confirmation::Stored(storage) };
+        Response::new(serde_json::to_vec(&confirmation).unwrap_or_default().into())
     }
 }
 
-fn confirmation(response: &QueryResponse) -> Result<Storage, String> {
+fn confirmation(response: &QueryResponse, entry: &Revocation) -> Result<Confirmation, String> {
     match response.status {
-        StatusCode::OK => serde_json::from_slice(&response.body).map_err(|_| "malformed response".into()),
+        StatusCode::OK => match serde_json::from_slice(&response.body) {
+            Ok(Confirmation::Stored(_)) if entry.is_whole_tenant() => {
+                Err("its version cannot revoke a whole tenant, and accepts its tokens; upgrade it".into())
+            }
+            Ok(Confirmation::Stored(_)) if entry.is_blocked() => {
+                Err("its version cannot block, and accepts new tokens; upgrade it".into())
+            }
+            result => result.map_err(|_| "malformed response".into()),
+        },
         StatusCode::NOT_FOUND => Err("its version does not support revocation; upgrade it".into()),
         StatusCode::CONFLICT => Err("its revocation list is full".into()),
         status => Err(format!("responded with {status}")),

@@ -6,10 +6,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use piko_auth::{Claims, Revocation, RevocationList};
+use piko_wire::TenantId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
+use super::closed::{Holder, Merged, Version};
 use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 /// Entries above which the admin command is refused. The whole list has to fit in one peer response.
@@ -38,7 +40,7 @@ pub(crate) struct Revocations {
     list: Arc<ArcSwap<RevocationList>>,
     /// Serializes changes to `list`.
     update: Mutex<()>,
-    changes: watch::Sender<()>,
+    version: ArcSwap<watch::Sender<Version>>,
     file: Option<Arc<Mutex<ListFile>>>,
 }
 
@@ -74,30 +76,21 @@ impl Revocations {
         self.list.load_full()
     }
 
-    /// Waits until the token is revoked.
-    pub(crate) async fn revoked(&self, claims: &Claims) {
-        let mut changes = self.changes.subscribe();
-        while !self.current().revokes(claims) {
-            // Cannot fail: `self` holds the sender.
-            let _ = changes.changed().await;
+    /// Waits until the token, which acts for `tenant`, is revoked. The caller must then close its connection.
+    pub(crate) async fn revoked(&self, claims: &Claims, tenant: Option<&TenantId>, holder: Holder) {
+        let mut previous: Option<watch::Receiver<Version>> = None;
+        loop {
+            let version = self.version.load().subscribe();
+            if self.list.load().revokes(claims, tenant) {
+                return previous.iter().for_each(|version| version.borrow().record(holder));
+            }
+            // Cannot fail: a version is marked before its sender is dropped.
+            let _ = previous.insert(version).wait_for(|version| version.is_replaced).await;
         }
     }
 
-    /// Runs `work` unless the token is revoked first.
-    pub(crate) async fn until_revoked<T>(
-        &self,
-        claims: &Claims,
-        work: impl Future<Output = T>,
-    ) -> Result<T, piko_auth::Denied> {
-        tokio::select! {
-            biased;
-            () = self.revoked(claims) => Err(piko_auth::Denied::Revoked),
-            result = work => Ok(result),
-        }
-    }
-
-    /// Enforces the entries that are valid and not expired. Returns `false` if some did not fit.
-    pub(super) fn merge(&self, entries: Vec<Revocation>) -> bool {
+    /// Enforces the entries that are valid and not expired.
+    pub(super) fn merge(&self, entries: Vec<Revocation>) -> Merged {
         let _update = self.update.lock();
         let (before, now) = (self.current(), unix_time().as_secs());
         let mut list = RevocationList::clone(&before);
@@ -112,11 +105,13 @@ impl Revocations {
         if dropped > 0 {
             warn!(dropped, "the revocation list is full; rotate the signing key instead");
         }
-        if list.digest() != before.digest() {
+        let replaced = (list.digest() != before.digest()).then(|| {
             self.list.store(Arc::new(list));
-            self.changes.send_replace(());
-        }
-        dropped == 0
+            let version = self.version.swap(Arc::default());
+            version.send_modify(|version| version.is_replaced = true);
+            version
+        });
+        Merged { is_complete: dropped == 0, replaced }
     }
 
     pub(super) fn remove_expired(&self) {
@@ -172,7 +167,7 @@ mod tests {
     use super::*;
 
     fn entry(value: &str, expires_at: Option<u64>) -> Revocation {
-        Revocation { kind: RevocationKind::Id, value: value.into(), tenant: None, revoked_at: 1, expires_at }
+        Revocation { expires_at, ..Revocation::new(RevocationKind::Id, value.into(), 1) }
     }
 
     #[test]
