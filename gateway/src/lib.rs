@@ -25,6 +25,7 @@ mod route;
 mod runtime;
 mod simulator;
 mod snapshot;
+mod tenants;
 mod upstream;
 
 pub use admin::{AdminCommand, ReloadReport, ReloadResult};

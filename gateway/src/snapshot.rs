@@ -13,6 +13,7 @@ use crate::dynamic::Overlay;
 use crate::plugins::LiveChain;
 use crate::replicated::reservations::ReservationTable;
 use crate::route::limiter::Limiter;
+use crate::tenants::Tenants;
 
 /// A node's current snapshot.
 pub(crate) type Current = Arc<ArcSwap<Snapshot>>;
@@ -42,6 +43,8 @@ pub(crate) struct Guards {
     pub(crate) clients: Arc<Guard>,
     pub(crate) agents: Arc<Guard>,
     pub(crate) operators: Arc<Guard>,
+    /// Set when the snapshot takes effect, since it depends on the previous one.
+    pub(crate) tenants: Arc<Tenants>,
 }
 
 /// The part of the configuration that policies are compiled from.

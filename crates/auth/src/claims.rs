@@ -25,6 +25,8 @@ pub struct Claims {
     all: Map<String, Value>,
     /// Set for a token without an ID.
     pub(super) fingerprint: Option<Box<str>>,
+    /// Identifies the key that verified the token.
+    pub(super) key_hash: u64,
 }
 
 /// The endpoints that a token permits. A wildcard (`*.s3`) covers every endpoint below it.
@@ -124,7 +126,7 @@ impl Payload {
             _ => Endpoints::default(),
         };
         let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds.saturating_add(leeway)));
-        Claims { endpoints, tenant, tenants, hosts, ports, expires, all, fingerprint: None }
+        Claims { endpoints, tenant, tenants, hosts, ports, expires, all, fingerprint: None, key_hash: 0 }
     }
 }
 

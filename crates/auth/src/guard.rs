@@ -10,7 +10,7 @@ use piko_wire::{TenantId, headers};
 use super::jwks::Jwks;
 use super::revocation::{RevocationList, fingerprint};
 use super::tenancy::{AdmittedRequest, KeyScope};
-use super::{AuthConfig, Denied, KeyError, Verifier};
+use super::{AuthConfig, Claims, Denied, KeyError, Verifier};
 
 /// Authenticates the requests of one port.
 pub struct Guard {
@@ -118,6 +118,14 @@ impl Guard {
     /// Makes the guard refuse the tokens in `revocations`, including those added later.
     pub fn set_revocations(&mut self, revocations: Arc<ArcSwap<RevocationList>>) {
         self.revocations = revocations;
+    }
+
+    /// Whether the key, issuer and audience of a token that an earlier guard admitted are still valid for `tenant`.
+    pub async fn trusts(&self, claims: &Claims, tenant: &TenantId) -> bool {
+        match self.tenants.get(tenant).or(self.default_verifier.as_ref()) {
+            Some(verifier) => verifier.trusts(claims).await,
+            None => false,
+        }
     }
 
     /// Authenticates a request. `domain` is the tenant that owns the requested domain.

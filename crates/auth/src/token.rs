@@ -87,6 +87,11 @@ impl Validation {
         if time("nbf")?.is_some_and(|nbf| now + self.nbf_leeway.as_secs_f64() < nbf) {
             return Err(ErrorKind::ImmatureSignature.into());
         }
+        self.check_parties(claims)
+    }
+
+    /// Checks the issuer and the audience.
+    pub(super) fn check_parties(&self, claims: &Map<String, Value>) -> Result<()> {
         expect(claims, "iss", &self.issuer, ErrorKind::InvalidIssuer)?;
         expect(claims, "aud", &self.audience, ErrorKind::InvalidAudience)
     }

@@ -12,7 +12,7 @@ use super::config::{AuthConfig, KeyError};
 use super::denied::Denied;
 use super::jwks::Jwks;
 use super::jwks::key_set::{
-    JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, MIN_WEAK_RSA_BITS, parse, rsa_bits,
+    JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, MIN_WEAK_RSA_BITS, key_hash, parse, rsa_bits,
 };
 use super::jwks::source::parse_endpoint;
 use super::token::{Header, Token, Validation};
@@ -273,6 +273,17 @@ impl Verifier {
         }
     }
 
+    /// See [`Guard::trusts`](super::Guard::trusts).
+    pub(super) async fn trusts(&self, claims: &Claims) -> bool {
+        let signed = |key: &DecodingKey| key_hash(key) == claims.key_hash;
+        self.validation.check_parties(claims.json()).is_ok()
+            && match &self.keys {
+                Keys::Static { hmac, rsa, ecdsa } => [hmac, rsa, ecdsa].into_iter().flatten().any(signed),
+                Keys::Jwks(jwks) => jwks.all_keys().await.iter().any(|key| signed(&key.key)),
+                Keys::Set(keys) => keys.0.iter().any(|key| signed(&key.key)),
+            }
+    }
+
     fn decode_with_any(
         &self,
         token: &Token<'_>,
@@ -300,7 +311,8 @@ impl Verifier {
         key: &DecodingKey,
     ) -> Result<Claims, VerifyError> {
         let payload: Payload = token.verify(algorithm, key).map_err(VerifyError::Invalid)?;
-        let claims = payload.claims(self.allow_all_endpoints, self.validation.exp_leeway);
+        let mut claims = payload.claims(self.allow_all_endpoints, self.validation.exp_leeway);
+        claims.key_hash = key_hash(key);
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
         self.validation.check(claims.json(), now).map_err(VerifyError::Invalid)?;
         Ok(if self.disconnect_on_expiry { claims } else { claims.without_expiry() })

@@ -62,12 +62,12 @@ impl EntryKey {
         &self.0
     }
 
-    pub(super) fn is_tenant(&self) -> bool {
+    pub(crate) fn is_tenant(&self) -> bool {
         self.0.starts_with(TENANTS)
     }
 
     /// The endpoint's name or pattern, or the tenant's ID.
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.0.split_once('/').map_or("", |(_, name)| name)
     }
 }

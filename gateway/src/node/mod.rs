@@ -79,7 +79,8 @@ impl Node {
         let dynamic = LocalCopy::load(&config.dynamic, data_dir.as_ref()).map_err(StartError::Setting)?;
         let overlay = Arc::new(Overlay::at_start(config.clone()).map_err(error::setting)?);
         let revocations = Arc::new(Revocations::load(data_dir.as_ref())?);
-        let guards = Guards::new(&overlay, &[], &revocations)?;
+        let mut guards = Guards::new(&overlay, &[], &revocations)?;
+        guards.tenants = Arc::new(guards.tenants.next(&overlay));
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
         let previous_key = membership::previous_key(&config).await?;

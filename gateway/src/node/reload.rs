@@ -95,6 +95,7 @@ impl Guards {
             clients: ready(Guard::for_clients(&config.proxy.auth, tenants)?),
             agents: ready(agents.with_tenants(dynamic)?),
             operators: ready(Guard::new(&config.admin.auth)?),
+            tenants: Arc::default(),
         })
     }
 

@@ -67,9 +67,16 @@ impl Reloader {
     }
 
     /// Switches every port to a snapshot at once. The services that run beside requests then follow.
-    pub(super) fn switch(&self, snapshot: Snapshot, previous: &Snapshot) -> Arc<Snapshot> {
+    pub(super) fn switch(&self, mut snapshot: Snapshot, previous: &Snapshot) -> Arc<Snapshot> {
+        let before = &previous.guards.tenants;
+        let tenants = Arc::new(before.next(&snapshot.overlay));
+        snapshot.guards.tenants = tenants.clone();
         let snapshot = Arc::new(snapshot);
         self.admin.snapshot.store(snapshot.clone());
+        if tenants.differs_from(before) {
+            tenants.notify();
+            self.admin.reservations.local.release(|id| tenants.may_have_new_owner(id, before));
+        }
         self.router.set_rules((&snapshot.config.health).into());
         self.proxy_tls.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
         self.ports.iter().for_each(|notify| notify());

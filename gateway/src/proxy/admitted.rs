@@ -6,7 +6,7 @@ use std::time::Duration;
 use piko_auth::Claims;
 use piko_body::BodyStream;
 use piko_policy::{AsSent, Destination, Token};
-use piko_wire::RouteId;
+use piko_wire::{RouteId, TenantId};
 
 /// What policies and plugins may still change.
 pub(super) struct Pending {
@@ -38,6 +38,6 @@ pub(super) struct Admitted {
     pub(super) fallbacks: Fallbacks,
     /// For the policy of the listener.
     pub(super) as_sent: AsSent,
-    /// The client's token. The request ends when it is revoked.
-    pub(super) claims: Option<Box<Claims>>,
+    /// The client's token, and the tenant that it was verified for. The request ends when either is withdrawn.
+    pub(super) token: Option<(Box<Claims>, Option<TenantId>)>,
 }

@@ -26,7 +26,7 @@ use crate::metrics::Metrics;
 use crate::replicated::revocation::{Holder, Revocations};
 use crate::route::Router;
 use crate::runtime::phase::Phase;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Current, Snapshot};
 
 /// Per-request timeouts on the client side.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +43,8 @@ pub(crate) struct Gateway {
     pub(super) router: Arc<Router>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) snapshot: Arc<Snapshot>,
+    /// Only for ending a request whose tenant is gone.
+    pub(super) current: Current,
     pub(super) revocations: Arc<Revocations>,
     pub(super) access_log: AccessLog,
     pub(super) traces: Traces,
@@ -74,16 +76,19 @@ impl Gateway {
         }
     }
 
-    /// Runs `work`, for an endpoint of `tenant`, unless the token's access is withdrawn first.
+    /// Runs `work` unless the access of the token, which acts for `tenant`, is withdrawn first. A request without a token
+    /// ends with its tenant's tunnel.
     pub(super) async fn while_authorized<T>(
         &self,
         claims: &Claims,
         tenant: Option<&TenantId>,
         work: impl Future<Output = T>,
     ) -> Result<T, Denied> {
+        let version = self.snapshot.guards.tenants.version(tenant);
         tokio::select! {
             biased;
             () = self.revocations.revoked(claims, tenant, Holder::Client) => Err(Denied::Revoked),
+            () = version.withdrawn(&self.current, claims, tenant, Holder::Client) => Err(Denied::Invalid),
             result = work => Ok(result),
         }
     }

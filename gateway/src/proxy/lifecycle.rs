@@ -99,7 +99,7 @@ impl ProxyHttp for Gateway {
     async fn proxy_upstream_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
         let mut admitted = ctx.admitted.take().ok_or_else(|| Failure::Internal.into_error())?;
         ctx.connection = connection::observe_request(session.req_header());
-        let token = admitted.claims.take().map(|claims| (claims, admitted.route.endpoint.tenant.clone()));
+        let token = admitted.token.take();
         let is_udp_flow = ctx.head.is_udp_flow();
         let forwarding = boxed(|| forward(self, session, ctx, &mut admitted));
         debug_assert!(size_of_val(&*forwarding) <= MAX_FORWARD_FUTURE, "{}", size_of_val(&*forwarding));

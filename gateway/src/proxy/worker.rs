@@ -92,6 +92,7 @@ impl Serving {
             router: parts.router.clone(),
             metrics: parts.metrics.clone(),
             snapshot: snapshot.clone(),
+            current: parts.snapshot.clone(),
             revocations: parts.revocations.clone(),
             access_log: AccessLog::new(&config.access_log, Side::Node),
             traces: parts.traces.clone(),

@@ -1,6 +1,7 @@
-//! The authorization of a tunnel, which lasts until its token expires or is revoked. The agent may replace the token.
+//! The authorization of a tunnel, which lasts until its token expires or is revoked, or its tenant is gone. The agent
+//! may replace the token.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, header};
@@ -10,8 +11,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::shared::Shared;
 use super::timer::sleep;
-use crate::replicated::revocation::{Holder, Revocations};
+use crate::replicated::revocation::Holder;
+use crate::tenants::{TenantVersion, Tenants};
 
 /// How long before token expiry an agent is asked to reconnect. In-flight requests have this long to finish.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30);
@@ -26,12 +29,15 @@ pub(super) struct Grant {
     pub(super) tenant: Option<TenantId>,
     /// `None` on an open port.
     token: Option<watch::Sender<Token>>,
+    end: OnceLock<TokenEnd>,
 }
 
 /// Why a token no longer authorizes its tunnel.
+#[derive(Clone, Copy, PartialEq)]
 pub(super) enum TokenEnd {
     Expired,
     Revoked,
+    TenantGone,
 }
 
 impl TokenEnd {
@@ -39,6 +45,7 @@ impl TokenEnd {
         match self {
             TokenEnd::Expired => "token expired",
             TokenEnd::Revoked => "token revoked",
+            TokenEnd::TenantGone => "tenant deleted or its key removed",
         }
     }
 }
@@ -46,6 +53,8 @@ impl TokenEnd {
 #[derive(Clone)]
 struct Token {
     claims: Arc<Claims>,
+    /// As of the handshake.
+    tenant_version: TenantVersion,
     /// Whether the handshake named the tenant, which selects the keys.
     names_tenant: bool,
     /// Whether the agent's last renewal was accepted, so that it need not reconnect for the next token.
@@ -54,16 +63,17 @@ struct Token {
 }
 
 impl Grant {
-    pub(super) fn new(admitted: AdmittedRequest, handshake: &HeaderMap) -> Grant {
+    pub(super) fn new(admitted: AdmittedRequest, handshake: &HeaderMap, tenants: &Tenants) -> Grant {
         let token = admitted.claims.map(|claims| {
             watch::Sender::new(Token {
                 claims: Arc::from(claims),
+                tenant_version: tenants.version(admitted.tenant.as_ref()),
                 names_tenant: handshake.contains_key(TENANT_ID),
                 renews_in_place: false,
                 next_renewal: Instant::now(),
             })
         });
-        Grant { tenant: admitted.tenant, token }
+        Grant { tenant: admitted.tenant, token, end: OnceLock::new() }
     }
 
     /// The claims of the current token, or `None` on an open port.
@@ -108,30 +118,43 @@ impl Grant {
     }
 
     /// Waits until the tunnel has to close, and returns the reason. Cancelling `leave` asks the agent to reconnect.
-    pub(super) async fn ended(&self, revocations: &Revocations, leave: CancellationToken) -> TokenEnd {
+    pub(super) async fn ended(&self, shared: &Shared, leave: CancellationToken) -> TokenEnd {
         match &self.token {
             // Boxed for the reason given in `timer.rs`.
-            Some(token) => {
-                Box::pin(follow(token.subscribe(), self.tenant.as_ref(), revocations, leave)).await
-            }
+            Some(token) => Box::pin(self.follow(token.subscribe(), shared, leave)).await,
             None => std::future::pending().await,
         }
     }
-}
 
-async fn follow(
-    mut tokens: watch::Receiver<Token>,
-    tenant: Option<&TenantId>,
-    revocations: &Revocations,
-    leave: CancellationToken,
-) -> TokenEnd {
-    loop {
-        let token = tokens.borrow_and_update().clone();
-        tokio::select! {
-            biased;
-            () = revocations.revoked(&token.claims, tenant, Holder::Agent) => return TokenEnd::Revoked,
-            () = expiry(&token, &leave) => return TokenEnd::Expired,
-            Ok(()) = tokens.changed() => {}
+    /// Call it once the tunnel's listeners are closed. If their tenant is gone, nothing stays reserved for them.
+    pub(super) fn release_reservations(&self, shared: &Shared) {
+        if self.end.get() == Some(&TokenEnd::TenantGone) {
+            shared.options.reservations.release(|id| Some(id) == self.tenant.as_ref());
+        }
+    }
+
+    async fn follow(
+        &self,
+        mut tokens: watch::Receiver<Token>,
+        shared: &Shared,
+        leave: CancellationToken,
+    ) -> TokenEnd {
+        let (tenant, revocations) = (self.tenant.as_ref(), &shared.options.revocations);
+        loop {
+            if let Some(end) = self.end.get() {
+                return *end;
+            }
+            let token = tokens.borrow_and_update().clone();
+            let end = tokio::select! {
+                biased;
+                Ok(()) = tokens.changed() => continue,
+                () = token.tenant_version.withdrawn(&shared.snapshot, &token.claims, tenant, Holder::Agent) => {
+                    TokenEnd::TenantGone
+                }
+                () = revocations.revoked(&token.claims, tenant, Holder::Agent) => TokenEnd::Revoked,
+                () = expiry(&token, &leave) => TokenEnd::Expired,
+            };
+            self.end.get_or_init(|| end);
         }
     }
 }

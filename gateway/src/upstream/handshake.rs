@@ -38,7 +38,7 @@ pub(super) async fn authenticate(headers: &HeaderMap, shared: &Shared) -> Result
     }
     let guard = &snapshot.guards.agents;
     match guard.admit(headers, None).await {
-        Ok(admitted) => Ok(Grant::new(admitted, headers)),
+        Ok(admitted) => Ok(Grant::new(admitted, headers, &snapshot.guards.tenants)),
         Err(denied) => Err(Rejection::new(denied.status(), denied.code(), denied.message())),
     }
 }

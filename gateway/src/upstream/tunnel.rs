@@ -86,7 +86,7 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
     let reason = tokio::select! {
         ended = driver.run() => ended.to_string(),
         ended = listeners.serve(&mut sender, &mut receiver) => ended.to_string(),
-        end = agent.admitted.ended(&shared.options.revocations, leave) => end.as_str().to_owned(),
+        end = agent.admitted.ended(shared, leave) => end.as_str().to_owned(),
         never = target.relieve() => match never {},
         () = outage::watch(&target, agent, shared) => {
             shared.options.tunnels.bundles.abort(agent.bundle);
@@ -98,10 +98,11 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
     shared.events.publish(agent.disconnected(reason.clone()));
     info!(agent.addr = %agent.addr, agent.id, reason, "agent disconnected");
     drop(listeners);
+    agent.admitted.release_reservations(shared);
     // Streams may go on over the lanes, for as long as the token allows.
     tokio::select! {
         () = bundle.lanes_closed() => {}
-        _ = agent.admitted.ended(&shared.options.revocations, CancellationToken::new()) => {}
+        _ = agent.admitted.ended(shared, CancellationToken::new()) => {}
     }
 }
 

@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn shedding_skips_tunnels_with_too_many_listeners() {
         let tunnels = Tunnels::default();
-        let grant = Grant::new(AdmittedRequest::anonymous(None), &HeaderMap::new());
+        let grant = Grant::new(AdmittedRequest::anonymous(None), &HeaderMap::new(), &Default::default());
         let agent = Arc::new(Agent::new(([127, 0, 0, 1], 1).into(), grant));
         let [small, large] = [1, 2].map(|id| tunnels.enter(TargetId::test(id), &agent));
         small.set_listeners(2);

@@ -6,6 +6,7 @@ mod failover;
 mod tenants;
 mod undo;
 mod url;
+mod withdrawal;
 
 use std::path::PathBuf;
 

@@ -1,6 +1,7 @@
 //! JSON Web Key Set parsing (RFC 7517).
 
-use std::sync::Arc;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, LazyLock};
 
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
@@ -134,6 +135,16 @@ pub(crate) fn rsa_bits(key: &DecodingKey) -> usize {
     let zeros = modulus.iter().take_while(|byte| **byte == 0).count();
     let significant = &modulus[zeros..];
     significant.first().map_or(0, |first| significant.len() * 8 - first.leading_zeros() as usize)
+}
+
+/// Identifies a key within this process, whether it came from PEM or from a JWK.
+pub(crate) fn key_hash(key: &DecodingKey) -> u64 {
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    let material = match key.kind() {
+        DecodingKeyKind::RsaModulusExponent { n, .. } => &n[..],
+        DecodingKeyKind::SecretOrDer(bytes) => first_integer(bytes).unwrap_or(&bytes[..]),
+    };
+    HASHER.hash_one(material.strip_prefix(&[0_u8]).unwrap_or(material))
 }
 
 /// Like [`rsa_bits`], for a JWK.

@@ -187,6 +187,14 @@ impl Jwks {
         self.known().map(drop).map_err(none)
     }
 
+    /// All keys, after a brief wait for the first fetch.
+    pub(super) async fn all_keys(&self) -> Vec<Arc<JwksKey>> {
+        if self.known().is_err() {
+            let _ = tokio::time::timeout(REFETCH_TIMEOUT, self.fetched_once()).await;
+        }
+        self.keys(None).await.unwrap_or_default()
+    }
+
     /// The candidate keys for a token with that `kid`, or without one.
     ///
     /// # Errors

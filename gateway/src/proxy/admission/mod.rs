@@ -151,7 +151,7 @@ impl<'a> Admission<'a> {
             body: pending.body,
             fallbacks: pending.fallbacks,
             as_sent,
-            claims: pending.token.admitted.claims,
+            token: pending.token.admitted.claims.zip(Some(pending.token.admitted.tenant)),
         })
     }
 

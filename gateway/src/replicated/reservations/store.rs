@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
-use piko_wire::{EndpointKey, NodeId};
+use piko_wire::{EndpointKey, NodeId, TenantId};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::warn;
@@ -274,6 +274,22 @@ impl Reservations {
             self.announce(&mut state);
         }
         returned
+    }
+
+    /// Ends the reservations of some tenants, or a successor would get the traffic to their hosts and ports.
+    pub(crate) fn release(&self, is_gone: impl Fn(&TenantId) -> bool) {
+        let stays = |claim: &Claim| claim.active || !claim.endpoint.tenant.as_ref().is_some_and(&is_gone);
+        let count = |state: &State| {
+            state.local.len() + state.remote.values().map(|remote| remote.claims.len()).sum::<usize>()
+        };
+        let state = &mut *self.state.lock();
+        let before = count(state);
+        state.local.retain(|_, local| stays(&local.claim));
+        state.remote.values_mut().for_each(|remote| remote.claims.retain(stays));
+        if count(state) != before {
+            state.stale = true;
+            self.announce(state);
+        }
     }
 
     /// Applies deferred changes to the table.

@@ -1,0 +1,132 @@
+//! The lifetime of tenants, which bounds that of their tunnels and connections.
+//!
+//! A node may miss a deletion, and see only the next tenant with that ID. So a connection also ends when its tenant no
+//! longer has the key that admitted it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use piko_auth::{AuthConfig, Claims};
+use piko_wire::TenantId;
+use tokio::sync::watch;
+
+use crate::dynamic::Overlay;
+use crate::replicated::revocation::Holder;
+use crate::snapshot::Current;
+
+/// The tenants of one snapshot, from the file and the document.
+#[derive(Default)]
+pub(crate) struct Tenants {
+    by_id: HashMap<TenantId, Tenant>,
+    /// Shared by all snapshots of a node.
+    changes: watch::Sender<()>,
+}
+
+struct Tenant {
+    version: TenantVersion,
+    /// Its own keys, indexed by [`Holder`].
+    keys: [Option<Arc<AuthConfig>>; 2],
+}
+
+/// What a connection remembers of its tenant. The default is that of a tenant that only tokens name.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct TenantVersion {
+    /// Tells apart the tenants that have had one ID.
+    incarnation: Option<u64>,
+    /// Changes with [`Tenant::keys`].
+    keys: [u64; 2],
+}
+
+impl Tenants {
+    /// The tenants of the next snapshot.
+    pub(crate) fn next(&self, overlay: &Overlay) -> Tenants {
+        let entries = overlay.document.iter().flat_map(|document| document.entries());
+        let ids = entries
+            .filter(|(key, _)| key.is_tenant())
+            .filter_map(|(key, _)| key.name().parse::<TenantId>().ok());
+        let mut all: HashMap<TenantId, [Option<&AuthConfig>; 2]> = ids.map(|id| (id, [None; 2])).collect();
+        let dynamic = overlay.agent_tenants.iter().map(|(id, auth)| (id.clone(), auth));
+        for (id, auth) in overlay.config.upstream.tenants().chain(dynamic) {
+            all.entry(id).or_default()[Holder::Agent as usize] = Some(auth);
+        }
+        for (id, tenant) in overlay.config.proxy.tenants() {
+            all.entry(id).or_default()[Holder::Client as usize] = Some(&tenant.auth);
+        }
+        let by_id = all.into_iter().map(|(id, configs)| {
+            let mut keys = self.by_id.get(&id).map(|known| known.keys.clone()).unwrap_or_default();
+            let mut version = self.version(Some(&id));
+            version.incarnation.get_or_insert_with(rand::random);
+            for (holder, auth) in configs.into_iter().enumerate() {
+                let auth = auth.filter(|auth| auth.is_enabled());
+                if auth != keys[holder].as_deref() {
+                    (keys[holder], version.keys[holder]) = (auth.cloned().map(Arc::new), rand::random());
+                }
+            }
+            (id, Tenant { version, keys })
+        });
+        Tenants { by_id: by_id.collect(), changes: self.changes.clone() }
+    }
+
+    pub(crate) fn version(&self, id: Option<&TenantId>) -> TenantVersion {
+        id.and_then(|id| self.by_id.get(id)).map(|tenant| tenant.version).unwrap_or_default()
+    }
+
+    /// Whether a tenant was added or deleted, or has other keys.
+    pub(crate) fn differs_from(&self, other: &Tenants) -> bool {
+        self.by_id.len() != other.by_id.len()
+            || self.by_id.iter().any(|(id, tenant)| tenant.version != other.version(Some(id)))
+    }
+
+    /// Whether the ID may belong to someone else than in `previous`.
+    pub(crate) fn may_have_new_owner(&self, id: &TenantId, previous: &Tenants) -> bool {
+        let (before, now) = (previous.version(Some(id)), self.version(Some(id)));
+        before.is_deleted_in(now) || before.has_other_keys_in(now, Holder::Agent)
+    }
+
+    /// Has all connections check their tenant. Call it once this snapshot is in effect.
+    pub(crate) fn notify(&self) {
+        self.changes.send_replace(());
+    }
+}
+
+impl TenantVersion {
+    fn is_deleted_in(self, now: TenantVersion) -> bool {
+        self.incarnation.is_some() && self.incarnation != now.incarnation
+    }
+
+    fn has_other_keys_in(self, now: TenantVersion, holder: Holder) -> bool {
+        self.keys[holder as usize] != now.keys[holder as usize]
+    }
+
+    /// Waits until the tenant is deleted, or no longer trusts the token.
+    pub(crate) async fn withdrawn(
+        mut self,
+        current: &Current,
+        claims: &Claims,
+        id: Option<&TenantId>,
+        holder: Holder,
+    ) {
+        let Some(id) = id else { return std::future::pending().await };
+        let mut changes = current.load().guards.tenants.changes.subscribe();
+        loop {
+            let now = current.load().guards.tenants.version(Some(id));
+            if self.is_deleted_in(now) {
+                return;
+            }
+            if self.has_other_keys_in(now, holder) {
+                let guard = match holder {
+                    Holder::Agent => current.load().guards.agents.clone(),
+                    Holder::Client => current.load().guards.clients.clone(),
+                };
+                // Boxed, because every tunnel holds this future.
+                if !Box::pin(guard.trusts(claims, id)).await {
+                    return;
+                }
+            }
+            self = now;
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
