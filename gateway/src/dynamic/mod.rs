@@ -9,6 +9,7 @@ mod discarded;
 mod document;
 mod format;
 mod peers;
+mod polls;
 mod redaction;
 mod service;
 mod store;

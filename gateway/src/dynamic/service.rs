@@ -14,6 +14,7 @@ use tracing::{info, warn};
 
 use super::copy::LocalCopy;
 use super::peers;
+use super::polls::Polls;
 use crate::dynamic::{Document, Overlay};
 use crate::replicated::LinkedPeers;
 use crate::snapshot::Current;
@@ -45,6 +46,7 @@ pub(crate) struct Dynamic {
     pub(super) runtime: Handle,
     /// Weak, because it holds the ports, and they hold this.
     publisher: OnceLock<Weak<dyn Publisher>>,
+    pub(crate) polls: Polls,
     joined: Notify,
     is_loaded: watch::Sender<bool>,
     error: parking_lot::Mutex<Option<String>>,
@@ -59,6 +61,7 @@ impl Dynamic {
             uses_store,
             runtime: Handle::current(),
             publisher: OnceLock::new(),
+            polls: Polls::default(),
             joined: Notify::new(),
             is_loaded: watch::Sender::new(false),
             error: parking_lot::Mutex::default(),
@@ -75,10 +78,31 @@ impl Dynamic {
         while !self.start().await {
             sleep(interval().min(STARTUP_INTERVAL)).await;
         }
-        loop {
-            sleep(interval()).await;
-            // The error has been logged, and the next poll is the retry.
-            let _ = self.sync(&mut *self.copy.lock().await).await;
+        let (tenants, tenants_changed) =
+            (|| self.parts.snapshot.load().guards.tenants.clone(), Notify::new());
+        let poll = async {
+            loop {
+                let before = tenants();
+                // The error has been logged, and the next poll is the retry.
+                let _ = self
+                    .polls
+                    .run_next(interval(), async { self.sync(&mut *self.copy.lock().await).await })
+                    .await;
+                if !self.uses_store && tenants().differs_from(&before) {
+                    tenants_changed.notify_one();
+                }
+            }
+        };
+        // Until another node polls, it passes this node's requests to the former tenant's agents.
+        let announce = async {
+            loop {
+                tenants_changed.notified().await;
+                peers::sync_all(&self.parts.peers).await;
+            }
+        };
+        tokio::select! {
+            () = poll => {}
+            () = announce => {}
         }
     }
 

@@ -113,7 +113,11 @@ impl Dynamic {
 
     /// Handles another node's request to read the store. Returns `None` for any other peer request.
     pub(crate) async fn handle_peer_request(self: &Arc<Self>, method: &Method, path: &str) -> Option<Synced> {
-        if (method, path) != (&Method::POST, peers::PATH) || !self.uses_store {
+        if (method, path) != (&Method::POST, peers::PATH) {
+            return None;
+        }
+        if !self.uses_store {
+            self.polls.request();
             return None;
         }
         let this = self.clone();

@@ -216,6 +216,7 @@ impl Node {
             tunnel: Settings { moved: shared.metrics.targets.moved.clone(), ..shared.settings.clone() },
             tls: Acceptor::new(tls.upstream.as_ref())?,
             tunnels,
+            dynamic: dynamic.clone(),
             revocations: revocations.clone(),
             reservations: shared.reservations.clone(),
             rebalance: config.upstream.rebalance.clone(),
@@ -318,7 +319,12 @@ impl Node {
     /// # Errors
     /// Returns an error if a key, error page, policy or plugin is invalid. Nothing changes in that case.
     pub async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
-        self.reloader.reload(config).await
+        let counts = self.reloader.reload(config).await?;
+        let has_document = !self.admin.snapshot.load().overlay.is_waiting();
+        if let Some(dynamic) = self.admin.dynamic.as_ref().filter(|_| has_document) {
+            dynamic.polls.poll_now().await;
+        }
+        Ok(counts)
     }
 
     /// Whether a changed key, given as a dotted path, has no effect yet after the last [`Node::reload`].

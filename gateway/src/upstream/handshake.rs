@@ -3,10 +3,12 @@
 use http::{HeaderMap, StatusCode};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use piko_auth::Denied;
 use piko_net::Conn;
 use piko_tunnel::Settings;
 use piko_tunnel::handshake::Upgrade;
 use piko_tunnel::io::{BoxIo, rewind, websocket};
+use piko_wire::TENANT_ID;
 
 use super::grant::Grant;
 use super::shared::Shared;
@@ -30,14 +32,26 @@ pub(super) async fn authenticate(headers: &HeaderMap, shared: &Shared) -> Result
         let message = "this node is shutting down or drained";
         return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message));
     }
-    let snapshot = shared.snapshot.load_full();
+    let mut snapshot = shared.snapshot.load_full();
     // The tenant's key may be in the document. A 401 would make the agent give up.
     if snapshot.overlay.is_waiting() {
         let message = "this node has not loaded its policies yet";
         return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "policy_unavailable", message));
     }
-    let guard = &snapshot.guards.agents;
-    match guard.admit(headers, None).await {
+    let mut admitted = snapshot.guards.agents.admit(headers, None).await;
+    // The tenant, or its key, may be newer than the last poll.
+    if matches!(admitted, Err(Denied::Invalid | Denied::UnknownTenant))
+        && headers.contains_key(TENANT_ID)
+        && let Some(dynamic) = &shared.options.dynamic
+    {
+        if !dynamic.polls.poll_now().await {
+            let message = "this node is still loading its tenants";
+            return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "policy_unavailable", message));
+        }
+        snapshot = shared.snapshot.load_full();
+        admitted = snapshot.guards.agents.admit(headers, None).await;
+    }
+    match admitted {
         Ok(admitted) => Ok(Grant::new(admitted, headers, &snapshot.guards.tenants)),
         Err(denied) => Err(Rejection::new(denied.status(), denied.code(), denied.message())),
     }

@@ -12,6 +12,7 @@ use super::reloads::Reloads;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
 use crate::config::RebalanceConfig;
+use crate::dynamic::Dynamic;
 use crate::events::Events;
 use crate::metrics::Metrics;
 use crate::replicated::reservations::{Refusal, Reservations};
@@ -32,6 +33,8 @@ pub(crate) struct UpstreamOptions {
     pub(crate) tls: Acceptor,
     /// The open tunnels.
     pub(crate) tunnels: Arc<Tunnels>,
+    /// The source of dynamic tenants.
+    pub(crate) dynamic: Option<Arc<Dynamic>>,
     /// The revoked tokens, whose tunnels close.
     pub(crate) revocations: Arc<Revocations>,
     /// The custom domains and public ports.

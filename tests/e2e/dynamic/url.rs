@@ -175,3 +175,31 @@ async fn a_deleted_tenant_is_closed_on_a_node_that_never_knew_it() {
     cluster.add().ready().await;
     assert_eq!(outcome_with(&cluster.nodes[1], &[host]).await, "policy_unavailable");
 }
+
+#[tokio::test]
+async fn a_new_tenants_agent_and_a_reload_do_not_wait_for_the_interval() {
+    const KEY: &str = "the-secret-of-acmes-agents-0000000";
+    let mut origin = Origin::new("{}");
+    origin.start().await;
+    let mut config = origin.config();
+    config["dynamic"]["interval"] = "1h".into();
+    let cluster = Cluster::start(2, config).await;
+    let document = json!({
+        "proxy": { "tenants": { "acme": { "domains": ["acme.example"] } } },
+        "upstream": { "tenants": [{ "id": "acme", "auth": { "hmac_secret_key": KEY } }] },
+    });
+    origin.write("piko.yaml", &document.to_string());
+    let token = token(KEY, json!({ "piko": { "endpoints": ["shop"] } }));
+    let _agent = cluster.agent(&["shop"], &["--connect.tenant-id=acme", "--connect.token", &token]);
+    eventually("the other node serves the tenant", || async {
+        (outcome_with(&cluster.nodes[1], &[("host", "shop.acme.example")]).await == "200").then_some(())
+    })
+    .await;
+
+    origin.write("piko.yaml", "{}");
+    assert_eq!(cluster.reload(1, |_| {}).await.status, 200);
+    eventually("the tunnel closes", || async {
+        cluster.nodes[0].program.log().contains("tenant deleted").then_some(())
+    })
+    .await;
+}
