@@ -59,6 +59,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
     }
     lines.extend(weakened_guards(&response));
+    lines.extend(nodes.iter().filter_map(|node| {
+        Some(format!("warning: node {}: {}", text(&node["id"]), node["warning"].as_str()?))
+    }));
     let failed: Vec<_> = nodes.iter().filter(|node| node["applied"] != true).collect();
     lines.extend(failed.iter().map(|node| {
         format!("warning: node {} did not confirm: {}", text(&node["id"]), text(&node["error"]))

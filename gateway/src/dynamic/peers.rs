@@ -20,6 +20,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Synced {
     pub(super) revision: u64,
     pub(super) error: Option<String>,
+    /// False for 0.4.0, where tunnels outlive their tenant.
+    #[serde(default)]
+    pub(super) closes_tunnels: bool,
 }
 
 pub(super) struct Reply {
@@ -36,22 +39,29 @@ pub(crate) struct NodeResult {
     applied: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
 }
 
 impl NodeResult {
     pub(super) fn new(id: NodeId, error: Option<String>) -> NodeResult {
-        NodeResult { id, applied: error.is_none(), error }
+        NodeResult { id, applied: error.is_none(), error, warning: None }
     }
 }
 
 impl Reply {
-    pub(super) fn confirm(self, revision: u64) -> NodeResult {
+    pub(super) fn confirm(self, revision: u64, changes_tenant: bool) -> NodeResult {
+        let keeps_tunnels =
+            self.result.as_ref().is_ok_and(|synced| synced.error.is_none() && !synced.closes_tunnels);
+        let warning = (changes_tenant && keeps_tunnels).then_some(
+            "its version keeps the tunnels of a deleted tenant or key open; upgrade or restart it",
+        );
         let error = match self.result {
             Ok(synced) if synced.revision >= revision => synced.error,
             Ok(synced) => synced.error.or_else(|| Some("it reads another store or prefix".into())),
             Err(error) => Some(error),
         };
-        NodeResult::new(self.id, error)
+        NodeResult { warning, ..NodeResult::new(self.id, error) }
     }
 }
 
@@ -70,7 +80,9 @@ async fn sync(peers: &LinkedPeers, node: &NodeId) -> Result<Synced, String> {
     let response =
         response.map_err(|_| format!("no response within {TIMEOUT:?}"))?.map_err(|e| e.to_string())?;
     match response.status {
-        StatusCode::NOT_FOUND => Ok(Synced { revision: 0, error: Some("it has no dynamic.store".into()) }),
+        StatusCode::NOT_FOUND => {
+            Ok(Synced { error: Some("it has no dynamic.store".into()), ..Synced::default() })
+        }
         status => serde_json::from_slice(&response.body).map_err(|_| format!("it responded with {status}")),
     }
 }

@@ -65,7 +65,13 @@ impl Dynamic {
             // Also without a change, so that a client can repeat a write until every node confirms it.
             if !dry_run {
                 let replies = peers::sync_all(&self.parts.peers).await.into_iter();
-                written.nodes.extend(replies.map(|reply| reply.confirm(written.document.revision)));
+                let changes_tenant = written
+                    .changes
+                    .iter()
+                    .any(|change| change.entry.is_tenant() && change.action != "created");
+                written
+                    .nodes
+                    .extend(replies.map(|reply| reply.confirm(written.document.revision, changes_tenant)));
             }
             return Ok(written);
         }
@@ -124,7 +130,11 @@ impl Dynamic {
         let synced = self.runtime.spawn(async move {
             let copy = &mut *this.copy.lock().await;
             let error = this.sync(copy).await.err();
-            Synced { revision: copy.document.as_ref().map_or(0, |document| document.revision), error }
+            Synced {
+                revision: copy.document.as_ref().map_or(0, |document| document.revision),
+                error,
+                closes_tunnels: true,
+            }
         });
         synced.await.ok()
     }
