@@ -70,7 +70,6 @@ impl Compiler {
             guards,
             policies: Arc::new(self.policies.update(overlay_settings(&overlay, hosts), &running.policies)),
             reservations: self.reservations.live(),
-            limiter: self.limiter(proxy, Some(running)),
             addresses: Arc::new(Addresses::new(proxy)),
             config: overlay.config.clone(),
             overlay,
@@ -78,18 +77,11 @@ impl Compiler {
         }
     }
 
-    /// Requests in flight keep counting toward the concurrency limits, unless the limits changed.
+    /// Requests in flight keep counting toward the concurrency limits, unless `proxy.limits` changed.
     fn limiter(&self, proxy: &ProxyConfig, previous: Option<&Snapshot>) -> Arc<Limiter> {
-        match previous.filter(|previous| has_same_limits(&previous.config.proxy, proxy)) {
+        match previous.filter(|previous| previous.config.proxy.limits == proxy.limits) {
             Some(previous) => previous.limiter.clone(),
             None => Arc::new(Limiter::new(proxy.limits, self.metrics.clone())),
         }
     }
-}
-
-fn has_same_limits(old: &ProxyConfig, new: &ProxyConfig) -> bool {
-    fn in_flight(config: &ProxyConfig) -> impl Iterator<Item = (&String, u32)> {
-        config.endpoints.iter().filter_map(|(pattern, endpoint)| Some((pattern, endpoint.in_flight?)))
-    }
-    old.limits == new.limits && in_flight(old).eq(in_flight(new))
 }

@@ -123,24 +123,30 @@ impl Limiter {
         let idle = Usage { at: "endpoint", max, in_flight: 0, waiting: 0 };
         let known = self.listeners.read().get(listener).map(|limit| limit.usage("endpoint"));
         known
+            .filter(|usage| usage.max == max)
             .or_else(|| (max > 0).then_some(idle))
             .into_iter()
             .chain(self.node.as_ref().map(|limit| limit.usage("node")))
             .collect()
     }
 
-    /// The listener's limit. Returns `None` if it has none.
+    /// The listener's limit, which starts anew when its size changes. Returns `None` if it has none.
     fn limit_for(&self, listener: &EndpointKey, own: Option<u32>) -> Option<Arc<Limit>> {
-        if let Some(limit) = self.listeners.read().get(listener) {
+        let max = own.unwrap_or(self.per_endpoint);
+        if let Some(limit) = self.listeners.read().get(listener).filter(|limit| limit.max == max as usize) {
             return Some(limit.clone());
         }
-        let limit = Limit::new(own.unwrap_or(self.per_endpoint))?;
+        let limit = Limit::new(max)?;
         let mut listeners = self.listeners.write();
         if listeners.len() >= MAX_RETAINED && listeners.len() == listeners.capacity() {
             // Evict instead of growing the map. An unreferenced limit is equivalent to a new one.
             listeners.retain(|_, limit| Arc::strong_count(limit) > 1);
         }
-        Some(listeners.entry(listener.clone()).or_insert(limit).clone())
+        let current = listeners.entry(listener.clone()).or_insert_with(|| limit.clone());
+        if current.max != limit.max {
+            *current = limit;
+        }
+        Some(current.clone())
     }
 }
 
