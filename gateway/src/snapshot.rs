@@ -71,13 +71,13 @@ fn settings(config: &ProxyConfig, hosts: Arc<ReservationTable>) -> Settings<'_> 
 }
 
 /// Like [`policy_settings`], with the dynamic entries.
-pub(crate) fn overlay_settings(overlay: &Overlay, hosts: Arc<ReservationTable>) -> Settings<'_> {
+pub(crate) fn overlay_settings(overlay: &Overlay) -> Settings<'_> {
     let file = overlay.file();
     Settings {
         endpoints: &file.proxy.endpoints,
         dynamic: &overlay.policies,
         required: &file.dynamic.required,
         known_tenants: overlay.known_tenants(),
-        ..settings(&overlay.config.proxy, hosts)
+        ..settings(&overlay.config.proxy, overlay.hosts.clone())
     }
 }

@@ -31,8 +31,8 @@ pub struct DynamicConfig {
     /// URL prefixes that dynamic entries may use in `forward_auth.url` and `jwks.endpoint`. Default: none.
     #[schemars(example = ["https://auth.example.com/"])]
     pub allowed_urls: Vec<String>,
-    /// Endpoints or patterns that dynamic entries may use in `forward_auth.endpoint`, or route to although the file
-    /// makes them `internal`. Default: none.
+    /// Endpoints or patterns that dynamic entries may use in `forward_auth.endpoint`, or route to although they
+    /// belong to another tenant or the file makes them `internal`. Default: none.
     #[schemars(example = ["auth"])]
     pub allowed_endpoints: Vec<String>,
 }

@@ -1,6 +1,6 @@
 //! The owners of the domains, custom domains and public ports that a configuration names. Each has only one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use piko_units::Invalid;
 use piko_wire::{EndpointKey, TenantId};
@@ -13,7 +13,6 @@ use piko_policy::normal_domain;
 /// The ports of the node itself: the key, the number, and whether it also uses UDP.
 type NodePorts = [(&'static str, u16, bool); 5];
 
-/// A refused claim changes nothing.
 pub(crate) struct AddressClaims<'c> {
     proxy: &'c ProxyConfig,
     node_ports: NodePorts,
@@ -34,27 +33,26 @@ impl<'c> AddressClaims<'c> {
             hosts: HashMap::new(),
             ports: HashMap::new(),
         };
-        proxy.tenants.iter().try_for_each(|(id, tenant)| claims.add_tenant(id, &tenant.domains))?;
-        proxy.endpoints.iter().try_for_each(|(name, endpoint)| claims.add_endpoint(name, endpoint))?;
+        for (id, tenant) in &proxy.tenants {
+            let domains = claims.check_tenant(id, &tenant.domains)?;
+            claims.domains.extend(domains.into_iter().map(|domain| (domain, Some(id.as_str()))));
+        }
+        for (name, endpoint) in &proxy.endpoints {
+            let hosts = claims.check_endpoint(name, endpoint)?;
+            claims.hosts.extend(hosts.into_iter().map(|host| (host, name.as_str())));
+            claims.ports.extend(endpoint.port.map(|port| ((port, endpoint.udp), name.as_str())));
+        }
         Ok(claims)
     }
 
-    /// The hosts, with their endpoints.
-    pub(crate) fn hosts(&self) -> impl Iterator<Item = (&str, &'c str)> {
-        self.hosts.iter().map(|(host, name)| (host.as_str(), *name))
-    }
-
     /// The owner of a domain, if it is one. The inner `None` is the default tenant.
-    pub(crate) fn domain_owner(&self, domain: &str) -> Option<Option<&'c str>> {
+    fn domain_owner(&self, domain: &str) -> Option<Option<&'c str>> {
         self.domains.get(domain).copied()
     }
 
-    pub(crate) fn port_count(&self) -> usize {
-        self.ports.len()
-    }
-
-    pub(crate) fn add_tenant(&mut self, id: &'c str, domains: &[String]) -> Result<(), Invalid> {
-        let mut own = HashMap::new();
+    /// Checks one more tenant, and returns its normalized domains.
+    pub(crate) fn check_tenant(&self, id: &str, domains: &[String]) -> Result<Vec<String>, Invalid> {
+        let mut own = BTreeMap::new();
         for domain in domains {
             let normal = normal_domain(domain);
             if let Some(other) = self.domain_owner(&normal).or(own.insert(normal, Some(id))) {
@@ -62,19 +60,23 @@ impl<'c> AddressClaims<'c> {
                 return Err(Invalid::new(domains_key(id), format!("{domain:?} is also listed in {other}")));
             }
         }
-        self.domains.extend(own);
-        Ok(())
+        Ok(own.into_keys().collect())
     }
 
-    pub(crate) fn add_endpoint(&mut self, name: &'c str, endpoint: &EndpointConfig) -> Result<(), Invalid> {
+    /// Checks one more entry, and returns its normalized hosts.
+    pub(crate) fn check_endpoint(
+        &self,
+        name: &str,
+        endpoint: &EndpointConfig,
+    ) -> Result<Vec<String>, Invalid> {
         let invalid =
             |key: &str, message: String| Invalid::new(format!("proxy.endpoints.{name}.{key}"), message);
-        let Some(first) = first_key(endpoint) else { return Ok(()) };
+        let Some(first) = first_key(endpoint) else { return Ok(Vec::new()) };
         let exact = name.parse::<EndpointKey>().ok().filter(|key| !key.endpoint.is_wildcard());
         let Some(exact) = exact else {
             return Err(invalid(first, "needs the name of one endpoint, not a pattern".into()));
         };
-        let mut own = HashMap::new();
+        let mut own = BTreeMap::new();
         for (i, host) in endpoint.hosts.iter().enumerate() {
             let invalid = |message| invalid(&format!("hosts[{i}]"), message);
             let host = parse_host(host).map_err(invalid)?;
@@ -94,13 +96,9 @@ impl<'c> AddressClaims<'c> {
         match endpoint.port {
             None if endpoint.udp => return Err(invalid("udp", "needs port".into())),
             None => {}
-            Some(port) => {
-                self.check_port(port, endpoint.udp).map_err(|message| invalid("port", message))?;
-                self.ports.insert((port, endpoint.udp), name);
-            }
+            Some(port) => self.check_port(port, endpoint.udp).map_err(|message| invalid("port", message))?,
         }
-        self.hosts.extend(own);
-        Ok(())
+        Ok(own.into_keys().collect())
     }
 
     fn check_port(&self, port: u16, udp: bool) -> Result<(), String> {

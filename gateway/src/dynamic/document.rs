@@ -66,6 +66,11 @@ impl EntryKey {
         self.0.starts_with(TENANTS)
     }
 
+    /// Where the file would have this entry.
+    pub(super) fn config_key(&self) -> String {
+        format!("proxy.{}", self.0.replacen('/', ".", 1))
+    }
+
     /// The endpoint's name or pattern, or the tenant's ID.
     pub(crate) fn name(&self) -> &str {
         self.0.split_once('/').map_or("", |(_, name)| name)

@@ -154,10 +154,14 @@ fn describe(current: &Document, next: &Document) -> Vec<Change> {
     changes.collect()
 }
 
-/// An entry that a reload has made invalid does not block writes to others. `changes` is sorted.
+/// An entry that a reload has made invalid does not block writes to others, and nothing blocks a deletion. `changes` is sorted.
 fn check_no_new_errors(running: &Overlay, next: &Overlay, changes: &[Change]) -> Result<(), WriteError> {
+    if changes.iter().all(|change| change.action == "deleted") {
+        return Ok(());
+    }
     let is_written = |key| changes.binary_search_by(|change| change.entry.cmp(key)).is_ok();
     let new = next.errors.iter().filter(|(key, _)| is_written(*key) || !running.errors.contains_key(*key));
-    let new: Vec<_> = new.map(|(_, error)| error.clone()).collect();
+    let new: Vec<_> =
+        new.map(|(_, error)| EntryError { closed: !error.is_in_file(), ..error.clone() }).collect();
     if new.is_empty() { Ok(()) } else { Err(WriteError::Invalid(new)) }
 }

@@ -12,7 +12,7 @@ use crate::downstream::pages::Pages;
 use crate::dynamic::Overlay;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
-use crate::replicated::reservations::{ReservationTable, Reservations};
+use crate::replicated::reservations::Reservations;
 use crate::route::limiter::Limiter;
 use crate::snapshot::{Guards, Snapshot, overlay_settings};
 
@@ -34,16 +34,14 @@ impl Compiler {
         previous: Option<&Snapshot>,
     ) -> Result<(Snapshot, ReloadCounts), StartError> {
         let (config, proxy) = (&overlay.config, &overlay.config.proxy);
-        let hosts = Arc::new(ReservationTable::configured(proxy));
-        let policies = self
-            .policies
-            .load(overlay_settings(&overlay, hosts.clone()), previous.map(|previous| &*previous.policies));
+        let policies =
+            self.policies.load(overlay_settings(&overlay), previous.map(|previous| &*previous.policies));
         let policies = Arc::new(policies.map_err(setting)?);
         let pages = Arc::new(Pages::load(proxy.error_pages.dir.as_deref())?);
         let trusted_proxies = TrustedProxies::parse(&proxy.trusted_proxies).map_err(setting)?;
         let counts =
             self.plugins.load(&config.plugins, previous.map_or(When::Start, |_| When::Reload)).await?;
-        self.reservations.reload(hosts);
+        self.reservations.reload(overlay.hosts.clone());
         let snapshot = Snapshot {
             guards,
             policies,
@@ -63,12 +61,11 @@ impl Compiler {
     /// Like [`Compiler::compile`], for an overlay on the running file. It reads no file.
     pub(super) fn update(&self, overlay: Arc<Overlay>, guards: Guards, running: &Snapshot) -> Snapshot {
         let proxy = &overlay.config.proxy;
-        let hosts = Arc::new(ReservationTable::configured(proxy));
         running.overlay.removed_in(&overlay).for_each(|entry| self.policies.forget(entry));
-        self.reservations.reload(hosts.clone());
+        self.reservations.reload(overlay.hosts.clone());
         Snapshot {
             guards,
-            policies: Arc::new(self.policies.update(overlay_settings(&overlay, hosts), &running.policies)),
+            policies: Arc::new(self.policies.update(overlay_settings(&overlay), &running.policies)),
             reservations: self.reservations.live(),
             addresses: Arc::new(Addresses::new(proxy)),
             config: overlay.config.clone(),

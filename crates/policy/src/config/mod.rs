@@ -22,7 +22,7 @@ pub use endpoints::{EndpointConfig, EndpointProtocol, TlsMode, validate};
 pub use headers::{HeaderEditsConfig, HeadersConfig};
 pub use rate_limit::{RateLimitConfig, RateLimitKey};
 pub(crate) use route_graph::target_patterns;
-pub use route_graph::{RouteIndex, qualify};
+pub use route_graph::{RouteIndex, qualify, route_loops};
 pub(crate) use routes::RequestPattern;
 pub use routes::{RespondConfig, RouteConfig};
 

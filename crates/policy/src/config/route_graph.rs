@@ -8,6 +8,9 @@ use piko_wire::path::{self, Matching, Segment};
 use super::routes::{RequestPattern, RouteConfig};
 use crate::matcher::pattern::PatternMap;
 
+/// Hops that the search for a loop follows, so that a long chain takes linear time. A request fails much earlier.
+const MAX_HOPS: usize = 64;
+
 /// The routes of one entry, filed by their folded paths so that a check takes linear time.
 pub struct RouteIndex<'c> {
     routes: Vec<(&'c RouteConfig, RequestPattern)>,
@@ -93,25 +96,32 @@ pub(super) fn check_reachable(routes: &[RouteConfig], key: &str) -> Result<(), I
 pub(super) fn check_loops<'c>(
     entries: impl Iterator<Item = (&'c str, &'c [RouteConfig])> + Clone,
 ) -> Result<(), Invalid> {
+    route_loops(entries).next().map_or(Ok(()), |(_, invalid)| Err(invalid))
+}
+
+/// Every route loop: the names that it visits, and its error. `entries` are the validated routes by pattern.
+pub fn route_loops<'c>(
+    entries: impl Iterator<Item = (&'c str, &'c [RouteConfig])> + Clone,
+) -> impl Iterator<Item = (Vec<String>, Invalid)> {
     let entries = entries.filter(|(_, routes)| !routes.is_empty());
     let indexes =
         PatternMap::new(entries.clone().map(|(pattern, routes)| (pattern, RouteIndex::new(routes))));
-    for (pattern, routes) in entries {
-        for (i, route) in routes.iter().enumerate() {
-            if let Some(cycle) = find_loop(&indexes, pattern, route) {
-                let message = format!("is a route loop ({}); remove one of these routes", cycle.join(" -> "));
-                return Err(Invalid::new(format!("proxy.endpoints.{pattern}.routes[{i}].endpoint"), message));
-            }
-        }
-    }
-    Ok(())
+    let routes =
+        entries.flat_map(|(pattern, routes)| routes.iter().enumerate().map(move |route| (pattern, route)));
+    routes.filter_map(move |(pattern, (i, route))| {
+        let visited = find_loop(&indexes, pattern, route)?;
+        let cycle: Vec<_> = visited.iter().map(|(name, path)| format!("{name} {path}")).collect();
+        let message = format!("is a route loop ({}); remove one of these routes", cycle.join(" -> "));
+        let invalid = Invalid::new(format!("proxy.endpoints.{pattern}.routes[{i}].endpoint"), message);
+        Some((visited.into_iter().map(|(name, _)| name).collect(), invalid))
+    })
 }
 
 fn find_loop<'c>(
     indexes: &PatternMap<RouteIndex<'c>>,
     pattern: &str,
     first: &'c RouteConfig,
-) -> Option<Vec<String>> {
+) -> Option<Vec<(String, &'c str)>> {
     let (mut route, mut path, methods) = (first, first.split_path().0, first.pattern().methods);
     let mut visited = vec![(pattern.to_owned(), path)];
     loop {
@@ -121,7 +131,7 @@ fn find_loop<'c>(
             path = path::strip(path, route.pattern().segments.len()).1;
         }
         // A pattern may send some paths of all its endpoints to one of them.
-        if target == *from && visited.len() > 1 {
+        if target == *from && visited.len() > 1 || visited.len() > MAX_HOPS {
             return None;
         }
         let is_repeated = visited.contains(&(target.clone(), path));
@@ -131,7 +141,7 @@ fn find_loop<'c>(
         });
         visited.push((target, path));
         if is_repeated {
-            return Some(visited.iter().map(|(name, path)| format!("{name} {path}")).collect());
+            return Some(visited);
         }
         route = next?;
     }

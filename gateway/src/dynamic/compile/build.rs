@@ -1,22 +1,22 @@
-//! The assembly of an overlay. Of two entries that claim the same address, the one written earlier keeps it.
+//! The compilation of the file and the document into an overlay.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 use piko_auth::AuthConfig;
+use piko_policy::config::route_loops;
 use piko_policy::{DynamicEntry, PolicyLoader};
 use piko_units::Invalid;
+use piko_wire::TenantId;
 use serde_json::Value;
 
-use super::entry::{self, Endpoint};
-use super::scope::Scope;
-use super::state::{Checked, EntryError, Overlay};
-use crate::config::{AddressClaims, Config, EndpointConfig, ProxyTenantConfig};
+use super::claims::{Address, CLOSED_TENANT, Claim};
+use super::entry::{Checked, Endpoint, check_endpoint, check_tenant};
+use super::scope::{Scope, spans_tenants, tenant_of};
+use super::state::{EntryError, Overlay};
+use crate::config::{Config, ProxyTenantConfig};
 use crate::dynamic::document::{Document, EntryKey};
 use crate::dynamic::format::TenantEntry;
-
-/// Maximum public ports of all entries. Each holds a file descriptor on every node.
-const MAX_PORTS: usize = 1000;
 
 /// A key that no token is signed with. Without any, a closed tenant would be open to the shared key.
 static UNKNOWN_KEY: LazyLock<AuthConfig> = LazyLock::new(|| AuthConfig {
@@ -24,18 +24,11 @@ static UNKNOWN_KEY: LazyLock<AuthConfig> = LazyLock::new(|| AuthConfig {
     ..AuthConfig::default()
 });
 
-struct Builder<'b> {
-    overlay: Overlay,
-    config: Config,
-    scope: &'b Scope,
-    claims: AddressClaims<'b>,
-}
-
 impl Overlay {
     /// The file alone. If it has a dynamic source, every endpoint is closed.
     pub(crate) fn at_start(file: Arc<Config>) -> Result<Overlay, Invalid> {
         let document = (!file.dynamic.is_enabled()).then(Arc::default);
-        Ok(Overlay::of_file(Arc::new(Scope::new(file)?), document))
+        Overlay::new(file, document, &PolicyLoader::detached())
     }
 
     /// Compiles a validated file and a document, which is `None` while the node waits for it.
@@ -44,7 +37,7 @@ impl Overlay {
         document: Option<Arc<Document>>,
         loader: &PolicyLoader,
     ) -> Result<Overlay, Invalid> {
-        build(Arc::new(Scope::new(file)?), document, loader, None)
+        compile(Arc::new(Scope::new(file)), document, loader, None)
     }
 
     /// The same file with another document. Unchanged entries are not compiled again, and keep their state.
@@ -53,146 +46,159 @@ impl Overlay {
         document: Arc<Document>,
         loader: &PolicyLoader,
     ) -> Result<Overlay, Invalid> {
-        build(self.scope.clone(), Some(document), loader, Some(self))
+        compile(self.scope.clone(), Some(document), loader, Some(self))
     }
 }
 
-fn build(
+/// `cache` saves work, and has no effect on any decision.
+fn compile(
     scope: Arc<Scope>,
     document: Option<Arc<Document>>,
     loader: &PolicyLoader,
-    previous: Option<&Overlay>,
+    cache: Option<&Overlay>,
 ) -> Result<Overlay, Invalid> {
-    let overlay = Overlay::of_file(scope.clone(), document.clone());
+    let mut overlay = Overlay::of_file(scope.clone(), document.clone());
     let Some(document) = document.filter(|document| !document.records.is_empty()) else {
         return Ok(overlay);
     };
-    let (config, claims) = (Config::clone(&scope.file), scope.file.address_claims()?);
-    let mut builder = Builder { overlay, config, scope: &scope, claims };
-    let mut records: Vec<_> = document.records.iter().collect();
-    records.sort_by_key(|(_, record)| record.revision);
-    let entries = records.into_iter().filter_map(|(key, record)| Some((key, record.json.as_ref()?)));
-    let (tenants, endpoints): (Vec<_>, Vec<_>) = entries.partition(|(key, _)| key.is_tenant());
-    for (key, json) in tenants {
-        let known = previous.map(|previous| &previous.tenants);
-        builder.add_tenant(key, check(known, key, json, || entry::tenant(key.name(), json, &scope)));
+    let (mut config, file) = (Config::clone(&scope.file), scope.file.address_claims()?);
+    let (mut tenants, mut endpoints) = (Vec::new(), Vec::new());
+    for (key, json) in document.entries() {
+        if key.is_tenant() {
+            let check = || check_tenant(key, json, &scope, &file);
+            tenants.push((key.clone(), cached(cache.map(|cache| &cache.tenants), key, json, check)));
+        } else if scope.file.proxy.endpoints.contains_key(key.name()) {
+            overlay.errors.insert(key.clone(), EntryError::in_file(&key.config_key()));
+        } else {
+            let check = || check_endpoint(key, json, &scope, &file, loader);
+            endpoints.push((key.clone(), cached(cache.map(|cache| &cache.endpoints), key, json, check)));
+        }
     }
-    let has_keys = builder.config.proxy.requires_tokens();
-    let known = previous.filter(|previous| previous.config.proxy.requires_tokens() == has_keys);
-    builder.overlay.endpoints.reserve(endpoints.len());
-    for (key, json) in endpoints {
-        let compile = || entry::endpoint(key.name(), json, &scope, has_keys, loader);
-        builder.add_endpoint(key, check(known.map(|known| &known.endpoints), key, json, compile));
+    overlay.tenants = tenants.iter().cloned().collect();
+    overlay.endpoints = endpoints.iter().cloned().collect();
+    let mut claims = Vec::new();
+    for (key, checked) in &tenants {
+        overlay.add_tenant(key, checked, &mut config);
+        claims.extend(&checked.claims);
     }
-    Ok(Overlay { config: Arc::new(builder.config), ..builder.overlay })
+    for (key, checked) in &endpoints {
+        overlay.add_endpoint(key, checked, &config, &mut claims);
+    }
+    overlay.close_loops(&endpoints);
+    overlay.assign(claims, &mut config);
+    let served = endpoints.iter().filter(|(key, _)| !overlay.closed.contains_key(key.name()));
+    overlay.policies =
+        served.filter_map(|(_, checked)| Some(checked.result.as_ref().ok()?.compiled.clone())).collect();
+    if !overlay.errors.is_empty() {
+        overlay
+            .closed
+            .insert(format!("{CLOSED_TENANT}/*"), "the address is contested, or its entry is invalid".into());
+    }
+    overlay
+        .policies
+        .extend(overlay.closed.iter().map(|(pattern, reason)| DynamicEntry::closed(pattern, reason)));
+    Ok(Overlay { config: Arc::new(config), ..overlay })
 }
 
-fn check<T>(
+fn cached<T>(
     known: Option<&HashMap<EntryKey, Arc<Checked<T>>>>,
     key: &EntryKey,
     json: &Arc<str>,
-    check: impl FnOnce() -> Result<T, Invalid>,
+    check: impl FnOnce() -> Checked<T>,
 ) -> Arc<Checked<T>> {
     let same = known.and_then(|known| known.get(key)).filter(|known| known.json == *json);
-    same.cloned().unwrap_or_else(|| Arc::new(Checked { json: json.clone(), result: check() }))
+    same.cloned().unwrap_or_else(|| Arc::new(check()))
 }
 
-impl<'b> Builder<'b> {
-    fn add_tenant(&mut self, key: &'b EntryKey, checked: Arc<Checked<TenantEntry>>) {
-        let id = key.name();
-        let parts = ["proxy", "upstream"].map(|part| (part, self.scope.has_tenant(part, id)));
-        let written = || serde_json::from_str::<Value>(&checked.json).unwrap_or_default();
-        if let Some((part, _)) =
-            parts.iter().find(|(part, in_file)| *in_file && written().get(part).is_some())
+impl Overlay {
+    fn add_tenant(&mut self, key: &EntryKey, checked: &Checked<TenantEntry>, config: &mut Config) {
+        let (id, scope) = (key.name(), self.scope.clone());
+        let is_written = |part: &str| {
+            serde_json::from_str::<Value>(&checked.json).is_ok_and(|json| json.get(part).is_some())
+        };
+        if let Some(part) =
+            ["proxy", "upstream"].into_iter().find(|part| scope.has_tenant(part, id) && is_written(part))
         {
-            self.overlay.errors.insert(key.clone(), EntryError::in_file(&format!("{part}.tenants.{id}")));
+            self.errors.insert(key.clone(), EntryError::in_file(&format!("{part}.tenants.{id}")));
         }
-        let added = checked.result.clone().and_then(|entry| self.insert_tenant(id, entry));
-        if let Err(invalid) = added {
-            self.overlay.errors.insert(key.clone(), EntryError::invalid(&invalid));
-            self.close_tenant(
-                key,
-                serde_json::from_value(written()["proxy"]["domains"].clone()).unwrap_or_default(),
-            );
-        }
-        self.overlay.tenants.insert(key.clone(), checked);
+        let (clients, agents) = match checked.result.clone() {
+            Ok(entry) => (entry.proxy, entry.upstream.map(|agents| agents.auth)),
+            Err(invalid) => {
+                self.close(key, &invalid);
+                let domains = checked.claims.iter().filter_map(|claim| match &claim.address {
+                    Address::Domain(domain) => Some(domain.to_string()),
+                    _ => None,
+                });
+                (
+                    Some(ProxyTenantConfig { domains: domains.collect(), auth: UNKNOWN_KEY.clone() }),
+                    Some(UNKNOWN_KEY.clone()),
+                )
+            }
+        };
+        let Ok(tenant) = id.parse::<TenantId>() else { return };
+        config.proxy.tenants.extend(
+            clients.filter(|_| !scope.has_tenant("proxy", id)).map(|clients| (id.to_owned(), clients)),
+        );
+        self.agent_tenants
+            .extend(agents.filter(|_| !scope.has_tenant("upstream", id)).map(|auth| (tenant, auth)));
     }
 
-    fn insert_tenant(&mut self, id: &'b str, entry: TenantEntry) -> Result<(), Invalid> {
-        if let Some(clients) = entry.proxy {
-            self.scope.check_domains(id, &clients.domains)?;
-            self.claims.add_tenant(id, &clients.domains)?;
-            self.config.proxy.tenants.insert(id.to_owned(), clients);
+    /// Runs the checks that depend on the entry's own tenant.
+    fn add_endpoint<'c>(
+        &mut self,
+        key: &EntryKey,
+        checked: &'c Checked<Endpoint>,
+        config: &Config,
+        claims: &mut Vec<&'c Claim>,
+    ) {
+        let (name, id) = (key.name(), tenant_of(key.name().trim()));
+        let has_keys = || {
+            id.and_then(|id| config.proxy.tenants.get(id)).is_some_and(|tenant| tenant.auth.is_enabled())
+                || self.file().proxy.requires_tokens()
+                || spans_tenants(name) && config.proxy.requires_tokens()
+        };
+        let mut error = match &checked.result {
+            Ok(entry) => entry.without_keys.as_ref().filter(|_| !has_keys()).cloned(),
+            Err(invalid) => Some(invalid.clone()),
+        };
+        let tenant = id.and_then(|id| self.tenants.get(&EntryKey::tenant(id)));
+        for claim in &checked.claims {
+            match self.scope.check_host(claim, tenant.map(|tenant| &tenant.claims[..]).unwrap_or_default()) {
+                Ok(()) => claims.push(claim),
+                Err(invalid) => error = error.or(Some(invalid)),
+            }
         }
-        self.overlay.agent_tenants.extend(id.parse().ok().zip(entry.upstream.map(|agents| agents.auth)));
-        Ok(())
+        if let Some(invalid) = error {
+            self.close(key, &invalid);
+        } else if let Some(mode) = checked.result.as_ref().ok().and_then(|entry| entry.config.tls)
+            && let Ok(endpoint) = name.parse()
+        {
+            Arc::make_mut(&mut self.hosts).set_tls_mode(endpoint, mode);
+        }
     }
 
-    /// Keeps its domains if they are not at fault, so that they fall neither to the default tenant nor to another.
-    fn close_tenant(&mut self, key: &'b EntryKey, domains: Vec<String>) {
-        let id = key.name();
-        // An ID such as `*` must not become a pattern.
-        let Ok(tenant) = id.parse() else { return };
-        self.close(key, &format!("{id}/*"));
-        if !self.scope.has_tenant("upstream", id) {
-            self.overlay.agent_tenants.push((tenant, UNKNOWN_KEY.clone()));
-        }
-        for domains in [domains, Vec::new()].into_iter().filter(|_| !self.scope.has_tenant("proxy", id)) {
-            let clients = ProxyTenantConfig { domains, auth: UNKNOWN_KEY.clone() };
-            let is_valid = clients.validate(id).is_ok();
-            if is_valid
-                && self.insert_tenant(id, TenantEntry { proxy: Some(clients), upstream: None }).is_ok()
-            {
-                break;
+    /// Closes the last dynamic entry of each loop, and not those that only lead into it.
+    fn close_loops(&mut self, endpoints: &[(EntryKey, Arc<Checked<Endpoint>>)]) {
+        let file = self.file().clone();
+        let dynamic = endpoints
+            .iter()
+            .filter_map(|(key, checked)| Some((key.name(), &checked.result.as_ref().ok()?.config)));
+        let entries = file.proxy.endpoints.iter().map(|(name, entry)| (name.as_str(), entry)).chain(dynamic);
+        for (names, invalid) in route_loops(entries.map(|(name, entry)| (name, &entry.routes[..]))) {
+            let last = names
+                .iter()
+                .map(|name| EntryKey::endpoint(name))
+                .rfind(|key| self.endpoints.contains_key(key));
+            if let Some(key) = last {
+                self.close(&key, &invalid);
             }
         }
     }
 
-    fn add_endpoint(&mut self, key: &'b EntryKey, checked: Arc<Checked<Endpoint>>) {
-        let name = key.name();
-        if self.scope.file.proxy.endpoints.contains_key(name) {
-            self.overlay.errors.insert(key.clone(), EntryError::in_file(&format!("proxy.endpoints.{name}")));
-            return;
-        }
-        let added = checked.result.as_ref().map_err(Invalid::clone).and_then(|entry| {
-            self.insert_addresses(name, &entry.config)?;
-            self.overlay.policies.push(entry.compiled.clone());
-            Ok(())
-        });
-        if let Err(invalid) = added {
-            self.overlay.errors.insert(key.clone(), EntryError::invalid(&invalid));
-            self.close(key, name);
-            // Its hosts must not fall to another endpoint. They are kept if they are not at fault.
-            let written = serde_json::from_str::<Value>(&checked.json).unwrap_or_default();
-            let hosts = serde_json::from_value(written["hosts"].clone()).unwrap_or_default();
-            let _ = self.insert_addresses(name, &EndpointConfig { hosts, ..EndpointConfig::default() });
-        }
-        self.overlay.endpoints.insert(key.clone(), checked);
-    }
-
-    fn insert_addresses(&mut self, name: &'b str, entry: &EndpointConfig) -> Result<(), Invalid> {
-        let EndpointConfig { ref hosts, tls, port, udp, in_flight, .. } = *entry;
-        if port.is_some() && self.claims.port_count() >= MAX_PORTS {
-            let message = format!("exceeds the limit of {MAX_PORTS} ports; let agents request theirs");
-            return Err(Invalid::new(format!("proxy.endpoints.{name}.port"), message));
-        }
-        self.scope.check_hosts(name, hosts, &self.claims)?;
-        self.claims.add_endpoint(name, entry)?;
-        if !hosts.is_empty() || tls.is_some() || port.is_some() || in_flight.is_some() {
-            let addresses = EndpointConfig {
-                hosts: hosts.clone(),
-                tls,
-                port,
-                udp,
-                in_flight,
-                ..EndpointConfig::default()
-            };
-            self.config.proxy.endpoints.insert(name.to_owned(), addresses);
-        }
-        Ok(())
-    }
-
-    fn close(&mut self, key: &EntryKey, pattern: &str) {
-        self.overlay.policies.push(DynamicEntry::closed(pattern, &format!("{key} is invalid")));
+    fn close(&mut self, key: &EntryKey, invalid: &Invalid) {
+        let pattern = self.pattern_of(key);
+        self.errors
+            .insert(key.clone(), EntryError { closed: pattern.is_some(), ..EntryError::invalid(invalid) });
+        self.closed.extend(pattern.map(|pattern| (pattern, format!("{key} is invalid"))));
     }
 }

@@ -1,15 +1,19 @@
 //! The checks of one entry that do not depend on the other dynamic entries.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use piko_policy::{DynamicEntry, PolicyLoader};
 use piko_units::Invalid;
-use piko_wire::TenantId;
+use piko_wire::{EndpointKey, TenantId};
 use serde_json::Value;
 
+use super::claims::{Address, CLOSED, CLOSED_TENANT, Claim};
 use super::scope::Scope;
-use crate::config::{EndpointConfig, TenantConfig};
+use crate::config::{AddressClaims, EndpointConfig, ProxyTenantConfig, TenantConfig};
+use crate::dynamic::document::EntryKey;
 use crate::dynamic::format::{ENDPOINT, TENANT, TenantEntry};
+use crate::replicated::reservations::PublicPort;
 
 /// Maximum size of one entry as JSON. A fixed response has up to half of it.
 pub(crate) const MAX_ENTRY_BYTES: usize = 128 << 10;
@@ -17,31 +21,126 @@ pub(crate) const MAX_ENTRY_BYTES: usize = 128 << 10;
 pub(super) struct Endpoint {
     pub(super) config: EndpointConfig,
     pub(super) compiled: DynamicEntry,
+    /// Its error if no key verifies its clients' tokens.
+    pub(super) without_keys: Option<Invalid>,
 }
 
-/// `has_token_keys` is whether the proxy port or any tenant has keys.
-pub(super) fn endpoint(
-    name: &str,
-    json: &str,
+/// An entry, and the result of the checks that hold for as long as it and the file are unchanged.
+pub(super) struct Checked<T> {
+    pub(super) json: Arc<str>,
+    pub(super) result: Result<T, Invalid>,
+    /// An invalid entry keeps each address that is not at fault, so that it does not fall to another.
+    pub(super) claims: Vec<Claim>,
+}
+
+pub(super) fn check_endpoint(
+    key: &EntryKey,
+    json: &Arc<str>,
     scope: &Scope,
-    has_token_keys: bool,
+    file: &AddressClaims<'_>,
     loader: &PolicyLoader,
-) -> Result<Endpoint, Invalid> {
+) -> Checked<Endpoint> {
+    let addresses = |name: &str, config: &EndpointConfig| -> Result<Vec<Address>, Invalid> {
+        let hosts = file.check_endpoint(name, config)?.into_iter().map(|host| Address::Host(host.into()));
+        Ok(hosts
+            .chain(config.port.map(|number| Address::Port(PublicPort { number, udp: config.udp })))
+            .collect())
+    };
+    let owner = key.name().trim().parse::<EndpointKey>().ok().filter(|owner| {
+        !owner.endpoint.is_wildcard() && !scope.file.proxy.endpoints.contains_key(key.name().trim())
+    });
+    let owner = owner.unwrap_or_else(|| CLOSED.clone());
+    let checked = endpoint(key.name(), json, scope, loader)
+        .and_then(|entry| Ok((addresses(key.name(), &entry.config)?, entry)));
+    let (claimed, result) = match checked {
+        Ok((claimed, entry)) => (claimed, Ok(entry)),
+        Err(invalid) => {
+            let (written, none) =
+                (serde_json::from_str::<Value>(json).unwrap_or_default(), EndpointConfig::default);
+            let hosts = scalars(&written["hosts"]).map(|host| EndpointConfig { hosts: vec![host], ..none() });
+            let udp = scalars(&written["udp"]).any(|udp| udp == "true");
+            let ports = scalars(&written["port"]).take(1).map(|port| EndpointConfig {
+                port: port.parse().ok(),
+                udp,
+                ..none()
+            });
+            let kept = hosts.chain(ports).filter_map(|one| addresses(&owner.to_string(), &one).ok());
+            (kept.flatten().collect(), Err(invalid))
+        }
+    };
+    let claims =
+        claimed.into_iter().map(|address| Claim { address, entry: key.clone(), owner: owner.clone() });
+    Checked { json: json.clone(), result, claims: claims.collect() }
+}
+
+pub(super) fn check_tenant(
+    key: &EntryKey,
+    json: &Arc<str>,
+    scope: &Scope,
+    file: &AddressClaims<'_>,
+) -> Checked<TenantEntry> {
+    let owner = key
+        .name()
+        .parse()
+        .map_or_else(|_| CLOSED.clone(), |id| EndpointKey { tenant: Some(id), ..CLOSED.clone() });
+    let check = |domains: Vec<String>| -> Result<Vec<String>, Invalid> {
+        let Some(id) = owner.tenant.as_ref().filter(|id| !scope.has_tenant("proxy", id.as_str())) else {
+            return Ok(Vec::new());
+        };
+        let normal = file.check_tenant(id.as_str(), &domains)?;
+        ProxyTenantConfig { domains, ..ProxyTenantConfig::default() }.validate(id.as_str())?;
+        normal.iter().try_for_each(|domain| scope.check_domain(id, domain))?;
+        Ok(normal)
+    };
+    let checked = tenant(key.name(), json, scope).and_then(|entry| {
+        Ok((check(entry.proxy.iter().flat_map(|clients| clients.domains.clone()).collect())?, entry))
+    });
+    let (domains, result) = match checked {
+        Ok((domains, entry)) => (domains, Ok(entry)),
+        Err(invalid) => {
+            let written = serde_json::from_str::<Value>(json).unwrap_or_default();
+            let kept = scalars(&written["proxy"]["domains"]).filter_map(|domain| check(vec![domain]).ok());
+            (kept.flatten().collect(), Err(invalid))
+        }
+    };
+    let claim = |domain: String| Claim {
+        address: Address::Domain(domain.into()),
+        entry: key.clone(),
+        owner: owner.clone(),
+    };
+    Checked { json: json.clone(), result, claims: domains.into_iter().map(claim).collect() }
+}
+
+/// The items of a list, or a single value, as text.
+fn scalars(value: &Value) -> impl Iterator<Item = String> {
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter();
+    items
+        .filter(|item| !item.is_null())
+        .map(|item| item.as_str().map_or_else(|| item.to_string(), |text| text.trim().to_owned()))
+}
+
+fn endpoint(name: &str, json: &str, scope: &Scope, loader: &PolicyLoader) -> Result<Endpoint, Invalid> {
     let key = format!("proxy.endpoints.{name}");
     let config = ENDPOINT
         .read(&mapping(&key, json)?)
         .map_err(|invalid| within(&key, &invalid.key, invalid.message))?;
     let mut alone = BTreeMap::from([(name.to_owned(), config)]);
-    scope.file.proxy.validate_endpoints(&alone, has_token_keys)?;
+    let without_keys = scope.file.proxy.validate_endpoints(&alone, false).err();
+    if without_keys.is_some() {
+        scope.file.proxy.validate_endpoints(&alone, true)?;
+    }
     let config = alone.remove(name).unwrap_or_default();
     scope.check_endpoint(name, &config).map_err(|invalid| within(&key, &invalid.key, invalid.message))?;
-    Ok(Endpoint { compiled: loader.dynamic_entry(name, &config)?, config })
+    Ok(Endpoint { compiled: loader.dynamic_entry(name, &config)?, config, without_keys })
 }
 
 /// Leaves out the parts that the file has.
-pub(super) fn tenant(id: &str, json: &str, scope: &Scope) -> Result<TenantEntry, Invalid> {
+fn tenant(id: &str, json: &str, scope: &Scope) -> Result<TenantEntry, Invalid> {
     let key = |part: &str| format!("{part}.tenants.{id}");
     id.parse::<TenantId>().map_err(|e| Invalid::new(key("proxy"), e.to_string()))?;
+    if id == CLOSED_TENANT {
+        return Err(Invalid::new(key("proxy"), "is reserved; choose another ID"));
+    }
     let mut value = mapping(&key("proxy"), json)?;
     if let Some(parts) = value.as_object_mut() {
         parts.retain(|part, _| !scope.has_tenant(part, id));

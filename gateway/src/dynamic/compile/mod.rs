@@ -1,8 +1,10 @@
 //! The configuration file together with the document from a dynamic source. Nothing here waits for I/O.
 //!
-//! The file wins a conflict. An invalid entry closes its own endpoints, and the others apply.
+//! The result is a pure function of the two: neither revisions nor earlier documents count. The file wins a conflict. An
+//! invalid entry closes its own endpoints, a contested address is closed, and everything else applies.
 
 mod build;
+mod claims;
 mod digest;
 mod entry;
 mod scope;

@@ -1,17 +1,18 @@
 //! What the file lets dynamic entries do. They cannot open what it closes, or take its traffic.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use piko_auth::AuthConfig;
 use piko_policy::PatternMap;
 use piko_policy::config::qualify;
 use piko_units::{Invalid, fold_name};
+use piko_wire::TenantId;
 
+use super::claims::{Address, Claim};
 use super::digest::FileDigest;
-use crate::config::{
-    AddressClaims, Config, EndpointConfig, EndpointProtocol, normal_domain, parent_domains, parse_host,
-};
+use crate::config::{Config, EndpointConfig, EndpointProtocol, parent_domains};
+use crate::replicated::reservations::ReservationTable;
 
 pub(super) struct Scope {
     pub(super) file: Arc<Config>,
@@ -24,21 +25,18 @@ pub(super) struct Scope {
     allowed_endpoints: PatternMap<()>,
     required: PatternMap<()>,
     names: HashSet<String>,
-    /// The file's hosts, with their endpoints.
-    hosts: HashMap<String, String>,
+    /// The file's domains, hosts and ports.
+    pub(super) hosts: Arc<ReservationTable>,
 }
 
 impl Scope {
-    pub(super) fn new(file: Arc<Config>) -> Result<Scope, Invalid> {
+    pub(super) fn new(file: Arc<Config>) -> Scope {
         // A file without a source costs nothing.
         let endpoints = file.proxy.endpoints.iter().filter(|_| file.dynamic.is_enabled());
         let names = endpoints.clone().map(|(name, _)| name.as_str());
         let plugins = file.plugins.iter().flat_map(|plugin| &plugin.endpoints).map(String::as_str);
         let internal = endpoints.filter(|(_, entry)| entry.internal).map(|(name, _)| name.as_str());
-        let claims = file.dynamic.is_enabled().then(|| file.address_claims()).transpose()?;
-        let hosts = claims.iter().flat_map(AddressClaims::hosts);
-        let hosts = hosts.map(|(host, name)| (host.to_owned(), name.to_owned())).collect();
-        Ok(Scope {
+        Scope {
             digest: FileDigest::read(&file),
             guarded: patterns(names.clone().chain(plugins)),
             internal_anywhere: patterns(internal.clone().filter_map(|name| name.rsplit('/').next())),
@@ -46,9 +44,9 @@ impl Scope {
             allowed_endpoints: patterns(file.dynamic.allowed_endpoints.iter().map(String::as_str)),
             required: patterns(file.dynamic.required.iter().map(String::as_str)),
             names: names.map(|name| fold_name(name).into_owned()).collect(),
-            hosts,
+            hosts: Arc::new(ReservationTable::configured(&file.proxy)),
             file: file.clone(),
-        })
+        }
     }
 
     /// `part` is `proxy` or `upstream`.
@@ -76,16 +74,17 @@ impl Scope {
             }
         }
         let is_pattern = name.contains(['*', '?']);
-        let spans_tenants = name.split('/').next().is_some_and(|first| first.contains(['*', '?']));
         for (i, route) in entry.routes.iter().enumerate() {
             let Some(written) = &route.endpoint else { continue };
             let target = qualify(written, name);
             let is_internal = matches(&self.internal, &target)
-                || spans_tenants && matches(&self.internal_anywhere, written);
-            if is_internal && !matches(&self.allowed_endpoints, &target) {
+                || spans_tenants(name) && matches(&self.internal_anywhere, written);
+            let is_foreign = tenant_of(&target) != tenant_of(name);
+            if (is_internal || is_foreign) && !matches(&self.allowed_endpoints, &target) {
+                let reason = if is_internal { "is internal" } else { "belongs to another tenant" };
                 return Err(Invalid::new(
                     format!("routes[{i}].endpoint"),
-                    format!("is internal, and {NOT_ALLOWED}"),
+                    format!("{reason}, and {NOT_ALLOWED}"),
                 ));
             }
         }
@@ -113,53 +112,70 @@ impl Scope {
         }
     }
 
-    /// Refuses hosts that would take requests from an endpoint of the file: by its wildcard host, or by its name.
-    pub(super) fn check_hosts(
-        &self,
-        name: &str,
-        hosts: &[String],
-        claims: &AddressClaims<'_>,
-    ) -> Result<(), Invalid> {
-        if self.names.is_empty() {
-            return Ok(());
+    /// Refuses a host that the file gives to another tenant or endpoint. `domains` are the claims of its tenant's entry.
+    pub(super) fn check_host(&self, claim: &Claim, domains: &[Claim]) -> Result<(), Invalid> {
+        let Address::Host(host) = &claim.address else { return Ok(()) };
+        let refuse =
+            |reason: &str| Err(Invalid::new(claim.entry.config_key() + ".hosts", format!("{host} {reason}")));
+        let tenant = claim.owner.tenant.as_ref();
+        let is_own = |name: &&str| {
+            domains.iter().any(|own| matches!(&own.address, Address::Domain(own) if **own == **name))
+        };
+        let own = std::iter::once(&**host).chain(parent_domains(host)).find(is_own);
+        let applies = |parent: &str| own.is_none_or(|own| parent.len() >= own.len());
+        let wildcard = self.hosts.wildcard(host).filter(|(parent, _)| applies(parent));
+        let by_name = || self.entry_named(self.hosts.named(host, own.map(|own| (own, tenant)))?);
+        if let Some(owner) = wildcard.map(|(_, above)| above.endpoint.to_string()).or_else(by_name) {
+            return refuse(&format!("would take requests from proxy.endpoints.{owner} in the file"));
         }
-        for (i, host) in hosts.iter().enumerate() {
-            let Ok(host) = parse_host(host) else { continue };
-            let by_wildcard = parent_domains(&host).find_map(|domain| self.hosts.get(&format!("*.{domain}")));
-            let by_name = parent_domains(&host).find_map(|domain| {
-                let prefix =
-                    claims.domain_owner(domain)?.map(|tenant| format!("{tenant}/")).unwrap_or_default();
-                let label = &host[..host.len() - domain.len() - 1];
-                Some(match label {
-                    "*" => self
-                        .names
-                        .iter()
-                        .filter(|name| name.contains('/') != prefix.is_empty() && name.starts_with(&prefix))
-                        .min(),
-                    _ => self.names.get(&(prefix + label)),
-                })
-            });
-            if let Some(owner) = by_wildcard.or(by_name.flatten()) {
-                let message = format!("{host} would take requests from proxy.endpoints.{owner} in the file");
-                return Err(Invalid::new(format!("proxy.endpoints.{name}.hosts[{i}]"), message));
-            }
+        match self.hosts.foreign_parent(host, tenant).filter(|(parent, _)| applies(parent)) {
+            Some((parent, _)) => refuse(&format!(
+                "is under {parent}, a domain of another tenant; use one of this tenant's domains"
+            )),
+            None => Ok(()),
         }
-        Ok(())
     }
 
-    /// Refuses domains that contain a host which the file gives to another tenant.
-    pub(super) fn check_domains(&self, id: &str, domains: &[String]) -> Result<(), Invalid> {
-        let domains: Vec<_> = domains.iter().map(|domain| normal_domain(domain)).collect();
-        let taken = self.hosts.iter().filter(|(host, name)| {
-            let mut above = std::iter::once(host.as_str()).chain(parent_domains(host));
-            above.any(|domain| domains.iter().any(|own| own == domain))
-                && name.split_once('/').is_none_or(|(tenant, _)| tenant != id)
+    /// The file's entry with this name, or the first that a name such as `acme/*` covers.
+    fn entry_named(&self, name: String) -> Option<String> {
+        match name.ends_with('*') {
+            true => self.names.iter().filter(|other| tenant_of(other) == tenant_of(&name)).min().cloned(),
+            false => self.names.contains(&name).then_some(name),
+        }
+    }
+
+    /// Refuses a domain that overlaps with what the file gives to another tenant. It may be under `proxy.domains`.
+    pub(super) fn check_domain(&self, id: &TenantId, domain: &str) -> Result<(), Invalid> {
+        let refuse =
+            |message: String| Err(Invalid::new(format!("proxy.tenants.{}.domains", id.as_str()), message));
+        if let Some((parent, Some(other))) = self.hosts.foreign_parent(domain, Some(id)) {
+            return refuse(format!(
+                "{domain} is under {parent}, which the file gives to tenant {}",
+                other.as_str()
+            ));
+        }
+        if let Some(owner) = self.hosts.named(domain, None).and_then(|name| self.entry_named(name)) {
+            return refuse(format!("{domain} would take requests from proxy.endpoints.{owner} in the file"));
+        }
+        let hosts = self.hosts.hosts().map(|(host, owner)| (host, &owner.endpoint));
+        let taken = hosts.filter(|(host, owner)| {
+            owner.tenant.as_ref() != Some(id)
+                && (*host == domain || parent_domains(host).any(|above| above == domain))
         });
         taken.min().map_or(Ok(()), |(host, name)| {
-            let message = format!("contains {host}, which is a host of proxy.endpoints.{name} in the file");
-            Err(Invalid::new(format!("proxy.tenants.{id}.domains"), message))
+            refuse(format!("contains {host}, which is a host of proxy.endpoints.{name} in the file"))
         })
     }
+}
+
+/// The part of a name or pattern before its slash.
+pub(super) fn tenant_of(name: &str) -> Option<&str> {
+    name.split_once('/').map(|(tenant, _)| tenant)
+}
+
+/// Whether a pattern can match the endpoints of several tenants.
+pub(super) fn spans_tenants(pattern: &str) -> bool {
+    tenant_of(pattern).unwrap_or(pattern).contains(['*', '?'])
 }
 
 fn patterns<'p>(patterns: impl Iterator<Item = &'p str>) -> PatternMap<()> {

@@ -6,45 +6,47 @@ use std::sync::{Arc, OnceLock};
 use piko_auth::AuthConfig;
 use piko_policy::DynamicEntry;
 use piko_units::Invalid;
-use piko_wire::TenantId;
+use piko_wire::{EndpointKey, TenantId};
 
+use super::claims::CLOSED_TENANT;
 use super::digest;
-use super::entry::Endpoint;
+use super::entry::{Checked, Endpoint};
 use super::scope::Scope;
 use crate::config::Config;
 use crate::dynamic::document::{Document, EntryKey};
 use crate::dynamic::format::TenantEntry;
+use crate::replicated::reservations::ReservationTable;
 
 /// Maximum characters of an error message, which may quote an entry.
 const MAX_MESSAGE: usize = 1000;
 
 /// Immutable: a reload or another document builds a new one.
 pub(crate) struct Overlay {
-    /// The file, with the dynamic `proxy.tenants`. Of dynamic endpoints it has only the addresses and `in_flight`.
+    /// The file, with the dynamic `proxy.tenants`. Of dynamic endpoints it has only the ports.
     pub(crate) config: Arc<Config>,
     /// `None` while the node waits for it. Empty without a source.
     pub(crate) document: Option<Arc<Document>>,
+    /// The domains, hosts and ports of the file and the document.
+    pub(crate) hosts: Arc<ReservationTable>,
     pub(crate) policies: Vec<DynamicEntry>,
     /// The dynamic `upstream.tenants`. Unlike the file's, they leave `upstream.auth` in effect for other agents.
     pub(crate) agent_tenants: Vec<(TenantId, AuthConfig)>,
     pub(crate) errors: BTreeMap<EntryKey, EntryError>,
+    /// The patterns that are not served, with the reasons.
+    pub(super) closed: BTreeMap<String, String>,
     pub(super) scope: Arc<Scope>,
     pub(super) endpoints: HashMap<EntryKey, Arc<Checked<Endpoint>>>,
     pub(super) tenants: HashMap<EntryKey, Arc<Checked<TenantEntry>>>,
     pub(super) digest: OnceLock<u64>,
 }
 
-/// An entry, and the result of the checks that hold for as long as it and the file are unchanged.
-pub(super) struct Checked<T> {
-    pub(super) json: Arc<str>,
-    pub(super) result: Result<T, Invalid>,
-}
+const IN_FILE: &str = "is set in the file, which wins; change it there";
 
 /// Why an entry is not in effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EntryError {
     pub(crate) message: String,
-    /// Its endpoints are closed. Otherwise the file's entry applies.
+    /// Its endpoints are closed, or the address that it contests. Otherwise the file's entry applies, or it names nothing.
     pub(crate) closed: bool,
 }
 
@@ -54,10 +56,11 @@ impl EntryError {
     }
 
     pub(super) fn in_file(key: &str) -> EntryError {
-        EntryError {
-            message: format!("{key}: is set in the file, which wins; change it there"),
-            closed: false,
-        }
+        EntryError { message: format!("{key}: {IN_FILE}"), closed: false }
+    }
+
+    pub(crate) fn is_in_file(&self) -> bool {
+        !self.closed && self.message.ends_with(IN_FILE)
     }
 }
 
@@ -72,6 +75,8 @@ impl Overlay {
             policies: closed.into_iter().collect(),
             agent_tenants: Vec::new(),
             errors: BTreeMap::new(),
+            hosts: scope.hosts.clone(),
+            closed: BTreeMap::new(),
             scope,
             endpoints: HashMap::new(),
             tenants: HashMap::new(),
@@ -95,12 +100,23 @@ impl Overlay {
         let ids =
             file.proxy.tenants.keys().map(String::as_str).chain(self.tenants.keys().map(EntryKey::name));
         (file.dynamic.is_enabled() && !file.proxy.auth.is_enabled())
-            .then(|| ids.filter_map(|id| id.parse().ok()).collect())
+            .then(|| ids.chain([CLOSED_TENANT]).filter_map(|id| id.parse().ok()).collect())
     }
 
     /// Whether the ports' keys are the same in both.
     pub(crate) fn has_same_tenants(&self, other: &Overlay) -> bool {
         self.agent_tenants == other.agent_tenants && self.config.proxy.tenants == other.config.proxy.tenants
+    }
+
+    /// The endpoints that an entry is meant for, if its name shows that.
+    pub(super) fn pattern_of(&self, key: &EntryKey) -> Option<String> {
+        let name = key.name().trim();
+        if key.is_tenant() {
+            // An ID such as `*` must not become a pattern.
+            return name.parse::<TenantId>().is_ok().then(|| format!("{name}/*"));
+        }
+        let is_valid = name.replace(['*', '?'], "x").parse::<EndpointKey>().is_ok();
+        (is_valid && !self.file().proxy.endpoints.contains_key(name)).then(|| name.to_owned())
     }
 
     /// The compiled entries that `next` no longer has.

@@ -105,18 +105,10 @@ fn a_mistake_outside_an_entry_refuses_the_document() {
 }
 
 #[test]
-fn the_earlier_entry_keeps_a_host_and_an_invalid_one_keeps_its_own() {
-    let first = document(&Document::default(), "proxy: {endpoints: {z: {hosts: [z.example.org], typo: 1}}}");
-    let overlay = overlay(FILE, document(&first, "proxy: {endpoints: {a: {hosts: [z.example.org]}}}"));
-    assert_eq!(overlay.config.proxy.endpoints["z"].hosts, ["z.example.org"]);
-    assert!(overlay.errors[&EntryKey::endpoint("a")].message.contains("already a host of proxy.endpoints.z"));
-}
-
-#[test]
 fn an_invalid_tenant_closes_only_itself_and_keeps_its_domains() {
     let text = "proxy: {tenants: {'*': {}, acme: {domains: [acme.example], typo: 1}}}";
     let overlay = overlay(FILE, document(&Document::default(), text));
-    assert_eq!((overlay.errors.len(), overlay.policies.len(), overlay.agent_tenants.len()), (2, 1, 1));
+    assert_eq!((overlay.errors.len(), overlay.policies.len(), overlay.agent_tenants.len()), (2, 2, 1));
     let acme = &overlay.config.proxy.tenants["acme"];
     assert!(acme.domains == ["acme.example"] && acme.auth.is_enabled());
 }

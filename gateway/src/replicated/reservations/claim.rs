@@ -18,7 +18,7 @@ pub(crate) struct PublicPort {
 
 /// What an endpoint can claim.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) enum Resource {
+pub(crate) enum Resource {
     /// Lowercase ASCII. A wildcard is `*.name`.
     Host(Arc<str>),
     Port(PublicPort),

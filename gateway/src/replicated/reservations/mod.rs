@@ -10,7 +10,7 @@ mod table;
 mod tests;
 
 pub(crate) use binder::{PortBinder, PortErrors};
-pub(crate) use claim::{PublicPort, Record};
+pub(crate) use claim::{PublicPort, Record, Resource};
 pub(crate) use request::{Permissions, Refusal, ReservationRequest};
 pub(crate) use store::{Lease, PlannedClaims, Reservations};
 pub(crate) use table::ReservationTable;

@@ -20,7 +20,7 @@ pub(crate) struct HostOwner {
 }
 
 /// The settings that constrain agents' claims.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Settings {
     /// `proxy.domains`, which have no tenant, and the tenants' domains.
     domains: HashMap<String, Option<TenantId>>,
@@ -83,6 +83,21 @@ impl ReservationTable {
         table
     }
 
+    /// Adds a tenant's domain from a dynamic source.
+    pub(crate) fn add_domain(&mut self, domain: &str, tenant: Option<TenantId>) {
+        Arc::make_mut(&mut self.settings).domains.insert(domain.to_owned(), tenant);
+    }
+
+    /// Sets the TLS mode of the hosts that an endpoint from a dynamic source gets afterward.
+    pub(crate) fn set_tls_mode(&mut self, endpoint: EndpointKey, mode: TlsMode) {
+        Arc::make_mut(&mut self.settings).tls.insert(endpoint, mode);
+    }
+
+    /// Adds a host or port from a dynamic source.
+    pub(crate) fn configure(&mut self, resource: &Resource, endpoint: &EndpointKey) {
+        self.assign(resource, endpoint, false);
+    }
+
     /// Adds agents' claims to the configured ones. The result does not depend on their order.
     pub(super) fn resolve(&self, mut claims: Vec<&Claim>) -> ReservationTable {
         claims.sort_by(|a, b| {
@@ -132,7 +147,7 @@ impl ReservationTable {
     }
 
     /// The wildcard that covers a host. Wildcards do not reach into the node's or a tenant's domains from above.
-    fn wildcard<'a>(&self, host: &'a str) -> Option<(&'a str, &HostOwner)> {
+    pub(crate) fn wildcard<'a>(&self, host: &'a str) -> Option<(&'a str, &HostOwner)> {
         let Settings { domains, agent_host, .. } = &*self.settings;
         if self.wildcards.is_empty() || host == agent_host || domains.contains_key(host) {
             return None;
@@ -140,6 +155,31 @@ impl ReservationTable {
         let domain = parent_domains(host)
             .find(|name| self.wildcards.contains_key(*name) || domains.contains_key(*name))?;
         Some((domain, self.wildcards.get(domain)?))
+    }
+
+    /// The longest domain that is or contains the name, and its tenant.
+    fn domain<'a>(&self, name: &'a str) -> Option<(&'a str, Option<&TenantId>)> {
+        let mut above = std::iter::once(name).chain(parent_domains(name));
+        above.find_map(|domain| Some((domain, self.settings.domains.get(domain)?.as_ref())))
+    }
+
+    /// The wildcard or domain that gives a name to another tenant, and that tenant. Neither an agent nor a dynamic entry
+    /// gets such a host.
+    pub(crate) fn foreign_parent<'a>(
+        &self,
+        name: &'a str,
+        tenant: Option<&TenantId>,
+    ) -> Option<(&'a str, Option<&TenantId>)> {
+        let wildcard = self.wildcard(name).map(|(domain, above)| (domain, above.endpoint.tenant.as_ref()));
+        wildcard.into_iter().chain(self.domain(name)).find(|(_, owner)| *owner != tenant)
+    }
+
+    /// The endpoint that a host names by its labels before a domain, or before `other` if that domain is longer.
+    pub(crate) fn named(&self, host: &str, other: Option<(&str, Option<&TenantId>)>) -> Option<String> {
+        let (domain, tenant) =
+            [self.domain(host), other].into_iter().flatten().max_by_key(|(domain, _)| domain.len())?;
+        let name = host.strip_suffix(domain)?.strip_suffix('.')?;
+        Some(tenant.map_or_else(|| name.to_owned(), |id| format!("{}/{name}", id.as_str())))
     }
 
     /// All hosts, in lowercase ASCII. Wildcards are `*.name`.
@@ -180,7 +220,7 @@ impl ReservationTable {
         self.settings.range.clone()
     }
 
-    pub(super) fn owner(&self, resource: &Resource) -> Option<&EndpointKey> {
+    pub(crate) fn owner(&self, resource: &Resource) -> Option<&EndpointKey> {
         match resource {
             Resource::Host(host) => self.hosts.get(host).map(|claim| &claim.endpoint),
             Resource::Port(port) => self.ports.get(port),
@@ -228,23 +268,20 @@ impl ReservationTable {
     }
 
     fn check_free_host(&self, host: &str, endpoint: &EndpointKey) -> Result<(), String> {
-        let Settings { domains, agent_host, .. } = &*self.settings;
-        if host == agent_host {
+        if host == self.settings.agent_host {
             return Err(format!("{host} is reserved for agents' connections"));
         }
         // One of `proxy.domains` names no endpoint itself. It is not for named tenants, which grant their own hosts.
-        let own = Some(host).filter(|host| endpoint.tenant.is_some() || domains.get(*host) != Some(&None));
-        match own.into_iter().chain(parent_domains(host)).find_map(|domain| domains.get(domain)) {
-            Some(None) => return Err(format!("{host} is under proxy.domains, where names select endpoints")),
-            Some(tenant) if *tenant != endpoint.tenant => {
-                return Err(format!("{host} belongs to another tenant"));
-            }
-            _ => {}
+        let own =
+            Some(host).filter(|host| endpoint.tenant.is_some() || self.domain(host) != Some((*host, None)));
+        let above = own.or(parent_domains(host).next()).and_then(|name| self.domain(name));
+        if matches!(above, Some((_, None))) {
+            return Err(format!("{host} is under proxy.domains, where names select endpoints"));
         }
-        let Some((domain, above)) = self.wildcard(host) else { return Ok(()) };
-        if above.endpoint.tenant != endpoint.tenant {
+        if self.foreign_parent(host, endpoint.tenant.as_ref()).is_some() {
             return Err(format!("{host} belongs to another tenant"));
         }
+        let Some((domain, above)) = self.wildcard(host) else { return Ok(()) };
         let wildcard = Resource::Host(format!("*.{domain}").into());
         if above.endpoint != *endpoint && !self.agents.contains_key(&wildcard) {
             return Err(format!("{wildcard} is configured for another endpoint on the node"));
