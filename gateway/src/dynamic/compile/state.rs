@@ -12,7 +12,7 @@ use super::claims::CLOSED_TENANT;
 use super::digest;
 use super::entry::{Checked, Endpoint};
 use super::scope::Scope;
-use crate::config::Config;
+use crate::config::{Config, EndpointConfig};
 use crate::dynamic::document::{Document, EntryKey};
 use crate::dynamic::format::TenantEntry;
 use crate::replicated::reservations::ReservationTable;
@@ -106,6 +106,21 @@ impl Overlay {
     /// Whether the ports' keys are the same in both.
     pub(crate) fn has_same_tenants(&self, other: &Overlay) -> bool {
         self.agent_tenants == other.agent_tenants && self.config.proxy.tenants == other.config.proxy.tenants
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &EntryKey> {
+        self.document.iter().flat_map(|document| document.entries()).map(|(key, _)| key)
+    }
+
+    /// A dynamic entry of `proxy.endpoints`, if it is well-formed.
+    pub(super) fn entry(&self, key: &EntryKey) -> Option<&EndpointConfig> {
+        Some(&self.endpoints.get(key)?.result.as_ref().ok()?.config)
+    }
+
+    /// `proxy.endpoints` of the file and the document.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (&str, &EndpointConfig)> {
+        let file = self.file().proxy.endpoints.iter().map(|(name, entry)| (name.as_str(), entry));
+        file.chain(self.keys().filter_map(|key| Some((key.name(), self.entry(key)?))))
     }
 
     /// The endpoints that an entry is meant for, if its name shows that.
