@@ -62,6 +62,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     lines.extend(nodes.iter().filter_map(|node| {
         Some(format!("warning: node {}: {}", text(&node["id"]), node["warning"].as_str()?))
     }));
+    lines.extend(list(&response["warnings"]).iter().map(|warning| format!("warning: {}", text(warning))));
     let failed: Vec<_> = nodes.iter().filter(|node| node["applied"] != true).collect();
     lines.extend(failed.iter().map(|node| {
         format!("warning: node {} did not confirm: {}", text(&node["id"]), text(&node["error"]))

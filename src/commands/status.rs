@@ -1,5 +1,6 @@
 //! The `piko status` command.
 
+use std::cell::Cell;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -56,7 +57,7 @@ enum Subject {
     Plugins,
     /// List a node's certificates with their source, state and expiry.
     Certificates,
-    /// Show each node's revision, digest of policies and invalid entries.
+    /// Show each node's revision, digest of policies and invalid entries. Exits with 1 if the nodes differ.
     Config,
     /// Inspect gossip membership.
     #[command(subcommand)]
@@ -161,7 +162,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Subject::Cluster(ClusterSubject::Nodes { status }) => status.as_deref(),
         _ => None,
     };
+    let has_drift = Cell::new(false);
     let show = |mut response: Value| -> anyhow::Result<String> {
+        has_drift.set(matches!(args.subject, Subject::Config) && response["consistent"] == false);
         if let Some(status) = status
             && let Some(nodes) = response.as_array_mut()
         {
@@ -195,7 +198,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         Ok(())
     })??;
-    Ok(ExitCode::SUCCESS)
+    Ok(ExitCode::from(u8::from(has_drift.get() && watch.is_none())))
 }
 
 /// Formats the Unix times in a list of objects.

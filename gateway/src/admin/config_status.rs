@@ -15,7 +15,7 @@ const MAX_ERRORS: usize = 100;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ConfigStatus {
-    /// All nodes that responded have the same digest.
+    /// All nodes that responded have the same digest, and errors in the same entries.
     consistent: bool,
     nodes: Vec<NodeConfig>,
     /// Nodes that did not respond, or are too old to have this route.
@@ -35,6 +35,8 @@ struct NodeConfig {
     source_error: Option<String>,
     errors: Vec<EntryRow>,
     more_errors: usize,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,12 +58,11 @@ pub(super) fn local(state: &State) -> ConfigStatus {
         dynamic if dynamic.is_enabled() => "url",
         _ => "file",
     };
-    let errors = overlay.errors.iter().take(MAX_ERRORS);
-    let errors = errors.map(|(key, error)| EntryRow {
-        entry: key.to_string(),
-        error: error.message.clone(),
-        closed: error.closed,
-    });
+    let ports = state.dynamic.as_ref().map(|dynamic| dynamic.port_errors()).unwrap_or_default();
+    let errors = overlay.errors.iter().map(|(key, error)| (key, &error.message, error.closed));
+    let errors = errors.chain(ports.iter().map(|(key, error)| (key, error, false))).take(MAX_ERRORS);
+    let errors =
+        errors.map(|(key, error, closed)| EntryRow { entry: key.to_string(), error: error.clone(), closed });
     let node = NodeConfig {
         id: state.table.local_id(),
         source: source.into(),
@@ -70,7 +71,8 @@ pub(super) fn local(state: &State) -> ConfigStatus {
         entries: overlay.document.as_ref().map_or(0, |document| document.entries().count()),
         source_error: state.dynamic.as_ref().and_then(|dynamic| dynamic.error()),
         errors: errors.collect(),
-        more_errors: overlay.errors.len().saturating_sub(MAX_ERRORS),
+        more_errors: (overlay.errors.len() + ports.len()).saturating_sub(MAX_ERRORS),
+        warnings: overlay.warnings(overlay.keys()),
     };
     ConfigStatus { consistent: true, nodes: vec![node], unresponsive: Vec::new() }
 }
@@ -87,6 +89,10 @@ pub(super) async fn collect(state: &State) -> ConfigStatus {
         }
     }
     status.nodes.sort_by(|a, b| a.id.cmp(&b.id));
-    status.consistent = status.nodes.iter().map(|node| &node.digest).collect::<HashSet<_>>().len() == 1;
+    let states = status.nodes.iter().map(|node| {
+        let errors: Vec<_> = node.errors.iter().map(|row| (&row.entry, row.closed)).collect();
+        (&node.digest, errors, node.more_errors)
+    });
+    status.consistent = states.collect::<HashSet<_>>().len() == 1;
     status
 }

@@ -21,7 +21,7 @@ mod public_ports;
 mod public_url;
 pub(crate) mod secret;
 mod values;
-mod warnings;
+pub(crate) mod warnings;
 pub(crate) mod weakened;
 
 use std::path::{Path, PathBuf};

@@ -19,10 +19,20 @@ const DEFAULT_TRUST: &str = "depends on the client's address, but with the defau
 
 /// Each warning starts with its key.
 pub(super) fn of_policies(proxy: &ProxyConfig, plugins: &[PluginConfig]) -> Vec<String> {
-    let mut warnings = Vec::from_iter(default_trust(proxy));
+    let entries: Vec<_> = proxy.endpoints.iter().map(|(name, entry)| (name.as_str(), entry)).collect();
+    of_entries(proxy, &entries, plugins)
+}
+
+/// Like [`of_policies`], for entries from any source.
+pub(crate) fn of_entries(
+    proxy: &ProxyConfig,
+    entries: &[(&str, &EndpointConfig)],
+    plugins: &[PluginConfig],
+) -> Vec<String> {
+    let mut warnings = Vec::from_iter(default_trust(proxy, entries));
     let domains = proxy.domains.iter().chain(proxy.tenants.values().flat_map(|tenant| &tenant.domains));
     let domains: HashSet<_> = domains.map(|domain| normal_domain(domain)).collect();
-    for (pattern, endpoint) in &proxy.endpoints {
+    for &(pattern, endpoint) in entries {
         let key = format!("proxy.endpoints.{pattern}");
         let naming = own_host(pattern, endpoint).or_else(|| subdomain(pattern, &domains));
         warnings.extend(naming.map(|message| format!("{key}: {message}")));
@@ -67,9 +77,8 @@ fn has_default_trust(proxy: &ProxyConfig) -> bool {
 }
 
 /// One warning for all rules, since they have one fix.
-fn default_trust(proxy: &ProxyConfig) -> Option<String> {
-    let mut rules =
-        proxy.endpoints.iter().filter_map(|(name, endpoint)| Some((name, address_rule(endpoint)?)));
+fn default_trust(proxy: &ProxyConfig, entries: &[(&str, &EndpointConfig)]) -> Option<String> {
+    let mut rules = entries.iter().filter_map(|(name, endpoint)| Some((name, address_rule(endpoint)?)));
     let (name, rule) = rules.next().filter(|_| has_default_trust(proxy))?;
     let others = match rules.count() {
         0 => String::new(),

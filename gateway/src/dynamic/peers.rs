@@ -1,5 +1,6 @@
 //! The request by which a node has the others read the store at once. It carries no entry.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,6 +9,7 @@ use piko_wire::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use super::document::EntryKey;
 use crate::cluster::Status;
 use crate::peer::query::query;
 use crate::replicated::LinkedPeers;
@@ -23,6 +25,8 @@ pub(crate) struct Synced {
     /// False for 0.4.0, where tunnels outlive their tenant.
     #[serde(default)]
     pub(super) closes_tunnels: bool,
+    #[serde(default)]
+    pub(super) port_errors: BTreeMap<EntryKey, String>,
 }
 
 pub(super) struct Reply {
@@ -50,19 +54,26 @@ impl NodeResult {
 }
 
 impl Reply {
-    pub(super) fn confirm(self, revision: u64, changes_tenant: bool) -> NodeResult {
+    /// `keys` are the entries that the write names.
+    pub(super) fn confirm(self, revision: u64, keys: &[EntryKey], changes_tenant: bool) -> NodeResult {
         let keeps_tunnels =
             self.result.as_ref().is_ok_and(|synced| synced.error.is_none() && !synced.closes_tunnels);
         let warning = (changes_tenant && keeps_tunnels).then_some(
             "its version keeps the tunnels of a deleted tenant or key open; upgrade or restart it",
         );
         let error = match self.result {
-            Ok(synced) if synced.revision >= revision => synced.error,
+            Ok(synced) if synced.revision >= revision => {
+                synced.error.or(first_error(&synced.port_errors, keys))
+            }
             Ok(synced) => synced.error.or_else(|| Some("it reads another store or prefix".into())),
             Err(error) => Some(error),
         };
         NodeResult { warning, ..NodeResult::new(self.id, error) }
     }
+}
+
+pub(super) fn first_error(errors: &BTreeMap<EntryKey, String>, keys: &[EntryKey]) -> Option<String> {
+    keys.iter().find_map(|key| errors.get(key)).cloned()
 }
 
 pub(super) async fn sync_all(peers: &LinkedPeers) -> Vec<Reply> {

@@ -17,6 +17,7 @@ use super::peers;
 use super::polls::Polls;
 use crate::dynamic::{Document, Overlay};
 use crate::replicated::LinkedPeers;
+use crate::replicated::reservations::Reservations;
 use crate::snapshot::Current;
 
 /// Maximum interval between polls while the node is not ready.
@@ -35,6 +36,7 @@ pub(crate) struct DynamicParts {
     pub(crate) loader: Arc<PolicyLoader>,
     pub(crate) store: Arc<StoreHandle>,
     pub(crate) peers: Arc<LinkedPeers>,
+    pub(crate) reservations: Arc<Reservations>,
 }
 
 pub(crate) struct Dynamic {

@@ -1,5 +1,6 @@
 //! A write through the configuration API: checked against the latest document, stored, and applied on every node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use crate::dynamic::{Document, Edits, EntryError, EntryKey, KeyChange, Overlay, 
 
 /// Attempts of one write while other nodes write too.
 const MAX_ATTEMPTS: u64 = 20;
+/// Maximum side effects listed in one response.
+const MAX_SIDE_EFFECTS: usize = 100;
 
 #[derive(Debug)]
 pub(crate) enum WriteError {
@@ -35,6 +38,10 @@ pub(crate) struct Written {
     dry_run: bool,
     pub(crate) changes: Vec<Change>,
     weakened_guards: Vec<WeakenedGuard>,
+    warnings: Vec<String>,
+    /// The entries that the write names, whether or not they change.
+    #[serde(skip)]
+    keys: Vec<EntryKey>,
     /// Empty after a dry run.
     nodes: Vec<NodeResult>,
     #[serde(skip)]
@@ -71,7 +78,9 @@ impl Dynamic {
                     .any(|change| change.entry.is_tenant() && change.action != "created");
                 written
                     .nodes
-                    .extend(replies.map(|reply| reply.confirm(written.document.revision, changes_tenant)));
+                    .extend(replies.map(|reply| {
+                        reply.confirm(written.document.revision, &written.keys, changes_tenant)
+                    }));
             }
             return Ok(written);
         }
@@ -95,11 +104,14 @@ impl Dynamic {
         restore_secrets(&mut edits, &current)
             .map_err(|message| WriteError::Invalid(vec![EntryError { message, closed: true }]))?;
         let (mut changes, mut weakened_guards, mut document) = (Vec::new(), Vec::new(), current.clone());
+        let keys: Vec<_> = edits.keys().cloned().collect();
+        let mut warnings = None;
         if let Some(next) = current.edit(edits).map_err(WriteError::TooLarge)?.map(Arc::new) {
             let overlay = self.compile(next.clone()).await.map_err(WriteError::Store)?;
             changes = describe(&current, &next);
             check_no_new_errors(&running, &overlay, &changes)?;
             weakened_guards = overlay.weakened_since(&running);
+            warnings = Some([overlay.warnings(keys.iter()), self.side_effects(&running, &overlay)].concat());
             if !dry_run {
                 let (Source::Store(source), Some(store)) = (&mut copy.source, self.parts.store.current())
                 else {
@@ -112,9 +124,32 @@ impl Dynamic {
                 result = self.settle(copy, Some(overlay)).await;
             }
         }
-        let own = (!dry_run).then(|| NodeResult::new(self.parts.peers.table.local_id(), result.err()));
+        let warnings = warnings.unwrap_or_else(|| running.warnings(keys.iter()));
+        let error = result.err().or_else(|| peers::first_error(&self.port_errors(), &keys));
+        let own = (!dry_run).then(|| NodeResult::new(self.parts.peers.table.local_id(), error));
         let (revision, nodes) = (document.revision.to_string(), own.into_iter().collect());
-        Ok(Some(Written { revision, dry_run, changes, weakened_guards, nodes, document }))
+        Ok(Some(Written { revision, dry_run, changes, weakened_guards, warnings, keys, nodes, document }))
+    }
+
+    /// The entries that a deletion closes, and the addresses that agents lose.
+    fn side_effects(&self, running: &Overlay, next: &Overlay) -> Vec<String> {
+        let closed = next.errors.iter().filter(|(key, _)| !running.errors.contains_key(*key));
+        let closed = closed.map(|(key, error)| format!("{key} is now closed: {}", error.message));
+        closed
+            .chain(self.parts.reservations.table().displaced_by(&next.hosts))
+            .take(MAX_SIDE_EFFECTS)
+            .collect()
+    }
+
+    /// The entries whose ports this node cannot open.
+    pub(crate) fn port_errors(&self) -> BTreeMap<EntryKey, String> {
+        let overlay = self.overlay();
+        let errors = self.parts.reservations.open_ports().into_iter().filter_map(|(port, error)| {
+            let key = EntryKey::endpoint(&overlay.hosts.port(port)?.to_string());
+            let message = format!("{}.port: {error}", key.config_key());
+            Some((key, message))
+        });
+        errors.collect()
     }
 
     /// Handles another node's request to read the store. Returns `None` for any other peer request.
@@ -134,6 +169,7 @@ impl Dynamic {
                 revision: copy.document.as_ref().map_or(0, |document| document.revision),
                 error,
                 closes_tunnels: true,
+                port_errors: this.port_errors(),
             }
         });
         synced.await.ok()

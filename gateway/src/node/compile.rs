@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use piko_plugin_host::{ReloadCounts, When};
 use piko_policy::PolicyLoader;
+use tracing::warn;
 
 use super::error::{StartError, setting};
 use crate::config::{Addresses, ListenerTrustWarning, ProxyConfig, TrustedProxies};
@@ -42,6 +43,7 @@ impl Compiler {
         let counts =
             self.plugins.load(&config.plugins, previous.map_or(When::Start, |_| When::Reload)).await?;
         self.reservations.reload(overlay.hosts.clone());
+        log_warnings(&overlay.warnings(overlay.keys()));
         let snapshot = Snapshot {
             guards,
             policies,
@@ -63,6 +65,10 @@ impl Compiler {
         let proxy = &overlay.config.proxy;
         running.overlay.removed_in(&overlay).for_each(|entry| self.policies.forget(entry));
         self.reservations.reload(overlay.hosts.clone());
+        log_warnings(&match running.overlay.is_waiting() {
+            true => overlay.warnings(overlay.keys()),
+            false => overlay.warnings(overlay.changed_keys(&running.overlay)),
+        });
         Snapshot {
             guards,
             policies: Arc::new(self.policies.update(overlay_settings(&overlay), &running.policies)),
@@ -80,5 +86,11 @@ impl Compiler {
             Some(previous) => previous.limiter.clone(),
             None => Arc::new(Limiter::new(proxy.limits, self.metrics.clone())),
         }
+    }
+}
+
+fn log_warnings(warnings: &[String]) {
+    for warning in warnings {
+        warn!(warning = warning.as_str(), "dynamic: an entry may not do what is intended");
     }
 }

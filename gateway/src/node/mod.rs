@@ -166,8 +166,18 @@ impl Node {
         proxy_certificates.apply(&config.proxy, certificates, &background);
 
         let (snapshot, loader) = (shared.snapshot.clone(), compiler.policies.clone());
-        let dynamic = dynamic
-            .map(|copy| Dynamic::new(copy, DynamicParts { snapshot, loader, store: store.clone(), peers }));
+        let dynamic = dynamic.map(|copy| {
+            Dynamic::new(
+                copy,
+                DynamicParts {
+                    snapshot,
+                    loader,
+                    store: store.clone(),
+                    peers,
+                    reservations: compiler.reservations.clone(),
+                },
+            )
+        });
         let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
         let (command_sender, commands) = admin::channel();
         let watchdog = shared.watchdog(&background, cluster.heartbeat());

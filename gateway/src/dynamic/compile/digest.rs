@@ -67,6 +67,10 @@ impl FileDigest {
             keys.map(|auth| auth.hmac_secret_key.expose()).collect::<Vec<_>>(),
             plugins.collect::<Vec<_>>(),
         ]);
+        // Only if set, so that most digests equal those of release 0.4.0.
+        if proxy.port_hosts || proxy.ports.range().is_some() {
+            all = json!([all, proxy.port_hosts, proxy.ports.range()]);
+        }
         // A later version's new keys are unset in most files.
         prune(&mut all);
         all.sort_all_objects();

@@ -12,13 +12,15 @@ use super::claims::CLOSED_TENANT;
 use super::digest;
 use super::entry::{Checked, Endpoint};
 use super::scope::Scope;
-use crate::config::{Config, EndpointConfig};
+use crate::config::{Config, EndpointConfig, warnings};
 use crate::dynamic::document::{Document, EntryKey};
 use crate::dynamic::format::TenantEntry;
 use crate::replicated::reservations::ReservationTable;
 
 /// Maximum characters of an error message, which may quote an entry.
 const MAX_MESSAGE: usize = 1000;
+/// Maximum warnings in a response, or in the log for one change.
+const MAX_WARNINGS: usize = 100;
 
 /// Immutable: a reload or another document builds a new one.
 pub(crate) struct Overlay {
@@ -123,6 +125,15 @@ impl Overlay {
         file.chain(self.keys().filter_map(|key| Some((key.name(), self.entry(key)?))))
     }
 
+    /// The warnings that these entries would get in the file.
+    pub(crate) fn warnings<'k>(&self, keys: impl Iterator<Item = &'k EntryKey>) -> Vec<String> {
+        let entries: Vec<_> = keys.filter_map(|key| Some((key.name(), self.entry(key)?))).collect();
+        let all = warnings::of_entries(&self.config.proxy, &entries, &[]);
+        let more =
+            (all.len() > MAX_WARNINGS).then(|| format!("and {} more warnings", all.len() - MAX_WARNINGS));
+        all.iter().take(MAX_WARNINGS).map(|warning| format!("{warning:.MAX_MESSAGE$}")).chain(more).collect()
+    }
+
     /// The endpoints that an entry is meant for, if its name shows that.
     pub(super) fn pattern_of(&self, key: &EntryKey) -> Option<String> {
         let name = key.name().trim();
@@ -140,7 +151,7 @@ impl Overlay {
         removed.filter_map(|key| Some(&self.endpoints.get(key)?.result.as_ref().ok()?.compiled))
     }
 
-    pub(super) fn changed_keys<'o>(&'o self, other: &'o Overlay) -> impl Iterator<Item = &'o EntryKey> {
+    pub(crate) fn changed_keys<'o>(&'o self, other: &'o Overlay) -> impl Iterator<Item = &'o EntryKey> {
         let documents = self.document.as_deref().zip(other.document.as_deref());
         documents.into_iter().flat_map(|(own, theirs)| own.differences(theirs)).map(|(key, ..)| key)
     }

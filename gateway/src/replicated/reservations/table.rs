@@ -257,6 +257,17 @@ impl ReservationTable {
         }
     }
 
+    /// Describes the claims of agents that another configuration would end.
+    pub(crate) fn displaced_by(&self, configured: &ReservationTable) -> Vec<String> {
+        let displaced = self.agents.values().filter_map(|Claim { resource, endpoint, .. }| {
+            Some(format!(
+                "the agents of {endpoint} lose a claim: {}",
+                configured.check(resource, endpoint).err()?
+            ))
+        });
+        displaced.collect()
+    }
+
     fn check_range(&self, number: u16) -> Result<(), String> {
         match &self.settings.range {
             Some(range) if range.contains(&number) => Ok(()),
