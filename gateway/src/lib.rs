@@ -31,6 +31,8 @@ mod upstream;
 pub use admin::{AdminCommand, ReloadReport, ReloadResult};
 #[allow(deprecated, reason = "released names")]
 pub use compat::{Order, auth, is_taken, plugin_host};
+#[doc(hidden)] // For `piko config` and `piko doctor`; not part of the stable API.
+pub use dynamic::CompiledDocument;
 #[doc(hidden)] // For `piko doctor`; not part of the stable API.
 pub use node::check::check_startup;
 pub use node::reload::is_reloadable;

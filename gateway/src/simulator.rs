@@ -8,14 +8,15 @@ use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use piko_cluster::Names;
 use piko_policy::{
-    CustomDomains, Endpoints, Failure, Liveness, PolicyLoader, PolicySet, SimulatedRequest, Simulation,
-    Verdict,
+    CustomDomains, Endpoints, Failure, Liveness, PolicyLoader, PolicySet, Settings, SimulatedRequest,
+    Simulation, Verdict,
 };
 use piko_units::Invalid;
 use piko_wire::EndpointKey;
 
 use crate::config::ProxyConfig;
-use crate::snapshot::policy_settings;
+use crate::dynamic::CompiledDocument;
+use crate::snapshot::{overlay_settings, policy_settings};
 
 /// The policies of a configuration, without a node.
 pub struct Simulator {
@@ -34,12 +35,27 @@ struct Configured {
 impl Simulator {
     /// Compiles a validated configuration. Opens no files, so secrets need not be present.
     pub fn new(config: &ProxyConfig) -> Result<Simulator, Invalid> {
+        Simulator::compile(policy_settings(config), config.endpoints.keys().map(String::as_str))
+    }
+
+    /// Like [`Simulator::new`], with the `dynamic` section and its document.
+    #[doc(hidden)]
+    pub fn with_document(document: &CompiledDocument) -> Result<Simulator, Invalid> {
+        Simulator::compile(
+            overlay_settings(&document.overlay),
+            document.overlay.entries().map(|(name, _)| name),
+        )
+    }
+
+    fn compile<'n>(
+        settings: Settings<'_>,
+        names: impl Iterator<Item = &'n str>,
+    ) -> Result<Simulator, Invalid> {
         let mut endpoints = Configured::default();
-        for key in config.endpoints.keys().filter_map(|name| name.parse().ok()) {
+        for key in names.filter_map(|name| name.parse().ok()) {
             endpoints.names.learn(&key);
             endpoints.listeners.insert(key);
         }
-        let settings = policy_settings(config);
         Ok(Simulator { set: PolicyLoader::detached().compile(&settings)?, hosts: settings.hosts, endpoints })
     }
 

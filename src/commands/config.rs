@@ -1,7 +1,7 @@
 //! The `piko config` command: validation, default and effective configuration, and JSON Schema.
 
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
@@ -12,7 +12,7 @@ use piko_units::ConfigSpec;
 #[cfg(feature = "server")]
 use crate::commands::policy_cases;
 use crate::commands::support::config_kind::Kind;
-use crate::commands::support::exit::BAD_CONFIG;
+use crate::commands::support::exit::{BAD_CONFIG, BadConfig};
 use crate::commands::support::gateway::{self, Config};
 use crate::commands::support::preflight::Preflight;
 use crate::commands::support::process;
@@ -35,6 +35,9 @@ pub(crate) enum Command {
         /// Also check against this machine: variables that guards need must be set, files must exist, plugins must load, ports must be free and host names should resolve.
         #[arg(long)]
         live: bool,
+        /// Also check these entries for the node's dynamic source.
+        #[arg(long, value_name = "FILE")]
+        document: Option<PathBuf>,
     },
     #[cfg(feature = "server")]
     Test(policy_cases::Args),
@@ -66,8 +69,8 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         gateway::require("a node's configuration cannot be printed")?;
     }
     let text = match command {
-        Command::Check { file, kind, expand_env, live } => {
-            return check(Path::new(&file), kind, expand_env, live);
+        Command::Check { file, kind, expand_env, live, document } => {
+            return check(Path::new(&file), kind, expand_env, live, document.as_deref());
         }
         #[cfg(feature = "server")]
         Command::Test(args) => return policy_cases::run(&args),
@@ -101,12 +104,25 @@ fn effective<T: ConfigSpec>(flags: &[String]) -> anyhow::Result<String> {
     Ok(config::effective(&flags)?)
 }
 
-fn check(path: &Path, kind: Option<Kind>, expand: bool, live: bool) -> anyhow::Result<ExitCode> {
+fn check(
+    path: &Path,
+    kind: Option<Kind>,
+    expand: bool,
+    live: bool,
+    document: Option<&Path>,
+) -> anyhow::Result<ExitCode> {
     match kind.unwrap_or_else(|| Kind::of(path)).supported(path)? {
         #[cfg(not(feature = "server"))]
         Kind::Server => unreachable!("not supported"),
         #[cfg(feature = "server")]
-        Kind::Server => report(path, live, config::check_all::<Config>(path, expand), Preflight::for_server),
+        Kind::Server => {
+            let checked = config::check_all::<Config>(path, expand);
+            if let Some(config) = checked.config.as_ref().filter(|_| checked.errors.is_empty()) {
+                super::support::document::compile(config, document)?;
+            }
+            report(path, live, checked, Preflight::for_server)
+        }
+        _ if document.is_some() => Err(BadConfig("--document applies only to a node's file".into()).into()),
         Kind::Agent => {
             report(path, live, config::check_all::<AgentConfig>(path, expand), Preflight::for_agent)
         }

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use url::{Position, Url};
 
+use crate::commands::support::document;
 use crate::commands::support::exit::BadConfig;
 use crate::commands::support::process::Printer;
 use crate::commands::support::raw_path::raw_path;
@@ -28,6 +29,9 @@ pub(crate) struct Args {
     /// The node's configuration file. Overrides `config` in the cases file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The entries of the node's dynamic source. Default: none.
+    #[arg(long, value_name = "FILE")]
+    document: Option<PathBuf>,
     /// Expand ${VAR} and ${VAR:default} in the configuration.
     #[arg(long)]
     expand_env: bool,
@@ -91,8 +95,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         return Err(error.into());
     }
     let config = checked.config.ok_or_else(|| invalid(&"the configuration is invalid"))?;
+    let document = document::compile(&config, args.document.as_deref())?;
     let simulator =
-        Simulator::new(&config.proxy).map_err(|e| BadConfig(format!("{}: {}", e.key, e.message)))?;
+        Simulator::with_document(&document).map_err(|e| BadConfig(format!("{}: {}", e.key, e.message)))?;
     let (mut out, mut failed) = (Printer, 0);
     for (at, case) in file.cases.iter().enumerate() {
         let verdict = case.run(&simulator).map_err(|e| invalid(&format!("cases[{at}]: {e}")))?;

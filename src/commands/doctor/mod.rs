@@ -2,6 +2,8 @@
 
 mod agent;
 mod common;
+#[cfg(feature = "server")]
+mod dynamic;
 mod listeners;
 mod net;
 mod report;

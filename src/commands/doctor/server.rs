@@ -10,7 +10,7 @@ use piko_units::ConfigSpec as _;
 use serde_json::Value;
 
 use super::report::Report;
-use super::{common, hosts, logins, net, public};
+use super::{common, dynamic, hosts, logins, net, public};
 use crate::commands::client::admin::Admin;
 use crate::commands::client::error::ClientError;
 use crate::commands::support::preflight::Preflight;
@@ -49,6 +49,7 @@ pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Repor
     }
     join(&mut report, config, running).await;
     hosts::check(&mut report, &config.proxy, running.then_some(&admin)).await;
+    dynamic::check(&mut report, config, running.then_some(&admin)).await;
     logins::check(&mut report, &config.proxy).await;
     public::check(&mut report, config, idle_time).await;
     report

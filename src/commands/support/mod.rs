@@ -1,6 +1,8 @@
 //! Helpers shared by the commands.
 
 pub(crate) mod config_kind;
+#[cfg(feature = "server")]
+pub(crate) mod document;
 pub(crate) mod exit;
 #[cfg_attr(not(feature = "server"), path = "no_gateway.rs")]
 pub(crate) mod gateway;
