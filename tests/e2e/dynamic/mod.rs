@@ -1,8 +1,10 @@
 //! Policies and tenants from a URL and from the configuration API, against a real NGINX and `redis-server`.
 
 mod api;
+mod checks;
 mod drift;
 mod failover;
+mod properties;
 mod tenants;
 mod undo;
 mod url;

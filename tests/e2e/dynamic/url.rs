@@ -8,21 +8,21 @@ use piko_test_support::nginx::NginxProcess;
 use super::*;
 
 /// NGINX with one file, behind a bearer token.
-struct Origin {
+pub(super) struct Origin {
     addr: SocketAddr,
     dir: TempDir,
     nginx: Option<NginxProcess>,
 }
 
 impl Origin {
-    fn new(document: &str) -> Origin {
+    pub(super) fn new(document: &str) -> Origin {
         let origin = Origin { addr: free_addr(), dir: tempfile::tempdir().unwrap(), nginx: None };
         origin.write("token", "the-token-of-the-nodes\n");
         origin.write("piko.yaml", document);
         origin
     }
 
-    async fn start(&mut self) {
+    pub(super) async fn start(&mut self) {
         let (addr, root) = (self.addr, self.dir.path().display());
         let config = format!(
             "events {{}} http {{ server {{ listen {addr}; root {root}; access_log {root}/access.log;
@@ -31,7 +31,7 @@ impl Origin {
         self.nginx = Some(NginxProcess::start(config, addr).await);
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(super) fn write(&self, name: &str, text: &str) {
         std::fs::write(self.dir.path().join("next"), text).unwrap();
         std::fs::rename(self.dir.path().join("next"), self.dir.path().join(name)).unwrap();
     }
@@ -40,7 +40,7 @@ impl Origin {
         self.write("piko.yaml", &document(endpoints));
     }
 
-    fn config(&self) -> Value {
+    pub(super) fn config(&self) -> Value {
         let (url, token_file) =
             (format!("http://{}/piko.yaml?key=a-secret-query", self.addr), self.dir.path().join("token"));
         json!({ "dynamic": { "url": url, "token_file": token_file, "interval": "50ms" } })
