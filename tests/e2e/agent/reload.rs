@@ -26,7 +26,7 @@ impl Agent {
         let connect = json!({"url": format!("http://{}", node.upstream), "tunnels": 1});
         let (dir, base) = (
             TempDir::new().unwrap(),
-            json!({"connect": connect, "grace_period": "100ms", "listeners": listeners}),
+            json!({"connect": connect, "grace_period": "100ms", "tunnel": {"stream_window": "64KiB"}, "listeners": listeners}),
         );
         let program = Program::start(piko(), &["agent".into(), config(&dir, "agent.yaml", &base)]);
         node.upstreams(listeners.as_array().unwrap().len()).await;
@@ -216,12 +216,14 @@ async fn a_changed_listener_keeps_its_public_port() {
 
 /// Both the requests and the responses exceed the window of the control stream.
 #[tokio::test]
-async fn thousands_of_listeners_register_at_startup_and_on_reload() {
-    let (node, service) = (cluster(piko(), 1, &[]).await.remove(0), Service::start("one").await);
-    let listeners =
-        |count: usize| (0..count).map(|n| http(&format!("a{n:060}"), &service)).collect::<Value>();
-    let agent = Agent::start(&node, listeners(4000)).await;
-    agent.reload(listeners(8000)).await;
-    node.upstreams(8000).await;
+async fn many_listeners_register_at_startup_and_on_reload() {
+    let (node, service) =
+        (cluster(piko(), 1, &["--tunnel.stream-window=64KiB"]).await.remove(0), Service::start("one").await);
+    let listeners = |names: std::ops::Range<usize>| {
+        names.map(|n| http(&format!("a{n:0127}"), &service)).collect::<Value>()
+    };
+    let agent = Agent::start(&node, listeners(0..700)).await;
+    agent.reload(listeners(700..1401)).await;
+    node.routes(&format!("a{:0127}", 1400), 200).await;
     assert!(!node.program.log().contains("agent disconnected"));
 }
