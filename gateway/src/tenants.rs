@@ -10,7 +10,7 @@ use piko_auth::{AuthConfig, Claims};
 use piko_wire::TenantId;
 use tokio::sync::watch;
 
-use crate::dynamic::Overlay;
+use crate::dynamic::{Overlay, UNKNOWN_KEY};
 use crate::replicated::revocation::Holder;
 use crate::snapshot::Current;
 
@@ -58,7 +58,8 @@ impl Tenants {
             version.incarnation.get_or_insert_with(rand::random);
             for (holder, auth) in configs.into_iter().enumerate() {
                 let auth = auth.filter(|auth| auth.is_enabled());
-                if auth != keys[holder].as_deref() {
+                // An invalid entry closes its endpoints. Its tunnels stay, or a typo would make its Go agents exit.
+                if auth != keys[holder].as_deref() && auth != Some(&*UNKNOWN_KEY) {
                     (keys[holder], version.keys[holder]) = (auth.cloned().map(Arc::new), rand::random());
                 }
             }

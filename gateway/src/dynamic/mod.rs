@@ -17,7 +17,7 @@ mod store;
 mod url;
 mod write;
 
-pub(crate) use compile::{EntryError, MAX_ENTRY_BYTES, Overlay};
+pub(crate) use compile::{EntryError, MAX_ENTRY_BYTES, Overlay, UNKNOWN_KEY};
 pub(crate) use copy::LocalCopy;
 pub(crate) use document::{Document, Edits, EntryKey, MAX_DOCUMENT_BYTES, Record};
 pub(crate) use format::{export, keep_other_sections, parse_document, parse_entry, render};

@@ -196,6 +196,14 @@ async fn a_new_tenants_agent_and_a_reload_do_not_wait_for_the_interval() {
     })
     .await;
 
+    origin.write("piko.yaml", &document.to_string().replace("domains", "domians"));
+    assert_eq!(cluster.reload(0, |_| {}).await.status, 200);
+    eventually("the entry is invalid", || async {
+        status(&cluster.nodes[0]).await["errors"].get(0).map(drop)
+    })
+    .await;
+    assert!(!cluster.nodes[0].program.log().contains("tenant deleted"));
+
     origin.write("piko.yaml", "{}");
     assert_eq!(cluster.reload(1, |_| {}).await.status, 200);
     eventually("the tunnel closes", || async {

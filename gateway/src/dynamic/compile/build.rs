@@ -19,7 +19,7 @@ use crate::dynamic::document::{Document, EntryKey};
 use crate::dynamic::format::TenantEntry;
 
 /// A key that no token is signed with. Without any, a closed tenant would be open to the shared key.
-static UNKNOWN_KEY: LazyLock<AuthConfig> = LazyLock::new(|| AuthConfig {
+pub(crate) static UNKNOWN_KEY: LazyLock<AuthConfig> = LazyLock::new(|| AuthConfig {
     hmac_secret_key: hex::encode(rand::random::<[u8; 32]>()).into(),
     ..AuthConfig::default()
 });

@@ -14,5 +14,6 @@ mod state;
 mod tests;
 mod weakened;
 
+pub(crate) use build::UNKNOWN_KEY;
 pub(crate) use entry::MAX_ENTRY_BYTES;
 pub(crate) use state::{EntryError, Overlay};
