@@ -294,7 +294,7 @@ async fn serve(
         Some(_) => signal::shutdown().with_reloads(),
         None => (signal::shutdown().or_hangup(), Default::default()),
     };
-    let url = config.connect.shown_url();
+    let (url, tenant) = (config.connect.shown_url(), config.connect.tenant_id.clone());
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
     let listeners = checks::listeners(&config)?;
@@ -306,6 +306,7 @@ async fn serve(
     let instance = format!("{:016x}", rand::random::<u64>());
     let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-agent", &instance));
     let screen = RefCell::new(Screen::new(lines, url, agent.inspector(), qr));
+    screen.borrow_mut().tenant = tenant;
     let (announced, reconciler) = (RefCell::new(None), agent.reconciler());
     let mut probes = probe::start(&listeners);
     drop(listeners);

@@ -23,6 +23,8 @@ pub(super) struct Screen {
     inspector: Option<SocketAddr>,
     /// Whether to also show the first listener's URL as a QR code.
     qr: bool,
+    /// `connect.tenant_id`, which clients of a shared URL must name too.
+    pub(super) tenant: String,
 }
 
 /// The displayed details of a listener.
@@ -81,7 +83,7 @@ impl Line {
 
 impl Screen {
     pub(super) fn new(lines: Vec<Line>, url: String, inspector: Option<SocketAddr>, qr: bool) -> Screen {
-        Screen { lines, url, inspector, qr }
+        Screen { lines, url, inspector, qr, tenant: String::new() }
     }
 
     /// Renders an event. `is_repeat` omits the listeners, which were printed when the first tunnel opened.
@@ -160,6 +162,11 @@ impl Screen {
             (is_guess && self.url.starts_with("http:")).then(|| format!("http://{}:8000", self.host()));
         let mut lines =
             vec![line.command(public.url.as_deref(), public.proxy.as_deref().or(guess.as_deref()))?];
+        match (self.tenant.as_str(), &public.url) {
+            ("", _) | (_, Some(_)) => {}
+            (tenant, None) if line.tcp => lines[0].extend([" --connect.tenant-id ", tenant]),
+            (tenant, None) => lines[0].extend([" -H \"x-piko-tenant-id: ", tenant, "\""]),
+        }
         let notes = [
             (is_guess, "This assumes that the node's proxy port is 8000."),
             (line.has_password, "Add -u USER to enter the password."),
@@ -235,6 +242,14 @@ mod tests {
         let output = |is_repeat| screen.render(&connected(Public::default()), is_repeat);
         assert!(output(false).contains("  db → localhost:1\n\nTry: curl "), "{}", output(false));
         assert_eq!(output(true), "Connected to http://localhost:8001 (node unnamed)\n");
+    }
+
+    #[test]
+    fn a_command_for_a_shared_url_names_the_tenant() {
+        for (tcp, end) in [(true, "--connect.tenant-id acme\n"), (false, "x-piko-tenant-id: acme\"\n")] {
+            let screen = Screen { tenant: "acme".into(), ..screen(tcp, "http://gateway:8001") };
+            assert!(screen.render(&connected(Public::default()), false).contains(end));
+        }
     }
 
     #[test]
