@@ -22,6 +22,7 @@ pub(crate) struct Addresses {
     template: Option<PublicUrl>,
     /// ACME orders a certificate for each subdomain, instead of a wildcard.
     orders_each_name: bool,
+    has_certificate_files: bool,
     agent_host: String,
     port_hosts: bool,
 }
@@ -41,6 +42,7 @@ impl Addresses {
             domains: proxy.tenants().filter_map(domain).collect(),
             template: proxy.public().or_else(bound),
             orders_each_name: proxy.acme.is_enabled() && proxy.acme.dns_command.is_empty(),
+            has_certificate_files: proxy.tls.cert.is_some() || !proxy.certificates.is_empty(),
             agent_host: proxy.agent_host.clone(),
             port_hosts: proxy.port_hosts,
         }
@@ -115,6 +117,9 @@ impl Addresses {
 
     /// Why hosts of the form `PORT--NAME` do not work.
     pub(crate) fn no_port_hosts(&self) -> Option<&'static str> {
+        if self.port_hosts && self.orders_each_name && !self.has_certificate_files {
+            return Some("its hosts need a wildcard certificate; set the node's proxy.acme.dns_command");
+        }
         (!self.port_hosts).then_some("clients cannot name a port; set the node's proxy.port_hosts")
     }
 

@@ -1,5 +1,6 @@
 //! What a node reports to an agent about how clients reach a listener.
 
+use piko_policy::CustomDomains as _;
 use piko_tunnel::control::{ListenerDetails, ListenerPolicy};
 use piko_wire::{EndpointKey, Protocol};
 
@@ -29,7 +30,17 @@ pub(super) fn listener(
         true => (!proxy.anonymous_forward && !needs_credentials).then_some(NO_FORWARD),
         false => addresses.no_port_hosts().filter(|_| policy.is_some_and(|policy| policy.destinations)),
     };
-    let public = if closed.is_some() { Public::default() } else { addresses.urls(endpoint, protocol, hosts) };
+    let mut public =
+        if closed.is_some() { Public::default() } else { addresses.urls(endpoint, protocol, hosts) };
+    let table = snapshot.reservations.load();
+    let is_taken = |url: &mut String| {
+        let owner = url.split_once("://").and_then(|(_, host)| table.endpoint(host));
+        hosts.is_empty() && owner.is_some_and(|owner| owner != endpoint)
+    };
+    let closed = closed.or(public
+        .url
+        .take_if(is_taken)
+        .map(|_| "its host belongs to another endpoint; choose another name"));
     let is_missing = if is_tcp { public.proxy.is_none() } else { public.url.is_none() };
     let timeout = snapshot.policies.policy(endpoint).timeout().unwrap_or(proxy.timeout).limit();
 

@@ -275,3 +275,16 @@ async fn connect_errors_include_a_hint() {
         assert!(printed.contains(hint), "{url}: {printed}");
     }
 }
+
+#[tokio::test]
+async fn agent_gets_no_url_that_leads_to_another_endpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let proxy = serde_json::json!({"proxy": {"public_url": "http://*.example.com", "endpoints": {"blog": {"hosts": ["www.example.com"]}}}});
+    let node = Node::start(piko(), &[], &[&super::destinations::config(&dir, "server.yaml", &proxy)]);
+    node.ready().await;
+    let agent = piko_test_support::program::agent(piko(), node.upstream, &format!("www/{}", node.admin), &[]);
+    eventually("the reason is logged", || async {
+        agent.log().contains("belongs to another endpoint").then_some(())
+    })
+    .await;
+}
