@@ -103,6 +103,7 @@ impl Dynamic {
         let mut edits = edit(&current)?;
         restore_secrets(&mut edits, &current)
             .map_err(|message| WriteError::Invalid(vec![EntryError { message, closed: true }]))?;
+        check_no_inheritance(&current, &edits)?;
         let (mut changes, mut weakened_guards, mut document) = (Vec::new(), Vec::new(), current.clone());
         let keys: Vec<_> = edits.keys().cloned().collect();
         let mut warnings = None;
@@ -188,6 +189,26 @@ fn describe(current: &Document, next: &Document) -> Vec<Change> {
         Some(Change { entry: key.clone(), action, keys: diff(before, after) })
     });
     changes.collect()
+}
+
+/// A tenant that takes a deleted one's ID must not get its hosts and secrets, unless the write names their entries.
+fn check_no_inheritance(current: &Document, edits: &Edits) -> Result<(), WriteError> {
+    let written = edits.iter().filter(|(key, json)| key.is_tenant() && json.is_some());
+    let deleted_at: BTreeMap<_, _> = written
+        .filter_map(|(key, _)| {
+            Some((key.name(), current.records.get(key).filter(|old| old.json.is_none())?.revision))
+        })
+        .collect();
+    let left = current.records.iter().take_while(|_| !deleted_at.is_empty()).filter_map(|(key, record)| {
+        let id = key.name().split_once('/')?.0;
+        let is_left = record.revision < *deleted_at.get(id)? && record.json.as_deref()? != "{}" && !edits.contains_key(key);
+        is_left.then(|| EntryError {
+            message: format!("{key} is left from the deleted tenant {id}; delete it first, or apply it together with the tenant"),
+            closed: true,
+        })
+    });
+    let left: Vec<_> = left.collect();
+    if left.is_empty() { Ok(()) } else { Err(WriteError::Invalid(left)) }
 }
 
 /// An entry that a reload has made invalid does not block writes to others, and nothing blocks a deletion. `changes` is sorted.

@@ -32,6 +32,9 @@ async fn a_write_that_crosses_to_another_tenant_or_loops_is_refused() {
     }
     let deleted = call(node, "DELETE /config/tenants/acme", "").await;
     assert!(deleted["warnings"].to_string().contains("acme/a is now closed"), "{deleted}");
+    let successor = call_with(node, "PUT /config/tenants/acme", &[], "{proxy: {domains: [new.test]}}").await;
+    assert!(successor.status == 422 && successor.text().contains("acme/a is left"), "{}", successor.text());
+    call(node, "PUT /config", document).await;
 }
 
 #[tokio::test]
