@@ -132,11 +132,17 @@ impl Dynamic {
         Ok(Some(Written { revision, dry_run, changes, weakened_guards, warnings, keys, nodes, document }))
     }
 
-    /// The entries that a deletion closes, and the addresses that agents lose.
+    /// The entries that a deletion closes, copied keys, and the addresses that agents lose.
     fn side_effects(&self, running: &Overlay, next: &Overlay) -> Vec<String> {
+        let shared = next.changed_keys(running).filter(|key| key.is_tenant()).take(MAX_SIDE_EFFECTS).filter_map(|key| {
+            let (id, auth) = next.agent_tenants.iter().find(|(id, _)| id.as_str() == key.name())?;
+            let (other, _) = next.agent_tenants.iter().find(|(other, same)| other != id && same == auth)?;
+            Some(format!("{key} has the same upstream.auth as {other}, so a token without a tenant claim serves both"))
+        });
         let closed = next.errors.iter().filter(|(key, _)| !running.errors.contains_key(*key));
         let closed = closed.map(|(key, error)| format!("{key} is now closed: {}", error.message));
         closed
+            .chain(shared)
             .chain(self.parts.reservations.table().displaced_by(&next.hosts))
             .take(MAX_SIDE_EFFECTS)
             .collect()

@@ -134,3 +134,19 @@ async fn the_tools_compile_the_document() {
     check(&["config", "check", &server, "--document", &invalid], 78, "dynamic.allowed_urls");
     check(&["doctor", "server", "--config.path", &server], 1, "PROBLEM  dynamic source: dynamic.url");
 }
+
+#[tokio::test]
+async fn a_copied_key_and_a_released_domain_are_reported() {
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, json!({})).await;
+    let (node, auth) =
+        (&cluster.nodes[0], json!({"hmac_secret_key": "a-key-that-both-of-these-tenants-have"}));
+    let tenant = |domain| {
+        json!({"proxy": {"domains": [domain], "auth": auth}, "upstream": {"auth": auth}}).to_string()
+    };
+    call(node, "PUT /config/tenants/acme", &tenant("acme.test")).await;
+    let copied = call(node, "PUT /config/tenants/copy", &tenant("copy.test")).await;
+    assert!(copied["warnings"].to_string().contains("same upstream.auth as acme"), "{copied}");
+    let deleted = call(node, "DELETE /config/tenants/acme", "").await;
+    assert!(deleted["weakened_guards"].to_string().contains("under acme.test"), "{deleted}");
+}

@@ -3,8 +3,8 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use piko_policy::PatternMap;
 use piko_policy::config::qualify;
+use piko_policy::{PatternMap, normal_domain};
 use piko_wire::TenantId;
 
 use super::claims::{Address, CLOSED, CLOSED_TENANT};
@@ -55,7 +55,26 @@ impl Overlay {
                 found.push(finding(format!("proxy.endpoints.{to}"), &to, change));
             }
         }
+        found.extend(
+            changed.iter().filter(|key| key.is_tenant()).flat_map(|key| self.released_domains(before, key)),
+        );
         found
+    }
+
+    /// The guarded domains of a deleted tenant whose hosts now select endpoints that need no token.
+    fn released_domains(&self, before: &Overlay, key: &EntryKey) -> Vec<WeakenedGuard> {
+        let proxy = &self.config.proxy;
+        let deleted = before.config.proxy.tenants.get(key.name()).filter(|tenant| {
+            tenant.auth.is_enabled() && !proxy.auth.is_enabled() && !proxy.tenants.contains_key(key.name())
+        });
+        let is_served = |domain: &&String| {
+            proxy.domains.is_empty()
+                || proxy.domains.iter().any(|own| normal_domain(domain).ends_with(&normal_domain(own)))
+        };
+        let released = deleted.into_iter().flat_map(|tenant| &tenant.domains).filter(is_served);
+        let change =
+            |domain| format!("is removed, so hosts under {domain} now select the default tenant's endpoints");
+        released.map(|domain| finding(key.config_key(), "*", change(domain))).collect()
     }
 }
 
