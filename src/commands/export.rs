@@ -29,7 +29,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let text = format!("{document}\n");
     match args.file.as_str() {
         "-" => process::print(text.as_bytes())?,
-        path => secrets::write_new(Path::new(path), &text, true)?,
+        path => {
+            secrets::write_new(Path::new(path), &text, true)?;
+            process::print(format!("wrote {path}; for revocations and blocks, also back up revocations.json from a node's data_dir\n").as_bytes())?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
