@@ -118,7 +118,10 @@ pub(crate) fn for_refusal(status: StatusCode, message: &str, by_node: bool, forw
         401 if has("missing authorization") => {
             " (the node requires a token: set connect.token-file; to create one, see `piko token new -h`)"
         }
-        401 if has("expired") || has("revoked") => " (create a new one; see `piko token new -h`)",
+        401 if has("revoked") => {
+            " (create a new one; see `piko token new -h`. A block refuses those too, until it is lifted)"
+        }
+        401 if has("expired") => " (create a new one; see `piko token new -h`)",
         401 if has("invalid token") => " (to check it, see `piko token verify -h`)",
         404 if by_node || has("page not found") => {
             " (that port does not accept agents; use the upstream port, 8001 by default)"
