@@ -1,8 +1,8 @@
 //! Tunnels to the nodes: sessions, lanes, incoming streams, and the plan that decides which tunnels to keep.
 
 pub(crate) mod accept;
-pub(crate) mod dry_run;
 mod announce;
+pub(crate) mod dry_run;
 pub(crate) mod lanes;
 pub(crate) mod plan;
 mod rate;
