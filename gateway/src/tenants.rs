@@ -3,16 +3,17 @@
 //! A node may miss a deletion, and see only the next tenant with that ID. So a connection also ends when its tenant no
 //! longer has the key that admitted it.
 
+mod withdrawal;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use piko_auth::{AuthConfig, Claims};
+use piko_auth::AuthConfig;
 use piko_wire::TenantId;
 use tokio::sync::watch;
 
 use crate::dynamic::{Overlay, UNKNOWN_KEY};
 use crate::replicated::revocation::Holder;
-use crate::snapshot::Current;
 
 /// The tenants of one snapshot, from the file and the document.
 #[derive(Default)]
@@ -97,37 +98,5 @@ impl TenantVersion {
 
     fn has_other_keys_in(self, now: TenantVersion, holder: Holder) -> bool {
         self.keys[holder as usize] != now.keys[holder as usize]
-    }
-
-    /// Waits until the tenant is deleted, or no longer trusts the token.
-    pub(crate) async fn withdrawn(
-        mut self,
-        current: &Current,
-        claims: &Claims,
-        id: Option<&TenantId>,
-        holder: Holder,
-    ) {
-        let Some(id) = id else { return std::future::pending().await };
-        let mut changes = current.load().guards.tenants.changes.subscribe();
-        loop {
-            let now = current.load().guards.tenants.version(Some(id));
-            if self.is_deleted_in(now) {
-                return;
-            }
-            if self.has_other_keys_in(now, holder) {
-                let guard = match holder {
-                    Holder::Agent => current.load().guards.agents.clone(),
-                    Holder::Client => current.load().guards.clients.clone(),
-                };
-                // Boxed, because every tunnel holds this future.
-                if !Box::pin(guard.trusts(claims, id)).await {
-                    return;
-                }
-            }
-            self = now;
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
     }
 }

@@ -3,11 +3,13 @@
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use piko_auth::{AdminScope, Denied};
 
-use super::config_api::EXPORT_PATH;
 use super::query::value;
 use super::requests;
 use super::response::{AdminResponse, error};
 use super::state::AdminAuth;
+
+/// It returns secrets, so it needs a token that may write.
+pub(super) const EXPORT_PATH: &str = "/config/export";
 
 /// Whether a method only reads.
 pub(super) fn is_query(method: &Method) -> bool {

@@ -14,6 +14,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::info;
 
+use super::authorize::EXPORT_PATH;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
 use super::{authorize, commands};
@@ -21,7 +22,6 @@ use crate::dynamic::{self, Document, Edits, EntryError, EntryKey, MAX_DOCUMENT_B
 use crate::dynamic::{Change, WriteError, Written};
 use crate::events::Event;
 
-pub(super) const EXPORT_PATH: &str = "/config/export";
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum errors in a response, and entries in an event.
 const MAX_LISTED: usize = 20;

@@ -11,9 +11,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::shared::Shared;
 use super::timer::sleep;
-use crate::replicated::revocation::Holder;
+use crate::replicated::reservations::Reservations;
+use crate::replicated::revocation::{Holder, Revocations};
+use crate::snapshot::Current;
 use crate::tenants::{TenantVersion, Tenants};
 
 /// How long before token expiry an agent is asked to reconnect. In-flight requests have this long to finish.
@@ -118,28 +119,34 @@ impl Grant {
     }
 
     /// Waits until the tunnel has to close, and returns the reason. Cancelling `leave` asks the agent to reconnect.
-    pub(super) async fn ended(&self, shared: &Shared, leave: CancellationToken) -> TokenEnd {
+    pub(super) async fn ended(
+        &self,
+        snapshot: &Current,
+        revocations: &Revocations,
+        leave: CancellationToken,
+    ) -> TokenEnd {
         match &self.token {
             // Boxed for the reason given in `timer.rs`.
-            Some(token) => Box::pin(self.follow(token.subscribe(), shared, leave)).await,
+            Some(token) => Box::pin(self.follow(token.subscribe(), snapshot, revocations, leave)).await,
             None => std::future::pending().await,
         }
     }
 
     /// Call it once the tunnel's listeners are closed. If their tenant is gone, nothing stays reserved for them.
-    pub(super) fn release_reservations(&self, shared: &Shared) {
+    pub(super) fn release_reservations(&self, reservations: &Arc<Reservations>) {
         if self.end.get() == Some(&TokenEnd::TenantGone) {
-            shared.options.reservations.release(|id| Some(id) == self.tenant.as_ref());
+            reservations.release(|id| Some(id) == self.tenant.as_ref());
         }
     }
 
     async fn follow(
         &self,
         mut tokens: watch::Receiver<Token>,
-        shared: &Shared,
+        snapshot: &Current,
+        revocations: &Revocations,
         leave: CancellationToken,
     ) -> TokenEnd {
-        let (tenant, revocations) = (self.tenant.as_ref(), &shared.options.revocations);
+        let tenant = self.tenant.as_ref();
         loop {
             if let Some(end) = self.end.get() {
                 return *end;
@@ -148,7 +155,7 @@ impl Grant {
             let end = tokio::select! {
                 biased;
                 Ok(()) = tokens.changed() => continue,
-                () = token.tenant_version.withdrawn(&shared.snapshot, &token.claims, tenant, Holder::Agent) => {
+                () = token.tenant_version.withdrawn(snapshot, &token.claims, tenant, Holder::Agent) => {
                     TokenEnd::TenantGone
                 }
                 () = revocations.revoked(&token.claims, tenant, Holder::Agent) => TokenEnd::Revoked,

@@ -86,7 +86,7 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
     let reason = tokio::select! {
         ended = driver.run() => ended.to_string(),
         ended = listeners.serve(&mut sender, &mut receiver) => ended.to_string(),
-        end = agent.admitted.ended(shared, leave) => end.as_str().to_owned(),
+        end = agent.admitted.ended(&shared.snapshot, &shared.options.revocations, leave) => end.as_str().to_owned(),
         never = target.relieve() => match never {},
         () = outage::watch(&target, agent, shared) => {
             shared.options.tunnels.bundles.abort(agent.bundle);
@@ -98,11 +98,11 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
     shared.events.publish(agent.disconnected(reason.clone()));
     info!(agent.addr = %agent.addr, agent.id, reason, "agent disconnected");
     drop(listeners);
-    agent.admitted.release_reservations(shared);
+    agent.admitted.release_reservations(&shared.options.reservations);
     // Streams may go on over the lanes, for as long as the token allows.
     tokio::select! {
         () = bundle.lanes_closed() => {}
-        _ = agent.admitted.ended(shared, CancellationToken::new()) => {}
+        _ = agent.admitted.ended(&shared.snapshot, &shared.options.revocations, CancellationToken::new()) => {}
     }
 }
 
@@ -151,7 +151,7 @@ impl Listeners<'_> {
             let reply = tokio::select! {
                 message = message => match message {
                     Ok(Some(message)) if matches!(*message, Message::DryRun) && self.open.is_empty() => {
-                        return Box::pin(dry_run::serve(self, sender, receiver)).await;
+                        return Box::pin(self.dry_run(sender, receiver)).await;
                     }
                     Ok(Some(message)) => match Box::pin(self.handle(message, sender)).await {
                         Ok(reply) => reply,

@@ -1,10 +1,14 @@
 //! The content of a session cookie.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::claims::Profile;
-use super::refreshes::RETRY_DELAY;
 use crate::seal::now;
+
+/// How soon a refresh is repeated if the provider was unavailable.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A logged-in user. Times are Unix seconds.
 #[derive(Clone, Serialize, Deserialize)]

@@ -12,14 +12,12 @@ use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::data::SealedSession;
+use super::data::{RETRY_DELAY, SealedSession};
 use crate::error::LoginError;
 use crate::seal::SALT_CHARS;
 
 /// Longer than a refresh can take.
 const RETENTION: Duration = Duration::from_secs(60);
-/// How soon a refresh is repeated if the provider was unavailable.
-pub(super) const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Bounds memory, and the requests in flight to the provider.
 const MAX_ENTRIES: usize = 4096;
 

@@ -1,18 +1,11 @@
-//! The owners of the hosts, domains and ports that entries claim. The order of the claims does not matter: an address
-//! that two of them contest is closed, and both entries otherwise apply.
+//! The hosts, domains and ports that entries claim.
 
 use std::sync::{Arc, LazyLock};
 
-use piko_units::Invalid;
 use piko_wire::EndpointKey;
 
-use super::state::{EntryError, Overlay};
-use crate::config::{Config, EndpointConfig, normal_domain};
 use crate::dynamic::document::EntryKey;
-use crate::replicated::reservations::{PublicPort, ReservationTable, Resource};
-
-/// Maximum public ports of all entries. Each holds a file descriptor on every node.
-const MAX_PORTS: usize = 1000;
+use crate::replicated::reservations::PublicPort;
 
 /// The tenant that holds closed addresses, so that they fall neither to a wildcard nor to an agent. It serves nothing.
 pub(super) const CLOSED_TENANT: &str = "~closed";
@@ -35,115 +28,10 @@ pub(super) struct Claim {
 
 impl Address {
     /// Sorts a domain or wildcard before the names that it contains.
-    fn depth(&self) -> (usize, bool) {
+    pub(super) fn depth(&self) -> (usize, bool) {
         match self {
             Address::Domain(name) | Address::Host(name) => (name.len(), !name.starts_with('*')),
             Address::Port(_) => (0, false),
         }
     }
-}
-
-impl Overlay {
-    /// Adds the claims that the file permits to [`Overlay::hosts`] and to `config`.
-    pub(super) fn assign(&mut self, mut claims: Vec<&Claim>, config: &mut Config) {
-        claims.sort_by_cached_key(|&claim| (claim.address.depth(), &claim.address));
-        let mut table = Arc::unwrap_or_clone(std::mem::take(&mut self.hosts));
-        let mut free_ports = MAX_PORTS.saturating_sub(table.ports().count());
-        for same in claims.chunk_by(|a, b| a.address == b.address) {
-            let (first, last) = (same[0], same[same.len() - 1]);
-            let holder = self.holder(first, &table);
-            let is_contested = holder.is_some() || first.entry != last.entry;
-            for claim in same.iter().filter(|_| is_contested) {
-                let rival = if claim.entry == first.entry { &last.entry } else { &first.entry };
-                self.contest(claim, holder.as_ref().unwrap_or(rival));
-            }
-            let owner = if is_contested { &*CLOSED } else { &first.owner };
-            match &first.address {
-                Address::Host(host) => table.configure(&Resource::Host(host.clone()), owner),
-                Address::Port(_) if free_ports == 0 => {
-                    let message =
-                        format!("exceeds the limit of {MAX_PORTS} ports; let agents request theirs");
-                    self.report(&first.entry, &Invalid::new(first.entry.config_key() + ".port", message));
-                }
-                Address::Port(port) => {
-                    free_ports -= 1;
-                    table.configure(&Resource::Port(*port), owner);
-                    let entry = EndpointConfig {
-                        port: Some(port.number),
-                        udp: port.udp,
-                        ..EndpointConfig::default()
-                    };
-                    config.proxy.endpoints.insert(first.entry.name().to_owned(), entry);
-                }
-                Address::Domain(domain) => {
-                    let named = table.named(domain, None).map(|name| EntryKey::endpoint(&name));
-                    let is_foreign = table.foreign_parent(domain, owner.tenant.as_ref()).is_some();
-                    if let Some(named) =
-                        named.filter(|named| is_foreign && self.endpoints.contains_key(named))
-                    {
-                        self.contest(first, &named);
-                        table.configure(&Resource::Host(domain.clone()), &CLOSED);
-                    }
-                    table.add_domain(domain, owner.tenant.clone());
-                    if owner.tenant == CLOSED.tenant {
-                        close_domain(domain, same, config);
-                    }
-                }
-            }
-        }
-        self.hosts = Arc::new(table);
-    }
-
-    /// The entry of another tenant whose domain or wildcard contains the address.
-    fn holder(&self, claim: &Claim, table: &ReservationTable) -> Option<EntryKey> {
-        let (Address::Domain(name) | Address::Host(name)) = &claim.address else { return None };
-        if matches!(&claim.address, Address::Host(host) if table.owner(&Resource::Host(host.clone())).is_some())
-        {
-            return Some(EntryKey::tenant(CLOSED_TENANT));
-        }
-        let own = claim.owner.tenant.as_ref();
-        let (parent, tenant) = table.foreign_parent(name, own)?;
-        // The file's own names have been checked: it lets tenants have domains under those of the default tenant.
-        if self.scope.hosts.foreign_parent(name, own) == Some((parent, tenant)) {
-            return None;
-        }
-        match table.wildcard(name) {
-            Some((_, above)) => Some(EntryKey::endpoint(&above.endpoint.to_string())),
-            None => tenant.map(|id| EntryKey::tenant(id.as_str())),
-        }
-    }
-
-    /// Reports a contested address for both entries.
-    fn contest(&mut self, claim: &Claim, rival: &EntryKey) {
-        let address = match &claim.address {
-            Address::Domain(name) | Address::Host(name) => name.to_string(),
-            Address::Port(port) => format!("port {}", port.number),
-        };
-        let error = |entry: &EntryKey, other: &str| {
-            Invalid::new(
-                entry.config_key(),
-                format!("{address} is also claimed by {other}; remove one of the claims"),
-            )
-        };
-        if self.endpoints.contains_key(rival) || self.tenants.contains_key(rival) {
-            self.report(rival, &error(rival, &claim.entry.config_key()));
-            self.report(&claim.entry, &error(&claim.entry, &rival.config_key()));
-        } else {
-            self.report(&claim.entry, &error(&claim.entry, "another entry"));
-        }
-    }
-
-    fn report(&mut self, key: &EntryKey, invalid: &Invalid) {
-        self.errors.entry(key.clone()).or_insert_with(|| EntryError::invalid(invalid));
-    }
-}
-
-fn close_domain(domain: &str, claims: &[&Claim], config: &mut Config) {
-    let tenants = &mut config.proxy.tenants;
-    for claim in claims {
-        if let Some(tenant) = tenants.get_mut(claim.entry.name()) {
-            tenant.domains.retain(|own| normal_domain(own) != domain);
-        }
-    }
-    tenants.entry(CLOSED_TENANT.into()).or_default().domains.push(domain.to_owned());
 }

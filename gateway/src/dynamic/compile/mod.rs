@@ -3,6 +3,7 @@
 //! The result is a pure function of the two: neither revisions nor earlier documents count. The file wins a conflict. An
 //! invalid entry closes its own endpoints, a contested address is closed, and everything else applies.
 
+mod assign;
 mod build;
 mod claims;
 mod digest;

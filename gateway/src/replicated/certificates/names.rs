@@ -7,7 +7,6 @@ use piko_net::tls::ServerTls;
 use piko_wire::{EndpointKey, Protocol, RouteId};
 use url::Url;
 
-use super::service::CertificateParts;
 use crate::cluster::Table;
 use crate::config::{FORWARD_LABEL, ProxyConfig, TlsMode, certificate_name, normal_domain};
 use crate::replicated::reservations::Reservations;
@@ -46,15 +45,21 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub(super) fn new(config: &ProxyConfig, parts: &CertificateParts, tls: ServerTls) -> Names {
+    pub(super) fn new(
+        config: &ProxyConfig,
+        reservations: &Arc<Reservations>,
+        table: &Arc<Table>,
+        snapshot: &Current,
+        tls: ServerTls,
+    ) -> Names {
         Names {
             listed: config.acme.names.iter().filter_map(|name| certificate_name(name)).collect(),
             own_hosts: own_hosts(config),
             has_wildcards: !config.acme.dns_command.is_empty(),
             domains: domains(config),
-            reservations: parts.reservations.clone(),
-            table: parts.table.clone(),
-            snapshot: parts.snapshot.clone(),
+            reservations: reservations.clone(),
+            table: table.clone(),
+            snapshot: snapshot.clone(),
             tls,
         }
     }

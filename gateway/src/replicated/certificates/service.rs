@@ -99,7 +99,13 @@ impl Certificates {
         if let Some(files) = prepared.files {
             tls.replace_files(files);
         }
-        let names = Names::new(config, &self.parts, tls.clone());
+        let names = Names::new(
+            config,
+            &self.parts.reservations,
+            &self.parts.table,
+            &self.parts.snapshot,
+            tls.clone(),
+        );
         match (prepared.authority, prepared.stored, self.acme.load_full()) {
             (Some(authority), _, Some(running)) => {
                 running.authority.store(Arc::new(authority));
@@ -120,7 +126,13 @@ impl Certificates {
     /// Follows a change of the tenants' domains.
     pub(crate) fn set_names(&self, config: &ProxyConfig) {
         let (Some(tls), Some(running)) = (&self.source.tls, self.acme.load_full()) else { return };
-        running.names.store(Arc::new(Names::new(config, &self.parts, tls.clone())));
+        running.names.store(Arc::new(Names::new(
+            config,
+            &self.parts.reservations,
+            &self.parts.table,
+            &self.parts.snapshot,
+            tls.clone(),
+        )));
     }
 
     fn start_acme(

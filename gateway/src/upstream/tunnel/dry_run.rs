@@ -16,31 +16,34 @@ struct Plan {
     claims: PlannedClaims,
 }
 
-/// Responds to at most a tunnel's worth of listeners. Any other message ends the tunnel.
-pub(super) async fn serve(
-    tunnel: &Listeners<'_>,
-    sender: &mut ControlSender,
-    receiver: &mut ControlReceiver,
-) -> SessionError {
-    let (mut plan, mut reply) = (Plan::default(), Message::DryRun);
-    for _ in 0..=MAX_LISTENERS {
-        if let Err(e) = sender.send(&reply).await {
-            return e;
+impl Listeners<'_> {
+    /// Responds to at most a tunnel's worth of listeners. Any other message ends the tunnel.
+    pub(super) async fn dry_run(
+        &self,
+        sender: &mut ControlSender,
+        receiver: &mut ControlReceiver,
+    ) -> SessionError {
+        let (mut plan, mut reply) = (Plan::default(), Message::DryRun);
+        for _ in 0..=MAX_LISTENERS {
+            if let Err(e) = sender.send(&reply).await {
+                return e;
+            }
+            let Ok(Some(Message::Listen { id, endpoint, protocol, policy, hosts, port, udp, .. })) =
+                receiver.recv().await
+            else {
+                break;
+            };
+            let endpoint = EndpointKey { tenant: self.agent.admitted.tenant.clone(), endpoint };
+            let request = ReservationRequest { hosts, port, udp, ..ReservationRequest::default() };
+            reply = match plan.add(self, id, Listen { endpoint, protocol, request }, policy.as_deref()).await
+            {
+                Ok(()) => Message::Acceptable { id },
+                Err((code, message)) => Message::Refused { id, code: code.into(), message },
+            };
+            tokio::task::yield_now().await;
         }
-        let Ok(Some(Message::Listen { id, endpoint, protocol, policy, hosts, port, udp, .. })) =
-            receiver.recv().await
-        else {
-            break;
-        };
-        let endpoint = EndpointKey { tenant: tunnel.agent.admitted.tenant.clone(), endpoint };
-        let request = ReservationRequest { hosts, port, udp, ..ReservationRequest::default() };
-        reply = match plan.add(tunnel, id, Listen { endpoint, protocol, request }, policy.as_deref()).await {
-            Ok(()) => Message::Acceptable { id },
-            Err((code, message)) => Message::Refused { id, code: code.into(), message },
-        };
-        tokio::task::yield_now().await;
+        SessionError::Closed
     }
-    SessionError::Closed
 }
 
 impl Plan {

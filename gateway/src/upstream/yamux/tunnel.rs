@@ -64,7 +64,8 @@ impl Tunnel {
             sleep(shared.options.grace_period).await;
         };
         // A Go agent cannot renew its token, so it is not asked to leave before the token expires.
-        let token_end = agent.admitted.ended(&shared, CancellationToken::new());
+        let token_end =
+            agent.admitted.ended(&shared.snapshot, &shared.options.revocations, CancellationToken::new());
         let reason = tokio::select! {
             _ = driver.run() => None,
             never = serve => match never {},
