@@ -10,6 +10,10 @@ connect:
   token: ""
   # File that contains the token. Reread for each connection.
   token_file: null
+  # Program and arguments that print a token, run without a shell before each connection.
+  token_command: []
+  # The tenant whose keys verify the token, unless an endpoint is written as `TENANT/NAME`.
+  tenant_id: ""
   # Time limit for connecting to an endpoint.
   timeout: 30s
   # Extra headers for the handshake request, such as an API key that a plugin requires: `x-api-key: KEY`.

@@ -578,8 +578,8 @@ dynamic:
   required: []
   # URL prefixes that dynamic entries may use in `forward_auth.url` and `jwks.endpoint`. Default: none.
   allowed_urls: []
-  # Endpoints or patterns that dynamic entries may use in `forward_auth.endpoint`, or route to although the file
-  # makes them `internal`. Default: none.
+  # Endpoints or patterns that dynamic entries may use in `forward_auth.endpoint`, or route to although they
+  # belong to another tenant or the file makes them `internal`. Default: none.
   allowed_endpoints: []
 
 events:
