@@ -19,6 +19,8 @@ def wsgi(environ, start_response):
         time.sleep(600)
 
 async def listen(endpoint):
+    # This sets a wakeup fd. Without one, asyncio misses a signal that arrives just before it sleeps.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, lambda: None)
     async with await piko.listen(endpoint) as listener:
         print("ready")
         connections = [connection async for connection in listener]
