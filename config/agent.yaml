@@ -113,6 +113,9 @@ tunnel:
   ping_timeout: 5s
   # A suspended tunnel keeps its open streams until it has been silent for this long. 0: close it at once.
   session_timeout: 2m
+  # Continue a tunnel's open streams on a new connection if its own breaks. Both ends must enable it. Each keeps
+  # up to `connection_window` of sent data until it is acknowledged.
+  resume: true
   # TCP congestion control for what this end sends, on Linux: `auto` (BBR if the kernel allows it),
   # `system`, or the name of an algorithm.
   congestion_control: auto

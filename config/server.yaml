@@ -28,8 +28,8 @@ proxy:
   # `destinations`. Such a host then never selects an endpoint named `3000--box`.
   port_hosts: false
   # Public URL of this port, which agents display: `https://*.example.com`, where `*` is the endpoint (see
-  # `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port, using `https` if
-  # this port has a certificate. Without either setting, agents display no URL.
+  # `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port (except under
+  # `localhost`), using `https` if this port has a certificate.
   public_url: ""
   # How long a request waits for an upstream if its endpoint has just lost its last one, or if the node has not
   # joined the cluster yet. 0: do not wait.
@@ -496,6 +496,9 @@ tunnel:
   ping_timeout: 5s
   # A suspended tunnel keeps its open streams until it has been silent for this long. 0: close it at once.
   session_timeout: 2m
+  # Continue a tunnel's open streams on a new connection if its own breaks. Both ends must enable it. Each keeps
+  # up to `connection_window` of sent data until it is acknowledged.
+  resume: true
   # TCP congestion control for what this end sends, on Linux: `auto` (BBR if the kernel allows it),
   # `system`, or the name of an algorithm.
   congestion_control: auto

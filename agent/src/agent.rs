@@ -157,12 +157,18 @@ impl Agent {
             grace: config.grace_period.into(),
         };
         let registry = Registry::new(factory.all(&listeners)?);
+        let endpoints: Vec<_> =
+            listeners.iter().map(|resolved| resolved.listener.endpoint.to_string()).collect();
         Ok(Agent {
             listeners: listeners.iter().map(|resolved| resolved.listener.clone()).collect(),
             reconciler: Reconciler::new(registry.clone(), factory.clone(), config, listeners),
             registry,
             factory,
-            cluster: Arc::new(Cluster::new(&config.connect)?.for_tunnels(Settings::from(&config.tunnel))),
+            cluster: Arc::new(
+                Cluster::new(&config.connect)?
+                    .for_tunnels(Settings::from(&config.tunnel))
+                    .with_instance(endpoints),
+            ),
             settings: Settings {
                 stalled: metrics.stalled.clone(),
                 moved: metrics.moved.clone(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use piko_net::tls::{ClientTls, ClientTlsConfig, LiveClientTls};
 use piko_service::client::connect;
-use piko_service::client::error::Failure;
+use piko_service::client::error::AgentFailure;
 use piko_wire::NodeId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -148,13 +148,13 @@ pub async fn service(listener: &Listener) -> Result<(), Trouble> {
         }
         ServiceAddr::Http(addr) => {
             let tls = match addr.scheme {
-                HttpScheme::Https => Some(LiveClientTls::load(&listener.tls).map_err(|_| Failure::Tls)),
+                HttpScheme::Https => Some(LiveClientTls::load(&listener.tls).map_err(|_| AgentFailure::Tls)),
                 _ => None,
             };
             match tls.transpose() {
                 Ok(tls) => match listener.http_client.connector(addr, tls) {
                     Some(connector) => connector.connect().await.map(drop),
-                    None => Err(Failure::Dns),
+                    None => Err(AgentFailure::Dns),
                 },
                 Err(failure) => Err(failure),
             }

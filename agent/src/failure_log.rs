@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_wire::EndpointId;
-use piko_wire::failure::Failure;
+use piko_wire::failure::AgentFailure;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -14,7 +14,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Logs each kind of service failure immediately, then at most once per [`LOG_INTERVAL`].
 #[derive(Default)]
-pub(crate) struct FailureLog(Mutex<HashMap<Failure, LastLogged>>);
+pub(crate) struct FailureLog(Mutex<HashMap<AgentFailure, LastLogged>>);
 
 struct LastLogged {
     at: Instant,
@@ -24,7 +24,7 @@ struct LastLogged {
 
 impl FailureLog {
     /// `addr` is the service address as configured.
-    pub(crate) fn log(&self, failure: Failure, endpoint: &EndpointId, addr: &str) {
+    pub(crate) fn log(&self, failure: AgentFailure, endpoint: &EndpointId, addr: &str) {
         let row = failure.row();
         if row.hint.is_empty() {
             // Client errors appear only in the access log.
@@ -39,7 +39,7 @@ impl FailureLog {
     }
 
     /// Counts an occurrence. If a log line is due, returns the number of occurrences since the last one.
-    fn should_log(&self, failure: Failure, now: Instant) -> Option<u64> {
+    fn should_log(&self, failure: AgentFailure, now: Instant) -> Option<u64> {
         let mut all = self.0.lock();
         let Some(last) = all.get_mut(&failure) else {
             all.insert(failure, LastLogged { at: now, suppressed: 0 });
@@ -63,11 +63,11 @@ mod tests {
         let failure_log = FailureLog::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(failure_log.should_log(Failure::Refused, at(0)), Some(1));
-        assert_eq!(failure_log.should_log(Failure::Refused, at(1)), None);
-        assert_eq!(failure_log.should_log(Failure::Refused, at(59)), None);
-        assert_eq!(failure_log.should_log(Failure::Dns, at(59)), Some(1));
-        assert_eq!(failure_log.should_log(Failure::Refused, at(60)), Some(3));
-        assert_eq!(failure_log.should_log(Failure::Refused, at(61)), None);
+        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(0)), Some(1));
+        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(1)), None);
+        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(59)), None);
+        assert_eq!(failure_log.should_log(AgentFailure::Dns, at(59)), Some(1));
+        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(60)), Some(3));
+        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(61)), None);
     }
 }

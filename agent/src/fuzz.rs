@@ -1,6 +1,7 @@
 //! Fuzz targets, run by the test below and by `make fuzz` (tests/fuzz).
 
 use crate::config::{Protocol, parse_addr};
+pub use crate::forward::proxy::fuzz::socks_handshake;
 
 /// Checks that any input parses as a service address or yields an error message.
 pub fn service_addr(input: &[u8]) {

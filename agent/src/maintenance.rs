@@ -31,6 +31,38 @@ pub(crate) async fn run(mut listeners: Follower, unhealthy: watch::Sender<Unheal
 
 fn spawn(service: &Arc<Service>, unhealthy: &watch::Sender<UnhealthyEndpoints>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
+    if service.revision.get().is_some() {
+        tasks.spawn(follow_revisions(service.clone()));
+    } else {
+        evict_idle(service, &mut tasks);
+    }
+    if let Some(config) = service.health.clone() {
+        tasks.spawn(health::probe(service.clone(), config, unhealthy.clone()));
+    }
+    tasks
+}
+
+/// Holds only the latest revision's pools, so that the others close with their last request.
+async fn follow_revisions(service: Arc<Service>) {
+    loop {
+        let mut tasks = JoinSet::new();
+        let current = service.current();
+        evict_idle(&current, &mut tasks);
+        service.revised.notified().await;
+        // A long request may hold the old revision, whose idle connections nothing would evict.
+        let next = service.current();
+        if !Arc::ptr_eq(&current, &next) {
+            let gone = current.backends().filter(|old| !next.backends().any(|new| Arc::ptr_eq(old, new)));
+            gone.flat_map(|old| old.service.pools())
+                .chain(current.pools())
+                .for_each(|pool| pool.close_idle());
+        }
+        tasks.shutdown().await;
+    }
+}
+
+fn evict_idle(service: &Service, tasks: &mut JoinSet<()>) {
+    service.backends().for_each(|backend| evict_idle(&backend.service, tasks));
     // Listeners may share a pool; a second eviction task is harmless.
     for pool in service.pools() {
         let pool = pool.clone();
@@ -45,10 +77,10 @@ fn spawn(service: &Arc<Service>, unhealthy: &watch::Sender<UnhealthyEndpoints>) 
             let ports = ports.clone();
             tasks.spawn(async move { ports.pools.evict_idle().await });
         }
+        Target::HttpVirtual(aging) => {
+            let aging = aging.clone();
+            tasks.spawn(async move { aging.pools.evict_idle().await });
+        }
         _ => {}
     }
-    if let Some(config) = service.health.clone() {
-        tasks.spawn(health::probe(service.clone(), config, unhealthy.clone()));
-    }
-    tasks
 }

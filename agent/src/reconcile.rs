@@ -85,7 +85,7 @@ impl Reconciler {
         Ok(state.apply(services.into_iter().zip(new).collect()))
     }
 
-    /// Replaces the listeners of a source. One that is invalid or in conflict is logged and left out.
+    /// Replaces the listeners of a source. One that is invalid or in conflict is logged and closed.
     #[doc(hidden)]
     pub fn update(&self, source: Source, listing: Listing) {
         let mut state = self.0.lock();
@@ -97,7 +97,10 @@ impl Reconciler {
             [(changes.added, "added"), (changes.changed, "changed"), (changes.removed, "removed")]
         {
             for endpoint in endpoints {
-                let service = state.applied.get(&endpoint).map(ResolvedListener::shown_addr);
+                let (service, change) = match state.applied.get(&endpoint) {
+                    Some(listener) if listener.is_closed => (None, "closed"),
+                    listener => (listener.map(ResolvedListener::shown_addr), change),
+                };
                 info!(source = source.as_str(), %endpoint, service, "discovery: listener {change}");
             }
         }
@@ -111,14 +114,26 @@ impl Reconciler {
         state.sources.export(&state.factory.metrics);
     }
 
-    /// Whether every source has been read, and a node has responded to each of its listeners. Once true, it stays true.
+    /// Closes the listeners of a source until its next update. Their names and open streams stay.
+    pub(crate) fn expire(&self, source: Source, reason: &str) {
+        let mut state = self.0.lock();
+        state.sources.expire(source, reason);
+        state.apply(Vec::new());
+    }
+
+    /// Whether any listener is not closed.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.0.lock().applied.values().any(|listener| !listener.is_closed)
+    }
+
+    /// Whether every source has been read, a node has responded to their first listeners, and none is stale.
     pub(crate) fn has_discovered(&self) -> bool {
         let mut state = self.0.lock();
         let is_decided = |endpoint| state.outcome(endpoint) != Outcome::Pending;
         let has_discovered =
             state.has_discovered || state.sources.endpoints().is_some_and(|mut all| all.all(is_decided));
         state.has_discovered = has_discovered;
-        has_discovered
+        has_discovered && !state.sources.is_stale()
     }
 
     /// The state of each listener in the source's last update, in its order.
@@ -145,6 +160,7 @@ fn is_new(applied: &HashMap<EndpointId, ResolvedListener>, listener: &ResolvedLi
 impl State {
     /// Applies the file and the sources. `new` has the file's listeners that differ from the applied ones.
     fn apply(&mut self, mut new: Vec<(Service, ResolvedListener)>) -> ListenerChanges {
+        let from_file = new.len();
         let discovered = self.sources.merge(&self.file, &self.defaults, |listener| {
             if is_new(&self.applied, listener) {
                 new.push((
@@ -168,16 +184,22 @@ impl State {
             entry.service.drain.set_scope(Scope::Addrs(Vec::new()));
         }
         let mut services = Vec::with_capacity(new.len());
-        for (mut service, listener) in new {
-            match self.registry.get(service.endpoint.as_str()) {
+        for (index, (mut service, listener)) in new.into_iter().enumerate() {
+            let previous = self.registry.get(service.endpoint.as_str());
+            match &previous {
                 Some(previous) => {
                     service.succeed(&previous.service);
                     changes.changed.push(service.endpoint.clone());
                 }
                 None => changes.added.push(service.endpoint.clone()),
             }
-            self.applied.insert(service.endpoint.clone(), listener);
-            services.push(service);
+            match previous.as_ref().map(|entry| &entry.service).filter(|old| old.revision.get().is_some()) {
+                _ if index < from_file => services.push(service),
+                // Replicas come and go all the time, and nodes limit how often listeners change.
+                Some(old) if old.has_same_registration(&service) => old.revise(service),
+                _ => services.push(self.factory.registration(&listener, service)),
+            }
+            self.applied.insert(listener.endpoint.clone(), listener);
         }
         self.registry.apply(&changes.removed, services);
         self.sources.export(&self.factory.metrics);
@@ -188,7 +210,10 @@ impl State {
         let Some(entry) = self.registry.get(endpoint.as_str()) else { return Outcome::Pending };
         let status = entry.status.borrow();
         match (&status.public.refused, &status.first_response) {
-            (Some(reason), _) => Outcome::Refused(reason.clone()),
+            (Some(reason), _) => match status.needs_endpoint.clone() {
+                Some((host, endpoint)) => Outcome::NeedsEndpoint { host, endpoint, reason: reason.clone() },
+                None => Outcome::Refused(reason.clone()),
+            },
             (None, Some(_)) => Outcome::Published(status.public.clone()),
             (None, None) => Outcome::Pending,
         }

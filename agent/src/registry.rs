@@ -45,6 +45,8 @@ pub(crate) struct Status {
     /// The first response of any node: a confirmation, or the code and message of a refusal.
     pub(crate) first_response: Option<Result<(), (String, String)>>,
     pub(crate) public: Public,
+    /// The host and the endpoint that the last refusal named.
+    pub(crate) needs_endpoint: Option<(String, String)>,
     pub(crate) removed: bool,
 }
 

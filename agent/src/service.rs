@@ -5,9 +5,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::Method;
+use parking_lot::RwLock;
 use piko_service::client::connect::ConnectFor;
 use piko_service::client::destinations::Destinations;
-use piko_service::client::error::Failure;
+use piko_service::client::error::AgentFailure;
 use piko_service::client::pool::Pool;
 use piko_service::client::replicas::Replica;
 use piko_service::client::request::ServiceRequest;
@@ -15,20 +16,26 @@ use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::control::ListenerPolicy;
 use piko_wire::{DestinationAddr, EndpointId, Protocol};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::config::{Address, Health, ProxyProtocol, Rules};
+use crate::config::claim::HostOwners;
+use crate::config::{Address, Health, HostRule, ProxyProtocol, Rules};
 use crate::drain::{Drain, Scope};
 use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
 use crate::local::client_pools::ClientPools;
 use crate::local::handler::Handler;
 use crate::metrics::{Metrics, RequestCount};
+use crate::serve::aging_pool::AgingPool;
 use crate::serve::basic_auth::BasicAuth;
+use crate::serve::path_backend;
 use crate::serve::port_pools::PortPools;
 use crate::serve::rewrite::{RequestRewriter, ResponseRewriter};
 use crate::serve::round_robin::RoundRobin;
 use crate::serve::routes::{self, ServiceRoute};
+
+pub(crate) type PathBackend = path_backend::PathBackend<Service>;
 
 /// The address in logs of a service in this process.
 pub(crate) const IN_PROCESS: &str = "in-process";
@@ -67,9 +74,13 @@ pub(crate) struct Service {
     pub(crate) granted_port: AtomicU16,
     /// Paths that go to other services than `target`.
     pub(crate) routes: Vec<ServiceRoute>,
-    /// If set, they select among `routes`.
-    pub(crate) rules: Option<Arc<Rules>>,
+    pub(crate) host_rule: HostRule,
+    /// If set, nothing goes to `target`.
+    pub(crate) rules: Option<Rules<Arc<PathBackend>>>,
     pub(crate) target: Target,
+    /// It only keeps its names, and refuses every stream.
+    pub(crate) is_closed: bool,
+    pub(crate) host_owners: HostOwners,
     pub(crate) health: Option<Health>,
     /// The inspector's recordings, if enabled.
     pub(crate) inspect: Option<Arc<Ring>>,
@@ -78,21 +89,66 @@ pub(crate) struct Service {
     /// When another listener took the endpoint over.
     pub(crate) replaced_at: OnceLock<Instant>,
     pub(crate) drain: Drain,
+    /// The service that takes the streams in its place, under the same registration.
+    pub(crate) revision: OnceLock<RwLock<Arc<Service>>>,
+    pub(crate) revised: Notify,
 }
 
 impl Service {
+    /// Its latest revision.
+    pub(crate) fn current(self: &Arc<Service>) -> Arc<Service> {
+        self.revision.get().map_or_else(|| self.clone(), |latest| latest.read().clone())
+    }
+
+    /// Whether `next` differs in nothing that the nodes know.
+    pub(crate) fn has_same_registration(&self, next: &Service) -> bool {
+        let [own, next] = [self, next].map(|one| {
+            let guards = (&one.policy, one.basic_auth.is_some());
+            (one.target.protocol(), one.udp, one.priority, &one.hosts, one.remote_port, guards, &one.health)
+        });
+        own == next
+    }
+
+    /// Sends new streams to `next`. Those in flight finish where they are.
+    pub(crate) fn revise(&self, next: Service) {
+        let next = Arc::new(next);
+        *self.revision.get_or_init(|| RwLock::new(next.clone())).write() = next.clone();
+        self.revised.notify_one();
+    }
+
+    /// The backends of its rules.
+    pub(crate) fn backends(&self) -> impl Iterator<Item = &Arc<PathBackend>> {
+        self.rules.iter().flat_map(Rules::backends)
+    }
+
+    /// The addresses that it reaches.
+    pub(crate) fn scope(&self) -> Scope {
+        match self.rules {
+            Some(_) => Scope::Addrs(self.backends().map(|backend| backend.service.addr.clone()).collect()),
+            None => self.target.scope(&self.addr, &self.routes),
+        }
+    }
+
     /// Whether it takes no new streams, whatever a node sends.
     pub(crate) fn is_gone(&self) -> bool {
         self.removed.load(Relaxed) || self.replaced_at.get().is_some_and(|at| at.elapsed() > MAX_OVERLAP)
     }
 
     /// Takes over the public port and the open connections of the endpoint's previous listener.
-    pub(crate) fn succeed(&mut self, previous: &Service) {
+    pub(crate) fn succeed(&mut self, previous: &Arc<Service>) {
         if (self.remote_port, self.udp) == (previous.remote_port, previous.udp) {
             self.granted_port.store(previous.granted_port.load(Relaxed), Relaxed);
         }
         self.drain = previous.drain.clone();
-        self.drain.set_scope(self.target.scope(&self.addr, &self.routes));
+        self.drain.set_scope(self.scope());
+        let previous = previous.current();
+        for backend in
+            self.rules.iter_mut().flat_map(|rules| &mut rules.0).filter_map(|rule| rule.backend.as_mut())
+        {
+            if let Some(same) = previous.backends().find(|old| old.config == backend.config) {
+                *backend = same.clone();
+            }
+        }
     }
 
     /// Counts a request as in flight until the result is finished or dropped.
@@ -101,16 +157,33 @@ impl Service {
     }
 
     /// Logs a failure of the service at `addr`; see [`FailureLog`].
-    pub(crate) fn log_failure(&self, failure: Failure, addr: &str) {
+    pub(crate) fn log_failure(&self, failure: AgentFailure, addr: &str) {
         self.failure_log.log(failure, &self.endpoint, addr);
     }
 
-    /// The route for a request: see [`routes::select`] and [`Rules::select`].
-    pub(crate) fn route(&self, request: &ServiceRequest) -> Result<Option<&ServiceRoute>, Failure> {
-        let path = request.path.path();
-        match &self.rules {
-            Some(rules) => rules.select(request.host(), path).map(|index| self.routes.get(index)),
-            None => routes::select(&self.routes, path),
+    /// Checks a request's host, and returns its backend if the listener has rules.
+    pub(crate) fn backend(&self, request: &ServiceRequest) -> Result<Option<&PathBackend>, AgentFailure> {
+        if self.host_rule != HostRule::Any
+            && !self.host_rule.matches(
+                self.endpoint.as_str(),
+                &self.hosts,
+                request.host().unwrap_or_default(),
+            )
+        {
+            return Err(AgentFailure::NoMatchingRule);
+        }
+        if self.host_owners.is_foreign(|| request.host()) {
+            return Err(AgentFailure::NoBackend);
+        }
+        self.rules.as_ref().map(|rules| rules.select(request.path.path()).map(Arc::as_ref)).transpose()
+    }
+
+    /// The route for a request: see [`routes::select`].
+    pub(crate) fn route(&self, request: &ServiceRequest) -> Result<Option<&ServiceRoute>, AgentFailure> {
+        if self.is_closed {
+            Err(AgentFailure::NoBackend)
+        } else {
+            routes::select(&self.routes, request.path.path())
         }
     }
 
@@ -120,7 +193,7 @@ impl Service {
         request: &mut ServiceRequest,
         route: Option<&ServiceRoute>,
         pool: Option<&Pool>,
-    ) -> Result<Option<Box<ResponseRewriter>>, Failure> {
+    ) -> Result<Option<Box<ResponseRewriter>>, AgentFailure> {
         match (route.map(|route| &route.rewriter).or(self.rewriter.as_ref()), &self.target, pool) {
             (Some(rewriter), Target::HttpPorts(_) | Target::HttpReplicas(_), Some(pool)) => {
                 rewriter.at(pool.authority()).apply(request)
@@ -146,6 +219,8 @@ pub(crate) enum Target {
     Tcp(Address),
     /// Replicas, which take turns by request.
     HttpReplicas(RoundRobin<Arc<Pool>>),
+    /// Replicas behind a virtual IP.
+    HttpVirtual(Arc<AgingPool>),
     /// Replicas, which take turns by connection.
     TcpReplicas(RoundRobin<Replica>),
     /// Replicas, which take turns by flow.
@@ -167,6 +242,7 @@ impl Target {
         match self {
             Target::Http(_)
             | Target::HttpReplicas(_)
+            | Target::HttpVirtual(_)
             | Target::HttpPorts(_)
             | Target::HttpStreams(_)
             | Target::Handler(_) => Protocol::Http,
@@ -183,7 +259,7 @@ impl Target {
         match self {
             Target::HttpPorts(ports) => Scope::Destinations(ports.destinations.list().clone()),
             Target::TcpDestinations(all) => Scope::Destinations(all.list().clone()),
-            Target::HttpReplicas(_) | Target::TcpReplicas(_) => Scope::Replicas,
+            Target::HttpReplicas(_) | Target::HttpVirtual(_) | Target::TcpReplicas(_) => Scope::Replicas,
             Target::UdpReplicas(all) => Scope::Addrs(all.all().iter().map(Address::to_string).collect()),
             _ => {
                 Scope::Addrs(routes.iter().map(|route| route.addr.clone()).chain([addr.to_owned()]).collect())
@@ -191,7 +267,7 @@ impl Target {
         }
     }
 
-    /// The pool that takes a recorded request to an HTTP service.
+    /// The pool that takes a request to an HTTP service.
     pub(crate) fn pool(&self, request: &ServiceRequest) -> Option<Arc<Pool>> {
         let headers = &request.headers;
         match self {
@@ -200,6 +276,7 @@ impl Target {
             }
             Target::Http(pool) => Some(pool.clone()),
             Target::HttpReplicas(pools) => Some(pools.next().clone()),
+            Target::HttpVirtual(pool) => Some(pool.get()),
             Target::HttpStreams(pools) => Some(pools.get(headers)),
             Target::Handler(handler) => Some(Arc::new(handler.over_http1(headers))),
             Target::Tcp(_)

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,24 +17,25 @@ use piko_telemetry::traces::Traces;
 use piko_tunnel::io::BoxIo;
 use piko_units::Invalid;
 use tokio::io::{DuplexStream, duplex};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::config::{
-    Address, HttpAddr, HttpClientConfig, HttpScheme, Listener, ResolvedListener, Route, ServiceAddr,
+    Address, HttpAddr, HttpClientConfig, HttpScheme, Listener, ResolvedListener, Route, Rules, ServiceAddr,
     policy_for_nodes,
 };
-use crate::drain::Drain;
+use crate::drain::{Drain, Scope};
 use crate::error::AgentError;
 use crate::failure_log::FailureLog;
 use crate::inspect::ring::Ring;
 use crate::local::IN_PROCESS_BUFFER;
 use crate::metrics::Metrics;
+use crate::serve::aging_pool::AgingPool;
 use crate::serve::basic_auth::BasicAuth;
 use crate::serve::port_pools::PortPools;
 use crate::serve::rewrite::RequestRewriter;
 use crate::serve::round_robin::RoundRobin;
 use crate::serve::routes::ServiceRoute;
-use crate::service::{IN_PROCESS, Service, Target};
+use crate::service::{IN_PROCESS, PathBackend, Service, Target};
 
 /// Builds services, with the state that all of an agent's services share.
 #[derive(Clone)]
@@ -123,6 +124,16 @@ impl ServiceFactory {
                 RoundRobin::new(replicas.iter().map(address).collect()).map(Target::UdpReplicas)
             }
             ServiceAddr::Tcp(_) => RoundRobin::new(replicas).map(Target::TcpReplicas),
+            ServiceAddr::Http(addr) if listener.is_virtual => {
+                let (key, listener, threads) =
+                    (PoolKey::new(listener, addr), Listener::clone(listener), self.threads);
+                pool(&key, &listener, None, threads)?;
+                let create = move || {
+                    pool(&key, &listener, None, threads)
+                        .expect("it succeeded before, and labels name no files")
+                };
+                Some(Target::HttpVirtual(Arc::new(AgingPool::new(create))))
+            }
             ServiceAddr::Http(addr) => {
                 let pools = replicas.into_iter().map(|replica| {
                     let key = PoolKey::new(listener, &HttpAddr { place: address(&replica), ..addr.clone() });
@@ -160,8 +171,9 @@ impl ServiceFactory {
         };
         let routes = listener.routes.iter().map(|route| service_route(listener, route, pools));
         let routes: Vec<_> = routes.collect::<Result<_, _>>()?;
-        Ok(Service {
-            drain: Drain::new(target.scope(&addr, &routes), self.grace),
+        let rules = listener.rules.as_ref().map(|rules| self.rules(rules)).transpose()?;
+        let service = Service {
+            drain: Drain::new(Scope::Replicas, self.grace),
             endpoint: listener.endpoint.clone(),
             addr,
             proxy_protocol: listener.proxy_protocol,
@@ -180,13 +192,46 @@ impl ServiceFactory {
             hosts: listener.hosts.clone(),
             remote_port: listener.remote_port,
             routes,
-            rules: listener.rules.clone(),
+            host_rule: listener.host_rule.clone(),
+            rules,
             health: listener.health.clone(),
+            is_closed: listener.is_closed,
+            host_owners: listener.host_owners.clone(),
             inspect: self.ring.clone(),
             target,
             granted_port: AtomicU16::new(0),
             removed: AtomicBool::new(false),
             replaced_at: OnceLock::new(),
+            revision: OnceLock::new(),
+            revised: Notify::new(),
+        };
+        service.drain.set_scope(service.scope());
+        Ok(service)
+    }
+
+    /// What the registry holds for a listener that gets revisions. It has no connections, which would outlive them.
+    pub(crate) fn registration(&self, listener: &ResolvedListener, first: Service) -> Service {
+        let Ok(mut registered) = self.one(&ResolvedListener { rules: None, ..listener.clone() }, None) else {
+            return first;
+        };
+        registered.drain = first.drain.clone();
+        *registered.granted_port.get_mut() = first.granted_port.load(Relaxed);
+        registered.revise(first);
+        registered
+    }
+
+    /// Paths with equal backends share one.
+    fn rules(&self, rules: &Rules<Arc<ResolvedListener>>) -> Result<Rules<Arc<PathBackend>>, AgentError> {
+        let mut built: Vec<Arc<PathBackend>> = Vec::new();
+        Rules::new(&rules.0, |config| {
+            if let Some(same) = built.iter().find(|backend| backend.config == *config) {
+                return Ok(same.clone());
+            }
+            // Its name in the drain's scope must not depend on the replicas.
+            let service = Service { addr: config.service.to_string(), ..self.one(config, None)? };
+            let backend = Arc::new(PathBackend::new(config.clone(), service));
+            built.push(backend.clone());
+            Ok(backend)
         })
     }
 }

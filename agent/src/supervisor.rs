@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use piko_tunnel::SessionError;
 use piko_tunnel::liveness::line::Line;
@@ -16,7 +15,7 @@ use tracing::{info, warn};
 
 use crate::agent::{Agent, Event, report_dial_failure};
 use crate::dial::Bundle;
-use crate::dial::network::NetworkWatch;
+use crate::dial::network::{NetworkWatch, probe};
 use crate::error::AgentError;
 use crate::serve::health::UnhealthyEndpoints;
 use crate::threads::{ThreadSlot, Threads};
@@ -30,9 +29,6 @@ const MAX_NOTICES: usize = 16;
 
 /// Capacity of the channel for listeners that are registered on a retry.
 const MAX_GRANTS: usize = 16;
-
-/// After a change of the network, a tunnel has this much more than its round trip to respond.
-const PROBE_MARGIN: Duration = Duration::from_millis(250);
 
 /// The tasks of the tunnels and of their lanes.
 type Serving = JoinSet<SessionError>;
@@ -75,6 +71,7 @@ struct Running {
     node_id: NodeId,
     bundle: Option<Bundle>,
     line: Arc<Line>,
+    is_resumable: bool,
     round_trip: RoundTrip,
     retire: CancellationToken,
     bulk_lanes: watch::Sender<usize>,
@@ -140,7 +137,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 Some((id, notice)) = noticed.recv() => self.noticed(id, notice),
                 change = self.network.changed() => {
                     info!(change, "network changed: checking the tunnels");
-                    self.tunnels.values().for_each(|Running { line, .. }| line.probe(line.min_rtt() + PROBE_MARGIN));
+                    self.tunnels.values().for_each(|tunnel| probe(&tunnel.line));
+                    agent.cluster.path_changes.send_replace(());
                     dial = None;
                     self.plan.network_changed(Instant::now());
                 }
@@ -157,7 +155,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
     }
 
     fn noticed(&mut self, id: u64, notice: Notice) {
-        let Some(Running { node_id, bundle, round_trip, bulk_lanes, .. }) = self.tunnels.get(&id) else {
+        let Some(Running { node_id, bundle, round_trip, bulk_lanes, line, is_resumable, .. }) =
+            self.tunnels.get(&id)
+        else {
             return;
         };
         let (Agent { cluster, metrics, .. }, now) = (self.agent, Instant::now());
@@ -165,15 +165,23 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             Notice::Drain => self.plan.drain(id, now),
             Notice::BulkLanes(count) => drop(bulk_lanes.send_replace(count)),
             Notice::Cluster(nodes) => self.plan.set_cluster_size(nodes, now),
+            Notice::Replace => self.plan.moved(id, now),
             Notice::Suspended => {
                 if self.plan.set_suspended(id, true, now) {
-                    warn!(node.id = %node_id, "tunnel suspended: no response; keeping its streams and dialing a replacement");
+                    if *is_resumable {
+                        self.plan.resuming(id, now);
+                    }
+                    let reason = if line.is_disconnected() {
+                        warn!(node.id = %node_id, reason = "connection lost; keeping its streams", "disconnected");
+                        "connection lost"
+                    } else {
+                        warn!(node.id = %node_id, "tunnel suspended: no response; keeping its streams and dialing a replacement");
+                        "the node does not respond"
+                    };
                     bundle.iter().for_each(|bundle| cluster.suspended.add(node_id, bundle));
                     metrics.closed(id);
                     if !self.plan.is_serving() {
-                        (self.on_event)(Event::Disconnected {
-                            reason: "the node does not respond".to_owned(),
-                        });
+                        (self.on_event)(Event::Disconnected { reason: reason.to_owned() });
                     }
                 }
             }
@@ -210,6 +218,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             self.plan.set_cluster_size(nodes, Instant::now());
         }
         self.network.add(tunnel.addr);
+        if self.tunnels.values().any(|tunnel| tunnel.line.is_suspended()) {
+            agent.cluster.path_changes.send_replace(());
+        }
         let listeners = public.values().filter(|public| public.refused.is_none()).count();
         info!(node.id = %node_id, listeners, "connected");
         let (line, round_trip, retire) = (tunnel.line(), tunnel.round_trip(), CancellationToken::new());
@@ -238,12 +249,21 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             unhealthy: self.unhealthy.clone(),
             renewal,
         };
-        let bundle = tunnel.bundle.clone();
+        let (bundle, is_resumable) = (tunnel.bundle.clone(), tunnel.is_resumable());
         let serving = tunnel.serve(services, Some(channels), drain);
         let task = slot.spawn(&mut self.serving, serving).id();
         self.tunnels.insert(
             id,
-            Running { task, node_id: node_id.clone(), bundle, line, round_trip, retire, bulk_lanes },
+            Running {
+                task,
+                node_id: node_id.clone(),
+                bundle,
+                line,
+                is_resumable,
+                round_trip,
+                retire,
+                bulk_lanes,
+            },
         );
         self.count();
         (self.on_event)(Event::Connected { node_id, public });

@@ -13,6 +13,8 @@ pub mod config;
 mod downstream;
 mod dynamic;
 mod events;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod ingress;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.
@@ -38,8 +40,6 @@ pub use node::check::check_startup;
 pub use node::reload::is_reloadable;
 pub use node::{LocalAddrs, Node, StartError};
 pub use piko_policy::{SimulatedRequest, Step, Verdict};
-#[cfg(fuzzing)]
-pub use proxy::fuzz;
 pub use replicated::certificates::check_acme_directory;
 pub use runtime::workers::Workers;
 #[doc(hidden)] // Public in release f304093.

@@ -72,12 +72,15 @@ fn settings(config: &ProxyConfig, hosts: Arc<ReservationTable>) -> Settings<'_> 
 
 /// Like [`policy_settings`], with the dynamic entries.
 pub(crate) fn overlay_settings(overlay: &Overlay) -> Settings<'_> {
-    let file = overlay.file();
+    let (file, base) = (overlay.file(), settings(&overlay.config.proxy, overlay.hosts.clone()));
     Settings {
+        domains: base
+            .domains
+            .with_former(overlay.document.iter().flat_map(|document| document.former_domains())),
         endpoints: &file.proxy.endpoints,
         dynamic: &overlay.policies,
         required: &file.dynamic.required,
         known_tenants: overlay.known_tenants(),
-        ..settings(&overlay.config.proxy, overlay.hosts.clone())
+        ..base
     }
 }

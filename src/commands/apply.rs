@@ -58,6 +58,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             lines.extend([side('-', "before"), side('+', "after")].into_iter().flatten());
         }
     }
+    lines.extend(
+        response["revocations"].as_u64().map(|count| format!("revocations and blocks restored: {count}")),
+    );
     lines.extend(weakened_guards(&response));
     lines.extend(nodes.iter().filter_map(|node| {
         Some(format!("warning: node {}: {}", text(&node["id"]), node["warning"].as_str()?))

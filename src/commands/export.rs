@@ -1,14 +1,16 @@
 //! The `piko export` command.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
+use hyper::StatusCode;
 
 use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::client::error::ClientError;
 use crate::commands::support::{process, secrets};
 
-/// Back up dynamic policies and tenants, with their keys.
+/// Back up dynamic policies and tenants, with their keys, and revocations.
 #[derive(clap::Args)]
 #[command(after_help = "Example: PIKO_STATUS_TOKEN=… piko export backup.json\n\
                   It needs a token that may write. Restore with `piko apply -f backup.json --prune`.\n\
@@ -23,15 +25,35 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let admin = Admin::new(args.admin)?;
-    let document =
-        process::block_on_current_thread(admin.get("/config/export"))?.context("failed to export")?;
+    let document = process::block_on_current_thread(admin.get("/config/export"))?.map_err(|error| {
+        let is_missing = matches!(
+            error.downcast_ref::<ClientError>(),
+            Some(ClientError::Status { status: StatusCode::NOT_FOUND, .. })
+        );
+        error.context(match is_missing {
+            true => "failed to export; --server.url must be the admin port of a node later than 0.4.0",
+            false => "failed to export",
+        })
+    })?;
     // Indentation could take a large document over the size limit.
     let text = format!("{document}\n");
     match args.file.as_str() {
         "-" => process::print(text.as_bytes())?,
         path => {
             secrets::write_new(Path::new(path), &text, true)?;
-            process::print(format!("wrote {path}; for revocations and blocks, also back up revocations.json from a node's data_dir\n").as_bytes())?;
+            let names = |key: &str| document["proxy"][key].as_object().into_iter().flat_map(|map| map.keys());
+            let agents = document["upstream"]["tenants"].as_array().into_iter().flatten();
+            let tenants: HashSet<_> = agents
+                .filter_map(|tenant| tenant["id"].as_str())
+                .chain(names("tenants").map(String::as_str))
+                .collect();
+            let line = format!(
+                "wrote {path}; endpoints: {}, tenants: {}, revocations and blocks: {}\n",
+                names("endpoints").count(),
+                tenants.len(),
+                document["revocations"].as_array().map_or(0, Vec::len)
+            );
+            process::print(line.as_bytes())?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -138,7 +138,7 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             // Flush the log so that earlier lines appear before the error.
             drop(crate::log::Flush);
             let (mut stderr, message) = (std::io::stderr(), support::process::error_chain(&error));
-            let _ = writeln!(stderr, "error: {message}{}", permission_hint(&message, is_service()));
+            let _ = writeln!(stderr, "error: {message}{}", permission_hint(&error, is_service()));
             ExitCode::from(exit_code(&error))
         }
     }
@@ -157,8 +157,13 @@ fn is_service() -> bool {
 }
 
 /// A hint for a systemd service that cannot read a file: it runs as its own user, while keys and tokens belong to root.
-fn permission_hint(message: &str, is_service: bool) -> &'static str {
-    match is_service && message.contains("Permission denied") && !message.contains("cannot listen") {
+fn permission_hint(error: &anyhow::Error, is_service: bool) -> &'static str {
+    let is_about_port = error.chain().any(|cause| {
+        support::gateway::is_port_error(cause)
+            || matches!(cause.downcast_ref::<AgentError>(), Some(AgentError::Bind { .. }))
+    });
+    // Released error types keep only the text of the operating system's error.
+    match is_service && !is_about_port && format!("{error:#}").contains("Permission denied") {
         true => {
             " (this service runs as its own user: pass the file with LoadCredential= in its unit; see \
                 docs/guides/systemd.md)"
@@ -203,14 +208,17 @@ fn command() -> clap::Command {
 
 #[cfg(test)]
 mod tests {
-    use super::permission_hint;
+    use super::{AgentError, permission_hint};
 
     #[test]
     fn unreadable_file_in_a_service_gets_a_hint() {
         let message =
             "failed to run server: cluster.secret_file: /etc/piko/secret: Permission denied (os error 13)";
-        assert!(permission_hint(message, true).contains("LoadCredential="));
-        assert_eq!(permission_hint(message, false), "");
-        assert_eq!(permission_hint("cannot listen on :443: Permission denied (os error 13)", true), "");
+        let error = anyhow::Error::msg(message);
+        assert!(permission_hint(&error, true).contains("LoadCredential="));
+        assert_eq!(permission_hint(&error, false), "");
+        let source = std::io::Error::other("Permission denied");
+        let error = AgentError::Bind { key: "addr".into(), addr: ":443".into(), source };
+        assert_eq!(permission_hint(&error.into(), true), "");
     }
 }

@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 
 use piko_service::Address;
-use piko_units::Invalid;
+use piko_units::{HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::address::{Protocol, ServiceAddr, parse_addr};
 
-/// Sources of listeners. While one is unreachable, its listeners stay as they are.
+/// Sources of listeners.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -28,8 +28,12 @@ pub struct DiscoveryConfig {
 pub struct DockerConfig {
     /// The engine's API: `unix:///PATH`, or `tcp://HOST:PORT` without TLS, as a socket proxy offers.
     pub host: String,
-    /// The network on which to reach a container that is on several. The label `piko.network` overrides it.
+    /// The network on which to reach a container that is on several. If empty, one that the agent is on. The label
+    /// `piko.network` overrides it.
     pub network: String,
+    /// How long to use the containers' addresses while the engine is unreachable, since it may give them to others.
+    /// After that, requests get 503 and `/ready` fails. Less than 1s counts as 1s; 0 for no limit.
+    pub stale_after: HumanDuration,
 }
 
 /// Discovery from a Kubernetes cluster.
@@ -47,7 +51,11 @@ pub struct KubernetesConfig {
 
 impl Default for DockerConfig {
     fn default() -> Self {
-        DockerConfig { host: "unix:///var/run/docker.sock".into(), network: String::new() }
+        DockerConfig {
+            host: "unix:///var/run/docker.sock".into(),
+            network: String::new(),
+            stale_after: HumanDuration::secs(30),
+        }
     }
 }
 

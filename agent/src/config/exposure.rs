@@ -57,7 +57,7 @@ pub(super) fn resolve(
 }
 
 /// Catches URLs and ports. The node converts internationalized names and has the last word.
-fn is_host(host: &str) -> bool {
+pub(crate) fn is_host(host: &str) -> bool {
     let name = host.strip_prefix("*.").unwrap_or(host);
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_') || !c.is_ascii();
     let is_label = |label: &str| !label.is_empty() && label.chars().all(is_allowed);

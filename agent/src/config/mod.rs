@@ -1,6 +1,7 @@
 //! Agent and forwarder configuration. The field comments are published as the configuration reference.
 
 mod address;
+pub(crate) mod claim;
 mod connect;
 mod destinations;
 mod discovery;
@@ -41,6 +42,7 @@ pub use address::{HttpAddr, HttpScheme, InvalidAddr, Protocol, ServiceAddr, pars
 pub use connect::{ConnectConfig, Transport};
 pub(crate) use connect::{PROXY_SCHEMES, PROXY_URL_FORMS};
 pub use discovery::{DiscoveryConfig, DockerConfig, KubernetesConfig};
+pub(crate) use exposure::is_host;
 pub(crate) use forward::parse_destination;
 pub use forward::{ForwardConfig, ForwardConnectConfig, Port, PortConfig};
 pub use headers::ExtraHeaders;
@@ -56,9 +58,9 @@ pub(crate) use proxy_port::ProxyAddr;
 pub use proxy_port::ProxyPortConfig;
 pub use resolved::ResolvedListener;
 pub use route::{Route, RouteConfig};
-#[doc(hidden)]
-pub use rules::PathRule;
 pub(crate) use rules::Rules;
+#[doc(hidden)]
+pub use rules::{HostRule, PathRule, PathType};
 pub use url::ServerUrl;
 pub(crate) use url::is_loopback;
 

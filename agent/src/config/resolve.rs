@@ -131,6 +131,10 @@ impl AgentConfig {
             allowed,
             replicas: Vec::new(),
             rules: None,
+            host_rule: Default::default(),
+            is_virtual: false,
+            is_closed: false,
+            host_owners: Default::default(),
         })
     }
 }

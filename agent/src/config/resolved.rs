@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use piko_units::Invalid;
 use piko_wire::DestinationList;
 
-use super::listener::{HostHeader, Listener};
-use super::rules::{PathRule, Rules};
+use super::claim::HostOwners;
+use super::listener::Listener;
+use super::rules::{HostRule, Rules};
 
 /// A validated listener. It dereferences to [`Listener`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,8 +19,14 @@ pub struct ResolvedListener {
     pub(crate) allowed: Option<Arc<DestinationList>>,
     /// If not empty, the addresses that take turns in place of the service's.
     pub(crate) replicas: Vec<SocketAddr>,
-    /// If set, they select among the routes, and nothing goes to the listener's own service.
-    pub(crate) rules: Option<Arc<Rules>>,
+    /// The address is a load balancer's, which picks a replica for each connection.
+    pub(crate) is_virtual: bool,
+    pub(crate) host_rule: HostRule,
+    /// If set, nothing goes to the listener's own service.
+    pub(crate) rules: Option<Rules<Arc<ResolvedListener>>>,
+    /// It only keeps its names, and refuses every stream.
+    pub(crate) is_closed: bool,
+    pub(crate) host_owners: HostOwners,
 }
 
 impl ResolvedListener {
@@ -29,10 +35,12 @@ impl ResolvedListener {
         &self.destinations
     }
 
-    /// Routes all requests by `paths`.
-    pub(crate) fn set_rules(&mut self, paths: &[PathRule], host_header: &HostHeader) -> Result<(), Invalid> {
-        self.rules = Some(Arc::new(Rules::new(&mut self.listener, paths, host_header)?));
-        Ok(())
+    /// The listener without `basic_auth`. For `piko doctor`; not part of the stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_basic_auth(mut self) -> ResolvedListener {
+        self.listener.basic_auth = None;
+        self
     }
 
     /// The service's address or the destinations, for display.

@@ -1,97 +1,168 @@
 //! Host and path rules with the semantics of a Kubernetes Ingress.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
-use piko_units::Invalid;
-use piko_wire::failure::Failure;
-use piko_wire::path::{has_parent_segment, strip_prefix};
+use piko_wire::failure::AgentFailure;
+use piko_wire::path::{Matching, RequestPath, Segment, has_parent_segment, starts_with, strip_prefix};
 
-use super::listener::{HostHeader, Listener};
-use super::route::{self, RouteConfig};
+use super::route;
+
+/// The values of `Host` that a listener serves. A client that names the endpoint can send any.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HostRule {
+    /// All.
+    #[default]
+    Any,
+    /// Its `hosts`.
+    Own,
+    /// Its `hosts`, where a wildcard matches only one label.
+    OwnSingleLabel,
+    /// All but these names and wildcards, in lowercase.
+    Except(Arc<BTreeSet<String>>),
+}
+
+/// How a rule's path is compared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PathType {
+    /// Only the path itself matches.
+    Exact,
+    /// A prefix of whole segments.
+    Prefix,
+    /// A prefix whose last segment may continue. Only for a rule without a backend.
+    Partial,
+}
 
 /// A path and its backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PathRule {
-    /// The path, or a prefix of whole segments.
+pub struct PathRule<B> {
+    /// Without a trailing slash, unless it is exact.
     pub path: String,
-    /// Only `path` itself matches.
-    pub is_exact: bool,
-    /// The backend's address. Without one, the rule's requests fail, and do not reach another rule's backend.
-    pub addr: Option<String>,
+    /// How it is compared.
+    pub kind: PathType,
+    /// Its precedence, as a number of segments.
+    pub depth: usize,
+    /// Without one, the rule's requests fail, and do not reach another rule's backend.
+    pub backend: Option<B>,
+    /// The object whose guards it has, apart from the listener's.
+    pub guards: Option<String>,
 }
 
-/// The validated rules of one listener.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Rules {
-    /// `.example.com` for the host `*.example.com`.
-    wildcard_suffix: Option<String>,
-    /// In order of precedence, each with the index of its route.
-    paths: Vec<(PathRule, Option<usize>)>,
+/// The path rules of one listener, in order of precedence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Rules<B>(pub(crate) Vec<PathRule<B>>);
+
+impl HostRule {
+    /// Whether the listener with this endpoint and these hosts serves `host`.
+    pub(crate) fn matches(&self, endpoint: &str, own: &[String], host: &str) -> bool {
+        let name = host.split(':').next().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
+        let covers = |pattern: &str| match pattern.strip_prefix('*') {
+            Some(suffix) => name
+                .strip_suffix(suffix)
+                .is_some_and(|labels| *self != HostRule::OwnSingleLabel || !labels.contains('.')),
+            None => pattern == name,
+        };
+        match self {
+            HostRule::Any => true,
+            _ if host.contains('@') => false,
+            HostRule::Own | HostRule::OwnSingleLabel => {
+                own.iter().any(|own| covers(&own.trim_end_matches('.').to_ascii_lowercase()))
+            }
+            HostRule::Except(others) => {
+                // Wildcards sort first. One for a parent of the nodes' domain does not take `ENDPOINT.DOMAIN`.
+                let mut wildcards = others.iter().take_while(|other| other.starts_with('*'));
+                let is_own = name.strip_prefix(endpoint).is_some_and(|rest| rest.starts_with('.'));
+                !others.contains(&name) && (is_own || !wildcards.any(|other| covers(other)))
+            }
+        }
+    }
 }
 
-impl PathRule {
-    /// Creates a rule without a backend.
-    ///
-    /// # Errors
-    /// If the path is not a plain one.
-    pub fn new(path: &str, is_exact: bool) -> Result<PathRule, String> {
-        let prefix = route::parse_path(path).ok_or_else(|| {
-            format!("{path:?} is not a plain path; use a form like /api, without wildcards, dot segments or a query")
-        })?;
-        Ok(PathRule { path: if is_exact { path } else { prefix }.to_owned(), is_exact, addr: None })
+impl<B> PathRule<B> {
+    /// Creates a rule without a backend. Returns `None` if the path has wildcards, dot segments or a query.
+    pub fn new(path: &str, kind: PathType) -> Option<PathRule<B>> {
+        let prefix = route::parse_path(path)?;
+        let path = if kind == PathType::Exact { path } else { prefix }.to_owned();
+        Some(PathRule { depth: path.matches('/').count(), path, kind, backend: None, guards: None })
     }
 
     fn matches(&self, path: &str) -> bool {
-        match self.is_exact {
-            true => percent_decode_str(path).eq(percent_decode_str(&self.path)),
-            false => strip_prefix(path, &self.path).is_some(),
+        match self.kind {
+            PathType::Exact => percent_decode_str(path).eq(percent_decode_str(&self.path)),
+            PathType::Prefix | PathType::Partial => strip_prefix(path, &self.path).is_some(),
         }
+    }
+
+    /// Whether some server would read the path as one of the rule's.
+    fn may_match(&self, path: &RequestPath<'_>) -> bool {
+        let mut own: Vec<Segment<'_>> =
+            self.path.split_terminator('/').skip(1).map(|text| percent_decode_str(text).into()).collect();
+        let partial = own.pop_if(|_| self.kind == PathType::Partial);
+        let is_exact = self.kind == PathType::Exact;
+        let has_rest = match (partial, path.segments.get(own.len())) {
+            (Some(start), Some(next)) => {
+                // `/` stands for an ambiguous rest.
+                next.starts_with(b"/") || next.to_ascii_lowercase().starts_with(&start.to_ascii_lowercase())
+            }
+            (Some(_), None) => false,
+            (None, next) => !is_exact || next.is_none(),
+        };
+        path.is_ambiguous_for(&own, is_exact)
+            || (has_rest && starts_with(&path.segments, &own, Matching::Loose))
     }
 }
 
-impl Rules {
-    /// Adds a route to `listener` for each backend. Of two equal paths, the first wins.
-    pub(super) fn new(
-        listener: &mut Listener,
-        paths: &[PathRule],
-        host_header: &HostHeader,
-    ) -> Result<Rules, Invalid> {
-        let mut sorted = paths.to_vec();
-        sorted.sort_by_key(|rule| (!rule.is_exact, Reverse(rule.path.matches('/').count())));
-        let (routes, mut paths) = (&mut listener.routes, Vec::new());
-        for mut rule in sorted {
-            let index = rule.addr.is_some().then_some(routes.len());
-            if let Some(addr) = rule.addr.take() {
-                let config = RouteConfig { path: "/".into(), addr, strip_prefix: false };
-                routes.extend(route::resolve("", &[config], |http| host_header.resolve(http))?);
-            }
-            paths.push((rule, index));
+impl<B> Rules<B> {
+    /// Converts the backends of `paths`. Of two equal paths, the first wins.
+    pub(crate) fn new<A, E>(
+        paths: &[PathRule<A>],
+        mut convert: impl FnMut(&A) -> Result<B, E>,
+    ) -> Result<Rules<B>, E> {
+        let mut rules = Vec::with_capacity(paths.len());
+        for PathRule { path, kind, depth, backend, guards } in paths {
+            let backend = backend.as_ref().map(&mut convert).transpose()?;
+            rules.push(PathRule {
+                path: path.clone(),
+                kind: *kind,
+                depth: *depth,
+                backend,
+                guards: guards.clone(),
+            });
         }
-        let wildcard_suffix =
-            listener.hosts.first().and_then(|host| host.strip_prefix('*')).map(str::to_owned);
-        Ok(Rules { wildcard_suffix, paths })
+        rules.sort_by_key(|rule| (rule.kind != PathType::Exact, Reverse(rule.depth)));
+        Ok(Rules(rules))
     }
 
-    /// Returns the index of the route for a request.
-    pub(crate) fn select(&self, host: Option<&str>, path: &str) -> Result<usize, Failure> {
+    pub(crate) fn backends(&self) -> impl Iterator<Item = &B> {
+        self.0.iter().filter_map(|rule| rule.backend.as_ref())
+    }
+
+    /// Returns the backend for a path. Another spelling of a closed or guarded path, such as `/ADMIN;x`, gets none.
+    pub(crate) fn select(&self, path: &str) -> Result<&B, AgentFailure> {
         if has_parent_segment(path) {
-            return Err(Failure::PathOutside);
+            return Err(AgentFailure::PathOutside);
         }
-        if host.is_some_and(|host| self.is_below_wildcard(host)) {
-            return Err(Failure::NoMatchingRule);
+        let found = self.0.iter().position(|rule| rule.matches(path)).ok_or(AgentFailure::NoMatchingRule)?;
+        let backend = self.0[found].backend.as_ref().ok_or(AgentFailure::NoBackend)?;
+        let parsed = std::cell::LazyCell::new(|| RequestPath::parse(path));
+        for (index, rule) in self.0.iter().enumerate() {
+            let is_stricter =
+                rule.backend.is_none() || (rule.guards.is_some() && rule.guards != self.0[found].guards);
+            if is_stricter && Option::as_ref(&parsed).is_none_or(|path| index < found && rule.may_match(path))
+            {
+                return Err(if rule.backend.is_some() {
+                    AgentFailure::NoMatchingRule
+                } else {
+                    AgentFailure::NoBackend
+                });
+            }
         }
-        let (_, route) =
-            self.paths.iter().find(|(rule, _)| rule.matches(path)).ok_or(Failure::NoMatchingRule)?;
-        route.ok_or(Failure::NoBackend)
-    }
-
-    /// A node's wildcard matches any number of labels, and that of an Ingress only one.
-    fn is_below_wildcard(&self, host: &str) -> bool {
-        let Some(suffix) = &self.wildcard_suffix else { return false };
-        let name = host.split(':').next().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
-        name.strip_suffix(suffix).is_some_and(|labels| labels.contains('.'))
+        Ok(backend)
     }
 }
 
@@ -99,24 +170,27 @@ impl Rules {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
-    use crate::config::{AgentConfig, ListenerConfig, Protocol};
 
-    /// The rule that gets a request. `=` marks an exact path, and `!` a missing backend.
-    fn select<'a>(rules: &[&'a str], host: &str, path: &str) -> Result<&'a str, Failure> {
-        let rule = |(i, text): (usize, &&str)| PathRule {
-            addr: (!text.starts_with('!')).then(|| format!("backend:{}", i + 1)),
-            ..PathRule::new(text.trim_start_matches(['=', '!']), text.starts_with('=')).unwrap()
+    /// The rule that gets a request. `=` marks an exact path, `!` a missing backend, `~` a partial path, `+` a guard.
+    fn select<'a>(rules: &[&'a str], host: &str, path: &str) -> Result<&'a str, AgentFailure> {
+        let rule = |text: &&'a str| {
+            let kind = match &text[..1] {
+                "=" => PathType::Exact,
+                "~" => PathType::Partial,
+                _ => PathType::Prefix,
+            };
+            PathRule {
+                backend: (!text.starts_with(['!', '~'])).then_some(*text),
+                guards: text.starts_with('+').then(String::new),
+                ..PathRule::new(text.trim_start_matches(['=', '!', '~', '+']), kind).unwrap()
+            }
         };
-        let config = ListenerConfig {
-            hosts: vec!["*.foo.com".into()],
-            ..ListenerConfig::new("a", "1", Protocol::Http)
-        };
-        let mut listener = AgentConfig::default().resolve_listener("", config).unwrap();
-        listener
-            .set_rules(&rules.iter().enumerate().map(rule).collect::<Vec<_>>(), &HostHeader::Keep)
-            .unwrap();
-        let route = &listener.routes[listener.rules.as_ref().unwrap().select(Some(host), path)?];
-        Ok(rules[usize::from(route.service.authority().unwrap().port_u16().unwrap()) - 1])
+        if !HostRule::OwnSingleLabel.matches("a", &["*.foo.com".into()], host) {
+            return Err(AgentFailure::NoMatchingRule);
+        }
+        let rules =
+            Rules::new(&rules.iter().map(rule).collect::<Vec<_>>(), |text| Ok::<_, AgentFailure>(*text))?;
+        rules.select(path).copied()
     }
 
     /// The table of examples in the Kubernetes documentation.
@@ -141,7 +215,7 @@ mod tests {
         ] {
             assert_eq!(
                 select(rules, "a.foo.com", path),
-                expected.ok_or(Failure::NoMatchingRule),
+                expected.ok_or(AgentFailure::NoMatchingRule),
                 "{rules:?} {path}"
             );
         }
@@ -149,13 +223,23 @@ mod tests {
 
     #[test]
     fn request_never_reaches_the_backend_of_a_shorter_path() {
-        assert_eq!(select(&["/", "!/admin"], "a.foo.com", "//admin/x"), Err(Failure::NoBackend));
-        assert_eq!(select(&["/", "!/admin"], "a.foo.com", "/x/../admin"), Err(Failure::PathOutside));
+        assert_eq!(select(&["/", "!/admin"], "a.foo.com", "//admin/x"), Err(AgentFailure::NoBackend));
+        assert_eq!(select(&["/", "!/admin"], "a.foo.com", "/x/../admin"), Err(AgentFailure::PathOutside));
+    }
+
+    #[test]
+    fn guard_covers_every_spelling() {
+        for path in ["/ADMIN", "/admin;x/y", "/admin%2fy", "/admin.", "//x/admin"] {
+            for rule in ["+/admin", "!/admin", "~/adm"] {
+                assert!(select(&["/", rule], "a.foo.com", path).is_err(), "{rule} {path}");
+            }
+        }
+        assert_eq!(select(&["/", "+/admin", "~/b"], "a.foo.com", "/admins/a%2fb"), Ok("/"));
     }
 
     #[test]
     fn wildcard_matches_one_label() {
         assert_eq!(select(&["/"], "bar.foo.com:8000", "/"), Ok("/"));
-        assert_eq!(select(&["/"], "baz.bar.FOO.com.:8000", "/"), Err(Failure::NoMatchingRule));
+        assert_eq!(select(&["/"], "baz.bar.FOO.com.:8000", "/"), Err(AgentFailure::NoMatchingRule));
     }
 }

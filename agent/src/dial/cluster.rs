@@ -1,13 +1,18 @@
 //! The cluster as a dial target: its URL, credentials, TLS settings and forward proxy.
 
+use std::hash::Hash;
+
+use http::{HeaderMap, HeaderValue};
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::Settings;
 use piko_tunnel::agent_info::AgentInfo;
 use piko_tunnel::handshake::{LOST_TUNNELS, SUSPENDED_TUNNELS};
+use piko_tunnel::resume::handshake::{Greeting, RESUMABLE};
 use piko_wire::TenantId;
 use tokio::sync::watch;
 
 use super::describe::describe;
+use super::instance::Instance;
 use super::proxy_env;
 use super::token::{Source, Tokens};
 use super::{DialOptions, LostTunnels, NodeConnection, Purpose};
@@ -23,6 +28,9 @@ pub(crate) struct Cluster {
     pub(crate) lost: LostTunnels,
     pub(crate) suspended: LostTunnels,
     info: AgentInfo,
+    instance: Instance,
+    /// Marked when the network has changed, or a tunnel has connected after an outage.
+    pub(crate) path_changes: watch::Sender<()>,
 }
 
 /// What a client of `piko forward proxy` sends in place of the configured values.
@@ -68,12 +76,21 @@ impl Cluster {
             lost: LostTunnels::default(),
             suspended: LostTunnels::default(),
             info: describe(connect),
+            instance: Instance::default(),
+            path_changes: watch::Sender::new(()),
         })
     }
 
     /// Applies the socket options of `settings` to tunnels and lanes.
     pub(crate) fn for_tunnels(mut self, settings: Settings) -> Cluster {
         self.options.tunnel = Some(settings);
+        self
+    }
+
+    /// Names the agent after its configuration, so that nodes recognize a restart.
+    pub(crate) fn with_instance(mut self, listeners: impl Hash) -> Cluster {
+        self.instance =
+            Instance::new((self.options.url.to_string(), &self.info.name, &self.info.labels, listeners));
         self
     }
 
@@ -104,13 +121,41 @@ impl Cluster {
         self.dial_as(purpose, &Credentials::default()).await
     }
 
+    /// Like [`Cluster::dial`], but offers resumption if it is enabled, and returns the node's greeting.
+    pub(crate) async fn dial_resumable(
+        &self,
+        purpose: &Purpose,
+        mut headers: HeaderMap,
+    ) -> Result<(NodeConnection, Option<Greeting>), AgentError> {
+        if !self.options.tunnel.as_ref().is_some_and(|tunnel| tunnel.resume) {
+            return Ok((self.dial(purpose).await?, None));
+        }
+        headers.insert(RESUMABLE, HeaderValue::from(1));
+        self.instance.write(&mut headers);
+        let connection = self.dial_with(purpose, &Credentials::default(), headers).await?;
+        self.instance.announced();
+        let failed = |error| DialError::Connect(self.options.url.to_string(), error);
+        let (greeting, io) = Greeting::receive(connection.io).await.map_err(failed)?;
+        Ok((NodeConnection { io, ..connection }, greeting))
+    }
+
     /// Like [`Cluster::dial`], on behalf of a client.
     pub(crate) async fn dial_as(
         &self,
         purpose: &Purpose,
         client: &Credentials,
     ) -> Result<NodeConnection, AgentError> {
+        self.dial_with(purpose, client, HeaderMap::new()).await
+    }
+
+    async fn dial_with(
+        &self,
+        purpose: &Purpose,
+        client: &Credentials,
+        headers: HeaderMap,
+    ) -> Result<NodeConnection, AgentError> {
         let mut options = self.options.clone();
+        options.headers.extend(headers);
         options.tenant_id = client.tenant.as_ref().map(TenantId::to_string).or(options.tenant_id);
         options.token = match &client.token {
             Some(token) => {

@@ -3,6 +3,7 @@
 pub(crate) mod cluster;
 mod connect;
 mod describe;
+mod instance;
 mod lost;
 pub(crate) mod network;
 pub(crate) mod proxy;

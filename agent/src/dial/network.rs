@@ -5,6 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, SystemTime};
 
+use piko_tunnel::liveness::line::Line;
 use tokio::time::{Instant, sleep_until};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -12,6 +13,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SLEEP: Duration = Duration::from_secs(3);
 /// As many as an agent's file allows tunnels.
 const MAX_ROUTES: usize = 8;
+
+/// After a change of the network, a connection has this much more than its round trip to respond.
+const PROBE_MARGIN: Duration = Duration::from_millis(250);
+
+/// Suspends the connection unless it still works.
+pub(crate) fn probe(line: &Line) {
+    line.probe(line.min_rtt() + PROBE_MARGIN);
+}
 
 /// Watches the routes to the addresses that the agent has connected to.
 pub(crate) struct NetworkWatch {
@@ -59,7 +68,8 @@ impl NetworkWatch {
     }
 }
 
-fn source(to: SocketAddr) -> Option<IpAddr> {
+/// The local address of a packet to `to`.
+pub(crate) fn source(to: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;

@@ -30,6 +30,8 @@ pub(crate) enum Purpose {
     },
     /// An extra lane of a tunnel's bundle, on the upstream port.
     Lane(Bundle, LaneKind),
+    /// The next connection of a tunnel or lane whose first went to this address.
+    Resume(SocketAddr),
     /// One TCP connection to an endpoint, or to a destination behind it, on the proxy port.
     Tcp(EndpointId, Option<DestinationAddr>),
     /// One UDP flow to an endpoint, on the proxy port.
@@ -49,26 +51,26 @@ impl Purpose {
     /// The timeout for connecting, and separately for the response.
     pub(super) fn timeout(&self) -> Duration {
         match self {
-            Purpose::Tunnel { .. } | Purpose::Lane(..) => TUNNEL_TIMEOUT,
+            Purpose::Tunnel { .. } | Purpose::Lane(..) | Purpose::Resume(_) => TUNNEL_TIMEOUT,
             // The caller applies `connect.timeout` to the whole dial. A node may wait for an agent to reconnect.
             Purpose::Tcp(..) | Purpose::Udp(_) => Duration::MAX,
         }
     }
 
     /// Orders resolved addresses for connecting. They are shuffled, because they may belong to several nodes and the
-    /// resolver always returns the same one first. A lane tries its bundle's address first.
+    /// resolver always returns the same one first. A connection for an existing tunnel tries that one's address first.
     pub(super) fn in_order(&self, found: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
         let mut addrs: Vec<_> = found.collect();
         addrs.shuffle(&mut rand::rng());
-        if let Purpose::Lane(bundle, _) = self {
-            addrs.sort_by_key(|addr| *addr != bundle.addr);
+        if let Purpose::Lane(Bundle { addr: first, .. }, _) | Purpose::Resume(first) = self {
+            addrs.sort_by_key(|addr| addr != first);
         }
         addrs
     }
 
     pub(super) fn path(&self) -> String {
         match self {
-            Purpose::Tunnel { .. } | Purpose::Lane(..) => TUNNEL_PATH.to_owned(),
+            Purpose::Tunnel { .. } | Purpose::Lane(..) | Purpose::Resume(_) => TUNNEL_PATH.to_owned(),
             Purpose::Tcp(endpoint, None) | Purpose::Udp(endpoint) => format!("{TCP_PATH}{endpoint}"),
             // In the path, which an earlier node refuses. It would ignore a header.
             Purpose::Tcp(endpoint, Some(destination)) => {
@@ -79,7 +81,7 @@ impl Purpose {
 
     pub(super) fn upgrade(&self) -> &'static str {
         match self {
-            Purpose::Tunnel { .. } | Purpose::Lane(..) => UPGRADE_TOKEN,
+            Purpose::Tunnel { .. } | Purpose::Lane(..) | Purpose::Resume(_) => UPGRADE_TOKEN,
             Purpose::Tcp(..) => TCP_UPGRADE_TOKEN,
             Purpose::Udp(_) => UDP_UPGRADE_TOKEN,
         }
@@ -88,7 +90,7 @@ impl Purpose {
     /// The subprotocol for the WebSocket transport.
     pub(super) fn subprotocol(&self) -> &'static str {
         match self {
-            Purpose::Tunnel { .. } | Purpose::Lane(..) => WS_PROTOCOL,
+            Purpose::Tunnel { .. } | Purpose::Lane(..) | Purpose::Resume(_) => WS_PROTOCOL,
             Purpose::Tcp(..) | Purpose::Udp(_) => WS_TCP_PROTOCOL,
         }
     }

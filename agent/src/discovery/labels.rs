@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use serde_json::{Map, Value, json};
 
-use crate::config::{ListenerConfig, deserialize_listeners};
+use super::listing::Discovered;
+use crate::config::{ListenerConfig, Protocol, deserialize_listeners};
 
 /// Maximum size of a value, in bytes. As much as a listener's policy may have.
 const MAX_VALUE: usize = 32 << 10;
@@ -62,7 +63,8 @@ impl Syntax {
     pub const DOCKER: Syntax =
         Syntax { prefix: "piko.", own_keys: &["endpoint", "network", "port", "scheme"] };
     /// Annotations of Services and Ingresses.
-    pub const KUBERNETES: Syntax = Syntax { prefix: "piko/", own_keys: &["endpoint", "port", "scheme"] };
+    pub const KUBERNETES: Syntax =
+        Syntax { prefix: "piko/", own_keys: &["endpoint", "ignore_annotations", "port", "scheme"] };
 
     /// Selects Piko's labels.
     ///
@@ -95,14 +97,45 @@ impl Syntax {
         }
         Ok(Labels { prefix: self.prefix, values })
     }
+
+    /// The endpoint, hosts and port that labels name, however invalid they are otherwise: see [`Discovered::closed`].
+    pub fn names<'a>(self, all: impl IntoIterator<Item = (&'a String, &'a String)>) -> ListenerConfig {
+        let mut config = ListenerConfig::new("", Discovered::NO_ADDR, Protocol::Http);
+        for (name, value) in
+            all.into_iter().filter(|(name, value)| is_for_piko(name) && value.len() <= MAX_VALUE)
+        {
+            let key = name.trim().get(self.prefix.len()..).unwrap_or_default().to_ascii_lowercase();
+            match (key.as_str(), value.trim()) {
+                ("endpoint", name) => config.endpoint_id = name.into(),
+                ("remote_port", port) => config.remote_port = port.into(),
+                ("protocol", name @ ("tcp" | "udp")) => {
+                    (config.protocol, config.udp) = (Protocol::Tcp, name == "udp")
+                }
+                ("hosts" | "host", list) => {
+                    let words = list.split(|c: char| !c.is_alphanumeric() && !"*.-_".contains(c));
+                    config.hosts.extend(words.filter(|word| word.contains('.')).map(str::to_owned));
+                }
+                _ => {}
+            }
+        }
+        config
+    }
 }
 
-fn is_for_piko(name: &str) -> bool {
+pub(super) fn is_for_piko(name: &str) -> bool {
     let word = name.trim_start().split(|c: char| !c.is_ascii_alphanumeric()).next();
     word.is_some_and(|word| word.eq_ignore_ascii_case("piko"))
 }
 
 impl Labels {
+    /// The keys that restrict access.
+    pub const GUARDS: [&str; 3] = ["allow_ips", "basic_auth", "logins"];
+
+    /// Whether any of them is set.
+    pub fn has_guard(&self) -> bool {
+        Labels::GUARDS.iter().any(|key| self.get(key).is_some())
+    }
+
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()

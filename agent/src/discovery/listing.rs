@@ -1,8 +1,10 @@
 //! What a source reports to the reconciler, and what becomes of it.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use crate::config::{AgentConfig, ListenerConfig, PathRule, ResolvedListener};
+use crate::config::claim::Claim;
+use crate::config::{AgentConfig, HostRule, ListenerConfig, PathRule, ResolvedListener, Rules};
 use crate::public_url::{Public, printable};
 
 /// A source of listeners. An earlier one wins a conflict.
@@ -21,8 +23,10 @@ pub enum Source {
 pub struct Listing {
     /// An earlier one wins a conflict.
     pub listeners: Vec<Discovered>,
-    /// What the source could not translate.
+    /// The faults that close no whole listener, such as that of one replica or path.
     pub problems: Vec<Problem>,
+    /// Why a part of the source cannot be read.
+    pub outage: Option<String>,
 }
 
 /// A listener that a source has found. It is not validated yet.
@@ -35,8 +39,32 @@ pub struct Discovered {
     pub config: ListenerConfig,
     /// If not empty, the addresses that take turns in place of `config.addr`.
     pub replicas: Vec<SocketAddr>,
-    /// If not empty, the rules that route its requests in place of `config.addr`.
-    pub paths: Vec<PathRule>,
+    /// What its addresses are.
+    pub addressing: Addressing,
+    /// The values of `Host` that it serves.
+    pub host_rule: HostRule,
+    /// If not empty, the rules that route its requests in place of `config.addr`. Each backend has its own keys, of
+    /// which the agent enforces `allow_ips` too.
+    pub paths: Vec<PathRule<Arc<Discovered>>>,
+    /// Why it is not served. It keeps its endpoint, hosts and port from later listeners and from wildcards, and its
+    /// requests get 503. The same happens to one that is invalid or in conflict.
+    pub closed: Option<String>,
+    /// It is closed only briefly. It is not registered, so that nodes hold its requests for `proxy.endpoint_grace`.
+    pub is_restarting: bool,
+    /// The names that it has even against an earlier listener, because it had them before.
+    pub(crate) held: Vec<Claim>,
+}
+
+/// What the addresses of a discovered listener are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Addressing {
+    /// Those of its replicas.
+    Direct,
+    /// A virtual IP, which picks a replica for each connection. So HTTP connections have a maximum age.
+    Virtual,
+    /// Unusable, since no replica is ready. New streams get 503.
+    Unready,
 }
 
 /// The reason why something is not published.
@@ -47,6 +75,20 @@ pub struct Problem {
     pub origin: String,
     /// What is wrong. Bounded, and safe for a terminal.
     pub reason: String,
+    /// What it means for the object.
+    pub severity: Severity,
+}
+
+/// The consequence of a [`Problem`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Severity {
+    /// It is closed until someone corrects it.
+    Error,
+    /// It is published, but unlikely to work.
+    Warning,
+    /// It gets no traffic for now, as while it starts.
+    Info,
 }
 
 /// The state of a discovered listener.
@@ -59,6 +101,15 @@ pub enum Outcome {
     Published(Public),
     /// The agent or a node has refused it, for this reason.
     Refused(String),
+    /// A node has refused it, because a host under its domains selects another endpoint.
+    NeedsEndpoint {
+        /// One of the listener's hosts.
+        host: String,
+        /// The endpoint that can serve it.
+        endpoint: String,
+        /// The node's message.
+        reason: String,
+    },
 }
 
 impl Source {
@@ -71,10 +122,53 @@ impl Source {
     }
 }
 
+impl Listing {
+    /// Its problems, and the warnings about its listeners.
+    pub(super) fn remarks(&self) -> impl Iterator<Item = Problem> {
+        let backends =
+            self.listeners.iter().flat_map(|found| &found.paths).filter_map(|rule| rule.backend.as_deref());
+        self.problems
+            .iter()
+            .cloned()
+            .chain(self.listeners.iter().chain(backends).filter_map(Discovered::warning))
+    }
+}
+
 impl Discovered {
+    /// The `addr` of a closed listener that has none. It is never dialed.
+    pub const NO_ADDR: &str = "closed.invalid:80";
+
     /// Creates a listener with one address.
     pub fn new(origin: String, config: ListenerConfig) -> Discovered {
-        Discovered { origin, config, replicas: Vec::new(), paths: Vec::new() }
+        Discovered {
+            origin,
+            config,
+            replicas: Vec::new(),
+            addressing: Addressing::Direct,
+            host_rule: HostRule::Any,
+            paths: Vec::new(),
+            closed: None,
+            is_restarting: false,
+            held: Vec::new(),
+        }
+    }
+
+    /// Creates a closed listener. Only the names in `config` matter, and they may be invalid.
+    pub fn closed(origin: String, config: ListenerConfig, reason: String) -> Discovered {
+        Discovered { closed: Some(reason), ..Discovered::new(origin, config) }
+    }
+
+    pub(super) fn problem(&self, reason: &str) -> Problem {
+        let severity = if self.is_restarting { Severity::Info } else { Severity::Error };
+        Problem::with_severity(severity, &self.origin, reason)
+    }
+
+    /// Other lists in labels have commas, but a password may contain one.
+    fn warning(&self) -> Option<Problem> {
+        let mut lines = self.config.basic_auth.as_ref()?.expose().lines();
+        let is_list = lines.any(|line| line.split(',').filter(|part| part.contains(':')).count() > 1);
+        let reason = "basic_auth: a comma is part of the password; for several users, write one per line";
+        is_list.then(|| Problem::with_severity(Severity::Warning, &self.origin, reason))
     }
 
     /// Validates it like a listener of the file, whose defaults it gets.
@@ -82,24 +176,31 @@ impl Discovered {
     /// # Errors
     /// With the key and what is wrong with it.
     pub fn resolve(&self, defaults: &AgentConfig) -> Result<ResolvedListener, String> {
-        let resolved = defaults.resolve_listener("", self.config.clone()).and_then(|mut listener| {
-            listener.replicas.clone_from(&self.replicas);
-            if !self.paths.is_empty() {
-                listener.set_rules(&self.paths, &self.config.host_header)?;
-            }
-            Ok(listener)
-        });
-        resolved.map_err(|invalid| match invalid.key.trim_start_matches('.') {
+        let resolved = defaults.resolve_listener("", self.config.clone());
+        let mut listener = resolved.map_err(|invalid| match invalid.key.trim_start_matches('.') {
             "" => invalid.message,
             "endpoint_id" => format!("endpoint: {}", invalid.message),
             key => format!("{key}: {}", invalid.message),
-        })
+        })?;
+        listener.replicas.clone_from(&self.replicas);
+        listener.host_rule = self.host_rule.clone();
+        listener.is_virtual = self.addressing == Addressing::Virtual;
+        listener.is_closed = self.addressing == Addressing::Unready;
+        if !self.paths.is_empty() {
+            listener.rules =
+                Some(Rules::new(&self.paths, |backend| backend.resolve(defaults).map(Arc::new))?);
+        }
+        Ok(listener)
     }
 }
 
 impl Problem {
     /// Creates a problem.
     pub fn new(origin: &str, reason: &str) -> Problem {
-        Problem { origin: printable(origin), reason: printable(reason) }
+        Problem::with_severity(Severity::Error, origin, reason)
+    }
+
+    pub(super) fn with_severity(severity: Severity, origin: &str, reason: &str) -> Problem {
+        Problem { origin: printable(origin), reason: printable(reason), severity }
     }
 }

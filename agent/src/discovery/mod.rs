@@ -1,14 +1,15 @@
 //! Listeners from sources other than the file. A source translates what it finds into a [`Listing`], and gives that to
 //! the [`Reconciler`](crate::Reconciler).
 
-mod claim;
 pub mod docker;
 mod labels;
 pub(crate) mod listing;
+mod names;
 pub(crate) mod sources;
 
-pub use claim::Claim;
 pub use labels::{Labels, Syntax};
-pub use listing::{Discovered, Listing, Outcome, Problem, Source};
+pub use listing::{Addressing, Discovered, Listing, Outcome, Problem, Severity, Source};
+pub use sources::dry_run;
 
-pub use crate::config::PathRule;
+pub use crate::config::claim::Claim;
+pub use crate::config::{HostRule, PathRule, PathType};

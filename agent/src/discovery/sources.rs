@@ -1,17 +1,16 @@
 //! The latest listing of each source, and their merger with the listeners of the file.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use piko_tunnel::limits::MAX_LISTENERS;
 use piko_wire::EndpointId;
 use tracing::{info, warn};
 
-use super::claim::Claim;
-use super::listing::{Discovered, Listing, Problem, Source};
+use super::listing::{Listing, Problem, Severity, Source};
+use super::names::Names;
 use crate::config::{AgentConfig, ResolvedListener};
 use crate::metrics::Metrics;
-
-const FILE: &str = "the agent's file";
+use crate::public_url::printable;
 
 /// The configured sources.
 pub(crate) struct Sources(BTreeMap<Source, SourceState>);
@@ -20,12 +19,14 @@ pub(crate) struct Sources(BTreeMap<Source, SourceState>);
 struct SourceState {
     /// `None` until the source has been read.
     listing: Option<Listing>,
-    /// For each listener of the listing, its endpoint or why it was left out.
+    /// For each listener of the listing, its endpoint or why it is closed.
     results: Vec<Result<EndpointId, String>>,
     /// The problems that are in the log already.
     logged: BTreeSet<Problem>,
     /// Why the source is unreachable.
     error: Option<String>,
+    /// It has been unreachable for so long that its listeners are closed.
+    is_stale: bool,
 }
 
 impl Sources {
@@ -37,10 +38,14 @@ impl Sources {
 
     /// Stores a listing, and returns whether it differs from the last.
     pub(crate) fn update(&mut self, source: Source, listing: Listing) -> bool {
+        if let Some(error) = &listing.outage {
+            self.unreachable(source, error);
+        }
         let state = self.0.entry(source).or_default();
-        if state.error.take().is_some() || state.listing.is_none() {
+        if listing.outage.is_none() && (state.error.take().is_some() || state.listing.is_none()) {
             info!(source = source.as_str(), "discovery: source connected");
         }
+        state.is_stale = false;
         let previous = state.listing.replace(listing);
         previous != state.listing
     }
@@ -49,9 +54,23 @@ impl Sources {
         if self.0.entry(source).or_default().error.replace(error.to_owned()).as_deref() != Some(error) {
             warn!(
                 source = source.as_str(),
-                error, "discovery: source unreachable; its listeners stay as they are"
+                error, "discovery: source unreachable; its listeners stay for now"
             );
         }
+    }
+
+    /// Closes the listeners of a source until its next update.
+    pub(crate) fn expire(&mut self, source: Source, reason: &str) {
+        let state = self.0.entry(source).or_default();
+        state.is_stale = true;
+        state.error.get_or_insert_with(|| reason.to_owned());
+        for found in state.listing.iter_mut().flat_map(|listing| &mut listing.listeners) {
+            found.closed.get_or_insert_with(|| reason.to_owned());
+        }
+    }
+
+    pub(crate) fn is_stale(&self) -> bool {
+        self.0.values().any(|state| state.is_stale)
     }
 
     pub(crate) fn results(&self, source: Source) -> &[Result<EndpointId, String>] {
@@ -64,46 +83,54 @@ impl Sources {
         is_read.then(|| self.0.values().flat_map(|state| state.results.iter().flatten()))
     }
 
-    /// Returns the listeners that are valid, conflict with no earlier one, and pass `prepare`. Logs the others once.
+    /// Returns the listeners to register, which have passed `prepare`. Logs once why an object is closed.
     pub(crate) fn merge(
         &mut self,
         file: &[ResolvedListener],
         defaults: &AgentConfig,
         mut prepare: impl FnMut(&ResolvedListener) -> Result<(), String>,
     ) -> Vec<ResolvedListener> {
-        let mut holders = HashMap::new();
-        for listener in file.iter().filter(|_| !self.0.is_empty()) {
-            let claims =
-                Claim::all(listener.endpoint.as_str(), &listener.hosts, listener.remote_port, listener.udp);
-            holders.extend(claims.into_iter().map(|claim| (claim, FILE)));
-        }
-        let mut merged = Vec::new();
-        for SourceState { listing, results, logged, .. } in self.0.values_mut() {
-            let Some(listing) = listing else { continue };
-            let mut problems: BTreeSet<_> = listing.problems.iter().cloned().collect();
+        let (listings, reports): (Vec<_>, Vec<_>) = self
+            .0
+            .values_mut()
+            .filter_map(|state| Some((state.listing.as_ref()?, (&mut state.results, &mut state.logged))))
+            .unzip();
+        let names = Names::assign(file, listings.iter().flat_map(|listing| &listing.listeners));
+        let (mut merged, mut closed) = (Vec::new(), Vec::new());
+        let mut add = |listener: ResolvedListener| -> Result<EndpointId, String> {
+            if file.len() + merged.len() >= MAX_LISTENERS {
+                return Err(format!("exceeds the limit of {MAX_LISTENERS} listeners"));
+            }
+            prepare(&listener)?;
+            let endpoint = listener.endpoint.clone();
+            merged.push(listener);
+            Ok(endpoint)
+        };
+        for (listing, (results, logged)) in listings.iter().zip(reports) {
+            let mut problems: BTreeSet<_> = listing.remarks().collect();
             results.clear();
             for found in &listing.listeners {
-                let claims = Claim::of(&found.config);
-                let listener = admit(found, &claims, &holders, defaults).and_then(|listener| {
-                    if file.len() + merged.len() >= MAX_LISTENERS {
-                        return Err(format!("exceeds the limit of {MAX_LISTENERS} listeners"));
+                let result = names.serve(found, defaults).and_then(&mut add);
+                if let Err(reason) = &result {
+                    problems.insert(found.problem(reason));
+                    closed.extend(names.close(found, defaults));
+                }
+                results.push(result);
+            }
+            for Problem { origin, reason, severity } in problems.difference(logged) {
+                match severity {
+                    Severity::Error => warn!(origin, reason, "discovery: not published"),
+                    Severity::Warning => {
+                        warn!(origin, reason, "discovery: published, but may not work as meant")
                     }
-                    prepare(&listener).map(|()| listener)
-                });
-                results
-                    .push(listener.as_ref().map(|listener| listener.endpoint.clone()).map_err(String::clone));
-                match listener {
-                    Ok(listener) => {
-                        holders.extend(claims.into_iter().map(|claim| (claim, found.origin.as_str())));
-                        merged.push(listener);
-                    }
-                    Err(reason) => drop(problems.insert(Problem::new(&found.origin, &reason))),
+                    Severity::Info => info!(origin, reason, "discovery: out of rotation"),
                 }
             }
-            for Problem { origin, reason } in problems.difference(logged) {
-                warn!(origin, reason, "discovery: not published");
-            }
             *logged = problems;
+        }
+        // Last, so that they take no room from a served one. Their reasons are in the log already.
+        for listener in closed {
+            let _ = add(listener);
         }
         merged
     }
@@ -113,26 +140,26 @@ impl Sources {
             let (label, is_up) = ([source.as_str()], state.listing.is_some() && state.error.is_none());
             metrics.discovery_up.with_label_values(&label).set(is_up.into());
             metrics.discovered.with_label_values(&label).set(state.results.iter().flatten().count() as i64);
-            metrics.discovery_errors.with_label_values(&label).set(state.logged.len() as i64);
+            let errors = state.logged.iter().filter(|problem| problem.severity == Severity::Error);
+            metrics.discovery_errors.with_label_values(&label).set(errors.count() as i64);
         }
     }
 }
 
-fn admit(
-    found: &Discovered,
-    claims: &[Claim],
-    holders: &HashMap<Claim, &str>,
-    defaults: &AgentConfig,
-) -> Result<ResolvedListener, String> {
-    let listener = found.resolve(defaults)?;
-    for claim in claims {
-        if let Some(holder) = holders.get(claim) {
-            return Err(format!("{claim} belongs to {holder}"));
-        }
-        if let Some(wildcard) = claim.wildcards().iter().find(|wildcard| holders.get(wildcard) == Some(&FILE))
-        {
-            return Err(format!("{wildcard} belongs to {FILE}"));
+/// What an agent would do with these listings: the listeners that it serves, by origin, and the reasons for the rest.
+pub fn dry_run(
+    config: &AgentConfig,
+    listings: &[Listing],
+) -> (Vec<(String, ResolvedListener)>, BTreeSet<Problem>) {
+    let all = listings.iter().flat_map(|listing| &listing.listeners);
+    let names = Names::assign(&config.resolve_all().unwrap_or_default(), all.clone());
+    let mut problems: BTreeSet<_> = listings.iter().flat_map(Listing::remarks).collect();
+    let mut served = Vec::new();
+    for found in all {
+        match names.serve(found, config) {
+            Ok(listener) => served.push((printable(&found.origin), listener)),
+            Err(reason) => drop(problems.insert(found.problem(&reason))),
         }
     }
-    Ok(listener)
+    (served, problems)
 }

@@ -30,7 +30,7 @@ pub enum DialError {
     #[error("connect to {0}: {1}{hint}", hint = if .0.starts_with("https:") { for_https(.1) } else { for_http(.1) })]
     Http(String, #[source] hyper::Error),
     /// The response status was not 101.
-    #[error("{}: {message}{hint}", status.as_u16(), hint = for_refusal(*status, message, *by_node, *forwards))]
+    #[error("{}: {message}{hint}", status.as_u16(), hint = for_refusal(*status, code.as_deref(), message, *by_node, *forwards))]
     Refused {
         /// The response status.
         status: StatusCode,

@@ -96,36 +96,45 @@ pub(crate) fn for_https(error: &hyper::Error) -> &'static str {
 }
 
 /// The hint for a handshake response other than 101.
-pub(crate) fn for_refusal(status: StatusCode, message: &str, by_node: bool, forwards: bool) -> &'static str {
-    let has = |text: &str| message.contains(text);
+pub(crate) fn for_refusal(
+    status: StatusCode,
+    code: Option<&str>,
+    message: &str,
+    by_node: bool,
+    forwards: bool,
+) -> &'static str {
+    let code = code.unwrap_or_default();
+    // Admin ports and Piko in Go send the standard response of Go's HTTP server, which has no code.
+    let is_wrong_port = by_node || message == "404 page not found";
     match status.as_u16() {
         301 | 302 | 307 | 308 => {
             " (redirected: if the port redirects to HTTPS, use https:// and the TLS port)"
         }
-        404 if has("clients use") => "",
-        404 | 421 if forwards && (by_node || has("page not found")) => {
+        // The upstream port's message says where clients connect.
+        404 if forwards && code == "not_found" => "",
+        404 | 421 if forwards && is_wrong_port => {
             " (that port does not accept clients; use the proxy port, 8000 by default, or the URL that the agent prints)"
         }
-        400 if has("missing endpoint") => {
+        400 if code == "missing_endpoint" => {
             " (that port is for clients; agents connect to the upstream port, 8001 by default, or to proxy.agent_host)"
         }
-        400 if forwards && has("invalid endpoint") => " (nodes up to 0.3.0 do not support destinations)",
-        400 if has("invalid destination") => " (name one with --to HOST:PORT, or use `piko forward proxy`)",
-        401 if forwards && has("missing authorization") => {
+        400 if forwards && code == "invalid_endpoint" => " (nodes up to 0.3.0 do not support destinations)",
+        400 if code == "invalid_destination" => {
+            " (name one with --to HOST:PORT, or use `piko forward proxy`)"
+        }
+        401 if forwards && code == "missing_authorization" => {
             " (set connect.token-file; if you did, the node has no proxy.auth to verify tokens: set that, or open a \
              public port with the agent's --remote-port auto)"
         }
-        401 if has("missing authorization") => {
+        401 if code == "missing_authorization" => {
             " (the node requires a token: set connect.token-file; to create one, see `piko token new -h`)"
         }
-        401 if has("revoked") => {
+        401 if code == "revoked_token" => {
             " (create a new one; see `piko token new -h`. A block refuses those too, until it is lifted)"
         }
-        401 if has("expired") => " (create a new one; see `piko token new -h`)",
-        401 if has("invalid token") => " (to check it, see `piko token verify -h`)",
-        404 if by_node || has("page not found") => {
-            " (that port does not accept agents; use the upstream port, 8001 by default)"
-        }
+        401 if code == "expired_token" => " (create a new one; see `piko token new -h`)",
+        401 if code == "invalid_token" => " (to check it, see `piko token verify -h`)",
+        404 if is_wrong_port => " (that port does not accept agents; use the upstream port, 8001 by default)",
         421 => " (that is an admin port; agents connect to the upstream port, 8001 by default)",
         _ if !by_node && forwards && !status.is_server_error() => {
             " (rejected by a plugin on the node, or by an intermediary)"
@@ -178,15 +187,15 @@ mod tests {
         assert!(for_connect(&io::ErrorKind::ConnectionRefused.into()).contains("the node is running"));
         let unknown = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
         assert!(for_certificate(&tls(unknown)).contains("root-cas"));
-        let refused = |status, message, by_node| for_refusal(status, message, by_node, false);
-        assert!(refused(StatusCode::BAD_REQUEST, "missing endpoint id", true).contains("8001"));
-        assert!(refused(StatusCode::UNAUTHORIZED, "missing authorization", true).contains("token-file"));
+        let refused = |status, code, by_node| for_refusal(status, Some(code), "", by_node, false);
+        assert!(refused(StatusCode::BAD_REQUEST, "missing_endpoint", true).contains("8001"));
+        assert!(refused(StatusCode::UNAUTHORIZED, "missing_authorization", true).contains("token-file"));
         assert_eq!(refused(StatusCode::SERVICE_UNAVAILABLE, "draining", true), "");
         assert!(refused(StatusCode::OK, "", false).contains("not from a Piko node"));
         // A forwarder must not be pointed at the upstream port.
-        let by_plugin = for_refusal(StatusCode::UNAUTHORIZED, "unauthorized", false, true);
+        let by_plugin = for_refusal(StatusCode::UNAUTHORIZED, None, "unauthorized", false, true);
         assert!(by_plugin.contains("a plugin on the node"), "{by_plugin}");
-        let message = for_refusal(StatusCode::NOT_FOUND, "not found", true, true);
+        let message = for_refusal(StatusCode::NOT_FOUND, None, "404 page not found", false, true);
         assert!(message.contains("proxy port, 8000") && !message.contains("8001"), "{message}");
     }
 }

@@ -3,7 +3,7 @@
 mod dialer;
 mod listen;
 mod loops;
-mod proxy;
+pub(crate) mod proxy;
 mod udp;
 #[cfg(unix)]
 mod unix;

@@ -26,7 +26,7 @@ use piko_telemetry::page;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::exchange::{Exchange, Recording};
+use super::exchange::{CapturedExchange, Recording};
 use super::query;
 use super::query::{ApiResult, json, typed_response};
 use super::replay::{Edit, Replays};
@@ -139,9 +139,9 @@ impl ApiState {
         }
     }
 
-    fn replay(&self, exchange: &Exchange, edit: Edit) -> Result<u64, (StatusCode, String)> {
+    fn replay(&self, exchange: &CapturedExchange, edit: Edit) -> Result<u64, (StatusCode, String)> {
         let gone = || (StatusCode::NOT_FOUND, "the request's endpoint is no longer served".to_owned());
-        let service = self.registry.get(&exchange.endpoint).ok_or_else(gone)?.service.clone();
+        let service = self.registry.get(&exchange.endpoint).ok_or_else(gone)?.service.current();
         // Run on the thread where tunnels start, to reuse its pooled connections.
         self.replays.begin(&self.ring, service, (exchange, edit), self.threads.first())
     }
@@ -160,7 +160,7 @@ async fn edit(body: Incoming) -> Result<Edit, (StatusCode, String)> {
 
 /// Responds with a raw body, which the browser decompresses. It is served as a download, so it is never rendered or
 /// executed.
-fn body(exchange: &Exchange, request: bool, accepted: &str) -> Response<Full<Bytes>> {
+fn body(exchange: &CapturedExchange, request: bool, accepted: &str) -> Response<Full<Bytes>> {
     let response_head = exchange.response_head.get().map(|response_head| &response_head.headers);
     let (headers, recording): (_, &Recording) = match request {
         true => (Some(&exchange.request_head.headers), &exchange.up),

@@ -15,13 +15,13 @@ use piko_service::client::body::BodyTap;
 use piko_service::client::request::ServiceRequest;
 use piko_service::relay::Direction;
 
-use super::exchange::{Exchange, RequestHead, ResponseHead, header_size};
+use super::exchange::{CapturedExchange, RequestHead, ResponseHead, header_size};
 use super::ring::Ring;
 
 /// Handle to a request being recorded. Dropping it ends the exchange.
 pub(crate) struct RecordedRequest {
     ring: Arc<Ring>,
-    exchange: Arc<Exchange>,
+    exchange: Arc<CapturedExchange>,
 }
 
 impl RecordedRequest {
@@ -111,7 +111,7 @@ impl Drop for RecordedRequest {
 /// Copies body data up to the per-body limit.
 pub(crate) struct Tap {
     ring: Arc<Ring>,
-    exchange: Arc<Exchange>,
+    exchange: Arc<CapturedExchange>,
     direction: Direction,
 }
 

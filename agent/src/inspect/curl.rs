@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::{Method, StatusCode, header};
 use piko_wire::headers;
 
-use super::exchange::Exchange;
+use super::exchange::CapturedExchange;
 use super::redact::Secrets;
 use super::view;
 
@@ -16,7 +16,7 @@ use super::view;
 const PROXY_HEADERS: [&str; 6] =
     ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-request-id", "forwarded", "via"];
 
-pub(super) fn command(exchange: &Exchange, secrets: &Secrets) -> String {
+pub(super) fn command(exchange: &CapturedExchange, secrets: &Secrets) -> String {
     if exchange.status() == Some(StatusCode::SWITCHING_PROTOCOLS) {
         return with_body(exchange, secrets, Vec::new());
     }
@@ -32,7 +32,7 @@ pub(super) fn command(exchange: &Exchange, secrets: &Secrets) -> String {
     }
 }
 
-fn with_body(exchange: &Exchange, secrets: &Secrets, body: Vec<u8>) -> String {
+fn with_body(exchange: &CapturedExchange, secrets: &Secrets, body: Vec<u8>) -> String {
     let request_head = &exchange.request_head;
     // Send the URL verbatim: no `[a-z]` globbing and no removal of `/../`.
     let mut args = vec!["curl --globoff --path-as-is".to_owned()];

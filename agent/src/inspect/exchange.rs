@@ -50,7 +50,7 @@ pub(super) struct ResponseHead {
 }
 
 /// One request and its response.
-pub(super) struct Exchange {
+pub(super) struct CapturedExchange {
     pub(super) id: u64,
     pub(super) endpoint: String,
     pub(super) started: SystemTime,
@@ -90,20 +90,20 @@ impl Recording {
     }
 }
 
-impl Exchange {
+impl CapturedExchange {
     pub(super) fn new(
         id: u64,
         endpoint: &str,
         request_head: RequestHead,
         replay_of: Option<u64>,
         used: Arc<UsedBytes>,
-    ) -> Exchange {
+    ) -> CapturedExchange {
         let head_bytes = EXCHANGE_OVERHEAD
             + request_head.path.as_str().len()
             + request_head.host.len()
             + header_size(&request_head.headers);
         used.add(head_bytes);
-        Exchange {
+        CapturedExchange {
             id,
             endpoint: endpoint.to_owned(),
             started: SystemTime::now(),
@@ -186,7 +186,7 @@ impl Exchange {
     }
 }
 
-impl Drop for Exchange {
+impl Drop for CapturedExchange {
     fn drop(&mut self) {
         let bodies = self.up.kept.get_mut().capacity() + self.down.kept.get_mut().capacity();
         self.used.release(bodies + *self.head_bytes.get_mut());

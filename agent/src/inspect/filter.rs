@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 
-use super::exchange::{Exchange, Recording};
+use super::exchange::{CapturedExchange, Recording};
 use super::redact::Secrets;
 use super::view;
 
@@ -58,7 +58,7 @@ impl Filter {
         Ok(filter)
     }
 
-    pub(super) fn matches(&self, exchange: &Exchange, secrets: &Secrets) -> bool {
+    pub(super) fn matches(&self, exchange: &CapturedExchange, secrets: &Secrets) -> bool {
         let path = || secrets.path(&exchange.request_head.path);
         let is = |wanted: &Option<String>, found: &str| wanted.as_ref().is_none_or(|wanted| wanted == found);
         let status = exchange.status().map(|status| status.as_u16());
@@ -85,7 +85,7 @@ fn statuses(text: &str) -> Result<Statuses, String> {
 }
 
 /// Whether the exchange contains `text`. Only redacted values are searched, so that a search cannot reveal a secret.
-fn mentions(exchange: &Exchange, secrets: &Secrets, text: &str) -> bool {
+fn mentions(exchange: &CapturedExchange, secrets: &Secrets, text: &str) -> bool {
     let found = |haystack: &str| haystack.to_lowercase().contains(text);
     let response_head =
         exchange.response_head.get().map(|response_head| (&response_head.headers, &exchange.down));
@@ -99,7 +99,7 @@ fn mentions(exchange: &Exchange, secrets: &Secrets, text: &str) -> bool {
         })
 }
 
-fn in_body(exchange: &Exchange, headers: &HeaderMap, body: &Recording) -> String {
+fn in_body(exchange: &CapturedExchange, headers: &HeaderMap, body: &Recording) -> String {
     // Copy the body, so that the lock is not held during the search.
     let kept = body.kept.lock().clone();
     String::from_utf8_lossy(&view::open(exchange, headers, &kept).unwrap_or(kept)).into_owned()

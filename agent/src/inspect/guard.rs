@@ -61,9 +61,7 @@ fn is_loopback_host(host: &str) -> bool {
     if authority.as_str().contains('@') {
         return false;
     }
-    let host = authority.host();
-    let address = host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+    piko_net::dial::is_loopback_host(authority.host())
 }
 
 /// Compares in constant time.

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use http::{HeaderMap, header};
 use serde_json::{Value, json};
 
-use super::exchange::{Exchange, Recording};
+use super::exchange::{CapturedExchange, Recording};
 use super::redact::Secrets;
 use super::view;
 use super::view::Content;
@@ -15,7 +15,7 @@ use super::view::Content;
 const MAX_DECOMPRESSED: usize = 16 << 20;
 
 /// Builds an archive from exchanges, which must be oldest first. Those still in flight are skipped.
-pub(super) fn archive<'a>(exchanges: impl Iterator<Item = &'a Exchange>, secrets: &Secrets) -> Value {
+pub(super) fn archive<'a>(exchanges: impl Iterator<Item = &'a CapturedExchange>, secrets: &Secrets) -> Value {
     let mut budget = MAX_DECOMPRESSED;
     let entries = exchanges.filter_map(|exchange| entry(exchange, secrets, &mut budget));
     json!({"log": {
@@ -25,7 +25,7 @@ pub(super) fn archive<'a>(exchanges: impl Iterator<Item = &'a Exchange>, secrets
     }})
 }
 
-fn entry(exchange: &Exchange, secrets: &Secrets, budget: &mut usize) -> Option<Value> {
+fn entry(exchange: &CapturedExchange, secrets: &Secrets, budget: &mut usize) -> Option<Value> {
     let request_head = &exchange.request_head;
     let millis = exchange.duration()?.as_secs_f64() * 1e3;
     let response_head = exchange.response_head.get()?;
@@ -95,7 +95,7 @@ fn pair(name: &str, value: &str) -> Value {
 /// length if it had to be decoded.
 fn add_body(
     into: &mut Value,
-    exchange: &Exchange,
+    exchange: &CapturedExchange,
     (headers, body): (&HeaderMap, &Recording),
     budget: &mut usize,
 ) -> Option<usize> {

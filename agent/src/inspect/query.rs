@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::exchange::Exchange;
+use super::exchange::CapturedExchange;
 use super::filter::Filter;
 use super::ring::Ring;
 use super::{curl, diff, har, view};
@@ -116,7 +116,7 @@ fn filter(query: &str) -> Result<Filter, (StatusCode, String)> {
 }
 
 /// Returns the matching exchanges, newest first, and the number of further matches beyond the limit.
-fn found(ring: &Ring, filter: &Filter, default_limit: usize) -> (Vec<Arc<Exchange>>, usize) {
+fn found(ring: &Ring, filter: &Filter, default_limit: usize) -> (Vec<Arc<CapturedExchange>>, usize) {
     let mut found = ring.all();
     found.retain(|exchange| filter.matches(exchange, &ring.secrets));
     let more = found.len().saturating_sub(filter.limit.unwrap_or(default_limit));
@@ -124,7 +124,7 @@ fn found(ring: &Ring, filter: &Filter, default_limit: usize) -> (Vec<Arc<Exchang
     (found, more)
 }
 
-pub(super) fn one(ring: &Ring, id: &str) -> Result<Arc<Exchange>, (StatusCode, String)> {
+pub(super) fn one(ring: &Ring, id: &str) -> Result<Arc<CapturedExchange>, (StatusCode, String)> {
     let found = id.parse().ok().and_then(|id| ring.one(id));
     found.ok_or_else(|| (StatusCode::NOT_FOUND, format!("request {id} not found; it may have been evicted")))
 }

@@ -12,7 +12,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use piko_service::client::body::BodyTap as _;
 use piko_service::client::connect;
-use piko_service::client::error::{Failure, NoResponse};
+use piko_service::client::error::{AgentFailure, NoResponse};
 use piko_service::client::head::ResponseHead;
 use piko_service::client::pool::Pool;
 use piko_service::client::request::ServiceRequest;
@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::capture::RecordedRequest;
-use super::exchange::Exchange;
+use super::exchange::CapturedExchange;
 use super::redact;
 use super::ring::Ring;
 use crate::service::Service;
@@ -64,7 +64,7 @@ impl Replays {
         &self,
         ring: &Arc<Ring>,
         service: Arc<Service>,
-        (exchange, edit): (&Exchange, Edit),
+        (exchange, edit): (&CapturedExchange, Edit),
         slot: ThreadSlot,
     ) -> Result<u64, Rejection> {
         let busy = || (StatusCode::SERVICE_UNAVAILABLE, "too many replays in progress; try again".to_owned());
@@ -84,7 +84,7 @@ impl Replays {
                 .await
                 {
                     Ok(Err(NoResponse::Failed(failure))) => Some(failure),
-                    Err(_) if !recorded.has_response() => Some(Failure::Timeout),
+                    Err(_) if !recorded.has_response() => Some(AgentFailure::Timeout),
                     Ok(_) | Err(_) => None,
                 };
                 if let Some(failure) = failure {
@@ -98,7 +98,7 @@ impl Replays {
 }
 
 /// Builds the request from the recording and the edits.
-fn build_request(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Bytes), Rejection> {
+fn build_request(exchange: &CapturedExchange, edit: Edit) -> Result<(ServiceRequest, Bytes), Rejection> {
     let invalid = |what: &str| (StatusCode::BAD_REQUEST, format!("invalid request: cannot use {what}"));
     let request_head = &exchange.request_head;
     if request_head.upgrade.is_some() {
@@ -167,6 +167,9 @@ async fn send_request(
     (mut service_request, body): (ServiceRequest, Bytes),
 ) -> Result<(), NoResponse> {
     recorded.tap(Direction::Up).on_data(&body);
+    let ruled = service.backend(&service_request)?.map(|backend| &backend.service);
+    let ruled_pool = ruled.and_then(|service| service.target.pool(&service_request));
+    let (service, pool) = ruled.zip(ruled_pool.as_deref()).unwrap_or((service, pool));
     let route = service.route(&service_request)?;
     let pool = route.map_or(pool, |route| &route.pool);
     let response_rewrite = service.rewrite(&mut service_request, route, Some(pool))?;
@@ -177,7 +180,7 @@ async fn send_request(
         async { Progress::default().with(timeout, exchange).await.ok_or_else(connect::timed_out) };
     let (ResponseHead { mut parts, challenge }, mut conn) = connect::timed(responded).await??;
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
-        return Err(Failure::UnexpectedUpgrade.into());
+        return Err(AgentFailure::UnexpectedUpgrade.into());
     }
     if challenge.is_some() {
         conn.close_after();
@@ -188,7 +191,7 @@ async fn send_request(
     recorded.response_head(parts.status, &parts.headers);
     if method != Method::HEAD && !conn.is_end_stream() {
         let body = ResponseBody::new(conn, Some(recorded.tap(Direction::Down)));
-        body.drain().await.map_err(|_| Failure::Closed)?;
+        body.drain().await.map_err(|_| AgentFailure::Closed)?;
         (conn, _) = body.into_parts();
     }
     response::finish(conn, pool).await;
@@ -207,7 +210,7 @@ mod tests {
     use crate::config::{AgentConfig, InspectConfig};
     use crate::threads::Threads;
 
-    fn exchange(body: &[u8]) -> Arc<Exchange> {
+    fn exchange(body: &[u8]) -> Arc<CapturedExchange> {
         let config = InspectConfig { max_body: piko_units::ByteSize(8), ..InspectConfig::default() };
         let ring = Arc::new(Ring::new(&config));
         let mut headers = HeaderMap::new();

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 
-use super::exchange::{Exchange, RequestHead, UsedBytes};
+use super::exchange::{CapturedExchange, RequestHead, UsedBytes};
 use super::redact::Secrets;
 use crate::config::InspectConfig;
 
@@ -20,7 +20,7 @@ const MAX_EXCHANGES: usize = 2000;
 
 /// The exchanges of an agent.
 pub(crate) struct Ring {
-    kept: Mutex<VecDeque<Arc<Exchange>>>,
+    kept: Mutex<VecDeque<Arc<CapturedExchange>>>,
     used: Arc<UsedBytes>,
     /// Memory limit in bytes.
     limit: usize,
@@ -59,9 +59,10 @@ impl Ring {
         endpoint: &str,
         request_head: RequestHead,
         replay_of: Option<u64>,
-    ) -> Option<Arc<Exchange>> {
+    ) -> Option<Arc<CapturedExchange>> {
         let id = self.ids.fetch_add(1, Relaxed);
-        let exchange = Arc::new(Exchange::new(id, endpoint, request_head, replay_of, self.used.clone()));
+        let exchange =
+            Arc::new(CapturedExchange::new(id, endpoint, request_head, replay_of, self.used.clone()));
         let added = self.kept.try_lock().is_some_and(|mut kept| {
             while kept.len() >= MAX_EXCHANGES || self.used.now() > self.limit {
                 match kept.pop_front() {
@@ -104,11 +105,11 @@ impl Ring {
     }
 
     /// Returns all exchanges, newest first.
-    pub(super) fn all(&self) -> Vec<Arc<Exchange>> {
+    pub(super) fn all(&self) -> Vec<Arc<CapturedExchange>> {
         self.kept.lock().iter().rev().cloned().collect()
     }
 
-    pub(super) fn one(&self, id: u64) -> Option<Arc<Exchange>> {
+    pub(super) fn one(&self, id: u64) -> Option<Arc<CapturedExchange>> {
         self.kept.lock().iter().find(|exchange| exchange.id == id).cloned()
     }
 

@@ -7,15 +7,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName};
-use piko_wire::failure::Failure;
+use piko_wire::failure::AgentFailure;
 use serde_json::{Map, Value, json};
 
-use super::exchange::{Exchange, Recording};
+use super::exchange::{CapturedExchange, Recording};
 use super::redact::Secrets;
 use super::{decompress, messages};
 
 /// The summary of an exchange, for lists.
-pub(super) fn line(exchange: &Exchange, secrets: &Secrets) -> Value {
+pub(super) fn line(exchange: &CapturedExchange, secrets: &Secrets) -> Value {
     let request_head = &exchange.request_head;
     let kind = exchange.kind();
     let started = exchange.started.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -43,9 +43,9 @@ pub(super) fn line(exchange: &Exchange, secrets: &Secrets) -> Value {
 }
 
 /// The full view of an exchange, with headers and bodies.
-pub(super) fn whole(exchange: &Exchange, secrets: &Secrets) -> Value {
+pub(super) fn whole(exchange: &CapturedExchange, secrets: &Secrets) -> Value {
     let mut whole = line(exchange, secrets);
-    if let Some(failure) = exchange.failure.get().and_then(|code| Failure::of(code.as_bytes())) {
+    if let Some(failure) = exchange.failure.get().and_then(|code| AgentFailure::of(code.as_bytes())) {
         whole["means"] = failure.row().message.into();
         whole["helps"] = failure.row().hint.into();
     }
@@ -59,7 +59,7 @@ pub(super) fn whole(exchange: &Exchange, secrets: &Secrets) -> Value {
     whole
 }
 
-fn message(exchange: &Exchange, headers: &HeaderMap, body: &Recording, secrets: &Secrets) -> Value {
+fn message(exchange: &CapturedExchange, headers: &HeaderMap, body: &Recording, secrets: &Secrets) -> Value {
     let mut shown = Map::new();
     shown.insert("headers".into(), json!(secrets.headers(headers)));
     let kept = body.kept.lock().clone();
@@ -78,7 +78,7 @@ fn message(exchange: &Exchange, headers: &HeaderMap, body: &Recording, secrets: 
 
 /// Decodes a body for display: decompresses it, or splits WebSocket data into messages. Returns `None` if it should be
 /// shown as is.
-pub(super) fn open(exchange: &Exchange, headers: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn open(exchange: &CapturedExchange, headers: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
     match exchange.kind() == "websocket" {
         true => Some(messages::lines(kept).into_bytes()),
         false => decompress::open(headers, kept),
@@ -117,7 +117,7 @@ pub(super) fn content_type(headers: &HeaderMap) -> String {
 }
 
 /// The URL that the client used. The scheme comes from the node's `x-forwarded-proto`.
-pub(super) fn url(exchange: &Exchange, secrets: &Secrets) -> String {
+pub(super) fn url(exchange: &CapturedExchange, secrets: &Secrets) -> String {
     let request_head = &exchange.request_head;
     let proto = text(&request_head.headers, &HeaderName::from_static("x-forwarded-proto"));
     let scheme = if proto.as_deref() == Some("https") { "https" } else { "http" };

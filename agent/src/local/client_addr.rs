@@ -78,7 +78,7 @@ impl TrustedProxies {
 }
 
 /// `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]` or `[2001:db8::1]:80`.
-fn address(item: &[u8]) -> Option<IpAddr> {
+pub(crate) fn address(item: &[u8]) -> Option<IpAddr> {
     let item = str::from_utf8(item.trim_ascii()).ok()?;
     let with_port = |_| item.parse::<SocketAddr>().map(|addr| addr.ip());
     item.trim_matches(['[', ']']).parse().or_else(with_port).ok().map(|ip| ip.to_canonical())

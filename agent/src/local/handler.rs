@@ -15,7 +15,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use piko_service::client::connect::Connecting;
-use piko_service::client::error::Failure;
+use piko_service::client::error::AgentFailure;
 use piko_service::client::pool::{IdleLimits, Pool};
 use piko_service::limits::MAX_HEADERS;
 use piko_tunnel::boxed::boxed;
@@ -70,7 +70,7 @@ impl Handler {
         &self,
         mut request: Request<Body>,
         client: ClientAddr,
-    ) -> Result<HandlerResponse, Failure> {
+    ) -> Result<HandlerResponse, AgentFailure> {
         let extensions = request.extensions_mut();
         extensions.insert(client);
         #[cfg(feature = "axum")]
@@ -80,9 +80,9 @@ impl Handler {
         }
         // The panic hook has reported a panic.
         let called = AssertUnwindSafe(async { (self.call)(request).await }).catch_unwind().await;
-        called.map_err(|_| Failure::Closed)?.map_err(|error| {
+        called.map_err(|_| AgentFailure::Closed)?.map_err(|error| {
             debug!(%error, "service failed");
-            Failure::Closed
+            AgentFailure::Closed
         })
     }
 

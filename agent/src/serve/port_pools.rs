@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::uri::{Authority, Scheme};
 use piko_service::client::destinations::Destinations;
-use piko_service::client::error::Failure;
+use piko_service::client::error::AgentFailure;
 use piko_service::client::pool::{IdleLimits, Pool};
 use piko_wire::DestinationAddr;
 
@@ -34,16 +34,16 @@ impl PortPools {
     }
 
     /// The pool for the port that a request names.
-    pub(crate) fn get(&self, named: Option<&DestinationAddr>) -> Result<Arc<Pool>, Failure> {
+    pub(crate) fn get(&self, named: Option<&DestinationAddr>) -> Result<Arc<Pool>, AgentFailure> {
         let Some(&DestinationAddr { host: None, port }) = named else {
-            return Err(Failure::InvalidDestination);
+            return Err(AgentFailure::InvalidDestination);
         };
         let destination = DestinationAddr { host: self.destinations.list().only_host(), port };
         if !self.destinations.list().matches(&destination) {
-            return Err(Failure::DestinationNotAllowed);
+            return Err(AgentFailure::DestinationNotAllowed);
         }
         let authority =
-            Authority::try_from(destination.to_string()).map_err(|_| Failure::InvalidDestination)?;
+            Authority::try_from(destination.to_string()).map_err(|_| AgentFailure::InvalidDestination)?;
         Ok(self.pools.get_or_create(port, || {
             let connector =
                 self.destinations.clone().connector(destination, self.config.keep_alive_timeout.limit());

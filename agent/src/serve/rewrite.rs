@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use piko_service::client::request::ServiceRequest;
-use piko_wire::failure::Failure;
+use piko_wire::failure::AgentFailure;
 use piko_wire::path::{has_parent_segment, strip_prefix};
 use piko_wire::rewrite::{
     Url, forwarded_quote, is_http, map_bracketed, map_cookies, map_urls, map_values, replace_prefix,
@@ -94,12 +94,19 @@ impl RequestRewriter {
     ///
     /// # Errors
     /// If the path escapes the prefix.
-    pub(crate) fn apply(&self, head: &mut ServiceRequest) -> Result<Option<Box<ResponseRewriter>>, Failure> {
+    pub(crate) fn apply(
+        &self,
+        head: &mut ServiceRequest,
+    ) -> Result<Option<Box<ResponseRewriter>>, AgentFailure> {
         // `Destination` has no defined meaning for other methods, so it is left alone.
-        if matches!(head.method.as_str(), "COPY" | "MOVE") {
+        let has_destination = matches!(head.method.as_str(), "COPY" | "MOVE");
+        if has_destination {
             self.rewrite_destination(head)?;
         }
-        if (self.host.is_some() || self.prefix != self.stripped) && head.headers.contains_key(IF) {
+        // A service that writes its own public URLs may know the route's path, and expect it in `If`.
+        let keeps_if = !self.stripped.is_empty() && !self.rewrite_responses && !has_destination;
+        if !keeps_if && (self.host.is_some() || self.prefix != self.stripped) && head.headers.contains_key(IF)
+        {
             let addressed = head.host().unwrap_or_default().to_owned();
             let client = Origin::public(&head.headers, &addressed);
             map_bracketed(&mut head.headers, &IF, |url| self.service_url(url, &addressed, &client).ok()?);
@@ -139,35 +146,40 @@ impl RequestRewriter {
     }
 
     /// Removes the route's path.
-    fn strip(&self, path: &PathAndQuery) -> Result<PathAndQuery, Failure> {
-        let rest = strip_prefix(path.path(), &self.stripped).ok_or(Failure::PathOutside)?;
+    fn strip(&self, path: &PathAndQuery) -> Result<PathAndQuery, AgentFailure> {
+        let rest = strip_prefix(path.path(), &self.stripped).ok_or(AgentFailure::PathOutside)?;
         let rest = if rest.is_empty() { "/" } else { rest };
         let target = path.query().map_or_else(|| rest.to_owned(), |query| format!("{rest}?{query}"));
-        PathAndQuery::try_from(target).map_err(|_| Failure::PathOutside)
+        PathAndQuery::try_from(target).map_err(|_| AgentFailure::PathOutside)
     }
 
     /// Moves a WebDAV `Destination` from the public origin to the one that the service sees. Apache and NGINX reject an
     /// `https://` destination on a plain HTTP request, and Apache a bare path.
-    fn rewrite_destination(&self, head: &mut ServiceRequest) -> Result<(), Failure> {
+    fn rewrite_destination(&self, head: &mut ServiceRequest) -> Result<(), AgentFailure> {
         let Some(named) = head.headers.get(DESTINATION) else { return Ok(()) };
         let named = str::from_utf8(named.as_bytes()).unwrap_or_default();
         let addressed = head.host().unwrap_or_default();
         let client = Origin::public(&head.headers, addressed);
         let Some(mapped) = self.service_url(named, addressed, &client)? else {
             // It may name the service directly and so escape the prefix.
-            return if self.prefix.is_empty() { Ok(()) } else { Err(Failure::PathOutside) };
+            return if self.prefix.is_empty() { Ok(()) } else { Err(AgentFailure::PathOutside) };
         };
         if let Some(url) = Url::parse(&mapped).filter(|_| client.scheme != self.scheme) {
             // Radicale compares the destination's port with this one.
             let port = split_port(url.authority).1.unwrap_or(default_port(self.scheme));
             head.headers.insert(FORWARDED_PORT, port.into());
         }
-        head.headers.insert(DESTINATION, mapped.try_into().map_err(|_| Failure::PathOutside)?);
+        head.headers.insert(DESTINATION, mapped.try_into().map_err(|_| AgentFailure::PathOutside)?);
         Ok(())
     }
 
     /// A public URL or absolute path, as the service knows it. `None` if it names anything else.
-    fn service_url(&self, named: &str, addressed: &str, client: &Origin) -> Result<Option<String>, Failure> {
+    fn service_url(
+        &self,
+        named: &str,
+        addressed: &str,
+        client: &Origin,
+    ) -> Result<Option<String>, AgentFailure> {
         let url = Url::parse(named);
         let path = match url {
             Some(url) => [addressed, &client.authority]
@@ -185,15 +197,15 @@ impl RequestRewriter {
 }
 
 /// Prepends the prefix to a path. Returns `None` to leave it unchanged.
-fn with_prefix(prefix: &str, path: &PathAndQuery) -> Result<Option<PathAndQuery>, Failure> {
+fn with_prefix(prefix: &str, path: &PathAndQuery) -> Result<Option<PathAndQuery>, AgentFailure> {
     // `*` addresses the whole server (RFC 9110, section 7.1) and takes no prefix.
     if prefix.is_empty() || path.as_str() == "*" {
         return Ok(None);
     }
     if has_parent_segment(path.path()) {
-        return Err(Failure::PathOutside);
+        return Err(AgentFailure::PathOutside);
     }
-    PathAndQuery::try_from(format!("{prefix}{path}")).map(Some).map_err(|_| Failure::PathOutside)
+    PathAndQuery::try_from(format!("{prefix}{path}")).map(Some).map_err(|_| AgentFailure::PathOutside)
 }
 
 /// Replaces the public origin in a header with the service's.
@@ -400,7 +412,7 @@ mod tests {
             let mut request = head("/", &[]);
             request.path = path.parse().unwrap();
             let refused = rewriter(None, "/lab").apply(&mut request).unwrap_err();
-            assert_eq!(refused, Failure::PathOutside, "{path}");
+            assert_eq!(refused, AgentFailure::PathOutside, "{path}");
         }
         let request = written(&rewriter(None, "/lab"), head("?a=b", &[]));
         assert_eq!(request.uri().to_string(), "/lab/?a=b", "an older node may omit the slash");
@@ -432,7 +444,7 @@ mod tests {
         let elsewhere = "http://localhost:8080/b";
         assert_eq!(moved("", elsewhere).as_deref(), Ok(elsewhere), "the service refuses it");
         for outside in [elsewhere, "http://shop.example/../b", "/..%2fb", "b", ""] {
-            assert_eq!(moved("/lab", outside), Err(Failure::PathOutside), "{outside}");
+            assert_eq!(moved("/lab", outside), Err(AgentFailure::PathOutside), "{outside}");
             assert_eq!(sent("GET", "/lab", outside).as_deref(), Ok(outside), "not a WebDAV method");
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use piko_service::client::pool::Pool;
-use piko_wire::failure::Failure;
+use piko_wire::failure::AgentFailure;
 use piko_wire::path::{has_parent_segment, strip_prefix};
 
 use super::rewrite::RequestRewriter;
@@ -24,9 +24,9 @@ pub(crate) struct ServiceRoute {
 pub(crate) fn select<'a>(
     routes: &'a [ServiceRoute],
     path: &str,
-) -> Result<Option<&'a ServiceRoute>, Failure> {
+) -> Result<Option<&'a ServiceRoute>, AgentFailure> {
     if !routes.is_empty() && has_parent_segment(path) {
-        return Err(Failure::PathOutside);
+        return Err(AgentFailure::PathOutside);
     }
     Ok(routes.iter().find(|route| strip_prefix(path, &route.path).is_some()))
 }

@@ -9,7 +9,7 @@ use h2::server::SendResponse;
 use http::{HeaderMap, Request, StatusCode};
 use piko_service::client::connect::{self, ConnectFor};
 use piko_service::client::destinations::Destinations;
-use piko_service::client::error::{Failure, NoResponse, classify_connect, reply};
+use piko_service::client::error::{AgentFailure, NoResponse, classify_connect, reply};
 use piko_service::client::replicas::Replica;
 use piko_service::limits::CONNECT_TIMEOUT;
 use piko_service::relay::tcp;
@@ -25,7 +25,7 @@ use crate::service::Service;
 
 /// Where a TCP connection goes.
 #[derive(Clone, Copy)]
-pub(crate) enum Destination<'a> {
+pub(crate) enum TcpTarget<'a> {
     Socket(&'a Address),
     Replica(&'a Replica),
     Custom(&'a ConnectFor),
@@ -38,7 +38,7 @@ pub(crate) async fn serve(
     request: Request<Receiver>,
     mut respond: SendResponse<Bytes>,
     service: &Service,
-    destination: Destination<'_>,
+    destination: TcpTarget<'_>,
 ) {
     let started = Instant::now();
     let counted = service.count(request.method());
@@ -47,26 +47,26 @@ pub(crate) async fn serve(
     let mut dialed = None;
     let connecting = async {
         match destination {
-            Destination::Socket(address) => connect::raw(address, service.proxy_protocol, client).await,
-            Destination::Replica(replica) => {
+            TcpTarget::Socket(address) => connect::raw(address, service.proxy_protocol, client).await,
+            TcpTarget::Replica(replica) => {
                 connect::raw_replica(replica, service.proxy_protocol, client).await
             }
-            Destination::Custom(connect) => connect(client).await.map_err(|e| classify_connect(&e)),
-            Destination::Named(all, named) => {
+            TcpTarget::Custom(connect) => connect(client).await.map_err(|e| classify_connect(&e)),
+            TcpTarget::Named(all, named) => {
                 let (io, ip) = all.raw(named, service.proxy_protocol, client).await?;
                 dialed = Some((named, ip));
                 Ok(io)
             }
         }
     };
-    let named = if let Destination::Named(_, named) = destination { Some(named.to_string()) } else { None };
+    let named = if let TcpTarget::Named(_, named) = destination { Some(named.to_string()) } else { None };
     let log = &service.access_log;
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let request_id = log.show(Field::RequestId, || header(headers::REQUEST_ID)).flatten();
     let service_io = match tcp::connect(connecting, limit, &mut respond).await {
         Ok(stream) => stream,
         Err(NoResponse::ClientGone) => return counted.done(CLIENT_GONE),
-        Err(NoResponse::Failed(Failure::Refused)) if matches!(destination, Destination::Custom(_)) => {
+        Err(NoResponse::Failed(AgentFailure::Refused)) if matches!(destination, TcpTarget::Custom(_)) => {
             return respond.send_reset(Reason::REFUSED_STREAM);
         }
         Err(NoResponse::Failed(failure)) => {

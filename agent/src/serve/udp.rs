@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{Request, Response, StatusCode};
-use piko_service::client::error::{Failure, classify_connect, reply};
+use piko_service::client::error::{AgentFailure, classify_connect, reply};
 use piko_service::io::dns;
 use piko_service::relay::exchange::count;
 use piko_telemetry::access_line;
@@ -76,12 +76,12 @@ pub(crate) async fn serve(
 }
 
 /// Opens a connected socket, which receives only from the service.
-async fn connect(address: &Address) -> Result<UdpSocket, Failure> {
-    let Address::Tcp { host, port } = address else { return Err(Failure::NoRoute) };
-    let mut addrs = dns::lookup(host, *port).await.map_err(|_| Failure::Dns)?;
+async fn connect(address: &Address) -> Result<UdpSocket, AgentFailure> {
+    let Address::Tcp { host, port } = address else { return Err(AgentFailure::NoRoute) };
+    let mut addrs = dns::lookup(host, *port).await.map_err(|_| AgentFailure::Dns)?;
     // No handshake tells which address the service listens on, and IPv4 is the more likely.
     addrs.sort_by_key(SocketAddr::is_ipv6);
-    let mut failure = Failure::Dns;
+    let mut failure = AgentFailure::Dns;
     for addr in addrs {
         match connect_to(addr).await {
             Ok(socket) => return Ok(socket),
@@ -140,6 +140,6 @@ async fn to_client(
 /// Logs an ICMP port unreachable. The flow continues, since the service may be restarting.
 fn report(error: &io::Error, service: &Service) {
     if error.kind() == io::ErrorKind::ConnectionRefused {
-        service.log_failure(Failure::Refused, &service.addr);
+        service.log_failure(AgentFailure::Refused, &service.addr);
     }
 }

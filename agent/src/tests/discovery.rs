@@ -9,9 +9,10 @@ use tokio::task::JoinSet;
 
 use super::{Tunnel, factory};
 use crate::config::{AgentConfig, DockerConfig, HumanDuration, ListenerConfig, Protocol};
-use crate::discovery::{Discovered, Listing, Outcome, PathRule, Source};
+use crate::discovery::{Discovered, Listing, Outcome, PathRule, PathType, Source};
 use crate::reconcile::Reconciler;
 use crate::registry::Registry;
+use crate::tunnel::registrations::Registrations;
 
 fn found(endpoint: &str, hosts: &[&str]) -> Discovered {
     let hosts = hosts.iter().map(|host| host.to_string()).collect();
@@ -85,13 +86,35 @@ async fn only_a_retryable_request_fails_over_after_it_was_sent() {
 async fn rules_leave_nothing_to_the_listeners_own_address() {
     let mut tasks = JoinSet::new();
     let addr = replica(TcpListener::bind("127.0.0.1:0").await.unwrap(), "a", &mut tasks).to_string();
-    let rule = |path, addr| PathRule { addr, ..PathRule::new(path, false).unwrap() };
-    let paths = vec![rule("/a", Some(addr.clone())), rule("/a/b", None)];
     let found = Discovered::new(String::new(), ListenerConfig::new("e", addr, Protocol::Http));
+    let rule = |path, backend| PathRule { backend, ..PathRule::new(path, PathType::Prefix).unwrap() };
+    let paths = vec![rule("/a", Some(Arc::new(found.clone()))), rule("/a/b", None)];
     let tunnel = tunnel(Discovered { paths, ..found }).await;
     assert_eq!(tunnel.get("/a/c").await.body, "a");
     assert_eq!(tunnel.get("/a/b").await.code(), (503, "no_backend"));
     assert_eq!(tunnel.get("/b").await.code(), (404, "no_matching_rule"));
+}
+
+#[tokio::test]
+async fn a_refusal_names_the_endpoint_for_a_host() {
+    let registry = Registry::default();
+    let reconciler = Reconciler::new(registry.clone(), factory(), &AgentConfig::default(), Vec::new());
+    let listeners = vec![found("a", &["b.test"])];
+    reconciler.update(Source::Docker, Listing { listeners, ..Listing::default() });
+    let mut follower = registry.follow();
+    follower.update();
+    let mut tunnel = Registrations::new("node".parse().unwrap(), follower);
+    assert!(!tunnel.start().is_empty());
+    let id = registry.get("a").unwrap().id;
+    for message in [
+        serde_json::json!({"type": "details", "needs_endpoint": ["b.test", "b"]}),
+        serde_json::json!({"type": "refused", "id": id, "code": "host_unavailable", "message": "no"}),
+    ] {
+        tunnel.on_message(serde_json::from_value(message).unwrap()).unwrap();
+    }
+    let expected =
+        Outcome::NeedsEndpoint { host: "b.test".into(), endpoint: "b".into(), reason: "no".into() };
+    assert_eq!(reconciler.outcomes(Source::Docker), [expected]);
 }
 
 #[test]
@@ -105,7 +128,7 @@ fn file_wins_and_a_bad_listener_affects_no_other() {
         found("c", &["c.test"]),
         found("d", &["C.test."]),
     ];
-    reconciler.update(Source::Docker, Listing { listeners, problems: Vec::new() });
+    reconciler.update(Source::Docker, Listing { listeners, ..Listing::default() });
     let refusals = || {
         let refusal = |outcome| if let Outcome::Refused(reason) = outcome { reason } else { String::new() };
         reconciler.outcomes(Source::Docker).into_iter().skip(1).map(refusal).collect::<Vec<_>>()
@@ -115,7 +138,8 @@ fn file_wins_and_a_bad_listener_affects_no_other() {
 
     let unchanged = registry.get("c").unwrap().id;
     let file = AgentConfig { listeners: vec![found("a", &["*.file.test"]).config], ..AgentConfig::default() };
-    assert_eq!(reconciler.reload(&file).unwrap().removed.len(), 2);
+    assert_eq!(reconciler.reload(&file).unwrap().removed.len(), 1);
+    assert!(registry.get("b").unwrap().service.is_closed);
     let by_file =
         ["endpoint a", "host *.file.test"].map(|claim| format!("{claim} belongs to the agent's file"));
     assert_eq!(refusals(), [&by_file[0], &by_file[1], "", taken]);
@@ -123,9 +147,25 @@ fn file_wins_and_a_bad_listener_affects_no_other() {
     assert_eq!(registry.get("c").unwrap().id, unchanged);
 
     reconciler.reload(&AgentConfig { timeout: HumanDuration::secs(7), ..AgentConfig::default() }).unwrap();
-    assert_eq!(registry.get("A").unwrap().service.timeout.unwrap().as_secs(), 7);
+    assert_eq!(registry.get("A").unwrap().service.current().timeout.unwrap().as_secs(), 7);
     reconciler.update(Source::Docker, Listing::default());
     assert!(registry.get("c").is_none());
+}
+
+#[test]
+fn only_what_the_nodes_know_registers_a_listener_again() {
+    let registry = Registry::default();
+    let reconciler = Reconciler::new(registry.clone(), factory(), &AgentConfig::default(), Vec::new());
+    let update = |host, replica: &str| {
+        let listeners = vec![Discovered { replicas: vec![replica.parse().unwrap()], ..found("e", &[host]) }];
+        reconciler.update(Source::Kubernetes, Listing { listeners, ..Listing::default() });
+        let entry = registry.get("e").unwrap();
+        assert_eq!(entry.service.current().pools().next().unwrap().authority().as_str(), replica);
+        entry.id
+    };
+    let first = update("a.test", "10.0.0.1:81");
+    assert_eq!(update("a.test", "10.0.0.2:81"), first);
+    assert_ne!(update("b.test", "10.0.0.2:81"), first);
 }
 
 /// Otherwise a rollout would stop the old agent before the new one serves.
@@ -136,7 +176,7 @@ fn agent_is_ready_once_a_node_has_responded_to_its_first_listeners() {
     let reconciler = Reconciler::new(registry.clone(), factory(), &config, Vec::new());
     let update = |endpoints: &[&str]| {
         let listeners = endpoints.iter().map(|endpoint| found(endpoint, &[])).collect();
-        reconciler.update(Source::Docker, Listing { listeners, problems: Vec::new() });
+        reconciler.update(Source::Docker, Listing { listeners, ..Listing::default() });
     };
     assert!(!reconciler.has_discovered());
     update(&["granted", "refused", "bad name"]);

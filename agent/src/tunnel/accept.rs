@@ -8,7 +8,7 @@ use h2::Reason;
 use h2::server::SendResponse;
 use http::{Method, Request};
 use piko_service::client::connect;
-use piko_service::client::error::{Failure, reply_with};
+use piko_service::client::error::{AgentFailure, reply_with};
 use piko_service::limits::MAX_ACTIVE_STREAMS;
 use piko_service::relay::tcp::is_udp_flow;
 use piko_tunnel::boxed::boxed;
@@ -28,7 +28,7 @@ use crate::inspect::query;
 use crate::inspect::ring::Ring;
 use crate::serve;
 use crate::serve::http::Backend;
-use crate::serve::tcp::Destination;
+use crate::serve::tcp::TcpTarget;
 use crate::service::{Service, Target};
 use crate::shutdown::Shutdown;
 
@@ -115,8 +115,13 @@ fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, str
         let connect = request.method() == Method::CONNECT;
         let client_pool;
         let backend = match &service.target {
+            _ if service.is_closed => return refuse(&request, respond, &service, AgentFailure::NoBackend),
             Target::Http(pool) if !connect => Backend::Pool(pool),
             Target::HttpReplicas(pools) if !connect => Backend::Pool(pools.next()),
+            Target::HttpVirtual(pool) if !connect => {
+                client_pool = pool.get();
+                Backend::Pool(&client_pool)
+            }
             Target::Handler(handler) if !connect => Backend::Handler(handler),
             Target::HttpStreams(pools) if !connect => {
                 client_pool = pools.get(request.headers());
@@ -132,7 +137,7 @@ fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, str
                 }
             }
             _ if connect => return boxed(|| serve_connect(request, respond, &service, end_flows)).await,
-            _ => return refuse(&request, respond, &service, Failure::NotHttp),
+            _ => return refuse(&request, respond, &service, AgentFailure::NotHttp),
         };
         serve::http::serve(request, respond, &service, backend, traced_by_nodes).await;
     });
@@ -154,16 +159,16 @@ async fn serve_connect(
 ) {
     let named;
     let destination = match (&service.target, end_flows, is_udp_flow(&request)) {
-        (Target::Tcp(address), None, false) => Destination::Socket(address),
-        (Target::TcpReplicas(replicas), None, false) => Destination::Replica(replicas.next()),
+        (Target::Tcp(address), None, false) => TcpTarget::Socket(address),
+        (Target::TcpReplicas(replicas), None, false) => TcpTarget::Replica(replicas.next()),
         (Target::TcpDestinations(all), None, false) => {
             named = DestinationAddr::of(request.headers());
             match &named {
-                Some(named) => Destination::Named(all, named),
-                None => return refuse(&request, respond, service, Failure::InvalidDestination),
+                Some(named) => TcpTarget::Named(all, named),
+                None => return refuse(&request, respond, service, AgentFailure::InvalidDestination),
             }
         }
-        (Target::TcpStreams(connect), None, false) => Destination::Custom(connect),
+        (Target::TcpStreams(connect), None, false) => TcpTarget::Custom(connect),
         (Target::Tcp(address), Some(stop), true) => {
             return serve_flow(request, respond, service, (address, &service.addr), stop).await;
         }
@@ -172,7 +177,7 @@ async fn serve_connect(
             return serve_flow(request, respond, service, (address, &address.to_string()), stop).await;
         }
         // Raw bytes to an HTTP service would bypass the request rules. The node rejects these mismatches too.
-        _ => return refuse(&request, respond, service, Failure::NotTcp),
+        _ => return refuse(&request, respond, service, AgentFailure::NotTcp),
     };
     serve::tcp::serve(request, respond, service, destination).await;
 }
@@ -196,19 +201,20 @@ async fn serve_flow(
     tokio::select! { () = flow => {} () = drain => {} }
 }
 
-/// Responds with an error to a stream that does not match the listener's protocol.
+/// Responds with an error to a stream that does not match the listener's protocol, or whose listener is closed.
 fn refuse(
     request: &Request<Receiver>,
     mut respond: SendResponse<Bytes>,
     service: &Service,
-    failure: Failure,
+    failure: AgentFailure,
 ) {
     let counted = service.count(request.method());
     let about = (grpc::content_type(request.headers()), request.headers().get(headers::REQUEST_ID));
     let row = failure.row();
     let message = match (service.target.protocol(), failure) {
+        (_, AgentFailure::NoBackend) => "endpoint is closed; the agent's log has the reason",
         (Protocol::Tcp, _) if service.udp => "endpoint serves only UDP datagrams",
-        (Protocol::Tcp, Failure::NotTcp) => "endpoint serves TCP connections, not UDP datagrams",
+        (Protocol::Tcp, AgentFailure::NotTcp) => "endpoint serves TCP connections, not UDP datagrams",
         _ => row.message,
     };
     counted.done(reply_with(&mut respond, request.method(), about, Row { message, ..row }));

@@ -9,5 +9,6 @@ mod rate;
 mod register;
 pub(crate) mod registrations;
 pub(crate) mod renewal;
+mod resume;
 pub(crate) mod services;
 pub(crate) mod session;

@@ -41,6 +41,9 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(1);
 /// every connection, is likely to hit the next one too.
 const MIN_STABLE_LIFETIME: Duration = Duration::from_secs(5);
 
+/// How long the only node's tunnel has to be resumed before a replacement is dialed too.
+pub(super) const RESUME_HEAD_START: Duration = Duration::from_secs(1);
+
 /// The tunnels of one agent.
 #[derive(Debug)]
 pub(crate) struct Plan {
@@ -76,6 +79,7 @@ struct OpenTunnel {
     state: State,
     /// It has been suspended since the last dial began, so the result of that dial takes its place.
     is_replaceable: bool,
+    has_moved: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +88,8 @@ enum State {
     Open,
     /// Not responding, and kept in case the line recovers.
     Suspended,
+    /// Resumed through another node or from a new address. Accepting streams only until another tunnel is open.
+    Moved,
     /// Still accepting streams, but the node asked at this time for the tunnel to close.
     Draining(Instant),
     /// Finishing its open streams.
@@ -132,7 +138,9 @@ impl Plan {
 
     /// Whether any tunnel accepts new streams.
     pub(crate) fn is_serving(&self) -> bool {
-        self.tunnels.iter().any(|tunnel| matches!(tunnel.state, State::Open | State::Draining(_)))
+        self.tunnels
+            .iter()
+            .any(|tunnel| matches!(tunnel.state, State::Open | State::Moved | State::Draining(_)))
     }
 
     /// The nodes that a new tunnel must not go to.
@@ -141,7 +149,7 @@ impl Plan {
             State::Open => !tunnel.is_replaceable,
             // With no other node available, the draining one is acceptable.
             State::Draining(_) => !self.gave_up(),
-            State::Suspended | State::Closing => false,
+            State::Suspended | State::Moved | State::Closing => false,
         };
         let tunnels = self.tunnels.iter().filter(unwanted).map(|tunnel| &tunnel.node);
         let avoiding = self.open() > 0 && self.attempts < AVOID_ATTEMPTS;
@@ -172,6 +180,7 @@ impl Plan {
             since: now,
             state: State::Open,
             is_replaceable: false,
+            has_moved: false,
         });
         self.max_open = self.max_open.max(self.open());
         if self.open() >= self.wanted {
@@ -224,26 +233,51 @@ impl Plan {
 
     /// Records that a tunnel has stopped or resumed responding. Returns false if it is on its way out anyway.
     pub(crate) fn set_suspended(&mut self, id: u64, suspended: bool, now: Instant) -> bool {
-        let (from, to) =
-            if suspended { (State::Open, State::Suspended) } else { (State::Suspended, State::Open) };
-        let Some(tunnel) = self.tunnels.iter_mut().find(|tunnel| tunnel.id == id && tunnel.state == from)
-        else {
-            return false;
+        let Some(tunnel) = self.tunnels.iter_mut().find(|tunnel| tunnel.id == id) else { return false };
+        tunnel.state = match (tunnel.state, suspended) {
+            (State::Open | State::Moved, true) => State::Suspended,
+            (State::Suspended, false) if tunnel.has_moved => State::Moved,
+            (State::Suspended, false) => State::Open,
+            _ => return false,
         };
-        (tunnel.state, tunnel.is_replaceable) = (to, true);
+        tunnel.is_replaceable = true;
         if suspended {
             self.redial_soon(now);
         }
         true
     }
 
+    /// Records that a tunnel that was just suspended is being resumed. In a cluster its replacement is dialed at once, in
+    /// case its node is dead.
+    pub(crate) fn resuming(&mut self, id: u64, now: Instant) {
+        let is_new = |tunnel: &OpenTunnel| tunnel.id == id && now < tunnel.since + RESUME_HEAD_START;
+        if self.cluster_size == Some(1) {
+            self.dial_at = now + RESUME_HEAD_START;
+        } else if self.tunnels.iter().any(is_new) {
+            self.dial_at = self.dial_at.max(now + self.flap_backoff.pause());
+        } else {
+            self.flap_backoff.reset();
+        }
+    }
+
+    /// Records that a resumed tunnel needs a replacement.
+    pub(crate) fn moved(&mut self, id: u64, now: Instant) {
+        let Some(tunnel) = self.tunnels.iter_mut().find(|tunnel| tunnel.id == id) else { return };
+        tunnel.has_moved = true;
+        if tunnel.state == State::Open {
+            tunnel.state = State::Moved;
+        }
+        self.redial_soon(now);
+    }
+
     /// The position of a tunnel that another has replaced.
     fn replaced(&self) -> Option<usize> {
         self.tunnels.iter().position(|old| {
             let mut others = self.tunnels.iter().filter(|new| new.id != old.id && new.state == State::Open);
-            old.is_replaceable
-                && matches!(old.state, State::Open | State::Suspended)
-                && (others.clone().count() >= self.wanted || others.any(|new| new.node == old.node))
+            old.state == State::Moved && self.open() > 0
+                || old.is_replaceable
+                    && matches!(old.state, State::Open | State::Suspended)
+                    && (others.clone().count() >= self.wanted || others.any(|new| new.node == old.node))
         })
     }
 
@@ -251,6 +285,10 @@ impl Plan {
     pub(crate) fn ended(&mut self, id: u64, now: Instant) -> bool {
         let Some(at) = self.tunnels.iter().position(|tunnel| tunnel.id == id) else { return false };
         let ended = self.tunnels.swap_remove(at);
+        if ended.state == State::Suspended && now >= ended.since + RESUME_HEAD_START {
+            // Usually a node has just said that it is gone.
+            self.dial_at = self.dial_at.min(now);
+        }
         if matches!(ended.state, State::Closing | State::Suspended) {
             return false;
         }
@@ -334,6 +372,21 @@ mod tests {
 
     fn node(id: &str) -> NodeId {
         id.parse().expect("a valid node ID")
+    }
+
+    #[test]
+    fn the_only_nodes_tunnel_is_replaced_only_if_it_does_not_resume_in_place() {
+        let mut agent = Simulation::new(1);
+        assert_eq!(agent.run(9_000, &["a"]), ["+a"]);
+        agent.plan.set_cluster_size(1, agent.now);
+        agent.plan.set_suspended(1, true, agent.now);
+        agent.plan.resuming(1, agent.now);
+        assert!(agent.run(500, &["a"]).is_empty());
+        agent.plan.set_suspended(1, false, agent.now);
+        assert!(agent.run(9_000, &["a"]).is_empty());
+        agent.plan.moved(1, agent.now);
+        assert!(agent.run(100, &[]).is_empty() && agent.plan.is_serving());
+        assert_eq!(agent.run(9_000, &["a"]), ["+a", "-1"]);
     }
 
     /// A plan on a simulated clock, where dials complete instantly.

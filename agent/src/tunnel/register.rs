@@ -23,12 +23,7 @@ pub(super) async fn listen(
     let host = registrations.dialed_host.take();
     sender.send(&Message::Features { retry_admission: true, details: true, host }).await?;
     let messages = registrations.start();
-    let send = async {
-        for message in &messages {
-            sender.send(message).await?;
-        }
-        Ok::<(), AgentError>(())
-    };
+    let send = async { send_all(sender, &messages).await.map_err(AgentError::from) };
     let receive = async {
         while registrations.is_pending() {
             registrations.on_message(receiver.recv().await?.ok_or(SessionError::Closed)?)?;
@@ -37,6 +32,13 @@ pub(super) async fn listen(
     };
     // Concurrently, for the reason given at `read_ahead`.
     tokio::try_join!(send, receive).map(drop)
+}
+
+pub(super) async fn send_all(sender: &mut ControlSender, messages: &[Message]) -> Result<(), SessionError> {
+    for message in messages {
+        sender.send(message).await?;
+    }
+    Ok(())
 }
 
 /// Queues the node's messages while the agent is sending: a node stops reading once its responses fill the stream's

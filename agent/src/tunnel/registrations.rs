@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use piko_tunnel::control::{
-    HOST_UNAVAILABLE, INVALID_POLICY, ListenerDetails, Message, PLUGIN_FAILED, PORT_UNAVAILABLE,
+    HOST_UNAVAILABLE, INVALID_POLICY, ListenerDetails, Message, NOT_PERMITTED, PLUGIN_FAILED,
+    PORT_UNAVAILABLE,
 };
 use piko_units::Backoff;
 use piko_wire::NodeId;
@@ -48,7 +49,7 @@ pub(crate) struct Registrations {
     first_refusal: Option<(String, String)>,
     /// See [`Message::Features`].
     pub(super) dialed_host: Option<String>,
-    /// Those of the listener that the node confirms next.
+    /// Those of the listener that the node responds to next.
     details: Option<Box<ListenerDetails>>,
     /// Where each endpoint is reachable, or why it is not.
     pub(crate) public: BTreeMap<String, Public>,
@@ -207,6 +208,7 @@ impl Registrations {
                 Ok(Some((entry, is_retry)))
             }
             Message::Refused { id, code, message } => {
+                let needed = self.details.take().and_then(|details| details.needs_endpoint);
                 let Some(entry) = self.pending.remove(&id).or_else(|| self.claiming.remove(&id)) else {
                     return Ok(None);
                 };
@@ -216,9 +218,11 @@ impl Registrations {
                     matches!(code.as_str(), HOST_UNAVAILABLE | PORT_UNAVAILABLE | PLUGIN_FAILED);
                 if entry.required && !is_retry && !is_transient && !self.is_pending() && self.has_none_left()
                 {
-                    let message = with_endpoint(entry.service.endpoint.as_str(), &message);
+                    let message = with_endpoint(entry.service.endpoint.as_str(), &code, &message);
                     return Err(AgentError::Refused { code, message });
                 }
+                let needed = needed.map(|(host, endpoint)| (printable(&host), printable(&endpoint)));
+                entry.status.send_modify(|status| status.needs_endpoint = needed);
                 self.report(&entry, Public::default(), &code, &message);
                 self.refused.push(entry);
                 if self.retry_at.is_none() {
@@ -272,7 +276,7 @@ impl Registrations {
         }
         entry.status.send_modify(|status| {
             // Once for all tunnels.
-            if status.first_response.is_none() || status.public != public {
+            if !service.is_closed && (status.first_response.is_none() || status.public != public) {
                 announce::urls(entry, &public);
             }
             status.first_response.get_or_insert(Ok(()));
@@ -291,7 +295,8 @@ impl Registrations {
         // A failed plugin call is retried, so the listener stays pending for its caller.
         let is_decided = code != PLUGIN_FAILED;
         if entry.required && is_decided {
-            self.first_refusal.get_or_insert_with(|| (code.to_owned(), with_endpoint(endpoint, message)));
+            self.first_refusal
+                .get_or_insert_with(|| (code.to_owned(), with_endpoint(endpoint, code, message)));
         }
         entry.status.send_modify(|status| {
             if is_decided {
@@ -304,7 +309,8 @@ impl Registrations {
 }
 
 /// A node's reason for a refusal, with the listener's endpoint unless the node has named it.
-fn with_endpoint(endpoint: &str, message: &str) -> String {
+fn with_endpoint(endpoint: &str, code: &str, message: &str) -> String {
     let reason = printable(message);
-    if reason.contains(&format!(": {endpoint};")) { reason } else { format!("{endpoint}: {reason}") }
+    let is_named = code == NOT_PERMITTED && reason.split([' ', ';']).any(|word| word == endpoint);
+    if is_named { reason } else { format!("{endpoint}: {reason}") }
 }

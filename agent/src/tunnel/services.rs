@@ -28,7 +28,7 @@ impl Services {
         let versions = all.get(endpoint)?;
         let newest = versions.last().filter(|newest| !newest.service.is_gone())?;
         if newest.service.policy.is_none() {
-            return Some(newest.service.clone());
+            return Some(newest.service.current());
         }
         let mut live = versions.iter().rev().filter(|version| !version.service.is_gone());
         let found = match tag() {
@@ -41,7 +41,7 @@ impl Services {
                 unguarded.or_else(|| live.find(|version| version.is_confirmed))
             }
         };
-        found.map(|version| version.service.clone())
+        found.map(|version| version.service.current())
     }
 
     /// Adds a listener, in front of any that it replaces.

@@ -5,22 +5,27 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use piko_tunnel::control::{ControlReceiver, ControlSender, Message};
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::rtt::RoundTrip;
+use piko_tunnel::resume::ResumeHandle;
+use piko_tunnel::resume::handshake::Greeting;
 use piko_tunnel::session::agent::AgentSession;
 use piko_tunnel::{SessionError, Settings};
 use piko_wire::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::accept::{Streams, spawn};
+use super::plan::RESUME_HEAD_START;
 use super::register;
 use super::registrations::Registrations;
 use super::renewal::Renewal;
+use super::resume::Resumer;
 use super::services::Services;
 use crate::dial::cluster::Cluster;
 use crate::dial::{Bundle, LaneKind, NodeConnection, Purpose};
@@ -53,6 +58,8 @@ pub(crate) enum Notice {
     /// The cluster now has this many nodes.
     Cluster(usize),
     Suspended,
+    /// It was resumed through another node, or from a new address.
+    Replace,
     /// It responds again, with these endpoints.
     Recovered(BTreeMap<String, Public>),
 }
@@ -83,6 +90,10 @@ pub(crate) struct Tunnel {
     receiver: ControlReceiver,
     streams: Streams,
     pub(crate) registrations: Registrations,
+    /// `None` if an end does not support resumption.
+    resumer: Option<AbortOnDropHandle<()>>,
+    /// See [`Resumer::replace`].
+    replace: CancellationToken,
 }
 
 impl Tunnel {
@@ -97,7 +108,7 @@ impl Tunnel {
         // Listeners added during the dial are registered later, since they may need a newer token than the handshake's.
         listeners.update();
         let purpose = Purpose::Tunnel { known };
-        let connection = match cluster.dial(&purpose).await {
+        let dialed = match cluster.dial_resumable(&purpose, HeaderMap::new()).await {
             Err(AgentError::Dial(DialError::Refused {
                 status: StatusCode::CONFLICT, by_node: true, ..
             })) => {
@@ -106,10 +117,10 @@ impl Tunnel {
             dialed => dialed?,
         };
         // Older nodes ignore the list of known nodes.
-        if matches!(&purpose, Purpose::Tunnel { known } if known.contains(&connection.node_id)) {
+        if matches!(&purpose, Purpose::Tunnel { known } if known.contains(&dialed.0.node_id)) {
             return Ok(DialResult::Known);
         }
-        let mut tunnel = Tunnel::begin(connection, &settings, streams, listeners).await?;
+        let mut tunnel = Tunnel::begin(&cluster, dialed, &settings, streams, Some(listeners)).await?;
         tunnel.registrations.dialed_host = cluster.plain_host();
         match tokio::time::timeout(LISTEN_TIMEOUT, tunnel.register()).await {
             Ok(done) => done.map(|()| DialResult::Tunnel(Box::new(tunnel))),
@@ -125,23 +136,56 @@ impl Tunnel {
         bundle: Bundle,
         kind: LaneKind,
     ) -> Result<Tunnel, AgentError> {
-        let connection = cluster.dial(&Purpose::Lane(bundle, kind)).await?;
-        Tunnel::begin(connection, &settings, streams, Registry::default().follow()).await
+        let dialed = cluster.dial_resumable(&Purpose::Lane(bundle, kind), HeaderMap::new()).await?;
+        Tunnel::begin(&cluster, dialed, &settings, streams, None).await
     }
 
-    /// Performs the HTTP/2 handshake.
+    /// Performs the HTTP/2 handshake. A lane has no `listeners`.
     async fn begin(
-        connection: NodeConnection,
+        cluster: &Arc<Cluster>,
+        (connection, greeting): (NodeConnection, Option<Greeting>),
         settings: &Settings,
         streams: Streams,
-        listeners: Follower,
+        listeners: Option<Follower>,
     ) -> Result<Tunnel, AgentError> {
         let NodeConnection { io, node_id, addr, bundle, nodes, traces, .. } = connection;
+        let (io, resumption) = match greeting {
+            Some(Greeting::Ticket(ticket)) => {
+                let (io, handle) = ResumeHandle::wrap(io, settings);
+                (io, Some((ticket, handle)))
+            }
+            _ => (io, None),
+        };
         let (session, control) = AgentSession::handshake(io, settings).await?;
+        let replace = CancellationToken::new();
+        let resumer = resumption.map(|(ticket, handle)| {
+            let (line, bytes_read, is_lane) =
+                (session.line().clone(), session.watch_streams(), listeners.is_none());
+            let (cluster, replace) = (cluster.clone(), replace.clone());
+            Resumer { cluster, ticket, handle, line, addr, bytes_read, is_lane, replace, attempts: 0 }
+                .spawn(settings)
+        });
         let (sender, receiver) = control.split();
+        let listeners = listeners.unwrap_or_else(|| Registry::default().follow());
         let (streams, registrations) =
             (streams.of_tunnel(traces), Registrations::new(node_id.clone(), listeners));
-        Ok(Tunnel { node_id, addr, bundle, nodes, session, sender, receiver, streams, registrations })
+        Ok(Tunnel {
+            node_id,
+            addr,
+            bundle,
+            nodes,
+            session,
+            sender,
+            receiver,
+            streams,
+            registrations,
+            resumer,
+            replace,
+        })
+    }
+
+    pub(crate) fn is_resumable(&self) -> bool {
+        self.resumer.is_some()
     }
 
     /// A handle to the tunnel's PING round-trip time.
@@ -159,8 +203,16 @@ impl Tunnel {
         // The control stream makes progress only while the session is polled. The node may also send requests for
         // listeners that are already registered. Those wait until it has confirmed every policy.
         let has_policy = registrations.listeners.known().any(|entry| entry.service.policy.is_some());
-        let mut held = Vec::new();
+        let (mut held, line) = (Vec::new(), session.line().clone());
+        // No replacement is dialed meanwhile, so this cannot wait long to be resumed.
+        let lost = async {
+            while !line.is_disconnected() {
+                line.until_suspended(true).await;
+                tokio::time::sleep(RESUME_HEAD_START).await;
+            }
+        };
         tokio::select! {
+            () = lost => return Err(SessionError::Closed.into()),
             done = register::listen(registrations, (sender, receiver)) => done?,
             ended = async {
                 match has_policy {
@@ -183,7 +235,20 @@ impl Tunnel {
         supervisor: Option<SupervisorChannels>,
         drain: CancellationToken,
     ) -> SessionError {
-        let Tunnel { node_id, mut session, mut sender, mut receiver, streams, mut registrations, .. } = self;
+        let Tunnel {
+            node_id,
+            mut session,
+            mut sender,
+            mut receiver,
+            streams,
+            mut registrations,
+            resumer,
+            replace,
+            ..
+        } = self;
+        // What a finished stream has sent may still be in the replay buffer.
+        let may_abandon = || resumer.is_none() || streams.tasks.is_closed();
+        let mut is_replaced = false;
         let mut received = std::collections::VecDeque::new();
         let grants = supervisor.as_ref().map(|supervisor| supervisor.grants.clone());
         let announce = |registrations: &Registrations| {
@@ -211,6 +276,7 @@ impl Tunnel {
         };
         let (line, mut suspended, mut listening) = (session.line().clone(), false, true);
         loop {
+            let (mut outgoing, was_listening) = (Vec::new(), listening);
             tokio::select! {
                 ended = accept_all(&mut session, &services, &streams) => return ended,
                 message = register::next_message(&mut receiver, &mut received), if control_open => match message {
@@ -228,10 +294,7 @@ impl Tunnel {
                             }
                             // The node ignored health reports while the listener was refused.
                             let healthy = Some(!reported.contains(entry.service.endpoint.as_str()));
-                            let health = [Message::Health { inflight: 0, id: Some(entry.id), healthy }];
-                            if let Err(e) = send_all(&mut session, &mut sender, &health, (&services, &streams)).await {
-                                return e;
-                            }
+                            outgoing.push(Message::Health { inflight: 0, id: Some(entry.id), healthy });
                         }
                         (true, Ok(None)) => announce(&registrations),
                         (false, Ok(None)) => {}
@@ -251,32 +314,20 @@ impl Tunnel {
                     Err(e) => return e,
                 },
                 now = changed(&mut unhealthy), if listening => {
-                    let updates = health_updates(&registrations.listeners, &reported, &now);
-                    if let Err(e) = send_all(&mut session, &mut sender, &updates, (&services, &streams)).await {
-                        return e;
-                    }
+                    outgoing = health_updates(&registrations.listeners, &reported, &now);
                     reported = now;
                 }
                 updates = registrations.updates(), if listening => {
-                    let updates: Vec<_> = renewal.pending().into_iter().chain(updates).collect();
-                    let sent = tokio::select! {
-                        sent = send_all(&mut session, &mut sender, &updates, (&services, &streams)) => sent,
-                        e = register::read_ahead(&mut receiver, &mut received), if control_open => Err(e),
-                    };
-                    if let Err(e) = sent {
-                        return e;
-                    }
+                    outgoing.extend(renewal.pending().into_iter().chain(updates));
                 }
-                renew = renewal.next(), if !draining => {
-                    if let Err(e) = send_all(&mut session, &mut sender, &[renew], (&services, &streams)).await {
-                        return e;
-                    }
-                }
+                renew = renewal.next(), if !draining => outgoing.push(renew),
                 () = leaving.cancelled(), if reports_leaving && listening => {
                     reports_leaving = false;
-                    if let Err(e) = send_all(&mut session, &mut sender, &[Message::Leaving], (&services, &streams)).await {
-                        return e;
-                    }
+                    outgoing.push(Message::Leaving);
+                }
+                () = replace.cancelled(), if !is_replaced => {
+                    is_replaced = true;
+                    if notices.is_some() { notify(Notice::Replace).await } else { drain.cancel() }
                 }
                 () = line.until_suspended(!suspended) => {
                     suspended = !suspended;
@@ -284,18 +335,14 @@ impl Tunnel {
                 }
                 () = tokio::time::sleep(IDLE_CHECK_INTERVAL), if !listening => match (session.has_streams(), suspended) {
                     (false, false) => drain.cancel(),
-                    (false, true) if draining => return SessionError::Closed,
+                    (false, true) if draining && may_abandon() => return SessionError::Closed,
                     // A suspended tunnel may still have requests on their way.
                     _ => {}
                 },
                 _ = drain.run_until_cancelled(retire.cancelled()), if listening => {
                     listening = false;
                     // Unregister before sending GOAWAY, so that requests the node routes in between are still served.
-                    let listeners = registrations.listeners.known();
-                    let gone: Vec<_> = listeners.map(|entry| Message::Unlisten { id: entry.id }).collect();
-                    // If the tunnel has failed, the next iteration reports it.
-                    let _ = send_all(&mut session, &mut sender, &gone, (&services, &streams)).await;
-                    streams.end_flows.cancel();
+                    outgoing.extend(registrations.listeners.known().map(|entry| Message::Unlisten { id: entry.id }));
                 }
                 () = drain.cancelled(), if !listening && !draining => {
                     draining = true;
@@ -303,27 +350,20 @@ impl Tunnel {
                     session.graceful_shutdown();
                 }
             }
+            // The control stream gets more window only while the session is polled and the node's responses are read.
+            let sent = tokio::select! {
+                biased;
+                sent = register::send_all(&mut sender, &outgoing) => sent,
+                ended = accept_all(&mut session, &services, &streams) => Err(ended),
+                e = register::read_ahead(&mut receiver, &mut received), if control_open => Err(e),
+            };
+            if was_listening && !listening {
+                // If the tunnel has failed, the next iteration reports it.
+                streams.end_flows.cancel();
+            } else if let Err(e) = sent {
+                return e;
+            }
         }
-    }
-}
-
-/// Sends control messages while polling the session. Otherwise messages beyond the control stream's window would block
-/// forever.
-async fn send_all(
-    session: &mut AgentSession<BoxIo>,
-    sender: &mut ControlSender,
-    messages: &[Message],
-    (services, streams): (&Services, &Streams),
-) -> Result<(), SessionError> {
-    let sent = async {
-        for message in messages {
-            sender.send(message).await?;
-        }
-        Ok(())
-    };
-    tokio::select! {
-        sent = sent => sent,
-        ended = accept_all(session, services, streams) => Err(ended),
     }
 }
 
@@ -404,6 +444,8 @@ mod tests {
                     addr: ([127, 0, 0, 1], 1).into(),
                     bundle: None,
                     nodes: None,
+                    resumer: None,
+                    replace: CancellationToken::new(),
                     session,
                     sender,
                     receiver,

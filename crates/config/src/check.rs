@@ -13,7 +13,7 @@ use serde_yaml::Value;
 use crate::document::{self, Document};
 use crate::error::ConfigError;
 use crate::keys;
-use crate::load::{Overrides, finish, located};
+use crate::load::{Overrides, Rejected, finish, located};
 use crate::positions::Positions;
 use crate::references::{self, MAX_REPORTED};
 use crate::terminal::escape;
@@ -86,6 +86,7 @@ pub(crate) struct Removal {
     /// The key, with the list indexes of the original document.
     pub(crate) key: String,
     pub(crate) error: ConfigError,
+    pub(crate) is_unknown_key: bool,
     /// The index of the earlier removal that caused this error, if any.
     pub(crate) caused_by: Option<usize>,
 }
@@ -133,10 +134,10 @@ impl Search<'_> {
     /// Removes invalid keys until the rest loads. `first` replaces the first error.
     fn run<T: ConfigSpec>(&mut self, root: &mut Value, mut first: Option<ConfigError>) -> Option<Loaded<T>> {
         loop {
-            let Invalid { key, message } =
+            let Rejected { invalid: Invalid { key, message }, is_unknown_key } =
                 match finish(root, |key| self.positions.file_of(&self.as_written(key))) {
                     Ok(loaded) => return Some(loaded),
-                    Err(invalid) => invalid,
+                    Err(rejected) => rejected,
                 };
             if self.removed.len() == MAX_REPORTED {
                 let message = format!(
@@ -146,8 +147,11 @@ impl Search<'_> {
                 return None;
             }
             let named = self.as_written(&key);
-            let error =
-                first.take().unwrap_or_else(|| self.positions.error(&named, &format!("{named}: {message}")));
+            let message = format!("{named}: {message}");
+            let error = first.take().unwrap_or_else(|| match is_unknown_key {
+                true => self.positions.unknown_key_error(&named, &message),
+                false => self.positions.error(&named, &message),
+            });
             let caused_by = self.cause(&named, &error);
             // If the key is absent, remove its closest parent.
             let Some(key) =
@@ -156,7 +160,7 @@ impl Search<'_> {
                 self.unresolved.extend(caused_by.is_none().then_some(error));
                 return None;
             };
-            self.removed.push(Removal { key: self.as_written(key), error, caused_by });
+            self.removed.push(Removal { key: self.as_written(key), error, is_unknown_key, caused_by });
         }
     }
 
@@ -242,7 +246,12 @@ mod tests {
             assert_eq!(search.as_written(now), written);
             assert!(remove_key(&mut root, now));
             let error = ConfigError::Invalid(Invalid::new(written, ""));
-            search.removed.push(Removal { key: written.into(), error, caused_by: None });
+            search.removed.push(Removal {
+                key: written.into(),
+                error,
+                is_unknown_key: false,
+                caused_by: None,
+            });
         }
         assert!(
             remove_key(&mut root, "c") && !remove_key(&mut root, "c") && !remove_key(&mut root, "a.b[0]")

@@ -100,14 +100,14 @@ impl Overrides {
     ) -> Result<T, ConfigError> {
         let file_of =
             |key: &str| positions.file_of(key).filter(|_| !self.keys.iter().any(|other| other == key));
-        Ok(finish::<T>(root, file_of).map_err(|e| located(e, positions))?.0)
+        Ok(finish::<T>(root, file_of).map_err(|e| located(e.invalid, positions))?.0)
     }
 }
 
 /// Checks one file as a command would, ignoring flags and environment overrides.
 pub fn check_file<T: ConfigSpec>(path: &Path, expand: bool) -> Result<T, ConfigError> {
     let (root, positions) = document::read::<T>(path, expand)?;
-    Ok(finish(&root, |key| positions.file_of(key)).map_err(|e| located(e, &positions))?.0)
+    Ok(finish(&root, |key| positions.file_of(key)).map_err(|e| located(e.invalid, &positions))?.0)
 }
 
 pub(crate) fn located(Invalid { key, message }: Invalid, positions: &Positions) -> ConfigError {
@@ -117,11 +117,17 @@ pub(crate) fn located(Invalid { key, message }: Invalid, positions: &Positions) 
     }
 }
 
+/// The first error of a configuration.
+pub(crate) struct Rejected {
+    pub(crate) invalid: Invalid,
+    pub(crate) is_unknown_key: bool,
+}
+
 /// Deserializes, resolves paths and validates. `file_of` returns the file that sets a key.
 pub(crate) fn finish<'p, T: ConfigSpec>(
     root: &Value,
     file_of: impl Fn(&str) -> Option<&'p Path>,
-) -> Result<(T, Vec<PathSetting>), Invalid> {
+) -> Result<(T, Vec<PathSetting>), Rejected> {
     let settings = RefCell::new(Vec::new());
     let resolve = |key: &str, written: &str| {
         let resolved = paths::resolve(written, file_of(key));
@@ -129,8 +135,11 @@ pub(crate) fn finish<'p, T: ConfigSpec>(
         settings.borrow_mut().push(setting);
         resolved
     };
-    let config: T = deserialize::from_value(root, Some(&resolve)).map_err(|e| messages::invalid::<T>(&e))?;
-    config.validate()?;
+    let config: T = deserialize::from_value(root, Some(&resolve)).map_err(|e| Rejected {
+        invalid: messages::invalid::<T>(&e),
+        is_unknown_key: messages::is_unknown_key(&e),
+    })?;
+    config.validate().map_err(|invalid| Rejected { invalid, is_unknown_key: false })?;
     Ok((config, settings.into_inner()))
 }
 

@@ -6,13 +6,9 @@ use serde_json::Value as Json;
 use crate::keys::{self, Shape, below, scalar};
 use crate::typed::deserialize::TypeError;
 
-/// The start of the message for an unknown key.
-pub(crate) const UNKNOWN: &str = "unknown key; ";
-
 /// Replaces the message about an unknown key that `text` does not write as one. In `{secret: a,b}`, the key `b` is the
 /// rest of the secret.
-pub(crate) fn without_fragment(message: String, text: &str) -> String {
-    let Some((key, _)) = message.split_once(&format!(": {UNKNOWN}")) else { return message };
+pub(crate) fn without_fragment(message: String, key: &str, text: &str) -> String {
     let (section, name) = key.rsplit_once('.').unwrap_or(("", key));
     let is_bare = |(at, _): (usize, &str)| {
         text[..at].trim_end().ends_with(',') && text[at + name.len()..].trim_start().starts_with([',', '}'])
@@ -44,6 +40,11 @@ pub(crate) fn key_of(TypeError { key, message }: &TypeError) -> String {
     unknown.map_or_else(|| key.clone(), |name| below(key, name))
 }
 
+/// Whether serde rejected a key rather than its value.
+pub(crate) fn is_unknown_key(error: &TypeError) -> bool {
+    key_of(error) != error.key
+}
+
 /// A type error as `KEY: MESSAGE`.
 pub(crate) fn explain<T: ConfigSpec>(error: &TypeError) -> String {
     let Invalid { key, message } = invalid::<T>(error);
@@ -59,7 +60,7 @@ pub(crate) fn invalid<T: ConfigSpec>(error: &TypeError) -> Invalid {
 pub(crate) fn invalid_in(schema: &Json, TypeError { key, message }: &TypeError) -> Invalid {
     let quoted = |start: &str| message.strip_prefix(start)?.split_once('`');
     if let Some((unknown, known)) = quoted("unknown field `") {
-        return Invalid::new(below(key, unknown), format!("{UNKNOWN}{}", nearest(unknown, known)));
+        return Invalid::new(below(key, unknown), format!("unknown key; {}", nearest(unknown, known)));
     }
     if let Some((unknown, known)) = quoted("unknown variant `") {
         return Invalid::new(key, format!("unknown value `{unknown}`; {}", nearest(unknown, known)));

@@ -13,9 +13,8 @@ use crate::check::{Removal, find_removals, remove_key, sort};
 use crate::document::Document;
 use crate::error::ConfigError;
 use crate::file::{Context, File};
-use crate::messages::{self, UNKNOWN};
 use crate::typed::deserialize;
-use crate::{advice, expand, include, keys};
+use crate::{advice, expand, include, keys, messages};
 
 /// Sections, at any depth, that only tune performance or diagnostics.
 const HARMLESS_SECTIONS: [&str; 5] = ["http_client", "log", "metrics", "rebalance", "tunnel"];
@@ -73,11 +72,11 @@ pub fn migrated<T: ConfigSpec>(path: &Path) -> Result<MigratedFile, ConfigError>
 /// Removes the invalid settings that are harmless. Returns their errors, and the errors of those that stay.
 fn drop_harmless(root: &mut Value, removals: Vec<Removal>) -> (Vec<ConfigError>, Vec<ConfigError>) {
     let (mut dropped, mut kept, mut stays, mut to_remove) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for Removal { key, error, caused_by } in removals {
+    for Removal { key, error, is_unknown_key, caused_by } in removals {
         let value = keys::lookup(root, &key).unwrap_or(&Value::Null);
         // It may become valid once its reference is expanded, or the key that it depends on is fixed.
-        let is_undecided = expand::is_in(value) && !error.to_string().contains(UNKNOWN)
-            || caused_by.is_some_and(|cause: usize| stays[cause]);
+        let is_undecided =
+            expand::is_in(value) && !is_unknown_key || caused_by.is_some_and(|cause: usize| stays[cause]);
         stays.push(is_undecided || !is_harmless(&key));
         match (is_undecided, is_harmless(&key)) {
             (true, _) => {}

@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use piko_units::{Invalid, reference_in};
+use piko_units::{Invalid, UnexpandedSecret, reference_in};
 use serde_yaml::Value;
 
 use crate::compat::aliases::Alias;
 use crate::error::ConfigError;
 use crate::keys;
 use crate::line_index::{LineIndex, Position};
+use crate::messages::without_fragment;
 
 /// The positions of the keys in all files of a configuration.
 #[derive(Default)]
@@ -73,14 +74,22 @@ impl Positions {
         let mut message =
             if key.is_empty() { message.to_owned() } else { message.replacen(key, &resolved.key, 1) };
         let value = keys::lookup(&resolved.source.root, &resolved.key).and_then(Value::as_str);
-        // Errors about secrets already include this hint.
-        let has_hint = message.contains("--config.expand-env");
+        // Errors about secrets already include this hint. serde does not preserve their type.
+        let has_hint = message.contains(&UnexpandedSecret.to_string());
         if let Some(reference) = value.and_then(reference_in).map(crate::expand::shown).filter(|_| !has_hint)
         {
             message += &format!(" ({reference} is not expanded without --config.expand-env)");
         }
-        let message = crate::messages::without_fragment(message, &resolved.source.text);
         ConfigError::File { path: resolved.source.path.clone(), at: self.position(&resolved), message }
+    }
+
+    /// Like [`Positions::error`], for an unknown key, whose name may be part of a secret.
+    pub(crate) fn unknown_key_error(&self, key: &str, message: &str) -> ConfigError {
+        let mut error = self.error(key, message);
+        if let (ConfigError::File { message, .. }, Some(resolved)) = (&mut error, self.find(key)) {
+            *message = without_fragment(std::mem::take(message), &resolved.key, &resolved.source.text);
+        }
+        error
     }
 
     /// Returns all positions of a key: a list may be spread over several files.

@@ -3,12 +3,12 @@
 //! The age of objects cannot decide that, since an old object can be edited to name another's host. Nor can a replica's
 //! memory, which another replica does not share. So the record is a ConfigMap, which changes by compare-and-swap.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use piko_agent::discovery::Claim;
 
-use crate::plan::{Object, Plan, Planned};
+use crate::plan::{Object, Plan, Planned, normal_host};
 
 /// Maximum size of the record, in bytes. A ConfigMap holds 1 MiB.
 pub(crate) const MAX_SIZE: usize = 1_000_000;
@@ -18,10 +18,14 @@ pub(crate) const MAX_NAMESPACE_LISTENERS: usize = 2_500;
 /// Maximum size of a namespace's part of the record, for the same reason.
 const MAX_NAMESPACE_SIZE: usize = MAX_SIZE / 4;
 const KEY: &str = "claims";
+const DECISIONS_KEY: &str = "decisions";
+/// Maximum recorded decisions. They fill the rest of the ConfigMap.
+const MAX_DECISIONS: usize = 1_900;
 
 /// The `NAMESPACE/NAME` of each claim's holder. Stored as lines such as `host shop.example.org shop/web`.
+/// The second field has [`Plan::decisions`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Claims(BTreeMap<String, String>);
+pub(crate) struct Claims(BTreeMap<String, String>, pub(crate) BTreeSet<String>);
 
 /// What one namespace has.
 #[derive(Default)]
@@ -44,20 +48,39 @@ impl Usage {
 
 impl Claims {
     pub(crate) fn read(map: &ConfigMap) -> Claims {
-        let lines = map.data.iter().filter_map(|data| data.get(KEY)).flat_map(|text| text.lines());
-        let pairs = lines.filter_map(|line| line.rsplit_once(' '));
-        Claims(pairs.map(|(claim, holder)| (claim.to_owned(), holder.to_owned())).collect())
+        let lines = |key: &'static str| {
+            map.data.iter().filter_map(move |data| data.get(key)).flat_map(|text| text.lines())
+        };
+        let pairs = lines(KEY).filter_map(|line| line.rsplit_once(' '));
+        Claims(
+            pairs.map(|(claim, holder)| (claim.to_owned(), holder.to_owned())).collect(),
+            lines(DECISIONS_KEY).map(str::to_owned).collect(),
+        )
     }
 
     pub(crate) fn to_data(&self) -> BTreeMap<String, String> {
         let text = self.0.iter().map(|(claim, holder)| format!("{claim} {holder}\n")).collect();
-        BTreeMap::from([(KEY.to_owned(), text)])
+        let decisions = self.1.iter().map(|digest| format!("{digest}\n")).collect();
+        BTreeMap::from([(KEY.to_owned(), text), (DECISIONS_KEY.to_owned(), decisions)])
     }
 
-    /// Removes the listeners that want what another namespace holds, and returns the record for the others. It grows to
+    /// Closes the listeners that want what another namespace holds, and returns the record for the others. It grows to
     /// at most `max_size` bytes; a listener that would exceed that is refused with `when_full`.
     pub(crate) fn assign(&self, plan: &mut Plan, max_size: usize, when_full: &str) -> Claims {
+        // Which ports a closed Service wants is a guess, so it only keeps those that it had.
+        plan.listeners.retain(|listener| {
+            let holder = holder(&plan.objects[listener.objects[0]]);
+            let is_new_port = |claim: &Claim| {
+                matches!(claim, Claim::TcpPort(_) | Claim::UdpPort(_))
+                    && self.0.get(&claim.to_string()) != Some(&holder)
+            };
+            let found = &listener.found;
+            found.closed.is_none()
+                || !found.config.hosts.is_empty()
+                || !claims(listener).iter().any(is_new_port)
+        });
         let mut next = self.still_wanted(plan);
+        let (mut refused, mut assigned) = (Vec::new(), HashSet::new());
         let line_size = |claim: &str, holder: &str| claim.len() + holder.len() + 2;
         let mut usage: HashMap<String, Usage> = HashMap::new();
         for (claim, holder) in &next.0 {
@@ -77,19 +100,29 @@ impl Claims {
                 .or_else(|| (growth > 0 && size + growth > max_size).then(|| when_full.into()));
             if let Some(reason) = refusal {
                 listener.objects.iter().for_each(|index| plan.objects[*index].problems.push(reason.clone()));
+                let mut closed = listener.clone();
+                closed.found.closed = Some(reason);
+                refused.push(closed);
                 return false;
             }
             (size, own.size, own.listeners) = (size + growth, own.size + growth, own.listeners + 1);
-            next.0.extend(claims.iter().map(|claim| (claim.to_string(), holder.clone())));
+            let first = claims.iter().filter(|claim| assigned.insert(Claim::clone(claim)));
+            next.0.extend(first.map(|claim| (claim.to_string(), holder.clone())));
             true
         });
+        // Without an endpoint they are not registered, but keep their hosts from the namespace's own wildcards.
+        for mut listener in refused {
+            let (config, own) = (&mut listener.found.config, &plan.objects[listener.objects[0]].namespace);
+            config.hosts.retain(|host| next.conflict(&Claim::Host(normal_host(host)), own).is_none());
+            (config.endpoint_id, config.remote_port) = (String::new(), String::new());
+            plan.listeners.push(listener);
+        }
         next
     }
 
-    /// An object with a problem keeps its claims, so that a typing error does not hand its host to another namespace.
+    /// A closed object keeps its claims, so that a typing error does not hand its host to another namespace.
     fn still_wanted(&self, plan: &Plan) -> Claims {
-        let broken: HashSet<_> =
-            plan.objects.iter().filter(|object| !object.problems.is_empty()).map(holder).collect();
+        let broken: HashSet<_> = plan.objects.iter().filter(|object| object.is_closed).map(holder).collect();
         let mut wanted = HashSet::new();
         for listener in &plan.listeners {
             let namespace = plan.objects[listener.objects[0]].namespace.as_str();
@@ -97,8 +130,13 @@ impl Claims {
         }
         let mut kept = self.clone();
         kept.0.retain(|claim, holder| {
-            broken.contains(holder) || wanted.contains(&(claim.clone(), namespace(holder)))
+            broken.contains(holder)
+                || plan.unreadable.contains_key(namespace(holder))
+                || wanted.contains(&(claim.clone(), namespace(holder)))
         });
+        kept.1.retain(|digest| plan.decisions.contains(digest) || !plan.unreadable.is_empty());
+        let room = MAX_DECISIONS.saturating_sub(kept.1.len());
+        kept.1.extend(plan.decisions.difference(&self.1).take(room).cloned());
         kept
     }
 

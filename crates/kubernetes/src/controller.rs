@@ -1,20 +1,22 @@
 //! The loop from the watched objects to the agent's listeners.
 
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::{FutureExt as _, select_all};
 use http::StatusCode;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
-use kube::Resource as _;
 use kube::core::Request;
 use kube::core::params::{Patch, PatchParams};
+use kube::{Resource as _, ResourceExt as _};
 use parking_lot::Mutex;
 use piko_agent::Reconciler;
 use piko_agent::config::KubernetesConfig;
-use piko_agent::discovery::Source;
+use piko_agent::discovery::{Listing, Outcome, Source};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::sync::Notify;
@@ -23,7 +25,7 @@ use tracing::warn;
 
 use crate::api::{Api, ApiError, MAX_OBJECT};
 use crate::claims::{self, Claims};
-use crate::plan::{Plan, plan};
+use crate::plan::{Cluster, Health, Plan, alias, normal_host, plan};
 use crate::report::Reporter;
 use crate::watch::{Kind, Watch};
 
@@ -31,6 +33,7 @@ use crate::watch::{Kind, Watch};
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The delay before the claims are written again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+const RECORD_FULL: &str = "the record of hosts and ports is full";
 
 /// The reason why there is no client for the cluster.
 #[derive(Debug, thiserror::Error)]
@@ -46,9 +49,24 @@ pub struct Kubernetes {
     address: String,
     services: Vec<Watch<Service>>,
     ingresses: Vec<Watch<Ingress>>,
+    slices: Vec<Watch<EndpointSlice>>,
     claims: Watch<ConfigMap>,
+    /// The last record of claims, which stays in effect if it is deleted.
+    record: Mutex<Option<Arc<ConfigMap>>>,
+    /// The endpoints that nodes have named for hosts.
+    aliases: Mutex<HashMap<String, String>>,
+    slices_warning: Once,
     /// The plan that the reconciler has.
     applied: Mutex<Arc<Plan>>,
+}
+
+/// A plan before its claims are assigned.
+struct Wanted {
+    plan: Plan,
+    record: Arc<ConfigMap>,
+    can_record: bool,
+    /// Why it may be stale.
+    outage: Option<String>,
 }
 
 impl Kubernetes {
@@ -57,7 +75,14 @@ impl Kubernetes {
     /// # Errors
     /// If there are no usable credentials.
     pub async fn new(config: &KubernetesConfig, default_address: &str) -> Result<Kubernetes, SetupError> {
-        let client = kube::Client::try_default().await.map_err(|error| SetupError(error.to_string()))?;
+        let mut cluster = kube::Config::infer().await.map_err(|error| SetupError(error.to_string()))?;
+        // The client has no proxy support. The variables are for the tunnels, but a kubeconfig's `proxy-url` is an error.
+        let variables = ["HTTPS_PROXY", "https_proxy"];
+        let proxies = variables.map(|name| std::env::var(name).ok()?.parse::<http::Uri>().ok());
+        if proxies.contains(&cluster.proxy_url) {
+            cluster.proxy_url = None;
+        }
+        let client = kube::Client::try_from(cluster).map_err(|error| SetupError(error.to_string()))?;
         let address = if config.address.is_empty() { default_address } else { &config.address };
         Ok(Kubernetes {
             class: config.class.clone(),
@@ -65,6 +90,10 @@ impl Kubernetes {
             services: watches(&config.namespaces),
             ingresses: watches(&config.namespaces),
             claims: Watch::new(Some(client.default_namespace()), Some(&claims_name(&config.class))),
+            slices: watches(&config.namespaces),
+            record: Mutex::default(),
+            aliases: Mutex::default(),
+            slices_warning: Once::new(),
             applied: Mutex::default(),
             api: Api(client),
         })
@@ -74,16 +103,132 @@ impl Kubernetes {
     pub async fn follow(self, reconciler: &Reconciler) -> Infallible {
         let (api, changed) = (&self.api, &Notify::new());
         let reporter = Reporter::new(api, &self.address, &self.services, &self.ingresses);
-        let mut loops = vec![
+        let loops = [
             self.reconcile_on_changes(reconciler, changed).boxed_local(),
-            reporter
-                .run(|| (self.applied.lock().clone(), reconciler.outcomes(Source::Kubernetes)))
-                .boxed_local(),
-            self.claims.run(api, changed).boxed_local(),
+            reporter.run(|| (self.applied.lock().clone(), self.outcomes(reconciler, changed))).boxed_local(),
+            self.watch(changed).boxed_local(),
         ];
-        loops.extend(self.services.iter().map(|watch| watch.run(api, changed).boxed_local()));
-        loops.extend(self.ingresses.iter().map(|watch| watch.run(api, changed).boxed_local()));
         select_all(loops).await.0
+    }
+
+    /// Reads the cluster once, and changes nothing.
+    ///
+    /// # Errors
+    /// If the API server cannot be read.
+    pub async fn list(&self) -> Result<Listing, String> {
+        let changed = &Notify::new();
+        let first = async {
+            loop {
+                changed.notified().await;
+                if let Some(Wanted { mut plan, record, .. }) = self.wanted()? {
+                    Claims::read(&record).assign(&mut plan, claims::MAX_SIZE, RECORD_FULL);
+                    return Ok(plan.listing());
+                }
+            }
+        };
+        select_all([first.boxed_local(), self.watch(changed).map(|never| match never {}).boxed_local()])
+            .await
+            .0
+    }
+
+    async fn watch(&self, changed: &Notify) -> Infallible {
+        let mut loops = vec![self.claims.run(&self.api, changed).boxed_local()];
+        loops.extend(self.services.iter().map(|watch| watch.run(&self.api, changed).boxed_local()));
+        loops.extend(self.ingresses.iter().map(|watch| watch.run(&self.api, changed).boxed_local()));
+        loops.extend(self.slices.iter().map(|watch| watch.run(&self.api, changed).boxed_local()));
+        select_all(loops).await.0
+    }
+
+    /// A listener whose refusal names the endpoint for its host is pending, and is planned again.
+    fn outcomes(&self, reconciler: &Reconciler, changed: &Notify) -> Vec<Outcome> {
+        let mut outcomes = reconciler.outcomes(Source::Kubernetes);
+        for outcome in &mut outcomes {
+            let Outcome::NeedsEndpoint { host, endpoint, reason } = &*outcome else { continue };
+            if self.aliases.lock().insert(host.clone(), endpoint.clone()).is_none() {
+                *outcome = Outcome::Pending;
+                changed.notify_one();
+            } else {
+                *outcome = Outcome::Refused(reason.clone());
+            }
+        }
+        outcomes
+    }
+
+    /// The watched objects, and why some may be stale. `None` until every first list has succeeded or failed.
+    fn cluster(&self) -> Option<(Cluster, Option<String>)> {
+        let (mut cluster, mut outage) = (Cluster { class: self.class.clone(), ..Cluster::default() }, None);
+        for ((services, ingresses), slices) in self.services.iter().zip(&self.ingresses).zip(&self.slices) {
+            let namespace = &services.namespace;
+            let (services, ingresses, slices) =
+                (services.snapshot()?, ingresses.snapshot()?, slices.snapshot()?);
+            let (health, error) = (services.health, services.error).max((ingresses.health, ingresses.error));
+            if health >= Health::Unread {
+                cluster.unreadable.insert(namespace.clone(), error.clone().unwrap_or_default());
+            }
+            if health == Health::Current && slices.health == Health::Denied {
+                self.slices_warning.call_once(|| {
+                    warn!(
+                        error = slices.error.as_deref(),
+                        "discovery: using cluster IPs; let the agent list and watch EndpointSlices"
+                    );
+                });
+            }
+            outage = outage.or(error.filter(|_| health != Health::Denied));
+            // Half a namespace would get Events and lose its addresses, although other replicas serve it.
+            if health == Health::Unread {
+                continue;
+            }
+            cluster.is_stale |= health == Health::Stale;
+            cluster.services.extend(services.objects);
+            cluster.ingresses.extend(ingresses.objects);
+            cluster.slice_health.insert(namespace.clone(), slices.health);
+            for slice in slices.objects {
+                let service = slice.labels().get("kubernetes.io/service-name").cloned().unwrap_or_default();
+                cluster
+                    .slices
+                    .entry((slice.namespace().unwrap_or_default(), service))
+                    .or_default()
+                    .push(slice);
+            }
+        }
+        Some((cluster, outage))
+    }
+
+    /// Fails only while there is nothing to serve or to close.
+    fn wanted(&self) -> Result<Option<Wanted>, String> {
+        let (Some((mut cluster, outage)), Some(mut maps)) = (self.cluster(), self.claims.snapshot()) else {
+            return Ok(None);
+        };
+        let mut last = self.record.lock();
+        let all_unreadable = cluster
+            .unreadable
+            .values()
+            .next()
+            .filter(|_| cluster.unreadable.len() == self.services.len())
+            .cloned();
+        if let (Some(error), None) = (&all_unreadable, &*last) {
+            return Err(error.clone());
+        }
+        let record_error = maps.error.or_else(|| {
+            let (name, namespace) = (claims_name(&self.class), self.api.0.default_namespace());
+            let command = format!("kubectl create configmap {name} --namespace {namespace}");
+            maps.objects.is_empty().then(|| format!("the record of claims is missing; run `{command}`"))
+        });
+        *last = maps.objects.pop().or(last.take());
+        let record = last.clone().ok_or_else(|| record_error.clone().unwrap_or_default())?;
+        let mut aliases = self.aliases.lock();
+        cluster.decisions = Claims::read(&record).1;
+        cluster.decisions.extend(aliases.iter().map(|(host, endpoint)| alias(host, endpoint)));
+        let plan = plan(cluster);
+        let hosts = plan.listeners.iter().flat_map(|listener| &listener.found.config.hosts);
+        let hosts: HashSet<_> = hosts.map(|host| normal_host(host)).collect();
+        aliases.retain(|host, _| hosts.contains(host));
+        Ok(Some(Wanted {
+            plan,
+            record,
+            can_record: record_error.is_none(),
+            outage: outage.or(record_error).or(all_unreadable),
+        }))
     }
 
     async fn reconcile_on_changes(&self, reconciler: &Reconciler, changed: &Notify) -> Infallible {
@@ -100,20 +245,16 @@ impl Kubernetes {
 
     /// Returns the time after which to try again, if nothing changes.
     async fn reconcile(&self, reconciler: &Reconciler) -> Result<Duration, String> {
-        let (Some(services), Some(ingresses), Some(maps)) =
-            (all(&self.services)?, all(&self.ingresses)?, self.claims.all()?)
-        else {
+        let Some(Wanted { plan: wanted, record, can_record, outage }) = self.wanted()? else {
             return Ok(Duration::MAX);
         };
-        let map = maps.first().ok_or_else(|| {
-            let (name, namespace) = (claims_name(&self.class), self.api.0.default_namespace());
-            format!("the record of claims is missing; run `kubectl create configmap {name} --namespace {namespace}`")
-        })?;
-        let (held, wanted) = (Claims::read(map), plan(&self.class, services, ingresses));
+        let held = Claims::read(&record);
         let (mut granted, mut wait) = (wanted.clone(), Duration::MAX);
-        let next = held.assign(&mut granted, claims::MAX_SIZE, "the record of hosts and ports is full");
+        let next = held.assign(&mut granted, claims::MAX_SIZE, RECORD_FULL);
         if next != held {
-            match self.record(map, &next).await {
+            let unreadable = ApiError::Other("the record cannot be read".into());
+            let recorded = if can_record { self.record(&record, &next).await } else { Err(unreadable) };
+            match recorded {
                 Ok(IgnoredAny) => {}
                 // Another replica was first, and the watch will bring its version.
                 Err(error) if error.is(StatusCode::CONFLICT) => return Ok(RETRY_DELAY),
@@ -125,7 +266,9 @@ impl Kubernetes {
                 }
             }
         }
-        reconciler.update(Source::Kubernetes, granted.listing());
+        let mut listing = granted.listing();
+        listing.outage = outage;
+        reconciler.update(Source::Kubernetes, listing);
         *self.applied.lock() = Arc::new(granted);
         Ok(wait)
     }
@@ -144,15 +287,9 @@ fn claims_name(class: &str) -> String {
 }
 
 fn watches<K: Kind>(namespaces: &[String]) -> Vec<Watch<K>> {
-    let distinct: std::collections::BTreeSet<_> = namespaces.iter().collect();
+    let distinct: BTreeSet<_> = namespaces.iter().collect();
     if distinct.is_empty() {
         return vec![Watch::new(None, None)];
     }
     distinct.into_iter().map(|namespace| Watch::new(Some(namespace), None)).collect()
-}
-
-/// The objects of all watches: see [`Watch::all`].
-fn all<K: Kind>(watches: &[Watch<K>]) -> Result<Option<Vec<Arc<K>>>, String> {
-    let lists: Option<Vec<_>> = watches.iter().map(Watch::all).collect::<Result<_, _>>()?;
-    Ok(lists.map(|lists| lists.concat()))
 }

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::api::{Api, Built, MAX_OBJECT};
-use crate::plan::{Object, ObjectKind, Plan, digest};
+use crate::plan::{Object, ObjectKind, Plan, Planned, digest};
 use crate::watch::Watch;
 
 /// The time between comparisons of the wanted state with the cluster's.
@@ -35,6 +35,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 const STATUS_DELAY: Duration = Duration::from_secs(30);
 /// The delay before an Event is created again. Events expire, by default after an hour.
 const EVENT_DELAY: Duration = Duration::from_secs(600);
+/// The same for `Published`, which the status shows too.
+const PUBLISHED_DELAY: Duration = Duration::from_secs(24 * 3600);
+/// How long the nodes may take before an object gets the Event `Pending`.
+const PENDING_AFTER: Duration = Duration::from_secs(5);
 
 pub(crate) struct Reporter<'a> {
     api: &'a Api,
@@ -45,6 +49,16 @@ pub(crate) struct Reporter<'a> {
     statuses: HashMap<String, (Object, Value)>,
     /// When each recent write may be repeated, by the UID of a status or the name of an Event.
     recent: HashMap<String, Instant>,
+    /// By UID.
+    states: HashMap<String, State>,
+}
+
+/// The reasons and messages of an object's Events.
+struct State {
+    events: Vec<(&'static str, String)>,
+    pending_since: Option<Instant>,
+    /// Makes new Events for a state that returns. Empty for the first, so that a restart repeats none.
+    changed_at: String,
 }
 
 /// What to report about one object.
@@ -65,28 +79,24 @@ struct Write {
 pub(crate) fn reports(plan: &Plan, outcomes: &[Outcome], address: &str) -> Vec<Report> {
     let mut listeners = vec![Vec::new(); plan.objects.len()];
     for (listener, outcome) in plan.listeners.iter().zip(outcomes) {
-        listener
-            .objects
-            .iter()
-            .for_each(|index| listeners[*index].push((listener.found.config.udp, outcome)));
+        listener.objects.iter().for_each(|index| listeners[*index].push((listener, outcome)));
     }
     plan.objects.iter().zip(listeners).map(|(object, own)| report(object, &own, address)).collect()
 }
 
-/// `listeners` has the outcome of each, and whether it is UDP.
-fn report(object: &Object, listeners: &[(bool, &Outcome)], address: &str) -> Report {
+fn report(object: &Object, listeners: &[(&Planned, &Outcome)], address: &str) -> Report {
     let mut warnings: BTreeSet<_> = object.problems.iter().cloned().collect();
     let (mut is_published, mut is_pending, mut ports) = (false, false, Vec::new());
-    for (udp, outcome) in listeners {
+    for (listener, outcome) in listeners {
         match outcome {
             Outcome::Published(public) => {
-                is_published = true;
+                is_published |= listener.has_address;
                 let port = public
                     .address
                     .as_ref()
                     .and_then(|address| address.rsplit(':').next()?.parse::<u16>().ok());
                 ports.extend(
-                    port.map(|port| json!({"port": port, "protocol": if *udp { "UDP" } else { "TCP" }})),
+                    port.map(|port| json!({"port": port, "protocol": if listener.found.config.udp { "UDP" } else { "TCP" }})),
                 );
             }
             Outcome::Refused(reason) => drop(warnings.insert(reason.clone())),
@@ -108,6 +118,10 @@ fn report(object: &Object, listeners: &[(bool, &Outcome)], address: &str) -> Rep
     }
 }
 
+fn now() -> String {
+    humantime::format_rfc3339_seconds(SystemTime::now()).to_string()
+}
+
 impl<'a> Reporter<'a> {
     pub(crate) fn new(
         api: &'a Api,
@@ -115,7 +129,15 @@ impl<'a> Reporter<'a> {
         services: &'a [Watch<Service>],
         ingresses: &'a [Watch<Ingress>],
     ) -> Reporter<'a> {
-        Reporter { api, address, services, ingresses, statuses: HashMap::new(), recent: HashMap::new() }
+        Reporter {
+            api,
+            address,
+            services,
+            ingresses,
+            statuses: HashMap::new(),
+            recent: HashMap::new(),
+            states: HashMap::new(),
+        }
     }
 
     /// `current` returns the applied plan, and the outcomes of its listeners.
@@ -126,6 +148,7 @@ impl<'a> Reporter<'a> {
             self.recent.retain(|_, until| *until > now);
             let (plan, outcomes) = current();
             let mut writes = self.writes(&plan, &outcomes).into_iter().peekable();
+            let now = Instant::now();
             // What is left after that time may be out of date, and is computed again.
             while writes.peek().is_some() && now.elapsed() < 8 * INTERVAL {
                 if let Err(error) = self.send(writes.by_ref().take(CONCURRENCY)).await {
@@ -138,11 +161,12 @@ impl<'a> Reporter<'a> {
     }
 
     fn writes(&mut self, plan: &Plan, outcomes: &[Outcome]) -> Vec<Write> {
-        let mut writes = Vec::new();
+        let (mut writes, mut events) = (Vec::new(), Vec::<Write>::new());
         for (object, report) in plan.objects.iter().zip(reports(plan, outcomes, self.address)) {
-            writes.extend(
-                report.warnings.iter().take(MAX_EVENTS).filter_map(|reason| self.event(object, reason)),
-            );
+            // Behind a backlog, they would only be computed again.
+            if writes.len() < CONCURRENCY {
+                events.extend(self.events(object, &report));
+            }
             let Some(status) = report.status else { continue };
             if self.statuses.get(&object.uid).is_none_or(|(_, last)| *last != status) {
                 self.recent.remove(&object.uid);
@@ -152,12 +176,49 @@ impl<'a> Reporter<'a> {
         }
         // An Ingress that has moved to another class loses our address, but not that of its new controller.
         let uids: HashSet<_> = plan.objects.iter().map(|object| &object.uid).collect();
+        self.states.retain(|uid, _| uids.contains(uid));
         let left: Vec<_> = self.statuses.extract_if(|uid, _| !uids.contains(uid)).collect();
         for (_, (object, ours)) in left {
             self.recent.remove(&object.uid);
             writes.extend(self.status(&object, &Value::Null, |actual| *actual == ours));
         }
+        // A status matters more than an Event, and a warning more than `Published`.
+        events.sort_by_key(|event| event.repeat_after);
+        writes.extend(events);
         writes
+    }
+
+    fn events(&mut self, object: &Object, report: &Report) -> Vec<Write> {
+        let mut events: Vec<_> =
+            report.warnings.iter().take(MAX_EVENTS).map(|text| ("NotPublished", text.clone())).collect();
+        events
+            .extend(BTreeSet::from_iter(&object.notes).into_iter().map(|text| ("Unsupported", text.clone())));
+        match &report.status {
+            None => events.push(("Pending", "no node has responded; see the agent's log".to_owned())),
+            Some(Value::Array(_)) if report.warnings.is_empty() => {
+                events.push(("Published", format!("served at {}", self.address)));
+            }
+            Some(_) => {}
+        }
+        let new = || State { events: Vec::new(), pending_since: None, changed_at: String::new() };
+        let state = self.states.entry(object.uid.clone()).or_insert_with(new);
+        state.pending_since =
+            report.status.is_none().then(|| state.pending_since.unwrap_or_else(Instant::now));
+        if state.pending_since.is_some_and(|since| since.elapsed() < PENDING_AFTER) {
+            return Vec::new();
+        }
+        if state.events != events {
+            if !state.events.is_empty() {
+                state.changed_at = now();
+            }
+            state.events = events;
+        }
+        let state = &self.states[&object.uid];
+        state
+            .events
+            .iter()
+            .filter_map(|(reason, text)| self.event(object, reason, text, &state.changed_at))
+            .collect()
     }
 
     fn status(&self, object: &Object, wanted: &Value, is_due: impl Fn(&Value) -> bool) -> Option<Write> {
@@ -184,28 +245,30 @@ impl<'a> Reporter<'a> {
         })
     }
 
-    fn event(&self, object: &Object, reason: &str) -> Option<Write> {
+    fn event(&self, object: &Object, reason: &str, text: &str, changed_at: &str) -> Option<Write> {
         let Object { kind, namespace, name, uid, .. } = object;
-        let message = Problem::new(name, reason).reason;
+        let message = Problem::new(name, text).reason;
         // The name is the same in every replica, so that only one creates the Event.
-        let key = format!("piko.{}", digest(&format!("{uid} {message}")));
+        let key = format!("piko.{}", digest(&format!("{uid} {message}{changed_at}")));
         if self.recent.contains_key(&key) {
             return None;
         }
         let version =
             if *kind == ObjectKind::Service { Service::api_version(&()) } else { Ingress::api_version(&()) };
-        let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let now = now();
+        let (severity, repeat_after) =
+            if reason == "Published" { ("Normal", PUBLISHED_DELAY) } else { ("Warning", EVENT_DELAY) };
         let event = json!({
             "metadata": {"name": key},
             "involvedObject": {
                 "apiVersion": version, "kind": format!("{kind:?}"), "namespace": namespace, "name": name, "uid": uid,
             },
-            "type": "Warning", "reason": "NotPublished", "message": message, "source": {"component": "piko-agent"},
+            "type": severity, "reason": reason, "message": message, "source": {"component": "piko-agent"},
             "firstTimestamp": now, "lastTimestamp": now, "count": 1,
         });
         let request = Request::new(Event::url_path(&(), Some(namespace)));
         let request = request.create(&PostParams::default(), event.to_string().into_bytes());
-        Some(Write { key, request, repeat_after: EVENT_DELAY })
+        Some(Write { key, request, repeat_after })
     }
 
     /// Returns the last error, if there is one.

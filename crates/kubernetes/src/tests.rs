@@ -9,7 +9,7 @@ use piko_agent::discovery::Outcome;
 use serde_json::{Value, json};
 
 use crate::claims::{Claims, MAX_NAMESPACE_LISTENERS, MAX_SIZE};
-use crate::plan::{Plan, plan};
+use crate::plan::{Cluster, Plan, plan};
 use crate::report::reports;
 
 /// `id` is `NAMESPACE/NAME`.
@@ -50,18 +50,17 @@ fn translate(objects: &[Value]) -> Plan {
             false => ingresses.insert(0, Arc::new(serde_json::from_value(object).unwrap())),
         }
     }
-    plan("piko", services, ingresses)
+    plan(Cluster { class: "piko".into(), services, ingresses, ..Cluster::default() })
 }
 
-/// One line for each listener, then one for each problem.
+/// One line for each served listener, then one for each problem.
 fn describe(plan: &Plan) -> Vec<String> {
     let listing = plan.listing();
-    let listeners = listing.listeners.iter().map(|found| {
+    let listeners = listing.listeners.iter().filter(|found| found.closed.is_none()).map(|found| {
         let listener = found.resolve(&AgentConfig::default()).unwrap();
-        let paths = found
-            .paths
-            .iter()
-            .map(|rule| format!("{}={}", rule.path, rule.addr.as_deref().unwrap_or("none")));
+        let paths = found.paths.iter().map(|rule| {
+            format!("{}={}", rule.path, rule.backend.as_ref().map_or("none", |to| to.config.addr.as_str()))
+        });
         let mut words = vec![listener.endpoint.to_string()];
         words.extend(listener.hosts.iter().chain(&listener.allow_ips).cloned().chain(paths));
         words.extend(found.paths.is_empty().then(|| listener.shown_addr()));
@@ -138,10 +137,10 @@ fn ingresses_of_a_namespace_share_a_host() {
     assert_eq!(
         lines(&[first, second]),
         [
-            "_.a.test.a *.a.test =10.0.1.1:81 /gone=none /db=none /api=10.0.1.2:81",
+            "_.a.test.a *.a.test =10.0.1.1:81 /gone=none /db=headless.a.svc:81 /api=10.0.1.2:81",
             "Ingress a/z: Service gone: does not exist",
-            "Ingress a/z: Service headless: has no cluster IP; headless and ExternalName Services are not supported",
-            "Ingress a/y: an earlier rule has the path /",
+            "Ingress a/z: Service headless: has no ready pods",
+            "Ingress a/y: the path / belongs to Ingress a/z",
         ]
     );
 }
@@ -151,7 +150,7 @@ fn path_of_a_refused_ingress_is_not_served_by_another() {
     let open = ingress("a/open", json!({}), "a.test", &[("/", "one")]);
     let admin = |annotations| ingress("a/admin", annotations, "a.test", &[("/admin", "one")]);
     let expected = "a.test.a a.test =10.0.1.1:81 /admin=none";
-    assert_eq!(lines(&[open.clone(), admin(json!({"piko/allow_ips": "10.0.0.1"}))])[0], expected);
+    assert_eq!(lines(&[open.clone(), admin(json!({"piko/logins": "staff"}))])[0], expected);
     for invalid in
         [json!({"piko/alow_ips": "10.0.0.1"}), json!({"piko/allow_ips": "ten"}), json!({"piko/hosts": "b"})]
     {
@@ -227,12 +226,11 @@ fn full_record_keeps_its_claims() {
 }
 
 #[test]
-fn invalid_service_claims_nothing() {
+fn invalid_service_claims_only_valid_names() {
     let mut held = Claims::default();
-    let found = assign(&mut held, &[web("b/s", "a.test,x b/s\nhost c.test"), web("a/s", "a.test")]);
-    assert_eq!(found[0], "s.a a.test http://10.0.0.1");
-    assert!(found[1].starts_with("Service b/s: hosts[1]: "), "{found:?}");
-    assert_eq!(held.to_data()["claims"], "host a.test a/s\n");
+    let found = assign(&mut held, &[web("b/s", "b.test,x a/s\nhost c.test")]);
+    assert!(found[0].starts_with("Service b/s: hosts[1]: "), "{found:?}");
+    assert_eq!(held.to_data()["claims"], "host b.test b/s\nhost c.test b/s\n");
 }
 
 #[test]
@@ -248,7 +246,10 @@ fn one_namespace_cannot_crowd_out_the_others() {
         let mut plan = translate(&[greedy, web("b/s", "b.test")]);
         Claims::default().assign(&mut plan, MAX_SIZE, "full");
         let listing = plan.listing();
-        assert_eq!(listing.listeners.last().unwrap().origin, "Service b/s");
+        assert_eq!(
+            listing.listeners.iter().rfind(|found| found.closed.is_none()).unwrap().origin,
+            "Service b/s"
+        );
         assert!(listing.problems[0].reason.ends_with(expected), "{:?}", listing.problems[0]);
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::core::params::{ListParams, WatchParams};
 use kube::core::{ObjectList, Request, WatchEvent};
@@ -16,10 +17,10 @@ use parking_lot::Mutex;
 use piko_units::Backoff;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::{Api, ApiError, MAX_OBJECT, parse};
-use crate::plan::is_relevant_annotation;
+use crate::plan::{Health, is_relevant_annotation};
 
 /// Objects per page of a list.
 const PAGE: u32 = 100;
@@ -31,6 +32,17 @@ const MAX_OBJECTS: usize = 100_000;
 const WATCH_SECONDS: u32 = 60;
 const MAX_WATCH: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 15);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+/// A refusal that lasts this long is meant. An API server that starts may refuse until it has read its roles.
+const DENIED_AFTER: Duration = Duration::from_secs(5);
+/// After this long without the API server, another pod may have a pod's address.
+const STALE_AFTER: Duration = Duration::from_secs(30);
+
+/// The objects of a watch at one time.
+pub(crate) struct Snapshot<K> {
+    pub(crate) objects: Vec<Arc<K>>,
+    pub(crate) health: Health,
+    pub(crate) error: Option<String>,
+}
 
 /// A kind that the controller reads.
 pub(crate) trait Kind: Resource<DynamicType = ()> + Clone + DeserializeOwned {
@@ -40,6 +52,8 @@ pub(crate) trait Kind: Resource<DynamicType = ()> + Clone + DeserializeOwned {
 
 /// The objects of one namespace, or of all.
 pub(crate) struct Watch<K> {
+    /// Empty for all.
+    pub(crate) namespace: String,
     request: Request,
     fields: Option<String>,
     state: Mutex<State<K>>,
@@ -50,6 +64,7 @@ struct State<K> {
     objects: Option<Objects<K>>,
     /// Why `objects` may be stale.
     error: Option<String>,
+    health: Health,
 }
 
 type Objects<K> = BTreeMap<(String, String), Arc<K>>;
@@ -57,19 +72,21 @@ type Objects<K> = BTreeMap<(String, String), Arc<K>>;
 impl<K: Kind> Watch<K> {
     pub(crate) fn new(namespace: Option<&str>, name: Option<&str>) -> Watch<K> {
         Watch {
+            namespace: namespace.unwrap_or_default().to_owned(),
             request: Request::new(K::url_path(&(), namespace)),
             fields: name.map(|name| format!("metadata.name={name}")),
-            state: Mutex::new(State { objects: None, error: None }),
+            state: Mutex::new(State { objects: None, error: None, health: Health::Unread }),
         }
     }
 
-    /// `None` until the first list, and an error while the copy may be stale.
-    pub(crate) fn all(&self) -> Result<Option<Vec<Arc<K>>>, String> {
+    /// `None` until the first list has succeeded or failed.
+    pub(crate) fn snapshot(&self) -> Option<Snapshot<K>> {
         let state = self.state.lock();
-        state
-            .error
-            .clone()
-            .map_or_else(|| Ok(state.objects.as_ref().map(|all| all.values().cloned().collect())), Err)
+        (state.objects.is_some() || state.error.is_some()).then(|| Snapshot {
+            objects: state.objects.iter().flat_map(|all| all.values().cloned()).collect(),
+            health: state.health,
+            error: state.error.clone(),
+        })
     }
 
     pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
@@ -78,13 +95,26 @@ impl<K: Kind> Watch<K> {
 
     /// Notifies `changed` of everything but changes to a status.
     pub(crate) async fn run(&self, api: &Api, changed: &Notify) -> Infallible {
-        let mut backoff = RETRY;
+        let (mut backoff, mut failed_at, mut denied_at) = (RETRY, Instant::now(), None::<Instant>);
         loop {
             let Err(error) = self.list_and_watch(api, changed, &mut backoff).await;
             // An expired resource version is routine.
             if !error.is(StatusCode::GONE) {
-                self.state.lock().error = Some(format!("{}: {error}", K::plural(&())));
-                changed.notify_one();
+                let mut state = self.state.lock();
+                if state.health == Health::Current {
+                    (failed_at, denied_at) = (Instant::now(), None);
+                }
+                let is_denied = error.is(StatusCode::FORBIDDEN) || error.is(StatusCode::NOT_FOUND);
+                denied_at = is_denied.then(|| denied_at.unwrap_or_else(Instant::now));
+                let health = state.health.max(match denied_at {
+                    Some(at) if state.objects.is_none() || at.elapsed() >= DENIED_AFTER => Health::Denied,
+                    _ if failed_at.elapsed() >= STALE_AFTER => Health::Stale,
+                    _ => Health::Failing,
+                });
+                if state.health != health || state.error.is_none() {
+                    (state.health, state.error) = (health, Some(format!("{}: {error}", K::plural(&()))));
+                    changed.notify_one();
+                }
             }
             sleep(backoff.next_delay()).await;
         }
@@ -97,7 +127,7 @@ impl<K: Kind> Watch<K> {
         backoff: &mut Backoff,
     ) -> Result<Infallible, ApiError> {
         let (objects, mut version) = self.list(api).await?;
-        *self.state.lock() = State { objects: Some(objects), error: None };
+        *self.state.lock() = State { objects: Some(objects), error: None, health: Health::Current };
         changed.notify_one();
         loop {
             timeout(MAX_WATCH, self.watch(api, changed, &mut version))
@@ -176,7 +206,7 @@ fn key(object: &impl Kind) -> (String, String) {
 /// Stores an object without its bulky metadata, and returns whether more than its status has changed.
 fn insert<K: Kind>(objects: &mut Objects<K>, mut object: K) -> Result<bool, ApiError> {
     object.meta_mut().managed_fields = None;
-    object.annotations_mut().retain(|name, _| is_relevant_annotation(name));
+    object.annotations_mut().retain(|name, value| is_relevant_annotation(name, value));
     let new = Arc::new(object);
     let is_same = objects.insert(key(&*new), new.clone()).is_some_and(|old| {
         old.has_same_spec(&new) && old.annotations() == new.annotations() && old.meta().uid == new.meta().uid
@@ -197,6 +227,12 @@ impl Kind for Service {
 impl Kind for Ingress {
     fn has_same_spec(&self, other: &Self) -> bool {
         self.spec == other.spec
+    }
+}
+
+impl Kind for EndpointSlice {
+    fn has_same_spec(&self, other: &Self) -> bool {
+        (&self.endpoints, &self.ports, self.labels()) == (&other.endpoints, &other.ports, other.labels())
     }
 }
 

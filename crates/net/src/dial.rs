@@ -73,6 +73,12 @@ fn socket_for(addr: SocketAddr) -> Result<TcpSocket> {
     Ok(socket)
 }
 
+/// Whether a host is `localhost` or a loopback address, which may be in brackets.
+pub fn is_loopback_host(host: &str) -> bool {
+    let ip = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.is_loopback())
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {

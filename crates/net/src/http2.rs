@@ -60,6 +60,8 @@ pub(crate) struct FrameMonitor {
     last_stream: u32,
     /// When the current incomplete header block started.
     block: Option<Instant>,
+    /// The last frame of that block has not started.
+    awaits_continuation: bool,
 }
 
 /// A frame header (RFC 9113, section 4.1).
@@ -82,12 +84,14 @@ impl FrameMonitor {
             open: HashSet::new(),
             last_stream: 0,
             block: None,
+            awaits_continuation: false,
         }
     }
 
     /// Processes bytes received from the client. Returns the kind of flood if a limit is exceeded.
     pub(crate) fn read(&mut self, bytes: &[u8]) -> Result<(), Reason> {
-        let FrameMonitor { inbound, control, resets, open, last_stream, block, .. } = self;
+        let FrameMonitor { inbound, control, resets, open, last_stream, block, awaits_continuation, .. } =
+            self;
         let mut result = Ok(());
         inbound.feed(bytes, |frame| {
             let mut spend = |budget: &mut TokenBucket, reason| {
@@ -104,22 +108,24 @@ impl FrameMonitor {
                     *last_stream = frame.stream;
                     open.insert(frame.stream);
                     control.refill(REQUEST_CREDIT);
-                    *block = (!end_headers).then(Instant::now);
+                    (*block, *awaits_continuation) = (None, !end_headers);
                 }
                 HEADERS => {
-                    *block = (!end_headers).then(Instant::now);
+                    (*block, *awaits_continuation) = (None, !end_headers);
                     spend(control, Reason::ControlFlood);
                 }
                 CONTINUATION => {
-                    if end_headers {
-                        *block = None;
-                    }
+                    *awaits_continuation &= !end_headers;
                     spend(control, Reason::ControlFlood);
                 }
                 RST_STREAM if open.remove(&frame.stream) => spend(resets, Reason::ResetFlood),
                 _ => spend(control, Reason::ControlFlood),
             }
         });
+        // END_HEADERS precedes the payload, which a client can withhold.
+        let is_partial =
+            *awaits_continuation || matches!(inbound.partial_payload(), Some(HEADERS | CONTINUATION));
+        *block = is_partial.then(|| block.unwrap_or_else(Instant::now));
         result
     }
 
@@ -202,6 +208,11 @@ impl FrameScanner {
                 frame(Frame { len, kind, flags, stream: u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]) });
             }
         }
+    }
+
+    /// The type of the frame whose payload is incomplete.
+    fn partial_payload(&self) -> Option<u8> {
+        (self.skip > 0).then_some(self.header[3])
     }
 
     fn at_boundary(&self) -> bool {
@@ -354,7 +365,11 @@ mod tests {
         tokio::time::advance(Duration::from_secs(5)).await;
         monitor.read(&frame(CONTINUATION, 0, 1, b"x")).unwrap();
         assert_eq!(monitor.partial_head_since(), Some(since), "a CONTINUATION does not restart the timeout");
-        monitor.read(&frame(CONTINUATION, END_HEADERS, 1, b"x")).unwrap();
+        monitor.read(&frame(CONTINUATION, END_HEADERS, 1, b"x")[..HEADER_LEN]).unwrap();
+        assert_eq!(monitor.partial_head_since(), Some(since), "the payload is missing");
+        monitor.read(b"x").unwrap();
         assert_eq!(monitor.partial_head_since(), None);
+        monitor.read(&frame(HEADERS, END_HEADERS, 3, b"x")[..HEADER_LEN]).unwrap();
+        assert_eq!(monitor.partial_head_since(), Some(Instant::now()));
     }
 }

@@ -5,7 +5,6 @@
 //! in the URL are sent as basic auth and never appear in an error.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
 use std::time::{Duration, SystemTime};
@@ -187,8 +186,7 @@ fn redirect(attempt: Attempt<'_>) -> Action {
 }
 
 fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    url.host_str().is_some_and(crate::dial::is_loopback_host)
 }
 
 #[cfg(test)]

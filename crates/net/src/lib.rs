@@ -23,6 +23,8 @@ pub mod dial;
 pub mod fd_limit;
 #[cfg(unix)]
 pub mod fork;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod http2;
 #[cfg(feature = "https")]
 pub mod http_client;

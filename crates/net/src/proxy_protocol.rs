@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -92,8 +92,19 @@ impl AcceptedConnection {
     }
 }
 
+/// A stream whose next bytes can be read without consuming them.
+pub(crate) trait Peek: AsyncRead + Unpin {
+    fn peek(&self, buffer: &mut [u8]) -> impl Future<Output = Result<usize>> + Send;
+}
+
+impl Peek for TcpStream {
+    async fn peek(&self, buffer: &mut [u8]) -> Result<usize> {
+        TcpStream::peek(self, buffer).await
+    }
+}
+
 /// Reads exactly one header of either version. Returns `None` if it names no client, as in a health check.
-async fn read(stream: &mut TcpStream) -> Result<Option<SocketAddr>> {
+pub(crate) async fn read(stream: &mut impl Peek) -> Result<Option<SocketAddr>> {
     let mut first = [0; SIGNATURE.len()];
     stream.read_exact(&mut first).await?;
     if first == *SIGNATURE {
@@ -121,6 +132,11 @@ async fn read(stream: &mut TcpStream) -> Result<Option<SocketAddr>> {
     parse_v1(&line).ok_or_else(invalid)
 }
 
+/// A dual-stack load balancer reports IPv4 clients as `::ffff:a.b.c.d`. They get the address of a direct connection.
+fn client_addr(ip: IpAddr, port: u16) -> SocketAddr {
+    SocketAddr::new(ip.to_canonical(), port)
+}
+
 fn invalid() -> Error {
     Error::new(ErrorKind::InvalidData, "missing or invalid PROXY protocol header")
 }
@@ -132,7 +148,7 @@ fn parse_v1(line: &[u8]) -> Option<Option<SocketAddr>> {
     match parts[..] {
         ["UNKNOWN", ..] => Some(None),
         ["TCP4" | "TCP6", client, _, port, _] => {
-            Some(Some(SocketAddr::new(client.parse().ok()?, port.parse().ok()?)))
+            Some(Some(client_addr(client.parse().ok()?, port.parse().ok()?)))
         }
         _ => None,
     }
@@ -144,7 +160,7 @@ fn parse_v2(command: u8, family: u8, payload: &[u8]) -> Result<Option<SocketAddr
         let (ip, port) = (payload.get(..octets)?, payload.get(2 * octets..2 * octets + 2)?);
         let ip =
             <[u8; 4]>::try_from(ip).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
-        Some(SocketAddr::new(ip.ok()?, u16::from_be_bytes([port[0], port[1]])))
+        Some(client_addr(ip.ok()?, u16::from_be_bytes([port[0], port[1]])))
     };
     match (command, family) {
         (0x20, _) => Ok(None),
@@ -234,6 +250,14 @@ mod tests {
         for sent in invalid {
             let (read, _) = read_split(sent, 3).await;
             assert!(read.is_err(), "{}", sent.escape_ascii());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_mapped_address_is_ipv4() {
+        for version in [ProxyProtocol::V1, ProxyProtocol::V2] {
+            let (read, _) = read_split(&version.header("[::ffff:192.0.2.1]:5".parse().ok(), 22), 3).await;
+            assert_eq!(read.unwrap(), "192.0.2.1:5".parse().ok());
         }
     }
 }

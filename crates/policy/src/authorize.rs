@@ -5,7 +5,7 @@ use pingora_http::RequestHeader;
 
 use crate::failure::Failure;
 use crate::resolve::Token;
-use crate::resolve::destination::Destination;
+use crate::resolve::destination::ResolvedEndpoint;
 use crate::state::PolicyState;
 
 /// Checks that a request may be served by `destination`. `state` is `None` if the node has no policies.
@@ -15,7 +15,7 @@ use crate::state::PolicyState;
 pub fn authorize(
     token: &Token,
     state: Option<&PolicyState>,
-    destination: &Destination,
+    destination: &ResolvedEndpoint,
     head: &RequestHeader,
 ) -> Result<(), Failure> {
     // The steps have checked the token wherever it applies.

@@ -10,6 +10,7 @@ use crate::auth::request::{Identity, is_same_header};
 use crate::cors::Cors;
 use crate::head::remove_if;
 use crate::rule::{Decision, Rule};
+use crate::webdav::Selection;
 
 #[derive(Default)]
 pub(crate) struct Effects {
@@ -19,6 +20,8 @@ pub(crate) struct Effects {
     pub(crate) stripped: String,
     /// A route has removed one of them, so they are restored in the response.
     pub(crate) restores_prefix: bool,
+    /// Empty unless the request has a WebDAV `Destination`.
+    pub(crate) selections: Vec<Selection>,
     /// The last endpoint's access rules, or else the client's token, allow the request.
     pub(crate) is_permitted: bool,
     /// A method of `any_of` or a public route admitted the request.

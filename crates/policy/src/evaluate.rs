@@ -14,13 +14,14 @@ use crate::failure::Failure;
 use crate::head::{edit_headers, set_target};
 use crate::matcher::claims::Claims;
 use crate::request::{Assumed, PolicyRequest, Stop};
-use crate::resolve::destination::Destination;
+use crate::resolve::destination::ResolvedEndpoint;
 use crate::route::{Action, Route};
 use crate::rule::{Decision, Rule};
 use crate::set::PolicySet;
 use crate::state::PolicyState;
 use crate::step::{Check, Context, PolicyStep, Visit};
 use crate::steps::{STEPS, Stage};
+use crate::webdav;
 
 /// Who chose an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +50,10 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     ///
     /// # Errors
     /// If a policy denies the request or responds to it.
-    pub async fn start(&mut self, destination: Option<Destination>) -> Result<Option<Destination>, Stop> {
+    pub async fn start(
+        &mut self,
+        destination: Option<ResolvedEndpoint>,
+    ) -> Result<Option<ResolvedEndpoint>, Stop> {
         let head = &self.request.head;
         if self.set.has_logins && head.uri.path().starts_with(piko_login::PATH_PREFIX) {
             let logins =
@@ -75,7 +79,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     ///
     /// # Errors
     /// As [`Evaluation::start`].
-    pub async fn resume(&mut self, mut destination: Destination) -> Result<Destination, Stop> {
+    pub async fn resume(&mut self, mut destination: ResolvedEndpoint) -> Result<ResolvedEndpoint, Stop> {
         if !self.state.covers(&destination.endpoint, self.request.head) {
             self.note_stripped_prefix();
             destination = self.follow(destination, Origin::Plugin).await?;
@@ -87,7 +91,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
 
     /// Whether a plugin's fallback endpoint would serve the request as it is. If so, its policy is queued for
     /// [`PolicyState::enter_fallback`].
-    pub async fn allows_fallback(&mut self, destination: &Destination) -> bool {
+    pub async fn allows_fallback(&mut self, destination: &ResolvedEndpoint) -> bool {
         // Separate, so that the fallback's policy does not affect a request that never gets there.
         let mut state = self.state.for_fallback();
         let next =
@@ -107,9 +111,9 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     /// Passes the steps at each endpoint, until no route forwards the request.
     async fn follow(
         &mut self,
-        mut destination: Destination,
+        mut destination: ResolvedEndpoint,
         mut origin: Origin,
-    ) -> Result<Destination, Stop> {
+    ) -> Result<ResolvedEndpoint, Stop> {
         while let Some(route) = self.pass(&destination, origin).await? {
             (destination, origin) = (self.forward(&route, destination)?, Origin::Route);
         }
@@ -126,7 +130,11 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Passes the steps at one endpoint. Returns the route that forwards the request, which is the most specific entry's.
-    async fn pass(&mut self, destination: &Destination, origin: Origin) -> Result<Option<Arc<Route>>, Stop> {
+    async fn pass(
+        &mut self,
+        destination: &ResolvedEndpoint,
+        origin: Origin,
+    ) -> Result<Option<Arc<Route>>, Stop> {
         let mut entries = self.set.policy_of(destination).entries;
         entries.retain(|matched| matched.entry.has_rules());
         let is_internal = entries.iter().any(|matched| matched.is_exact && matched.entry.internal.is_some());
@@ -174,7 +182,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Whether the operator has let the previous endpoint's clients through to this one.
-    fn inherits(&self, destination: &Destination, origin: Origin, is_internal: bool) -> bool {
+    fn inherits(&self, destination: &ResolvedEndpoint, origin: Origin, is_internal: bool) -> bool {
         let (effects, endpoint) = (&self.state.effects, &destination.endpoint);
         match origin {
             Origin::Client => false,
@@ -188,7 +196,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Prepares the entry's progress for this endpoint, and returns its index.
-    fn visit(&mut self, Matched { entry, is_exact }: Matched<'_>, destination: &Destination) -> usize {
+    fn visit(&mut self, Matched { entry, is_exact }: Matched<'_>, destination: &ResolvedEndpoint) -> usize {
         let visits = &mut self.state.visits;
         let at = visits.iter().position(|(known, _)| Arc::ptr_eq(known, entry)).unwrap_or_else(|| {
             visits.push((entry.clone(), Visit::default()));
@@ -208,7 +216,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         at
     }
 
-    fn forward(&mut self, route: &Route, from: Destination) -> Result<Destination, Failure> {
+    fn forward(&mut self, route: &Route, from: ResolvedEndpoint) -> Result<ResolvedEndpoint, Failure> {
         self.record(&route.rule, Decision::Allowed);
         let Action::Forward { endpoint, strip_prefix } = &route.action else { return Ok(from) };
         let (head, effects) = (&mut *self.request.head, &mut self.state.effects);
@@ -216,6 +224,12 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             let (prefix, rest) = route.strip(&head.uri);
             effects.stripped.push_str(prefix);
             effects.restores_prefix |= !prefix.is_empty();
+            for target in webdav::targets(&head.method, &head.headers) {
+                effects
+                    .selections
+                    .iter()
+                    .try_for_each(|made| made.check(&head.method, &target, &effects.stripped))?;
+            }
             set_target(head, rest.try_into().map_err(|_| Failure::BadRequest)?)?;
             head.insert_header(FORWARDED_PREFIX, &effects.stripped).map_err(|_| Failure::BadRequest)?;
         }
@@ -223,11 +237,11 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let Some(name) = endpoint else { return Ok(from) };
         let target =
             EndpointKey::within(from.endpoint.tenant.as_ref(), name).map_err(|_| Failure::InvalidEndpoint)?;
-        Ok(Destination::named(self.request.endpoints, &target))
+        Ok(ResolvedEndpoint::named(self.request.endpoints, &target))
     }
 
     /// Whether routes would take the request that this preflight announces to an endpoint that has a CORS policy.
-    async fn leads_to_cors(&self, destination: &Destination) -> bool {
+    async fn leads_to_cors(&self, destination: &ResolvedEndpoint) -> bool {
         let (mut head, mut state, claims) =
             (self.request.head.clone(), PolicyState::default(), Claims::new());
         let mut request = PolicyRequest { head: &mut head, ..*self.request };

@@ -33,6 +33,7 @@ mod step;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod webdav;
 
 pub use auth::request::{is_identity_header, remove_identity};
 pub use authorize::authorize;
@@ -50,7 +51,7 @@ pub use matcher::pattern::PatternMap;
 pub use protection::Protection;
 pub use protocols::{PluginHooks, Served};
 pub use request::{PolicyRequest, Stop};
-pub use resolve::destination::{Destination, Endpoints, Liveness, RequestedName};
+pub use resolve::destination::{Endpoints, Liveness, RequestedName, ResolvedEndpoint};
 pub use resolve::domains::{Domains, normal_domain, parse_name, parse_tcp_target};
 pub use resolve::{CustomDomains, RequestHead, Resolution, Selector, Token, resolve};
 pub use rule::Decision;

@@ -15,7 +15,7 @@ use crate::endpoint::{EndpointPolicy, Matched};
 use crate::entry::{DynamicEntry, Entry};
 use crate::matcher::pattern::PatternMap;
 use crate::protocols::{self, PluginHooks, Served};
-use crate::resolve::destination::Destination;
+use crate::resolve::destination::ResolvedEndpoint;
 use crate::resolve::domains::Domains;
 use crate::resolve::{CustomDomains, Selector};
 
@@ -150,7 +150,7 @@ impl PolicySet {
     }
 
     /// The policy that a request for this destination passes.
-    pub(crate) fn policy_of(&self, destination: &Destination) -> EndpointPolicy<'_> {
+    pub(crate) fn policy_of(&self, destination: &ResolvedEndpoint) -> EndpointPolicy<'_> {
         // A wildcard listener's service dispatches on the host, so all spellings are one endpoint.
         self.lookup(&destination.endpoint, destination.is_under_wildcard())
     }

@@ -16,7 +16,7 @@ use crate::evaluate::Evaluation;
 use crate::failure::Failure;
 use crate::head::edit_headers;
 use crate::request::{Assumed, PolicyRequest, Stop};
-use crate::resolve::destination::{Destination, Endpoints};
+use crate::resolve::destination::{Endpoints, ResolvedEndpoint};
 use crate::resolve::domains::{parse_name, parse_tcp_target};
 use crate::resolve::{CustomDomains, RequestHead, Selector, Token, resolve};
 use crate::set::PolicySet;
@@ -98,9 +98,9 @@ pub struct Simulated {
     /// The client could send a token.
     pub takes_token: bool,
     /// The endpoint that the client asks for.
-    pub requested: Option<Destination>,
+    pub requested: Option<ResolvedEndpoint>,
     /// Where an allowed request goes.
-    pub destination: Option<Destination>,
+    pub destination: Option<ResolvedEndpoint>,
     /// The address that the client names behind the endpoint.
     pub addr: Option<DestinationAddr>,
     /// The node's error, unless the request is allowed or a policy responds to it.
@@ -263,7 +263,7 @@ fn with_tenant(claims: &Map<String, Value>, tenant: Option<&TenantId>) -> Map<St
     claims
 }
 
-fn verdict(result: &Result<Destination, Stop>, head: &RequestHeader, state: PolicyState) -> Verdict {
+fn verdict(result: &Result<ResolvedEndpoint, Stop>, head: &RequestHeader, state: PolicyState) -> Verdict {
     let mut verdict = Verdict {
         allowed: result.is_ok(),
         rule: state.effects.rule.map(|(rule, _)| rule.to_string()),

@@ -17,7 +17,7 @@ use crate::body::Body;
 use crate::config::EndpointConfig;
 use crate::effects::Effects;
 use crate::request::{Assumed, PolicyRequest, Stop};
-use crate::resolve::destination::Destination;
+use crate::resolve::destination::ResolvedEndpoint;
 use crate::route::Route;
 use crate::rule::{Decision, Rule};
 
@@ -97,7 +97,7 @@ pub(crate) struct Source<'a> {
 /// A request at one endpoint.
 pub(crate) struct Context<'a> {
     pub(crate) request: &'a PolicyRequest<'a>,
-    pub(crate) destination: &'a Destination,
+    pub(crate) destination: &'a ResolvedEndpoint,
     pub(crate) effects: &'a mut Effects,
     pub(crate) logins: Option<&'a Logins>,
     pub(crate) decisions: &'a IntCounterVec,

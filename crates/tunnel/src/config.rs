@@ -36,6 +36,9 @@ pub struct TunnelConfig {
     pub ping_timeout: HumanDuration,
     /// A suspended tunnel keeps its open streams until it has been silent for this long. 0: close it at once.
     pub session_timeout: HumanDuration,
+    /// Continue a tunnel's open streams on a new connection if its own breaks. Both ends must enable it. Each keeps
+    /// up to `connection_window` of sent data until it is acknowledged.
+    pub resume: bool,
     /// TCP congestion control for what this end sends, on Linux: `auto` (BBR if the kernel allows it),
     /// `system`, or the name of an algorithm.
     pub congestion_control: String,
@@ -50,6 +53,7 @@ impl Default for TunnelConfig {
             ping_interval: HumanDuration::secs(DEFAULT_PING_INTERVAL.as_secs()),
             ping_timeout: HumanDuration::secs(5),
             session_timeout: HumanDuration::secs(120),
+            resume: true,
             congestion_control: "auto".into(),
         }
     }

@@ -67,6 +67,9 @@ pub struct ListenerDetails {
     /// The node's timeout for response headers, in milliseconds, if it has one.
     #[serde(skip_serializing_if = "is_default")]
     pub timeout_ms: Option<u64>,
+    /// Before a refusal: a host under the node's domains, and the only endpoint that can serve it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_endpoint: Option<(String, String)>,
 }
 
 /// Fields with their default are omitted, so that messages without them stay as in earlier versions.
@@ -217,7 +220,7 @@ pub enum Message {
         /// The listener ID from [`Message::Listen`].
         id: u64,
     },
-    /// Node: more about the listener of the next [`Message::Listening`].
+    /// Node: more about the listener of the next [`Message::Listening`] or [`Message::Refused`].
     Details(Box<ListenerDetails>),
     /// A message type from a later version. Ignored.
     #[serde(other)]

@@ -7,6 +7,8 @@ use piko_wire::{EndpointId, framing, headers};
 
 use crate::control::{Lines, Message};
 use crate::handshake::{self, Upgrade};
+pub use crate::io::fuzz::websocket_fragments;
+pub use crate::resume::simulation::{resume_cuts, resume_records};
 
 /// An endpoint name parses, unchanged, if and only if it is at most 128 bytes of unreserved characters with an optional
 /// `*.` prefix.
@@ -144,5 +146,15 @@ mod tests {
     #[test]
     fn any_control_lines() {
         run("control_lines", super::control_lines);
+    }
+
+    #[test]
+    fn any_resume_records() {
+        run("resume_records", super::resume_records);
+    }
+
+    #[test]
+    fn any_resume_cuts() {
+        run("resume_cuts", super::resume_cuts);
     }
 }

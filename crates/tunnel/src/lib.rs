@@ -11,6 +11,7 @@
 //! - [`stream`]: the receiving and sending halves of a stream, response timeouts and failure classes.
 //! - [`flow`]: window and frame sizing, and the memory budget that keeps a stalled stream from blocking others.
 //! - [`liveness`]: failure detection by PING.
+//! - [`resume`]: the layer that carries a session over to a new connection.
 //! - [`io`]: write batching, the poll budget and the WebSocket transport.
 //! - [`shutdown`]: which streams a process without a replacement waits for.
 //! - [`limits`]: protocol limits and their reasons.
@@ -30,6 +31,7 @@ pub mod handshake;
 pub mod io;
 pub mod limits;
 pub mod liveness;
+pub mod resume;
 pub mod session;
 mod settings;
 pub mod shutdown;

@@ -87,3 +87,20 @@ pub const MAX_PING_INTERVAL: Duration = Duration::from_secs(600);
 pub const TRANSFER: u32 = 64 << 10;
 /// Maximum bulk lanes per tunnel or peer link. With CUBIC, eight connections fill 10 Mbit/s at 60 ms and 2 % loss.
 pub const MAX_BULK_LANES: usize = 8;
+/// Bytes in all replay buffers of a node or agent. `tunnel.connection_window` limits each. A full one blocks its sender.
+pub const REPLAY_BUDGET: usize = 512 << 20;
+/// Bytes that a replay buffer may hold beyond that budget, so that every tunnel makes progress.
+pub const MIN_REPLAY: usize = 64 << 10;
+/// Bytes in all replay buffers above which they copy every chunk. A reference keeps its whole read buffer alive, which
+/// the budget does not count.
+pub const MAX_SHARED_REPLAY: usize = 16 << 20;
+/// Received bytes whose acknowledgment is worth a write of its own.
+pub const ACK_AFTER: u64 = 1 << 20;
+/// Received bytes that are acknowledged along with other data. An idle tunnel's replay buffer stays near this size.
+pub const ACK_WITH_DATA_AFTER: u64 = 64;
+/// With open streams, the agent of a resumable tunnel pings this many times per interval. A NAT may reset only the
+/// node's side, and the agent has to notice while the node still waits.
+pub const PINGS_WITH_STREAMS: u32 = 4;
+/// How long a node waits after a reset or an end of file, beyond the time between those PINGs: 10 s in all by default.
+/// It covers a PING timeout and a handshake, or a load balancer's restart. A killed agent's streams hang this long.
+pub const RESUME_TIMEOUT: Duration = Duration::from_millis(7_500);

@@ -8,6 +8,7 @@ use piko_net::multiplexed::{self, ShortQueue};
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 
+use crate::resume::ReplayBudget;
 use crate::{TunnelConfig, limits};
 
 /// Flow control and liveness settings of a tunnel. Each end uses its own values; they need not match.
@@ -26,6 +27,10 @@ pub struct Settings {
     pub ping_timeout: Duration,
     /// A suspended tunnel is closed after this much silence.
     pub session_timeout: Duration,
+    /// Whether an agent's tunnels may be resumed.
+    pub resume: bool,
+    /// Bounds the replay buffers of all tunnels that share these settings.
+    pub replay: Arc<ReplayBudget>,
     /// The value of `tunnel.congestion_control`.
     pub congestion_control: Arc<str>,
     /// Counts the stalled streams evicted on all tunnels that share these settings.
@@ -80,6 +85,8 @@ impl From<&TunnelConfig> for Settings {
             ping_interval: config.ping_interval.into(),
             ping_timeout: config.ping_timeout.into(),
             session_timeout: config.session_timeout.into(),
+            resume: config.resume && !config.session_timeout.get().is_zero(),
+            replay: Arc::default(),
             congestion_control: config.congestion_control.as_str().into(),
             stalled: Arc::default(),
             moved: Arc::default(),

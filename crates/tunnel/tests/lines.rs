@@ -245,3 +245,16 @@ async fn a_movable_body_is_held_to_its_length() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn old_data_does_not_satisfy_a_probe() {
+    let line = Line::new(1 << 20);
+    let mut tunnel = Tunnel::open(&line).await;
+    let [_up, (mut sender, mut receiver)] = tunnel.stream(None).await;
+    let state = tunnel.opener.windows().line();
+    sender.data(Bytes::from_static(b"old"), false).await.unwrap();
+    state.probe(SECOND);
+    receiver.data().await.unwrap().unwrap();
+    line.interrupt();
+    timeout(2 * SECOND, state.until_suspended(true)).await.unwrap();
+}

@@ -204,6 +204,9 @@ async fn stalled_streams_time_out_but_idle_ones_do_not() {
     let reset = timeout(Duration::from_secs(1), poll_fn(|cx| stream.poll_reset(cx))).await;
     assert_eq!(reset.unwrap().unwrap(), Reason::CANCEL);
     let _ = timeout(Duration::from_millis(1), bytes.data()).await;
+    served[2].0.send_data(vec![0; 5].into(), false).unwrap();
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(events.data().await.unwrap().unwrap().len(), 5, "the wait for data is no stall");
 }
 
 /// By default, h2 counts in-flight frames for reset streams as errors and closes the connection after 1,024.

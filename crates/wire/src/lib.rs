@@ -34,7 +34,7 @@ mod route;
 mod test_headers;
 mod text;
 
-pub use destination::{DestinationAddr, DestinationHost, DestinationList, InvalidDestination};
+pub use destination::{DestinationAddr, DestinationHost, DestinationList, InvalidDestination, MAX_LABEL};
 pub use endpoint::{EndpointId, InvalidEndpoint, MAX_ENDPOINT_LEN};
 pub use key::{EndpointKey, InvalidTenant, LISTENER, RouteKey, TENANT_ID, TenantId};
 pub use node::{InvalidNode, NodeId};

@@ -7,7 +7,7 @@ use h2::Reason;
 use h2::server::SendResponse;
 use http::{Method, Request};
 use piko_service::client::connect::Connect;
-use piko_service::client::error::{Failure, NoResponse, classify_connect, reply};
+use piko_service::client::error::{AgentFailure, NoResponse, classify_connect, reply};
 use piko_service::client::pool::{IdleLimits, Pool};
 use piko_service::client::request::ServiceRequest;
 use piko_service::limits::{CONNECT_TIMEOUT, MAX_ACTIVE_STREAMS};
@@ -57,7 +57,7 @@ impl Adapter {
             match served {
                 Ok(()) | Err(NoResponse::ClientGone) => {}
                 // The agent has received nothing, so the node may retry.
-                Err(NoResponse::Failed(Failure::Refused)) => respond.send_reset(Reason::REFUSED_STREAM),
+                Err(NoResponse::Failed(AgentFailure::Refused)) => respond.send_reset(Reason::REFUSED_STREAM),
                 Err(NoResponse::Failed(failure)) => {
                     reply(&mut respond, &method, (grpc.as_ref(), request_id.as_ref()), failure);
                 }
@@ -88,7 +88,7 @@ impl Adapter {
         respond: &mut SendResponse<Bytes>,
     ) -> Result<(), NoResponse> {
         if tcp::is_udp_flow(&request) {
-            return Err(Failure::NotTcp.into());
+            return Err(AgentFailure::NotTcp.into());
         }
         let connecting = async { (self.connect)().await.map_err(|e| classify_connect(&e)) };
         let service_io = tcp::connect(connecting, CONNECT_TIMEOUT, respond).await?;

@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, head
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
 use percent_encoding::percent_decode_str;
+use piko_auth::Revocation;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::info;
@@ -109,7 +110,17 @@ async fn read(resource: &Resource, state: &State) -> AdminResponse {
     };
     let response = match resource {
         Resource::Document | Resource::Export => {
-            let render = if matches!(resource, Resource::Export) { dynamic::export } else { dynamic::render };
+            let revoked = matches!(resource, Resource::Export).then(|| state.revocations.local.current());
+            let render = move |document: &Document| {
+                let Some(revoked) = &revoked else { return dynamic::render(document) };
+                let (mut export, mut list) =
+                    (dynamic::export(document), revoked.entries().collect::<Vec<_>>());
+                list.sort_unstable_by_key(|&entry| (&entry.value, entry.kind, &entry.tenant));
+                if !list.is_empty() {
+                    export["revocations"] = serde_json::json!(list);
+                }
+                export
+            };
             let (_guard, document) = (state.query_lock.lock().await, document.clone());
             let rendered = spawn_blocking(move || json(&render(&document))).await;
             rendered.unwrap_or_else(|e| error(StatusCode::INTERNAL_SERVER_ERROR, "internal", &e.to_string()))
@@ -137,8 +148,8 @@ async fn write(
     let dry_run = is_dry_run(request.uri().query())
         .map_err(|message| error(StatusCode::BAD_REQUEST, "bad_query", &message))?;
     let (head, body) = request.into_parts();
-    let edits = match (&resource, &head.method) {
-        (Resource::Entry(key), &Method::DELETE) => [(key.clone(), None)].into(),
+    let (edits, revocations) = match (&resource, &head.method) {
+        (Resource::Entry(key), &Method::DELETE) => (Edits::from([(key.clone(), None)]), Vec::new()),
         _ => read_edits(resource.clone(), body).await.map_err(refusal)?,
     };
     let edit = |document: &Document| {
@@ -157,7 +168,16 @@ async fn write(
         }
         Ok(edits)
     };
-    let written = dynamic.write(edit, dry_run).await.map_err(refusal)?;
+    let (count, mut warnings) = (revocations.len(), Vec::new());
+    if count > 0 && !dry_run {
+        // Revocations cannot be undone, so check the entries first. They take effect before the keys do.
+        dynamic.write(edit, true).await.map_err(refusal)?;
+        info!(count, "revocations restored by admin command");
+        warnings = state.revocations.restore(revocations).await.map_err(|e| refusal(WriteError::Store(e)))?;
+    }
+    let mut written = dynamic.write(edit, dry_run).await.map_err(refusal)?;
+    written.warnings.extend(warnings);
+    written.revocations = (count > 0).then_some(count);
     if !dry_run && !written.changes.is_empty() {
         announce(&written, &head.headers, &state).await;
     }
@@ -178,8 +198,8 @@ fn is_dry_run(query: Option<&str>) -> Result<bool, String> {
     Ok(dry_run)
 }
 
-async fn read_edits(resource: Resource, body: Incoming) -> Result<Edits, WriteError> {
-    let invalid = |message| WriteError::Invalid(vec![EntryError { message, closed: true }]);
+async fn read_edits(resource: Resource, body: Incoming) -> Result<(Edits, Vec<Revocation>), WriteError> {
+    let invalid = |message| WriteError::Invalid(vec![EntryError::new(message)]);
     let limit = if matches!(resource, Resource::Document) { MAX_DOCUMENT_BYTES } else { MAX_ENTRY_BYTES };
     let too_large =
         || WriteError::TooLarge(format!("the body is larger than the limit of {} KiB", limit >> 10));
@@ -192,8 +212,8 @@ async fn read_edits(resource: Resource, body: Incoming) -> Result<Edits, WriteEr
         _ => return Err(invalid("the body is incomplete".into())),
     };
     let parsed = spawn_blocking(move || match resource {
-        Resource::Document | Resource::Export => dynamic::parse_document(&body),
-        Resource::Entry(key) => dynamic::parse_entry(&key, &body),
+        Resource::Document | Resource::Export => dynamic::parse_export(&body),
+        Resource::Entry(key) => dynamic::parse_entry(&key, &body).map(|edits| (edits, Vec::new())),
     });
     parsed.await.map_err(|e| invalid(e.to_string()))?.map_err(invalid)
 }
@@ -259,7 +279,7 @@ fn refusal(reason: WriteError) -> AdminResponse {
             lines.extend(
                 (errors.len() > MAX_LISTED).then(|| format!("and {} more", errors.len() - MAX_LISTED)),
             );
-            match errors.iter().any(|error| error.closed) {
+            match errors.iter().any(|error| !error.is_in_file) {
                 true => error(StatusCode::UNPROCESSABLE_ENTITY, "configuration_refused", &lines.join("\n")),
                 false => error(StatusCode::CONFLICT, "defined_in_file", &lines.join("\n")),
             }

@@ -7,6 +7,8 @@
 
 mod balancer;
 mod driver;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod gossip;
 mod initial_sync;
 mod join;

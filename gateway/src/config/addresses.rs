@@ -31,16 +31,10 @@ impl Addresses {
     pub(crate) fn new(proxy: &ProxyConfig) -> Addresses {
         let domain =
             |(id, tenant): (TenantId, &ProxyTenantConfig)| Some((id, tenant.domains.first()?.clone()));
-        let bound = || {
-            let scheme = if proxy.has_tls() { "https" } else { "http" };
-            let port = Some(proxy.bind_addr.socket().port()).filter(|port| *port != 0);
-            let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-            PublicUrl::parse(&format!("{scheme}://localhost{port}")).ok().flatten()
-        };
         Addresses {
             public: proxy.public(),
             domains: proxy.tenants().filter_map(domain).collect(),
-            template: proxy.public().or_else(bound),
+            template: proxy.public().or_else(|| proxy.bound_url("localhost")),
             orders_each_name: proxy.acme.is_enabled() && proxy.acme.dns_command.is_empty(),
             has_certificate_files: proxy.tls.cert.is_some() || !proxy.certificates.is_empty(),
             agent_host: proxy.agent_host.clone(),
@@ -57,7 +51,7 @@ impl Addresses {
             return None;
         }
         let ip = host.parse::<IpAddr>().ok();
-        let is_local = host.eq_ignore_ascii_case("localhost") || ip.is_some_and(|ip| ip.is_loopback());
+        let is_local = piko_net::dial::is_loopback_host(host);
         let authority = match (bound.ip(), ip) {
             (own, _) if is_local && (own.is_unspecified() || own == IpAddr::from([127, 0, 0, 1])) => {
                 format!("*.localhost:{}", bound.port())

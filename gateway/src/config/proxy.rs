@@ -67,8 +67,8 @@ pub struct ProxyConfig {
     /// `destinations`. Such a host then never selects an endpoint named `3000--box`.
     pub port_hosts: bool,
     /// Public URL of this port, which agents display: `https://*.example.com`, where `*` is the endpoint (see
-    /// `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port, using `https` if
-    /// this port has a certificate. Without either setting, agents display no URL.
+    /// `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port (except under
+    /// `localhost`), using `https` if this port has a certificate.
     pub public_url: String,
     /// How long a request waits for an upstream if its endpoint has just lost its last one, or if the node has not
     /// joined the cluster yet. 0: do not wait.
@@ -303,13 +303,18 @@ impl ProxyConfig {
         self.acme.validate(self.redirect_bind_addr.is_some())
     }
 
-    /// The public URL of this port. A URL derived from `domains` has no port, because the load balancer's is unknown.
-    pub(crate) fn public(&self) -> Option<PublicUrl> {
+    /// The URL of `host` on this port. Only a local one has the port's number, because a load balancer's is unknown.
+    pub(super) fn bound_url(&self, host: &str) -> Option<PublicUrl> {
         let scheme = if self.has_tls() { "https" } else { "http" };
-        let by_domain = || {
-            let domain = normal_domain(self.domains.first()?);
-            PublicUrl::parse(&format!("{scheme}://*.{domain}")).ok().flatten()
-        };
+        let port = Some(self.bind_addr.socket().port())
+            .filter(|port| *port != 0 && host.rsplit('.').next() == Some("localhost"));
+        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+        PublicUrl::parse(&format!("{scheme}://{host}{port}")).ok().flatten()
+    }
+
+    /// The public URL of this port.
+    pub(crate) fn public(&self) -> Option<PublicUrl> {
+        let by_domain = || self.bound_url(&format!("*.{}", normal_domain(self.domains.first()?)));
         // Validation has already rejected an invalid URL.
         PublicUrl::parse(&self.public_url).ok().flatten().or_else(by_domain)
     }

@@ -1,13 +1,10 @@
 //! Public URLs of endpoints (`proxy.public_url`), which are sent to agents for display.
 
 use piko_units::Invalid;
-use piko_wire::EndpointKey;
+use piko_wire::{EndpointKey, MAX_LABEL};
 use url::{Host, Url};
 
 use piko_policy::normal_domain;
-
-/// Maximum length of a DNS label (RFC 1035, section 2.3.4).
-const MAX_LABEL: usize = 63;
 
 /// A parsed `proxy.public_url`.
 #[derive(Debug, Clone)]

@@ -15,7 +15,7 @@ use pingora_error::{Error, ErrorType, Result};
 use pingora_http::ResponseHeader;
 use tokio::time::{sleep, timeout};
 
-use super::exchange::{self, BodyChunk, Exchange, MAX_DRAIN};
+use super::exchange::{self, BodyChunk, ClientExchange, MAX_DRAIN};
 use piko_policy::Failure;
 
 /// Maximum unread body of an HTTP/2 stream, in bytes, that is drained rather than reset.
@@ -27,7 +27,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client side of one request. Unlike the session it can be shared, so both directions run concurrently.
 pub(crate) struct Client {
-    exchange: Arc<dyn Exchange>,
+    exchange: Arc<dyn ClientExchange>,
 }
 
 impl Client {
@@ -83,7 +83,7 @@ impl Client {
         poll_fn(|cx| self.exchange.poll_disconnect(cx)).await.into_down()
     }
 
-    /// See [`Exchange::poll_peek`]. Cancel safe.
+    /// See [`ClientExchange::poll_peek`]. Cancel safe.
     pub(crate) async fn peek(&self, offset: usize) -> Result<Bytes> {
         poll_fn(|cx| self.exchange.poll_peek(cx, offset)).await.map_err(|e| e.into_down())
     }

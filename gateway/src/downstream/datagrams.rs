@@ -13,7 +13,7 @@ use pingora_http::ResponseHeader;
 use tokio::net::UdpSocket;
 use tokio::sync::Notify;
 
-use super::exchange::{BodyChunk, Exchange, ExchangeStats};
+use super::exchange::{BodyChunk, ClientExchange, ExchangeStats};
 
 /// Bytes that a flow may have waiting for the tunnel. Further datagrams are dropped.
 const MAX_QUEUED: usize = 128 << 10;
@@ -113,7 +113,7 @@ fn next_datagram(frames: &mut BytesMut) -> Option<BytesMut> {
     Some(frames.split_to(length))
 }
 
-impl Exchange for Datagrams {
+impl ClientExchange for Datagrams {
     fn stats(&self) -> &ExchangeStats {
         &self.stats
     }

@@ -60,7 +60,7 @@ impl ExchangeStats {
 }
 
 /// Shared by Pingora's session and the forwarding code that copies the bodies.
-pub(crate) trait Exchange: Send + Sync + 'static {
+pub(crate) trait ClientExchange: Send + Sync + 'static {
     fn stats(&self) -> &ExchangeStats;
 
     /// The final response head, once it has been sent.
@@ -96,7 +96,7 @@ pub(crate) trait Exchange: Send + Sync + 'static {
     /// Queues a final or informational (RFC 9110, section 15.2) response head. `end` means that no body follows.
     fn send_head(&self, head: ResponseHeader, end: bool) -> Result<()>;
 
-    /// Queues a response body chunk. Call [`Exchange::poll_flush`] before the next one, unless [`Exchange::has_room`].
+    /// Queues a response body chunk. Call [`ClientExchange::poll_flush`] before the next one, unless [`ClientExchange::has_room`].
     fn queue(&self, data: Bytes, end: bool) -> Result<()>;
 
     /// Whether another chunk can be batched into the pending write.
@@ -129,12 +129,12 @@ pub(crate) trait Exchange: Send + Sync + 'static {
 /// The request extension that [`super::session::new`] attaches to a head.
 #[derive(Clone)]
 pub(super) struct Attached {
-    pub(super) exchange: Arc<dyn Exchange>,
+    pub(super) exchange: Arc<dyn ClientExchange>,
     pub(super) tls: Option<Arc<TlsInfo>>,
 }
 
 /// The exchange of a request.
-pub(crate) fn of(head: &RequestHeader) -> Option<Arc<dyn Exchange>> {
+pub(crate) fn of(head: &RequestHeader) -> Option<Arc<dyn ClientExchange>> {
     Some(head.extensions.get::<Attached>()?.exchange.clone())
 }
 

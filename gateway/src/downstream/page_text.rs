@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 
 use http::StatusCode;
-use piko_wire::failure::Failure as AgentFailure;
+use piko_wire::failure::AgentFailure;
 
 const TEMPLATE: &str = include_str!("page.html");
 const RETRY: &str =

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use piko_wire::failure::{Failure as AgentFailure, LOGIN_REQUIRED};
+use piko_wire::failure::{AgentFailure, LOGIN_REQUIRED};
 use piko_wire::{grpc, headers};
 use pingora_error::Result;
 use pingora_http::ResponseHeader;

@@ -15,7 +15,7 @@ use piko_wire::EndpointKey;
 use pingora_error::{Error, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 
-use super::exchange::{BodyChunk, Exchange, ExchangeStats};
+use super::exchange::{BodyChunk, ClientExchange, ExchangeStats};
 use super::h1::exchange::Http1;
 
 /// Request extension: the port or the server name selected this endpoint, and the client cannot send a token.
@@ -53,7 +53,7 @@ impl RawTcp {
     }
 }
 
-impl Exchange for RawTcp {
+impl ClientExchange for RawTcp {
     fn stats(&self) -> &ExchangeStats {
         self.inner.stats()
     }

@@ -1,4 +1,4 @@
-//! Custom Pingora session over an [`Exchange`], for the lifecycle and filters.
+//! Custom Pingora session over an [`ClientExchange`], for the lifecycle and filters.
 //!
 //! Forwarded bodies bypass the session. The forwarding code gets the exchange from the request head's extensions.
 
@@ -22,13 +22,13 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use tokio::time::timeout;
 
 use super::conn::ConnInfo;
-use super::exchange::{Attached, BodyChunk, Exchange};
+use super::exchange::{Attached, BodyChunk, ClientExchange};
 use piko_policy::Failure;
 
 /// The session of one client request.
 pub(crate) struct ClientSession {
     head: RequestHeader,
-    exchange: Arc<dyn Exchange>,
+    exchange: Arc<dyn ClientExchange>,
     digest: Arc<Digest>,
     read_timeout: Option<Duration>,
     write_timeout: Option<Duration>,
@@ -44,7 +44,7 @@ pub(crate) struct HeadFailure(pub(crate) Failure);
 pub(crate) fn new(
     mut head: RequestHeader,
     refused: Option<Failure>,
-    exchange: Arc<dyn Exchange>,
+    exchange: Arc<dyn ClientExchange>,
     conn: &ConnInfo,
 ) -> ServerSession {
     let extensions = head.extensions_mut();

@@ -19,6 +19,8 @@ const MAX_TOMBSTONES: usize = if cfg!(test) { 4 } else { 10_000 };
 
 const ENDPOINTS: &str = "endpoints/";
 const TENANTS: &str = "tenants/";
+/// The tombstone of a deleted tenant's domain. No ID has a slash, and 0.4.0 keeps it like any other.
+const FORMER_DOMAINS: &str = "tenants//";
 
 /// `endpoints/NAME` or `tenants/ID`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -91,6 +93,22 @@ impl Document {
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&EntryKey, &Arc<str>)> {
         self.records.iter().filter_map(|(key, record)| Some((key, record.json.as_ref()?)))
+    }
+
+    /// The domains of deleted tenants. Only a store records them.
+    pub(crate) fn former_domains(&self) -> impl Iterator<Item = &str> {
+        self.records
+            .range(EntryKey(FORMER_DOMAINS.into())..)
+            .map_while(|(key, _)| key.0.strip_prefix(FORMER_DOMAINS))
+    }
+
+    /// Adds to the latest write.
+    pub(super) fn with_former_domains(mut self, domains: impl IntoIterator<Item = String>) -> Document {
+        for domain in domains {
+            let tombstone = Record { revision: self.revision, json: None };
+            self.records.insert(EntryKey([FORMER_DOMAINS, &domain].concat().into()), tombstone);
+        }
+        self
     }
 
     /// Adds the deletion of every entry that `edits` does not name.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use piko_auth::AuthConfig;
+use piko_auth::{AuthConfig, Revocation};
 use piko_config::Fragment;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -40,7 +40,20 @@ pub(super) struct AgentSettings {
 /// # Errors
 /// If anything outside an entry is wrong. A misspelled or empty section would otherwise delete its entries.
 pub(crate) fn parse_document(text: &[u8]) -> Result<Edits, String> {
-    let root = DOCUMENT.parse(text)?;
+    split(DOCUMENT.parse(text)?, text)
+}
+
+/// Like [`parse_document`], for one that may have the `revocations` of an export.
+pub(crate) fn parse_export(text: &[u8]) -> Result<(Edits, Vec<Revocation>), String> {
+    let mut root = DOCUMENT.parse(text)?;
+    let list = root.as_object_mut().and_then(|root| root.remove("revocations")).unwrap_or(json!([]));
+    let list = serde_json::from_value::<Vec<Revocation>>(list)
+        .ok()
+        .filter(|list| list.iter().all(Revocation::is_valid));
+    Ok((split(root, text)?, list.ok_or("revocations: expected the list that `piko export` wrote")?))
+}
+
+fn split(root: Value, text: &[u8]) -> Result<Edits, String> {
     let mut root = section(Some(root), "the document")?;
     let mut proxy = section(root.remove("proxy"), "proxy")?;
     let mut upstream = section(root.remove("upstream"), "upstream")?;

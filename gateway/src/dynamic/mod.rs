@@ -20,7 +20,7 @@ mod write;
 pub(crate) use compile::{EntryError, MAX_ENTRY_BYTES, Overlay, UNKNOWN_KEY};
 pub(crate) use copy::LocalCopy;
 pub(crate) use document::{Document, Edits, EntryKey, MAX_DOCUMENT_BYTES, Record};
-pub(crate) use format::{export, keep_other_sections, parse_document, parse_entry, render};
+pub(crate) use format::{export, keep_other_sections, parse_document, parse_entry, parse_export, render};
 pub use offline::CompiledDocument;
 pub(crate) use redaction::{KeyChange, diff, redacted, restore_secrets};
 pub(crate) use service::{Dynamic, DynamicParts, Publisher};

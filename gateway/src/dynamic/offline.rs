@@ -6,7 +6,7 @@ use piko_policy::PolicyLoader;
 use piko_units::Invalid;
 
 use super::url::UrlSource;
-use super::{Document, Overlay, parse_document};
+use super::{Document, Overlay, parse_document, parse_export};
 use crate::config::Config;
 
 /// A document as a node with a given file would apply it.
@@ -25,7 +25,8 @@ impl CompiledDocument {
     /// # Errors
     /// If a node would refuse the whole document.
     pub fn parse(file: &Config, text: &[u8]) -> Result<CompiledDocument, String> {
-        let document = Document::default().edit(parse_document(text)?)?;
+        let edits = if file.dynamic.store { parse_export(text)?.0 } else { parse_document(text)? };
+        let document = Document::default().edit(edits)?;
         CompiledDocument::new(file, Arc::new(document.unwrap_or_default()))
     }
 

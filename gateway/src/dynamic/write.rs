@@ -1,10 +1,11 @@
 //! A write through the configuration API: checked against the latest document, stored, and applied on every node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use piko_policy::normal_domain;
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -38,7 +39,10 @@ pub(crate) struct Written {
     dry_run: bool,
     pub(crate) changes: Vec<Change>,
     weakened_guards: Vec<WeakenedGuard>,
-    warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+    /// The number in a restored export.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) revocations: Option<usize>,
     /// The entries that the write names, whether or not they change.
     #[serde(skip)]
     keys: Vec<EntryKey>,
@@ -102,15 +106,18 @@ impl Dynamic {
         let (running, current) = (self.overlay(), copy.document.clone().unwrap_or_default());
         let mut edits = edit(&current)?;
         restore_secrets(&mut edits, &current)
-            .map_err(|message| WriteError::Invalid(vec![EntryError { message, closed: true }]))?;
+            .map_err(|message| WriteError::Invalid(vec![EntryError::new(message)]))?;
         check_no_inheritance(&current, &edits)?;
         let (mut changes, mut weakened_guards, mut document) = (Vec::new(), Vec::new(), current.clone());
         let keys: Vec<_> = edits.keys().cloned().collect();
         let mut warnings = None;
-        if let Some(next) = current.edit(edits).map_err(WriteError::TooLarge)?.map(Arc::new) {
+        let former = former_domains(&running, &edits);
+        if let Some(next) = current.edit(edits).map_err(WriteError::TooLarge)? {
+            let next = Arc::new(next.with_former_domains(former));
             let overlay = self.compile(next.clone()).await.map_err(WriteError::Store)?;
             changes = describe(&current, &next);
             check_no_new_errors(&running, &overlay, &changes)?;
+            self.check_no_contested_claims(&overlay, &changes)?;
             weakened_guards = overlay.weakened_since(&running);
             warnings = Some([overlay.warnings(keys.iter()), self.side_effects(&running, &overlay)].concat());
             if !dry_run {
@@ -129,7 +136,37 @@ impl Dynamic {
         let error = result.err().or_else(|| peers::first_error(&self.port_errors(), &keys));
         let own = (!dry_run).then(|| NodeResult::new(self.parts.peers.table.local_id(), error));
         let (revision, nodes) = (document.revision.to_string(), own.into_iter().collect());
-        Ok(Some(Written { revision, dry_run, changes, weakened_guards, warnings, keys, nodes, document }))
+        Ok(Some(Written {
+            revision,
+            dry_run,
+            changes,
+            weakened_guards,
+            warnings,
+            revocations: None,
+            keys,
+            nodes,
+            document,
+        }))
+    }
+
+    /// An entry takes nothing from another tenant's agent, unless the write deletes that tenant.
+    fn check_no_contested_claims(&self, next: &Overlay, changes: &[Change]) -> Result<(), WriteError> {
+        let deleted: BTreeSet<_> =
+            changes.iter().filter(|change| change.action == "deleted").map(|change| &change.entry).collect();
+        let mut contested = self.parts.reservations.table().contested_by(&next.hosts);
+        contested.retain(|_, owner| {
+            owner.tenant.as_ref().is_none_or(|id| !deleted.contains(&EntryKey::tenant(id.as_str())))
+        });
+        if contested.is_empty() || deleted.len() == changes.len() {
+            return Ok(());
+        }
+        let errors = contested.into_iter().map(|(resource, owner)| {
+            EntryError::new(format!(
+                "{resource} is claimed by an agent of {owner}; to take it, first add it to the entry \
+                 endpoints/{owner}, and remove it there in this write; or revoke the agent's token and wait 5 minutes"
+            ))
+        });
+        Err(WriteError::Invalid(errors.collect()))
     }
 
     /// The entries that a deletion closes, copied keys, and the addresses that agents lose.
@@ -183,6 +220,15 @@ impl Dynamic {
     }
 }
 
+/// The domains of the tenants that `edits` deletes. Without `proxy.domains`, they would fall to the default tenant.
+fn former_domains(running: &Overlay, edits: &Edits) -> Vec<String> {
+    let proxy = &running.config.proxy;
+    let deleted =
+        edits.iter().filter(|(key, json)| key.is_tenant() && json.is_none() && proxy.domains.is_empty());
+    let tenants = deleted.filter_map(|(key, _)| proxy.tenants.get(key.name()));
+    tenants.flat_map(|tenant| &tenant.domains).map(|domain| normal_domain(domain)).collect()
+}
+
 fn describe(current: &Document, next: &Document) -> Vec<Change> {
     let changes = next.differences(current).filter_map(|(key, after, before)| {
         let [before, after] = [before, after].map(|record| record?.json.as_deref());
@@ -207,10 +253,14 @@ fn check_no_inheritance(current: &Document, edits: &Edits) -> Result<(), WriteEr
         .collect();
     let left = current.records.iter().take_while(|_| !deleted_at.is_empty()).filter_map(|(key, record)| {
         let id = key.name().split_once('/')?.0;
-        let is_left = record.revision < *deleted_at.get(id)? && record.json.as_deref()? != "{}" && !edits.contains_key(key);
-        is_left.then(|| EntryError {
-            message: format!("{key} is left from the deleted tenant {id}; delete it first, or apply it together with the tenant"),
-            closed: true,
+        let is_left = record.revision < *deleted_at.get(id)?
+            && record.json.as_deref()? != "{}"
+            && !edits.contains_key(key);
+        is_left.then(|| {
+            EntryError::new(format!(
+                "{key} is left from the deleted tenant {id}; delete it first, or apply it together with \
+                 the tenant"
+            ))
         })
     });
     let left: Vec<_> = left.collect();
@@ -224,7 +274,6 @@ fn check_no_new_errors(running: &Overlay, next: &Overlay, changes: &[Change]) ->
     }
     let is_written = |key| changes.binary_search_by(|change| change.entry.cmp(key)).is_ok();
     let new = next.errors.iter().filter(|(key, _)| is_written(*key) || !running.errors.contains_key(*key));
-    let new: Vec<_> =
-        new.map(|(_, error)| EntryError { closed: !error.is_in_file(), ..error.clone() }).collect();
+    let new: Vec<_> = new.map(|(_, error)| error.clone()).collect();
     if new.is_empty() { Ok(()) } else { Err(WriteError::Invalid(new)) }
 }

@@ -34,7 +34,7 @@ const MAX_REJECTIONS: u32 = 3;
 const MAX_RESPONSE: usize = 64 << 10;
 
 /// A loaded webhook configuration.
-pub(super) struct Destination {
+pub(super) struct WebhookTarget {
     pub(super) uri: Uri,
     /// Names the webhook in logs and metrics. Any other part of the URL may be a credential.
     pub(super) host: String,
@@ -85,9 +85,9 @@ impl DeliveryError {
     }
 }
 
-impl Destination {
+impl WebhookTarget {
     /// An error starts with the key, relative to the webhook.
-    pub(super) fn load(config: &WebhookConfig) -> Result<Destination, String> {
+    pub(super) fn load(config: &WebhookConfig) -> Result<WebhookTarget, String> {
         let uri = config.uri().map_err(|message| format!("url: {message}"))?;
         let port = uri.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
         let host = format!("{}{port}", uri.host().unwrap_or_default());
@@ -95,7 +95,7 @@ impl Destination {
         let tls = LiveClientTls::load(&config.tls).map_err(|error| format!("tls: {error}"))?;
         let limits = Limits { timeout: config.timeout.get(), max_body: MAX_RESPONSE };
         let client = HttpClient::new(tls, limits).without_redirects();
-        Ok(Destination {
+        Ok(WebhookTarget {
             uri,
             host,
             types: config.types.clone(),
@@ -146,7 +146,7 @@ fn signature(key: &hmac::Key, id: &str, timestamp: u64, body: &str) -> String {
 /// Delivers the events of one queue in order.
 pub(super) struct Worker {
     /// Loaded for each attempt, so that a retry uses a reloaded secret.
-    pub(super) destination: Arc<ArcSwap<Destination>>,
+    pub(super) destination: Arc<ArcSwap<WebhookTarget>>,
     pub(super) metrics: EventMetrics,
 }
 

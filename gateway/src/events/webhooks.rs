@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::warn;
 
-use super::delivery::{Destination, Queued, Worker};
+use super::delivery::{Queued, WebhookTarget, Worker};
 use super::record::Record;
 use crate::config::{EventType, EventsConfig};
 use crate::metrics::EventMetrics;
@@ -28,14 +28,14 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Webhooks whose files have been read, so that applying them cannot fail.
-pub(crate) struct PreparedWebhooks(Vec<Destination>);
+pub(crate) struct PreparedWebhooks(Vec<WebhookTarget>);
 
 impl PreparedWebhooks {
     /// Reads secrets and TLS files. An error names the configuration key.
     pub(crate) fn load(config: &EventsConfig) -> Result<PreparedWebhooks, String> {
         let mut destinations = Vec::new();
         for (i, webhook) in config.webhooks.iter().enumerate() {
-            destinations.push(Destination::load(webhook).map_err(|e| format!("events.webhooks[{i}].{e}"))?);
+            destinations.push(WebhookTarget::load(webhook).map_err(|e| format!("events.webhooks[{i}].{e}"))?);
         }
         Ok(PreparedWebhooks(destinations))
     }
@@ -49,7 +49,7 @@ pub(super) struct Webhooks {
 }
 
 struct Webhook {
-    destination: Arc<ArcSwap<Destination>>,
+    destination: Arc<ArcSwap<WebhookTarget>>,
     shards: Vec<mpsc::Sender<Queued>>,
     /// Whether the last event was dropped, so that a run of drops is logged once.
     is_overflowing: bool,
@@ -60,7 +60,7 @@ struct Webhook {
 /// The events that a webhook has not received, in order.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Undelivered {
-    /// The [`Destination::id`].
+    /// The [`WebhookTarget::id`].
     pub(super) webhook: String,
     pub(super) records: Vec<Arc<Record>>,
 }
@@ -87,7 +87,7 @@ impl Webhooks {
         }
     }
 
-    fn start(&self, destination: Arc<ArcSwap<Destination>>) -> Webhook {
+    fn start(&self, destination: Arc<ArcSwap<WebhookTarget>>) -> Webhook {
         let stop = CancellationToken::new();
         let (mut shards, mut workers) = (Vec::new(), Vec::new());
         for _ in 0..SHARDS {

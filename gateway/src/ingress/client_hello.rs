@@ -56,7 +56,7 @@ pub(super) async fn peek(stream: &TcpStream) -> Option<ClientHello> {
 
 /// The first handshake message, which may span records (RFC 8446, section 5.1).
 #[derive(Default)]
-struct Message {
+pub(super) struct Message {
     bytes: Vec<u8>,
     /// How much of the connection has been read, so that a slow client's bytes are not read again.
     consumed: usize,
@@ -65,7 +65,7 @@ struct Message {
 
 impl Message {
     /// Takes everything received so far. Returns false once the message is complete, or cannot be a ClientHello.
-    fn needs_more(&mut self, received: &[u8]) -> bool {
+    pub(super) fn needs_more(&mut self, received: &[u8]) -> bool {
         while !self.is_complete() {
             let new = received.get(self.consumed..).unwrap_or_default();
             match *new {
@@ -92,7 +92,7 @@ impl Message {
     }
 
     /// Reads the extensions that have arrived in full (RFC 8446, section 4.1.2).
-    fn parse(&self) -> Option<ClientHello> {
+    pub(super) fn parse(&self) -> Option<ClientHello> {
         let mut hello = Fields(self.bytes.strip_prefix(&[CLIENT_HELLO])?).partial_vector(3)?;
         // The version and random, then the session ID, cipher suites and compression methods.
         hello.take(34)?;

@@ -2,7 +2,7 @@
 //!
 //! Built directly on h2, because Pingora's HTTP/2 session forwards neither request trailers nor informational
 //! responses, and its accept loop cannot send a reason for closing. Both directions of a stream go through one
-//! [`crate::downstream::exchange::Exchange`].
+//! [`crate::downstream::exchange::ClientExchange`].
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -30,7 +30,7 @@ use crate::downstream::h2::unread::UnreadBodies;
 
 use crate::downstream::conn;
 use crate::downstream::conn::LingeringConnection;
-use crate::downstream::exchange::Exchange as _;
+use crate::downstream::exchange::ClientExchange as _;
 use crate::downstream::head::parse;
 use crate::downstream::session;
 use crate::proxy::worker::WorkerProxy;

@@ -3,6 +3,8 @@
 mod app;
 mod client_hello;
 mod descriptors;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod h1;
 mod h2;
 mod http;

@@ -27,7 +27,7 @@ impl UpstreamMetrics {
             handshakes: counters(
                 r,
                 "piko_upstream_handshakes_total",
-                "Tunnel handshakes; `result` is `accepted` or an error code",
+                "Tunnel handshakes; `result` is `accepted`, `resumed`, `relayed` (resumed for another node) or an error code",
                 &["result"],
             ),
             ejections: counters(
@@ -42,6 +42,10 @@ impl UpstreamMetrics {
     /// Counts an accepted handshake.
     pub(crate) fn handshake_accepted(&self) {
         self.handshakes.with_label_values(&["accepted"]).inc();
+    }
+
+    pub(crate) fn handshake_resumed(&self, is_relayed: bool) {
+        self.handshakes.with_label_values(&[if is_relayed { "relayed" } else { "resumed" }]).inc();
     }
 
     /// Counts a rejected handshake by its error code.

@@ -29,7 +29,7 @@ use crate::runtime::tls::{Acceptor, NodeTls};
 use crate::runtime::watchdog::{Heartbeat, Watchdog};
 use crate::runtime::workers::Workers;
 use crate::snapshot::Current;
-use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort, replaced};
+use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort, replaced, serve_relayed};
 
 /// The router and its sources of upstreams.
 pub(super) struct Routing {
@@ -123,7 +123,11 @@ impl Shared {
         handover: Handover,
     ) -> std::io::Result<PeerPort> {
         let snapshot = self.snapshot.clone();
+        let (tunnels, current) = (state.tunnels.clone(), self.snapshot.clone());
         let parts = PeerParts {
+            resume_handler: Arc::new(move |incoming| {
+                Box::pin(serve_relayed(incoming, tunnels.clone(), current.clone()))
+            }),
             last_hop: Arc::new(move || {
                 let snapshot = snapshot.load();
                 LastHop {

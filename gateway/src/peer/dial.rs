@@ -99,37 +99,32 @@ impl Dialer {
         let mut warned = false;
         // Shared by all connections to the node, because a decrease would look like a counter reset.
         let byte_counters = Arc::default();
-        while !cancel.is_cancelled() {
-            let attempt = async {
-                match self.connector.connect(&node, &byte_counters).await {
-                    Ok(connection) => {
-                        backoff.reset();
-                        let ended = self.serve(&node, connection, &lanes, &cancel).await;
-                        // A clean close needs no warning: a peer that shuts down closes this port before gossip
-                        // announces it.
-                        warned = matches!(ended, SessionError::Closed);
-                        match ended {
-                            SessionError::Closed => info!(node.id = %node.id, "peer closed its link"),
-                            ended => warn!(node.id = %node.id, reason = %ended, "peer link lost"),
-                        }
-                    }
-                    // Warn once per node: it appears active, so its requests would otherwise fail without explanation.
-                    Err(e) if !warned => {
-                        warned = true;
-                        warn!(node.id = %node.id, peer.addr = %node.peer_addr, error = %e, "failed to link to peer; retrying");
-                    }
-                    Err(e) => {
-                        debug!(node.id = %node.id, peer.addr = %node.peer_addr, error = %e, "failed to link to peer");
+        // An open link is never dropped here: `serve` sees the cancellation itself, and keeps its streams.
+        while let Some(dialed) =
+            cancel.run_until_cancelled(self.connector.connect(&node, &byte_counters)).await
+        {
+            match dialed {
+                Ok(connection) => {
+                    backoff.reset();
+                    let ended = self.serve(&node, connection, &lanes, &cancel).await;
+                    // A clean close needs no warning: a peer that shuts down closes this port before gossip
+                    // announces it.
+                    warned = matches!(ended, SessionError::Closed);
+                    match ended {
+                        SessionError::Closed => info!(node.id = %node.id, "peer closed its link"),
+                        ended => warn!(node.id = %node.id, reason = %ended, "peer link lost"),
                     }
                 }
-                sleep(backoff.pause()).await;
-            };
-            tokio::select! {
-                // First, so that an open link sees the cancellation and keeps its streams.
-                biased;
-                () = attempt => {}
-                () = cancel.cancelled() => {}
+                // Warn once per node: it appears active, so its requests would otherwise fail without explanation.
+                Err(e) if !warned => {
+                    warned = true;
+                    warn!(node.id = %node.id, peer.addr = %node.peer_addr, error = %e, "failed to link to peer; retrying");
+                }
+                Err(e) => {
+                    debug!(node.id = %node.id, peer.addr = %node.peer_addr, error = %e, "failed to link to peer");
+                }
             }
+            cancel.run_until_cancelled(sleep(backoff.pause())).await;
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A node keeps one link to every active node. A link is the same h2 session as a tunnel, dialed to the peer port, and
 //! encrypted and authenticated with the cluster secret. A request that crosses it is not routed again, except on an
-//! explicit detour.
+//! explicit detour, or once if its agent has just left and its body cannot be replayed.
 
 mod attempt;
 mod connect;

@@ -31,7 +31,9 @@ const LINK_WAIT: Duration = Duration::from_secs(1);
 /// The maximum response size. The metrics and status of a busy node are far smaller.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// The path prefix of queries. Client traffic may use any path, but always carries the listener header.
-const PREFIX: &str = "/piko/v1/node";
+pub(crate) const PREFIX: &str = "/piko/v1/node";
+/// This stream is no query: it carries the connection of a resumed tunnel.
+pub(crate) const RESUME_PATH: &str = "/resume";
 const PING_PATH: &str = "/health";
 
 /// Why a query failed.

@@ -31,6 +31,9 @@ use crate::route::transport::{RequestSender, StreamError, Transport};
 use crate::route::{Criteria, InFlight, RemoteRetry, Router, fits_retry_buffer};
 use piko_policy::{AsSent, Failure, ListenerGuard};
 
+/// In [`headers::FINAL_ATTEMPT`]: a node without an upstream has passed the request on, which happens at most once.
+const PASSED_ON: &str = "2";
+
 /// A relayed stream in the retry loop.
 struct Relay<'a> {
     router: &'a Router,
@@ -73,9 +76,14 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         return respond.send_reset(Reason::PROTOCOL_ERROR);
     };
     // The agent has no use for the affinity key. Nodes of earlier releases send only the NTLM connection.
-    let key = head.headers.remove(headers::AFFINITY).and_then(|key| Key::read(&key));
+    let affinity = head.headers.remove(headers::AFFINITY);
+    let key = affinity.as_ref().and_then(Key::read);
     let key = key.or_else(|| head.headers.get(headers::CLIENT).map(|name| Key::of(name.as_bytes())));
     let bodiless = body.is_end_stream() || wants_byte_stream(&head);
+    let may_pass_on = !bodiless
+        && destination.is_none()
+        && !fits_retry_buffer(&head.headers)
+        && head.headers.get(headers::FINAL_ATTEMPT).is_none_or(|value| value != PASSED_ON);
     let mut relay = Relay {
         router,
         last_hop,
@@ -90,9 +98,20 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         body: Some(body),
         attempts: Attempts::default(),
     };
-    if let Err(Some(reason)) = dispatch(&mut relay).await {
-        relay.respond.send_reset(reason);
+    let Err(Some(mut reason)) = dispatch(&mut relay).await else { return };
+    // The agent has just moved to another node, and the sender no longer has the body for a retry.
+    if may_pass_on
+        && relay.attempts.count == 0
+        && let Some((node, mut head)) = router.moved_to(route).zip(relay.head.take())
+    {
+        head.headers.insert(headers::FINAL_ATTEMPT, http::HeaderValue::from_static(PASSED_ON));
+        head.headers.extend(affinity.map(|key| (headers::AFFINITY, key)));
+        match Box::pin(detour(router, &node, route, (head, &mut relay.body), relay.respond, windows)).await {
+            Ok(()) => return,
+            Err(last) => reason = last,
+        }
     }
+    relay.respond.send_reset(reason);
 }
 
 impl Dispatch for Relay<'_> {

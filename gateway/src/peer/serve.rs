@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use piko_net::limiter::ConnState;
 use piko_net::tls::first_byte;
 use piko_net::{AcceptedConnection, Port, Reason};
@@ -11,7 +12,7 @@ use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::io::{BoxIo, socket};
-use piko_tunnel::session::agent::AgentSession;
+use piko_tunnel::session::agent::{AgentSession, Incoming};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -35,6 +36,9 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for aborted tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Takes over a stream that carries a resumed tunnel.
+type ResumeHandler = Arc<dyn Fn(Incoming) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// A running peer port. Everything it started ends with [`PeerPort::stop`].
 pub(crate) struct PeerPort {
     port: Port,
@@ -50,6 +54,7 @@ struct Shared {
     last_hop: Arc<dyn Fn() -> LastHop + Send + Sync>,
     traces: Traces,
     query_handler: QueryHandler,
+    resume_handler: ResumeHandler,
     /// Limits concurrent queries to [`MAX_QUERIES`].
     query_permits: Arc<Semaphore>,
     link_auth: LinkAuth,
@@ -66,6 +71,7 @@ pub(crate) struct PeerParts {
     pub(crate) traces: Traces,
     /// Handles queries about this node.
     pub(crate) query_handler: QueryHandler,
+    pub(crate) resume_handler: ResumeHandler,
     pub(crate) link_auth: LinkAuth,
     pub(crate) settings: Settings,
 }
@@ -78,7 +84,8 @@ impl PeerPort {
         parts: PeerParts,
         workers: Arc<Workers>,
     ) -> std::io::Result<PeerPort> {
-        let PeerParts { router, last_hop, traces, query_handler, link_auth, settings } = parts;
+        let PeerParts { router, last_hop, traces, query_handler, resume_handler, link_auth, settings } =
+            parts;
         let peer = PeerPort {
             port,
             leaving: CancellationToken::new(),
@@ -90,6 +97,7 @@ impl PeerPort {
             last_hop,
             traces,
             query_handler,
+            resume_handler,
             query_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
             link_auth,
             settings,
@@ -164,6 +172,11 @@ async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
             }
         };
         match incoming {
+            Some(Ok(incoming)) if query::query_path(&incoming.request) == Some(query::RESUME_PATH) => {
+                shared
+                    .tasks
+                    .spawn(shared.abort.clone().run_until_cancelled_owned((shared.resume_handler)(incoming)));
+            }
             Some(Ok(incoming)) if query::query_path(&incoming.request).is_some() => {
                 let (query_handler, abort) = (shared.query_handler.clone(), shared.abort.clone());
                 let permits = shared.query_permits.clone();

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use piko_auth::Claims;
 use piko_body::BodyStream;
-use piko_policy::{AsSent, Destination, Token};
+use piko_policy::{AsSent, ResolvedEndpoint, Token};
 use piko_wire::{RouteId, TenantId};
 
 /// What policies and plugins may still change.
 pub(super) struct Pending {
     pub(super) token: Token,
     /// `None` if the request names no endpoint, which a plugin may then choose.
-    pub(super) destination: Option<Destination>,
+    pub(super) destination: Option<ResolvedEndpoint>,
     /// The request body, if a plugin has read or edited it.
     pub(super) body: Option<Box<BodyStream>>,
     pub(super) fallbacks: Fallbacks,
@@ -21,7 +21,7 @@ pub(super) struct Pending {
 /// Endpoints to try after the current one fails.
 #[derive(Default)]
 pub(super) struct Fallbacks {
-    pub(super) destinations: VecDeque<Destination>,
+    pub(super) destinations: VecDeque<ResolvedEndpoint>,
     /// A request that is not idempotent may be sent again.
     pub(super) any_method: bool,
 }

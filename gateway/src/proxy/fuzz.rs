@@ -6,6 +6,7 @@ use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
 use piko_wire::headers;
 
+pub use super::forward::fuzz::websocket_frames;
 use super::forward::headers::upstream_request;
 use crate::config::TrustedProxies;
 use crate::downstream::h1;
@@ -13,7 +14,7 @@ use crate::downstream::head::forwarded::ClientInfo;
 use crate::downstream::head::parse::{ParsedHead, Upgrade};
 
 /// Takes a raw request head. If our parser accepts it, httparse must accept it too and end it at the same byte.
-pub(crate) fn client_head(input: &[u8]) {
+pub fn client_head(input: &[u8]) {
     let Some((mut head, len)) = h1::fuzz::head(input) else { return };
     let empty_lines = input.chunks(2).take_while(|line| line == b"\r\n").count();
     let begin = 2 * empty_lines;
@@ -82,7 +83,7 @@ pub(crate) fn client_head(input: &[u8]) {
 }
 
 /// Takes a chunked body and any following bytes. The result must not depend on read boundaries.
-pub(crate) fn client_body(input: &[u8]) {
+pub fn client_body(input: &[u8]) {
     let whole = h1::fuzz::body(input, input.len().max(1));
     for step in [1, 2, 3, 7, 64] {
         assert_eq!(h1::fuzz::body(input, step), whole, "read by {step}");

@@ -87,7 +87,7 @@ impl Gateway {
         let version = self.snapshot.guards.tenants.version(tenant);
         tokio::select! {
             biased;
-            () = self.revocations.revoked(claims, tenant, Holder::Client) => Err(Denied::Revoked),
+            () = self.revocations.revoked(claims, tenant, Some(Holder::Client)) => Err(Denied::Revoked),
             () = version.withdrawn(&self.current, claims, tenant, Holder::Client) => Err(Denied::Invalid),
             result = work => Ok(result),
         }

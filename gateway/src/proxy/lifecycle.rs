@@ -18,7 +18,7 @@ use http::{StatusCode, header};
 use piko_policy::Stop;
 use piko_policy::head::edit_headers;
 use piko_tunnel::boxed::boxed;
-use piko_wire::failure::{Failure as AgentFailure, LOGIN_REQUIRED};
+use piko_wire::failure::{AgentFailure, LOGIN_REQUIRED};
 use piko_wire::{Protocol, headers};
 use pingora_core::upstreams::peer::HttpPeer;
 use pingora_error::{Error, Result};

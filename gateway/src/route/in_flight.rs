@@ -61,7 +61,7 @@ struct Local {
 
 impl InFlight {
     /// A request to another node, or through its link to the node `through`.
-    pub(super) fn remote(target: Arc<Target>, load: Load, through: Option<Arc<RemoteNode>>) -> InFlight {
+    pub(crate) fn remote(target: Arc<Target>, load: Load, through: Option<Arc<RemoteNode>>) -> InFlight {
         let mut in_flight = InFlight::enter(target, load, None);
         in_flight.through = through;
         in_flight

@@ -61,6 +61,16 @@ impl Links {
         Some((link.target.clone(), link.is_good()))
     }
 
+    /// The nodes that have a live link.
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        self.live.read().values().map(|link| link.node.id.clone()).collect()
+    }
+
+    /// Whether the node belongs to the cluster, with or without a link.
+    pub(crate) fn is_member(&self, id: &NodeId) -> bool {
+        self.table.knows(id)
+    }
+
     /// Subscribes to a counter that increments on each change.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()

@@ -305,8 +305,20 @@ impl Router {
         criteria: Criteria<'_>,
         remote_retry: RemoteRetry,
     ) -> Option<InFlight> {
-        let give_up = || self.table.remote(route).is_some() || self.is_full(route, criteria.excluded);
+        // A load balancer cuts all of an agent's tunnels at once, so the other nodes' entries may be as stale as this
+        // node's, and the sender may no longer have the body.
+        let may_resume = || !criteria.repeatable && self.registry.disconnected.within(route, self.grace);
+        let give_up =
+            || self.table.remote(route).is_some() && !may_resume() || self.is_full(route, criteria.excluded);
         self.pick_or_wait(route, false, || self.pick_local(route, criteria, remote_retry), give_up).await
+    }
+
+    /// A node that serves the route, if this one has no listener for it.
+    pub(crate) fn moved_to(&self, route: &RouteId) -> Option<NodeId> {
+        let remote = self.table.remote(route).filter(|_| self.registry.lookup(route).is_none())?;
+        let healthy =
+            remote.iter().filter(|peer| peer.listed.good() > 0 && self.links.good(&peer.node).is_some());
+        healthy.min_by_key(|peer| peer.listed.priority).map(|peer| peer.node.id.clone())
     }
 
     /// The direct link to a node, for forwarding a stream on a detour.

@@ -45,9 +45,13 @@ impl Recent {
 
     /// Whether the endpoint had an upstream within [`RETENTION`].
     pub(super) fn contains(&self, route: &RouteId) -> bool {
+        self.within(route, RETENTION)
+    }
+
+    pub(super) fn within(&self, route: &RouteId, time: Duration) -> bool {
         let now = self.now();
         let seen = self.seen.read();
-        seen.get(route).is_some_and(|at| now - at.load(Relaxed).min(now) < RETENTION.as_millis() as u64)
+        seen.get(route).is_some_and(|at| now - at.load(Relaxed).min(now) < time.as_millis() as u64)
     }
 
     fn now(&self) -> u64 {

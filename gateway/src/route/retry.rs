@@ -6,7 +6,7 @@
 use crate::route::transport::{StreamError, StreamErrorKind};
 use http::HeaderMap;
 use piko_policy::Failure;
-use piko_wire::failure::Failure as AgentFailure;
+use piko_wire::failure::AgentFailure;
 use piko_wire::{DestinationAddr, headers};
 
 /// Maximum attempts per request, including the first. When a node is killed, its link, a detour to it and the last

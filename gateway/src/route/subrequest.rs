@@ -16,7 +16,7 @@ use super::{Criteria, InFlight, Kind, Router};
 use crate::route::transport::{RequestSender, ResponseHead, StreamError, Transport, is_graceful_end};
 use futures_util::future::BoxFuture;
 use piko_cluster::Names;
-use piko_policy::{AsSent, Destination, Endpoints, Failure, Liveness};
+use piko_policy::{AsSent, Endpoints, Failure, Liveness, ResolvedEndpoint};
 
 struct Subrequest<'a> {
     router: &'a Router,
@@ -36,7 +36,7 @@ pub(crate) async fn send(
     request: Request<Bytes>,
     max_body: usize,
 ) -> Result<Response<Bytes>, SendError> {
-    let route = RouteId::new(Destination::named(router, endpoint).listener(), Protocol::Http);
+    let route = RouteId::new(ResolvedEndpoint::named(router, endpoint).listener(), Protocol::Http);
     let (mut head, body) = request.into_parts();
     // The caller may have copied the client's headers.
     piko_login::strip_cookies(&mut head.headers);

@@ -238,7 +238,11 @@ impl Target {
 
     /// Whether the target accepts new requests, capacity aside.
     pub(crate) fn accepts(&self) -> bool {
-        !self.leaving.load(Relaxed) && !self.line().is_suspended()
+        !self.is_leaving() && !self.line().is_suspended()
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving.load(Relaxed)
     }
 
     /// The state of the primary lane.

@@ -100,8 +100,9 @@ fn start_one(index: usize) -> std::io::Result<(Handle, oneshot::Sender<()>)> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
-    use std::sync::atomic::AtomicBool;
-    use std::time::{Duration, Instant};
+    use std::sync::mpsc;
+
+    use piko_test_support::{DEADLINE, eventually};
 
     use super::*;
     use crate::runtime::watchdog::Watchdog;
@@ -112,33 +113,28 @@ mod tests {
         let watchdog = Watchdog::new(workers.heartbeats().to_vec());
         let watching = tokio::spawn(watchdog.clone().watch());
         assert_eq!(watchdog.stuck(), [""; 0]);
-        let (release, started) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-        let (spin, begun) = (release.clone(), started.clone());
-        workers.next().spawn(async move {
-            begun.store(true, Relaxed);
-            while !spin.load(Relaxed) {
-                std::hint::spin_loop();
-            }
-        });
-        let soon = Instant::now() + Duration::from_secs(30);
-        while watchdog.stuck() != ["worker 0"] {
-            assert!(Instant::now() < soon, "stuck: {:?}", watchdog.stuck());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        assert!(started.load(Relaxed));
+        let release = block(workers.next()).await;
+        eventually("the stall is reported", || async { (watchdog.stuck() == ["worker 0"]).then_some(()) })
+            .await;
         for _ in 0..4 {
             assert_eq!(workers.next().id(), workers.handles[1].id());
         }
-        release.store(true, Relaxed);
-        while !watchdog.stuck().is_empty() {
-            assert!(Instant::now() < soon, "recovery not detected");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        drop(release);
+        eventually("the worker recovers", || async { watchdog.stuck().is_empty().then_some(()) }).await;
         watching.abort();
-        // Dropping the workers must not wait for a blocked thread.
-        workers.next().spawn(async { std::thread::sleep(Duration::from_secs(3)) });
-        let dropped = Instant::now();
+        let release = block(workers.next()).await;
         drop(workers);
-        assert!(dropped.elapsed() < Duration::from_secs(2));
+        assert!(release.send(()).is_ok(), "dropping the workers waited for a blocked thread");
+    }
+
+    /// Blocks a worker's thread until the sender is used or dropped.
+    async fn block(worker: &Handle) -> mpsc::Sender<()> {
+        let ((release, released), (start, started)) = (mpsc::channel::<()>(), oneshot::channel::<()>());
+        worker.spawn(async move {
+            start.send(()).unwrap();
+            let _ = released.recv_timeout(DEADLINE);
+        });
+        started.await.unwrap();
+        release
     }
 }

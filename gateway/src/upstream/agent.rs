@@ -1,10 +1,11 @@
 //! An authenticated agent, for the lifetime of one of its tunnels.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use piko_tunnel::agent_info::AgentInfo;
+use piko_tunnel::resume::ResumeHandle;
 
 use super::grant::Grant;
 use super::lanes::BundleName;
@@ -24,6 +25,11 @@ pub(crate) struct Agent {
     pub(super) bundle: BundleName,
     pub(super) traffic: Arc<Traffic>,
     pub(super) connected_at: SystemTime,
+    pub(super) can_resume: bool,
+    /// See `Grant::instance`.
+    pub(super) instance: Option<[u8; 16]>,
+    /// The secret of its ticket, and the stream that this resumes.
+    pub(super) resumption: OnceLock<([u8; 16], ResumeHandle)>,
 }
 
 impl Agent {
@@ -38,7 +44,14 @@ impl Agent {
             bundle: BundleName::random(),
             traffic: Arc::default(),
             connected_at: SystemTime::now(),
+            can_resume: false,
+            instance: None,
+            resumption: OnceLock::new(),
         }
+    }
+
+    pub(super) fn resume_handle(&self) -> Option<&ResumeHandle> {
+        self.resumption.get().map(|(_, handle)| handle)
     }
 
     pub(super) fn kind(&self) -> Kind {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, header};
 use piko_auth::{AdmittedRequest, Claims, Denied, Guard};
+use piko_tunnel::resume::handshake::INSTANCE;
 use piko_wire::{EndpointKey, TENANT_ID, TenantId};
+use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -80,6 +82,29 @@ impl Grant {
     /// The claims of the current token, or `None` on an open port.
     pub(super) fn claims(&self) -> Option<Arc<Claims>> {
         self.token.as_ref().map(|token| token.borrow().claims.clone())
+    }
+
+    /// A digest of the tenant and the subject, the same on every node.
+    pub(super) fn principal(&self) -> String {
+        let claims = self.claims();
+        let subject = claims.as_ref().map(|claims| [claims.json().get("sub")]);
+        hex::encode(Sha256::digest(
+            serde_json::json!([self.tenant.as_ref().map(TenantId::as_str), subject]).to_string(),
+        ))
+    }
+
+    /// The name that the agent keeps across restarts, scoped so that nobody else can claim it.
+    pub(super) fn instance(&self, handshake: &HeaderMap) -> Option<[u8; 16]> {
+        let name = handshake.get(INSTANCE)?;
+        Sha256::new().chain_update(self.principal()).chain_update(name).finalize().first_chunk().copied()
+    }
+
+    /// Waits until the handshake's token is revoked.
+    pub(super) async fn revoked(&self, revocations: &Revocations) {
+        match self.claims() {
+            Some(claims) => revocations.revoked(&claims, self.tenant.as_ref(), None).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Whether the agent may listen on this endpoint.
@@ -158,7 +183,7 @@ impl Grant {
                 () = token.tenant_version.withdrawn(snapshot, &token.claims, tenant, Holder::Agent) => {
                     TokenEnd::TenantGone
                 }
-                () = revocations.revoked(&token.claims, tenant, Holder::Agent) => TokenEnd::Revoked,
+                () = revocations.revoked(&token.claims, tenant, Some(Holder::Agent)) => TokenEnd::Revoked,
                 () = expiry(&token, &leave) => TokenEnd::Expired,
             };
             self.end.get_or_init(|| end);

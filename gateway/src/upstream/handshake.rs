@@ -28,10 +28,20 @@ impl Rejection {
 
 /// Verifies the agent's token, unless the node is draining.
 pub(super) async fn authenticate(headers: &HeaderMap, shared: &Shared) -> Result<Grant, Rejection> {
+    refuse_if_draining(shared)?;
+    verify(headers, shared).await
+}
+
+pub(super) fn refuse_if_draining(shared: &Shared) -> Result<(), Rejection> {
     if shared.options.tunnels.draining().borrow().is_some() {
         let message = "this node is shutting down or drained";
         return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message));
     }
+    Ok(())
+}
+
+/// Verifies the agent's token.
+pub(super) async fn verify(headers: &HeaderMap, shared: &Shared) -> Result<Grant, Rejection> {
     let mut snapshot = shared.snapshot.load_full();
     // The tenant's key may be in the document. A 401 would make the agent give up.
     if snapshot.overlay.is_waiting() {

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use hex::FromHex;
 use http::{HeaderMap, HeaderValue};
@@ -13,7 +14,9 @@ use parking_lot::Mutex;
 use piko_tunnel::Settings;
 use piko_tunnel::handshake::{BULK, BUNDLE};
 use piko_tunnel::io::BoxIo;
+use piko_tunnel::resume::ResumeHandle;
 use piko_tunnel::session::node;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
@@ -23,6 +26,9 @@ use crate::metrics::Metrics;
 use crate::route::lane;
 use crate::route::target::Target;
 use crate::runtime::workers;
+
+/// An agent resumes a tunnel and reports it as suspended at the same time. The report may arrive this much later.
+const STALE_REPORT: Duration = Duration::from_secs(2);
 
 /// The bundles of all connected agents, by name.
 #[derive(Default)]
@@ -40,6 +46,7 @@ pub(super) struct Bundle {
     lanes: TaskTracker,
     /// The lane that holds this handle is for transfers.
     is_bulk: bool,
+    resumed_at: Option<Instant>,
 }
 
 /// Keeps a bundle registered while it has a connection.
@@ -107,6 +114,7 @@ impl Bundles {
             aborted,
             lanes: TaskTracker::new(),
             is_bulk: false,
+            resumed_at: None,
         };
         self.0.lock().insert(name, bundle);
         Open { bundles: self, name, ended }
@@ -114,6 +122,21 @@ impl Bundles {
 
     pub(super) fn target(&self, name: BundleName) -> Option<Arc<Target>> {
         self.0.lock().get(&name)?.target.upgrade()
+    }
+
+    pub(super) fn mark_resumed(&self, name: BundleName) {
+        if let Some(bundle) = self.0.lock().get_mut(&name) {
+            bundle.resumed_at = Some(Instant::now());
+        }
+    }
+
+    /// Suspends a tunnel on its agent's report. If it works after all, it is back within a round trip.
+    pub(super) fn suspend(&self, name: BundleName) {
+        let bundle = self.0.lock().get(&name).cloned();
+        let bundle = bundle.filter(|bundle| bundle.resumed_at.is_none_or(|at| at.elapsed() > STALE_REPORT));
+        if let Some(target) = bundle.and_then(|bundle| bundle.target.upgrade()) {
+            target.line().probe(Duration::ZERO);
+        }
     }
 
     /// Closes the tunnel and its lanes at once, instead of letting their streams finish.
@@ -170,6 +193,7 @@ impl Bundle {
     pub(super) async fn run(
         self,
         io: BoxIo,
+        resume: Option<&ResumeHandle>,
         settings: &Settings,
         metrics: &Metrics,
         abort: &CancellationToken,
@@ -188,6 +212,6 @@ impl Bundle {
         // Another connection was first.
         let Some(lane) = lane else { return };
         let _open = (metrics.upstream.lane_opened(), self.lanes.token());
-        lane::serve(lane, driver.run(), control, &self.aborted).await;
+        lane::serve(lane, driver.resumable(resume).run(), control, &self.aborted).await;
     }
 }

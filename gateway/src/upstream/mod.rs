@@ -15,6 +15,8 @@ mod reloads;
 mod renew;
 pub(crate) mod replaced;
 mod reports;
+mod restarts;
+mod resume;
 mod serve;
 mod shared;
 mod suspended;
@@ -24,6 +26,7 @@ mod tunnel;
 mod tunnels;
 mod yamux;
 
+pub(crate) use resume::serve_relayed;
 pub(crate) use serve::{AgentHandoff, UpstreamParts, UpstreamPort};
 pub(crate) use shared::UpstreamOptions;
 pub(crate) use tunnels::Tunnels;

@@ -6,7 +6,6 @@
 //! secret of its two ends, so no agent can close another's.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
@@ -17,14 +16,18 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::agent::Agent;
 use super::lanes::BundleName;
 use super::tunnels::Tunnels;
 use crate::peer::query::query;
 use crate::route::Links;
+use crate::route::target::agent_key;
 
 /// The peer requests, followed by `?` and the bundle name. Nodes of earlier releases respond with 404.
 const LOST: &str = "/replaced";
 const SUSPENDED: &str = "/suspended";
+/// Followed by `?INSTANCE&AGENT`: see [`super::restarts`].
+const STARTED: &str = "/started";
 /// Concurrent peer requests. Beyond this a report is dropped, and PINGs find the dead tunnel.
 const MAX_IN_FLIGHT: usize = 256;
 
@@ -54,21 +57,31 @@ impl Reporter {
             let Some(name) = BundleName::parse(bundle) else { continue };
             if node == *local {
                 apply(path, name, tunnels);
-                continue;
+            } else {
+                self.notify(node, format!("{path}?{bundle}"), stop);
             }
-            let linked = self.links.by_id(&node).is_some();
-            let Some(permit) = self.permits.clone().try_acquire_owned().ok().filter(|_| linked) else {
-                continue;
-            };
-            let (links, path) = (self.links.clone(), format!("{path}?{bundle}"));
-            // Detached: the permit bounds these tasks, and `query` has a timeout.
-            tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-                if let Err(error) = query(&links, &node, &Method::POST, &path).await {
-                    debug!(node.id = %node, %error, "failed to report a replaced tunnel");
-                }
-                drop(permit);
-            }));
         }
+    }
+
+    /// Tells every node that an agent has started, since it cannot know where its previous process had tunnels.
+    pub(super) fn report_start(&self, agent: &Agent, tunnels: &Tunnels, stop: &CancellationToken) {
+        let (Some(instance), key) = (agent.instance, agent_key(&agent.id)) else { return };
+        tunnels.restarts.record(instance, key);
+        for node in self.links.nodes() {
+            self.notify(node, format!("{STARTED}?{}&{key}", hex::encode(instance)), stop);
+        }
+    }
+
+    fn notify(&self, node: NodeId, path: String, stop: &CancellationToken) {
+        let (links, linked) = (self.links.clone(), self.links.by_id(&node).is_some());
+        let Some(permit) = self.permits.clone().try_acquire_owned().ok().filter(|_| linked) else { return };
+        // Detached: the permit bounds these tasks, and `query` has a timeout.
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            if let Err(error) = query(&links, &node, &Method::POST, &path).await {
+                debug!(node.id = %node, %error, "failed to report a replaced tunnel");
+            }
+            drop(permit);
+        }));
     }
 }
 
@@ -79,18 +92,22 @@ pub(crate) fn handle_peer_request(
     query: Option<&str>,
     tunnels: &Tunnels,
 ) -> Option<Response<Full<Bytes>>> {
-    if method != Method::POST || ![LOST, SUSPENDED].contains(&path) {
-        return None;
+    match path {
+        _ if method != Method::POST => return None,
+        LOST | SUSPENDED => apply(path, BundleName::parse(query?)?, tunnels),
+        STARTED => {
+            let (instance, agent) = query?.split_once('&')?;
+            tunnels.restarts.record(hex::FromHex::from_hex(instance).ok()?, agent.parse().ok()?);
+        }
+        _ => return None,
     }
-    apply(path, BundleName::parse(query?)?, tunnels);
     Some(Response::default())
 }
 
 fn apply(path: &str, name: BundleName, tunnels: &Tunnels) {
     if path == LOST {
         tunnels.bundles.close(name);
-    } else if let Some(target) = tunnels.bundles.target(name) {
-        // If it works after all, it is back within a round trip.
-        target.line().probe(Duration::ZERO);
+    } else {
+        tunnels.bundles.suspend(name);
     }
 }

@@ -15,6 +15,7 @@ use piko_net::{AcceptedConnection, ConnLimits, Port};
 use piko_tunnel::agent_info::AgentInfo;
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, TRACES, YAMUX_PATH};
 use piko_tunnel::limits;
+use piko_tunnel::resume::handshake::{RESUMABLE, RESUME, STARTED};
 use piko_wire::headers;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -27,7 +28,7 @@ use super::handshake::{Rejection, authenticate, raw};
 use super::rebalance;
 use super::replaced::Reporter;
 use super::shared::{Shared, UpstreamOptions};
-use super::{cluster_size, tunnel, yamux};
+use super::{cluster_size, resume, tunnel, yamux};
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
@@ -92,7 +93,8 @@ impl UpstreamPort {
             metrics,
             abort: CancellationToken::new(),
             tunnels: TaskTracker::new(),
-            replaced: Reporter::new(links),
+            replaced: Reporter::new(links.clone()),
+            links,
             cluster_size: tokio::sync::watch::Sender::new(1),
             reloads: Arc::default(),
         });
@@ -222,8 +224,12 @@ fn redirect_client(endpoint: &str, shared: &Shared) -> Rejection {
         .parse()
         .ok()
         .and_then(|key| snapshot.addresses.urls(&key, piko_wire::Protocol::Tcp, &[]).proxy);
-    let message = url.map(|url| format!("this address is for agents; clients use --connect.url {url}"));
-    Rejection::new(refusal.status(), refusal.code(), message.unwrap_or_else(|| refusal.to_string()))
+    let target = url.map_or("the proxy port, 8000 by default".into(), |url| format!("--connect.url {url}"));
+    Rejection::new(
+        refusal.status(),
+        refusal.code(),
+        format!("this address is for agents; clients use {target}"),
+    )
 }
 
 async fn handle_handshake(
@@ -248,6 +254,10 @@ async fn handle_handshake(
         Ok(kind) => kind,
         Err(refusal) => return reject(Rejection::new(refusal.status(), refusal.code(), refusal.to_string())),
     };
+    if request.headers().contains_key(RESUME) {
+        let accepted = Box::pin(resume::accept(request, kind, addr, watch, shared.clone())).await;
+        return accepted.map_or_else(reject, switch_protocols);
+    }
     let admitted = match authenticate(request.headers(), &shared).await {
         Ok(admitted) => admitted,
         Err(rejection) => return reject(rejection),
@@ -277,8 +287,13 @@ async fn handle_handshake(
         id: agent_header(AGENT_ID).unwrap_or_else(|| addr.to_string()),
         version: agent_header(AGENT_VERSION),
         info: AgentInfo::read(request.headers()),
+        can_resume: request.headers().contains_key(RESUMABLE),
+        instance: admitted.instance(request.headers()),
         ..Agent::new(addr, admitted)
     });
+    if request.headers().contains_key(STARTED) {
+        shared.replaced.report_start(&agent, &shared.options.tunnels, &shared.abort);
+    }
     let upgrade = hyper::upgrade::on(&mut request);
     let mut headers = handshake::accepted(kind, request.headers(), shared.options.node_id.as_str());
     if shared.options.traces {
@@ -297,10 +312,16 @@ async fn handle_handshake(
             Err(e) => return debug!(agent.addr = %agent.addr, error = %e, "agent left during its upgrade"),
         };
         let io = raw(upgraded, kind, &shared.options.tunnel).await;
+        let Some(io) = resume::greet(io, &agent, &shared).await else { return };
         match lane {
-            Some(bundle) => bundle.run(io, &shared.options.tunnel, &shared.metrics, &shared.abort).await,
+            Some(bundle) => {
+                bundle
+                    .run(io, agent.resume_handle(), &shared.options.tunnel, &shared.metrics, &shared.abort)
+                    .await
+            }
             None => tunnel::run(io, &agent, &shared).await,
         }
+        resume::forget(&agent, &shared.options.tunnels);
     };
     debug_assert!(size_of_val(&tunnel) <= MAX_TUNNEL, "{} bytes", size_of_val(&tunnel));
     watch.set_task(tunnels.spawn(tunnel).abort_handle());

@@ -84,13 +84,13 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, shared: &Shared) {
     };
     let leave = listeners.entry.leave.clone();
     let reason = tokio::select! {
-        ended = driver.run() => ended.to_string(),
+        ended = driver.resumable(agent.resume_handle()).run() => ended.to_string(),
         ended = listeners.serve(&mut sender, &mut receiver) => ended.to_string(),
         end = agent.admitted.ended(&shared.snapshot, &shared.options.revocations, leave) => end.as_str().to_owned(),
         never = target.relieve() => match never {},
-        () = outage::watch(&target, agent, shared) => {
+        reason = outage::watch(&target, agent, shared) => {
             shared.options.tunnels.bundles.abort(agent.bundle);
-            "suspended on a draining node".to_owned()
+            reason.to_owned()
         }
         () = bundle.ended.cancelled() => SessionError::Closed.to_string(),
     };
@@ -183,7 +183,7 @@ impl Listeners<'_> {
                 }
                 () = self.target.line().until_suspended(!suspended) => {
                     suspended = !suspended;
-                    if suspended { self.suspend() } else { self.restore() }
+                    if suspended { self.suspend() } else if !self.target.is_leaving() { self.restore() }
                     None
                 }
                 Ok(()) = cluster_size.changed() => Some(Message::Cluster { nodes: *cluster_size.borrow() }),
@@ -445,7 +445,12 @@ impl Listeners<'_> {
                 format!("this tunnel already has {MAX_PER_ENDPOINT} listeners on {endpoint}"),
             ));
         }
-        let lease = self.claim(&endpoint, &request, plugin_allowed)?;
+        let lease = self.claim(&endpoint, &request, plugin_allowed).inspect_err(|_| {
+            let mut details = Box::<ListenerDetails>::default();
+            details.needs_endpoint =
+                request.needed_endpoint(&self.shared.options.reservations.table(), &endpoint);
+            self.details = (self.reads_details && details.needs_endpoint.is_some()).then_some(details);
+        })?;
         let (hosts, port) = (request.hosts.clone(), lease.as_ref().and_then(|lease| lease.port));
         if lease.is_some() || request.udp {
             self.claimed.insert(id, Claimed { request, lease, plugin_allowed });

@@ -1,7 +1,7 @@
 //! Registry of open tunnels, for draining and the inventory. A drained agent connects to another node before it disconnects.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::agent::Agent;
 use super::lanes::Bundles;
+use super::restarts::Restarts;
 use super::suspended::Suspended;
 use crate::route::target::{Target, TargetId};
 
@@ -22,6 +23,9 @@ pub(crate) struct Tunnels {
     open: Mutex<HashMap<TargetId, Tunnel>>,
     pub(super) bundles: Bundles,
     pub(super) suspended: Suspended,
+    pub(super) restarts: Restarts,
+    /// The tunnels and lanes that can be resumed, by secret.
+    pub(super) tickets: Mutex<HashMap<[u8; 16], Weak<Agent>>>,
     /// Has a receiver for each draining tunnel that still takes requests.
     serving: watch::Sender<()>,
 }

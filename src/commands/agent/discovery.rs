@@ -1,6 +1,5 @@
 //! The sources of listeners that `discovery` configures.
 
-use std::convert::Infallible;
 use std::future::pending;
 
 use piko_agent::Reconciler;
@@ -40,20 +39,21 @@ impl Sources {
         })
     }
 
-    pub(super) async fn follow(self, reconciler: &Reconciler) -> Infallible {
+    /// Returns only if the agent must exit, with the reason.
+    pub(super) async fn follow(self, reconciler: &Reconciler) -> String {
         let docker = or_pending(self.docker.map(|docker| docker.follow(reconciler)));
         #[cfg(feature = "kubernetes")]
         let kubernetes = or_pending(self.kubernetes.map(|kubernetes| kubernetes.follow(reconciler)));
         #[cfg(not(feature = "kubernetes"))]
-        let kubernetes = pending();
+        let kubernetes = pending::<std::convert::Infallible>();
         tokio::select! {
-            never = docker => never,
-            never = kubernetes => never,
+            reason = docker => reason,
+            never = kubernetes => match never {},
         }
     }
 }
 
-async fn or_pending(source: Option<impl Future<Output = Infallible>>) -> Infallible {
+async fn or_pending<T>(source: Option<impl Future<Output = T>>) -> T {
     match source {
         Some(source) => source.await,
         None => pending().await,

@@ -200,7 +200,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Some(http.listener(&config.connect)?)
         }
     };
-    let has_file = listener.is_none() && flags.path().is_some();
+    let has_address = listener.is_some();
+    let has_file = !has_address && flags.path().is_some();
     if let Some(listener) = listener {
         checks::reject_dropped_guards(&config, &listener)?;
         config.listeners = vec![listener];
@@ -215,6 +216,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let qr = matches!(&args.command, Some(Command::Http(http)) if http.qr);
     let file = has_file.then_some(ConfigFile { flags, started_with });
     process::block_on_current_thread(serve(config, file, qr, process::threads()?))?
+        .map_err(|error| if has_address { name::with_hint(error) } else { error })
 }
 
 /// Resolves the positional arguments. The endpoint name is chosen if omitted, and `--serve` replaces the address.
@@ -344,7 +346,7 @@ async fn serve(
         result = agent.run(signals.first.clone(), on_event) => result.context("failed to run agent")?,
         () = shutdown_notice => {}
         () = reloads => {}
-        never = sources.follow(&reconciler) => match never {},
+        reason = sources.follow(&reconciler) => anyhow::bail!(reason),
         never = directory::serve(incoming) => match never {},
         () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
     }

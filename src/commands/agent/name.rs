@@ -1,15 +1,12 @@
 //! The endpoint of a command that names none: the token's, or a random one that is easy to read aloud.
 
-use piko_agent::checkup;
 use piko_agent::config::ConnectConfig;
+use piko_agent::{AgentError, checkup};
 use piko_auth::{EndpointGrant, sign};
-use piko_wire::EndpointId;
+use piko_wire::{EndpointId, MAX_LABEL};
 
 use crate::commands::support::exit::NotPermitted;
 use crate::commands::support::process;
-
-/// Maximum length of a DNS label (RFC 1035, section 2.3.4).
-const MAX_LABEL: usize = 63;
 
 /// Short words that sound distinct.
 const ADJECTIVES: [&str; 32] = [
@@ -31,7 +28,7 @@ pub(crate) async fn token_grants(connect: &ConnectConfig) -> Vec<EndpointGrant> 
     token.map(|token| EndpointGrant::all(&token.claims)).unwrap_or_default()
 }
 
-/// Chooses a name that the token permits.
+/// Chooses a name that the token permits, unless that would be a guess.
 pub(super) fn choose(connect: &ConnectConfig) -> anyhow::Result<String> {
     let grants = process::block_on_current_thread(token_grants(connect))?;
     let (random, mut names, mut under_wildcard) = (generate(), Vec::new(), None);
@@ -52,14 +49,18 @@ pub(super) fn choose(connect: &ConnectConfig) -> anyhow::Result<String> {
     match (&names[..], under_wildcard) {
         ([name], _) => Ok((*name).to_owned()),
         (_, Some(name)) => Ok(name),
-        ([], None) => Ok(random),
-        // A guess could take traffic from the agent of another service.
-        (_, None) => {
-            let permitted = EndpointGrant::summary(&grants);
-            Err(NotPermitted(format!("the token permits {permitted}: name one of them before the address"))
-                .into())
-        }
+        // A guess among several could take another service's traffic, and a node without authentication accepts any name.
+        (_, None) => Ok(random),
     }
+}
+
+/// Adds a hint if the node has refused the name.
+pub(super) fn with_hint(error: anyhow::Error) -> anyhow::Error {
+    if error.downcast_ref::<AgentError>().is_none_or(|e| e.code() != "endpoint_not_permitted") {
+        return error;
+    }
+    let refusal = process::error_chain(&error);
+    NotPermitted(format!("{refusal}: name one of the token's endpoints before the address")).into()
 }
 
 /// Generates a name like `quiet-otter-x7k2`, one of 2^30.

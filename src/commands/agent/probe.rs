@@ -1,10 +1,11 @@
 //! The warning for services that are not listening when the agent starts or reloads.
 
+use std::collections::HashSet;
 use std::io::{self, BufRead as _};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use piko_agent::config::{Address, ResolvedListener, ServiceAddr};
+use piko_net::dial::is_loopback_host;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tracing::warn;
@@ -24,6 +25,8 @@ pub(super) fn start(listeners: &[ResolvedListener]) -> JoinSet<()> {
         let all = own.into_iter().chain(listener.routes.iter().map(|route| &route.service.place));
         services.extend(all.map(|address| (listener.endpoint.clone(), address.clone())));
     }
+    let mut seen = HashSet::new();
+    services.retain(|(_, address)| seen.insert(address.to_string()));
     let mut task = JoinSet::new();
     task.spawn(async move {
         let ports = listening_ports();
@@ -38,11 +41,9 @@ pub(super) fn start(listeners: &[ResolvedListener]) -> JoinSet<()> {
 
 /// Avoids connecting where it can, since a debugger or `nc -l` accepts only one connection.
 async fn probe(address: &Address, listening: &[u16]) -> io::Result<()> {
-    let is_local =
-        |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     match address {
         Address::Unix(path) => path.metadata().map(drop),
-        Address::Tcp { host, port } if is_local(host) && listening.contains(port) => Ok(()),
+        Address::Tcp { host, port } if is_loopback_host(host) && listening.contains(port) => Ok(()),
         Address::Tcp { host, port } => {
             tokio::time::timeout(TIMEOUT, TcpStream::connect((host.as_str(), *port))).await?.map(drop)
         }

@@ -193,9 +193,8 @@ impl Admin {
         let status = response.status();
         if !status.is_success() {
             let body = collect(response.into_body(), MAX_RESPONSE).await;
-            let message = body.ok().and_then(|body| serde_json::from_slice::<Value>(&body).ok());
-            let message = message.as_ref().and_then(|message| message["error"].as_str());
-            return Err(ClientError::status(url, status, message).into());
+            let body = body.ok().and_then(|body| serde_json::from_slice::<Value>(&body).ok());
+            return Err(ClientError::status(url, status, &body.unwrap_or_default()).into());
         }
         Ok(response.into_body())
     }

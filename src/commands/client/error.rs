@@ -4,6 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use hyper::StatusCode;
+use serde_json::Value;
 
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
@@ -12,8 +13,8 @@ pub(crate) enum ClientError {
     Unreachable { url: String, reason: String },
     #[error("no response from {url} within {within:?}")]
     TimedOut { url: String, within: Duration },
-    #[error("{url} responded with {}{message}{}", .status.as_u16(), hint(*.status, .message))]
-    Status { url: String, status: StatusCode, message: String },
+    #[error("{url} responded with {}{message}{}", .status.as_u16(), hint(*.status, .code))]
+    Status { url: String, status: StatusCode, code: String, message: String },
 }
 
 impl ClientError {
@@ -28,10 +29,11 @@ impl ClientError {
         ClientError::Unreachable { url: url.to_owned(), reason: format!("{last}{advice}") }
     }
 
-    /// An error response, with the `message` from its body if there is one.
-    pub(crate) fn status(url: &str, status: StatusCode, message: Option<&str>) -> ClientError {
-        let message = message.map(|message| format!(": {message}")).unwrap_or_default();
-        ClientError::Status { url: url.to_owned(), status, message }
+    /// An error response, with the code and the message from its body if it has them.
+    pub(crate) fn status(url: &str, status: StatusCode, body: &Value) -> ClientError {
+        let code = body["code"].as_str().unwrap_or_default().to_owned();
+        let message = body["error"].as_str().map(|message| format!(": {message}")).unwrap_or_default();
+        ClientError::Status { url: url.to_owned(), status, code, message }
     }
 
     pub(crate) fn is_unreachable(&self) -> bool {
@@ -43,15 +45,15 @@ impl ClientError {
     }
 }
 
-fn hint(status: StatusCode, message: &str) -> &'static str {
+fn hint(status: StatusCode, code: &str) -> &'static str {
     match status {
-        StatusCode::BAD_REQUEST if message.contains("missing endpoint") => {
+        StatusCode::BAD_REQUEST if code == "missing_endpoint" => {
             " (that port is for clients; the admin port is 8002 by default)"
         }
-        StatusCode::NOT_FOUND if message.contains("agents connect to") => {
+        StatusCode::NOT_FOUND if code == "not_found" => {
             " (that port is for agents; the admin port is 8002 by default)"
         }
-        StatusCode::NOT_FOUND if message.is_empty() => " (no such node, or no such path)",
+        StatusCode::NOT_FOUND if code.is_empty() => " (no such node, or no such path)",
         StatusCode::UNAUTHORIZED => " (pass a token with --token-file or PIKO_STATUS_TOKEN)",
         StatusCode::MISDIRECTED_REQUEST => {
             " (the port does not accept this host name: see admin.allowed_hosts)"
@@ -74,16 +76,21 @@ mod tests {
             output,
             "no response from http://a:1: connection refused (check that the agent is running and the port is correct)"
         );
-        let render = |status: u16, message| {
+        let render = |status: u16, code: &str| {
             let status = StatusCode::from_u16(status).unwrap_or_default();
-            ClientError::status("http://a:1", status, message).to_string()
+            ClientError::status(
+                "http://a:1",
+                status,
+                &serde_json::json!({"code": code, "error": code.replace('_', " ")}),
+            )
+            .to_string()
         };
         assert_eq!(
-            render(401, Some("invalid token")),
+            render(401, "invalid_token"),
             "http://a:1 responded with 401: invalid token (pass a token with --token-file or PIKO_STATUS_TOKEN)"
         );
-        assert!(render(400, Some("missing endpoint id")).contains("that port is for clients"));
-        assert!(render(404, Some("no such path; agents connect to /x")).contains("for agents"));
-        assert_eq!(render(404, Some("no such tunnel")), "http://a:1 responded with 404: no such tunnel");
+        assert!(render(400, "missing_endpoint").contains("that port is for clients"));
+        assert!(render(404, "not_found").contains("for agents"));
+        assert_eq!(render(404, "no_such_tunnel"), "http://a:1 responded with 404: no such tunnel");
     }
 }

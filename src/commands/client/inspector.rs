@@ -107,7 +107,7 @@ impl Inspector {
             match (status.is_success(), json["error"].as_str()) {
                 (true, _) => Ok(json),
                 (false, Some(message)) => bail!("{message}"),
-                (false, None) => Err(ClientError::status(url, status, None).into()),
+                (false, None) => Err(ClientError::status(url, status, &json).into()),
             }
         };
         match tokio::time::timeout(TIMEOUT, exchange).await {

@@ -5,21 +5,19 @@ use std::io::ErrorKind;
 use http_body_util::{BodyExt as _, Limited};
 use piko_agent::AgentError;
 use piko_agent::checkup::{self, ReachedNode};
-use piko_agent::config::{AgentConfig, ConnectConfig, Listener, ResolvedListener, ServiceAddr, Transport};
-use piko_agent::discovery::Problem;
-use piko_agent::discovery::docker::Docker;
+use piko_agent::config::{AgentConfig, ConnectConfig, Listener, ServiceAddr, Transport};
 use tokio::time::timeout;
 
 use super::report::Report;
-use super::{common, listeners, net};
+use super::{common, discovery, listeners, net};
 use crate::commands::agent::checks;
 use crate::commands::support::preflight::Preflight;
 
 /// Enough for the metrics of an agent with the maximum number of listeners.
 const MAX_METRICS: usize = 64 << 20;
 
-/// Runs all checks for an agent with this configuration.
-pub(super) async fn check(config: &AgentConfig) -> Report {
+/// Runs all checks for an agent with this configuration. Without a file, it may be for the connection alone.
+pub(super) async fn check(config: &AgentConfig, has_file: bool) -> Report {
     let mut report = Report::default();
     // Not a live check: a running agent holds its port, and names are resolved below.
     common::check(&mut report, &Preflight::for_agent(config), false);
@@ -36,9 +34,9 @@ pub(super) async fn check(config: &AgentConfig) -> Report {
         Err(e) => report.problem("proxy", e.to_string(), "correct connect.proxy_url"),
     }
     let is_connected = tunnel(&mut report, config).await;
-    services(&mut report, config).await;
+    services(&mut report, config, has_file).await;
     let mut all = config.resolve_all().unwrap_or_default();
-    discovery(&mut report, config, &mut all).await;
+    all.extend(discovery::check(&mut report, config).await);
     if let Some(agent) = agent.filter(|_| is_connected) {
         listeners::check(&mut report, &agent, &config.connect, all).await;
     }
@@ -178,35 +176,18 @@ fn version(report: &mut Report, theirs: Option<&str>) {
     }
 }
 
-/// Adds the valid listeners of containers to `all`.
-async fn discovery(report: &mut Report, config: &AgentConfig, all: &mut Vec<ResolvedListener>) {
-    if config.discovery.kubernetes.is_some() {
-        report.skip("kubernetes", "see the agent's log, and the Events of each object".to_owned());
-    }
-    let Some(Ok(docker)) = config.discovery.docker.as_ref().map(Docker::new) else { return };
-    let listing = match docker.list().await {
-        Ok(listing) => listing,
-        Err(error) => {
-            return report.problem("docker", error, "check discovery.docker.host, and that the engine runs");
-        }
-    };
-    let mut invalid = Vec::new();
-    for found in &listing.listeners {
-        match found.resolve(config) {
-            Ok(listener) => all.push(listener),
-            Err(reason) => invalid.push(Problem::new(&found.origin, &reason)),
-        }
-    }
-    report.good("docker", format!("listeners from labels: {}", listing.listeners.len() - invalid.len()));
-    for problem in listing.problems.iter().chain(&invalid) {
-        report.warn(&problem.origin, problem.reason.clone(), "correct its piko labels; it is not published");
-    }
-}
-
-async fn services(report: &mut Report, config: &AgentConfig) {
+async fn services(report: &mut Report, config: &AgentConfig, has_file: bool) {
     let Ok(listeners) = config.resolve_all() else { return };
     if listeners.is_empty() && !config.discovery.is_enabled() {
-        report.skip("services", "no listeners are configured; an agent needs one to start".to_owned());
+        let message = "no listeners are configured; an agent needs one to start".to_owned();
+        match has_file {
+            true => report.problem(
+                "services",
+                message,
+                "add `listeners` to the file, or pass --endpoints NAME/ADDR",
+            ),
+            false => report.skip("services", message),
+        }
     }
     for listener in &listeners {
         let name = format!("service of {}", listener.endpoint);

@@ -41,7 +41,7 @@ pub(super) fn startup<T>(report: &mut Report, result: anyhow::Result<T>) -> Opti
     if let Err(error) = &result
         && report.is_healthy()
     {
-        report.problem("startup", process::error_chain(error), "the command would exit with this error");
+        report.problem("startup", process::error_chain(error), "the command would fail with this error");
     }
     result.ok()
 }

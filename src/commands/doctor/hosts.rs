@@ -107,7 +107,8 @@ fn certificate(report: &mut Report, entry: &Value) {
     let hint = "check the name's DNS record and the ports; see docs/guides/certificates.md";
     match field("state").as_str() {
         "valid" if error.is_empty() => report.good(&name, valid),
-        "valid" if error.starts_with("data_dir: ") => report.warn(
+        // No order has failed, so the error is from `data_dir`.
+        "valid" if entry["failures"] == 0 => report.warn(
             &name,
             format!("{valid}, but not stored: {error}"),
             "free disk space, or repair that file",
@@ -138,6 +139,10 @@ mod tests {
         let mut report = Report::default();
         certificate(&mut report, &json!({"name": "a", "state": "pending"}));
         certificate(&mut report, &json!({"name": "b", "state": "valid", "error": "rate limited"}));
+        certificate(&mut report, &json!({"name": "d", "state": "valid", "failures": 0, "error": "full"}));
+        assert!(
+            report.render().contains("not renewed: rate") && report.render().contains("not stored: full")
+        );
         assert!(report.is_healthy());
         certificate(&mut report, &json!({"name": "c", "state": "failed", "error": "no A record"}));
         assert!(report.render().contains("PROBLEM  certificate c: failed: no A record"));

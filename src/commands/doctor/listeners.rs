@@ -1,7 +1,5 @@
 //! Listener checks: whether a node would register each one.
 
-use std::collections::HashSet;
-
 use piko_agent::config::{ConnectConfig, ResolvedListener};
 use piko_agent::{Agent, checkup};
 use piko_auth::EndpointGrant;
@@ -15,11 +13,10 @@ pub(super) async fn check(
     report: &mut Report,
     agent: &Agent,
     connect: &ConnectConfig,
-    mut listeners: Vec<ResolvedListener>,
+    listeners: Vec<ResolvedListener>,
 ) {
-    // Containers may be replicas of one endpoint.
-    let mut seen = HashSet::new();
-    listeners.retain(|listener| seen.insert(listener.endpoint.clone()));
+    // A node does not decide on a password, and the message that reports one would end the dry run.
+    let listeners: Vec<_> = listeners.into_iter().map(ResolvedListener::without_basic_auth).collect();
     let decisions = match checkup::dry_run(agent, &listeners).await {
         Ok(Some(decisions)) => decisions,
         Ok(None) => return compare_with_token(report, connect, &listeners).await,

@@ -2,6 +2,7 @@
 
 mod agent;
 mod common;
+mod discovery;
 #[cfg(feature = "server")]
 mod dynamic;
 mod listeners;
@@ -62,7 +63,7 @@ pub(crate) struct Args<T: ConfigSpec> {
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (report, json) = match command {
         Command::Agent(Args { json, flags }) => {
-            (process::block_on(agent::check(&process::load(&flags)?))?, json)
+            (process::block_on(agent::check(&process::load(&flags)?, flags.path().is_some()))?, json)
         }
         #[cfg(feature = "server")]
         Command::Server { idle, args: Args { json, flags } } => {

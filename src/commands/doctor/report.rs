@@ -77,9 +77,12 @@ impl Report {
                 let _ = writeln!(text, "{:<8} hint: {}", "", sanitize(hint));
             }
         }
-        let count = |state| self.checks.iter().filter(|check| check.state == state).count();
-        let (problems, warnings) = (count(State::Problem), count(State::Warning));
-        let _ = writeln!(text, "{problems} problems, {warnings} warnings");
+        let count = |state, noun: &str| match self.checks.iter().filter(|check| check.state == state).count()
+        {
+            1 => format!("1 {noun}"),
+            count => format!("{count} {noun}s"),
+        };
+        let _ = writeln!(text, "{}, {}", count(State::Problem, "problem"), count(State::Warning, "warning"));
         text
     }
 }
@@ -105,7 +108,7 @@ mod tests {
         assert_eq!(
             output,
             "ok       dns: it has an address\nWARNING  clock: late [2J\n         hint: set it\n\
-             PROBLEM  tcp: refused\n1 problems, 1 warnings\n"
+             PROBLEM  tcp: refused\n1 problem, 1 warning\n"
         );
     }
 }

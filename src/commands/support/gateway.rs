@@ -24,3 +24,8 @@ pub(crate) fn variables() -> Vec<String> {
 pub(crate) fn is_config_error(error: &(dyn Error + 'static)) -> bool {
     error.downcast_ref::<StartError>().is_some_and(StartError::is_config)
 }
+
+/// Whether a node failed to open a port.
+pub(crate) fn is_port_error(error: &(dyn Error + 'static)) -> bool {
+    matches!(error.downcast_ref::<StartError>(), Some(StartError::Bind { .. } | StartError::Serve(_)))
+}

@@ -32,3 +32,7 @@ pub(crate) fn variables() -> Vec<String> {
 pub(crate) fn is_config_error(_: &(dyn Error + 'static)) -> bool {
     false
 }
+
+pub(crate) fn is_port_error(_: &(dyn Error + 'static)) -> bool {
+    false
+}

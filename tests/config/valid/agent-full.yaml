@@ -35,7 +35,7 @@ listeners:
     timeout: 5s
 endpoints: [another/localhost:4002]
 discovery:
-  docker: {host: "tcp://socket-proxy:2375", network: web}
+  docker: {host: "tcp://socket-proxy:2375", network: web, stale_after: 1m}
   kubernetes: {class: piko, namespaces: [shop, blog], address: tunnel.example.com}
 connect:
   url: https://piko.example.com:8001

@@ -138,6 +138,7 @@ tunnel:
   connection_window: 48MiB
   stall_timeout: 30s
   session_timeout: 5m
+  resume: false
   congestion_control: system
   ping_interval: 5s
   ping_timeout: 3s

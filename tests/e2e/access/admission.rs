@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use crate::piko;
 use crate::policies::cluster::{PolicyCluster, outcome, received};
+use crate::tokens::{KEY, bearer};
 use crate::tunnels::go_tunnels::{dial, listen};
 
-const KEY: &str = "0123456789abcdef0123456789abcdef";
 const TENANT_KEY: &str = "fedcba9876543210fedcba9876543210";
 const ENDPOINTS: [&str; 7] = ["app", "Admin", "Payroll", "shop", "api", "staff", "open"];
 
@@ -70,11 +70,6 @@ fn table() -> Vec<(&'static str, &'static str, &'static str, Value, &'static str
     ]
 }
 
-fn bearer(claims: &Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes());
-    format!("Bearer {}", jsonwebtoken::encode(&jsonwebtoken::Header::default(), claims, &key).unwrap())
-}
-
 #[tokio::test]
 async fn the_nodes_explain_and_config_test_agree() {
     let cluster = PolicyCluster::start(2, &ENDPOINTS, config()).await;
@@ -83,7 +78,7 @@ async fn the_nodes_explain_and_config_test_agree() {
     for (request, client, header, claims, expected) in table() {
         let (method, url) = request.split_once(' ').unwrap();
         let (host, path) = url.split_at(url.find('/').unwrap());
-        let (header, token) = (header.split_once(": "), claims.is_object().then(|| bearer(&claims)));
+        let (header, token) = (header.split_once(": "), claims.is_object().then(|| bearer(claims.clone())));
         let mut headers = vec![("host", host), ("x-forwarded-for", client)];
         headers.extend(header.into_iter().chain(token.as_deref().map(|token| ("authorization", token))));
         for node in &cluster.nodes {

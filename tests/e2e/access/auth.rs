@@ -9,14 +9,7 @@ use serde_json::json;
 
 use crate::cli::walkthrough::shipped;
 use crate::piko;
-
-pub(crate) const SECRET: &str = "a-secret-of-the-tests-of-32-bytes";
-
-/// An HS256 token.
-pub(crate) fn token(claims: serde_json::Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes());
-    jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap()
-}
+use crate::tokens::{KEY, bearer, sign};
 
 fn seconds(from_now: u64) -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
@@ -26,7 +19,7 @@ fn seconds(from_now: u64) -> u64 {
 #[tokio::test]
 async fn upstream_auth_requires_an_agent_token() {
     // Uses Piko in Go's flag names for the key and the agent's token.
-    let node = Node::start(piko(), &[], &[&format!("--auth.token-hmac-secret-key={SECRET}")]);
+    let node = Node::start(piko(), &[], &[&format!("--auth.token-hmac-secret-key={KEY}")]);
     node.ready().await;
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
@@ -38,10 +31,10 @@ async fn upstream_auth_requires_an_agent_token() {
     };
     assert!(refused(&[]).contains("missing authorization"));
     assert!(refused(&["--auth.api-key=nonsense"]).contains("invalid token"));
-    let other = token(json!({ "piko": { "endpoints": ["other"] } }));
+    let other = sign(json!({ "piko": { "endpoints": ["other"] } }));
     assert!(refused(&["--auth.api-key", &other]).contains("endpoint not permitted"));
 
-    let valid = token(json!({ "piko": { "endpoints": ["my-endpoint"] }, "exp": seconds(60) }));
+    let valid = sign(json!({ "piko": { "endpoints": ["my-endpoint"] }, "exp": seconds(60) }));
     let with_token = agent(piko(), node.upstream, &endpoint, &["--auth.api-key", &valid]);
     node.routes("my-endpoint", 200).await;
     assert!(!with_token.log().contains(&valid), "the token is in the log");
@@ -52,7 +45,7 @@ async fn upstream_auth_requires_an_agent_token() {
     // From a file.
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
-    std::fs::write(&file, token(json!({ "piko": { "endpoints": ["my-endpoint"] } })) + "\n").unwrap();
+    std::fs::write(&file, sign(json!({ "piko": { "endpoints": ["my-endpoint"] } })) + "\n").unwrap();
     let file = format!("--connect.token-file={}", file.display());
     let _agent = agent(piko(), node.upstream, &endpoint, &[&file]);
     node.routes("my-endpoint", 200).await;
@@ -63,7 +56,7 @@ async fn agents_need_a_token_of_their_tenant() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("piko.yaml");
     let tenants = json!([
-        { "id": "one", "auth": { "hmac_secret_key": SECRET } },
+        { "id": "one", "auth": { "hmac_secret_key": KEY } },
         { "id": "two", "auth": { "hmac_secret_key": "another-secret-of-the-tests-of-32-bytes" } },
     ]);
     std::fs::write(&file, json!({ "upstream": { "tenants": tenants } }).to_string()).unwrap();
@@ -71,7 +64,7 @@ async fn agents_need_a_token_of_their_tenant() {
     node.ready().await;
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
-    let valid = token(json!({ "piko": { "endpoints": ["my-endpoint"] } }));
+    let valid = sign(json!({ "piko": { "endpoints": ["my-endpoint"] } }));
     let refused = |more: &[&str]| {
         let upstream = format!("--connect.url=http://{}", node.upstream);
         let args = ["agent", "--endpoints", &endpoint, &upstream, "--connect.token", &valid];
@@ -92,11 +85,11 @@ async fn agents_need_a_token_of_their_tenant() {
 
 #[tokio::test]
 async fn tunnel_closes_when_its_token_expires() {
-    let node = Node::start(piko(), &[], &[&format!("--upstream.auth.hmac-secret-key={SECRET}")]);
+    let node = Node::start(piko(), &[], &[&format!("--upstream.auth.hmac-secret-key={KEY}")]);
     node.ready().await;
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
-    let short = token(json!({ "exp": seconds(3), "piko": { "endpoints": ["my-endpoint"] } }));
+    let short = sign(json!({ "exp": seconds(3), "piko": { "endpoints": ["my-endpoint"] } }));
     let agent = agent(piko(), node.upstream, &endpoint, &["--connect.token", &short]);
     node.routes("my-endpoint", 200).await;
     node.routes("my-endpoint", 502).await;
@@ -107,12 +100,12 @@ async fn tunnel_closes_when_its_token_expires() {
 /// A token for another tenant cannot be renewed in place, so the agent reconnects with it before the old one expires.
 #[tokio::test]
 async fn renewed_token_replaces_the_tunnel_before_expiry() {
-    let nodes = cluster(piko(), 3, &[&format!("--upstream.auth.hmac-secret-key={SECRET}")]).await;
+    let nodes = cluster(piko(), 3, &[&format!("--upstream.auth.hmac-secret-key={KEY}")]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let service = Service::start("one").await;
     let file = tempfile::NamedTempFile::new().unwrap();
     let renew = |expires: u64, grant: serde_json::Value| {
-        std::fs::write(file.path(), token(json!({ "exp": seconds(expires), "piko": grant }))).unwrap();
+        std::fs::write(file.path(), sign(json!({ "exp": seconds(expires), "piko": grant }))).unwrap();
     };
     renew(6, json!({ "endpoints": ["my-endpoint"], "tenant": "acme" }));
     let token_file = format!("--connect.token-file={}", file.path().display());
@@ -133,7 +126,7 @@ async fn renewed_token_replaces_the_tunnel_before_expiry() {
 
 #[tokio::test]
 async fn proxy_auth_requires_a_client_token() {
-    let node = Node::start(piko(), &[], &[&format!("--proxy.auth.hmac-secret-key={SECRET}")]);
+    let node = Node::start(piko(), &[], &[&format!("--proxy.auth.hmac-secret-key={KEY}")]);
     node.ready().await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
@@ -143,7 +136,6 @@ async fn proxy_auth_requires_a_client_token() {
             get(node.proxy, "/", &[("x-piko-endpoint", "my-endpoint"), (name, value)]).await.unwrap();
         (response.status, response.header("x-piko-error").to_owned(), response)
     };
-    let bearer = |claims| format!("Bearer {}", token(claims));
     let mine = bearer(json!({ "piko": { "endpoints": ["my-endpoint"] } }));
     assert_eq!(request("authorization", &mine).await.0, 200);
     for nothing in [json!({}), json!({ "piko": {} }), json!({ "piko": { "endpoint": ["my-endpoint"] } })] {
@@ -165,8 +157,8 @@ async fn proxy_auth_requires_a_client_token() {
 
 #[tokio::test]
 async fn admin_auth_requires_a_token() {
-    let node = Node::start(piko(), &[], &[&format!("--admin.auth.hmac-secret-key={SECRET}")]);
-    let valid = token(json!({}));
+    let node = Node::start(piko(), &[], &[&format!("--admin.auth.hmac-secret-key={KEY}")]);
+    let valid = sign(json!({}));
     let header = format!("Bearer {valid}");
     eventually("the admin port responds", || async {
         let response = get(node.admin, "/ready", &[("authorization", &header)]).await.ok()?;
@@ -194,8 +186,8 @@ async fn admin_auth_requires_a_token() {
 #[tokio::test]
 async fn verified_token_is_not_forwarded_to_the_service() {
     let service = Service::start("one").await;
-    let valid = format!("Bearer {}", token(json!({ "piko": { "endpoints": ["my-endpoint"] } })));
-    let key = format!("--proxy.auth.hmac-secret-key={SECRET}");
+    let valid = bearer(json!({ "piko": { "endpoints": ["my-endpoint"] } }));
+    let key = format!("--proxy.auth.hmac-secret-key={KEY}");
     let start = async |flags: &[&str]| {
         let node = Node::start(piko(), &[], flags);
         node.ready().await;
@@ -228,7 +220,7 @@ async fn verified_token_is_not_forwarded_to_the_service() {
 
 #[tokio::test]
 async fn allow_all_endpoints_accepts_tokens_without_endpoints() {
-    let flags = [format!("--proxy.auth.hmac-secret-key={SECRET}"), "--proxy.auth.allow-all-endpoints".into()];
+    let flags = [format!("--proxy.auth.hmac-secret-key={KEY}"), "--proxy.auth.allow-all-endpoints".into()];
     let node = Node::start(piko(), &[], &flags.each_ref().map(String::as_str));
     node.ready().await;
     let service = Service::start("one").await;
@@ -237,7 +229,7 @@ async fn allow_all_endpoints_accepts_tokens_without_endpoints() {
     for (claims, status) in
         [(json!({}), 200), (json!({ "piko": {} }), 200), (json!({ "piko": { "endpoints": ["other"] } }), 403)]
     {
-        let bearer = format!("Bearer {}", token(claims.clone()));
+        let bearer = bearer(claims.clone());
         let headers = [("x-piko-endpoint", "my-endpoint"), ("authorization", bearer.as_str())];
         assert_eq!(get(node.proxy, "/", &headers).await.unwrap().status, status, "{claims}");
     }

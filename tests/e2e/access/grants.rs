@@ -5,17 +5,17 @@ use piko_test_support::service::Service;
 use piko_test_support::{eventually, free_addr};
 use serde_json::{Value, json};
 
-use super::auth::{SECRET, token};
 use crate::piko;
+use crate::tokens::{KEY, sign};
 
 async fn node() -> Node {
-    let node = Node::start(piko(), &[], &[&format!("--upstream.auth.hmac-secret-key={SECRET}")]);
+    let node = Node::start(piko(), &[], &[&format!("--upstream.auth.hmac-secret-key={KEY}")]);
     node.ready().await;
     node
 }
 
 fn token_flag(endpoints: &Value) -> String {
-    format!("--connect.token={}", token(json!({"piko": {"endpoints": endpoints}})))
+    format!("--connect.token={}", sign(json!({"piko": {"endpoints": endpoints}})))
 }
 
 /// Returns the output of an agent that is not permitted.
@@ -30,7 +30,7 @@ fn refusal(node: &Node, args: &[&str]) -> String {
 async fn prefix_grants_names_within_one_label() {
     let (node, service, dir) = (node().await, Service::start("one").await, tempfile::tempdir().unwrap());
     let key = dir.path().join("key");
-    std::fs::write(&key, SECRET).unwrap();
+    std::fs::write(&key, KEY).unwrap();
     let issue = |grant: &str| run(piko(), &["token", "new", "-k", key.to_str().unwrap(), "-e", grant]);
     for invalid in ["**", "*-dev", "a*b", "*.dev*", "a/*"] {
         assert!(!issue(invalid).status.success(), "{invalid}");
@@ -80,5 +80,11 @@ async fn omitted_name_comes_from_the_token() {
         eventually(expected, || async { node.program.log().contains(expected).then_some(()) }).await;
     }
     let output = refusal(&node, &["tcp", "1", &token_flag(&json!(["web", "ssh"]))]);
-    assert!(output.contains("permits web, ssh: name one"), "{output}");
+    assert!(output.contains("permits web, ssh") && output.contains("name one"), "{output}");
+    let open = Node::start(piko(), &[], &[]);
+    open.ready().await;
+    let (url, flag) = (format!("--connect.url=http://{}", open.upstream), token_flag(&json!(["web", "ssh"])));
+    let _agent =
+        Program::start(piko(), &["agent", "http", &free_addr().to_string(), &url, &flag].map(str::to_owned));
+    open.upstreams(1).await;
 }

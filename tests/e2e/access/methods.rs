@@ -17,9 +17,9 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::piko;
+use crate::tokens::{KEY, bearer};
 use crate::tunnels::tcp::{forward, tcp_agent};
 
-const SECRET: &str = "a-secret-of-the-tests-of-32-bytes";
 /// The password is "wonderland".
 const ALICE: &str = "alice:$2y$04$abcdefghijklmnopqrstuujZkTwHUiJ9XdZPwKfcfDo7dMp5DjlTu";
 /// The password is "password".
@@ -40,7 +40,7 @@ impl Site {
         let dir = tempfile::tempdir().unwrap();
         let (users, file) = (dir.path().join("users"), dir.path().join("server.yaml"));
         std::fs::write(&users, format!("\u{feff}{ALICE}\r\n{BOB}\r\n")).unwrap();
-        let config = config.replace("SECRET", SECRET).replace("USERS", users.to_str().unwrap());
+        let config = config.replace("SECRET", KEY).replace("USERS", users.to_str().unwrap());
         std::fs::write(&file, config).unwrap();
         let nodes = cluster(piko(), nodes, &["--config.path", file.to_str().unwrap()]).await;
         let service = Service::start("one").await;
@@ -93,11 +93,6 @@ const DENIED: (u16, &str) = (403, "access_denied");
 
 fn basic(credentials: &str) -> String {
     format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(credentials))
-}
-
-fn bearer(claims: Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes());
-    format!("Bearer {}", jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap())
 }
 
 #[tokio::test]

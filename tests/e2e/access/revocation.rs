@@ -8,24 +8,19 @@ use piko_test_support::client::get;
 use piko_test_support::program::{Node, Program, agent, run};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, within};
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
+use crate::tokens::{KEY, sign};
 use crate::tunnels::tcp::forward;
 
-const KEY: &str = "0123456789abcdef0123456789abcdef";
-const SECRET: &str = "--cluster.secret=fedcba9876543210fedcba9876543210";
+pub(super) const SECRET: &str = "--cluster.secret=fedcba9876543210fedcba9876543210";
 /// A file as the first release with `data_dir` wrote it. Never edit it.
 const FORMAT_1: &str = include_str!("../fixtures/revocations-format-1.json");
-
-fn sign(claims: Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes());
-    jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap()
-}
 
 fn now() -> u64 {
     UNIX_EPOCH.elapsed().unwrap().as_secs()
@@ -84,7 +79,7 @@ async fn admin_get(node: &Node, path: &str) -> Option<String> {
     (response.status == 200).then(|| response.text())
 }
 
-async fn ready(node: &Node) {
+pub(super) async fn ready(node: &Node) {
     eventually("the node is ready", || admin_get(node, "/ready")).await;
 }
 

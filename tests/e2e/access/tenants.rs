@@ -11,17 +11,13 @@ use piko_test_support::service::Service;
 use serde_json::{Value, json};
 
 use crate::piko;
+use crate::tokens::sign_with;
 
 const CLIENTS: &str = "the-clients-secret-of-32-bytes-00";
 const ACME: &str = "the-secret-of-acme-of-32-bytes-00";
 const OTHER: &str = "the-secret-of-other-of-32-bytes-0";
 /// Client secret of the tenant that has its own keys.
 const OWN: &str = "the-own-clients-secret-of-32-bytes";
-
-fn token(secret: &str, claims: Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes());
-    jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap()
-}
 
 fn shop(more: Value) -> Value {
     let mut piko = json!({ "endpoints": ["shop"] });
@@ -52,7 +48,7 @@ fn config(dir: &Path) -> String {
 
 /// Sends a request. Returns the status, and the service's name or the error code.
 async fn request(node: &Node, secret: &str, claims: Value, headers: &[(&str, &str)]) -> (u16, String) {
-    let bearer = format!("Bearer {}", token(secret, claims));
+    let bearer = format!("Bearer {}", sign_with(secret, claims));
     let headers = [&[("authorization", bearer.as_str())], headers].concat();
     let response = get(node.proxy, "/", &headers).await.unwrap();
     let name = serde_json::from_slice::<Value>(&response.body).unwrap_or_default()["name"].clone();
@@ -66,7 +62,7 @@ async fn tenants_with_the_same_endpoint_name_are_isolated() {
     let nodes = cluster(piko(), 2, &[&config(dir.path())]).await;
     let (of_acme, of_other) = (Service::start("acme").await, Service::start("other").await);
     let listen = |node: &Node, tenant: &str, secret: &str, service: &Service| {
-        let (tenant, token) = (format!("--connect.tenant-id={tenant}"), token(secret, shop(json!({}))));
+        let (tenant, token) = (format!("--connect.tenant-id={tenant}"), sign_with(secret, shop(json!({}))));
         let flags = [tenant.as_str(), "--connect.token", &token];
         agent(piko(), node.upstream, &format!("shop/{}", service.addr), &flags)
     };
@@ -149,7 +145,7 @@ async fn one_tenant_cannot_exhaust_the_endpoint_limit() {
     let service = Service::start("one").await;
     let listen = |tenant: &str, secret: &str, endpoints: &[&str]| {
         let claims = json!({ "piko": { "endpoints": endpoints } });
-        let (tenant, token) = (format!("--connect.tenant-id={tenant}"), token(secret, claims));
+        let (tenant, token) = (format!("--connect.tenant-id={tenant}"), sign_with(secret, claims));
         let listeners: Vec<_> = endpoints.iter().map(|name| format!("{name}/{}", service.addr)).collect();
         agent(piko(), node.upstream, &listeners.join(","), &[&tenant, "--connect.token", &token])
     };

@@ -4,26 +4,20 @@ use bytes::Bytes;
 use piko_test_support::client::{HttpResponse, send};
 use piko_test_support::program::Node;
 use piko_test_support::{eventually, within};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::cli::config_input::WorkDir;
 use crate::piko;
+use crate::tokens::{KEY, sign};
 
-const KEY: &str = "0123456789abcdef0123456789abcdef";
 const SECRET: &str = "--cluster.secret=fedcba9876543210fedcba9876543210";
 
 fn token(flags: &str) -> String {
     let made = WorkDir::with(&[("key", KEY)]).run(&format!("token new --key-file key {flags}"), &[]);
     assert_eq!(made.code, Some(0), "{made:?}");
     made.stdout.trim().to_owned()
-}
-
-/// A token without an ID.
-fn sign(claims: &Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes());
-    jsonwebtoken::encode(&jsonwebtoken::Header::default(), claims, &key).unwrap()
 }
 
 /// `line` is a method and a target. An empty token is not sent.
@@ -78,7 +72,7 @@ async fn read_token_changes_nothing_on_any_node() {
     for token in [&write, &unscoped] {
         assert_eq!(request(&a, "DELETE /drain?forward=b", token).await.status, 200);
     }
-    let unknown = sign(&json!({ "piko": { "admin": "all" } }));
+    let unknown = sign(json!({ "piko": { "admin": "all" } }));
     assert_eq!(request(&a, "GET /health", &unknown).await.status, 403);
     let shown = WorkDir::with(&[("token", &read)]).run("token show token", &[]);
     assert!(shown.stdout.contains("admin       read\n"), "{shown:?}");
@@ -95,7 +89,7 @@ async fn open_port_forwards_no_replication_message() {
 
 #[tokio::test]
 async fn revocation_ends_the_event_streams_of_its_token() {
-    let (reader, write) = (sign(&json!({ "piko": { "admin": "read" } })), token("--admin write"));
+    let (reader, write) = (sign(json!({ "piko": { "admin": "read" } })), token("--admin write"));
     let [a, b] = cluster(&[&format!("--admin.auth.hmac-secret-key={KEY}")], &write).await;
     let mut streams = Vec::new();
     for token in [&reader, &write] {

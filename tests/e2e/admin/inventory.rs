@@ -9,17 +9,7 @@ use tempfile::TempDir;
 
 use crate::agent::destinations::config;
 use crate::piko;
-
-const KEY: &str = "a-key-that-only-these-tests-sign-with";
-
-fn sign(claims: Value) -> String {
-    jsonwebtoken::encode(
-        &Default::default(),
-        &claims,
-        &jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes()),
-    )
-    .unwrap()
-}
+use crate::tokens::{KEY, sign};
 
 async fn page(node: &Node, query: &str) -> Value {
     node.status(&format!("/status/cluster/agents?{query}")).await

@@ -16,14 +16,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixStream};
 
 use crate::piko;
+use crate::tokens::{KEY, token_for};
 use crate::tunnels::tcp::forward;
-
-pub(crate) const KEY: &str = "a-key-that-only-these-tests-sign-with";
-
-pub(crate) fn token(endpoint: &str) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes());
-    jsonwebtoken::encode(&Default::default(), &json!({"piko": {"endpoints": [endpoint]}}), &key).unwrap()
-}
 
 /// Writes a configuration file, and returns the flag that names it.
 pub(crate) fn config(dir: &TempDir, name: &str, config: &Value) -> String {
@@ -97,7 +91,7 @@ async fn only_listed_destinations_are_reached_through_one_node_and_two() {
     ];
     let fixed = json!({"endpoint_id": "fixed", "protocol": "tcp", "addr": other.addr.to_string()});
     let agent = agent(&nodes[0], &dir, json!([site(&list), fixed])).await;
-    let token = token("site");
+    let token = token_for(&["site"]);
     for node in &nodes {
         for (to, expected) in [
             (format!("LocalHost.:{port}"), "ok"),
@@ -116,7 +110,7 @@ async fn only_listed_destinations_are_reached_through_one_node_and_two() {
         assert_eq!(dial(node, &token, "fixed", &format!("localhost:{port}")).await, "endpoint_not_permitted");
         // Its fixed address must not be dialed instead.
         assert_eq!(
-            dial(node, &self::token("fixed"), "fixed", &format!("localhost:{port}")).await,
+            dial(node, &token_for(&["fixed"]), "fixed", &format!("localhost:{port}")).await,
             "destination_not_allowed"
         );
 
@@ -205,7 +199,7 @@ async fn the_proxy_speaks_socks_and_http() {
     let (first, second) = (format!("localhost:{}", one.addr.port()), two.addr.to_string());
     let _agent =
         agent(&node, &dir, json!([site(&[first.clone(), second.clone(), closed.to_string()])])).await;
-    let token = token("site");
+    let token = token_for(&["site"]);
     let (fixed, _fixed) = proxy(&node, &["site", &format!("--connect.token={token}")]).await;
     let (any, any_program) = proxy(&node, &[]).await;
     for via in [fixed.to_string(), format!("site:{token}@{any}")] {
@@ -268,7 +262,7 @@ async fn the_proxy_on_a_unix_socket_passes_a_half_close() {
     let path = dir.path().join("proxy.sock");
     // As after a crash.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-    let connect = json!({"url": format!("http://{}", node.proxy), "token": token("site")});
+    let connect = json!({"url": format!("http://{}", node.proxy), "token": token_for(&["site"])});
     let proxies = json!([{"addr": format!("unix:{}", path.display()), "endpoint_id": "site"}]);
     let file = config(&dir, "forward.yaml", &json!({"connect": connect, "proxies": proxies}));
     let mut program = Program::start(piko(), &["forward".into(), "start".into(), file]);
@@ -301,7 +295,7 @@ async fn a_dead_destination_holds_few_permits() {
     let (dead, alive) = (full.local_addr().unwrap().to_string(), Service::start("alive").await);
     let _queued = TcpStream::connect(&dead).await.unwrap();
     let _agent = agent(&node, &dir, json!([site(&["127.0.0.1:*".into()])])).await;
-    let token = token("site");
+    let token = token_for(&["site"]);
     let mut attempts: futures_util::stream::FuturesUnordered<_> =
         (0..40).map(|_| dial(&node, &token, "site", &dead)).collect();
     for _ in 32..40 {
@@ -329,7 +323,8 @@ async fn a_port_host_is_authorized_as_its_endpoint() {
     let _agent = agent(&nodes[0], &dir, listeners).await;
     for node in &nodes {
         let request = async |name: &str, endpoint: &str| {
-            let (host, bearer) = (format!("{name}.example.test"), format!("Bearer {}", token(endpoint)));
+            let (host, bearer) =
+                (format!("{name}.example.test"), format!("Bearer {}", token_for(&[endpoint])));
             let headers =
                 [("host", &*host), ("authorization", &bearer), ("x-piko-destination", &first.to_string())];
             get(node.proxy, "/", &headers).await.unwrap()
@@ -363,7 +358,7 @@ async fn a_port_host_is_authorized_as_its_endpoint() {
 async fn an_empty_list_permits_nothing() {
     let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
     let service = Service::start("db").await;
-    let (to, token, denied) = (service.addr.to_string(), token("site"), "destination_not_allowed");
+    let (to, token, denied) = (service.addr.to_string(), token_for(&["site"]), "destination_not_allowed");
     let fixed = json!({"endpoint_id": "fixed", "addr": to, "destinations": []});
     let agent = agent(&node, &dir, json!([site(&[]), fixed])).await;
     let mut file: Value =
@@ -384,7 +379,7 @@ async fn an_empty_list_permits_nothing() {
 async fn the_agent_that_reaches_a_destination_is_found_through_one_node_and_two() {
     let (nodes, dir) = (guarded_nodes(2).await, TempDir::new().unwrap());
     let (service, closed) = (Service::start("db").await, free_addr().to_string());
-    let (to, token) = (service.addr.to_string(), token("site"));
+    let (to, token) = (service.addr.to_string(), token_for(&["site"]));
     let fixed = json!({"endpoint_id": "site", "protocol": "tcp", "addr": closed});
     let connect = json!({"url": format!("http://{}", nodes[0].upstream), "tunnels": 1});
     let _agents = [("a", site(&[service.addr.to_string()])), ("b", site(&[closed])), ("c", fixed)].map(

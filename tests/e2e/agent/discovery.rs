@@ -59,6 +59,7 @@ async fn respond(stream: TcpStream, mut containers: watch::Receiver<Value>) -> O
     if request.starts_with("GET /containers/json ") {
         return stream.write_all(list.to_string().as_bytes()).await.ok();
     }
+    request.strip_prefix("GET /events")?;
     while containers.changed().await.is_ok() && containers.borrow().is_array() {
         stream.write_all(b"{}\n").await.ok()?;
     }
@@ -68,7 +69,7 @@ async fn respond(stream: TcpStream, mut containers: watch::Receiver<Value>) -> O
 fn container(name: &str, service: &Service, labels: Value) -> Value {
     json!({
         "Id": name, "State": "running", "Labels": labels, "Ports": [{"PrivatePort": service.addr.port(), "Type": "tcp"}],
-        "NetworkSettings": {"Networks": {"bridge": {"IPAddress": service.addr.ip()}}},
+        "NetworkSettings": {"Networks": {"bridge": {"IPAddress": service.addr.ip(), "IPPrefixLen": 8}}},
     })
 }
 

@@ -10,8 +10,9 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::destinations::{agent, config, curl, guarded_nodes, proxy, site, token};
+use super::destinations::{agent, config, curl, guarded_nodes, proxy, site};
 use crate::piko;
+use crate::tokens::token_for;
 
 /// A proxy to every port of 127.0.0.1.
 struct Site {
@@ -23,7 +24,8 @@ impl Site {
     async fn start() -> Site {
         let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
         let agent = agent(&node, &dir, json!([site(&["127.0.0.1:*".into()])])).await;
-        let (proxy, forwarder) = proxy(&node, &["site", &format!("--connect.token={}", token("site"))]).await;
+        let (proxy, forwarder) =
+            proxy(&node, &["site", &format!("--connect.token={}", token_for(&["site"]))]).await;
         Site { proxy, _running: (forwarder, agent, node, dir) }
     }
 

@@ -3,6 +3,7 @@
 mod cli;
 pub(crate) mod destinations;
 mod discovery;
+mod discovery_isolation;
 mod egress_proxy;
 mod forward_proxy;
 mod in_process;

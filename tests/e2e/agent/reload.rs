@@ -15,6 +15,9 @@ use crate::agent::destinations::config;
 use crate::piko;
 use crate::tunnels::tcp::forward;
 
+/// Listeners for each deadline, so that a wait checks progress and not throughput.
+const BATCH: usize = 100;
+
 struct Agent {
     program: Program,
     dir: TempDir,
@@ -29,7 +32,14 @@ impl Agent {
             json!({"connect": connect, "grace_period": "100ms", "tunnel": {"stream_window": "64KiB"}, "listeners": listeners}),
         );
         let program = Program::start(piko(), &["agent".into(), config(&dir, "agent.yaml", &base)]);
-        node.upstreams(listeners.as_array().unwrap().len()).await;
+        let count = listeners.as_array().unwrap().len();
+        for registered in (1..count).step_by(BATCH) {
+            eventually("more listeners are registered", || async {
+                (node.metric("piko_upstreams_connected_upstreams").await >= registered as f64).then_some(())
+            })
+            .await;
+        }
+        node.upstreams(count).await;
         Agent { program, dir, base }
     }
 
@@ -224,6 +234,8 @@ async fn many_listeners_register_at_startup_and_on_reload() {
     };
     let agent = Agent::start(&node, listeners(0..700)).await;
     agent.reload(listeners(700..1401)).await;
-    node.routes(&format!("a{:0127}", 1400), 200).await;
+    for n in (700..1401).step_by(BATCH) {
+        node.routes(&format!("a{n:0127}"), 200).await;
+    }
     assert!(!node.program.log().contains("agent disconnected"));
 }

@@ -186,6 +186,25 @@ async fn only_usable_names_are_ordered_and_invalid_ones_are_reported() {
 }
 
 #[tokio::test]
+async fn an_endpoint_with_a_public_port_costs_no_order() {
+    let (mut site, port) = (plain_site().await, free_addr().port());
+    site.config["proxy"]["domains"] = json!(["piko.test"]);
+    site.config["proxy"]["acme"]["names"] = json!([]);
+    site.config["proxy"]["ports"] = json!({"range": format!("{port}-{port}")});
+    let (node, service) = (site.start().await, free_addr());
+    let url = format!("--connect.url=http://{}", node.upstream);
+    let args = ["agent", "tcp", "db", &service.to_string(), "--remote-port=auto", &url];
+    let _tcp = Program::start(piko(), &args.map(str::to_owned));
+    eventually("the TCP endpoint registers", || async {
+        site.command(&node, &["status", "endpoints"]).await.1.contains("db").then_some(())
+    })
+    .await;
+    let _http = agent(piko(), node.upstream, &format!("web/{service}"), &[]);
+    site.valid(&node, "web.piko.test").await;
+    assert_eq!(site.requests(NEW_ORDER).len(), 1);
+}
+
+#[tokio::test]
 async fn shutdown_removes_the_dns_record() {
     let mut site = plain_site().await;
     let log = site.dir.path().join("actions");

@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::access::auth::{SECRET, token};
 use crate::certificates::tls::Files;
 use crate::cli::walkthrough::shipped;
 use crate::piko;
+use crate::tokens::{KEY, sign};
 
 /// Runs `piko doctor --json`. Returns the checks and the exit code.
 pub(crate) fn doctor(args: &[&str]) -> (Vec<Value>, Option<i32>) {
@@ -231,6 +231,9 @@ fn udp_services_are_skipped_and_routes_are_checked() {
     let (checks, _) = doctor(&["agent", &format!("--config.path={}", path.display())]);
     assert_eq!(check(&checks, "service of dns").0, "skipped");
     assert_eq!(check(&checks, "route /api of web").0, "problem");
+    std::fs::write(&path, json!({"connect": config["connect"]}).to_string()).unwrap();
+    let (checks, _) = doctor(&["agent", &format!("--config.path={}", path.display())]);
+    assert_eq!(check(&checks, "services").0, "problem", "no listeners");
 }
 
 #[test]
@@ -258,6 +261,7 @@ fn server_that_would_not_start_is_a_problem() {
         (format!("--data-dir={path}"), 1),
         (format!("--config.path={path}/cache.yaml"), 1),
         (format!("--data-dir={path}/short/data"), 1),
+        (format!("--upstream.auth.jwks.endpoint=file://{path}/short"), 1),
         (format!("--cluster.secret-file={path}/short"), 1),
         (format!("--proxy.error-pages.dir={path}/short"), 1),
     ] {
@@ -274,11 +278,11 @@ async fn listeners_are_decided_by_the_node_but_not_registered() {
     let (dir, service, port) =
         (tempfile::tempdir().unwrap(), Service::start("one").await, free_addr().port());
     let flags =
-        [format!("--upstream.auth.hmac-secret-key={SECRET}"), format!("--proxy.ports.range={port}-{port}")];
+        [format!("--upstream.auth.hmac-secret-key={KEY}"), format!("--proxy.ports.range={port}-{port}")];
     let node = Node::start(piko(), &[], &[&flags[0], &flags[1], "--log.level=debug"]);
     node.ready().await;
     let cases = [
-        ("dev-web", json!({"hosts": ["granted.test"]}), "would register"),
+        ("dev-web", json!({"hosts": ["granted.test"], "basic_auth": "ada:secret"}), "would register"),
         ("blog", json!({}), "endpoint_not_permitted"),
         ("dev-host", json!({"hosts": ["other.test"]}), "host_unavailable"),
         ("dev-login", json!({"logins": [{"name": "staff"}]}), "invalid_policy"),
@@ -291,8 +295,7 @@ async fn listeners_are_decided_by_the_node_but_not_registered() {
         listener
     });
     let grants = json!({"endpoints": [{"prefix": "dev-"}], "hosts": ["granted.test"], "ports": ["auto"]});
-    let connect =
-        json!({"url": format!("http://{}", node.upstream), "token": token(json!({"piko": grants}))});
+    let connect = json!({"url": format!("http://{}", node.upstream), "token": sign(json!({"piko": grants}))});
     let path = dir.path().join("agent.yaml");
     std::fs::write(&path, json!({"connect": connect, "listeners": listeners}).to_string()).unwrap();
     let (checks, code) = doctor(&["agent", &format!("--config.path={}", path.display())]);

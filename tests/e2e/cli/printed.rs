@@ -216,3 +216,23 @@ async fn a_command_cannot_drop_a_guard_of_the_file() {
         published(&shell.start(&command(&listener)), "url").await;
     }
 }
+
+#[tokio::test]
+async fn url_from_a_domain_has_the_port() {
+    let (node, shell) = (Node::start(piko(), &[], &["--proxy.domains=piko.localhost"]), Shell::new());
+    node.ready().await;
+    let service = Service::start(BODY).await;
+    let agent =
+        shell.start(&format!("piko agent http app {} --connect.url http://{}", service.addr, node.upstream));
+    let url = format!("http://app.piko.localhost:{}", node.proxy.port());
+    assert_eq!(published(&agent, "url").await, url);
+    shell.prints(&format!("curl {url}"), BODY).await;
+}
+
+#[tokio::test]
+async fn shared_address_is_probed_once() {
+    let ((_node, shell), shared, last) = (local_node().await, free_addr(), free_addr());
+    let agent = shell.start(&format!("piko agent --endpoints a/{shared},b/{shared},c/{last}"));
+    line_with(&agent, &format!("nothing is listening on {last}")).await;
+    assert_eq!(agent.log().matches("nothing is listening").count(), 2);
+}

@@ -217,7 +217,7 @@ async fn ejection_affects_only_the_failing_listener() {
 fn probed(node: &Node, service: std::net::SocketAddr) -> (Program, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("agent.yaml");
-    let health = "{http: {path: /bytes/1, expect: 200}, interval: 100ms, timeout: 100ms, unhealthy_after: 2}";
+    let health = "{http: {path: /bytes/1, expect: 200}, interval: 1s, timeout: 1s, unhealthy_after: 2}";
     let listener = format!("{{endpoint_id: my-endpoint, addr: \"{service}\", health: {health}}}");
     std::fs::write(
         &file,

@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::piko;
+use crate::tokens::sign_with;
 
 const SECRET: &str = "--cluster.secret=a-secret-of-the-tests";
 /// A memberlist label followed by a truncated length varint.
@@ -303,8 +304,7 @@ async fn forward_uses_the_peer_link_without_credentials() {
     let loops = format!("--admin.advertise-addr={}", first.admin);
     let second = Node::start(piko(), &[first.gossip], &[SECRET, &key(2), "--cluster.node-id=second", &loops]);
     let claims = json!({ "exp": now() / 1000 + 600 });
-    let secret = jsonwebtoken::EncodingKey::from_secret(b"a-key-of-node-1-for-the-tests-of-piko");
-    let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &secret).unwrap();
+    let token = sign_with("a-key-of-node-1-for-the-tests-of-piko", claims);
     let bearer = format!("Bearer {token}");
     let query = async |path: &str| get(first.admin, path, &[("authorization", &bearer)]).await.unwrap();
     let local_node = eventually("the second node returns its own status", || async {

@@ -8,10 +8,12 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use piko_test_support::client::send;
 use piko_test_support::eventually;
+use piko_test_support::line::Line;
 use piko_test_support::program::{Node, agent};
 use piko_test_support::service::Service;
 
 use crate::piko;
+use crate::tunnels::lines::{echoes, session};
 
 #[tokio::test]
 async fn last_release_interoperates_with_the_current_build() {
@@ -48,4 +50,16 @@ async fn last_release_interoperates_with_the_current_build() {
             assert_eq!(seen["body"].as_str().map(str::len), Some(body.len()), "{endpoint}");
         }
     }
+
+    // An attempt to resume at the earlier node costs nothing.
+    let (line, balancer) = (Line::new(1 << 20), tokio::sync::watch::Sender::new(new.upstream));
+    let addr = line.to_current(balancer.subscribe()).await;
+    let _resuming = agent(piko(), addr, &behind("app"), &["--connect.tunnels=1"]);
+    new.routes("app", 200).await;
+    let mut session = session(&new).await;
+    balancer.send_replace(old.upstream);
+    line.cut();
+    old.upstreams(2).await;
+    balancer.send_replace(new.upstream);
+    assert!(echoes(&mut session).await);
 }

@@ -138,7 +138,7 @@ async fn the_tools_compile_the_document() {
 #[tokio::test]
 async fn a_copied_key_and_a_released_domain_are_reported() {
     let redis = Redis::start().await;
-    let cluster = Cluster::with_store(1, &redis, json!({})).await;
+    let cluster = Cluster::with_store(1, &redis, json!({ "proxy": { "domains": ["test"] } })).await;
     let (node, auth) =
         (&cluster.nodes[0], json!({"hmac_secret_key": "a-key-that-both-of-these-tenants-have"}));
     let tenant = |domain| {

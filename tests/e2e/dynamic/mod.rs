@@ -21,18 +21,14 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::piko;
+use crate::tokens::sign_with;
 
 const ADMIN_KEY: &str = "the-secret-of-admins-of-32-bytes-0";
 /// An entry that admits no client of these tests.
 const PRIVATE: &str = "{access: {allow_ips: [10.8.0.0/16]}}";
 
-fn token(secret: &str, claims: Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes());
-    jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap()
-}
-
 fn admin_token(scope: &str) -> String {
-    token(ADMIN_KEY, json!({ "sub": "control-plane", "piko": { "admin": scope } }))
+    sign_with(ADMIN_KEY, json!({ "sub": "control-plane", "piko": { "admin": scope } }))
 }
 
 fn body(response: &HttpResponse) -> Value {
@@ -82,6 +78,13 @@ async fn outcome(node: &Node, endpoint: &str) -> String {
 async fn reaches(node: &Node, endpoint: &str, expected: &str) {
     eventually(&format!("{endpoint} gives {expected}"), || async {
         (outcome(node, endpoint).await == expected).then_some(())
+    })
+    .await;
+}
+
+async fn host_gives(node: &Node, host: &str, expected: &str) {
+    eventually(&format!("{host} gives {expected}"), || async {
+        (outcome_with(node, &[("host", host)]).await == expected).then_some(())
     })
     .await;
 }
@@ -153,6 +156,16 @@ impl Cluster {
         edit(&mut config);
         std::fs::write(self.file(node), config.to_string()).unwrap();
         call_with(&self.nodes[node], "POST /reload", &[], "").await
+    }
+
+    /// Connects an agent of `shop` that claims the host, with a token that `key` signs.
+    fn claimant(&self, host: &str, key: &str) -> Program {
+        let token = sign_with(key, json!({ "piko": { "endpoints": ["shop"], "hosts": [host] } }));
+        let (service, node) = (self.service.addr, self.nodes[0].upstream);
+        let args = format!(
+            "agent http shop {service} --host={host} --connect.url=http://{node} --connect.token={token}"
+        );
+        Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>())
     }
 
     /// Connects an agent with these endpoints to the first node.

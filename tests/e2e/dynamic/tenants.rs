@@ -27,11 +27,13 @@ async fn the_first_tenant_locks_out_no_other_agent_and_a_deleted_one_stays_close
     call(node, "PUT /config/endpoints/acme/shop", "{hosts: [www.example.org]}").await;
 
     let claims = json!({ "piko": { "endpoints": ["shop", "blog"] } });
-    let _shared = cluster.agent(&["blog"], &["--connect.token", &token(SHARED, claims.clone())]);
-    let _own = cluster
-        .agent(&["shop"], &["--connect.tenant-id=acme", "--connect.token", &token(AGENTS, claims.clone())]);
+    let _shared = cluster.agent(&["blog"], &["--connect.token", &sign_with(SHARED, claims.clone())]);
+    let _own = cluster.agent(
+        &["shop"],
+        &["--connect.tenant-id=acme", "--connect.token", &sign_with(AGENTS, claims.clone())],
+    );
     reaches(node, "blog", "200").await;
-    let bearer = format!("Bearer {}", token(CLIENTS, claims));
+    let bearer = format!("Bearer {}", sign_with(CLIENTS, claims));
     let with_token =
         async || outcome_with(node, &[("host", "shop.acme.example"), ("authorization", &bearer)]).await;
     eventually("the tenant is served", || async { (with_token().await == "200").then_some(()) }).await;
@@ -59,6 +61,51 @@ async fn the_first_tenant_locks_out_no_other_agent_and_a_deleted_one_stays_close
     call(node, "DELETE /config/tenants/acme", "").await;
     assert_eq!(outcome_with(node, &[("host", "www.example.org")]).await, "policy_unavailable");
     assert_eq!(outcome(node, "blog").await, "200");
+}
+
+#[tokio::test]
+async fn the_domain_of_a_deleted_tenant_reaches_no_anonymous_agent() {
+    let redis = Redis::start().await;
+    let mut cluster = Cluster::with_store(1, &redis, json!({})).await;
+    let (_agent, host) = (cluster.agent(&["shop"], &[]), [("host", "shop.acme.example")]);
+    let node = &cluster.nodes[0];
+    reaches(node, "shop", "200").await;
+    assert_eq!(outcome_with(node, &host).await, "200", "without tenants, any host selects it");
+    call(node, "PUT /config/tenants/acme", "{proxy: {domains: [acme.example]}}").await;
+    call(node, "DELETE /config/tenants/acme", "").await;
+    cluster.add().ready().await;
+    for node in &cluster.nodes {
+        reaches(node, "shop", "200").await;
+        assert_eq!(outcome_with(node, &host).await, "missing_endpoint");
+        assert_eq!(outcome_with(node, &[("host", "shop.other.example")]).await, "200");
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_contests_an_agents_claim_is_refused_until_an_entry_holds_it() {
+    let redis = Redis::start().await;
+    let cluster =
+        Cluster::with_store(2, &redis, json!({ "upstream": { "auth": { "hmac_secret_key": SHARED } } }))
+            .await;
+    let (node, _agent) = (&cluster.nodes[1], cluster.claimant("*.eu.org.test", SHARED));
+    host_gives(node, "www.eu.org.test", "200").await;
+    let tenant = format!("tenants: {{acme: {{domains: [org.test], auth: {{hmac_secret_key: {CLIENTS}}}}}}}");
+    for entries in [
+        tenant.as_str(),
+        "tenants: {acme: {domains: [www.eu.org.test]}}",
+        "endpoints: {acme/a: {hosts: ['*.eu.org.test']}}",
+        "endpoints: {acme/a: {hosts: [www.eu.org.test]}}",
+    ] {
+        let refused = call_with(node, "PUT /config", &[], &format!("proxy: {{{entries}}}")).await;
+        assert!(
+            refused.status == 422 && refused.text().contains("entry endpoints/shop"),
+            "{}",
+            refused.text()
+        );
+    }
+    call(node, "PUT /config/endpoints/shop", "{hosts: ['*.eu.org.test']}").await;
+    call(node, "PUT /config", &format!("proxy: {{{tenant}}}")).await;
+    host_gives(node, "www.eu.org.test", "missing_authorization").await;
 }
 
 /// Responds to every request with `head`, and counts them.

@@ -103,6 +103,36 @@ async fn an_export_undoes_a_prune_and_the_loss_of_every_copy() {
     }
 }
 
+#[tokio::test]
+async fn a_restore_adds_revocations_and_lifts_none() {
+    let secret = json!({ "cluster": { "secret": "the-secret-of-the-cluster-32-bytes" } });
+    let (redis, other) = (Redis::start().await, Redis::start().await);
+    let (lost, new) = (filled(1, &redis).await, Cluster::with_store(2, &other, secret).await);
+    call(&new.nodes[0], "POST /revocations?subject=17&block=true", "").await;
+    for query in ["tenant=acme&block=true", "subject=17&block=true", "subject=17&lift=true"] {
+        call(&lost.nodes[0], &format!("POST /revocations?{query}"), "").await;
+    }
+    let backup = lost.dir.path().join("backup").display().to_string();
+    assert!(
+        cli(&lost, &["export", &backup])
+            .unwrap()
+            .contains("endpoints: 1, tenants: 1, revocations and blocks: 2")
+    );
+    let blocks = async || {
+        call(&new.nodes[1], "GET /status/revocations", "").await.to_string().matches("blocked").count()
+    };
+    let invalid = write_file(&new, "invalid", "proxy: {endpoints: {blog: {typo: 1}}}");
+    cli(&new, &["apply", "-f", &backup, "-f", &invalid]).unwrap_err();
+    cli(&new, &["apply", "-f", &backup, "--dry-run"]).unwrap();
+    assert_eq!(blocks().await, 1);
+    cli(&new, &["apply", "-f", &backup, "--prune"]).unwrap();
+    assert_eq!(blocks().await, 2);
+    let bearer = format!("Bearer {}", sign_with(&format!("{KEY}-c"), json!({})));
+    let headers =
+        [("x-piko-endpoint", "blog"), ("x-piko-tenant-id", "acme"), ("authorization", bearer.as_str())];
+    assert!(outcome_with(&new.nodes[1], &headers).await.contains("revoked"));
+}
+
 fn data(cluster: &Cluster, name: &str) -> PathBuf {
     cluster.file(0).with_extension("data").join(name)
 }

@@ -163,7 +163,7 @@ async fn a_deleted_tenant_is_closed_on_a_node_that_never_knew_it() {
     let mut origin = Origin::new(&with_tenant.to_string());
     origin.start().await;
     let mut cluster = Cluster::start(1, origin.config()).await;
-    let token = token(KEY, json!({ "piko": { "endpoints": ["shop"] } }));
+    let token = sign_with(KEY, json!({ "piko": { "endpoints": ["shop"] } }));
     let _agent = cluster.agent(&["shop"], &["--connect.tenant-id=acme", "--connect.token", &token]);
     let (host, bearer) = (("host", "www.example.org"), format!("Bearer {token}"));
     eventually("the tenant is served", || async {
@@ -189,7 +189,7 @@ async fn a_new_tenants_agent_and_a_reload_do_not_wait_for_the_interval() {
         "upstream": { "tenants": [{ "id": "acme", "auth": { "hmac_secret_key": KEY } }] },
     });
     origin.write("piko.yaml", &document.to_string());
-    let token = token(KEY, json!({ "piko": { "endpoints": ["shop"] } }));
+    let token = sign_with(KEY, json!({ "piko": { "endpoints": ["shop"] } }));
     let _agent = cluster.agent(&["shop"], &["--connect.tenant-id=acme", "--connect.token", &token]);
     eventually("the other node serves the tenant", || async {
         (outcome_with(&cluster.nodes[1], &[("host", "shop.acme.example")]).await == "200").then_some(())
@@ -210,4 +210,50 @@ async fn a_new_tenants_agent_and_a_reload_do_not_wait_for_the_interval() {
         cluster.nodes[0].program.log().contains("tenant deleted").then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_host_that_an_entry_and_another_tenants_agent_claim_is_closed() {
+    const KEY: &str = "the-shared-secret-of-32-bytes-0000";
+    let mut origin = Origin::new("{}");
+    origin.start().await;
+    let mut config = origin.config();
+    config["upstream"] = json!({ "auth": { "hmac_secret_key": KEY } });
+    let cluster = Cluster::start(2, config).await;
+    let _agent = cluster.claimant("www.org.test", KEY);
+    let contest = "proxy: {tenants: {acme: {}}, endpoints: {acme/a: {hosts: [www.org.test]}}}";
+    for (document, expected) in [("{}", "200"), (contest, "policy_unavailable"), ("{}", "200")] {
+        origin.write("piko.yaml", document);
+        for node in &cluster.nodes {
+            host_gives(node, "www.org.test", expected).await;
+            assert_eq!(outcome(node, "shop").await, "200");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_entry_takes_nothing_from_the_wildcard_of_another_tenants_agent() {
+    const KEY: &str = "the-shared-secret-of-32-bytes-0000";
+    let host = "proxy: {tenants: {acme: {}}, endpoints: {acme/a: {hosts: [a.b.org.test, a.net.test]}}}";
+    let domain = "proxy: {tenants: {acme: {domains: [b.org.test]}}}";
+    let mut origin = Origin::new("{}");
+    origin.start().await;
+    let mut config = origin.config();
+    config["upstream"] = json!({ "auth": { "hmac_secret_key": KEY } });
+    let cluster = Cluster::start(1, config).await;
+    let (node, _agent) = (&cluster.nodes[0], cluster.claimant("*.org.test", KEY));
+    for contest in [domain, host] {
+        for (document, expected) in [("{}", "200"), (contest, "policy_unavailable")] {
+            origin.write("piko.yaml", document);
+            host_gives(node, "a.b.org.test", expected).await;
+            host_gives(node, "www.org.test", "200").await;
+        }
+    }
+
+    let late = cluster.claimant("*.net.test", KEY);
+    eventually("a wildcard above an entry is refused", || async {
+        late.log().contains("covers a host of another tenant").then_some(())
+    })
+    .await;
+    host_gives(node, "a.net.test", "endpoint_unknown").await;
 }

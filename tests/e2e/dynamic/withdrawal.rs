@@ -16,7 +16,7 @@ fn keys(secret: &str) -> Value {
 }
 
 fn shop_token(secret: &str) -> String {
-    token(secret, json!({ "piko": { "endpoints": ["shop"], "hosts": ["former.example"] } }))
+    sign_with(secret, json!({ "piko": { "endpoints": ["shop"], "hosts": ["former.example"] } }))
 }
 
 async fn served(node: &Node, headers: &[(&str, &str)]) {

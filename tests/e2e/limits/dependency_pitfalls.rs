@@ -48,16 +48,17 @@ async fn fast_keep_alive_clients_are_not_disconnected() {
             for n in 0..200 {
                 let request = Request::get("/bytes/10").header("host", "x").header(ENDPOINT.0, ENDPOINT.1);
                 let request = request.body(Empty::<Bytes>::new()).unwrap();
-                sender.ready().await.unwrap();
-                let response =
-                    sender.send_request(request).await.unwrap_or_else(|e| panic!("request {n}: {e}"));
+                within("the connection", sender.ready()).await.unwrap();
+                let response = within("a response", sender.send_request(request))
+                    .await
+                    .unwrap_or_else(|e| panic!("request {n}: {e}"));
                 assert_eq!(response.status(), 200);
-                response.into_body().collect().await.unwrap();
+                within("its body", response.into_body().collect()).await.unwrap();
             }
             connection.abort();
         })
     });
-    for client in within("the clients", join_all(clients)).await {
+    for client in join_all(clients).await {
         client.unwrap();
     }
     assert_same_tunnel(&agent);

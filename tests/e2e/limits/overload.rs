@@ -9,6 +9,7 @@ use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::Service;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
 use crate::piko;
 
@@ -35,6 +36,16 @@ async fn in_flight(node: &Node, count: usize) {
     .await;
 }
 
+/// Holds a permit until the connection is dropped. A request counts as in flight before it has one, so this asks the service.
+async fn hold(node: &Node, service: &Service) -> TcpStream {
+    let served = service.served();
+    let mut stream = TcpStream::connect(node.proxy).await.unwrap();
+    stream.write_all(b"GET /hold HTTP/1.1\r\nhost: a\r\nx-piko-endpoint: my-endpoint\r\n\r\n").await.unwrap();
+    eventually("the request reaches the service", || async { (service.served() > served).then_some(()) })
+        .await;
+    stream
+}
+
 #[tokio::test]
 async fn full_endpoint_rejects_queue_overflow_without_affecting_others() {
     let limits = [
@@ -43,12 +54,13 @@ async fn full_endpoint_rejects_queue_overflow_without_affecting_others() {
         // Long enough that no queued request times out.
         "--proxy.limits.queue-timeout=10m",
     ];
-    let (node, _agent, _service) = start(&limits).await;
+    let (node, _agent, service) = start(&limits).await;
     let proxy = node.proxy;
-    let held = [0, 1].map(|_| tokio::spawn(async move { get(proxy, "/hold", &[ENDPOINT]).await.is_ok() }));
-    in_flight(&node, 2).await;
-    let waiting = tokio::spawn(async move { get(proxy, "/", &[ENDPOINT]).await.unwrap().status });
-    in_flight(&node, 3).await;
+    let held = [hold(&node, &service).await, hold(&node, &service).await];
+    // Once one is rejected, the other is in the queue.
+    let mut waiting: JoinSet<_> =
+        (0..2).map(|_| async move { get(proxy, "/", &[ENDPOINT]).await.unwrap().status }).collect();
+    assert_eq!(waiting.join_next().await.unwrap().unwrap(), 503);
 
     let refused = send(proxy, "POST", "/", &[ENDPOINT], Bytes::from(vec![b'x'; 1000])).await.unwrap();
     assert_eq!((refused.status, refused.header("x-piko-error")), (503, "endpoint_overloaded"));
@@ -58,12 +70,11 @@ async fn full_endpoint_rejects_queue_overflow_without_affecting_others() {
     assert_eq!((refused.status, refused.header("x-piko-error")), (503, "endpoint_overloaded"));
     let grpc = get_h2(proxy, &url, &[ENDPOINT, ("content-type", "application/grpc")]).await.unwrap();
     assert_eq!((grpc.status, grpc.header("grpc-status")), (200, "14"));
-    assert_eq!(node.metric("piko_proxy_shed_total").await, 3.0);
+    assert_eq!(node.metric("piko_proxy_shed_total").await, 4.0);
     assert_eq!(get(proxy, "/", &[OTHER]).await.unwrap().status, 200);
 
-    // Disconnect the clients that hold the permits.
-    held.iter().for_each(|held| held.abort());
-    assert_eq!(waiting.await.unwrap(), 200, "the queued request got the freed permit");
+    drop(held);
+    assert_eq!(waiting.join_all().await, [200], "the queued request got the freed permit");
     in_flight(&node, 0).await;
     assert_eq!(get(proxy, "/", &[ENDPOINT]).await.unwrap().status, 200);
 }
@@ -71,14 +82,13 @@ async fn full_endpoint_rejects_queue_overflow_without_affecting_others() {
 #[tokio::test]
 async fn full_node_rejects_requests_after_the_queue_timeout() {
     let limits = ["--proxy.limits.in-flight=1", "--proxy.limits.queue-timeout=50ms"];
-    let (node, _agent, _service) = start(&limits).await;
+    let (node, _agent, service) = start(&limits).await;
     let proxy = node.proxy;
-    let held = tokio::spawn(async move { get(proxy, "/hold", &[ENDPOINT]).await.is_ok() });
-    in_flight(&node, 1).await;
+    let held = hold(&node, &service).await;
     let refused = get(proxy, "/", &[OTHER]).await.unwrap();
     assert_eq!((refused.status, refused.header("x-piko-error")), (503, "overloaded"));
     assert_eq!(refused.header("retry-after"), "1");
-    held.abort();
+    drop(held);
     eventually("the permit is released", || async {
         (get(proxy, "/", &[OTHER]).await.ok()?.status == 200).then_some(())
     })
@@ -155,7 +165,7 @@ async fn open(proxy: SocketAddr, head: &str) -> (TcpStream, String) {
 /// They may be idle for days.
 #[tokio::test]
 async fn open_websockets_and_event_streams_hold_no_permit() {
-    let (node, _agent, _service) = start(&["--proxy.limits.per-endpoint=1", "--proxy.limits.queue=0"]).await;
+    let (node, _agent, service) = start(&["--proxy.limits.per-endpoint=1", "--proxy.limits.queue=0"]).await;
     let head = |path: &str, more: &str| {
         format!("GET {path} HTTP/1.1\r\nhost: a\r\nx-piko-endpoint: my-endpoint\r\n{more}\r\n")
     };
@@ -168,22 +178,24 @@ async fn open_websockets_and_event_streams_hold_no_permit() {
     in_flight(&node, 2).await;
     assert_eq!(get(node.proxy, "/", &[ENDPOINT]).await.unwrap().status, 200);
     in_flight(&node, 2).await;
-    let proxy = node.proxy;
-    let held = tokio::spawn(async move { get(proxy, "/hold", &[ENDPOINT]).await.is_ok() });
-    in_flight(&node, 3).await;
-    assert_eq!(get(proxy, "/", &[ENDPOINT]).await.unwrap().status, 503, "an ordinary request holds a permit");
-    held.abort();
+    let _held = hold(&node, &service).await;
+    assert_eq!(
+        get(node.proxy, "/", &[ENDPOINT]).await.unwrap().status,
+        503,
+        "an ordinary request holds a permit"
+    );
 }
 
 /// Otherwise it would hold its permit forever, as would a gRPC call whose service has not responded yet.
 #[tokio::test]
 async fn pending_event_stream_releases_its_permit() {
     let limits = ["--proxy.limits.per-endpoint=1", "--proxy.limits.queue=0", "--proxy.timeout=100ms"];
-    let (node, _agent, _service) = start(&limits).await;
-    let proxy = node.proxy;
+    let (node, _agent, service) = start(&limits).await;
+    let (proxy, served) = (node.proxy, service.served());
     let events = [ENDPOINT, ("accept", "text/event-stream")];
     let silent = tokio::spawn(async move { get(proxy, "/hold", &events).await.is_ok() });
-    in_flight(&node, 1).await;
+    eventually("the request reaches the service", || async { (service.served() > served).then_some(()) })
+        .await;
     eventually("the permit is released", || async {
         (get(proxy, "/", &[ENDPOINT]).await.unwrap().status == 200).then_some(())
     })

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use http::Request;
 use http_body_util::StreamBody;
@@ -51,11 +50,15 @@ async fn assert_serves(proxy: SocketAddr, endpoint: &str) {
         let response = within("another client's response", client::get(proxy, "/", &to)).await.unwrap();
         assert_eq!(response.status, 200);
     }
-    let response = within("a large response", client::get(proxy, "/bytes/8388608", &to)).await.unwrap();
-    assert_eq!(response.body.len(), 8 << 20);
-    let body = Bytes::from(vec![b'x'; 8 << 20]);
-    let response = within("a large upload", client::send(proxy, "POST", "/upload", &to, body)).await.unwrap();
-    assert!(response.text().contains("8388608"), "{}", response.text());
+    // Each body exceeds a stream's window. A single large one would make the client's timeout a check of throughput.
+    for _ in 0..4 {
+        let response = within("a large response", client::get(proxy, "/bytes/2097152", &to)).await.unwrap();
+        assert_eq!(response.body.len(), 2 << 20);
+        let response = within("a large upload", client::send(proxy, "POST", "/upload", &to, response.body))
+            .await
+            .unwrap();
+        assert!(response.text().contains("2097152"), "{}", response.text());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

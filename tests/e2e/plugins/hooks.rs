@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::piko;
+use crate::tokens::sign_with;
 
 /// Returns the path of a prebuilt plugin.
 pub(crate) fn component(name: &str) -> PathBuf {
@@ -331,8 +332,7 @@ async fn plugin_cannot_reroute_beyond_the_tokens_endpoints() {
     let entry = json!({ "name": "x", "path": component("chaos") });
     let s = setup_with(json!([entry]), &[&format!("--proxy.auth.hmac-secret-key={SECRET}")]).await;
     let claims = json!({ "piko": { "endpoints": ["a", "c"] }, "sub": "me" });
-    let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes());
-    let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap();
+    let token = sign_with(SECRET, claims);
     let bearer = format!("Bearer {token}");
     let request = async |chaos: &str| {
         s.get("/", &[("x-piko-endpoint", "a"), ("authorization", &bearer), ("x-chaos", chaos)]).await

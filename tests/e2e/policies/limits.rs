@@ -10,9 +10,9 @@ use piko_test_support::redis::Redis;
 use serde_json::{Value, json};
 
 use crate::policies::cluster::{PolicyCluster, outcome, received};
+use crate::tokens::{self, KEY};
 use crate::tunnels::tcp::{forward, tcp_agent};
 
-const KEY: &str = "a-secret-key-of-at-least-32-bytes";
 const APP: &str = "https://app.example.org";
 
 /// A limit that does not refill during a test.
@@ -26,8 +26,7 @@ fn from(address: &str) -> (&'static str, &str) {
 
 fn bearer(subject: &str) -> String {
     let claims = json!({ "sub": subject, "piko": { "endpoints": ["shop", "offline"] } });
-    let key = jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes());
-    format!("Bearer {}", jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap())
+    tokens::bearer(claims)
 }
 
 fn values<'a>(response: &'a HttpResponse, name: &str) -> Vec<&'a str> {

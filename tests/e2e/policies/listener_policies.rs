@@ -163,11 +163,12 @@ async fn routes_select_the_service_and_basic_auth_takes_several_users() {
     ]);
     let listeners = json!([
         {"endpoint_id": "web", "addr": site.addr, "routes": routes},
+        {"endpoint_id": "mapped", "addr": site.addr, "routes": routes, "rewrite_responses": true},
         {"endpoint_id": "locked", "addr": site.addr, "routes": routes, "basic_auth": ["a:1", "b:2"]},
     ]);
     let _file = agent_with_listeners(node.upstream, &dir, listeners);
     let _flags = agent(node.upstream, &format!("http flags {} --route /api={}", site.addr, api.addr));
-    node.upstreams(3).await;
+    node.upstreams(4).await;
 
     for (endpoint, path, expected) in [
         ("web", "/", "site /"),
@@ -178,6 +179,10 @@ async fn routes_select_the_service_and_basic_auth_takes_several_users() {
         ("flags", "/api/users", "api /api/users"),
     ] {
         assert_eq!(echoed(&node, endpoint, path).await, expected, "{endpoint} {path}");
+    }
+    for (endpoint, expected) in [("web", "</api/a> (<urn:a>)"), ("mapped", "</a> (<urn:a>)")] {
+        let headers = [("x-piko-endpoint", endpoint), ("if", "</api/a> (<urn:a>)")];
+        assert!(get(node.proxy, "/api/a", &headers).await.unwrap().text().contains(expected), "{endpoint}");
     }
     let served = site.served() + api.served();
     for path in ["/api/../admin", "/api/%2e%2e/admin", "/api/..%2fadmin", "/a/../api"] {

@@ -257,3 +257,25 @@ async fn no_spelling_reaches_a_protected_path_or_an_internal_endpoint() {
     assert!(forwarded >= 10, "only {forwarded} requests reached a service");
     assert_eq!((cluster.service("hidden").served(), cluster.service("vault").served()), (0, 0));
 }
+
+#[tokio::test]
+async fn webdav_destination_is_guarded_whether_or_not_the_service_knows_its_prefix() {
+    let block = |path: &str| json!({ "path": path, "respond": { "status": 404 } });
+    let config = json!({ "proxy": { "endpoints": {
+        "*": { "routes": [block("/dav/dav/wide")] },
+        "shop": { "routes": [
+            block("/dav/outer"), block("/dav/dav/twice"), block("/inner"), { "path": "/dav", "strip_prefix": true },
+        ] },
+    } } });
+    let cluster = PolicyCluster::start(1, &["shop"], config).await;
+    let guarded = ["/outer", "/dav/outer", "/inner", "/dav/inner", "/dav/twice", "/dav/TWICE?a", "/dav/wide"];
+    for (from, to) in guarded.map(|to| ("/dav/a", to)).into_iter().chain([("/a", "/dav/inner")]) {
+        let response = cluster.send("COPY", "shop", from, &[("destination", to)], 0).await;
+        assert_eq!(outcome(&response), (403, "access_denied"), "{from} to {to}");
+    }
+    let headers = [("destination", "/dav/b"), ("if", "</dav/b> (<urn:a>)")];
+    let response = cluster.send("MOVE", "shop", "/dav/a", &headers, 0).await;
+    for (name, value) in headers {
+        assert_eq!(received(&response)["headers"][name], json!([value]));
+    }
+}

@@ -4,17 +4,10 @@ use piko_test_support::client::{get, get_h2};
 use piko_test_support::eventually;
 use piko_test_support::program::{Node, agent, cluster, run};
 use piko_test_support::service::Service;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::piko;
-
-const SECRET: &str = "a-secret-of-the-tests-of-32-bytes";
-
-fn token(endpoints: &[&str]) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes());
-    let claims = json!({ "piko": { "endpoints": endpoints } });
-    jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap()
-}
+use crate::tokens::{KEY, token_for};
 
 /// Returns the responding service's name or the error code. Returns both results if HTTP/1.1 and HTTP/2 differ.
 async fn resolve(node: &Node, host: &str, headers: &[(&str, &str)]) -> String {
@@ -96,21 +89,21 @@ async fn wildcard_matches_any_host_without_domains() {
 
 #[tokio::test]
 async fn tokens_follow_the_same_wildcard_rules() {
-    let keys = ["proxy", "upstream"].map(|port| format!("--{port}.auth.hmac-secret-key={SECRET}"));
+    let keys = ["proxy", "upstream"].map(|port| format!("--{port}.auth.hmac-secret-key={KEY}"));
     let node = Node::start(piko(), &[], &[&keys[0], &keys[1], "--proxy.domains=example.com"]);
     node.ready().await;
     let service = Service::start("all").await;
     let endpoint = format!("*.s3/{}", service.addr);
     let url = format!("--connect.url=http://{}", node.upstream);
     for narrow in [&["photos.s3"][..], &["*.eu.s3"], &["s3"]] {
-        let args = ["agent", "--endpoints", &endpoint, &url, "--connect.token", &token(narrow)];
+        let args = ["agent", "--endpoints", &endpoint, &url, "--connect.token", &token_for(narrow)];
         let refused = run(piko(), &args);
         let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(stderr.contains("endpoint not permitted"), "{narrow:?}: {stderr}");
     }
-    let _agent = agent(piko(), node.upstream, &endpoint, &["--connect.token", &token(&["*.s3"])]);
+    let _agent = agent(piko(), node.upstream, &endpoint, &["--connect.token", &token_for(&["*.s3"])]);
     let resolve_with_token = async |host: &str, named: &str, endpoints: &[&str]| {
-        let bearer = format!("Bearer {}", token(endpoints));
+        let bearer = format!("Bearer {}", token_for(endpoints));
         let mut headers = vec![("authorization", bearer.as_str())];
         if !named.is_empty() {
             headers.push(("x-piko-endpoint", named));

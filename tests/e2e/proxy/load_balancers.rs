@@ -29,13 +29,17 @@ async fn assert_forwards_all_traffic(nodes: &[Node], proxy: SocketAddr, upstream
     // Services build links and check origins from the Host header, including its port.
     let host = format!("my-endpoint.localhost:{}", proxy.port());
     let response = eventually("the load balancer has its nodes", || async {
-        get(proxy, "/", &[("host", &host)]).await.ok().filter(|response| response.status == 200)
+        get(proxy, "/", &[("host", &host), ("x-amz-meta-a_b", "1")])
+            .await
+            .ok()
+            .filter(|response| response.status == 200)
     })
     .await;
     let echoed: Value = serde_json::from_slice(&response.body).unwrap();
     assert_eq!(echoed["headers"]["host"], serde_json::json!([host]));
     assert_eq!(echoed["headers"]["x-forwarded-host"], serde_json::json!([host]));
     assert_eq!(echoed["headers"]["x-forwarded-proto"], serde_json::json!(["http"]));
+    assert_eq!(echoed["headers"]["x-amz-meta-a_b"], serde_json::json!(["1"]));
     websocket_echoes(proxy, "my-endpoint").await;
     // Above NGINX's default body limit and curl's threshold for `Expect`.
     let five = Bytes::from(vec![b'x'; 5_000_000]);

@@ -13,15 +13,10 @@ use tempfile::TempDir;
 use crate::piko;
 use crate::plugins::probe::Probe;
 use crate::policies::cluster::{outcome, received};
+use crate::tokens::{KEY, sign};
 use crate::tunnels::go_tunnels::{RECONNECT, dial, fetch, listen, logged};
 
-const KEY: &str = "0123456789abcdef0123456789abcdef";
 const NOT_TCP: &str = "400: endpoint serves HTTP, not TCP connections";
-
-fn sign(claims: Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes());
-    jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap()
-}
 
 fn bearer(token: &str) -> String {
     format!("authorization: Bearer {token}\r\n")

@@ -16,9 +16,9 @@ use tokio_tungstenite::{WebSocketStream, client_async};
 
 use crate::piko;
 
-const APP: [(&str, &str); 1] = [("x-piko-endpoint", "app")];
-const QUICK: [&str; 2] = ["--tunnel.ping-interval=200ms", "--tunnel.ping-timeout=2s"];
-const SUSPENDED: &str = "piko_upstream_tunnels_suspended";
+pub(super) const APP: [(&str, &str); 1] = [("x-piko-endpoint", "app")];
+pub(super) const QUICK: [&str; 2] = ["--tunnel.ping-interval=200ms", "--tunnel.ping-timeout=2s"];
+pub(super) const SUSPENDED: &str = "piko_upstream_tunnels_suspended";
 
 /// The agent is on the first of two nodes.
 async fn site(line: &Arc<Line>, node: &[&str], flags: &[&str]) -> (Vec<Node>, Program, Service) {
@@ -29,18 +29,18 @@ async fn site(line: &Arc<Line>, node: &[&str], flags: &[&str]) -> (Vec<Node>, Pr
     (nodes, agent, service)
 }
 
-async fn session(node: &Node) -> WebSocketStream<TcpStream> {
+pub(crate) async fn session(node: &Node) -> WebSocketStream<TcpStream> {
     let mut request = "ws://localhost/ws".into_client_request().unwrap();
     request.headers_mut().insert("x-piko-endpoint", "app".parse().unwrap());
     client_async(request, TcpStream::connect(node.proxy).await.unwrap()).await.unwrap().0
 }
 
-async fn echoes(session: &mut WebSocketStream<TcpStream>) -> bool {
+pub(crate) async fn echoes(session: &mut WebSocketStream<TcpStream>) -> bool {
     session.send(Message::text("key")).await.is_ok()
         && matches!(within("the echo", session.next()).await, Some(Ok(Message::Text(_))))
 }
 
-async fn gauge(node: &Node, name: &str, value: f64) {
+pub(super) async fn gauge(node: &Node, name: &str, value: f64) {
     eventually(&format!("{name} is {value}"), || async { (node.metric(name).await == value).then_some(()) })
         .await;
 }
@@ -65,7 +65,8 @@ async fn sessions_outlive_an_outage_in_which_nothing_is_routed() {
 async fn a_replacement_serves_while_the_old_tunnel_keeps_its_session() {
     let line = Line::new(1 << 20);
     // Only the agent's report can suspend the tunnel on the node.
-    let (nodes, _agent, _service) = site(&line, &["--tunnel.ping-timeout=50s"], &QUICK).await;
+    let (nodes, _agent, _service) =
+        site(&line, &["--tunnel.ping-timeout=50s", "--tunnel.resume=false"], &QUICK).await;
     let mut session = session(&nodes[0]).await;
     line.interrupt_open();
     let (local, relayed) =

@@ -19,6 +19,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
+use crate::tokens::sign_with;
 
 /// An echo service. At EOF it sends the byte count to the client and on `ended`.
 struct Echo {
@@ -335,9 +336,8 @@ async fn proxy_auth_applies_to_tcp_clients() {
     let service = echo().await;
     let _agent = tcp_agent(node.upstream, "my-database", service.addr);
     let token = |endpoint: &str| {
-        let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes());
         let claims = serde_json::json!({ "piko": { "endpoints": [endpoint] } });
-        jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap()
+        sign_with(secret, claims)
     };
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");

@@ -42,7 +42,12 @@ async fn agent_moves(from: &Node, to: &Node) {
     let service = Service::start("one").await;
     let destination = watch::Sender::new(from.upstream);
     let (nat, _task) = nat(destination.subscribe()).await;
-    let agent = agent(piko(), nat, &format!("app/{}", service.addr), &["--connect.tunnels=1"]);
+    let agent = agent(
+        piko(),
+        nat,
+        &format!("app/{}", service.addr),
+        &["--connect.tunnels=1", "--tunnel.resume=false"],
+    );
     from.routes("app", 200).await;
     destination.send_replace(to.upstream);
     eventually("the agent is back and the old tunnel is closed", || async {

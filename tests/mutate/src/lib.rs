@@ -34,12 +34,20 @@ pub fn run(target: &str, entry: impl Fn(&[u8])) {
     seeds.iter().for_each(|seed| one(&artifacts, &entry, seed));
     let words = words(&seeds);
     let mut random = Random(number("FUZZ_SEED", 1));
+    let mut executions = seeds.len();
     while Instant::now() < deadline {
         // Check the clock once per batch: most inputs take microseconds.
         for _ in 0..64 {
             one(&artifacts, &entry, &random.mutated(&seeds, &words));
+            executions += 1;
         }
     }
+    report_success(target, executions);
+}
+
+#[allow(clippy::print_stderr, reason = "shows that the target ran")]
+fn report_success(target: &str, executions: usize) {
+    eprintln!("{target}: {executions} executions");
 }
 
 fn one(artifacts: &Path, entry: impl Fn(&[u8]), input: &[u8]) {

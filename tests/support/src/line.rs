@@ -1,13 +1,14 @@
 //! A slow line that can be interrupted. Like a load balancer, it buffers whatever its ends write.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
 const DELAY: Duration = Duration::from_millis(20);
@@ -18,12 +19,23 @@ pub struct Line {
     /// Connections with a lower number deliver nothing.
     blocked: watch::Sender<usize>,
     connections: AtomicUsize,
+    tasks: Mutex<Vec<AbortHandle>>,
 }
 
 impl Line {
     /// Each direction of each connection has this rate.
     pub fn new(bytes_per_second: u32) -> Arc<Line> {
-        Arc::new(Line { bytes_per_second, blocked: watch::Sender::new(0), connections: AtomicUsize::new(0) })
+        Arc::new(Line {
+            bytes_per_second,
+            blocked: watch::Sender::new(0),
+            connections: AtomicUsize::new(0),
+            tasks: Mutex::default(),
+        })
+    }
+
+    /// Closes the open connections, and loses what they have buffered.
+    pub fn cut(&self) {
+        self.tasks.lock().expect("no holder panics").drain(..).for_each(|task| task.abort());
     }
 
     /// Holds back the data of all connections.
@@ -50,10 +62,16 @@ impl Line {
 
     /// Returns an address that leads to `to` over this line.
     pub async fn to(self: &Arc<Self>, to: SocketAddr) -> SocketAddr {
+        self.to_current(watch::channel(to).1).await
+    }
+
+    /// Like [`Line::to`], for a destination that changes.
+    pub async fn to_current(self: &Arc<Self>, to: watch::Receiver<SocketAddr>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let (addr, line) = (listener.local_addr().expect("its address"), self.clone());
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
+                let to = *to.borrow();
                 if let Ok(far) = TcpStream::connect(to).await {
                     line.join(near, far);
                 }
@@ -67,7 +85,7 @@ impl Line {
         for (mut from, mut to) in [(a.0, b.1), (b.0, a.1)] {
             let (queue, mut queued) = mpsc::unbounded_channel();
             let (rate, mut blocked) = (self.bytes_per_second, self.blocked.subscribe());
-            tokio::spawn(async move {
+            let reader = tokio::spawn(async move {
                 let (mut packet, mut free_at) = ([0; 1400], Instant::now());
                 while let Ok(length @ 1..) = from.read(&mut packet).await {
                     free_at = free_at.max(Instant::now()) + Duration::from_secs(length as u64) / rate;
@@ -75,7 +93,7 @@ impl Line {
                 }
                 queue.send((free_at + DELAY, Vec::new())).ok()
             });
-            tokio::spawn(async move {
+            let writer = tokio::spawn(async move {
                 while let Some((due, packet)) = queued.recv().await {
                     sleep_until(due).await;
                     drop(blocked.wait_for(|below| number >= *below).await);
@@ -83,6 +101,10 @@ impl Line {
                 }
                 to.shutdown().await.ok()
             });
+            self.tasks
+                .lock()
+                .expect("no holder panics")
+                .extend([reader.abort_handle(), writer.abort_handle()]);
         }
     }
 }

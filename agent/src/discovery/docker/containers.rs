@@ -1,14 +1,30 @@
-//! Translation of the engine's containers into listeners.
+//! Translation of one container into a listener.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
+use ipnet::IpNet;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
+use tokio::time::Instant;
 
-use crate::discovery::labels::{Labels, Syntax};
-use crate::discovery::listing::{Discovered, Listing, Problem};
+use crate::dial::network::source;
+use crate::discovery::labels::{Labels, Syntax, is_for_piko};
+use crate::discovery::listing::{Discovered, Problem, Severity};
 
+/// The signals that images stop on, with their numbers on Linux.
+const SIGNALS: [(&str, &str); 8] = [
+    ("HUP", "1"),
+    ("INT", "2"),
+    ("QUIT", "3"),
+    ("USR1", "10"),
+    ("USR2", "12"),
+    ("TERM", "15"),
+    ("WINCH", "28"),
+    ("RTMIN+3", "37"),
+];
+const COMPOSE_SERVICE: &str = "com.docker.compose.service";
 const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 /// `docker compose run` copies the service's labels to a container that runs another command.
 const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
@@ -17,16 +33,38 @@ const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Container {
-    id: String,
+    pub(super) id: String,
     names: Option<Vec<String>>,
     created: i64,
     state: String,
     /// Such as `Up 2 minutes (healthy)`.
-    status: String,
+    pub(super) status: String,
     labels: Option<BTreeMap<String, String>>,
     ports: Option<Vec<Port>>,
     host_config: HostConfig,
     network_settings: Option<NetworkSettings>,
+    #[serde(skip)]
+    pub(super) details: Option<Details>,
+    /// When it got its stop signal.
+    #[serde(skip)]
+    pub(super) signaled_at: Option<Instant>,
+}
+
+/// The parts of `GET /containers/ID/json` that never change.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Details {
+    config: Config,
+    host_config: HostConfig,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Config {
+    /// By names such as `80/tcp`. The list lacks them on Podman, and on an internal network.
+    exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
+    stop_signal: Option<String>,
+    stop_timeout: Option<i64>,
 }
 
 #[derive(Default, Deserialize)]
@@ -36,7 +74,7 @@ struct Port {
     r#type: String,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct HostConfig {
     network_mode: String,
@@ -55,77 +93,152 @@ struct Network {
     ipv4: String,
     #[serde(rename = "GlobalIPv6Address")]
     ipv6: String,
+    #[serde(rename = "IPPrefixLen")]
+    ipv4_prefix: u8,
+    #[serde(rename = "GlobalIPv6PrefixLen")]
+    ipv6_prefix: u8,
 }
 
-/// Containers with the same endpoint and labels are replicas. If their labels differ, the oldest wins.
-pub(super) fn listing(mut containers: Vec<Container>, default_network: &str) -> Listing {
-    containers.sort_by(|one, other| (one.created, &one.id).cmp(&(other.created, &other.id)));
-    let mut listing = Listing::default();
-    let mut by_endpoint: HashMap<String, (usize, Labels)> = HashMap::new();
-    for container in containers.iter().filter(|container| container.is_service()) {
-        let (found, labels) = match container.translate(&containers, default_network) {
-            Ok(Some(translated)) if container.is_healthy() => translated,
-            Ok(_) => continue,
-            Err(reason) => {
-                listing.problems.push(Problem::new(&container.origin(), &reason));
-                continue;
-            }
-        };
-        match by_endpoint.entry(found.config.endpoint_id.clone()) {
-            Entry::Vacant(vacant) => {
-                vacant.insert((listing.listeners.len(), labels));
-                listing.listeners.push(found);
-            }
-            Entry::Occupied(first) if first.get().1 == labels => {
-                listing.listeners[first.get().0].replicas.extend(found.replicas);
-            }
-            Entry::Occupied(first) => {
-                let (endpoint, holder) = (first.key(), &listing.listeners[first.get().0].origin);
-                let reason =
-                    format!("endpoint {endpoint} belongs to {holder}; a replica needs the same piko labels");
-                listing.problems.push(Problem::new(&found.origin, &reason));
-            }
-        }
+impl Details {
+    pub(super) fn stop_timeout(&self) -> Duration {
+        Duration::from_secs(self.config.stop_timeout.unwrap_or_default().unsigned_abs())
     }
-    listing
+}
+
+impl Network {
+    fn address(&self) -> Option<IpNet> {
+        let both = [(&self.ipv4, self.ipv4_prefix), (&self.ipv6, self.ipv6_prefix)];
+        both.into_iter().find_map(|(ip, prefix)| IpNet::new(ip.parse::<IpAddr>().ok()?, prefix).ok())
+    }
+}
+
+/// Whether the agent has an address in the subnet, as a container on that network or as its host.
+fn is_shared(address: IpNet) -> bool {
+    address.prefix_len() > 0
+        && source(SocketAddr::new(address.addr(), 1)).is_some_and(|own| address.contains(&own))
 }
 
 impl Container {
-    fn origin(&self) -> String {
+    fn name(&self) -> &str {
         // Legacy links add names such as `/other/alias`.
         let mut names = self.names.iter().flatten().map(|name| name.trim_start_matches('/'));
-        format!("container {}", names.find(|name| !name.contains('/')).unwrap_or(&self.id))
+        names.find(|name| !name.contains('/')).unwrap_or(&self.id)
     }
 
     fn label(&self, name: &str) -> Option<&str> {
         self.labels.as_ref()?.get(name).map(String::as_str)
     }
 
-    fn is_service(&self) -> bool {
-        self.state == "running" && self.label(COMPOSE_ONE_OFF) != Some("True")
+    /// Sorts the oldest first.
+    pub(super) fn age(&self) -> (i64, &str) {
+        (self.created, &self.id)
     }
 
-    /// True without a health check.
-    fn is_healthy(&self) -> bool {
-        !self.status.contains("(unhealthy)") && !self.status.contains("starting)")
+    pub(super) fn project(&self) -> Option<&str> {
+        self.label(COMPOSE_PROJECT)
     }
 
-    fn translate(
+    /// What it has in common with its replacement: its Compose service, or else its name.
+    pub(super) fn service(&self) -> &str {
+        self.label(COMPOSE_SERVICE).unwrap_or(self.name())
+    }
+
+    /// The labels that its replicas and standbys have too.
+    pub(super) fn shared_labels(&self) -> BTreeMap<String, String> {
+        let labels =
+            self.labels.iter().flatten().filter(|(name, _)| is_for_piko(name) && *name != "piko.priority");
+        labels.map(|(name, value)| (name.clone(), value.trim().to_owned())).collect()
+    }
+
+    /// Whether it claims names.
+    pub(super) fn is_service(&self) -> bool {
+        matches!(self.state.as_str(), "running" | "paused" | "restarting" | "stopping")
+            && self.label(COMPOSE_ONE_OFF) != Some("True")
+            && self.labels.iter().flatten().any(|(name, _)| is_for_piko(name))
+    }
+
+    /// Whether the signal of this number stops it. Others make a server reload, or reopen its logs.
+    pub(super) fn stops_at(&self, signal: &str) -> bool {
+        let own = self.details.as_ref().and_then(|details| details.config.stop_signal.as_deref());
+        let own = own.filter(|own| !own.is_empty()).unwrap_or("TERM").to_ascii_uppercase();
+        ["9", "15", own.as_str()].contains(&signal)
+            || SIGNALS.contains(&(own.trim_start_matches("SIG"), signal))
+    }
+
+    /// Why it gets no traffic, and whether that is a step of a restart.
+    fn unready(&self) -> Option<(&'static str, bool)> {
+        match self.state.as_str() {
+            "paused" => Some(("is paused", false)),
+            "restarting" => Some(("is restarting", true)),
+            state if state == "stopping" || self.signaled_at.is_some() => Some(("is stopping", true)),
+            _ if self.status.contains("(unhealthy)") => Some(("is unhealthy; see its health check", false)),
+            _ if self.status.contains("starting)") => Some(("has not passed its health check yet", true)),
+            _ => None,
+        }
+    }
+
+    /// Its listener, which is closed unless it is valid and ready.
+    pub(super) fn translate(
         &self,
         all: &[Container],
         default_network: &str,
-    ) -> Result<Option<(Discovered, Labels)>, String> {
+        problems: &mut Vec<Problem>,
+    ) -> Discovered {
+        let origin = format!("container {}", self.name());
+        self.listener(&origin, all, default_network, problems).unwrap_or_else(|reason| {
+            Discovered::closed(origin, Syntax::DOCKER.names(self.labels.iter().flatten()), reason)
+        })
+    }
+
+    fn listener(
+        &self,
+        origin: &str,
+        all: &[Container],
+        default_network: &str,
+        problems: &mut Vec<Problem>,
+    ) -> Result<Discovered, String> {
         let labels = Syntax::DOCKER.parse(self.labels.iter().flatten())?;
-        if labels.is_empty() {
-            return Ok(None);
-        }
         let endpoint = labels.get("endpoint").ok_or("piko.endpoint: is missing; set the endpoint's name")?;
-        let port = self.port(&labels)?;
-        let Some(ip) = self.ip(all, labels.get("network"), default_network)? else { return Ok(None) };
-        let socket = SocketAddr::new(ip, port);
-        let mut found = Discovered::new(self.origin(), labels.listener(endpoint, &labels.addr(socket)?)?);
-        found.replicas.push(socket);
-        Ok(Some((found, labels)))
+        let close = |(reason, is_restarting): (&str, bool)| -> Result<Discovered, String> {
+            let config = labels.listener(endpoint, Discovered::NO_ADDR)?;
+            Ok(Discovered { is_restarting, ..Discovered::closed(origin.into(), config, reason.into()) })
+        };
+        if let Some(unready) = self.unready() {
+            return close(unready);
+        }
+        let Some(address) = self.address(all, labels.get("network"), default_network)? else {
+            return close(("has no address; connect it to a network of the agent", true));
+        };
+        // Not closed, since a router may lead there.
+        if !is_shared(address) {
+            let reason =
+                format!("the agent is not on its network, {}; connect both to one network", address.trunc());
+            problems.push(Problem::with_severity(Severity::Warning, origin, &reason));
+        }
+        let socket = SocketAddr::new(address.addr(), self.port(&labels)?);
+        let config = labels.listener(endpoint, &labels.addr(socket)?)?;
+        if let Some(name) = self.foreign_guard().filter(|_| !labels.has_guard()) {
+            return Err(format!(
+                "{name}: has no effect here; set piko.allow_ips, piko.basic_auth or piko.logins, or \
+                 piko.allow_ips=0.0.0.0/0,::/0 for a public endpoint"
+            ));
+        }
+        Ok(Discovered { replicas: vec![socket], ..Discovered::new(origin.into(), config) })
+    }
+
+    /// A label with which Traefik or Caddy may restrict access. A middleware's name does not tell what it does.
+    fn foreign_guard(&self) -> Option<&String> {
+        self.labels.iter().flatten().map(|(name, _)| name).find(|name| {
+            (name.starts_with("traefik.") && name.ends_with(".middlewares"))
+                || (name.starts_with("caddy") && name.contains("auth"))
+        })
+    }
+
+    fn network_mode(&self) -> &str {
+        match (self.host_config.network_mode.as_str(), &self.details) {
+            ("", Some(details)) => &details.host_config.network_mode,
+            (mode, _) => mode,
+        }
     }
 
     fn port(&self, labels: &Labels) -> Result<u16, String> {
@@ -136,7 +249,13 @@ impl Container {
         let transport = if labels.get("protocol") == Some("udp") { "udp" } else { "tcp" };
         let ports = self.ports.iter().flatten().filter(|port| port.r#type == transport);
         // A published port is listed once for each address of the host.
-        let ports: BTreeSet<_> = ports.map(|port| port.private_port).collect();
+        let mut ports: BTreeSet<_> = ports.map(|port| port.private_port).collect();
+        if let (true, Some(details)) = (ports.is_empty(), &self.details) {
+            let exposed = details.config.exposed_ports.iter().flatten();
+            ports.extend(exposed.filter_map(|(name, _)| {
+                name.strip_suffix(transport)?.strip_suffix('/')?.parse::<u16>().ok()
+            }));
+        }
         match (ports.first(), ports.len()) {
             (Some(port), 1) => Ok(*port),
             (_, count) => {
@@ -146,19 +265,19 @@ impl Container {
     }
 
     /// `None` while the container has no address, as when it is stopping.
-    fn ip(
+    fn address(
         &self,
         all: &[Container],
         network: Option<&str>,
         default_network: &str,
-    ) -> Result<Option<IpAddr>, String> {
-        let shared = self.host_config.network_mode.strip_prefix("container:");
+    ) -> Result<Option<IpNet>, String> {
+        let shared = self.network_mode().strip_prefix("container:");
         let is_named = |other: &Container, name: &str| {
             other.id == name || other.names.iter().flatten().any(|own| own.trim_start_matches('/') == name)
         };
         let owner = shared.and_then(|name| all.iter().find(|other| is_named(other, name))).unwrap_or(self);
         // With the host's network, a label could name any port on the agent's loopback interface.
-        if let mode @ ("host" | "none") = owner.host_config.network_mode.as_str() {
+        if let mode @ ("host" | "none") = owner.network_mode() {
             return Err(format!(
                 "network mode {mode} has no address of its own; use `listeners` in the agent's file"
             ));
@@ -171,12 +290,14 @@ impl Container {
         let chosen = match network {
             Some(name) => named(name),
             None if networks.len() == 1 => networks.values().next(),
-            None => named(default_network),
+            None => named(default_network)
+                .or_else(|| networks.values().find(|network| network.address().is_some_and(is_shared))),
         };
         let chosen = chosen.ok_or_else(|| {
             let names: Vec<_> = networks.keys().map(String::as_str).collect();
-            format!("piko.network: must be one of the container's networks: {}", names.join(", "))
+            let fault = if network.is_some() { "piko.network: must be one" } else { "the agent is on none" };
+            format!("{fault} of the container's networks: {}", names.join(", "))
         })?;
-        Ok(chosen.ipv4.parse().or_else(|_| chosen.ipv6.parse()).ok())
+        Ok(chosen.address())
     }
 }

@@ -2,6 +2,8 @@
 
 mod containers;
 mod engine;
+mod inventory;
+mod services;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests;

@@ -1,10 +1,14 @@
 //! Containers, as the engine lists them, to listeners.
 
-use serde_json::{Value, json};
+use std::time::Duration;
 
-use super::containers::listing;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::containers::Container;
+use super::services::Services;
 use crate::config::AgentConfig;
-use crate::discovery::Listing;
+use crate::discovery::{Listing, dry_run};
 
 /// A running container `cN` at 10.0.0.N that exposes port 80. `more` replaces its fields.
 fn container(n: u8, labels: Value, more: Value) -> Value {
@@ -19,7 +23,11 @@ fn container(n: u8, labels: Value, more: Value) -> Value {
 }
 
 fn list(containers: &[Value], network: &str) -> Listing {
-    listing(serde_json::from_value(json!(containers)).unwrap(), network)
+    Services::default().listing(&parse(containers), network, Instant::now())
+}
+
+fn parse(containers: &[Value]) -> Vec<Container> {
+    serde_json::from_value(json!(containers)).unwrap()
 }
 
 /// The addresses of the endpoint `shop` with further labels, or the problem.
@@ -27,11 +35,10 @@ fn shop(labels: Value, more: Value) -> Result<String, String> {
     let mut all = json!({"piko.endpoint": "shop", "com.docker.compose.project": "app"});
     all.as_object_mut().unwrap().extend(labels.as_object().unwrap().clone());
     let listing = list(&[container(1, all, more), container(2, Value::Null, json!({"Ports": null}))], "");
-    match (&listing.listeners[..], &listing.problems[..]) {
-        ([], []) => Ok(String::new()),
-        ([found], []) => found.resolve(&AgentConfig::default()).map(|listener| listener.shown_addr()),
-        ([], [problem]) if problem.origin == "container c1" => Err(problem.reason.clone()),
-        _ => panic!("{listing:?}"),
+    let Some(found) = listing.listeners.first() else { return Ok(String::new()) };
+    match &found.closed {
+        Some(reason) => Err(reason.clone()),
+        None => found.resolve(&AgentConfig::default()).map(|listener| listener.shown_addr()),
     }
 }
 
@@ -114,7 +121,7 @@ fn only_a_running_and_healthy_service_is_published() {
         json!({"Status": "Up 1 second (health: starting)"}),
         json!({"Status": "Up 1 minute (unhealthy)"}),
     ] {
-        assert_eq!(shop(json!({}), more).unwrap(), "");
+        assert!(shop(json!({}), more).is_err());
     }
     assert_eq!(shop(json!({"com.docker.compose.oneoff": "True"}), json!({})).unwrap(), "");
     assert_eq!(shop(json!({}), json!({"Status": "Up 1 minute (healthy)"})).unwrap(), "http://10.0.0.1");
@@ -129,5 +136,36 @@ fn replicas_need_the_same_labels() {
         listing.listeners[0].replicas,
         ["10.0.0.1:80", "10.0.0.3:80"].map(|addr| addr.parse().unwrap())
     );
-    assert_eq!((listing.listeners.len(), listing.problems[0].origin.as_str()), (1, "container c2"));
+    assert_eq!(dry_run(&AgentConfig::default(), &[listing]).0.len(), 1);
+}
+
+#[test]
+fn name_stays_with_its_compose_service() {
+    let member = |n, project: &str, key: &str, state: &str| {
+        let labels = json!({
+            "piko.endpoint": project, key: "a.test",
+            "com.docker.compose.project": project, "com.docker.compose.service": "web",
+        });
+        container(n, labels, json!({"State": state}))
+    };
+    let (mut services, start) = (Services::default(), Instant::now());
+    services.listing(&parse(&[member(2, "live", "piko.hosts", "running")]), "", start);
+    for (seconds, holder, expected) in [
+        (0, Some(("piko.hosts", "running")), "live"),
+        (1, Some(("piko.hosts", "paused")), ""),
+        (2, Some(("piko.hots", "running")), ""),
+        (3, Some(("piko.hosts", "exited")), ""),
+        (100, Some(("piko.hosts", "exited")), ""),
+        (101, None, ""),
+        (102, Some(("piko.hosts", "running")), "live"),
+        (103, None, ""),
+        (133, None, "copy"),
+    ] {
+        let mut all = vec![member(1, "copy", "piko.hosts", "running")];
+        all.extend(holder.map(|(key, state)| member(3, "live", key, state)));
+        let listing = services.listing(&parse(&all), "", start + Duration::from_secs(seconds));
+        let (served, _) = dry_run(&AgentConfig::default(), &[listing]);
+        let served: String = served.iter().map(|(_, listener)| listener.endpoint.as_str()).collect();
+        assert_eq!(served, expected, "at {seconds} s");
+    }
 }

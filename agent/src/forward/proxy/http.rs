@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use piko_service::io::copy::copy_bidirectional;
 use piko_service::limits::MAX_HEADERS;
 use piko_tunnel::io::BoxIo;
-use piko_wire::failure::Failure;
+use piko_wire::failure::AgentFailure;
 use piko_wire::{DestinationAddr, headers};
 use tokio::io::{AsyncWriteExt as _, BufReader, join, split};
 use tokio_util::task::AbortOnDropHandle;
@@ -131,14 +131,14 @@ impl Connection<'_> {
         };
         let mut response = match origin.sender.send_request(request).await {
             Ok(response) => response,
-            Err(error) if error.is_parse() => return Err(Failure::BadResponse.into()),
+            Err(error) if error.is_parse() => return Err(AgentFailure::BadResponse.into()),
             // The server may have closed it as idle. Clients retry after a close (RFC 9112, section 9.3.1), not a 502.
             Err(_) if is_reused => return Ok(None),
-            Err(_) => return Err(Failure::Closed.into()),
+            Err(_) => return Err(AgentFailure::Closed.into()),
         };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let near = upgrade.ok_or(Failure::UnexpectedUpgrade)?;
-            let far = hyper::upgrade::on(&mut response).await.map_err(|_| Failure::Closed)?;
+            let near = upgrade.ok_or(AgentFailure::UnexpectedUpgrade)?;
+            let far = hyper::upgrade::on(&mut response).await.map_err(|_| AgentFailure::Closed)?;
             let far: BoxIo = Box::new(TokioIo::new(far));
             *self.tunnel.lock() = Some((near, far));
         }
@@ -158,7 +158,7 @@ impl Connection<'_> {
             .allow_obsolete_multiline_headers_in_responses(true)
             .handshake(far)
             .await
-            .map_err(|_| Failure::Closed)?;
+            .map_err(|_| AgentFailure::Closed)?;
         Ok(Origin { key, sender, _driver: AbortOnDropHandle::new(tokio::spawn(driver.with_upgrades())) })
     }
 
@@ -191,7 +191,7 @@ impl Connection<'_> {
 /// The address in the request's target. `Host` is ignored: kube-apiserver sends a constant one.
 fn destination<B>(request: &Request<B>) -> Result<DestinationAddr, Refusal> {
     let uri = request.uri();
-    let invalid = |message| Refusal { message, ..Failure::InvalidDestination.into() };
+    let invalid = |message| Refusal { message, ..AgentFailure::InvalidDestination.into() };
     let port = match (request.method(), uri.scheme_str()) {
         (&Method::CONNECT, None) => uri.port_u16(),
         (_, Some("http" | "ws")) => uri.port_u16().or(uri
@@ -219,8 +219,8 @@ fn empty(status: StatusCode) -> Response<Body> {
     response
 }
 
-impl From<Failure> for Refusal {
-    fn from(failure: Failure) -> Refusal {
+impl From<AgentFailure> for Refusal {
+    fn from(failure: AgentFailure) -> Refusal {
         let row = failure.row();
         Refusal { status: row.status, code: row.code.into(), message: row.message.into() }
     }

@@ -1,5 +1,7 @@
 //! `piko forward proxy`: SOCKS5 and HTTP on one port. The first byte tells them apart.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod http;
 mod message;
 mod session;

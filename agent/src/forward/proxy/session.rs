@@ -27,7 +27,7 @@ pub(super) struct Access {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Session {
     endpoint: EndpointId,
-    credentials: Credentials,
+    pub(super) credentials: Credentials,
 }
 
 impl Access {

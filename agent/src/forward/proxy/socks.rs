@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use piko_service::io::abort::AbortOnDrop;
 use piko_service::io::copy::copy_bidirectional;
+use piko_tunnel::io::Io;
 use piko_wire::DestinationAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
@@ -36,10 +37,7 @@ enum Reply {
 
 /// Serves a client whose version byte has been read.
 pub(super) async fn serve(mut client: AbortOnDrop, access: &Access) -> Result<()> {
-    let handshake = async {
-        let session = authenticate(&mut client, access).await?;
-        Result::Ok((session, read_request(&mut client).await?))
-    };
+    let handshake = handshake(&mut client, access);
     let handshake = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|late| Err(late.into()));
     let hint = access.endpoint.is_none().then_some(LOGIN_HINT);
     let (session, destination) =
@@ -53,7 +51,12 @@ pub(super) async fn serve(mut client: AbortOnDrop, access: &Access) -> Result<()
     }
 }
 
-async fn authenticate(client: &mut AbortOnDrop, access: &Access) -> Result<Session> {
+pub(super) async fn handshake(client: &mut impl Io, access: &Access) -> Result<(Session, DestinationAddr)> {
+    let session = authenticate(client, access).await?;
+    Ok((session, read_request(client).await?))
+}
+
+async fn authenticate(client: &mut impl Io, access: &Access) -> Result<Session> {
     let methods = read_prefixed(client).await?;
     if let Some(session) = access.session(None).filter(|_| methods.contains(&NO_AUTHENTICATION)) {
         return client.write_all(&[VERSION, NO_AUTHENTICATION]).await.map(|()| session);
@@ -72,7 +75,7 @@ async fn authenticate(client: &mut AbortOnDrop, access: &Access) -> Result<Sessi
     }
 }
 
-async fn read_request(client: &mut AbortOnDrop) -> Result<DestinationAddr> {
+async fn read_request(client: &mut impl Io) -> Result<DestinationAddr> {
     let [version, command, _, kind] = client.read_u32().await?.to_be_bytes();
     let host = match kind {
         IPV4 => Ipv4Addr::from(client.read_u32().await?).to_string(),
@@ -92,14 +95,14 @@ async fn read_request(client: &mut AbortOnDrop) -> Result<DestinationAddr> {
     }
 }
 
-async fn read_prefixed(client: &mut AbortOnDrop) -> Result<Vec<u8>> {
+async fn read_prefixed(client: &mut impl Io) -> Result<Vec<u8>> {
     let mut bytes = vec![0; client.read_u8().await?.into()];
     client.read_exact(&mut bytes).await?;
     Ok(bytes)
 }
 
 /// PySocks encodes a length of 128 or more in UTF-8. Tokens are ASCII, so its second byte cannot be the first of one.
-async fn read_password(client: &mut AbortOnDrop) -> Result<Vec<u8>> {
+async fn read_password(client: &mut impl Io) -> Result<Vec<u8>> {
     let (length, mut password) = match client.read_u8().await? {
         lead @ 0xc2..=0xdf => match client.read_u8().await? {
             next @ 0x80..=0xbf => (usize::from(lead & 0x1f) << 6 | usize::from(next & 0x3f), Vec::new()),
@@ -114,7 +117,7 @@ async fn read_password(client: &mut AbortOnDrop) -> Result<Vec<u8>> {
 }
 
 /// Sends a last message. Always fails.
-async fn refuse<T>(client: &mut AbortOnDrop, message: &[u8], reason: &str) -> Result<T> {
+async fn refuse<T>(client: &mut impl Io, message: &[u8], reason: &str) -> Result<T> {
     client.write_all(message).await?;
     client.shutdown().await?;
     Err(Error::new(ErrorKind::PermissionDenied, reason))

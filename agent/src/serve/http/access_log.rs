@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use http::{HeaderValue, Method, Request, header};
 use piko_service::client::connect;
-use piko_service::client::error::Failure;
+use piko_service::client::error::AgentFailure;
 use piko_service::relay::exchange::ResponseSummary;
 use piko_telemetry::access_line;
 use piko_telemetry::access_log::{Field, ms};
@@ -50,7 +50,7 @@ impl Line {
         service: &Service,
         (method, request_id): (&Method, Option<&HeaderValue>),
         summary: ResponseSummary,
-        failed: Option<Failure>,
+        failed: Option<AgentFailure>,
     ) {
         let (log, status) = (&service.access_log, summary.status.as_u16());
         if !log.wants(status, failed.is_some(), || request_id.map(|id| id.as_bytes())) {

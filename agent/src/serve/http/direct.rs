@@ -12,7 +12,7 @@ use h2::server::SendResponse;
 use http::{Method, Response, StatusCode, Version, header};
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
-use piko_service::client::error::{Failure, NoResponse};
+use piko_service::client::error::{AgentFailure, NoResponse};
 use piko_service::client::head::normalize;
 use piko_service::client::request::ServiceRequest;
 use piko_service::relay::exchange::{
@@ -45,7 +45,7 @@ pub(super) async fn serve(
         let calling = pin!(handler.call(head.in_process(Body::from_tunnel(body)), client));
         tokio::select! {
             biased;
-            called = progress.with(response_timeout, calling) => called.ok_or(Failure::Timeout)??,
+            called = progress.with(response_timeout, calling) => called.ok_or(AgentFailure::Timeout)??,
             _ = poll_fn(|cx| respond.poll_reset(cx)) => return Err(NoResponse::ClientGone),
         }
     };
@@ -63,8 +63,8 @@ async fn send(
     let (mut parts, body) = response.into_parts();
     let status = parts.status;
     match status {
-        StatusCode::SWITCHING_PROTOCOLS => return Err(Failure::UnexpectedUpgrade.into()),
-        _ if status.is_informational() => return Err(Failure::BadResponse.into()),
+        StatusCode::SWITCHING_PROTOCOLS => return Err(AgentFailure::UnexpectedUpgrade.into()),
+        _ if status.is_informational() => return Err(AgentFailure::BadResponse.into()),
         _ => {}
     }
     parts.version = Version::HTTP_2;
@@ -100,7 +100,7 @@ async fn send(
             }
             Err(_) => true,
         };
-        truncated = (failed && is_open(respond).await).then_some(Failure::Truncated);
+        truncated = (failed && is_open(respond).await).then_some(AgentFailure::Truncated);
     }
     let bytes = Some(ByteCounts { up: 0, down: sent.into_inner() });
     Ok(ResponseSummary { status, response_headers, bytes, first_byte_at, truncated })

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
 use http::{HeaderMap, Request, StatusCode};
-use piko_service::client::error::{Failure, NoResponse, reply};
+use piko_service::client::error::{AgentFailure, NoResponse, reply, reply_with};
 use piko_service::client::pool::Pool;
 use piko_service::client::request::ServiceRequest;
 use piko_service::relay::exchange::ResponseSummary;
@@ -19,6 +19,7 @@ use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 
 use super::basic_auth;
+use super::path_backend::ACCESS_DENIED;
 use super::routes::ServiceRoute;
 use crate::inspect::capture::RecordedRequest;
 use crate::local::handler::Handler;
@@ -39,7 +40,7 @@ pub(crate) enum Backend<'a> {
     Pool(&'a Pool),
     Handler(&'a Handler),
     /// Nowhere, because the listener does not have the port that the request names.
-    Refused(Failure),
+    Refused(AgentFailure),
 }
 
 /// Aborts an upgrade once a reload has taken its address away, and the grace period has passed.
@@ -75,9 +76,19 @@ pub(crate) async fn serve(
     let method = parts.method.clone();
     let grpc = grpc::content_type(&parts.headers).cloned();
     let request_id = parts.headers.get(headers::REQUEST_ID).cloned();
-    let unauthorized = service.basic_auth.as_ref().is_some_and(|auth| !auth.authorize(&mut parts.headers));
+    let mut unauthorized =
+        service.basic_auth.as_ref().is_some_and(|auth| !auth.authorize(&mut parts.headers));
     // Boxed, or every future on the way to the service would store and copy it.
-    let head = ServiceRequest::parse(parts, stream.is_end_stream()).map(Box::new).map_err(Failure::from);
+    let mut head =
+        ServiceRequest::parse(parts, stream.is_end_stream()).map(Box::new).map_err(AgentFailure::from);
+    let selected = head.as_ref().map_or(Ok(None), |head| service.backend(head));
+    let (listener, mut service, mut ruled_pool, mut is_denied) = (service, service, None, false);
+    if let (Ok(Some(ruled)), Ok(head)) = (selected, &mut head) {
+        (service, ruled_pool, is_denied) =
+            (&ruled.service, ruled.service.target.pool(head), !ruled.allows(&head.headers));
+        unauthorized |= service.basic_auth.as_ref().is_some_and(|auth| !auth.authorize(&mut head.headers));
+    }
+    let backend = ruled_pool.as_deref().map_or(backend, Backend::Pool);
     let recording = match (&service.inspect, &head) {
         (Some(ring), Ok(head)) => RecordedRequest::of(ring, service.endpoint.as_str(), head),
         _ => None,
@@ -91,7 +102,7 @@ pub(crate) async fn serve(
     };
     let mut route: Option<&ServiceRoute> = None;
     let head = head.and_then(|mut head| {
-        route = service.route(&head)?;
+        route = selected.and_then(|_| service.route(&head))?;
         let pool = if let Backend::Pool(pool) = backend { Some(pool) } else { None };
         Ok((service.rewrite(&mut head, route, pool)?, head))
     });
@@ -103,12 +114,15 @@ pub(crate) async fn serve(
         (None, ..) => (backend, service.addr.as_str()),
     };
     if let Some(recording) = &recording
-        && (unauthorized || head.is_err())
+        && (unauthorized || is_denied || head.is_err())
         && !stream.is_end_stream()
     {
         recording.body_unread();
     }
     let served = match head {
+        _ if is_denied => {
+            Ok(reply_with(&mut respond, &method, (grpc.as_ref(), request_id.as_ref()), ACCESS_DENIED).into())
+        }
         _ if unauthorized => Ok(basic_auth::challenge(&mut respond, &method, request_id.as_ref()).into()),
         Err(failure) => Err(failure.into()),
         Ok((response_rewriter, head)) => {
@@ -117,7 +131,8 @@ pub(crate) async fn serve(
                 (Backend::Refused(failure), _) => Err(failure.into()),
                 (Backend::Pool(pool), false) => plain::serve(head, stream, respond, ctx, pool).await,
                 (Backend::Pool(pool), true) => {
-                    Box::pin(until_expired(service, addr, upgrade::serve(head, stream, respond, ctx, pool)))
+                    let addr = if ruled_pool.is_some() { service.addr.as_str() } else { addr };
+                    Box::pin(until_expired(listener, addr, upgrade::serve(head, stream, respond, ctx, pool)))
                         .await
                 }
                 (Backend::Handler(handler), false) => {

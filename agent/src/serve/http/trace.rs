@@ -1,7 +1,7 @@
 //! Trace spans for a request: a server span for the whole request, and a client span for the call to the service.
 
 use http::{StatusCode, request};
-use piko_service::client::error::Failure;
+use piko_service::client::error::AgentFailure;
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT};
 
 use crate::service::Service;
@@ -35,7 +35,7 @@ impl Spans {
     }
 
     /// Records the outcome.
-    pub(crate) fn finish(&mut self, status: StatusCode, failed: Option<Failure>) {
+    pub(crate) fn finish(&mut self, status: StatusCode, failed: Option<AgentFailure>) {
         for span in [&mut self.client, &mut self.server] {
             span.set("http.response.status_code", Some(status.as_u16()));
             // Client errors do not mark a span as failed.

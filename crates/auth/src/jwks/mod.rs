@@ -187,6 +187,18 @@ impl Jwks {
         self.known().map(drop).map_err(none)
     }
 
+    /// Reads the key set now, if it is a file.
+    ///
+    /// # Errors
+    /// If the file cannot be read or parsed.
+    pub async fn check_file(&self) -> Result<(), KeyError> {
+        let Source::File(_) = self.source else { return Ok(()) };
+        self.fetch()
+            .await
+            .map(drop)
+            .map_err(|e| KeyError::new("jwks.endpoint", format!("{}: {e}", self.name)))
+    }
+
     /// All keys, after a brief wait for the first fetch.
     pub(super) async fn all_keys(&self) -> Vec<Arc<JwksKey>> {
         if self.known().is_err() {

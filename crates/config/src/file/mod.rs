@@ -99,7 +99,10 @@ impl File {
     pub(crate) fn first_type_error<T: ConfigSpec>(&self) -> Option<ConfigError> {
         let e = deserialize::from_value::<T>(&self.root, None).err()?;
         let key = messages::key_of(&e);
-        let message = messages::without_fragment(messages::explain::<T>(&e), &self.text);
+        let mut message = messages::explain::<T>(&e);
+        if messages::is_unknown_key(&e) {
+            message = messages::without_fragment(message, &key, &self.text);
+        }
         Some(ConfigError::File {
             path: self.path.clone(),
             at: self.position_of_type_error::<T>(&key),

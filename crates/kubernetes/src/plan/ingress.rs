@@ -1,106 +1,87 @@
-//! Ingresses. The rules of one namespace for one host make one listener.
+//! Ingresses. Each adds its paths, served or closed, to the sites that it names.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Service, ServiceSpec};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressSpec};
 use kube::ResourceExt as _;
 use piko_agent::config::AgentConfig;
-use piko_agent::discovery::{Discovered, Labels, PathRule, Syntax};
+use piko_agent::discovery::{Discovered, Labels, Syntax};
 
-use super::service;
-use super::types::{ObjectKind, Plan, Planned};
+use super::annotations::{self, CLASS};
+use super::paths::{self, Rule};
+use super::site::{self, MAX_PATHS, Part, Site};
+use super::types::{Cluster, Object, ObjectKind, Plan};
+use super::{backend, service};
 
-/// The predecessor of `spec.ingressClassName`.
-pub(super) const CLASS: &str = "kubernetes.io/ingress.class";
 /// Annotations for what an Ingress says in its rules, or cannot do.
 const SERVICE_KEYS: [&str; 5] = ["hosts", "port", "protocol", "proxy_protocol", "remote_port"];
-/// Maximum paths of one host. A request is compared with each.
-const MAX_PATHS: usize = 1_000;
 
 /// By namespace and name.
-type Services<'a> = HashMap<(&'a str, &'a str), &'a ServiceSpec>;
+type Services<'a> = HashMap<(String, String), &'a Service>;
+/// Each with its backend, or else the pattern that it stands for.
+type Paths<'a> = Vec<(Rule, Result<&'a IngressBackend, &'a str>)>;
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Site {
-    Host(String),
-    /// The rules without a host, of the Ingress of this name. Only its endpoint leads to them.
-    Endpoint(String),
-}
-
-/// What the Ingresses of a namespace say about a site.
-#[derive(Default)]
-struct Rules {
-    /// The annotations of the oldest valid Ingress. A listener has one policy, so the others must have the same.
-    labels: Option<Labels>,
-    /// The Ingresses that have these annotations.
-    objects: Vec<usize>,
-    paths: Vec<PathRule>,
-    default_backend: Option<PathRule>,
-}
-
-pub(super) fn add_all(plan: &mut Plan, class: &str, ingresses: &[Arc<Ingress>], services: &[Arc<Service>]) {
-    let services: Services<'_> = services
+pub(super) fn add_all(plan: &mut Plan, cluster: &Cluster) {
+    let services: Services<'_> = cluster
+        .services
         .iter()
-        .filter_map(|service| {
-            let Service { metadata, spec, .. } = &**service;
-            Some(((metadata.namespace.as_deref()?, metadata.name.as_deref()?), spec.as_ref()?))
-        })
+        .map(|service| ((service.namespace().unwrap_or_default(), service.name_any()), &**service))
         .collect();
-    let mut sites: BTreeMap<(String, Site), Rules> = BTreeMap::new();
-    for ingress in ingresses {
+    let mut sites: BTreeMap<(String, Site), Vec<Part>> = BTreeMap::new();
+    for ingress in &cluster.ingresses {
         let Some(spec) = &ingress.spec else { continue };
-        if spec
-            .ingress_class_name
-            .as_ref()
-            .or(ingress.annotations().get(CLASS))
-            .is_none_or(|own| own != class)
-        {
+        if spec.ingress_class_name.as_ref().or(ingress.annotations().get(CLASS)) != Some(&cluster.class) {
             continue;
         }
-        let index = plan.add(ObjectKind::Ingress, &ingress.metadata);
+        let index = plan.add(ObjectKind::Ingress, &ingress.metadata, cluster);
         let object = &mut plan.objects[index];
-        let paths = paths_by_site(&object.name, spec, &mut object.problems);
-        let labels = labels(ingress, paths.len()).map_err(|reason| object.problems.push(reason));
-        let labels = labels.ok().filter(|_| object.problems.is_empty());
+        let paths = paths_by_site(ingress, spec, object);
+        let labels = labels(ingress, paths.len(), object).map_err(|reason| object.close(reason)).ok();
+        let may_guard = labels.as_ref().is_none_or(Labels::has_guard);
+        let labels = labels.filter(|_| !object.is_closed);
+        let endpoint =
+            Some(Syntax::KUBERNETES.names(ingress.annotations()).endpoint_id).filter(|_| paths.len() == 1);
         for (site, paths) in paths {
-            let rules = sites.entry((object.namespace.clone(), site)).or_default();
-            let accepted =
-                labels.as_ref().filter(|own| *own == rules.labels.get_or_insert_with(|| (*own).clone()));
-            match (accepted, &labels) {
-                (Some(_), _) => rules.objects.push(index),
-                (None, Some(_)) => {
-                    object.problems.push("an older Ingress has the host, with other piko annotations".into())
+            let mut resolve = |mut rule: Rule, backend: Result<&IngressBackend, &str>| {
+                if let (Err(pattern), true) = (backend, may_guard) {
+                    paths::outrank_shorter_paths(&mut rule, pattern);
                 }
-                (None, None) => {}
-            }
-            // The paths of a refused Ingress stay without a backend. Else a shorter path would serve them unguarded.
-            let mut resolve = |mut rule: PathRule, backend| {
-                let addr = accepted.map(|labels| addr(backend, &object.namespace, &services, labels));
-                rule.addr = addr.and_then(|addr| addr.map_err(|reason| object.problems.push(reason)).ok());
+                if let (Ok(backend), Some(labels)) = (backend, &labels) {
+                    let found = resolve_backend(cluster, &services, object, backend, labels);
+                    rule.backend = found.map(Arc::new).map_err(|reason| object.problems.push(reason)).ok();
+                }
                 rule
             };
-            let paths: Vec<_> = paths.into_iter().map(|(rule, backend)| resolve(rule, backend)).collect();
-            if let (Some(backend), None) = (&spec.default_backend, &rules.default_backend) {
-                rules.default_backend = PathRule::new("/", false).ok().map(|rule| resolve(rule, backend));
-            }
-            rules.add(paths, &mut object.problems);
+            let (patterns, paths): (Paths<'_>, Paths<'_>) =
+                paths.into_iter().partition(|(_, backend)| backend.is_err());
+            let part = Part {
+                object: index,
+                labels: labels.clone(),
+                endpoint: endpoint.clone(),
+                may_guard,
+                is_canary: ingress
+                    .annotations()
+                    .iter()
+                    .any(|(name, value)| name.ends_with("/canary") && value != "false"),
+                patterns: patterns.into_iter().map(|(rule, pattern)| resolve(rule, pattern)).collect(),
+                paths: paths.into_iter().map(|(rule, backend)| resolve(rule, backend)).collect(),
+                default_backend: spec
+                    .default_backend
+                    .as_ref()
+                    .map(|backend| resolve(paths::root(), Ok(backend))),
+            };
+            sites.entry((object.namespace.clone(), site)).or_default().push(part);
         }
-        object.problems.sort_unstable();
-        object.problems.dedup();
     }
-    for ((_, site), rules) in sites {
-        let Some(&oldest) = rules.objects.first() else { continue };
-        match rules.listener(plan, site) {
-            Ok(listener) => plan.listeners.extend(listener),
-            Err(reason) => plan.objects[oldest].problems.push(reason),
-        }
+    for ((_, site), parts) in sites {
+        site::add(plan, cluster, &site, parts);
     }
 }
 
-fn labels(ingress: &Ingress, sites: usize) -> Result<Labels, String> {
-    let labels = Syntax::KUBERNETES.parse(ingress.annotations())?;
+fn labels(ingress: &Ingress, sites: usize, object: &mut Object) -> Result<Labels, String> {
+    let labels = annotations::parse(object.kind, ingress.annotations(), &mut object.notes)?;
     if let Some(key) = SERVICE_KEYS.iter().find(|key| labels.get(key).is_some()) {
         return Err(format!("piko/{key}: applies only to a Service"));
     }
@@ -108,96 +89,69 @@ fn labels(ingress: &Ingress, sites: usize) -> Result<Labels, String> {
         return Err("piko/endpoint: applies only to an Ingress with one host".into());
     }
     // Validated here, with any address, so that an invalid value affects no other Ingress of the host.
-    let config = labels.listener(labels.get("endpoint").unwrap_or("any"), "80")?;
+    let config = labels.listener(&object.endpoint(&labels, "any")?, Discovered::NO_ADDR)?;
     Discovered::new(String::new(), config).resolve(&AgentConfig::default())?;
     Ok(labels)
 }
 
 fn paths_by_site<'a>(
-    name: &str,
+    ingress: &Ingress,
     spec: &'a IngressSpec,
-    problems: &mut Vec<String>,
-) -> BTreeMap<Site, Vec<(PathRule, &'a IngressBackend)>> {
-    let mut sites: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    object: &mut Object,
+) -> BTreeMap<Site, Paths<'a>> {
+    let uses_regex = ingress.annotations().iter().any(|(name, value)| {
+        name.ends_with("/rewrite-target") || (name.ends_with("-regex") && value != "false")
+    });
+    let mut sites: BTreeMap<_, Paths<'a>> = BTreeMap::new();
     for rule in spec.rules.iter().flatten() {
         let host = rule.host.clone().filter(|host| !host.is_empty());
         let paths =
-            sites.entry(host.map_or_else(|| Site::Endpoint(name.to_owned()), Site::Host)).or_default();
+            sites.entry(host.map_or_else(|| Site::Endpoint(object.name.clone()), Site::Host)).or_default();
         if rule.http.is_none() && spec.default_backend.is_none() {
-            problems.push("a rule has no paths, and there is no defaultBackend".into());
+            object.close("a rule has no paths, and there is no defaultBackend".into());
         }
         for path in rule.http.iter().flat_map(|http| &http.paths) {
-            let text = path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/");
-            match PathRule::new(text, path.path_type == "Exact") {
-                Ok(rule) => paths.push((rule, &path.backend)),
-                Err(reason) => problems.push(reason),
+            match paths::parse(path, uses_regex) {
+                Ok(rule) => paths.push((rule, Ok(&path.backend))),
+                Err(prefix) => {
+                    let text = path.path.as_deref().unwrap_or_default();
+                    object.close(format!("{text:?} is not a plain path; use a form like /api, without patterns, dot segments or a query"));
+                    paths.push((prefix, Err(text)));
+                }
             }
+        }
+        if paths.len() > MAX_PATHS {
+            object.close(site::too_many_paths());
         }
     }
     if sites.is_empty() {
-        sites.insert(Site::Endpoint(name.to_owned()), Vec::new());
+        sites.insert(Site::Endpoint(object.name.clone()), Vec::new());
     }
     sites
 }
 
-fn addr(
-    backend: &IngressBackend,
-    namespace: &str,
+fn resolve_backend(
+    cluster: &Cluster,
     services: &Services<'_>,
+    object: &mut Object,
+    backend: &IngressBackend,
     labels: &Labels,
-) -> Result<String, String> {
+) -> Result<Discovered, String> {
     let backend = backend.service.as_ref().ok_or("a backend is not a Service")?;
-    let about = |reason: &str| format!("Service {}: {reason}", backend.name);
-    let spec = services.get(&(namespace, &backend.name)).ok_or_else(|| about("does not exist"))?;
+    let about = |reason: String| format!("Service {}: {reason}", backend.name);
+    let service = services.get(&(object.namespace.clone(), backend.name.clone()));
+    let service = *service.ok_or_else(|| about("does not exist".into()))?;
+    annotations::check_backend(service.annotations(), service::is_published(service, cluster), labels)
+        .map_err(about)?;
     let wanted = backend.port.clone().unwrap_or_default();
-    let port = spec.ports.iter().flatten().find(|port| {
+    let port = service::ports(service).find(|port| {
         let is_named =
             wanted.number == Some(port.port) || (wanted.name.is_some() && wanted.name == port.name);
         is_named && port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")
     });
-    let port = port.ok_or_else(|| {
-        about(&format!(
-            "has no TCP port {}",
-            wanted.name.clone().unwrap_or(wanted.number.unwrap_or(0).to_string())
-        ))
-    })?;
-    service::addr(spec, port, labels).map_err(|reason| about(&reason))
-}
-
-impl Rules {
-    fn add(&mut self, paths: Vec<PathRule>, problems: &mut Vec<String>) {
-        for rule in paths {
-            match self.paths.iter().find(|own| (&own.path, own.is_exact) == (&rule.path, rule.is_exact)) {
-                Some(own) if rule.addr.is_some() && own.addr != rule.addr => {
-                    problems
-                        .push(format!("an earlier rule has the path /{}", rule.path.trim_start_matches('/')));
-                }
-                Some(_) => {}
-                None if self.paths.len() > MAX_PATHS => return,
-                None => self.paths.push(rule),
-            }
-        }
-    }
-
-    /// `None` if no path has a backend, which is a problem of the Ingresses already.
-    fn listener(mut self, plan: &Plan, site: Site) -> Result<Option<Planned>, String> {
-        if self.paths.len() > MAX_PATHS {
-            return Err(format!("a host exceeds the limit of {MAX_PATHS} paths"));
-        }
-        self.paths.extend(self.default_backend);
-        let addr = self.paths.iter().find_map(|rule| rule.addr.as_ref());
-        let (Some(addr), Some(mut labels)) = (addr, self.labels) else { return Ok(None) };
-        let name = match site {
-            Site::Host(host) => {
-                labels.set_default("hosts", &host);
-                host.replace('*', "_")
-            }
-            Site::Endpoint(name) => name,
-        };
-        let object = &plan.objects[self.objects[0]];
-        let mut found =
-            Discovered::new(object.to_string(), labels.listener(&object.endpoint(&labels, &name)?, addr)?);
-        found.paths = self.paths;
-        Ok(Some(Planned { found, objects: self.objects }))
-    }
+    let name = wanted.name.unwrap_or(wanted.number.unwrap_or(0).to_string());
+    let port = port.ok_or_else(|| about(format!("has no TCP port {name}")))?;
+    let found = backend::listener(cluster, object, (service, port), ("any", labels)).map_err(about)?;
+    found.resolve(&AgentConfig::default()).map_err(about)?;
+    Ok(found)
 }

@@ -1,39 +1,80 @@
-//! LoadBalancer Services, and the addresses of all Services.
+//! LoadBalancer Services.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+use k8s_openapi::api::core::v1::{Service, ServicePort};
 use kube::ResourceExt as _;
-use piko_agent::config::AgentConfig;
-use piko_agent::discovery::{Discovered, Labels, Syntax};
+use piko_agent::config::{AgentConfig, Protocol};
+use piko_agent::discovery::{Discovered, HostRule, Labels, Syntax};
 
-use super::types::{Object, ObjectKind, Plan, Planned};
+use super::annotations::{self, SOURCE_RANGES};
+use super::backend;
+use super::types::{Cluster, Object, ObjectKind, Plan, Planned};
 
-/// The predecessor of `spec.loadBalancerSourceRanges`.
-pub(super) const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+pub(super) fn is_published(service: &Service, cluster: &Cluster) -> bool {
+    service.spec.as_ref().is_some_and(|spec| {
+        spec.type_.as_deref() == Some("LoadBalancer")
+            && spec.load_balancer_class.as_ref() == Some(&cluster.class)
+    })
+}
 
-pub(super) fn add_all(plan: &mut Plan, class: &str, services: &[Arc<Service>]) {
-    for service in services {
-        let Some(spec) = &service.spec else { continue };
-        if spec.type_.as_deref() != Some("LoadBalancer") || spec.load_balancer_class.as_deref() != Some(class)
-        {
-            continue;
-        }
-        let index = plan.add(ObjectKind::Service, &service.metadata);
-        match listeners(&plan.objects[index], service, spec) {
-            Ok(all) => {
-                plan.listeners.extend(all.into_iter().map(|found| Planned { found, objects: vec![index] }))
+pub(super) fn ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
+    service.spec.iter().flat_map(|spec| spec.ports.iter().flatten())
+}
+
+pub(super) fn add_all(plan: &mut Plan, cluster: &Cluster) {
+    for service in cluster.services.iter().filter(|service| is_published(service, cluster)) {
+        let index = plan.add(ObjectKind::Service, &service.metadata, cluster);
+        let object = &mut plan.objects[index];
+        let all = listeners(cluster, object, service).map_err(|reason| object.close(reason)).ok();
+        let (all, created) =
+            (all.filter(|_| !object.is_closed).unwrap_or_else(|| closed(object, service)), object.created);
+        for mut found in all {
+            if found.config.protocol == Protocol::Http {
+                found.host_rule = HostRule::Own;
+                plan.apply_alias(cluster, index, &mut found.config);
             }
-            Err(reason) => plan.objects[index].problems.push(reason),
+            plan.listeners.push(Planned { found, objects: vec![index], created, has_address: true });
         }
     }
 }
 
+/// The listeners that keep the names of a closed Service.
+fn closed(object: &Object, service: &Service) -> Vec<Discovered> {
+    let mut names = Syntax::KUBERNETES.names(service.annotations());
+    names.hosts.retain(|host| host.is_ascii());
+    let is_http = names.protocol == Protocol::Http
+        && (!names.hosts.is_empty()
+            || service.annotations().get("piko/protocol").is_some_and(|own| own == "http"));
+    let listener = |port: &ServicePort| {
+        let (mut config, mut name) = (names.clone(), object.name.clone());
+        if !is_http {
+            (config.protocol, config.udp) = (Protocol::Tcp, transport(port) == "udp");
+            name = port_name(object, port);
+        }
+        if !is_http && config.hosts.is_empty() && config.remote_port.is_empty() {
+            config.remote_port = port.port.to_string();
+        }
+        config.endpoint_id = object.endpoint_or(Some(&names.endpoint_id), &name);
+        Discovered::closed(object.to_string(), config, object.problems.last().cloned().unwrap_or_default())
+    };
+    ports(service).take(if is_http { 1 } else { usize::MAX }).map(listener).collect()
+}
+
+fn transport(port: &ServicePort) -> String {
+    port.protocol.as_deref().unwrap_or("TCP").to_ascii_lowercase()
+}
+
+fn port_name(object: &Object, port: &ServicePort) -> String {
+    format!("{}-{}.{}", transport(port), port.port, object.name)
+}
+
 /// One listener for each selected port.
-fn listeners(object: &Object, service: &Service, spec: &ServiceSpec) -> Result<Vec<Discovered>, String> {
-    let mut labels = Syntax::KUBERNETES.parse(service.annotations())?;
-    let ranges = spec.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty());
+fn listeners(cluster: &Cluster, object: &mut Object, service: &Service) -> Result<Vec<Discovered>, String> {
+    let mut labels = annotations::parse(object.kind, service.annotations(), &mut object.notes)?;
+    let ranges = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.load_balancer_source_ranges.as_ref())
+        .filter(|ranges| !ranges.is_empty());
     let ranges =
         ranges.map(|ranges| ranges.join(",")).or_else(|| service.annotations().get(SOURCE_RANGES).cloned());
     match (ranges, labels.get("allow_ips")) {
@@ -53,7 +94,7 @@ fn listeners(object: &Object, service: &Service, spec: &ServiceSpec) -> Result<V
     let is_selected = |port: &&ServicePort| {
         labels.get("port").is_none_or(|own| port.name.as_deref() == Some(own) || port.port.to_string() == own)
     };
-    let ports: Vec<_> = spec.ports.iter().flatten().filter(is_selected).collect();
+    let ports: Vec<_> = ports(service).filter(is_selected).collect();
     let needs_one_port = labels.get("hosts").or(labels.get("endpoint")).is_some()
         || labels.get("protocol") == Some("http")
         || labels.get("remote_port").is_some_and(|port| port != "auto");
@@ -62,17 +103,18 @@ fn listeners(object: &Object, service: &Service, spec: &ServiceSpec) -> Result<V
         2.. if needs_one_port => {
             Err("piko/port: must select one of the Service's ports for these annotations".into())
         }
-        _ => ports.into_iter().map(|port| listener(object, spec, port, labels.clone())).collect(),
+        _ => ports.into_iter().map(|port| listener(cluster, object, service, port, labels.clone())).collect(),
     }
 }
 
 fn listener(
-    object: &Object,
-    spec: &ServiceSpec,
+    cluster: &Cluster,
+    object: &mut Object,
+    service: &Service,
     port: &ServicePort,
     mut labels: Labels,
 ) -> Result<Discovered, String> {
-    let (number, transport) = (port.port, port.protocol.as_deref().unwrap_or("TCP").to_ascii_lowercase());
+    let (number, transport) = (port.port, transport(port));
     labels.set_default("protocol", &transport);
     if transport == "sctp" || (transport == "udp") != (labels.get("protocol") == Some("udp")) {
         return Err(format!(
@@ -82,25 +124,10 @@ fn listener(
     if !labels.is_http() && labels.get("hosts").is_none() {
         labels.set_default("remote_port", &number.to_string());
     }
-    let name =
-        if labels.is_http() { object.name.clone() } else { format!("{transport}-{number}.{}", object.name) };
-    let config = labels.listener(&object.endpoint(&labels, &name)?, &addr(spec, port, &labels)?)?;
-    let found = Discovered::new(object.to_string(), config);
-    // Validated here, so that an invalid Service claims nothing new.
+    let name = if labels.is_http() { object.name.clone() } else { port_name(object, port) };
+    let endpoint = object.endpoint(&labels, &name)?;
+    let found = backend::listener(cluster, object, (service, port), (&endpoint, &labels))?;
+    // Validated here, so that only valid names reach the record of claims.
     found.resolve(&AgentConfig::default())?;
     Ok(found)
-}
-
-/// A port's address at the cluster IP, behind which kube-proxy balances the ready pods.
-pub(super) fn addr(spec: &ServiceSpec, port: &ServicePort, labels: &Labels) -> Result<String, String> {
-    let ip = spec.cluster_ip.as_ref().and_then(|ip| ip.parse().ok());
-    let ip = ip.ok_or("has no cluster IP; headless and ExternalName Services are not supported")?;
-    let number = u16::try_from(port.port).map_err(|_| "has an invalid port")?;
-    let mut labels = labels.clone();
-    match port.app_protocol.as_deref().filter(|_| labels.is_http()) {
-        Some("kubernetes.io/h2c") => labels.set_default("scheme", "h2c"),
-        Some("https" | "kubernetes.io/wss") => labels.set_default("scheme", "https"),
-        _ => {}
-    }
-    labels.addr(SocketAddr::new(ip, number))
 }

@@ -8,7 +8,7 @@ use http::{Method, Request, Response};
 use piko_net::http_client::{HttpClient, Limits, retry_after};
 use piko_net::tls::{ClientTlsConfig, LiveClientTls};
 use piko_units::Backoff;
-use url::{Host, Url};
+use url::Url;
 
 use super::error::{RemoteError, is_transient};
 
@@ -79,12 +79,7 @@ pub(super) fn request(method: Method, url: &Url, body: Bytes) -> Result<Request<
 }
 
 pub(super) fn is_loopback(url: &Url) -> bool {
-    match url.host() {
-        Some(Host::Domain(name)) => name == "localhost",
-        Some(Host::Ipv4(ip)) => ip.is_loopback(),
-        Some(Host::Ipv6(ip)) => ip.is_loopback(),
-        None => false,
-    }
+    url.host_str().is_some_and(piko_net::dial::is_loopback_host)
 }
 
 /// Whether `registry` may direct a client to `url`. Plain HTTP must not leave this machine, and a registry elsewhere

@@ -7,7 +7,7 @@ mod convert;
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use piko_wire::failure::Failure as AgentFailure;
+use piko_wire::failure::AgentFailure;
 use piko_wire::grpc;
 
 use piko_auth::Denied;
@@ -385,7 +385,7 @@ impl Reply {
 
 #[cfg(test)]
 mod tests {
-    use piko_wire::failure::{Failure as AgentFailure, catalog};
+    use piko_wire::failure::{AgentFailure, catalog};
 
     use super::*;
 

@@ -27,7 +27,7 @@ pub enum RequestedName<'a> {
 
 /// The endpoint of a request and the listener that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Destination {
+pub struct ResolvedEndpoint {
     /// The requested endpoint, spelled as it is registered.
     pub endpoint: EndpointKey,
     /// The listener that serves it, if that is a wildcard.
@@ -36,7 +36,7 @@ pub struct Destination {
     by_host: bool,
 }
 
-impl Destination {
+impl ResolvedEndpoint {
     /// Finds the listener for a requested name. If there is none, returns the name that it would have.
     ///
     /// # Errors
@@ -45,12 +45,12 @@ impl Destination {
         endpoints: &dyn Endpoints,
         tenant: &Option<TenantId>,
         requested: &RequestedName<'_>,
-    ) -> Result<Destination, Failure> {
+    ) -> Result<ResolvedEndpoint, Failure> {
         resolve(endpoints.names(), &|key| endpoints.liveness(key), tenant, requested)
     }
 
     /// The destination of an endpoint that a route or a plugin names.
-    pub fn named(endpoints: &dyn Endpoints, key: &EndpointKey) -> Destination {
+    pub fn named(endpoints: &dyn Endpoints, key: &EndpointKey) -> ResolvedEndpoint {
         by_name(endpoints.names(), &|key| endpoints.liveness(key), &key.tenant, &key.endpoint)
     }
 
@@ -60,8 +60,8 @@ impl Destination {
     }
 
     /// An endpoint that is not served by a wildcard.
-    pub fn exact(endpoint: EndpointKey) -> Destination {
-        Destination { endpoint, wildcard: None, by_host: false }
+    pub fn exact(endpoint: EndpointKey) -> ResolvedEndpoint {
+        ResolvedEndpoint { endpoint, wildcard: None, by_host: false }
     }
 
     /// The listener that requests are routed to: the wildcard, if there is one.
@@ -129,7 +129,7 @@ fn resolve(
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
     tenant: &Option<TenantId>,
     requested: &RequestedName<'_>,
-) -> Result<Destination, Failure> {
+) -> Result<ResolvedEndpoint, Failure> {
     match requested {
         RequestedName::Exact(id) => Ok(by_name(names, liveness, tenant, id)),
         RequestedName::Subdomain(name) => by_host(names, liveness, tenant, (name, name), false),
@@ -144,8 +144,8 @@ fn by_name(
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
     tenant: &Option<TenantId>,
     id: &EndpointId,
-) -> Destination {
-    let exact = Destination::exact(EndpointKey { tenant: tenant.clone(), endpoint: id.clone() });
+) -> ResolvedEndpoint {
+    let exact = ResolvedEndpoint::exact(EndpointKey { tenant: tenant.clone(), endpoint: id.clone() });
     if !names.has_wildcards() || liveness(&exact.endpoint) == Liveness::Live {
         return exact;
     }
@@ -153,7 +153,7 @@ fn by_name(
         let case_variants = names.case_variants(tenant, &pattern.to_ascii_lowercase());
         case_variants.into_iter().filter(move |name| name.as_str() == pattern)
     });
-    let wildcards = wildcards.map(|pattern| Destination { wildcard: Some(pattern), ..exact.clone() });
+    let wildcards = wildcards.map(|pattern| ResolvedEndpoint { wildcard: Some(pattern), ..exact.clone() });
     first_live(liveness, std::iter::once(exact.clone()).chain(wildcards).collect()).unwrap_or(exact)
 }
 
@@ -164,11 +164,11 @@ fn by_host(
     tenant: &Option<TenantId>,
     (host, name): (&str, &str),
     whole: bool,
-) -> Result<Destination, Failure> {
+) -> Result<ResolvedEndpoint, Failure> {
     let lower = name.to_ascii_lowercase();
     let of = |endpoint| {
         let endpoint = EndpointKey { tenant: tenant.clone(), endpoint };
-        Destination { endpoint, wildcard: None, by_host: true }
+        ResolvedEndpoint { endpoint, wildcard: None, by_host: true }
     };
     let plain = of(lower.parse().map_err(|_| Failure::InvalidEndpoint)?);
     let one_label = !lower.contains('.');
@@ -193,14 +193,14 @@ fn by_host(
 /// The first candidate that has a listener, else the first that had one recently.
 fn first_live(
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
-    candidates: Vec<Destination>,
-) -> Option<Destination> {
+    candidates: Vec<ResolvedEndpoint>,
+) -> Option<ResolvedEndpoint> {
     let is = |state| candidates.iter().find(|candidate| liveness(&candidate.listener()) == state);
     is(Liveness::Live).or_else(|| is(Liveness::Recent)).cloned()
 }
 
 /// The wildcards that match a host, longest first.
-fn wildcards_for(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bool) -> Vec<Destination> {
+fn wildcards_for(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bool) -> Vec<ResolvedEndpoint> {
     let lower = host.to_ascii_lowercase();
     let labels: Vec<&str> = lower.split('.').collect();
     if labels.len() > MAX_LABELS || labels.iter().any(|label| label.is_empty()) {
@@ -218,7 +218,7 @@ fn wildcards_for(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bo
             }
             let patterns = names.case_variants(tenant, &format!("*.{}", labels[start..end].join(".")));
             let Ok(endpoint) = labels[..end].join(".").parse::<EndpointId>() else { continue };
-            found.extend(patterns.into_iter().map(|pattern| Destination {
+            found.extend(patterns.into_iter().map(|pattern| ResolvedEndpoint {
                 endpoint: EndpointKey { tenant: tenant.clone(), endpoint: endpoint.clone() },
                 wildcard: Some(pattern),
                 by_host: true,

@@ -1,6 +1,6 @@
 //! The domains whose subdomains name endpoints, and the tenants that own them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -18,6 +18,8 @@ pub struct Domains {
     owners: Arc<HashMap<String, Option<TenantId>>>,
     /// `proxy.domains` is set, so hosts outside these domains do not name an endpoint.
     restricted: bool,
+    /// The domains of deleted tenants. Unless one of `owners` covers it, a host under them names no endpoint.
+    former: Arc<HashSet<String>>,
     /// `proxy.port_hosts`.
     pub(crate) port_hosts: bool,
 }
@@ -30,7 +32,19 @@ impl Domains {
         for (tenant, domains) in tenants {
             owners.extend(domains.iter().map(|domain| (normal_domain(domain), Some(tenant.clone()))));
         }
-        Domains { owners: Arc::new(owners), restricted: !domains.is_empty(), port_hosts: false }
+        Domains { owners: Arc::new(owners), restricted: !domains.is_empty(), ..Domains::default() }
+    }
+
+    /// Keeps the hosts of deleted tenants from selecting an endpoint by their first label. Takes normalized domains.
+    #[must_use]
+    pub fn with_former<'d>(self, domains: impl Iterator<Item = &'d str>) -> Self {
+        Domains { former: Arc::new(domains.map(str::to_owned).collect()), ..self }
+    }
+
+    fn is_former(&self, host: &str) -> bool {
+        !self.former.is_empty()
+            && std::iter::successors(Some(normal_domain(host).as_str()), |host| Some(host.split_once('.')?.1))
+                .any(|domain| self.former.contains(domain))
     }
 
     /// Reads a host of the form `PORT--NAME` as a port of the endpoint `NAME`.
@@ -84,7 +98,7 @@ impl Domains {
         }
         let name = match self.under(host.strip_suffix('.').unwrap_or(host)) {
             Some((name, _)) => return (!name.is_empty()).then_some(RequestedName::Subdomain(name)),
-            None if self.restricted => return None,
+            None if self.restricted || self.is_former(host) => return None,
             None => host.split_once('.')?.0,
         };
         (!name.is_empty()).then_some(RequestedName::Host(host))

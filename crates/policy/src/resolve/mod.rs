@@ -10,7 +10,7 @@ use http::HeaderMap;
 use piko_auth::{AdmittedRequest, Denied};
 use piko_wire::{DestinationAddr, EndpointId, EndpointKey, TENANT_ID, TenantId};
 
-use self::destination::{Destination, Endpoints, RequestedName};
+use self::destination::{Endpoints, RequestedName, ResolvedEndpoint};
 use self::domains::Domains;
 use crate::failure::Failure;
 
@@ -120,7 +120,7 @@ impl Resolution<'_> {
         admitted: Result<AdmittedRequest, Denied>,
         has_policies: bool,
         endpoints: &dyn Endpoints,
-    ) -> Result<(Token, Option<Destination>), Failure> {
+    ) -> Result<(Token, Option<ResolvedEndpoint>), Failure> {
         let token = match admitted {
             Ok(admitted) => Token { admitted, status: Ok(()) },
             Err(denied) if !has_policies || self.names_another_tenant() => {
@@ -139,7 +139,7 @@ impl Resolution<'_> {
             .name
             .as_ref()
             .map_err(|failure| *failure)
-            .and_then(|name| Destination::find(endpoints, tenant, name))
+            .and_then(|name| ResolvedEndpoint::find(endpoints, tenant, name))
         {
             Ok(destination) => Ok((token, Some(destination))),
             Err(Failure::MissingEndpoint) => Ok((token, None)),
@@ -149,7 +149,7 @@ impl Resolution<'_> {
 
     /// The endpoint that the head names, whether or not the request may reach it.
     pub fn requested(&self, endpoints: &dyn Endpoints) -> Option<EndpointKey> {
-        Some(Destination::find(endpoints, &self.tenant, self.name.as_ref().ok()?).ok()?.endpoint)
+        Some(ResolvedEndpoint::find(endpoints, &self.tenant, self.name.as_ref().ok()?).ok()?.endpoint)
     }
 
     /// Only a token can select a tenant. Without one, the request would go to an endpoint of the wrong tenant.
@@ -194,12 +194,12 @@ impl Resolution<'_> {
 
 impl Token {
     /// Whether the token, or the lack of a need for one, permits the destination.
-    pub fn permits(&self, destination: &Destination) -> bool {
+    pub fn permits(&self, destination: &ResolvedEndpoint) -> bool {
         self.status.is_ok() && destination.all_permitted(|endpoint| self.admitted.permits(endpoint))
     }
 
     /// Whether the client has a token, and that permits the destination.
-    pub(crate) fn authenticates(&self, destination: &Destination) -> bool {
+    pub(crate) fn authenticates(&self, destination: &ResolvedEndpoint) -> bool {
         self.admitted.claims.is_some() && self.permits(destination)
     }
 

@@ -7,13 +7,13 @@ use http::{Method, header};
 use piko_units::Invalid;
 use piko_wire::Protocol;
 use piko_wire::path::{self, Matching, RequestPath};
-use piko_wire::rewrite::Url;
 
 use crate::failure::Failure;
 use crate::request::Stop;
 use crate::route::{Action, Route};
 use crate::rule::{Decision, Rule};
 use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
+use crate::webdav::{self, Selection};
 
 /// Finds the entry's first route that matches.
 pub(super) struct MatchRoutes(Vec<Arc<Route>>);
@@ -58,32 +58,28 @@ impl PolicyStep for MatchRoutes {
 
 impl MatchRoutes {
     /// A WebDAV COPY or MOVE also writes to its `Destination`, which must not get around that path's route.
-    fn select(&self, cx: &Context<'_>, visit: &Visit) -> Result<Option<&Arc<Route>>, Failure> {
+    fn select(&self, cx: &mut Context<'_>, visit: &Visit) -> Result<Option<&Arc<Route>>, Failure> {
         let head = &cx.request.head;
         let found = self.find(cx, visit, head.uri.path())?;
-        if !["COPY", "MOVE"].iter().any(|method| method.eq_ignore_ascii_case(head.method.as_str())) {
-            return Ok(found);
-        }
-        for named in head.headers.get_all("destination") {
-            let named = String::from_utf8_lossy(named.as_bytes());
-            let target =
-                Url::parse(&named).filter(|url| !url.scheme.is_empty()).map_or(&*named, |url| url.rest);
-            // The service may or may not remove a query, and the prefix that routes have stripped.
-            let paths = [Some(target), target.split(['?', '#']).next()].into_iter().flatten();
-            for path in
-                paths.flat_map(|path| [Some(path), path::strip_prefix(path, &cx.effects.stripped)]).flatten()
+        let targets = webdav::targets(&head.method, &head.headers);
+        for target in &targets {
+            // The service may or may not remove the prefix that routes have stripped.
+            for path in [Some(target.as_str()), path::strip_prefix(target, &cx.effects.stripped)]
+                .into_iter()
+                .flatten()
             {
-                let other = self.find(cx, visit, path)?;
-                let is_public = |route: Option<&Arc<Route>>| route.is_some_and(|route| route.public);
-                if other.map(Arc::as_ptr) != found.map(Arc::as_ptr)
-                    && other.is_some_and(|route| route.is_bypassed_by(None))
-                    || is_public(found) && !is_public(other)
-                {
-                    return Err(Failure::AccessDenied);
-                }
+                webdav::check_route(found, self.find(cx, visit, path)?)?;
             }
         }
+        if !targets.is_empty() {
+            let (routes, offset) = (self.untaken(visit).cloned().collect(), cx.effects.stripped.len());
+            cx.effects.selections.push(Selection { routes, found: found.cloned(), offset });
+        }
         Ok(found)
+    }
+
+    fn untaken(&self, visit: &Visit) -> impl Iterator<Item = &Arc<Route>> {
+        self.0.iter().filter(move |route| !visit.routes_taken.iter().any(|taken| Arc::ptr_eq(taken, route)))
     }
 
     /// A route that restricts matches every spelling. One that opens matches only the exact one, and rejects the others if
@@ -99,9 +95,8 @@ impl MatchRoutes {
             route.pattern.matches(path, &parsed.segments, matching)
                 && route.pattern.matches_method(method, matching)
         };
-        let is_taken = |route: &Arc<Route>| visit.routes_taken.iter().any(|taken| Arc::ptr_eq(taken, route));
         let (mut found, mut missed) = (None, Vec::new());
-        for route in self.0.iter().filter(|route| !is_taken(route)) {
+        for route in self.untaken(visit) {
             let pattern = &route.pattern;
             if parsed.is_ambiguous_for(&pattern.segments, pattern.trailing_slash.is_some())
                 && pattern.matches_method(method, Matching::Loose)

@@ -135,7 +135,7 @@ impl Fixture {
     async fn evaluate(&self, live: &mut Live, endpoint: &str) -> Result<(), u16> {
         let token = Token { admitted: piko_auth::AdmittedRequest::anonymous(None), status: Ok(()) };
         let (destination, is_new) =
-            (Destination::exact(endpoint.parse().unwrap()), live.state.checked.is_none());
+            (ResolvedEndpoint::exact(endpoint.parse().unwrap()), live.state.checked.is_none());
         let mut request = PolicyRequest {
             head: &mut live.head,
             host: "app.example.com",

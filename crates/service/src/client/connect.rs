@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tracing::debug;
 
-use super::error::{Failure, classify_connect, classify_tls};
+use super::error::{AgentFailure, classify_connect, classify_tls};
 use super::replicas::Replica;
 use crate::address::Address;
 use crate::io::dns;
@@ -71,10 +71,10 @@ pub fn waited() -> Option<Duration> {
 }
 
 /// Classifies an elapsed request timeout: it is a DNS failure if the service's name was still being resolved.
-pub fn timed_out() -> Failure {
+pub fn timed_out() -> AgentFailure {
     match ATTEMPTS.try_with(|attempts| attempts.resolving.get()) {
-        Ok(true) => Failure::Dns,
-        _ => Failure::Timeout,
+        Ok(true) => AgentFailure::Dns,
+        _ => AgentFailure::Timeout,
     }
 }
 
@@ -98,7 +98,7 @@ impl Drop for ConnectTimer {
 
 /// Opens connections to one service.
 pub struct Connector {
-    destination: Destination,
+    destination: ConnectTarget,
     tls: Option<Tls>,
     /// The service speaks HTTP/2 with prior knowledge (h2c).
     pub(crate) prior_knowledge: bool,
@@ -106,7 +106,7 @@ pub struct Connector {
     http1_required: AtomicBool,
 }
 
-enum Destination {
+enum ConnectTarget {
     Tcp {
         host: String,
         port: u16,
@@ -124,7 +124,7 @@ enum Destination {
 
 /// Connects to an address that a client named, if it is allowed.
 type CheckedConnect =
-    Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<TcpStream, Failure>> + Send>> + Send + Sync>;
+    Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<TcpStream, AgentFailure>> + Send>> + Send + Sync>;
 
 struct Tls {
     name: ServerName<'static>,
@@ -149,8 +149,8 @@ impl Connector {
         keepalive: Option<Duration>,
     ) -> Option<Connector> {
         let destination = match address {
-            Address::Unix(path) => Destination::Unix(path.clone()),
-            Address::Tcp { host, port } => Destination::Tcp { host: host.clone(), port: *port, keepalive },
+            Address::Unix(path) => ConnectTarget::Unix(path.clone()),
+            Address::Tcp { host, port } => ConnectTarget::Tcp { host: host.clone(), port: *port, keepalive },
         };
         let tls = match (tls, address) {
             (Some(tls), Address::Tcp { host, .. }) => Some(Tls::new(tls, host)?),
@@ -162,34 +162,34 @@ impl Connector {
 
     /// Connects to `replica` in place of the TCP address, and fails over to the other replicas.
     pub fn with_replica(mut self, replica: Replica) -> Connector {
-        if let Destination::Tcp { keepalive, .. } = self.destination {
-            self.destination = Destination::Replica { replica, keepalive };
+        if let ConnectTarget::Tcp { keepalive, .. } = self.destination {
+            self.destination = ConnectTarget::Replica { replica, keepalive };
         }
         self
     }
 
     pub(crate) fn can_fail_over(&self) -> bool {
-        matches!(&self.destination, Destination::Replica { replica, .. } if replica.has_others())
+        matches!(&self.destination, ConnectTarget::Replica { replica, .. } if replica.has_others())
     }
 
     pub(crate) fn custom(connect: Connect) -> Connector {
-        Connector::plain(Destination::Custom(connect))
+        Connector::plain(ConnectTarget::Custom(connect))
     }
 
     pub(super) fn checked(connect: CheckedConnect) -> Connector {
-        Connector::plain(Destination::Checked(connect))
+        Connector::plain(ConnectTarget::Checked(connect))
     }
 
-    fn plain(destination: Destination) -> Connector {
+    fn plain(destination: ConnectTarget) -> Connector {
         Connector { destination, tls: None, prior_knowledge: false, http1_required: AtomicBool::new(false) }
     }
 
     pub(crate) fn is_custom(&self) -> bool {
-        matches!(self.destination, Destination::Custom(_))
+        matches!(self.destination, ConnectTarget::Custom(_))
     }
 
     /// Connects within [`CONNECT_TIMEOUT`] and lets the service choose the protocol.
-    pub async fn connect(&self) -> Result<ServiceConnection, Failure> {
+    pub async fn connect(&self) -> Result<ServiceConnection, AgentFailure> {
         self.connect_with_timeout(self.http1_required.load(Relaxed), 0).await
     }
 
@@ -199,48 +199,52 @@ impl Connector {
     }
 
     /// Connects within [`CONNECT_TIMEOUT`] using HTTP/1.1, which upgrades require.
-    pub(crate) async fn connect_http1(&self) -> Result<ServiceConnection, Failure> {
+    pub(crate) async fn connect_http1(&self) -> Result<ServiceConnection, AgentFailure> {
         self.connect_with_timeout(true, 0).await
     }
 
     /// Like [`Connector::connect_http1`], but tries the next replica first.
-    pub(crate) async fn fail_over(&self) -> Result<ServiceConnection, Failure> {
+    pub(crate) async fn fail_over(&self) -> Result<ServiceConnection, AgentFailure> {
         self.connect_with_timeout(true, 1).await
     }
 
     /// `skip` is the number of replicas to try last.
-    async fn connect_with_timeout(&self, http1: bool, skip: usize) -> Result<ServiceConnection, Failure> {
+    async fn connect_with_timeout(
+        &self,
+        http1: bool,
+        skip: usize,
+    ) -> Result<ServiceConnection, AgentFailure> {
         let _timer = ConnectTimer::start();
         let connected = timeout(CONNECT_TIMEOUT, self.connect_inner(http1, skip)).await;
-        connected.unwrap_or(Err(Failure::Timeout))
+        connected.unwrap_or(Err(AgentFailure::Timeout))
     }
 
     /// Opens a raw TCP connection and returns it with the host name. `None` unless the service is plaintext TCP.
     pub(crate) async fn without_tls(&self) -> Option<(TcpStream, String)> {
-        let (Destination::Tcp { host, port, keepalive }, None) = (&self.destination, &self.tls) else {
+        let (ConnectTarget::Tcp { host, port, keepalive }, None) = (&self.destination, &self.tls) else {
             return None;
         };
         Some((dial(host, *port, *keepalive).await.ok()?, host.clone()))
     }
 
-    async fn connect_inner(&self, http1: bool, skip: usize) -> Result<ServiceConnection, Failure> {
+    async fn connect_inner(&self, http1: bool, skip: usize) -> Result<ServiceConnection, AgentFailure> {
         let mut is_failover = false;
         let stream: TcpStream = match &self.destination {
-            Destination::Replica { replica, keepalive } => {
+            ConnectTarget::Replica { replica, keepalive } => {
                 let stream = open(replica.in_order(skip), *keepalive).await?;
                 is_failover = stream.peer_addr().ok() != Some(replica.addr());
                 stream
             }
-            Destination::Tcp { host, port, keepalive } => dial(host, *port, *keepalive).await?,
-            Destination::Checked(connect) => connect().await?,
-            Destination::Unix(path) => {
+            ConnectTarget::Tcp { host, port, keepalive } => dial(host, *port, *keepalive).await?,
+            ConnectTarget::Checked(connect) => connect().await?,
+            ConnectTarget::Unix(path) => {
                 let io = unix(path).await.map_err(|e| {
                     debug!(service = %path.display(), error = %e, "failed to connect to the service");
                     classify_connect(&e)
                 })?;
                 return Ok(ServiceConnection { io, http2: false, is_failover });
             }
-            Destination::Custom(connect) => {
+            ConnectTarget::Custom(connect) => {
                 let io = connect().await.map_err(|e| classify_connect(&e))?;
                 return Ok(ServiceConnection { io, http2: false, is_failover });
             }
@@ -263,11 +267,11 @@ impl Connector {
     }
 }
 
-async fn dial(host: &str, port: u16, keepalive: Option<Duration>) -> Result<TcpStream, Failure> {
+async fn dial(host: &str, port: u16, keepalive: Option<Duration>) -> Result<TcpStream, AgentFailure> {
     open(resolve(host, port).await?, keepalive).await
 }
 
-pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Failure> {
+pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, AgentFailure> {
     let resolving = |now| ATTEMPTS.try_with(|attempts| attempts.resolving.set(now)).unwrap_or_default();
     resolving(true);
     let found = dns::lookup(host, port).await.map_err(|error| {
@@ -278,7 +282,10 @@ pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Fa
     Ok(found)
 }
 
-pub(super) async fn open(addrs: Vec<SocketAddr>, keepalive: Option<Duration>) -> Result<TcpStream, Failure> {
+pub(super) async fn open(
+    addrs: Vec<SocketAddr>,
+    keepalive: Option<Duration>,
+) -> Result<TcpStream, AgentFailure> {
     let stream = dial::connect(addrs.iter().copied(), keepalive).await.map_err(|error| {
         debug!(?addrs, %error, "failed to connect to the service");
         classify_connect(&error)
@@ -289,10 +296,10 @@ pub(super) async fn open(addrs: Vec<SocketAddr>, keepalive: Option<Duration>) ->
 
 /// Classifies a failed lookup. A resolver that is out of file descriptors reports the same error as for an unknown
 /// name, so this checks by opening a socket.
-fn classify_lookup() -> Failure {
+fn classify_lookup() -> AgentFailure {
     match std::net::UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0)) {
-        Err(e) if fd_limit::is_exhausted(&e) => Failure::NoDescriptors,
-        _ => Failure::Dns,
+        Err(e) if fd_limit::is_exhausted(&e) => AgentFailure::NoDescriptors,
+        _ => AgentFailure::Dns,
     }
 }
 
@@ -313,7 +320,7 @@ pub async fn raw(
     address: &Address,
     proxy_protocol: Option<ProxyProtocol>,
     client: Option<SocketAddr>,
-) -> Result<BoxIo, Failure> {
+) -> Result<BoxIo, AgentFailure> {
     let _timer = ConnectTimer::start();
     let (io, port): (BoxIo, _) = match address {
         Address::Unix(path) => (unix(path).await.map_err(|e| classify_connect(&e))?, 0),
@@ -327,7 +334,7 @@ pub async fn raw_replica(
     replica: &Replica,
     proxy_protocol: Option<ProxyProtocol>,
     client: Option<SocketAddr>,
-) -> Result<BoxIo, Failure> {
+) -> Result<BoxIo, AgentFailure> {
     let _timer = ConnectTimer::start();
     let stream = open(replica.in_order(0), Some(SILENCE)).await?;
     announce(Box::new(stream), proxy_protocol, client, replica.addr().port()).await
@@ -339,7 +346,7 @@ pub(super) async fn announce(
     proxy_protocol: Option<ProxyProtocol>,
     client: Option<SocketAddr>,
     port: u16,
-) -> Result<BoxIo, Failure> {
+) -> Result<BoxIo, AgentFailure> {
     if let Some(version) = proxy_protocol {
         io.write_all(&version.header(client, port)).await.map_err(|e| classify_connect(&e))?;
     }
@@ -376,11 +383,11 @@ mod tests {
             let (release, busy) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || busy.recv());
             timeout(Duration::from_millis(1), dial("127.1", 1, None)).await.unwrap_err();
-            assert_eq!(timed_out(), Failure::Dns);
+            assert_eq!(timed_out(), AgentFailure::Dns);
             drop(release);
             let service = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             dial("127.0.0.1", service.local_addr().unwrap().port(), None).await.unwrap();
-            assert_eq!(timed_out(), Failure::Timeout);
+            assert_eq!(timed_out(), AgentFailure::Timeout);
         }));
     }
 }

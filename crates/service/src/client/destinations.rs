@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::connect::{self, ConnectTimer, Connector};
-use super::error::{Failure, classify_connect};
+use super::error::{AgentFailure, classify_connect};
 use crate::limits::{
     CONNECT_TIMEOUT, MAX_AWAITING_DNS, MAX_STALLED_PER_DESTINATION, MAX_STALLED_PER_LISTENER, STALL_THRESHOLD,
 };
@@ -58,7 +58,7 @@ impl Destinations {
         destination: &DestinationAddr,
         proxy_protocol: Option<ProxyProtocol>,
         client: Option<SocketAddr>,
-    ) -> Result<(BoxIo, IpAddr), Failure> {
+    ) -> Result<(BoxIo, IpAddr), AgentFailure> {
         let _timer = ConnectTimer::start();
         let stream = self.connect(destination, Some(SILENCE)).await?;
         let ip = stream.peer_addr().map_err(|e| classify_connect(&e))?.ip();
@@ -81,9 +81,9 @@ impl Destinations {
         &self,
         destination: &DestinationAddr,
         keepalive: Option<Duration>,
-    ) -> Result<TcpStream, Failure> {
+    ) -> Result<TcpStream, AgentFailure> {
         if self.stalled.lock().get(destination).is_some_and(|count| *count >= MAX_STALLED_PER_DESTINATION) {
-            return Err(Failure::DestinationOverloaded);
+            return Err(AgentFailure::DestinationOverloaded);
         }
         let attempt = self.open(destination, self.resolve(destination), keepalive);
         timeout(CONNECT_TIMEOUT, Box::pin(attempt)).await.map_err(|_| connect::timed_out())?
@@ -93,20 +93,20 @@ impl Destinations {
     async fn open(
         &self,
         destination: &DestinationAddr,
-        lookup: impl Future<Output = Result<Vec<SocketAddr>, Failure>>,
+        lookup: impl Future<Output = Result<Vec<SocketAddr>, AgentFailure>>,
         keepalive: Option<Duration>,
-    ) -> Result<TcpStream, Failure> {
+    ) -> Result<TcpStream, AgentFailure> {
         let addrs =
-            limit_if_slow(lookup, || self.awaiting_dns.try_acquire().map_err(|_| Failure::Dns)).await?;
-        let enter = || Stalled::enter(self, destination).ok_or(Failure::DestinationOverloaded);
+            limit_if_slow(lookup, || self.awaiting_dns.try_acquire().map_err(|_| AgentFailure::Dns)).await?;
+        let enter = || Stalled::enter(self, destination).ok_or(AgentFailure::DestinationOverloaded);
         limit_if_slow(connect::open(addrs, keepalive), enter).await
     }
 
     /// Returns the permitted addresses of a destination, of which there is at least one.
-    async fn resolve(&self, destination: &DestinationAddr) -> Result<Vec<SocketAddr>, Failure> {
+    async fn resolve(&self, destination: &DestinationAddr) -> Result<Vec<SocketAddr>, AgentFailure> {
         let (list, port) = (&self.list, destination.port);
         let mut found = match &destination.host {
-            None => return Err(Failure::InvalidDestination),
+            None => return Err(AgentFailure::InvalidDestination),
             Some(DestinationHost::Ip(ip)) => vec![SocketAddr::new(*ip, port)],
             Some(DestinationHost::Name(name)) if list.matches(destination) => {
                 connect::resolve(name, port).await?
@@ -118,7 +118,7 @@ impl Destinations {
             Some(DestinationHost::Name(_)) => Vec::new(),
         };
         found.retain(|addr| list.permits(destination, addr.ip()) && !self.is_inspector(addr));
-        if found.is_empty() { Err(Failure::DestinationNotAllowed) } else { Ok(found) }
+        if found.is_empty() { Err(AgentFailure::DestinationNotAllowed) } else { Ok(found) }
     }
 
     fn is_inspector(&self, addr: &SocketAddr) -> bool {
@@ -131,9 +131,9 @@ impl Destinations {
 
 /// Runs `step`, which needs a permit to continue past [`STALL_THRESHOLD`].
 async fn limit_if_slow<T, P>(
-    step: impl Future<Output = Result<T, Failure>>,
-    acquire: impl FnOnce() -> Result<P, Failure>,
-) -> Result<T, Failure> {
+    step: impl Future<Output = Result<T, AgentFailure>>,
+    acquire: impl FnOnce() -> Result<P, AgentFailure>,
+) -> Result<T, AgentFailure> {
     let mut step = pin!(step);
     if let Ok(result) = timeout(STALL_THRESHOLD, &mut step).await {
         return result;
@@ -178,7 +178,7 @@ mod tests {
         let all = destinations("127.0.0.1:*", "127.0.0.1:4040".parse().ok());
         assert_eq!(
             all.resolve(&"127.0.0.1:4040".parse().unwrap()).await,
-            Err(Failure::DestinationNotAllowed)
+            Err(AgentFailure::DestinationNotAllowed)
         );
         assert!(all.resolve(&"127.0.0.1:4041".parse().unwrap()).await.is_ok());
     }

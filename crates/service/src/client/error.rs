@@ -6,7 +6,7 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use piko_net::fd_limit;
-pub use piko_wire::failure::Failure;
+pub use piko_wire::failure::AgentFailure;
 use piko_wire::failure::Row;
 use piko_wire::framing::BadFraming;
 use piko_wire::headers;
@@ -20,11 +20,11 @@ pub enum NoResponse {
     /// The client disconnected.
     ClientGone,
     /// The request or the service is at fault.
-    Failed(Failure),
+    Failed(AgentFailure),
 }
 
-impl From<Failure> for NoResponse {
-    fn from(failure: Failure) -> Self {
+impl From<AgentFailure> for NoResponse {
+    fn from(failure: AgentFailure) -> Self {
         NoResponse::Failed(failure)
     }
 }
@@ -53,15 +53,15 @@ impl From<ExchangeError> for NoResponse {
         match error {
             ExchangeError::Failed(no_response) => no_response,
             ExchangeError::Unsent(_) | ExchangeError::ClosedEarly | ExchangeError::Refused(_) => {
-                Failure::Closed.into()
+                AgentFailure::Closed.into()
             }
-            ExchangeError::Http1Required(_) => Failure::BadResponse.into(),
+            ExchangeError::Http1Required(_) => AgentFailure::BadResponse.into(),
         }
     }
 }
 
-impl From<Failure> for ExchangeError {
-    fn from(failure: Failure) -> Self {
+impl From<AgentFailure> for ExchangeError {
+    fn from(failure: AgentFailure) -> Self {
         ExchangeError::Failed(failure.into())
     }
 }
@@ -70,38 +70,38 @@ impl From<Failure> for ExchangeError {
 pub(crate) struct UploadAborted;
 
 /// Classifies a connect error.
-pub fn classify_connect(error: &io::Error) -> Failure {
+pub fn classify_connect(error: &io::Error) -> AgentFailure {
     match error.kind() {
-        _ if fd_limit::is_exhausted(error) => Failure::NoDescriptors,
-        io::ErrorKind::TimedOut => Failure::Timeout,
+        _ if fd_limit::is_exhausted(error) => AgentFailure::NoDescriptors,
+        io::ErrorKind::TimedOut => AgentFailure::Timeout,
         io::ErrorKind::HostUnreachable
         | io::ErrorKind::NetworkUnreachable
         | io::ErrorKind::NetworkDown
         | io::ErrorKind::AddrNotAvailable
         // Blocked by a firewall, or by the permissions of a Unix socket.
-        | io::ErrorKind::PermissionDenied => Failure::NoRoute,
+        | io::ErrorKind::PermissionDenied => AgentFailure::NoRoute,
         // Includes a Unix socket that does not exist.
-        _ => Failure::Refused,
+        _ => AgentFailure::Refused,
     }
 }
 
 /// Classifies an error in a response body.
-pub(crate) fn classify_body(error: &io::Error) -> Failure {
+pub(crate) fn classify_body(error: &io::Error) -> AgentFailure {
     match error.kind() {
-        io::ErrorKind::InvalidData => Failure::BadResponse,
-        _ => Failure::Truncated,
+        io::ErrorKind::InvalidData => AgentFailure::BadResponse,
+        _ => AgentFailure::Truncated,
     }
 }
 
 /// Classifies a TLS handshake error.
-pub(crate) fn classify_tls(error: &io::Error) -> Failure {
+pub(crate) fn classify_tls(error: &io::Error) -> AgentFailure {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {
         Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented) => {
-            Failure::TlsUntrusted
+            AgentFailure::TlsUntrusted
         }
-        Some(rustls::Error::InvalidMessage(_)) => Failure::SpeaksNoTls,
-        Some(_) | None => Failure::Tls,
+        Some(rustls::Error::InvalidMessage(_)) => AgentFailure::SpeaksNoTls,
+        Some(_) | None => AgentFailure::Tls,
     }
 }
 
@@ -123,7 +123,7 @@ pub fn reply(
     respond: &mut SendResponse<Bytes>,
     method: &Method,
     about: (Option<&HeaderValue>, Option<&HeaderValue>),
-    failure: Failure,
+    failure: AgentFailure,
 ) -> StatusCode {
     reply_with(respond, method, about, failure.row())
 }
@@ -164,26 +164,26 @@ mod tests {
     #[test]
     fn connect_and_tls_errors_are_classified() {
         let of = |kind: io::ErrorKind| classify_connect(&kind.into());
-        assert_eq!(of(io::ErrorKind::ConnectionRefused), Failure::Refused);
-        assert_eq!(of(io::ErrorKind::NotFound), Failure::Refused);
-        assert_eq!(of(io::ErrorKind::TimedOut), Failure::Timeout);
-        assert_eq!(of(io::ErrorKind::HostUnreachable), Failure::NoRoute);
+        assert_eq!(of(io::ErrorKind::ConnectionRefused), AgentFailure::Refused);
+        assert_eq!(of(io::ErrorKind::NotFound), AgentFailure::Refused);
+        assert_eq!(of(io::ErrorKind::TimedOut), AgentFailure::Timeout);
+        assert_eq!(of(io::ErrorKind::HostUnreachable), AgentFailure::NoRoute);
         // EMFILE and ENFILE are not the service's fault.
         for code in [24, 23] {
-            assert_eq!(classify_connect(&io::Error::from_raw_os_error(code)), Failure::NoDescriptors);
+            assert_eq!(classify_connect(&io::Error::from_raw_os_error(code)), AgentFailure::NoDescriptors);
         }
         let tls = |error: rustls::Error| classify_tls(&io::Error::new(io::ErrorKind::InvalidData, error));
         let untrusted = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
-        assert_eq!(tls(untrusted), Failure::TlsUntrusted);
+        assert_eq!(tls(untrusted), AgentFailure::TlsUntrusted);
         assert_eq!(
             tls(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)),
-            Failure::SpeaksNoTls
+            AgentFailure::SpeaksNoTls
         );
         assert_eq!(
             tls(rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure)),
-            Failure::Tls
+            AgentFailure::Tls
         );
-        assert_eq!(classify_tls(&io::ErrorKind::UnexpectedEof.into()), Failure::Tls);
+        assert_eq!(classify_tls(&io::ErrorKind::UnexpectedEof.into()), AgentFailure::Tls);
         assert!(is_tls(b"\x15\x03\x01\x00\x02\x02\x46") && !is_tls(b"HTTP/1.1") && !is_tls(b"\x15"));
     }
 }

@@ -25,7 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::body::{Body, ReplayBody};
-use super::error::{ExchangeError, Failure, NoResponse, UploadAborted};
+use super::error::{AgentFailure, ExchangeError, NoResponse, UploadAborted};
 use super::head::{OnInformational, ResponseHead, auth_challenge, normalize};
 use super::keepalive::{self, Activity, OpenRequest};
 use crate::limits::{CONNECTION_WINDOW, INITIAL_MAX_STREAMS, STREAM_WINDOW};
@@ -55,7 +55,7 @@ impl Slot {
     }
 
     /// Starts HTTP/2 on a new connection and makes it current. Requests on the previous connection finish there.
-    pub(crate) async fn start(&self, io: BoxIo) -> Result<SharedConnection, Failure> {
+    pub(crate) async fn start(&self, io: BoxIo) -> Result<SharedConnection, AgentFailure> {
         let io = BufferedIo::new(io);
         let (sender, mut connection) = Builder::new()
             .enable_push(false)
@@ -70,7 +70,7 @@ impl Slot {
             .max_local_error_reset_streams(None)
             .handshake::<_, Bytes>(io.clone())
             .await
-            .map_err(|_| Failure::Closed)?;
+            .map_err(|_| AgentFailure::Closed)?;
         let activity = Arc::new(Activity::default());
         let watched = activity.clone();
         let driver = tokio::spawn(async move {
@@ -169,7 +169,7 @@ fn classify(error: &h2::Error, body: &ReplayBody) -> ExchangeError {
     if error.is_go_away() || error.is_io() {
         return ExchangeError::ClosedEarly;
     }
-    ExchangeError::Failed(Failure::BadResponse.into())
+    ExchangeError::Failed(AgentFailure::BadResponse.into())
 }
 
 type Sending = Pin<Box<dyn Future<Output = Result<(), SendBodyError<<Body as HttpBody>::Error>>> + Send>>;

@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, Version, header, response};
 use piko_wire::header_kind::{HeaderKind, HeaderKinds};
 use piko_wire::{framing, headers, ntlm};
 
-use super::error::Failure;
+use super::error::AgentFailure;
 
 /// Receives informational (1xx) responses, such as 103 Early Hints (RFC 8297), while the final head is awaited.
 pub type OnInformational<'a> = &'a (dyn Fn(StatusCode, HeaderMap) + Sync);
@@ -19,7 +19,7 @@ pub struct ResponseHead {
 
 /// Prepares a response head for the client. Removes hop-by-hop headers, Piko's own headers, and all framing except a
 /// single `Content-Length`.
-pub fn normalize(parts: &mut response::Parts) -> Result<(), Failure> {
+pub fn normalize(parts: &mut response::Parts) -> Result<(), AgentFailure> {
     let (kinds, mut coding) = (HeaderKinds::of(&parts.headers), Coding::Absent);
     if kinds.contains(HeaderKind::TransferEncoding) {
         let values = parts.headers.get_all(header::TRANSFER_ENCODING).into_iter();
@@ -33,10 +33,10 @@ pub(super) fn normalize_classified(
     parts: &mut response::Parts,
     kinds: HeaderKinds,
     coding: Coding,
-) -> Result<Option<u64>, Failure> {
+) -> Result<Option<u64>, AgentFailure> {
     // Statuses above 599 are not valid (RFC 9110, section 15).
     if parts.status.as_u16() > 599 || coding == Coding::Unsupported {
-        return Err(Failure::BadResponse);
+        return Err(AgentFailure::BadResponse);
     }
     let headers = &mut parts.headers;
     if kinds.are_end_to_end() {
@@ -50,7 +50,7 @@ pub(super) fn normalize_classified(
     {
         return Ok(Some(length));
     }
-    let length = framing::content_length(headers).map_err(|_| Failure::BadResponse)?;
+    let length = framing::content_length(headers).map_err(|_| AgentFailure::BadResponse)?;
     // Over HTTP/2, any body without a length may have trailers (RFC 9110, section 6.6.2).
     let has_trailers = coding == Coding::Chunked
         || coding == Coding::Absent && length.is_none() && parts.version == Version::HTTP_2;
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     /// Returns the `Content-Length` values after normalization.
-    fn normalized(status: u16, headers: &[(&str, &str)]) -> Result<String, Failure> {
+    fn normalized(status: u16, headers: &[(&str, &str)]) -> Result<String, AgentFailure> {
         let mut response = Response::builder().status(status);
         for (name, value) in headers {
             response = response.header(*name, *value);
@@ -159,7 +159,7 @@ mod tests {
             &[("transfer-encoding", "gzip")],
             &[chunked, chunked],
         ] {
-            assert_eq!(get(headers), Err(Failure::BadResponse), "{headers:?}");
+            assert_eq!(get(headers), Err(AgentFailure::BadResponse), "{headers:?}");
         }
     }
 
@@ -168,7 +168,7 @@ mod tests {
         let length = [("content-length", "3")];
         assert_eq!(normalized(204, &length).unwrap(), "");
         assert_eq!(normalized(304, &length).unwrap(), "3");
-        assert_eq!(normalized(999, &[]), Err(Failure::BadResponse));
+        assert_eq!(normalized(999, &[]), Err(AgentFailure::BadResponse));
     }
 
     #[test]

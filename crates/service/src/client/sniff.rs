@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
 
 use super::connect::Connector;
-use super::error::{Failure, is_http2, is_tls};
+use super::error::{AgentFailure, is_http2, is_tls};
 
 /// Minimum interval between probes of one service.
 const SNIFF_INTERVAL: Duration = Duration::from_secs(60);
@@ -21,11 +21,11 @@ const H2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0
 
 /// The time and result of the last probe.
 #[derive(Default)]
-pub(crate) struct ProtocolSniffer(Mutex<Option<(Instant, Option<Failure>)>>);
+pub(crate) struct ProtocolSniffer(Mutex<Option<(Instant, Option<AgentFailure>)>>);
 
 impl ProtocolSniffer {
     /// Probes the service and returns the protocol mismatch, if any. The result is cached for [`SNIFF_INTERVAL`].
-    pub(crate) async fn sniff(&self, connector: &Connector) -> Option<Failure> {
+    pub(crate) async fn sniff(&self, connector: &Connector) -> Option<AgentFailure> {
         let now = Instant::now();
         {
             let mut last = self.0.lock();
@@ -45,7 +45,7 @@ impl ProtocolSniffer {
 
 /// Sends a TLS ClientHello to an `http` service, or the HTTP/2 preface to an `h2c` one, and inspects the first bytes
 /// returned.
-async fn probe(connector: &Connector) -> Option<Failure> {
+async fn probe(connector: &Connector) -> Option<AgentFailure> {
     let (mut stream, host) = connector.without_tls().await?;
     if connector.prior_knowledge {
         stream.write_all(H2_PREFACE).await.ok()?;
@@ -54,8 +54,8 @@ async fn probe(connector: &Connector) -> Option<Failure> {
         let _ = stream.take(9).read_to_end(&mut first).await;
         return match &first[..] {
             first if is_http2(first) => None,
-            first if is_tls(first) => Some(Failure::SpeaksTls),
-            _ => Some(Failure::SpeaksNoHttp2),
+            first if is_tls(first) => Some(AgentFailure::SpeaksTls),
+            _ => Some(AgentFailure::SpeaksNoHttp2),
         };
     }
     let name = ServerName::try_from(host).ok()?;
@@ -65,5 +65,5 @@ async fn probe(connector: &Connector) -> Option<Failure> {
     stream.write_all(&hello).await.ok()?;
     let mut first = [0; 2];
     stream.read_exact(&mut first).await.ok()?;
-    is_tls(&first).then_some(Failure::SpeaksTls)
+    is_tls(&first).then_some(AgentFailure::SpeaksTls)
 }

@@ -23,7 +23,7 @@ use tracing::debug;
 use super::context::{Direction, RequestContext};
 use crate::client::body::Body;
 use crate::client::connect;
-use crate::client::error::{Failure, NoResponse, classify_body};
+use crate::client::error::{AgentFailure, NoResponse, classify_body};
 use crate::client::pool::{Pool, PooledConnection, ServiceResponse};
 use crate::client::request::ServiceRequest;
 use crate::client::response::{self, ResponseBody};
@@ -39,7 +39,7 @@ pub struct ResponseSummary {
     /// When the service's response head arrived.
     pub first_byte_at: Option<Instant>,
     /// The failure that truncated the response body.
-    pub truncated: Option<Failure>,
+    pub truncated: Option<AgentFailure>,
 }
 
 /// Bytes transferred in bodies or on an upgraded connection.
@@ -178,9 +178,9 @@ pub fn send_head(
 
 /// Rejects response headers that are too large for the tunnel.
 #[inline]
-pub(super) fn check_size(headers: &HeaderMap) -> Result<(), Failure> {
+pub(super) fn check_size(headers: &HeaderMap) -> Result<(), AgentFailure> {
     if headers::list_size(headers) > limits::MAX_MESSAGE_HEADERS {
-        return Err(Failure::ResponseHeaders);
+        return Err(AgentFailure::ResponseHeaders);
     }
     Ok(())
 }

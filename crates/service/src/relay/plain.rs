@@ -14,7 +14,7 @@ use piko_wire::framing::Framing;
 use super::context::RequestContext;
 use super::exchange::{ResponseSummary, await_response, forward_response, respond_during_upload};
 use crate::client::body::Body;
-use crate::client::error::{Failure, NoResponse};
+use crate::client::error::{AgentFailure, NoResponse};
 use crate::client::head::{AuthChallenge, ResponseHead};
 use crate::client::pool::Pool;
 use crate::client::request::{ClientId, ServiceRequest};
@@ -37,7 +37,7 @@ pub async fn serve(
         await_response(pool, (head, body), respond, response_timeout, &progress).await?;
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         // Returning drops the connection.
-        return Err(Failure::UnexpectedUpgrade.into());
+        return Err(AgentFailure::UnexpectedUpgrade.into());
     }
     match challenge {
         // A load balancer may reuse its connection for another client with the same address, so authentication through
@@ -50,7 +50,7 @@ pub async fn serve(
         None => {}
         // The connection is pinned to this client.
         Some(_) if pooled.is_pinned() => {}
-        Some(AuthChallenge::Continued) if connection_auth => return Err(Failure::ConnectionAuth.into()),
+        Some(AuthChallenge::Continued) if connection_auth => return Err(AgentFailure::ConnectionAuth.into()),
         Some(_) => pooled.close_after(),
     }
     ctx.rewrite_response(&mut parts.headers);

@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::exchange::{ByteCounts, count};
 use crate::client::connect::timed_out;
-use crate::client::error::{Failure, NoResponse};
+use crate::client::error::{AgentFailure, NoResponse};
 use crate::io::abort::AbortOnDrop;
 use crate::io::copy::copy_bidirectional;
 
@@ -30,7 +30,7 @@ pub fn is_udp_flow(request: &Request<Receiver>) -> bool {
 
 /// Waits for a connection to the service, a timeout, or a client disconnect.
 pub async fn connect(
-    connecting: impl Future<Output = Result<BoxIo, Failure>>,
+    connecting: impl Future<Output = Result<BoxIo, AgentFailure>>,
     limit: Duration,
     respond: &mut SendResponse<Bytes>,
 ) -> Result<BoxIo, NoResponse> {

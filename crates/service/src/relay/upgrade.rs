@@ -17,7 +17,7 @@ use tokio_util::io::InspectReader;
 use super::context::{Direction, RequestContext};
 use super::exchange::{ByteCounts, ResponseSummary, await_response, check_size, count, forward_response};
 use crate::client::body::BodyTap;
-use crate::client::error::{Failure, NoResponse};
+use crate::client::error::{AgentFailure, NoResponse};
 use crate::client::head::ResponseHead;
 use crate::client::pool::{Pool, PooledConnection};
 use crate::client::request::ServiceRequest;
@@ -73,11 +73,11 @@ pub async fn serve(
     }
     let first_byte_at = Some(Instant::now());
     let (Some(requested), PooledConnection::Http1(conn)) = (requested, pooled) else {
-        return Err(Failure::UnexpectedUpgrade.into());
+        return Err(AgentFailure::UnexpectedUpgrade.into());
     };
     // A service may name the protocol differently than requested. The client decides whether to accept that.
     let protocol = parts.headers.remove(header::UPGRADE).unwrap_or_else(|| requested.clone());
-    let service_io = timeout(LINGER, conn.upgraded()).await.map_err(|_| Failure::BadResponse)?;
+    let service_io = timeout(LINGER, conn.upgraded()).await.map_err(|_| AgentFailure::BadResponse)?;
     let service_io = service_io.map_err(|_| NoResponse::ClientGone)?;
     headers::strip(&mut parts.headers);
     check_size(&parts.headers)?;

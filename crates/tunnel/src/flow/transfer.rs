@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
+use super::payloads::Payload;
 use super::windows::{Registered, Windows};
 use crate::limits::TRANSFER;
 use crate::liveness::line::Line;
@@ -78,7 +79,7 @@ pub(crate) enum Carrier {
 pub(crate) struct Listed(pub(crate) Arc<Transfer>);
 
 /// Data that counts as queued until h2 drops it.
-struct Queued(Bytes, Arc<Transfer>);
+struct Queued<T: AsRef<[u8]>>(T, Arc<Transfer>);
 
 impl Windows {
     /// Starts a transfer on a stream that has carried `bytes` so far.
@@ -171,9 +172,13 @@ impl Transfer {
     }
 
     /// Counts `data` as queued for as long as the result exists.
-    pub(crate) fn queue(self: &Arc<Self>, data: Bytes) -> Bytes {
+    pub(crate) fn queue(self: &Arc<Self>, data: Bytes, line: &Line) -> Bytes {
         self.queued.fetch_add(data.len(), SeqCst);
-        Bytes::from_owner(Queued(data, self.clone()))
+        if line.resumable.load(SeqCst) {
+            Bytes::from_owner(Queued(Payload::new(data), self.clone()))
+        } else {
+            Bytes::from_owner(Queued(data, self.clone()))
+        }
     }
 
     /// Ready when at most `max` bytes are queued.
@@ -214,15 +219,15 @@ impl Drop for Listed {
     }
 }
 
-impl AsRef<[u8]> for Queued {
+impl<T: AsRef<[u8]>> AsRef<[u8]> for Queued<T> {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        self.0.as_ref()
     }
 }
 
-impl Drop for Queued {
+impl<T: AsRef<[u8]>> Drop for Queued<T> {
     fn drop(&mut self) {
-        self.1.queued.fetch_sub(self.0.len(), SeqCst);
+        self.1.queued.fetch_sub(self.0.as_ref().len(), SeqCst);
         self.1.sender.wake();
     }
 }

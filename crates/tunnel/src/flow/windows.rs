@@ -61,6 +61,8 @@ pub(crate) struct Slot {
     evicted: AtomicBool,
     /// Time of the last read, in milliseconds since the tunnel started.
     last_read: AtomicU64,
+    /// The reader has since found nothing to read, so it is not the cause of that time.
+    was_empty: AtomicBool,
     /// Multiplier for the stall timeout. See [`BYTE_STREAM_TIMEOUT_FACTOR`].
     timeout_factor: AtomicU64,
     evict_waker: AtomicWaker,
@@ -171,6 +173,10 @@ impl Windows {
         self.moved.received()
     }
 
+    pub(crate) fn consumed(&self) -> u64 {
+        self.consumed.load(Relaxed)
+    }
+
     /// An upper bound on the unread bytes. It includes framing, so it keeps growing; callers compare it between scans.
     pub(crate) fn surplus(&self) -> u64 {
         self.received().saturating_sub(self.consumed.load(Relaxed))
@@ -200,6 +206,7 @@ impl Windows {
             stream: Mutex::new(Some(RecvBuffer::new(stream, first))),
             evicted: AtomicBool::new(false),
             last_read: AtomicU64::new(self.now()),
+            was_empty: AtomicBool::new(false),
             timeout_factor: AtomicU64::new(1),
             evict_waker: AtomicWaker::new(),
             next: OnceLock::new(),
@@ -230,6 +237,9 @@ impl Windows {
         let mut holding = Vec::new();
         for slot in slots {
             let bytes = slot.used() as u64;
+            if bytes > 0 && slot.was_empty.load(Relaxed) {
+                slot.touch(now);
+            }
             let idle = now.saturating_sub(slot.last_read.load(Relaxed));
             if bytes == 0 {
                 held.active += u64::from(idle < ACTIVE_WITHIN.as_millis() as u64);
@@ -290,6 +300,12 @@ impl Slot {
     /// Records a read. `now` comes from [`Windows::now`].
     pub(crate) fn touch(&self, now: u64) {
         self.last_read.store(now, Relaxed);
+        self.was_empty.store(false, Relaxed);
+    }
+
+    /// Records that the reader waits for data. The stall timeout starts when a scan finds some.
+    pub(crate) fn set_empty(&self) {
+        self.was_empty.store(true, Relaxed);
     }
 
     /// Applies the longer stall timeout for byte streams.

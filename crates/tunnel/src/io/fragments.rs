@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const FIN: u8 = 0x80;
 const OPCODE: u8 = 0x0F;
 const CONTINUATION: u8 = 0;
+const TEXT: u8 = 1;
 const BINARY: u8 = 2;
 const MASKED: u8 = 0x80;
 const MASK_LEN: u64 = 4;
@@ -47,7 +48,7 @@ impl<S> Fragments<S> {
         self.next == Next::Opcode && !self.is_in_message
     }
 
-    fn rewrite(&mut self, mut bytes: &mut [u8]) {
+    pub(super) fn rewrite(&mut self, mut bytes: &mut [u8]) {
         let payload = |len: u64| if len == 0 { Next::Opcode } else { Next::Payload(len) };
         while let Some(byte) = bytes.first_mut() {
             let mut consumed = 1;
@@ -57,6 +58,9 @@ impl<S> Fragments<S> {
                     if *byte & OPCODE == if self.is_in_message { CONTINUATION } else { BINARY } {
                         self.is_in_message = *byte & FIN == 0;
                         *byte |= FIN | BINARY;
+                    } else if self.is_in_message && matches!(*byte & OPCODE, TEXT | BINARY) {
+                        // To tungstenite no message is open, so only a continuation is out of sequence.
+                        *byte &= !OPCODE;
                     }
                     Next::Length
                 }

@@ -2,6 +2,8 @@
 
 pub(crate) mod coalesce;
 mod fragments;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod poll_budget;
 mod read_ahead;
 pub mod websocket;

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::line::Line;
 use super::ping_timeout::PingTimeout;
+use crate::limits::{PINGS_WITH_STREAMS, RESUME_TIMEOUT};
 use crate::{SessionError, Settings};
 
 /// The size of a PING frame, in bytes.
@@ -24,6 +25,9 @@ const LEAD: u32 = 32;
 const RTT_ALLOWANCE: u32 = 5;
 /// The most by which long round trips extend the wait for an acknowledgment.
 const MAX_RTT_ALLOWANCE: Duration = Duration::from_secs(30);
+
+/// Received bytes only postpone a probe's deadline: after a sleep, they may be old ones from the socket's buffer.
+const PROBE_EXTENSION: Duration = Duration::from_secs(1);
 
 /// A PING that has not been acknowledged.
 #[derive(Clone, Copy)]
@@ -46,6 +50,9 @@ pub(crate) struct Keepalive {
     rtts: [u16; 2],
     probe: Option<Instant>,
     suspended_at: Option<Instant>,
+    /// An earlier PING's timeout starts over on a new connection.
+    connected_at: Instant,
+    resume_by: Option<Instant>,
 }
 
 impl Keepalive {
@@ -62,6 +69,8 @@ impl Keepalive {
             rtts: [0; 2],
             probe: None,
             suspended_at: None,
+            connected_at: now,
+            resume_by: None,
         }
     }
 
@@ -73,7 +82,7 @@ impl Keepalive {
     pub(crate) fn observe(&mut self, received: u64, drained: u64, now: Instant) {
         self.timeout.observe(received + drained, now);
         if received != self.received {
-            (self.received, self.probe) = (received, None);
+            (self.received, self.probe) = (received, self.probe.map(|_| now + PROBE_EXTENSION));
             if received == self.received_at_pong + PING_BYTES {
                 self.next_ping = now + self.interval - self.interval / LEAD;
             }
@@ -81,8 +90,23 @@ impl Keepalive {
     }
 
     /// Whether a user of the [`Line`] has requested a PING.
-    pub(crate) fn is_requested(&mut self, driver: &Waker) -> bool {
-        self.line.take_request(driver).inspect(|probe| self.probe = probe.or(self.probe)).is_some()
+    pub(crate) fn is_requested(&mut self, driver: &Waker, now: Instant) -> bool {
+        let Some(request) = self.line.take_request(driver) else { return false };
+        if request.was_resumed {
+            (self.probe, self.suspended_at, self.connected_at) = (None, None, now);
+            self.line.set_suspended(false);
+        }
+        (self.probe, self.resume_by) = (request.probe.or(self.probe), request.resume_by);
+        true
+    }
+
+    /// When a session without a connection ends.
+    pub(crate) fn resume_by(&self) -> Option<Instant> {
+        self.resume_by
+    }
+
+    pub(crate) fn resume_timeout(&self) -> Duration {
+        self.session_timeout.min(self.interval / PINGS_WITH_STREAMS + RESUME_TIMEOUT)
     }
 
     pub(crate) fn is_due(&self, now: Instant) -> bool {
@@ -97,6 +121,7 @@ impl Keepalive {
         let rtt = now - ping.at;
         self.rtts = [self.rtts[1], u16::try_from(rtt.as_millis()).unwrap_or(u16::MAX)];
         (self.pending, self.suspended_at, self.received_at_pong) = (None, None, self.received);
+        self.probe = None;
         // The jitter separates two ends that have pinged at the same time.
         self.next_ping = now + self.interval + (self.interval / LEAD).mul_f32(rand::random::<f32>() * 2.0);
         self.line.record_rtt(rtt);
@@ -110,10 +135,9 @@ impl Keepalive {
             (Some(_), Some(since)) => since.max(self.timeout.last_activity()) + self.session_timeout,
             (Some(ping), None) => {
                 let usual = Duration::from_millis(self.rtts[0].min(self.rtts[1]).into());
-                let deadline = self
-                    .timeout
-                    .deadline(ping.at)
-                    .max(ping.at + (RTT_ALLOWANCE * usual).min(MAX_RTT_ALLOWANCE));
+                let sent = ping.at.max(self.connected_at);
+                let deadline =
+                    self.timeout.deadline(sent).max(sent + (RTT_ALLOWANCE * usual).min(MAX_RTT_ALLOWANCE));
                 self.probe.map_or(deadline, |probe| probe.min(deadline))
             }
         }

@@ -13,6 +13,8 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub struct Line {
     suspended: AtomicBool,
+    /// What is sent also goes into a replay buffer.
+    pub(crate) resumable: AtomicBool,
     wants_ping: AtomicBool,
     state: Mutex<State>,
     changed: Notify,
@@ -24,13 +26,22 @@ struct State {
     /// When the last acknowledged PING was sent.
     acknowledged: Option<Instant>,
     min_rtt: Option<Duration>,
-    /// The deadline of [`Line::probe`].
-    probe: Option<Instant>,
+    request: PingRequest,
     is_closed: bool,
 }
 
+/// What the connection's driver learns with a request for a PING.
+#[derive(Debug, Default)]
+pub(super) struct PingRequest {
+    /// The deadline of [`Line::probe`].
+    pub(super) probe: Option<Instant>,
+    /// Set for as long as the session has no connection.
+    pub(super) resume_by: Option<Instant>,
+    pub(super) was_resumed: bool,
+}
+
 impl Line {
-    /// Whether a PING has timed out and is still outstanding. Open streams are kept, but new ones should go elsewhere.
+    /// Whether a PING is overdue or the connection is lost. Open streams are kept, but new ones should go elsewhere.
     pub fn is_suspended(&self) -> bool {
         self.suspended.load(Relaxed)
     }
@@ -40,9 +51,26 @@ impl Line {
         self.until(move |line| line.is_suspended() == suspended)
     }
 
+    /// Whether the connection has ended, so that only resuming can end the suspension.
+    pub fn is_disconnected(&self) -> bool {
+        self.state.lock().request.resume_by.is_some()
+    }
+
+    pub(crate) fn set_disconnected(&self, timeout: Duration) {
+        self.state.lock().request.resume_by = Some(Instant::now() + timeout);
+        self.set_suspended(true);
+        self.request_ping();
+    }
+
+    pub(crate) fn set_resumed(&self) {
+        self.state.lock().request = PingRequest { was_resumed: true, ..PingRequest::default() };
+        self.set_suspended(false);
+        self.request_ping();
+    }
+
     /// Sends a PING, and suspends the connection unless something arrives within `timeout`.
     pub fn probe(&self, timeout: Duration) {
-        self.state.lock().probe = Some(Instant::now() + timeout);
+        self.state.lock().request.probe = Some(Instant::now() + timeout);
         self.request_ping();
     }
 
@@ -78,16 +106,18 @@ impl Line {
         }
     }
 
-    fn request_ping(&self) {
+    /// Sends a PING with the usual timeout, unless one is outstanding.
+    pub fn request_ping(&self) {
         self.wants_ping.store(true, SeqCst);
         self.driver.wake();
     }
 
-    /// Takes the request for a PING, with the deadline of a probe.
-    pub(super) fn take_request(&self, driver: &Waker) -> Option<Option<Instant>> {
+    pub(super) fn take_request(&self, driver: &Waker) -> Option<PingRequest> {
         self.driver.register(driver);
-        (self.wants_ping.load(SeqCst) && self.wants_ping.swap(false, SeqCst))
-            .then(|| self.state.lock().probe.take())
+        (self.wants_ping.load(SeqCst) && self.wants_ping.swap(false, SeqCst)).then(|| {
+            let request = &mut self.state.lock().request;
+            std::mem::replace(request, PingRequest { resume_by: request.resume_by, ..PingRequest::default() })
+        })
     }
 
     pub(crate) fn record_rtt(&self, rtt: Duration) {
@@ -101,7 +131,9 @@ impl Line {
     }
 
     pub(super) fn set_suspended(&self, suspended: bool) {
-        self.suspended.store(suspended, Relaxed);
+        let state = self.state.lock();
+        self.suspended.store(suspended || state.request.resume_by.is_some(), Relaxed);
+        drop(state);
         self.changed.notify_waiters();
     }
 

@@ -133,6 +133,12 @@ impl<I: Io> AgentSession<I> {
         Arc::strong_count(&self.windows) > self.own_references
     }
 
+    /// For another task: returns the bytes that streams have read so far, or `None` while no stream is open.
+    pub fn watch_streams(&self) -> Box<dyn Fn() -> Option<u64> + Send + Sync> {
+        let (windows, own_references) = (Arc::downgrade(&self.windows), self.own_references);
+        Box::new(move || (windows.strong_count() > own_references).then_some(windows.upgrade()?.consumed()))
+    }
+
     /// Sends GOAWAY so that the node opens no more streams. Open streams finish, then `accept` returns `None`.
     pub fn graceful_shutdown(&mut self) {
         self.connection.graceful_shutdown();

@@ -19,6 +19,7 @@ use crate::limits::{GATHER_AFTER, GATHER_EVERY, START_WINDOW};
 use crate::liveness::heartbeat::{self, Heartbeat};
 use crate::liveness::keepalive::Keepalive;
 use crate::liveness::suspicion::{Liveness, Observation, Step, Suspicion};
+use crate::resume::ResumeHandle;
 use crate::{SessionError, Settings};
 
 /// Interval between scans while any stream has unread data.
@@ -108,6 +109,10 @@ impl Maintenance {
         }
     }
 
+    pub(crate) fn enable_resume(&self, handle: &ResumeHandle) {
+        handle.enable(self.windows.line().clone(), self.keepalive.resume_timeout());
+    }
+
     /// Runs any work that is due. Ready when the tunnel has failed.
     pub(crate) fn poll(
         &mut self,
@@ -116,6 +121,10 @@ impl Maintenance {
         connection: &mut impl Connection,
     ) -> Poll<SessionError> {
         self.observe(now);
+        let is_requested = self.keepalive.is_requested(cx.waker(), now);
+        if self.keepalive.resume_by().is_some_and(|deadline| now >= deadline) {
+            return Poll::Ready(SessionError::Closed);
+        }
         let needed = self.bdp.window();
         self.bdp.grow_if_fast(self.windows.received(), now);
         let mut grown = self.bdp.window() > needed;
@@ -160,7 +169,7 @@ impl Maintenance {
             self.windows.gather();
             self.gather_at = (observed.received + GATHER_AFTER, now + GATHER_EVERY);
         }
-        let ping_due = self.keepalive.is_requested(cx.waker()) || self.keepalive.is_due(now);
+        let ping_due = is_requested || self.keepalive.is_due(now);
         if observed.pinged.is_none() && (ping_due || wants_ping || self.bdp.is_due(observed.received, now)) {
             if let Err(e) = self.pings.send_ping(Ping::opaque()) {
                 return Poll::Ready(SessionError::Http2(e));
@@ -230,7 +239,8 @@ impl Maintenance {
     }
 
     fn arm(&mut self, cx: &mut Context<'_>) {
-        let others = [self.next_scan, self.next_suspicion_step, self.next_heartbeat];
+        let others =
+            [self.next_scan, self.next_suspicion_step, self.next_heartbeat, self.keepalive.resume_by()];
         let next = others.into_iter().flatten().fold(self.keepalive.deadline(), Instant::min);
         if self.timer.deadline() != next {
             self.timer.as_mut().reset(next);

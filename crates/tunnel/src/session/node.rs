@@ -24,6 +24,7 @@ use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{DEFAULT_PING_INTERVAL, HANDSHAKE_TIMEOUT, MAX_PING_INTERVAL};
 use crate::liveness::suspicion::{Liveness, Waiting};
+use crate::resume::ResumeHandle;
 use crate::stream::send::Sender;
 use crate::{SessionError, Settings, Windows};
 
@@ -151,6 +152,14 @@ impl Opener {
 }
 
 impl<I: Io> Driver<I> {
+    /// Takes the handle of the stream below, if it has one. The tunnel then waits for its agent after a reset or an end
+    /// of file.
+    #[must_use]
+    pub fn resumable(self, handle: Option<&ResumeHandle>) -> Self {
+        handle.into_iter().for_each(|handle| self.maintenance.enable_resume(handle));
+        self
+    }
+
     /// Runs the tunnel until it ends and returns the reason. Dropping the future closes the tunnel.
     pub async fn run(mut self) -> SessionError {
         let mut coalescer = Coalescer::new(Instant::now());

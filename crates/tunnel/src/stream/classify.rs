@@ -3,7 +3,7 @@
 use h2::Reason;
 use http::HeaderMap;
 
-use piko_wire::failure::Failure;
+use piko_wire::failure::AgentFailure;
 use piko_wire::headers::ERROR;
 
 /// An unregistered error code. A node that does not know it treats it as an ordinary reset (RFC 9113, section 7).
@@ -44,34 +44,34 @@ pub enum FailureClass {
 
 impl FailureClass {
     /// Classifies a failure reported by an agent.
-    pub fn of(failure: Failure) -> FailureClass {
+    pub fn of(failure: AgentFailure) -> FailureClass {
         match failure {
-            Failure::Refused
-            | Failure::NoRoute
-            | Failure::Dns
-            | Failure::NoDescriptors
-            | Failure::DestinationOverloaded
-            | Failure::TlsUntrusted
-            | Failure::Tls
-            | Failure::SpeaksNoTls => FailureClass::NotReached,
-            Failure::Timeout => FailureClass::Timeout,
-            Failure::Closed
-            | Failure::Truncated
-            | Failure::BadResponse
-            | Failure::SpeaksTls
-            | Failure::SpeaksHttp2
-            | Failure::SpeaksNoHttp2 => FailureClass::Broken,
-            Failure::Framing(_)
-            | Failure::NotTcp
-            | Failure::NotHttp
-            | Failure::PathOutside
-            | Failure::NoMatchingRule
-            | Failure::NoBackend
-            | Failure::InvalidDestination
-            | Failure::DestinationNotAllowed
-            | Failure::ResponseHeaders
-            | Failure::UnexpectedUpgrade
-            | Failure::ConnectionAuth => FailureClass::Unrelated,
+            AgentFailure::Refused
+            | AgentFailure::NoRoute
+            | AgentFailure::Dns
+            | AgentFailure::NoDescriptors
+            | AgentFailure::DestinationOverloaded
+            | AgentFailure::TlsUntrusted
+            | AgentFailure::Tls
+            | AgentFailure::SpeaksNoTls => FailureClass::NotReached,
+            AgentFailure::Timeout => FailureClass::Timeout,
+            AgentFailure::Closed
+            | AgentFailure::Truncated
+            | AgentFailure::BadResponse
+            | AgentFailure::SpeaksTls
+            | AgentFailure::SpeaksHttp2
+            | AgentFailure::SpeaksNoHttp2 => FailureClass::Broken,
+            AgentFailure::Framing(_)
+            | AgentFailure::NotTcp
+            | AgentFailure::NotHttp
+            | AgentFailure::PathOutside
+            | AgentFailure::NoMatchingRule
+            | AgentFailure::NoBackend
+            | AgentFailure::InvalidDestination
+            | AgentFailure::DestinationNotAllowed
+            | AgentFailure::ResponseHeaders
+            | AgentFailure::UnexpectedUpgrade
+            | AgentFailure::ConnectionAuth => FailureClass::Unrelated,
         }
     }
 
@@ -80,7 +80,7 @@ impl FailureClass {
     pub fn of_response(headers: &HeaderMap) -> Option<FailureClass> {
         let code = headers.get(ERROR)?;
         // Unknown codes from later versions do not count against the service.
-        Some(Failure::of(code.as_bytes()).map_or(FailureClass::Unrelated, FailureClass::of))
+        Some(AgentFailure::of(code.as_bytes()).map_or(FailureClass::Unrelated, FailureClass::of))
     }
 }
 

@@ -228,7 +228,12 @@ impl Receiver {
                         windows.count_consumed(unreleased);
                         stream.release(unreleased);
                     }
-                    first.map_or_else(|| stream.poll_data(cx), |first| Poll::Ready(Some(Ok(first))))
+                    let polled =
+                        first.map_or_else(|| stream.poll_data(cx), |first| Poll::Ready(Some(Ok(first))));
+                    if polled.is_pending() {
+                        slot.set_empty();
+                    }
+                    polled
                 }
                 // Eviction has already counted all of the stream's bytes, including unreleased ones.
                 None => return Poll::Ready(Some(Err(ReceiveError::Stalled))),

@@ -11,7 +11,8 @@ use crate::key::{LISTENER, RELAY_SEPARATOR, split_relayed};
 
 /// RFC 1035, section 2.3.4.
 const MAX_NAME: usize = 253;
-const MAX_LABEL: usize = 63;
+/// Maximum length of a DNS label (RFC 1035, section 2.3.4).
+pub const MAX_LABEL: usize = 63;
 
 /// `HOST:PORT` for a TCP connection, or `PORT` for an HTTP request, whose listener has one host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -6,5 +6,5 @@ mod list;
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests;
 
-pub use addr::{DestinationAddr, DestinationHost, InvalidDestination};
+pub use addr::{DestinationAddr, DestinationHost, InvalidDestination, MAX_LABEL};
 pub use list::DestinationList;

@@ -11,7 +11,7 @@ use crate::framing::BadFraming;
 
 /// The reason why a request got no response from its service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Failure {
+pub enum AgentFailure {
     /// The request's framing is ambiguous, or an upgrade has a body.
     Framing(BadFraming),
     /// CONNECT to an HTTP listener.
@@ -22,7 +22,7 @@ pub enum Failure {
     PathOutside,
     /// No rule of the listener's Ingress matches the request.
     NoMatchingRule,
-    /// The Ingress rule that matches has no usable backend.
+    /// The discovered listener or its matching rule is closed.
     NoBackend,
     /// The listener has `destinations`, and the client named none.
     InvalidDestination,
@@ -66,7 +66,7 @@ pub enum Failure {
     ConnectionAuth,
 }
 
-/// The response and the log hint for a [`Failure`].
+/// The response and the log hint for a [`AgentFailure`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
     /// The response status.
@@ -79,195 +79,195 @@ pub struct Row {
     pub hint: &'static str,
 }
 
-/// The challenge of a listener's `basic_auth`. It is not a [`Failure`], since it says nothing about the service.
+/// The challenge of a listener's `basic_auth`. It is not a [`AgentFailure`], since it says nothing about the service.
 pub const LOGIN_REQUIRED: Row =
     row(StatusCode::UNAUTHORIZED, "login_required", "log in with user and password", "");
 
-impl Failure {
+impl AgentFailure {
     /// All failures.
-    pub const ALL: [Failure; 28] = [
-        Failure::Framing(BadFraming::Length),
-        Failure::Framing(BadFraming::UpgradeWithBody),
-        Failure::Framing(BadFraming::UpgradeBodyTooLarge),
-        Failure::NotTcp,
-        Failure::NotHttp,
-        Failure::PathOutside,
-        Failure::NoMatchingRule,
-        Failure::NoBackend,
-        Failure::InvalidDestination,
-        Failure::DestinationNotAllowed,
-        Failure::DestinationOverloaded,
-        Failure::Refused,
-        Failure::NoRoute,
-        Failure::Dns,
-        Failure::NoDescriptors,
-        Failure::TlsUntrusted,
-        Failure::Tls,
-        Failure::SpeaksNoTls,
-        Failure::SpeaksTls,
-        Failure::SpeaksHttp2,
-        Failure::SpeaksNoHttp2,
-        Failure::Timeout,
-        Failure::Closed,
-        Failure::Truncated,
-        Failure::BadResponse,
-        Failure::ResponseHeaders,
-        Failure::UnexpectedUpgrade,
-        Failure::ConnectionAuth,
+    pub const ALL: [AgentFailure; 28] = [
+        AgentFailure::Framing(BadFraming::Length),
+        AgentFailure::Framing(BadFraming::UpgradeWithBody),
+        AgentFailure::Framing(BadFraming::UpgradeBodyTooLarge),
+        AgentFailure::NotTcp,
+        AgentFailure::NotHttp,
+        AgentFailure::PathOutside,
+        AgentFailure::NoMatchingRule,
+        AgentFailure::NoBackend,
+        AgentFailure::InvalidDestination,
+        AgentFailure::DestinationNotAllowed,
+        AgentFailure::DestinationOverloaded,
+        AgentFailure::Refused,
+        AgentFailure::NoRoute,
+        AgentFailure::Dns,
+        AgentFailure::NoDescriptors,
+        AgentFailure::TlsUntrusted,
+        AgentFailure::Tls,
+        AgentFailure::SpeaksNoTls,
+        AgentFailure::SpeaksTls,
+        AgentFailure::SpeaksHttp2,
+        AgentFailure::SpeaksNoHttp2,
+        AgentFailure::Timeout,
+        AgentFailure::Closed,
+        AgentFailure::Truncated,
+        AgentFailure::BadResponse,
+        AgentFailure::ResponseHeaders,
+        AgentFailure::UnexpectedUpgrade,
+        AgentFailure::ConnectionAuth,
     ];
 
     /// Looks up a failure by its code.
-    pub fn of(code: &[u8]) -> Option<Failure> {
-        Failure::ALL.into_iter().find(|failure| failure.row().code.as_bytes() == code)
+    pub fn of(code: &[u8]) -> Option<AgentFailure> {
+        AgentFailure::ALL.into_iter().find(|failure| failure.row().code.as_bytes() == code)
     }
 
     /// The status, code, message and hint of this failure.
     pub const fn row(self) -> Row {
         let (bad_request, bad_gateway) = (StatusCode::BAD_REQUEST, StatusCode::BAD_GATEWAY);
         match self {
-            Failure::Framing(BadFraming::Length) => {
+            AgentFailure::Framing(BadFraming::Length) => {
                 row(bad_request, "bad_request", "invalid content-length", "")
             }
-            Failure::Framing(BadFraming::UpgradeWithBody) => {
+            AgentFailure::Framing(BadFraming::UpgradeWithBody) => {
                 row(bad_request, "upgrade_with_body", "a request for a WebSocket must have no body", "")
             }
-            Failure::Framing(BadFraming::UpgradeBodyTooLarge) => row(
+            AgentFailure::Framing(BadFraming::UpgradeBodyTooLarge) => row(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "upgrade_body_too_large",
                 "the body of a request for an upgrade is too large",
                 "",
             ),
             // 400, not 502: nothing failed, and no other agent would do better.
-            Failure::NotTcp => {
+            AgentFailure::NotTcp => {
                 row(bad_request, "endpoint_not_tcp", "endpoint serves HTTP, not TCP connections", "")
             }
-            Failure::NotHttp => {
+            AgentFailure::NotHttp => {
                 row(bad_request, "endpoint_not_http", "endpoint serves TCP connections, not HTTP", "")
             }
-            Failure::PathOutside => {
+            AgentFailure::PathOutside => {
                 row(bad_request, "path_outside_service", "the path escapes the service's base path", "")
             }
-            Failure::NoMatchingRule => {
+            AgentFailure::NoMatchingRule => {
                 row(StatusCode::NOT_FOUND, "no_matching_rule", "no rule matches the host and path", "")
             }
-            Failure::NoBackend => row(
+            AgentFailure::NoBackend => row(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "no_backend",
-                "the rule for this path has no backend",
-                "see the events of the Ingress: kubectl describe ingress",
+                "no backend is available for this request",
+                "piko doctor agent names the closed container or object, and the reason",
             ),
-            Failure::InvalidDestination => {
+            AgentFailure::InvalidDestination => {
                 row(bad_request, "invalid_destination", "missing or invalid destination", "")
             }
-            Failure::DestinationNotAllowed => row(
+            AgentFailure::DestinationNotAllowed => row(
                 StatusCode::FORBIDDEN,
                 "destination_not_allowed",
                 "destination not allowed",
                 "if clients should reach it, add it to the listener's destinations",
             ),
-            Failure::DestinationOverloaded => row(
+            AgentFailure::DestinationOverloaded => row(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "destination_overloaded",
                 "too many connection attempts have stalled",
                 "check that the destination is up, and that no firewall drops the agent's packets",
             ),
-            Failure::Refused => row(
+            AgentFailure::Refused => row(
                 bad_gateway,
                 "service_refused",
                 "nothing listens at the service's address",
                 "start the service, or correct the listener's addr",
             ),
-            Failure::NoRoute => row(
+            AgentFailure::NoRoute => row(
                 bad_gateway,
                 "service_no_route",
                 "there is no route to the service",
                 "check the listener's addr, the network between agent and service, and firewalls",
             ),
-            Failure::Dns => row(
+            AgentFailure::Dns => row(
                 bad_gateway,
                 "service_dns",
                 "the service's host name does not resolve",
                 "correct the name in the listener's addr, or the resolver on the agent's host",
             ),
-            Failure::NoDescriptors => row(
+            AgentFailure::NoDescriptors => row(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "service_no_descriptors",
                 "the agent has no file descriptor left to connect to the service",
                 "raise the agent's limit: LimitNOFILE= in its unit, `ulimit -n`, or the container's",
             ),
-            Failure::TlsUntrusted => row(
+            AgentFailure::TlsUntrusted => row(
                 bad_gateway,
                 "service_tls_untrusted",
                 "the service's certificate is not trusted",
                 "set the listener's tls.root_cas to its issuer, or tls.server_name if it is for another name",
             ),
-            Failure::Tls => row(
+            AgentFailure::Tls => row(
                 bad_gateway,
                 "service_tls_failed",
                 "TLS with the service failed",
                 "check the service's log, that it speaks TLS, and whether it requires a client certificate (tls.cert)",
             ),
-            Failure::SpeaksNoTls => row(
+            AgentFailure::SpeaksNoTls => row(
                 bad_gateway,
                 "service_speaks_no_tls",
                 "the service does not speak TLS",
                 "use http:// instead of https:// in the listener's addr",
             ),
-            Failure::SpeaksTls => row(
+            AgentFailure::SpeaksTls => row(
                 bad_gateway,
                 "service_speaks_tls",
                 "the service speaks TLS only",
                 "use https:// instead of http:// in the listener's addr",
             ),
-            Failure::SpeaksHttp2 => row(
+            AgentFailure::SpeaksHttp2 => row(
                 bad_gateway,
                 "service_speaks_http2",
                 "the service speaks HTTP/2 only",
                 "use h2c:// instead of http:// in the listener's addr",
             ),
-            Failure::SpeaksNoHttp2 => row(
+            AgentFailure::SpeaksNoHttp2 => row(
                 bad_gateway,
                 "service_speaks_no_http2",
                 "the service does not speak HTTP/2",
                 "use http:// instead of h2c:// in the listener's addr",
             ),
-            Failure::Timeout => row(
+            AgentFailure::Timeout => row(
                 StatusCode::GATEWAY_TIMEOUT,
                 "service_timeout",
                 "the service did not respond in time",
                 "check whether the service is overloaded or blocked, or raise the listener's timeout",
             ),
-            Failure::Closed => row(
+            AgentFailure::Closed => row(
                 bad_gateway,
                 "service_closed",
                 "the service closed the connection before responding",
                 "check the service's log, and that the port serves HTTP/1.1 without TLS",
             ),
-            Failure::Truncated => row(
+            AgentFailure::Truncated => row(
                 bad_gateway,
                 "service_broke_off",
                 "the service closed the connection in the middle of its response",
                 "check the service's log for a crash, a recycled worker or a timeout",
             ),
-            Failure::BadResponse => row(
+            AgentFailure::BadResponse => row(
                 bad_gateway,
                 "service_bad_response",
                 "the service's response is not valid HTTP",
                 "check the port; the agent logs the reason at debug level",
             ),
-            Failure::ResponseHeaders => row(
+            AgentFailure::ResponseHeaders => row(
                 bad_gateway,
                 "service_headers_too_large",
                 "the service's response headers are too large",
                 "make the service send less than 128 KiB of headers",
             ),
-            Failure::UnexpectedUpgrade => row(
+            AgentFailure::UnexpectedUpgrade => row(
                 bad_gateway,
                 "service_unasked_upgrade",
                 "the service switched protocols without an upgrade request",
                 "fix the service: it responded with 101 to a request without Upgrade",
             ),
-            Failure::ConnectionAuth => row(
+            AgentFailure::ConnectionAuth => row(
                 StatusCode::NOT_IMPLEMENTED,
                 "service_connection_auth",
                 "the service uses connection-based authentication (NTLM), which needs HTTP/1.1 from client to node",
@@ -290,9 +290,9 @@ const fn row(status: StatusCode, code: &'static str, message: &'static str, hint
     Row { status, code, message, hint }
 }
 
-impl From<BadFraming> for Failure {
+impl From<BadFraming> for AgentFailure {
     fn from(bad: BadFraming) -> Self {
-        Failure::Framing(bad)
+        AgentFailure::Framing(bad)
     }
 }
 
@@ -302,14 +302,14 @@ mod tests {
 
     #[test]
     fn codes_are_unique() {
-        for failure in Failure::ALL {
+        for failure in AgentFailure::ALL {
             let row = failure.row();
-            assert_eq!(Failure::of(row.code.as_bytes()), Some(failure), "{}", row.code);
+            assert_eq!(AgentFailure::of(row.code.as_bytes()), Some(failure), "{}", row.code);
             assert!(!row.code.starts_with("service_") || !row.hint.is_empty(), "{} has no hint", row.code);
         }
         for bad in [BadFraming::Length, BadFraming::UpgradeWithBody, BadFraming::UpgradeBodyTooLarge] {
-            assert_eq!(Failure::from(bad).row().code, bad.code());
+            assert_eq!(AgentFailure::from(bad).row().code, bad.code());
         }
-        assert_eq!(Failure::of(b"nonsense"), None);
+        assert_eq!(AgentFailure::of(b"nonsense"), None);
     }
 }

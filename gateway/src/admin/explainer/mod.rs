@@ -5,7 +5,7 @@ mod view;
 
 use std::sync::Arc;
 
-use piko_policy::{Destination, Failure, PolicySummary, Simulated, SimulatedRequest, Simulation};
+use piko_policy::{Failure, PolicySummary, ResolvedEndpoint, Simulated, SimulatedRequest, Simulation};
 use piko_wire::{EndpointKey, Protocol, RouteId};
 use smol_str::ToSmolStr as _;
 use tokio::sync::watch;
@@ -120,7 +120,7 @@ impl Explainer {
         &self,
         explanation: &mut Explanation,
         snapshot: &Snapshot,
-        destination: &Destination,
+        destination: &ResolvedEndpoint,
         route: &RouteId,
     ) {
         let listener = destination.listener();

@@ -22,7 +22,7 @@ use super::half_close::{HalfClosedWatch, disconnect_error};
 use super::head::{Reader, RefusedHead};
 use super::read_buffer::{BufferedConn, STACK_BUFFER};
 use super::response::{ResponseOptions, ResponseWriter};
-use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats, MAX_DRAIN};
+use crate::downstream::exchange::{BodyChunk, ClientExchange, ExchangeStats, MAX_DRAIN};
 
 /// Maximum pipelined bytes to buffer. The rest stays in the socket.
 const MAX_READ_AHEAD: usize = 64 << 10;
@@ -197,7 +197,7 @@ impl State {
     }
 }
 
-impl Exchange for Http1 {
+impl ClientExchange for Http1 {
     fn stats(&self) -> &ExchangeStats {
         &self.stats
     }

@@ -2,7 +2,7 @@
 //!
 //! Replaces Pingora's HTTP/1 session, which accepts a bare LF in chunk extensions, drops trailers, overwrites `Date`,
 //! and rejects invalid targets and heads without an error code. Both directions of a request go through one
-//! [`crate::downstream::exchange::Exchange`].
+//! [`crate::downstream::exchange::ClientExchange`].
 
 mod body;
 pub(crate) mod exchange;

@@ -8,12 +8,12 @@ use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, Response, StatusCode, Version, header};
 use parking_lot::Mutex;
 use piko_tunnel::flow::recv_buffer::RecvBuffer;
-use piko_wire::failure::Failure;
+use piko_wire::failure::AgentFailure;
 use piko_wire::{headers, ntlm};
 use pingora_error::{Error, ErrorType, OrErr as _, Result};
 use pingora_http::ResponseHeader;
 
-use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats};
+use crate::downstream::exchange::{BodyChunk, ClientExchange, ExchangeStats};
 
 /// A request and its response on one stream.
 pub(crate) struct Http2 {
@@ -65,7 +65,7 @@ impl Http2 {
 /// (RFC 9113, section 7), whereas they would display an error response. Like IIS, we reset the very first request,
 /// because Chromium cannot switch versions in the middle of a login.
 fn needs_http1(head: &ResponseHeader) -> bool {
-    let refused = Failure::ConnectionAuth.row().code;
+    let refused = AgentFailure::ConnectionAuth.row().code;
     head.headers.get(headers::ERROR).is_some_and(|code| code == refused)
         || head.status == StatusCode::UNAUTHORIZED && ntlm::offers_only_ntlm(&head.headers)
 }
@@ -75,7 +75,7 @@ fn client_reset(context: &'static str, error: h2::Error) -> Box<Error> {
     Error::because(ErrorType::WriteError, context, error).into_down()
 }
 
-impl Exchange for Http2 {
+impl ClientExchange for Http2 {
     fn stats(&self) -> &ExchangeStats {
         &self.stats
     }
@@ -238,7 +238,7 @@ mod tests {
     use http::{Request, StatusCode};
 
     use super::*;
-    use piko_policy::Failure as NodeFailure;
+    use piko_policy::Failure;
 
     /// The race must not be logged and counted as an internal error with status 0.
     #[tokio::test]
@@ -260,7 +260,7 @@ mod tests {
         let exchange = Http2::new(request.into_body(), respond);
         let head = ResponseHeader::build_no_case(StatusCode::OK, None).unwrap();
         let refused = exchange.send_head(head, true).unwrap_err();
-        assert_eq!(NodeFailure::of(&refused), NodeFailure::ClientClosed);
+        assert_eq!(Failure::of(&refused), Failure::ClientClosed);
         client.abort();
     }
 }

@@ -48,7 +48,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::downstream::exchange::{BodyChunk, Exchange as _};
+    use crate::downstream::exchange::{BodyChunk, ClientExchange as _};
 
     /// By default h2 closes a connection with about a hundred buffered tiny frames, since each costs hundreds of bytes.
     #[tokio::test(start_paused = true)]

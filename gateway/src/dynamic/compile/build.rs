@@ -89,7 +89,7 @@ fn compile(
     let served = endpoints.iter().filter(|(key, _)| !overlay.closed.contains_key(key.name()));
     overlay.policies =
         served.filter_map(|(_, checked)| Some(checked.result.as_ref().ok()?.compiled.clone())).collect();
-    if !overlay.errors.is_empty() {
+    if !overlay.errors.is_empty() || !config.dynamic.store {
         overlay
             .closed
             .insert(format!("{CLOSED_TENANT}/*"), "the address is contested, or its entry is invalid".into());

@@ -42,27 +42,28 @@ pub(crate) struct Overlay {
     pub(super) digest: OnceLock<u64>,
 }
 
-const IN_FILE: &str = "is set in the file, which wins; change it there";
-
 /// Why an entry is not in effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EntryError {
     pub(crate) message: String,
     /// Its endpoints are closed, or the address that it contests. Otherwise the file's entry applies, or it names nothing.
     pub(crate) closed: bool,
+    /// The file has an entry of the same name.
+    pub(crate) is_in_file: bool,
 }
 
 impl EntryError {
+    pub(crate) fn new(message: String) -> EntryError {
+        EntryError { message, closed: true, is_in_file: false }
+    }
+
     pub(super) fn invalid(Invalid { key, message }: &Invalid) -> EntryError {
-        EntryError { message: format!("{key:.MAX_MESSAGE$}: {message:.MAX_MESSAGE$}"), closed: true }
+        EntryError::new(format!("{key:.MAX_MESSAGE$}: {message:.MAX_MESSAGE$}"))
     }
 
     pub(super) fn in_file(key: &str) -> EntryError {
-        EntryError { message: format!("{key}: {IN_FILE}"), closed: false }
-    }
-
-    pub(crate) fn is_in_file(&self) -> bool {
-        !self.closed && self.message.ends_with(IN_FILE)
+        let message = format!("{key}: is set in the file, which wins; change it there");
+        EntryError { message, closed: false, is_in_file: true }
     }
 }
 

@@ -68,7 +68,7 @@ impl Overlay {
             tenant.auth.is_enabled() && !proxy.auth.is_enabled() && !proxy.tenants.contains_key(key.name())
         });
         let is_served = |domain: &&String| {
-            proxy.domains.is_empty()
+            proxy.domains.is_empty() && !self.file().dynamic.store
                 || proxy.domains.iter().any(|own| normal_domain(domain).ends_with(&normal_domain(own)))
         };
         let released = deleted.into_iter().flat_map(|tenant| &tenant.domains).filter(is_served);

@@ -5,7 +5,8 @@ mod underscores;
 
 use piko_policy::head::edit_headers;
 use piko_policy::{
-    AsSent, Destination, Evaluation, Failure, PolicyRequest, RequestHead, Selector, Stop, authorize, resolve,
+    AsSent, Evaluation, Failure, PolicyRequest, RequestHead, ResolvedEndpoint, Selector, Stop, authorize,
+    resolve,
 };
 use piko_tunnel::boxed::boxed;
 use piko_wire::framing::Framing;
@@ -187,7 +188,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Whether routes have taken the request, after the last round of plugins, to an endpoint that another plugin guards.
-    fn skips_plugin(&self, destination: &Destination) -> bool {
+    fn skips_plugin(&self, destination: &ResolvedEndpoint) -> bool {
         let (Some(seen), Some(plugins)) = (self.routes_seen, &self.ctx.plugins) else { return false };
         let via = &self.ctx.via()[seen..];
         !via.is_empty()
@@ -196,7 +197,7 @@ impl<'a> Admission<'a> {
 
     /// Whether a plugin has sent a TCP connection from an endpoint with HTTP guards to a Go agent that may serve HTTP. The
     /// client could send that service requests that no guard has seen.
-    fn tunnels_past_guard(&self, to: &Destination) -> bool {
+    fn tunnels_past_guard(&self, to: &ResolvedEndpoint) -> bool {
         let snapshot = &self.gateway.snapshot;
         let served = |endpoint| snapshot.policies.protocols(endpoint, snapshot.plugins.hooks_for(endpoint));
         self.dialed.as_ref().is_some_and(|dialed| {

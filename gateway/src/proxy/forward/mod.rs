@@ -6,6 +6,8 @@ mod attempt;
 mod copy;
 mod early_data;
 mod error;
+#[cfg(any(test, fuzzing))]
+pub(super) mod fuzz;
 pub(super) mod headers;
 mod last_hop;
 mod request_body;

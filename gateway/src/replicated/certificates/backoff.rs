@@ -30,7 +30,7 @@ pub(super) struct OrderError {
 
 /// The last failed order of a name.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Failure {
+pub(super) struct OrderFailure {
     /// The version of the certificate that the order should have replaced. A later certificate voids the failure.
     pub(super) version: i64,
     pub(super) attempts: usize,
@@ -44,9 +44,9 @@ pub(super) struct Failure {
     limited_at: i64,
 }
 
-impl Failure {
+impl OrderFailure {
     /// The failure that follows `earlier` attempts. `version` is the expiry of the current certificate, if any.
-    pub(super) fn new(version: i64, earlier: usize, error: &OrderError, now: i64) -> Failure {
+    pub(super) fn new(version: i64, earlier: usize, error: &OrderError, now: i64) -> OrderFailure {
         let mut backoff = if earlier >= DAILY_FROM { DAY } else { BACKOFF[earlier.min(BACKOFF.len() - 1)] };
         if version > now {
             backoff = backoff.min(URGENT_BACKOFF.max((version - now) / 10));
@@ -57,7 +57,7 @@ impl Failure {
             None => (Duration::ZERO, 0),
         };
         let retry_after = now + i64::try_from(requested.as_secs()).unwrap_or(MAX_DELAY).min(MAX_DELAY);
-        Failure {
+        OrderFailure {
             version,
             attempts: earlier.saturating_add(1),
             retry_at: retry_after.max(now + backoff),
@@ -77,7 +77,7 @@ impl Failure {
 pub(super) struct PausedDomains(HashMap<String, Vec<i64>>);
 
 impl PausedDomains {
-    pub(super) fn new(failures: &HashMap<String, Failure>, now: i64) -> PausedDomains {
+    pub(super) fn new(failures: &HashMap<String, OrderFailure>, now: i64) -> PausedDomains {
         let mut ends = HashMap::<String, Vec<i64>>::new();
         for (name, failure) in failures {
             let end = failure.retry_after.min(failure.limited_at.saturating_add(DOMAIN_PAUSE));
@@ -106,8 +106,8 @@ mod tests {
 
     const NOW: i64 = 1_800_000_000;
 
-    fn failure(version: i64, earlier: usize, transient: Option<Transient>) -> Failure {
-        Failure::new(version, earlier, &OrderError { message: "refused".into(), transient }, NOW)
+    fn failure(version: i64, earlier: usize, transient: Option<Transient>) -> OrderFailure {
+        OrderFailure::new(version, earlier, &OrderError { message: "refused".into(), transient }, NOW)
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The names that need a certificate. They come from the configuration and from agents, never from a client's SNI.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use piko_net::tls::ServerTls;
@@ -77,6 +77,7 @@ impl Names {
                 .filter(|(_, claim)| !is_passthrough(&claim.tls) && is_served(&claim.endpoint))
                 .map(|(host, _)| host.to_owned()),
         );
+        let with_port: HashSet<_> = reservations.ports().map(|(_, endpoint)| endpoint).collect();
         for (prefix, domains) in &self.domains {
             let wildcards = domains.iter().map(|domain| format!("*.{domain}"));
             if self.has_wildcards {
@@ -92,8 +93,8 @@ impl Names {
                 let serves = |protocol| self.table.has_upstream(&key.by(protocol).into());
                 let is_http = serves(Protocol::Http);
                 let own = Some(key.endpoint.as_str()).filter(|label| is_http && !label.contains('.'));
-                let is_forwarded =
-                    serves(Protocol::Tcp) || self.table.has_upstream(&RouteId::udp(key.clone()));
+                let is_forwarded = !with_port.contains(key)
+                    && (serves(Protocol::Tcp) || self.table.has_upstream(&RouteId::udp(key.clone())));
                 for label in own.into_iter().chain(is_forwarded.then_some(FORWARD_LABEL)) {
                     let hosts = domains.iter().map(|domain| format!("{label}.{domain}"));
                     found.extend(hosts.filter(|host| {

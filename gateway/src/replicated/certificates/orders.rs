@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::error;
 
-use super::backoff::Failure;
+use super::backoff::OrderFailure;
 use super::pace::Pace;
 use super::record::now;
 use super::seal::Sealers;
@@ -44,7 +44,7 @@ pub(super) struct Pending {
 #[derive(Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Saved {
-    pub(super) failures: HashMap<String, Failure>,
+    pub(super) failures: HashMap<String, OrderFailure>,
     pending: HashMap<String, Pending>,
     /// The certificates that an operator wants renewed, with their revision.
     pub(super) requested: HashMap<String, (i64, i64)>,
@@ -84,12 +84,12 @@ impl Orders {
     }
 
     /// The last failure to replace the certificate of this version.
-    pub(super) fn failure(&self, name: &str, version: i64) -> Option<Failure> {
+    pub(super) fn failure(&self, name: &str, version: i64) -> Option<OrderFailure> {
         self.read(|saved| saved.failures.get(name).filter(|failure| failure.version == version).cloned())
     }
 
     /// Takes a failure unless a later one is known.
-    pub(super) fn merge(&self, name: String, failure: Failure) {
+    pub(super) fn merge(&self, name: String, failure: OrderFailure) {
         self.update(|Saved { failures, .. }| {
             let is_new = match failures.get(&name) {
                 Some(known) => known.version != failure.version || known.attempts < failure.attempts,

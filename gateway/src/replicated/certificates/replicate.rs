@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::authority::Registrar;
-use super::backoff::Failure;
+use super::backoff::OrderFailure;
 use super::challenges::Challenges;
 use super::orders::{InFlight, Orders};
 use super::record::Record;
@@ -40,7 +40,7 @@ const CHANGED: &str = "/certificates/changed";
 #[derive(Serialize, Deserialize)]
 struct Summary {
     in_flight: InFlight,
-    failures: HashMap<String, Failure>,
+    failures: HashMap<String, OrderFailure>,
     /// The directory URL and the version of each record.
     versions: BTreeMap<String, (String, i64)>,
     /// Apart from `versions`, whose format 0.3.0 must still read.

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 
 use super::authority::Authority;
 use super::backoff::OrderError;
-use super::backoff::{Failure, PausedDomains};
+use super::backoff::{OrderFailure, PausedDomains};
 use super::names::{Names, Selection};
 use super::order::Attempt;
 use super::record::{now, rfc3339};
@@ -218,7 +218,7 @@ impl Scheduler {
                 self.events.publish(Event::CertificateIssued { name: name.clone(), expires_at });
             }
             Some(Err(error)) => {
-                let failure = Failure::new(version, attempts, &error, now());
+                let failure = OrderFailure::new(version, attempts, &error, now());
                 let (error, retry_at) = (failure.error.clone(), failure.retry_at);
                 orders.merge(name.clone(), failure);
                 warn!(%name, %error, retry_at = %rfc3339(retry_at), "cannot obtain a certificate");

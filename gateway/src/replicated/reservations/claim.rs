@@ -106,6 +106,14 @@ impl Record {
     }
 }
 
+impl Resource {
+    /// The domain of a host that is `*.domain`.
+    pub(super) fn wildcard(&self) -> Option<&str> {
+        let Resource::Host(host) = self else { return None };
+        host.strip_prefix("*.")
+    }
+}
+
 impl fmt::Display for Resource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

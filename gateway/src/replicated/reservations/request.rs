@@ -132,6 +132,22 @@ impl ReservationRequest {
         Ok(())
     }
 
+    /// The first host under `proxy.domains` that selects another endpoint, and that endpoint.
+    pub(crate) fn needed_endpoint(
+        &self,
+        table: &ReservationTable,
+        endpoint: &EndpointKey,
+    ) -> Option<(String, String)> {
+        if endpoint.tenant.is_some() || self.needs_tls_mode {
+            return None;
+        }
+        self.hosts.iter().find_map(|host| {
+            let name = table.name_under_domains(host).filter(|name| *name != endpoint.endpoint.as_str())?;
+            let is_configured = table.is_configured(&Resource::Host(host.as_str().into()), endpoint);
+            (!is_configured).then(|| (host.clone(), name.to_owned()))
+        })
+    }
+
     /// Decides the request without changing anything. Returns the port, if one was requested.
     pub(super) fn decide(
         &self,
@@ -140,12 +156,22 @@ impl ReservationRequest {
         permissions: Permissions<'_>,
         probe: Probe<'_>,
     ) -> Result<Option<u16>, Refusal> {
-        // First, so that an agent learns nothing about names that it may not claim.
+        let is_claim = |host: &&String| {
+            self.needs_tls_mode || !table.is_configured(&Resource::Host(host.as_str().into()), endpoint)
+        };
+        if let Some((host, name)) = self.needed_endpoint(table, endpoint) {
+            let message = format!("{host} is under proxy.domains, so it needs the endpoint {name}");
+            return Err((HOST_UNAVAILABLE, message));
+        }
+        // Before the owners, so that an agent learns nothing about names that it may not claim.
         self.authorize(table, endpoint, self.port.filter(|port| *port != 0), permissions)?;
         self.check_tls_mode(table, endpoint)?;
-        for host in &self.hosts {
+        for host in self.hosts.iter().filter(is_claim) {
             let host = Resource::Host(host.as_str().into());
-            table.check(&host, endpoint).map_err(|message| (HOST_UNAVAILABLE, message))?;
+            table
+                .check(&host, endpoint)
+                .and_then(|()| table.check_new_wildcard(&host, endpoint))
+                .map_err(|message| (HOST_UNAVAILABLE, message))?;
         }
         let port = self.port.map(|port| match port {
             0 => self.choose(table, endpoint, permissions, probe),

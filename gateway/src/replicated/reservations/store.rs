@@ -168,8 +168,12 @@ impl Reservations {
         let state = self.state.lock();
         let probe = |port: PublicPort| self.binder().map_or(Ok(()), |binder| binder.probe(port));
         let port = request.decide(&table, endpoint, permissions, &probe)?;
-        let new: Vec<_> =
-            request.resources(port).filter(|resource| table.owner(resource) != Some(endpoint)).collect();
+        let new: Vec<_> = request
+            .resources(port)
+            .filter(|resource| {
+                table.owner(resource) != Some(endpoint) && !table.is_configured(resource, endpoint)
+            })
+            .collect();
         state
             .check_capacity(endpoint, &new, planned.0.len())
             .map_err(|message| (request.refusal_code(), message))?;
@@ -361,6 +365,9 @@ impl Lease {
         let (table, endpoint) = (self.claims.table(), &self.endpoint);
         request.check_tls_mode(&table, endpoint)?;
         let claimed = self.resources.iter().filter(|resource| table.owner(resource) != Some(endpoint));
+        // A contested claim is kept, or the entry would get its requests.
+        let claimed =
+            claimed.filter(|resource| table.claim(resource).is_none_or(|held| held.endpoint != *endpoint));
         let configured = self.configured.iter().filter(|resource| !table.is_configured(resource, endpoint));
         let Some(lost) = claimed.chain(configured).next() else { return Ok(()) };
         let code = if matches!(lost, Resource::Host(_)) { HOST_UNAVAILABLE } else { PORT_UNAVAILABLE };

@@ -27,6 +27,10 @@ struct Settings {
     agent_host: String,
     range: Option<RangeInclusive<u16>>,
     tls: HashMap<EndpointKey, TlsMode>,
+    /// The file's own table, if this one has dynamic entries.
+    file: Option<Arc<ReservationTable>>,
+    /// The owner of what an entry and an agent contest. `None` if such an entry is refused instead.
+    closed: Option<EndpointKey>,
 }
 
 /// An immutable snapshot of the claims in effect.
@@ -70,6 +74,7 @@ impl ReservationTable {
             agent_host: normal_domain(&proxy.agent_host),
             range: proxy.ports.range(),
             tls: endpoints.iter().filter_map(|(key, config)| Some((key.clone(), config.tls?))).collect(),
+            ..Settings::default()
         };
         let mut table = ReservationTable { settings: Arc::new(settings), ..ReservationTable::default() };
         for (key, config) in &endpoints {
@@ -81,6 +86,12 @@ impl ReservationTable {
             }
         }
         table
+    }
+
+    /// Marks what `file` lacks as dynamic. Unlike the file, an entry does not win against another tenant's agent.
+    pub(crate) fn set_file(&mut self, file: Arc<ReservationTable>, closed: Option<EndpointKey>) {
+        let settings = Arc::make_mut(&mut self.settings);
+        (settings.file, settings.closed) = (Some(file), closed);
     }
 
     /// Adds a tenant's domain from a dynamic source.
@@ -111,14 +122,66 @@ impl ReservationTable {
         let mut table = self.clone();
         for claim in claims {
             let improves = table.agents.get(&claim.resource).is_none_or(|held| claim.active && !held.active);
-            if improves
+            if let Some(closed) = self.settings.closed.as_ref().filter(|_| improves && self.contests(claim)) {
+                table.assign(&claim.resource, closed, false);
+                table.insert(claim.clone());
+            } else if improves
                 && !table.is_configured(&claim.resource, &claim.endpoint)
                 && table.check(&claim.resource, &claim.endpoint).is_ok()
             {
                 table.insert(claim.clone());
             }
         }
+        if let Some(closed) = &self.settings.closed {
+            for host in table.entries_under_wildcards(None) {
+                table.assign(&host, closed, false);
+            }
+        }
         table
+    }
+
+    /// The hosts that polled entries take from the wildcard of another tenant's agent.
+    fn entries_under_wildcards(&self, requested: Option<(&str, &EndpointKey)>) -> Vec<Resource> {
+        let Settings { file: Some(file), closed: Some(_), domains, .. } = &*self.settings else {
+            return Vec::new();
+        };
+        let held =
+            self.agents.values().filter_map(|claim| Some((claim.resource.wildcard()?, &claim.endpoint)));
+        let wildcards: HashMap<_, _> = held.chain(requested).collect();
+        if wildcards.is_empty() {
+            return Vec::new();
+        }
+        let hosts = self.hosts.iter().map(|(host, owner)| (host.clone(), &owner.endpoint.tenant));
+        let domains =
+            domains.iter().filter(|(domain, _)| !file.settings.domains.contains_key(*domain)).flat_map(
+                |(domain, tenant)| [(domain.as_str().into(), tenant), (format!("*.{domain}").into(), tenant)],
+            );
+        let taken = hosts.chain(domains).filter_map(|(host, tenant)| {
+            let above = *parent_domains(&host).find_map(|domain| wildcards.get(domain))?;
+            let host = Resource::Host(host);
+            let is_taken = above.tenant != *tenant
+                && !self.agents.contains_key(&host)
+                && file.check(&host, above).is_ok();
+            is_taken.then_some(host)
+        });
+        taken.collect()
+    }
+
+    /// Refuses a new wildcard that would close another tenant's entry.
+    pub(super) fn check_new_wildcard(
+        &self,
+        resource: &Resource,
+        endpoint: &EndpointKey,
+    ) -> Result<(), String> {
+        let Some(domain) = resource.wildcard().filter(|_| self.owner(resource).is_none()) else {
+            return Ok(());
+        };
+        if self.entries_under_wildcards(Some((domain, endpoint))).len()
+            > self.entries_under_wildcards(None).len()
+        {
+            return Err(format!("{resource} covers a host of another tenant"));
+        }
+        Ok(())
     }
 
     /// Looks up a host, which may have any case, a port and a trailing dot. An exact name wins over wildcards, and a
@@ -232,9 +295,23 @@ impl ReservationTable {
         self.agents.get(resource)
     }
 
-    /// Whether the configuration gives the resource to this endpoint.
+    /// Whether the configuration gives the resource to this endpoint. That includes its name under `proxy.domains`.
     pub(super) fn is_configured(&self, resource: &Resource, endpoint: &EndpointKey) -> bool {
-        self.owner(resource) == Some(endpoint) && !self.agents.contains_key(resource)
+        match (self.owner(resource), resource) {
+            (None, Resource::Host(host)) => {
+                endpoint.tenant.is_none()
+                    && self.name_under_domains(host) == Some(endpoint.endpoint.as_str())
+                    && self.wildcard(host).is_none()
+            }
+            (owner, _) => owner == Some(endpoint) && !self.agents.contains_key(resource),
+        }
+    }
+
+    /// The labels of a host before one of `proxy.domains`.
+    pub(super) fn name_under_domains<'a>(&self, host: &'a str) -> Option<&'a str> {
+        let (domain, None) = self.domain(host)? else { return None };
+        let name = host.strip_suffix(domain)?.strip_suffix('.')?;
+        (host != self.settings.agent_host && !name.starts_with('*')).then_some(name)
     }
 
     /// Whether an agent's endpoint may have the resource. The reason does not name another tenant or its endpoints.
@@ -247,6 +324,7 @@ impl ReservationTable {
         };
         match self.agents.get(resource) {
             _ if owner == endpoint => Ok(()),
+            Some(held) if held.endpoint == *endpoint => Ok(()),
             None => Err(format!("{resource} is configured for another endpoint on the node")),
             Some(_) if owner.tenant != endpoint.tenant => {
                 Err(format!("{resource} belongs to another tenant"))
@@ -255,6 +333,30 @@ impl ReservationTable {
             // A tenant may move its own reservation to another endpoint.
             Some(_) => Ok(()),
         }
+    }
+
+    /// Whether a dynamic entry gives the claim's resource to another tenant. The table must have no agents' claims.
+    fn contests(&self, Claim { resource, endpoint, .. }: &Claim) -> bool {
+        let is_foreign = match (self.owner(resource), resource) {
+            (Some(owner), _) => owner.tenant != endpoint.tenant,
+            (None, Resource::Host(host)) => self.foreign_parent(host, endpoint.tenant.as_ref()).is_some(),
+            (None, Resource::Port(_)) => false,
+        };
+        is_foreign && self.settings.file.as_ref().is_some_and(|file| file.check(resource, endpoint).is_ok())
+    }
+
+    /// The claims of agents that another configuration would give to other tenants, whole or in part.
+    pub(crate) fn contested_by(&self, next: &ReservationTable) -> BTreeMap<Resource, EndpointKey> {
+        let hosts = next.hosts().map(|(host, owner)| (host, &owner.endpoint.tenant));
+        let names =
+            hosts.chain(next.settings.domains.iter().map(|(domain, tenant)| (domain.as_str(), tenant)));
+        let wildcards = names.filter_map(|(name, tenant)| {
+            let (domain, _) = self.wildcard(name).filter(|_| !self.hosts.contains_key(name))?;
+            self.claim(&Resource::Host(format!("*.{domain}").into()))
+                .filter(|held| held.endpoint.tenant != *tenant)
+        });
+        let contested = self.agents.values().filter(|claim| next.contests(claim)).chain(wildcards);
+        contested.map(|claim| (claim.resource.clone(), claim.endpoint.clone())).collect()
     }
 
     /// Describes the claims of agents that another configuration would end.
@@ -302,7 +404,9 @@ impl ReservationTable {
 
     /// Adds a claim that has passed [`ReservationTable::check`].
     pub(super) fn insert(&mut self, claim: Claim) {
-        self.assign(&claim.resource, &claim.endpoint, !claim.active);
+        if self.settings.closed.is_none() || self.owner(&claim.resource) != self.settings.closed.as_ref() {
+            self.assign(&claim.resource, &claim.endpoint, !claim.active);
+        }
         self.agents.insert(claim.resource.clone(), claim);
     }
 
@@ -329,8 +433,8 @@ impl ReservationTable {
         let ports = self.ports().map(|(port, endpoint)| (Resource::Port(port), endpoint));
         let entries: BTreeMap<_, _> = hosts.chain(ports).collect();
         let record = |(resource, endpoint): (Resource, &EndpointKey)| match self.agents.get(&resource) {
-            Some(claim) => claim.record(),
-            None => Record::new(&resource, endpoint, None, ReservationState::Configured),
+            Some(claim) if claim.endpoint == *endpoint => claim.record(),
+            _ => Record::new(&resource, endpoint, None, ReservationState::Configured),
         };
         entries.into_iter().map(record).collect()
     }

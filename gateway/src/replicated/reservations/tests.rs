@@ -115,6 +115,8 @@ fn agents_cannot_claim_what_belongs_to_others() {
         let message = acquire(&reservations, "web", request).err().unwrap();
         assert!(message.contains(reason), "{message}");
     }
+    assert!(acquire(&reservations, "web", host("web.example.com")).is_ok());
+    assert!(acquire(&reservations, "acme/web", host("web.example.com")).is_err());
     assert_eq!(acquire(&reservations, "shop", port(0)).unwrap().port, Some(5432));
 }
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! POST /piko/v1/node/revoked?ENTRY   → the peer's confirmation; ENTRY is percent-encoded JSON
+//! POST /piko/v1/node/revoked?"NODE"  → 204 once the peer has pulled that node's list
 //! GET  /piko/v1/node/revoked?DIGEST  → 204 if the peer's list has that digest, else the list
 //! ```
 //! The node that takes a command pushes it to every other. Like admin commands, revocations cross only links that are
@@ -123,6 +124,37 @@ impl Replicator<Revocations> {
         results
     }
 
+    /// Adds the entries of a backup here and on every active node, and lifts nothing. Returns warnings about the nodes
+    /// that cannot confirm it.
+    pub(crate) async fn restore(&self, mut entries: Vec<Revocation>) -> Result<Vec<String>, String> {
+        let known = self.local.current();
+        for entry in entries.iter_mut().filter(|entry| !entry.is_blocked() && known.get(entry).is_some()) {
+            (entry.blocked_at, entry.lifted_at) = (None, None);
+        }
+        let is_complete = Revocations::merge(&self.local, entries).is_complete;
+        if !is_complete || self.local.save().await == Storage::Failed {
+            return Err("this node could not store the revocations; see its log".into());
+        }
+        let (own, mut warnings) = (serde_json::json!(self.peers.local_id()).to_string(), Vec::new());
+        for (id, response) in self.announce(Revocations::PATH, &own).await {
+            match response.map(|response| response.status) {
+                Ok(StatusCode::NO_CONTENT) => {}
+                Ok(StatusCode::BAD_REQUEST) => {
+                    warnings.push(format!("node {id} learns revocations late, and no blocks; upgrade it"))
+                }
+                Err(error) if !self.is_enabled => {
+                    warnings.push(format!("node {id} lacks the revocations: {error}"))
+                }
+                _ => {
+                    return Err(format!(
+                        "node {id} did not confirm the revocations, so no entry was written"
+                    ));
+                }
+            }
+        }
+        Ok(warnings)
+    }
+
     /// Handles another node's push or pull. Returns `None` for any other peer request.
     pub(crate) async fn handle_peer_request(
         &self,
@@ -141,6 +173,10 @@ impl Replicator<Revocations> {
     }
 
     async fn handle_push(&self, json: &str) -> PeerResponse {
+        if let Ok(node) = serde_json::from_str::<NodeId>(json) {
+            let is_pulled = self.pull_all(vec![node]).await.iter().any(|pull| pull.is_complete);
+            return status(if is_pulled { StatusCode::NO_CONTENT } else { StatusCode::BAD_GATEWAY });
+        }
         let Ok(Push { entry, report }) = serde_json::from_str(json) else {
             return status(StatusCode::BAD_REQUEST);
         };

@@ -76,13 +76,17 @@ impl Revocations {
         self.list.load_full()
     }
 
-    /// Waits until the token, which acts for `tenant`, is revoked. The caller must then close its connection.
-    pub(crate) async fn revoked(&self, claims: &Claims, tenant: Option<&TenantId>, holder: Holder) {
+    /// Waits until the token, which acts for `tenant`, is revoked. The caller must then close its connection. It is reported as
+    /// closed if it has a `holder`.
+    pub(crate) async fn revoked(&self, claims: &Claims, tenant: Option<&TenantId>, holder: Option<Holder>) {
         let mut previous: Option<watch::Receiver<Version>> = None;
         loop {
             let version = self.version.load().subscribe();
             if self.list.load().revokes(claims, tenant) {
-                return previous.iter().for_each(|version| version.borrow().record(holder));
+                return previous
+                    .iter()
+                    .zip(holder)
+                    .for_each(|(version, holder)| version.borrow().record(holder));
             }
             // Cannot fail: a version is marked before its sender is dropped.
             let _ = previous.insert(version).wait_for(|version| version.is_replaced).await;

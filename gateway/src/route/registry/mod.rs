@@ -19,6 +19,7 @@ use tracing::{info, warn};
 
 use super::outlier;
 use super::outlier::{Fault, HealthState, Outcome, OutlierConfig};
+use super::recent::Recent;
 use crate::cluster::{Listing, MAX_AGENTS, Table};
 use crate::route::target::Target;
 pub(crate) use crate::route::upstream::ListenerOptions;
@@ -44,6 +45,8 @@ pub(crate) struct Registry {
     ejected: Mutex<Vec<Weak<Upstream>>>,
     ejection_added: Notify,
     ejections: IntCounterVec,
+    /// The routes of tunnels that have lost their connection, and may be resumed.
+    pub(super) disconnected: Recent,
 }
 
 /// A registered upstream. Dropping it unregisters the upstream exactly once, also on panic or cancellation.
@@ -65,6 +68,7 @@ impl Registry {
             ejection_lock: Mutex::default(),
             ejected: Mutex::default(),
             ejection_added: Notify::new(),
+            disconnected: Recent::default(),
             ejections,
         })
     }
@@ -315,6 +319,9 @@ impl Registration {
 
     /// Removes the upstream from routing, on all nodes. A tunnel's other listeners on the endpoint stay.
     pub(crate) fn withdraw(&self) {
+        if self.upstream.target.line().is_disconnected() && !self.upstream.target.is_leaving() {
+            self.registry.disconnected.touch(self.route());
+        }
         self.registry.change(self.route(), |all| all.retain(|other| !Arc::ptr_eq(other, &self.upstream)));
     }
 

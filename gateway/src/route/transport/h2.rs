@@ -24,6 +24,9 @@ use super::error::StreamError;
 /// How often a request on an unresponsive connection looks for another upstream.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long, beyond a handshake's round trips, a request waits for its lost connection to be resumed before it is repeated.
+const RESUME_WAIT: Duration = Duration::from_millis(500);
+
 /// One connection to an agent or node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Transport(Opener);
@@ -116,7 +119,10 @@ impl Transport {
                 () = self.0.suspected(), if repeatable => {}
                 () = self.line().until_suspended(true) => {}
             }
-            if can_move() {
+            let (line, wait) = (self.line(), RESUME_WAIT + 4 * self.line().min_rtt());
+            let is_resumed = line.is_disconnected()
+                && tokio::time::timeout(wait, line.until_suspended(false)).await.is_ok();
+            if !is_resumed && can_move() {
                 return;
             }
             tokio::time::sleep(RECHECK_INTERVAL).await;

@@ -7,13 +7,10 @@ use serde_json::{Value, json};
 use crate::certificates::tls::Files;
 use crate::piko;
 use crate::plugins::probe::{Probe, RESPONDED, configure, echoed};
-
-const SECRET: &str = "a-secret-of-the-tests-of-32-bytes";
+use crate::tokens::{self, KEY};
 
 fn bearer(claims: Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes());
-    let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &json!({ "piko": claims }), &key);
-    format!("Bearer {}", token.unwrap())
+    tokens::bearer(json!({ "piko": claims }))
 }
 
 #[tokio::test]
@@ -69,7 +66,7 @@ async fn state_and_log_fields_belong_to_one_request() {
 
 #[tokio::test]
 async fn fallbacks_repeat_only_safe_and_permitted_requests() {
-    let p = Probe::start_with(json!({}), json!({ "proxy": { "auth": { "hmac_secret_key": SECRET } } })).await;
+    let p = Probe::start_with(json!({}), json!({ "proxy": { "auth": { "hmac_secret_key": KEY } } })).await;
     let token = bearer(json!({ "endpoints": ["a", "nobody", "spare"] }));
     let request = async |method: &str, script: &str, body: &str| {
         let headers =
@@ -102,7 +99,7 @@ async fn fallbacks_repeat_only_safe_and_permitted_requests() {
 #[tokio::test]
 async fn plugin_sees_the_tenant_and_the_tls_handshake() {
     let (dir, files) = (tempfile::tempdir().unwrap(), Files::make());
-    let auth = json!({ "hmac_secret_key": SECRET });
+    let auth = json!({ "hmac_secret_key": KEY });
     let tls = json!({ "cert": files.path("cert"), "key": files.path("key"), "client_cas": files.path("ca") });
     let top = json!({
         "upstream": { "tenants": [{ "id": "acme", "auth": auth }] },

@@ -27,9 +27,9 @@ use case::{Body, Case, Framing, Headers, Version, nominated};
 use recorder::Recorder;
 use wire::ReadMessage;
 
-use crate::agent::destinations::{KEY, token};
 use crate::certificates::tls::Files;
 use crate::piko;
+use crate::tokens::{KEY, token_for};
 
 /// Enough to cover each pair of choices in a few seconds. 100,000 cases take half an hour.
 const CASES: u32 = 600;
@@ -246,7 +246,7 @@ impl Fixture {
                     "oracle",
                     &url(node.proxy),
                     "--connect.token",
-                    &token("oracle"),
+                    &token_for(&["oracle"]),
                 ]
                 .map(str::to_owned);
                 programs.push(Program::start(piko(), &args));

@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::body::Body;
-use super::error::{ExchangeError, Failure, NoResponse, UploadAborted};
+use super::error::{AgentFailure, ExchangeError, NoResponse, UploadAborted};
 use super::head::{Coding, OnInformational, ResponseHead, auth_challenge, normalize_classified};
 use super::pinned::PinGuard;
 use super::request::ServiceRequest;
@@ -100,7 +100,7 @@ impl H1Connection {
                     // Line breaks may be left over from the previous response.
                     let has_begun = self.io.read.iter().any(|byte| !b"\r\n".contains(byte));
                     return Poll::Ready(Err(if has_begun {
-                        Failure::Closed.into()
+                        AgentFailure::Closed.into()
                     } else {
                         ExchangeError::ClosedEarly
                     }));
@@ -110,7 +110,7 @@ impl H1Connection {
     }
 
     /// Determines how the body ends (RFC 9112, section 6.3), and normalizes the head.
-    fn begin_response(&mut self, head: ParsedHead, method: &Method) -> Result<ResponseHead, Failure> {
+    fn begin_response(&mut self, head: ParsedHead, method: &Method) -> Result<ResponseHead, AgentFailure> {
         let ParsedHead { mut parts, kinds, coding, persistent, idle_timeout } = head;
         (self.persistent, self.keep_alive) = (persistent, idle_timeout);
         let challenge = auth_challenge(&parts);
@@ -126,7 +126,7 @@ impl H1Connection {
             _ if bodyless => Decoder::Done,
             // HTTP/1.0 has no transfer codings (RFC 9112, section 6.1).
             _ if coding != Coding::Absent && parts.version == Version::HTTP_10 => {
-                return Err(Failure::BadResponse);
+                return Err(AgentFailure::BadResponse);
             }
             (Coding::Chunked, _) => Decoder::chunked_response(),
             (_, Some(length)) => Decoder::new(Framing::Length(length)),

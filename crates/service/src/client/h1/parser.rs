@@ -12,7 +12,7 @@ use piko_wire::header_kind::{HeaderKind, HeaderKinds};
 use piko_wire::headers::has_token;
 use tracing::debug;
 
-use crate::client::error::{Failure, is_http2, is_tls};
+use crate::client::error::{AgentFailure, is_http2, is_tls};
 use crate::client::head::Coding;
 use crate::limits::{MAX_BUFFER, MAX_HEADERS};
 
@@ -40,11 +40,13 @@ pub(super) struct HeadParser {
 
 impl HeadParser {
     /// Takes the next head from `read`. Returns `None` if more input is needed.
-    pub(super) fn take(&mut self, read: &mut BytesMut) -> Result<Option<ParsedHead>, Failure> {
+    pub(super) fn take(&mut self, read: &mut BytesMut) -> Result<Option<ParsedHead>, AgentFailure> {
         // Parsing again after every read would take quadratic time.
         if self.scanned == 0 || has_empty_line(&read[self.scanned.saturating_sub(2)..]) {
             let parsed = match parse(read, &mut [MaybeUninit::uninit(); STACK_HEADERS]) {
-                Err(Failure::ResponseHeaders) => parse(read, &mut vec![MaybeUninit::uninit(); MAX_HEADERS]),
+                Err(AgentFailure::ResponseHeaders) => {
+                    parse(read, &mut vec![MaybeUninit::uninit(); MAX_HEADERS])
+                }
                 parsed => parsed,
             };
             if let Some((head, length)) = parsed? {
@@ -54,7 +56,7 @@ impl HeadParser {
             }
         }
         self.scanned = read.len();
-        if read.len() < MAX_BUFFER { Ok(None) } else { Err(Failure::ResponseHeaders) }
+        if read.len() < MAX_BUFFER { Ok(None) } else { Err(AgentFailure::ResponseHeaders) }
     }
 }
 
@@ -66,7 +68,7 @@ fn has_empty_line(bytes: &[u8]) -> bool {
 fn parse<'a>(
     input: &'a [u8],
     storage: &mut [MaybeUninit<Header<'a>>],
-) -> Result<Option<(ParsedHead, usize)>, Failure> {
+) -> Result<Option<(ParsedHead, usize)>, AgentFailure> {
     let mut config = ParserConfig::default();
     config.ignore_invalid_headers_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
     let mut parsed = httparse::Response::new(&mut []);
@@ -74,17 +76,18 @@ fn parse<'a>(
         Ok(Status::Partial) => return Ok(None),
         Ok(Status::Complete(length)) if length <= MAX_BUFFER => length,
         Ok(Status::Complete(_)) | Err(httparse::Error::TooManyHeaders) => {
-            return Err(Failure::ResponseHeaders);
+            return Err(AgentFailure::ResponseHeaders);
         }
-        Err(_) if is_http2(input) => return Err(Failure::SpeaksHttp2),
-        Err(_) if is_tls(input) => return Err(Failure::SpeaksTls),
+        Err(_) if is_http2(input) => return Err(AgentFailure::SpeaksHttp2),
+        Err(_) if is_tls(input) => return Err(AgentFailure::SpeaksTls),
         Err(error) => {
             debug!(%error, "service sent an invalid response head");
-            return Err(Failure::BadResponse);
+            return Err(AgentFailure::BadResponse);
         }
     };
     let (mut parts, ()) = Response::new(()).into_parts();
-    parts.status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(|_| Failure::BadResponse)?;
+    parts.status =
+        StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(|_| AgentFailure::BadResponse)?;
     parts.version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
     parts.headers = HeaderMap::with_capacity(parsed.headers.len());
     // The values share one copy of the head. HPACK retains some, which must not pin a body's buffer.
@@ -93,7 +96,7 @@ fn parse<'a>(
     let (mut close, mut keep_alive, mut idle_timeout) = (false, false, None);
     for Header { name, value } in parsed.headers {
         // httparse has checked the characters, but not the length.
-        let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| Failure::ResponseHeaders)?;
+        let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| AgentFailure::ResponseHeaders)?;
         let kind = HeaderKind::of(&name);
         match kind {
             HeaderKind::TransferEncoding => coding = coding.and(value),
@@ -109,7 +112,7 @@ fn parse<'a>(
                     keep_alive |= has_token(&value, "keep-alive");
                 }
                 kinds = kinds.with(kind);
-                parts.headers.try_append(name, value).map_err(|_| Failure::ResponseHeaders)?;
+                parts.headers.try_append(name, value).map_err(|_| AgentFailure::ResponseHeaders)?;
             }
         }
     }
@@ -118,10 +121,10 @@ fn parse<'a>(
 }
 
 /// Converts a value, given as `shared` and `raw`. Each line break of a folded value becomes a space.
-fn header_value(shared: Bytes, raw: &[u8]) -> Result<HeaderValue, Failure> {
+fn header_value(shared: Bytes, raw: &[u8]) -> Result<HeaderValue, AgentFailure> {
     HeaderValue::from_maybe_shared(shared).or_else(|_| {
         let lines: Vec<_> = raw.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect();
-        HeaderValue::from_bytes(&lines.join(&b' ')).map_err(|_| Failure::BadResponse)
+        HeaderValue::from_bytes(&lines.join(&b' ')).map_err(|_| AgentFailure::BadResponse)
     })
 }
 
@@ -139,7 +142,7 @@ fn timeout_parameter(value: &[u8]) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    fn take(head: &str) -> Result<Option<ParsedHead>, Failure> {
+    fn take(head: &str) -> Result<Option<ParsedHead>, AgentFailure> {
         HeadParser::default().take(&mut BytesMut::from(head))
     }
 
@@ -159,10 +162,10 @@ mod tests {
     fn head_is_limited_in_size_and_fields() {
         let fields = |count| format!("HTTP/1.1 200 OK\r\n{}\r\n", "a: b\r\n".repeat(count));
         assert_eq!(take(&fields(MAX_HEADERS)).unwrap().unwrap().parts.headers.len(), MAX_HEADERS);
-        assert_eq!(take(&fields(MAX_HEADERS + 1)).err(), Some(Failure::ResponseHeaders));
+        assert_eq!(take(&fields(MAX_HEADERS + 1)).err(), Some(AgentFailure::ResponseHeaders));
         let endless = format!("HTTP/1.1 200 OK\r\na: {}", "b".repeat(MAX_BUFFER));
         assert!(take(&endless[..MAX_BUFFER - 1]).unwrap().is_none());
-        assert_eq!(take(&endless).err(), Some(Failure::ResponseHeaders));
-        assert_eq!(take(&(endless + "\r\n\r\n")).err(), Some(Failure::ResponseHeaders));
+        assert_eq!(take(&endless).err(), Some(AgentFailure::ResponseHeaders));
+        assert_eq!(take(&(endless + "\r\n\r\n")).err(), Some(AgentFailure::ResponseHeaders));
     }
 }

@@ -92,8 +92,11 @@ async fn early_response_survives_a_write_error() {
 #[tokio::test]
 async fn malformed_chunks_are_distinguished_from_truncation() {
     for (response, failure) in [
-        (&b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\nok\n0\n\n"[..], Failure::BadResponse),
-        (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\no", Failure::Truncated),
+        (
+            &b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\nok\n0\n\n"[..],
+            AgentFailure::BadResponse,
+        ),
+        (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\no", AgentFailure::Truncated),
     ] {
         let (_, mut conn) = refused(response).await.ok().unwrap();
         assert_eq!(classify_body(&collect(&mut conn).await.unwrap_err()), failure);

@@ -36,7 +36,7 @@ use tokio::time::Instant;
 
 use super::body::Body;
 use super::connect::{Connect, Connector, ServiceConnection};
-use super::error::{ExchangeError, Failure, NoResponse};
+use super::error::{AgentFailure, ExchangeError, NoResponse};
 use super::h1::H1Connection;
 use super::h2::{self, SharedConnection};
 use super::head::{OnInformational, ResponseHead};
@@ -127,8 +127,8 @@ impl Pool {
     }
 
     /// Whether the failure means that the service takes no new work; see [`Connect`].
-    pub fn is_going_away(&self, failure: Failure) -> bool {
-        failure == Failure::Refused && self.connector.is_custom()
+    pub fn is_going_away(&self, failure: AgentFailure) -> bool {
+        failure == AgentFailure::Refused && self.connector.is_custom()
     }
 
     /// Sends a request and waits for the response head. Rare paths and those that connect are boxed: this future is
@@ -186,7 +186,7 @@ impl Pool {
         self.send_first(new, call, body).await
     }
 
-    async fn start_http2(&self, new: ServiceConnection) -> Result<SharedConnection, Failure> {
+    async fn start_http2(&self, new: ServiceConnection) -> Result<SharedConnection, AgentFailure> {
         let unshared = h2::Slot::default();
         if new.is_failover { &unshared } else { self.slot() }.start(new.io).await
     }
@@ -347,7 +347,7 @@ impl Pool {
 
     /// HTTP health check: requests `path` on a dedicated connection and returns the status.
     pub async fn probe(&self, path: PathAndQuery, host: &str) -> Result<StatusCode, String> {
-        let message = |failure: Failure| failure.row().message.to_owned();
+        let message = |failure: AgentFailure| failure.row().message.to_owned();
         let mut head = ServiceRequest::new(Method::GET, path, None, HeaderMap::new(), None);
         head.headers.insert(header::HOST, HeaderValue::try_from(host).map_err(|e| e.to_string())?);
         head.headers.insert(header::USER_AGENT, HeaderValue::from_static("piko-health"));
@@ -359,9 +359,9 @@ impl Pool {
     }
 
     /// Refines a failure: a service that closed the connection may expect a different protocol.
-    pub async fn diagnose(&self, failure: Failure) -> Failure {
+    pub async fn diagnose(&self, failure: AgentFailure) -> AgentFailure {
         let found = match failure {
-            Failure::Closed => self.sniffer.sniff(&self.connector).await,
+            AgentFailure::Closed => self.sniffer.sniff(&self.connector).await,
             _ => None,
         };
         found.unwrap_or(failure)

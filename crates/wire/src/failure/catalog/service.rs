@@ -33,15 +33,15 @@ pub(super) const ENTRIES: &[Entry] = &[
         code: "no_matching_rule",
         statuses: &[404],
         owner: Owner::Client,
-        meaning: "No rule of the Kubernetes Ingress matches the host and path, and it has no `defaultBackend`.",
+        meaning: "The Kubernetes Ingress or Service does not name the host, or no rule matches the path.",
         hint: "Compare the request with the rules' `path` and `pathType`. A wildcard host matches one label.",
     },
     Entry {
         code: "no_backend",
         statuses: &[503],
         owner: Owner::Service,
-        meaning: "The path belongs to a Kubernetes Ingress that was refused, or whose Service or port does not exist.",
-        hint: "`kubectl describe ingress` shows the reason as an event.",
+        meaning: "The container, Service or Ingress is closed: it is invalid, in conflict or stale, or has no ready replica.",
+        hint: "The agent's log and `piko doctor agent` give the reason. On Kubernetes, so does `kubectl describe`.",
     },
     Entry {
         code: "service_refused",

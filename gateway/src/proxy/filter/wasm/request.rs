@@ -10,7 +10,7 @@ use piko_plugin_host::{
     Answer, BodyError, BodyStream, Exchange, Outcome, PluginError, ReadBody, RequestHead, Rewrite,
 };
 use piko_policy::head::{edit_headers, set_target};
-use piko_policy::{Destination, Failure, Stop};
+use piko_policy::{Failure, ResolvedEndpoint, Stop};
 use piko_wire::framing::Framing;
 use piko_wire::{EndpointKey, grpc};
 use pingora_error::Result;
@@ -160,14 +160,14 @@ fn apply(
 }
 
 /// The destination of an endpoint that a plugin names.
-fn find(gateway: &Gateway, name: Option<&str>, ctx: &RequestContext) -> Result<Destination, Failure> {
+fn find(gateway: &Gateway, name: Option<&str>, ctx: &RequestContext) -> Result<ResolvedEndpoint, Failure> {
     let key = name.ok_or(Failure::MissingEndpoint)?.parse::<EndpointKey>().ok();
     let key = key.filter(|key| !key.endpoint.is_wildcard()).ok_or(Failure::InvalidEndpoint)?;
-    fit_host(Destination::named(&*gateway.router, &key), ctx)
+    fit_host(ResolvedEndpoint::named(&*gateway.router, &key), ctx)
 }
 
 /// A plugin may have named a different part of a wildcard than the client's host does.
-fn fit_host(destination: Destination, ctx: &RequestContext) -> Result<Destination, Failure> {
+fn fit_host(destination: ResolvedEndpoint, ctx: &RequestContext) -> Result<ResolvedEndpoint, Failure> {
     let fits = destination.fits_host(ctx.head.host().unwrap_or_default());
     fits.then_some(destination).ok_or(Failure::NotPermitted)
 }

@@ -1,8 +1,9 @@
 //! The names and ports that only one listener can have.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::config::ListenerConfig;
+use super::listener::ListenerConfig;
 
 /// An endpoint, a host or a public port, in a form that is equal for all its spellings.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -18,16 +19,41 @@ pub enum Claim {
     UdpPort(u16),
 }
 
+/// The claimed hosts below a listener's wildcards, and whether each is its own. A node routes a host to the wildcard
+/// while its owner is not registered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct HostOwners(pub(crate) BTreeMap<Claim, bool>);
+
+impl HostOwners {
+    /// Whether the most specific claim to a request's `Host` is that of another object.
+    pub(crate) fn is_foreign<'a>(&self, host: impl FnOnce() -> Option<&'a str>) -> bool {
+        // Longer names are not hosts (RFC 1035, section 2.3.4), and have many wildcards.
+        const MAX_NAME: usize = 255;
+        if self.0.len() < 2 {
+            return false;
+        }
+        let name = host().and_then(|host| host.split(':').next()).unwrap_or_default();
+        let host = Claim::host(name);
+        name.len() > MAX_NAME
+            || [&host].into_iter().chain(&host.wildcards()).find_map(|claim| self.0.get(claim))
+                == Some(&false)
+    }
+}
+
 impl Claim {
-    /// The claims of a listener.
+    /// The claims of a listener. The first is its endpoint.
     pub fn of(config: &ListenerConfig) -> Vec<Claim> {
         Claim::all(&config.endpoint_id, &config.hosts, config.remote_port.parse().ok(), config.udp)
     }
 
     pub(crate) fn all(endpoint: &str, hosts: &[String], port: Option<u16>, udp: bool) -> Vec<Claim> {
-        let hosts = hosts.iter().map(|host| Claim::Host(host.trim_end_matches('.').to_lowercase()));
+        let hosts = hosts.iter().map(|host| Claim::host(host));
         let port = port.filter(|port| *port != 0).map(if udp { Claim::UdpPort } else { Claim::TcpPort });
         [Claim::Endpoint(endpoint.to_ascii_lowercase())].into_iter().chain(hosts).chain(port).collect()
+    }
+
+    pub(crate) fn host(name: &str) -> Claim {
+        Claim::Host(name.trim_end_matches('.').to_lowercase())
     }
 
     /// The wildcards that would lose traffic to this claim.

@@ -1,0 +1,64 @@
+//! The `Destination` of a WebDAV COPY or MOVE (RFC 4918, section 10.3), which must not get around a route.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, Method};
+use piko_wire::path::{self, Matching, RequestPath};
+use piko_wire::rewrite::Url;
+
+use crate::failure::Failure;
+use crate::route::{Action, Route};
+
+/// An entry's choice among its routes, kept because a later route may strip a prefix.
+pub(crate) struct Selection {
+    pub(crate) routes: Vec<Arc<Route>>,
+    pub(crate) found: Option<Arc<Route>>,
+    /// The length of the prefix that was already stripped.
+    pub(crate) offset: usize,
+}
+
+/// The paths that the request may write to. A service may or may not remove a query.
+pub(crate) fn targets(method: &Method, headers: &HeaderMap) -> Vec<String> {
+    let mut targets = Vec::new();
+    if ["COPY", "MOVE"].iter().any(|name| name.eq_ignore_ascii_case(method.as_str())) {
+        for named in headers.get_all("destination") {
+            let named = String::from_utf8_lossy(named.as_bytes());
+            let target =
+                Url::parse(&named).filter(|url| !url.scheme.is_empty()).map_or(&*named, |url| url.rest);
+            targets.push(target.to_owned());
+            targets.extend(target.split_once(['?', '#']).map(|(path, _)| path.to_owned()));
+        }
+    }
+    targets
+}
+
+/// Checks that a request on the route `found` may write to a path of the route `other`.
+pub(crate) fn check_route(found: Option<&Arc<Route>>, other: Option<&Arc<Route>>) -> Result<(), Failure> {
+    let is_public = |route: Option<&Arc<Route>>| route.is_some_and(|route| route.public);
+    // Behind a route that forwards, the path would meet guards that this request does not.
+    let guards =
+        |route: &Arc<Route>| matches!(route.action, Action::Forward { .. }) || route.is_bypassed_by(None);
+    let bypasses = other.map(Arc::as_ptr) != found.map(Arc::as_ptr) && other.is_some_and(guards);
+    if bypasses || is_public(found) && !is_public(other) { Err(Failure::AccessDenied) } else { Ok(()) }
+}
+
+impl Selection {
+    /// Checks that `target` is under the prefix, and harmless to a service that does not know that prefix: to it, `/dav/a` is
+    /// what clients call `/dav/dav/a`.
+    pub(crate) fn check(&self, method: &Method, target: &str, stripped: &str) -> Result<(), Failure> {
+        path::strip_prefix(target, stripped).ok_or(Failure::AccessDenied)?;
+        let path = [stripped.get(self.offset..).ok_or(Failure::AccessDenied)?, target].concat();
+        let parsed = RequestPath::parse(&path).ok_or(Failure::AmbiguousPath)?;
+        [Matching::Loose, Matching::Exact].into_iter().try_for_each(|matching| {
+            let other = self.routes.iter().find(|route| {
+                let pattern = &route.pattern;
+                let is_ambiguous =
+                    parsed.is_ambiguous_for(&pattern.segments, pattern.trailing_slash.is_some());
+                pattern.matches_method(method, matching)
+                    && (pattern.matches(&path, &parsed.segments, matching)
+                        || is_ambiguous && matches!(matching, Matching::Loose))
+            });
+            check_route(self.found.as_ref(), other)
+        })
+    }
+}

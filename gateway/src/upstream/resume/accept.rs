@@ -1,0 +1,74 @@
+//! The handshake of an agent that resumes a tunnel.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::{HeaderMap, Request};
+use hyper::body::Incoming;
+use piko_net::limiter::{ConnState, StateHandle};
+use piko_tunnel::handshake::{self, Upgrade};
+use piko_tunnel::resume::ResumeError;
+use piko_tunnel::resume::handshake::ResumeRequest;
+
+use super::owner::{Permitted, ResumeAttempt, rejection};
+use super::relay::TunnelRelay;
+use crate::upstream::handshake::{Rejection, raw, refuse_if_draining, verify};
+use crate::upstream::shared::Shared;
+use crate::upstream::tunnel::draining;
+
+enum Owner {
+    Local(Permitted),
+    Remote(TunnelRelay),
+}
+
+/// Returns the headers of the 101. A draining node resumes its own tunnels, so that their streams can finish.
+pub(in crate::upstream) async fn accept(
+    mut request: Request<Incoming>,
+    kind: Upgrade,
+    addr: SocketAddr,
+    watch: StateHandle,
+    shared: Arc<Shared>,
+) -> Result<HeaderMap, Rejection> {
+    let grant = verify(request.headers(), &shared).await?;
+    let resume = ResumeRequest::read(request.headers()).ok_or_else(|| rejection(ResumeError::Closed))?;
+    let is_relayed = resume.ticket.owner != shared.options.node_id.as_str();
+    let attempt =
+        ResumeAttempt { request: resume, principal: grant.principal(), from: addr.ip(), is_relayed };
+    let owner = if is_relayed {
+        refuse_if_draining(&shared)?;
+        Owner::Remote(TunnelRelay::open(&attempt, &shared.links).await?)
+    } else {
+        Owner::Local(attempt.check(&shared.options.tunnels, &shared.snapshot).map_err(rejection)?)
+    };
+    shared.metrics.upstream.handshake_resumed(is_relayed);
+    watch.set(ConnState::Busy);
+    let headers = handshake::accepted(kind, request.headers(), shared.options.node_id.as_str());
+    let (upgrade, tasks, abort) =
+        (hyper::upgrade::on(&mut request), shared.tunnels.clone(), shared.abort.clone());
+    let connection = async move {
+        let Ok(upgraded) = upgrade.await else { return };
+        let io = raw(upgraded, kind, &shared.options.tunnel).await;
+        // The tunnel follows its own token, which may be another.
+        let revoked = grant.revoked(&shared.options.revocations);
+        match owner {
+            Owner::Local(mut permitted) => {
+                let Some(closed) = permitted.attach(io).await else { return };
+                tokio::select! {
+                    _ = closed => {}
+                    () = revoked => permitted.disconnect(),
+                }
+            }
+            Owner::Remote(relay) => {
+                let mut drain = shared.options.tunnels.draining();
+                tokio::select! {
+                    () = relay.run(io) => {}
+                    () = revoked => {}
+                    // The agent resumes through another node.
+                    _ = draining(&mut drain) => {}
+                }
+            }
+        }
+    };
+    watch.set_task(tasks.spawn(abort.run_until_cancelled_owned(Box::pin(connection))).abort_handle());
+    Ok(headers)
+}

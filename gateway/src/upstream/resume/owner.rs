@@ -1,0 +1,102 @@
+//! The tickets of this node's tunnels and lanes, and the decision to resume one.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use http::StatusCode;
+use piko_plugin_host::Hook;
+use piko_tunnel::io::BoxIo;
+use piko_tunnel::resume::handshake::{Greeting, ResumeRequest, Ticket, UNKNOWN_TUNNEL};
+use piko_tunnel::resume::{Offsets, ResumeError, ResumeHandle};
+use tokio::sync::oneshot;
+use tracing::debug;
+
+use crate::route::Target;
+use crate::snapshot::Current;
+use crate::upstream::agent::Agent;
+use crate::upstream::handshake::Rejection;
+use crate::upstream::shared::Shared;
+use crate::upstream::tunnels::Tunnels;
+
+/// Issues a ticket for a new tunnel or lane, if both ends support resumption. It is valid until [`forget`].
+pub(in crate::upstream) async fn greet(mut io: BoxIo, agent: &Arc<Agent>, shared: &Shared) -> Option<BoxIo> {
+    if !agent.can_resume || !shared.options.tunnel.resume {
+        return Some(io);
+    }
+    let ticket = Ticket::random(&shared.options.node_id);
+    let secret = ticket.secret;
+    Greeting::Ticket(ticket).send(&mut io).await.ok()?;
+    let (io, handle) = ResumeHandle::wrap(io, &shared.options.tunnel);
+    agent.resumption.get_or_init(|| (secret, handle));
+    shared.options.tunnels.tickets.lock().insert(secret, Arc::downgrade(agent));
+    Some(io)
+}
+
+pub(in crate::upstream) fn forget(agent: &Agent, tunnels: &Tunnels) {
+    if let Some((secret, _)) = agent.resumption.get() {
+        tunnels.tickets.lock().remove(secret);
+    }
+}
+
+/// An authenticated request to resume.
+pub(super) struct ResumeAttempt {
+    pub(super) request: ResumeRequest,
+    /// See `Grant::principal`.
+    pub(super) principal: String,
+    pub(super) from: IpAddr,
+    pub(super) is_relayed: bool,
+}
+
+/// An attempt that the owner has accepted. The tunnel is untouched until [`Permitted::attach`].
+pub(super) struct Permitted {
+    handle: ResumeHandle,
+    offsets: Offsets,
+    greeting: Greeting,
+    /// Set if the tunnel may only finish its open streams.
+    unadmitted: Option<Arc<Target>>,
+}
+
+pub(super) fn rejection(error: ResumeError) -> Rejection {
+    match error {
+        ResumeError::Closed => {
+            Rejection::new(StatusCode::GONE, UNKNOWN_TUNNEL, "this agent has no such tunnel")
+        }
+        other => Rejection::new(StatusCode::CONFLICT, "resume_refused", other.to_string()),
+    }
+}
+
+impl ResumeAttempt {
+    /// Somebody else's tunnel counts as closed, so that a response does not confirm a secret.
+    pub(super) fn check(&self, tunnels: &Tunnels, snapshot: &Current) -> Result<Permitted, ResumeError> {
+        let agent = tunnels.tickets.lock().get(&self.request.ticket.secret).and_then(|agent| agent.upgrade());
+        let agent =
+            agent.filter(|agent| agent.admitted.principal() == self.principal).ok_or(ResumeError::Closed)?;
+        let handle = agent.resume_handle().ok_or(ResumeError::Closed)?.clone();
+        let received = handle.received();
+        let offsets = Offsets::new(self.request.attempt, self.request.received, received);
+        handle.check(offsets)?;
+        tunnels.bundles.mark_resumed(agent.bundle);
+        let has_moved = agent.addr.ip().to_canonical() != self.from.to_canonical();
+        // A plugin may have admitted the listeners by the previous address.
+        let has_hook = snapshot.load().plugins.current().is_some_and(|chain| chain.has(Hook::Listen));
+        Ok(Permitted {
+            handle,
+            offsets,
+            greeting: Greeting::Resumed { received, replace: has_moved || self.is_relayed },
+            unadmitted: tunnels.bundles.target(agent.bundle).filter(|_| has_moved && has_hook),
+        })
+    }
+}
+
+impl Permitted {
+    /// Moves the tunnel to `io`, unless another attempt has won. The receiver completes when `io` is closed.
+    pub(super) async fn attach(&mut self, mut io: BoxIo) -> Option<oneshot::Receiver<()>> {
+        self.greeting.send(&mut io).await.ok()?;
+        self.unadmitted.take().inspect(|target| target.set_leaving());
+        self.handle.resume(io, self.offsets).inspect_err(|error| debug!(%error, "failed to resume")).ok()
+    }
+
+    pub(super) fn disconnect(&self) {
+        self.handle.disconnect(self.offsets);
+    }
+}

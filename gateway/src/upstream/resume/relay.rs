@@ -1,0 +1,108 @@
+//! A resumed connection that reached another node than the tunnel's owner. It travels as one stream of their peer link.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use h2::Reason;
+use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
+use piko_tunnel::io::BoxIo;
+use piko_tunnel::limits::HANDSHAKE_TIMEOUT;
+use piko_tunnel::resume::ResumeError;
+use piko_tunnel::resume::handshake::{ResumeRequest, UNKNOWN_OWNER};
+use piko_tunnel::session::agent::Incoming;
+use piko_tunnel::stream::byte_stream::TunnelStream;
+use tokio::io::{AsyncWriteExt as _, copy, split};
+use tokio::time::{sleep, timeout};
+
+use super::owner::{ResumeAttempt, rejection};
+use crate::peer::query::{PREFIX, RESUME_PATH};
+use crate::route::{InFlight, Links};
+use crate::snapshot::Current;
+use crate::upstream::handshake::Rejection;
+use crate::upstream::tunnels::Tunnels;
+
+/// What the relaying node has established: `PRINCIPAL ADDRESS`. The token does not cross the link.
+const AGENT: HeaderName = HeaderName::from_static("x-piko-agent");
+
+pub(super) struct TunnelRelay {
+    stream: TunnelStream,
+    /// Keeps the link's lane open.
+    _link: InFlight,
+}
+
+impl TunnelRelay {
+    /// Passes the attempt to the owner, and returns its decision.
+    pub(super) async fn open(attempt: &ResumeAttempt, links: &Links) -> Result<TunnelRelay, Rejection> {
+        let Some(owner) = attempt.request.ticket.owner.parse().ok().filter(|id| links.is_member(id)) else {
+            return Err(Rejection::new(
+                StatusCode::GONE,
+                UNKNOWN_OWNER,
+                "the tunnel's node is not in this cluster",
+            ));
+        };
+        let open = async {
+            let (target, _) = links.by_id(&owner).filter(|(target, good)| *good && !target.is_full())?;
+            let link = InFlight::remote(target, Default::default(), None);
+            let (lane, _) = link.target().open().await;
+            let request = Request::post(format!("http://piko{PREFIX}{RESUME_PATH}"));
+            let mut request =
+                request.header(AGENT, format!("{} {}", attempt.principal, attempt.from)).body(()).ok()?;
+            request.headers_mut().extend(attempt.request.headers());
+            let opener = lane.transport.opener();
+            let (response, send) = opener.ready().await.ok()?.send_request(request, false).ok()?;
+            let (head, body) = response.await.ok()?.into_parts();
+            let stream = TunnelStream::new(send, opener.windows().receive(body), Bytes::new());
+            Some((head.status, TunnelRelay { stream, _link: link }))
+        };
+        match timeout(HANDSHAKE_TIMEOUT, open).await.ok().flatten() {
+            Some((StatusCode::OK, relay)) => Ok(relay),
+            Some((StatusCode::GONE, _)) => Err(rejection(ResumeError::Closed)),
+            Some((StatusCode::CONFLICT, _)) => Err(rejection(ResumeError::Offset)),
+            _ => Err(Rejection::new(
+                StatusCode::BAD_GATEWAY,
+                "node_unreachable",
+                "the tunnel's node does not respond",
+            )),
+        }
+    }
+
+    /// Copies both ways until the owner has closed the stream, which it also does for a silent agent.
+    pub(super) async fn run(mut self, agent: BoxIo) {
+        let ((mut from_agent, mut to_agent), (mut from_owner, mut to_owner)) =
+            (split(agent), split(&mut self.stream));
+        let inbound = async {
+            let _ = copy(&mut from_agent, &mut to_owner).await;
+            // Unlike a reset, this delivers what is queued.
+            let _ = to_owner.shutdown().await;
+            sleep(HANDSHAKE_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = inbound => {}
+            _ = copy(&mut from_owner, &mut to_agent) => {}
+        }
+    }
+}
+
+/// The owner's end of a relay.
+pub(crate) async fn serve_relayed(incoming: Incoming, tunnels: Arc<Tunnels>, snapshot: Current) {
+    let Incoming { request, mut respond } = incoming;
+    let Some(attempt) = read(request.headers()) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
+    let (decision, mut response) = (attempt.check(&tunnels, &snapshot), Response::new(()));
+    if let Err(error) = &decision {
+        *response.status_mut() = rejection(*error).status;
+    }
+    if let (Ok(send), Ok(mut permitted)) = (respond.send_response(response, decision.is_err()), decision) {
+        permitted.attach(Box::new(TunnelStream::new(send, request.into_body(), Bytes::new()))).await;
+    }
+}
+
+fn read(headers: &HeaderMap) -> Option<ResumeAttempt> {
+    let (principal, from) = headers.get(AGENT)?.to_str().ok()?.split_once(' ')?;
+    let request = ResumeRequest::read(headers)?;
+    Some(ResumeAttempt {
+        request,
+        principal: principal.to_owned(),
+        from: from.parse().ok()?,
+        is_relayed: true,
+    })
+}

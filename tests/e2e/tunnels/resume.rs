@@ -1,0 +1,160 @@
+//! Tunnels whose connection breaks.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::TryStreamExt as _;
+use piko_test_support::client::{get, send};
+use piko_test_support::eventually;
+use piko_test_support::line::Line;
+use piko_test_support::program::{Node, Program, agent, cluster};
+use piko_test_support::service::{Service, pattern};
+use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
+
+use super::lines::{APP, QUICK, SUSPENDED, echoes, gauge, session};
+use crate::piko;
+
+/// Two nodes, and an agent that has connected to the first.
+struct Site {
+    line: Arc<Line>,
+    nodes: Vec<Node>,
+    /// Where the agent's next connection goes.
+    balancer: watch::Sender<SocketAddr>,
+    addr: SocketAddr,
+    service: Service,
+}
+
+impl Site {
+    async fn start(node_flags: &[&str], agent_flags: &[&str]) -> (Site, Program) {
+        let (line, nodes) = (Line::new(400_000), cluster(piko(), 2, node_flags).await);
+        let balancer = watch::Sender::new(nodes[0].upstream);
+        let addr = line.to_current(balancer.subscribe()).await;
+        let site = Site { line, nodes, balancer, addr, service: Service::start("one").await };
+        let agent = site.agent(agent_flags);
+        site.nodes[1].routes("app", 200).await;
+        (site, agent)
+    }
+
+    fn agent(&self, flags: &[&str]) -> Program {
+        agent(
+            piko(),
+            self.addr,
+            &format!("app/{}", self.service.addr),
+            &[flags, &["--connect.tunnels=1"]].concat(),
+        )
+    }
+
+    fn cut_to(&self, node: usize) {
+        self.balancer.send_replace(self.nodes[node].upstream);
+        self.line.cut();
+    }
+
+    async fn has_served(&self, count: usize) {
+        eventually("the requests arrive", || async { (self.service.served() >= count).then_some(()) }).await;
+    }
+}
+
+async fn streams_outlive_cuts(flags: &[&str]) {
+    let (site, _agent) = Site::start(&[], flags).await;
+    let mut session = session(&site.nodes[0]).await;
+    let body = pattern(2_000_000).try_collect::<Vec<_>>().await.unwrap().concat();
+    let served = site.service.served();
+    let cuts = async {
+        site.has_served(served + 2).await;
+        eventually("a transfer moves to a lane", || async {
+            (site.nodes[0].metric("piko_upstream_lanes").await >= 1.0).then_some(())
+        })
+        .await;
+        for node in [1, 0, 1] {
+            site.cut_to(node);
+            assert!(echoes(&mut session).await);
+        }
+    };
+    let (download, upload, ()) = tokio::join!(
+        get(site.nodes[1].proxy, "/bytes/2000000", &APP),
+        send(site.nodes[0].proxy, "POST", "/upload", &APP, body.clone().into()),
+        cuts
+    );
+    assert!(download.unwrap().body == body);
+    assert!(upload.unwrap().text().contains(&format!("{:x}", Sha256::digest(&body))));
+    assert_eq!(site.service.served(), served + 2, "no request ran twice");
+    // The relayed tunnel only finishes its streams.
+    drop(session);
+    gauge(&site.nodes[0], "piko_upstream_tunnels", 0.0).await;
+    site.nodes[0].routes("app", 200).await;
+}
+
+#[tokio::test]
+async fn streams_outlive_cuts_through_either_node() {
+    streams_outlive_cuts(&[]).await;
+}
+
+#[tokio::test]
+async fn streams_outlive_cuts_over_websocket() {
+    streams_outlive_cuts(&["--connect.transport=websocket"]).await;
+}
+
+#[tokio::test]
+async fn a_session_outlives_a_connection_that_goes_silent() {
+    let (site, _agent) = Site::start(&[], &QUICK).await;
+    let mut session = session(&site.nodes[1]).await;
+    site.line.interrupt_open();
+    assert!(echoes(&mut session).await);
+}
+
+#[tokio::test]
+async fn either_end_turns_resumption_off() {
+    const OFF: &[&str] = &["--tunnel.resume=false"];
+    for (node_flags, agent_flags) in [(OFF, &[][..]), (&[][..], OFF)] {
+        let (site, _agent) = Site::start(node_flags, agent_flags).await;
+        let mut session = session(&site.nodes[0]).await;
+        site.cut_to(0);
+        assert!(!echoes(&mut session).await);
+        site.nodes[0].routes("app", 200).await;
+    }
+}
+
+#[tokio::test]
+async fn a_killed_agents_download_fails() {
+    let (site, mut agent) = Site::start(&QUICK, &[]).await;
+    let served = site.service.served();
+    let kill = async {
+        site.has_served(served + 1).await;
+        agent.kill();
+    };
+    let (download, ()) = tokio::join!(get(site.nodes[0].proxy, "/bytes/100000000", &APP), kill);
+    assert!(!download.is_ok_and(|response| response.status == 200));
+    gauge(&site.nodes[0], "piko_upstream_tunnels", 0.0).await;
+}
+
+#[tokio::test]
+async fn an_agent_gives_up_the_tunnel_of_a_killed_node() {
+    let (mut site, agent) = Site::start(&[], &QUICK).await;
+    let _session = session(&site.nodes[0]).await;
+    site.balancer.send_replace(site.nodes[1].upstream);
+    site.nodes[0].program.kill();
+    site.nodes[1].routes("app", 200).await;
+    eventually("the agent gives up", || async { agent.log().contains("cannot be resumed").then_some(()) })
+        .await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_restart_ends_a_silent_tunnel_and_a_replica_does_not() {
+    let (site, mut first) = Site::start(&[QUICK[0], QUICK[1], "--tunnel.session-timeout=1h"], &[]).await;
+    let mut session = session(&site.nodes[0]).await;
+    site.balancer.send_replace(site.nodes[1].upstream);
+    let _replica = site.agent(&[]);
+    gauge(&site.nodes[1], "piko_upstream_tunnels", 1.0).await;
+    first.signal("STOP");
+    gauge(&site.nodes[0], SUSPENDED, 1.0).await;
+    site.nodes[0].routes("app", 200).await;
+    first.signal("CONT");
+    assert!(echoes(&mut session).await);
+
+    site.line.interrupt_open();
+    first.kill();
+    let _second = site.agent(&[]);
+    assert!(!echoes(&mut session).await);
+}
