@@ -144,6 +144,9 @@ pub(super) fn run(Args { name, lang, example }: &Args) -> anyhow::Result<ExitCod
     for (path, contents) in sdk {
         write(&dir.join("sdk").join(path), contents)?;
     }
+    if dir.join("sdk").is_dir() {
+        write(&dir.join("sdk/LICENSE"), include_bytes!("../../../LICENSE"))?;
+    }
     writeln!(std::io::stdout(), "created {name}/; see {name}/README.md for how to build and test it")?;
     Ok(ExitCode::SUCCESS)
 }
