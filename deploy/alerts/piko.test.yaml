@@ -20,6 +20,7 @@ tests:
       - {series: 'piko_plugin_failures_total{job="piko",instance="a",plugin="keys",cause="deadline"}', values: '0+1x120'}
       - {series: 'piko_gossip_dropped_total{job="piko",instance="a",reason="replayed"}', values: '0+5x120'}
       - {series: 'piko_agent_connected{job="agents",instance="x"}', values: '1x120'}
+      - {series: 'piko_agent_discovery_up{job="agents",instance="x",source="docker"}', values: '1x120'}
       - {series: 'piko_tls_certificate_expiry_timestamp_seconds{job="piko",instance="a",port="proxy"}', values: '5000000x120'}
       - {series: 'piko_tls_certificate_expiry_timestamp_seconds{job="piko",instance="a",port="peer"}', values: '0x120'}
       # A six-day certificate.
@@ -53,6 +54,7 @@ tests:
       - {<<: *silent, alertname: PikoPluginFailing}
       - {<<: *silent, alertname: PikoAgentsGone}
       - {<<: *silent, alertname: PikoAgentDisconnected}
+      - {<<: *silent, alertname: PikoDiscoveryDown}
 
   - name: nodes that are gone, or apart
     interval: 1m
@@ -223,6 +225,7 @@ tests:
     input_series:
       - {series: 'piko_upstream_tunnels{job="piko",instance="a"}', values: '10x20 2x20'}
       - {series: 'piko_agent_connected{job="agents",instance="x"}', values: '1x5 0x20'}
+      - {series: 'piko_agent_discovery_up{job="agents",instance="x",source="docker"}', values: '1x5 0x20'}
     alert_rule_test:
       - eval_time: 26m
         alertname: PikoAgentsGone
@@ -238,6 +241,13 @@ tests:
             exp_annotations:
               summary: Agent x has no tunnel
               runbook: docs/operate/alerts.md#pikoagentdisconnected
+      - eval_time: 15m
+        alertname: PikoDiscoveryDown
+        exp_alerts:
+          - exp_labels: {severity: page, job: agents, instance: x, source: docker}
+            exp_annotations:
+              summary: Agent x cannot read docker
+              runbook: docs/operate/alerts.md#pikodiscoverydown
 
   - name: policies that drift
     interval: 1m

@@ -193,3 +193,11 @@ groups:
         annotations:
           summary: "Agent {{ $labels.instance }} has no tunnel"
           runbook: docs/operate/alerts.md#pikoagentdisconnected
+
+      - alert: PikoDiscoveryDown
+        expr: piko_agent_discovery_up == 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "Agent {{ $labels.instance }} cannot read {{ $labels.source }}"
+          runbook: docs/operate/alerts.md#pikodiscoverydown
