@@ -4,13 +4,13 @@ import contextlib
 import http.client
 import http.server
 import os
-import socket
 import subprocess
 import tempfile
 import threading
-import time
 import unittest
 from pathlib import Path
+
+from testkit import free_port, spawn, wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
 AGENT, PIKO = os.environ["AGENT"], os.environ["PIKO"]
@@ -36,12 +36,6 @@ class Service(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def free_ports(count):
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [sock.getsockname()[1] for sock in sockets]
-
-
 def get(port, path, headers=None):
     """The body of a successful response, or None."""
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
@@ -57,7 +51,7 @@ class Case(unittest.TestCase):
     def setUp(self):
         self.dir = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.env = {"HOME": str(self.dir)}
-        self.log = self.enterContext((self.dir / "log").open("a"))
+        self.log = self.dir / "log"
 
     def execute(self, *command, code=0, **options):
         """Runs a command to its end, and returns its output and errors."""
@@ -68,10 +62,7 @@ class Case(unittest.TestCase):
 
     def spawn(self, *command, **options):
         options = {"env": self.env, "cwd": self.dir} | options
-        process = subprocess.Popen(list(map(str, command)), stdout=self.log, stderr=self.log, **options)
-        self.addCleanup(process.wait)
-        self.addCleanup(process.kill)
-        return process
+        return spawn(self.enterContext(contextlib.ExitStack()), self.log, *command, **options)
 
     def write(self, name, text):
         (self.dir / name).write_text(text)
@@ -90,14 +81,10 @@ class Case(unittest.TestCase):
 
     def node(self, *flags):
         """Starts a node, and returns its proxy and upstream ports."""
-        ports = dict(zip(["proxy", "upstream", "admin", "cluster.gossip", "cluster.peer"], free_ports(5), strict=True))
+        ports = {name: free_port() for name in ("proxy", "upstream", "admin", "cluster.gossip", "cluster.peer")}
         self.spawn(PIKO, "server", *(f"--{name}.bind-addr=127.0.0.1:{port}" for name, port in ports.items()), *flags)
         self.eventually(lambda: get(ports["admin"], "/ready") is not None)
         return ports["proxy"], ports["upstream"]
 
     def eventually(self, condition):
-        deadline = time.monotonic() + 60
-        while not condition():
-            if time.monotonic() > deadline:
-                self.fail(f"timed out:\n{(self.dir / 'log').read_text()[-4000:]}")
-            time.sleep(0.05)
+        wait_for("the condition", condition, error=lambda text: AssertionError(f"{text}\n{self.log.read_text()}"))

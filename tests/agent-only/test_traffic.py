@@ -1,6 +1,7 @@
 """Traffic through the agent-only build and a real node."""
 
-from support import AGENT, Case, free_ports, get
+from support import AGENT, Case, get
+from testkit import free_port
 
 
 class TrafficTest(Case):
@@ -16,14 +17,14 @@ class TrafficTest(Case):
         return agent
 
     def test_http_with_inspector_and_graceful_shutdown(self):
-        (inspector,) = free_ports(1)
+        inspector = free_port()
         agent = self.expose(f"--inspect.bind-addr=127.0.0.1:{inspector}")
         self.eventually(lambda: "/hello" in self.execute(AGENT, "requests", f"--url=http://127.0.0.1:{inspector}"))
         agent.terminate()
         self.assertEqual(agent.wait(60), 0)
 
     def test_tcp_through_agent_and_forward(self):
-        (local,) = free_ports(1)
+        local = free_port()
         self.spawn(AGENT, "agent", "tcp", "db", self.backend.server_port, self.connect)
         self.spawn(AGENT, "forward", "tcp", local, "db", f"--connect.url=http://localhost:{self.proxy}")
         path = "/" + "x" * 50_000

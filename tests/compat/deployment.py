@@ -8,35 +8,23 @@ import json
 import socket
 import subprocess
 import threading
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import snapshot
+import testkit
 from program import HERE, TIMEOUT, CheckError, Program
 
-T = TypeVar("T")
 LOOPBACK = "127.0.0.1"
 ANY_PORT = f"{LOOPBACK}:0"
 SECRET = "0123456789abcdef" * 2
 # Round-trip times appear after the first ping, and a loaded machine must not end a tunnel.
 TUNNEL = {"ping_interval": "500ms", "ping_timeout": "1m"}
-
-
-def wait_for(what: str, probe: Callable[[], T | None]) -> T:
-    """Poll until `probe` returns a true value."""
-    deadline = time.monotonic() + TIMEOUT
-    while time.monotonic() < deadline:
-        try:
-            if result := probe():
-                return result
-        except ConnectionError:
-            pass
-        time.sleep(0.05)
-    raise CheckError(f"timed out waiting for {what}")
+wait_for = partial(testkit.wait_for, timeout=TIMEOUT, ignore=(ConnectionError,), error=CheckError)
 
 
 def base64url(data: bytes) -> str:
@@ -170,18 +158,10 @@ def reserve_addr(stack: ExitStack, addr: tuple[str, int] = (LOOPBACK, 0)) -> str
 def _spawn(piko: Program, stack: ExitStack, name: str, command: list[str], config: dict[str, Any]) -> Process:
     file = piko.write(f"{name}.yaml", json.dumps({**config, "log": {"format": "json"}}))
     log = piko.scratch / f"{name}.log"
-    with log.open("wb") as output:
-        child = subprocess.Popen(
-            [piko.binary, *command, f"--config.path={file}"],
-            cwd=piko.scratch,
-            env=piko.environment(),
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-        )
-    stack.callback(child.wait)
-    stack.callback(child.kill)
-    return Process(child, log)
+    # A restarted node must not be found at the addresses in its previous log.
+    log.write_bytes(b"")
+    arguments = [piko.binary, *command, f"--config.path={file}"]
+    return Process(testkit.spawn(stack, log, *arguments, cwd=piko.scratch, env=piko.environment()), log)
 
 
 def node_config() -> dict[str, Any]:

@@ -10,8 +10,10 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
+from functools import partial
 from pathlib import Path
+
+from testkit import wait_for
 
 PIKO = os.environ["PIKO"]
 ROOT = Path(__file__).resolve().parents[2]
@@ -20,6 +22,7 @@ WORK = Path(tempfile.mkdtemp(prefix="piko-destinations-"))
 NODES = {"one node": 8000, "two nodes": 8100}
 HOSTS = "127.0.0.1 localhost\n::1 localhost\n10.1.0.5 db.corp.example\n10.1.0.6 wiki.corp.example\n"
 ENV = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+eventually = partial(wait_for, interval=0.1, timeout=30, ignore=(AssertionError, OSError))
 
 
 def sh(command, check=True, **options):
@@ -39,18 +42,6 @@ def start(name, command):
 
 def log(name):
     return (WORK / f"{name}.log").read_text()
-
-
-def eventually(what, check):
-    deadline, last = time.monotonic() + 30, None
-    while time.monotonic() < deadline:
-        try:
-            if result := check():
-                return result
-        except (AssertionError, OSError) as error:
-            last = error
-        time.sleep(0.1)
-    raise AssertionError(f"timed out until {what}: {last}")
 
 
 def admin(command):

@@ -12,13 +12,12 @@ import http.server
 import json
 import os
 import shutil
-import socket
-import subprocess
 import sys
 import tempfile
 import threading
-import time
 from pathlib import Path
+
+from testkit import free_port, spawn, wait_for
 
 # The password is "wonderland".
 USERS = "alice:$2y$04$abcdefghijklmnopqrstuujZkTwHUiJ9XdZPwKfcfDo7dMp5DjlTu\n"
@@ -58,12 +57,6 @@ class Echo(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def free_addresses(count):
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{sock.getsockname()[1]}" for sock in sockets]
-
-
 def request(proxy, endpoint, path="/", headers=None, form=None):
     headers = {"host": f"{endpoint}.example.com", **(headers or {})}
     if form:
@@ -78,15 +71,8 @@ def basic(password):
     return {"authorization": "Basic " + base64.b64encode(f"alice:{password}".encode()).decode()}
 
 
-def wait_for(proxy, endpoint, status):
-    deadline, last = time.monotonic() + 30, None
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
-            last = request(proxy, endpoint, headers=basic("wonderland"))
-            if last[0] == status:
-                return
-        time.sleep(0.05)
-    raise AssertionError(f"{endpoint} did not return {status}: {last}")
+def wait_for_status(proxy, endpoint, status):
+    wait_for(f"{status} from {endpoint}", lambda: request(proxy, endpoint, headers=basic("wonderland"))[0] == status)
 
 
 def check_sign_in(proxy, endpoint):
@@ -114,15 +100,12 @@ def check_sign_in(proxy, endpoint):
 
 def run(piko, oauth2_proxy, directory, stack):
     def start(name, *args):
-        log = stack.enter_context((directory / f"{name}.log").open("w"))
-        process = stack.enter_context(subprocess.Popen(args, stdout=log, stderr=log))
-        stack.callback(process.kill)
-        return process
+        return spawn(stack, directory / f"{name}.log", *args)
 
     service = stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Echo))
     threading.Thread(target=service.serve_forever, daemon=True).start()
     stack.callback(service.shutdown)
-    oauth2, proxy, upstream, admin, gossip, peer = free_addresses(6)
+    oauth2, proxy, upstream, admin, gossip, peer = (f"127.0.0.1:{free_port()}" for _ in range(6))
     (directory / "users").write_text(USERS)
     (directory / "server.yaml").write_text(CONFIG.replace("OAUTH2", oauth2))
     auth = start(
@@ -150,7 +133,7 @@ def run(piko, oauth2_proxy, directory, stack):
     start("agent", piko, "agent", f"--endpoints={','.join(listeners)}", f"--connect.url=http://{upstream}")
 
     for endpoint in ["direct", "tunneled"]:
-        wait_for(proxy, endpoint, 200)
+        wait_for_status(proxy, endpoint, 200)
         check_sign_in(proxy, endpoint)
         print(f"ok: sign-in, {endpoint}")
 
@@ -164,7 +147,7 @@ def run(piko, oauth2_proxy, directory, stack):
     for endpoint in ["direct", "tunneled"]:
         status, headers, _ = request(proxy, endpoint, headers=basic("wonderland"))
         assert (status, headers["x-piko-error"]) == (503, "auth_service_unavailable"), (endpoint, status)
-    wait_for(proxy, "open", 200)
+    wait_for_status(proxy, "open", 200)
     print("ok: oauth2-proxy is down")
 
 

@@ -4,10 +4,11 @@ import base64
 import json
 import os
 import pathlib
-import socket
 import subprocess
 import sys
 import time
+
+from testkit import free_port as free
 
 
 class Browser:
@@ -84,12 +85,6 @@ class Browser:
 
     def picture(self, path):
         path.write_bytes(base64.b64decode(self.ask("Page.captureScreenshot")["data"]))
-
-
-def free():
-    with socket.socket() as one:
-        one.bind(("127.0.0.1", 0))
-        return one.getsockname()[1]
 
 
 def eventually(what, check):

@@ -4,11 +4,10 @@ import contextlib
 import http.client
 import json
 import os
-import socket
-import subprocess
 import sys
-import time
 from pathlib import Path
+
+from testkit import free_port, spawn, wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
 PIKO = Path(os.environ.get("PIKO", ROOT / "bin/piko")).resolve()
@@ -18,28 +17,13 @@ def equal(actual, expected):
     assert actual == expected, f"expected {expected!r:.200}, got {actual!r:.200}"
 
 
-def eventually(what, check, timeout=120):
-    deadline = time.monotonic() + timeout
-    while time.monotonic() < deadline:
-        with contextlib.suppress(ConnectionError):
-            if check():
-                return
-        time.sleep(0.05)
-    raise AssertionError(f"timed out waiting for {what}")
-
-
-def free_ports(count):
-    with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
-
-
 class Node(contextlib.ExitStack):
     """A node that runs hello.wasm, and an agent that serves `app`."""
 
     def __init__(self, service, **keys):
         super().__init__()
         self.service = service
-        self.proxy, self.upstream, self.admin, self.forward = free_ports(4)
+        self.proxy, self.upstream, self.admin, self.forward = (free_port() for _ in range(4))
         plugin = {"name": "hello", "path": "hello.wasm", "timeout": "1s", **keys}
         # None selects the default.
         plugin = {key: value for key, value in plugin.items() if value is not None}
@@ -47,26 +31,24 @@ class Node(contextlib.ExitStack):
         config = {name: {"bind_addr": f"127.0.0.1:{getattr(self, name)}"} for name in ("proxy", "upstream", "admin")}
         config["cluster"] = {name: {"bind_addr": "127.0.0.1:0"} for name in ("gossip", "peer")}
         Path("server.yaml").write_text(json.dumps(config | {"plugins": [plugin]}))
-        self.log = self.enter_context(open("piko.log", "w"))
+        Path("piko.log").write_text("")
 
     @contextlib.contextmanager
     def running(self):
         with self:
             try:
                 node = self.server = self.start("server", "--config.path=server.yaml")
-                eventually("the node", lambda: node.poll() or self.send("/ready", port=self.admin)[0] == 200, 600)
+                wait_for("the node", lambda: node.poll() or self.send("/ready", port=self.admin)[0] == 200, timeout=600)
                 equal(node.poll(), None)
                 self.agent("http", "app")
-                eventually("the agent", lambda: self.send("/")[0] == 200)
+                wait_for("the agent", lambda: self.send("/")[0] == 200)
                 yield self
             except BaseException:
                 print(Path("piko.log").read_text()[-4000:], file=sys.stderr)
                 raise
 
     def start(self, *args):
-        process = self.enter_context(subprocess.Popen([PIKO, *args], stdout=self.log, stderr=self.log))
-        self.callback(process.kill)
-        return process
+        return spawn(self, "piko.log", PIKO, *args)
 
     def agent(self, protocol, endpoint):
         self.start("agent", protocol, endpoint, str(self.service), f"--connect.url=http://127.0.0.1:{self.upstream}")
@@ -83,4 +65,4 @@ class Node(contextlib.ExitStack):
         return json.loads(body)
 
     def logs(self, text):
-        eventually(f"{text!r} in the log", lambda: text in Path("piko.log").read_text())
+        wait_for(f"{text!r} in the log", lambda: text in Path("piko.log").read_text())

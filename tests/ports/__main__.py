@@ -5,33 +5,16 @@ import contextlib
 import json
 import pathlib
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.request
 
 from programs import PROGRAMS
+from testkit import free_port, spawn, wait_for
 
 #: The address of each node's public ports. The agent connects to the first node only.
 NODES = {"one node": "127.0.41.1", "two nodes": "127.0.41.2"}
-given_ports = set()
-
-
-def free_port():
-    """A number that is free for both TCP and UDP, on every address that it is used on."""
-    while True:
-        with contextlib.ExitStack() as sockets, contextlib.suppress(OSError):
-            port = 0
-            for host in ("127.0.0.1", *NODES.values()):
-                for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
-                    bound = sockets.enter_context(socket.socket(type=kind))
-                    bound.bind((host, port))
-                    port = bound.getsockname()[1]
-            if port not in given_ports:
-                given_ports.add(port)
-                return port
 
 
 class Processes(contextlib.ExitStack):
@@ -41,21 +24,14 @@ class Processes(contextlib.ExitStack):
         self.running = {}
 
     def start(self, name, command):
-        with open(self.work / f"{name}.log", "w") as log:
-            child = subprocess.Popen(
-                [str(part) for part in command], stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.work
-            )
-        self.running[name] = child
+        child = self.running[name] = spawn(self, self.work / f"{name}.log", *command, cwd=self.work)
         self.callback(self.stop, child)
 
     @staticmethod
     def stop(child):
         child.terminate()
-        try:
+        with contextlib.suppress(subprocess.TimeoutExpired):
             child.wait(2)
-        except subprocess.TimeoutExpired:
-            child.kill()
-            child.wait()
 
     def start_piko(self, name, command, config):
         file = self.work / f"{name}.yaml"
@@ -63,16 +39,13 @@ class Processes(contextlib.ExitStack):
         self.start(name, [*command, f"--config.path={file}"])
 
     def wait_for(self, what, check):
-        deadline = time.monotonic() + 30
-        while time.monotonic() < deadline:
+        def probe():
             for name, child in self.running.items():
                 if child.poll() is not None:
                     sys.exit(f"{name} exited with {child.returncode}; see {self.work / name}.log")
-            with contextlib.suppress(OSError):
-                if check():
-                    return
-            time.sleep(0.05)
-        sys.exit(f"timed out until {what}; logs are in {self.work}")
+            return check()
+
+        wait_for(f"{what} (logs are in {self.work})", probe, error=SystemExit)
 
 
 def is_listening(port):

@@ -8,7 +8,6 @@ listener, `DIRECT_HOST` the name that clients use without a tunnel, and `cannot(
 
 import contextlib
 import importlib
-import itertools
 import json
 import os
 import pathlib
@@ -25,6 +24,7 @@ import traceback
 import common
 from common import until
 from support import public_server
+from testkit import free_port
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -45,17 +45,6 @@ WAYS = [way for way in common.WAYS if way not in BALANCERS or shutil.which(way.l
 DOMAIN = "piko.test"
 PIKO = os.environ.get("PIKO") or next(
     (str(p) for p in (ROOT / "bin/piko", ROOT / "target/release/piko", ROOT / "target/debug/piko") if p.exists()), "")
-
-
-PORTS = itertools.count(os.getpid() * 97)
-
-
-def free_port():
-    """Below the ephemeral range and not repeated, so that nothing takes the port before its server binds it."""
-    while True:
-        with socket.socket() as s, contextlib.suppress(OSError):
-            s.bind(("127.0.0.1", 10_000 + next(PORTS) % 2000))
-            return s.getsockname()[1]
 
 
 def listens(port, at="127.0.0.1"):
@@ -279,7 +268,7 @@ def about(module):
 def build():
     """Which program this is, in words."""
     kind = "development" if "debug" in pathlib.Path(PIKO).parts else "release"
-    return f"a {kind} build of {common.sh(['git', '-C', str(ROOT), 'rev-parse', '--short', 'HEAD'], ok=False)}"
+    return f"a {kind} build"
 
 
 def excerpts(one, other):
@@ -313,7 +302,7 @@ def report(all_results, not_here):
         tested = WAYS[1:] + init_ways(module)
         for way in tested:
             same = sum(values[way] == values["direct"] for values in results.values())
-            cells.append(f"{same} of {len(results)}")
+            cells.append(f"{same}/{len(results)}")
         page.append(f"| [{module.__name__}](../tests/programs/{module.__name__}.py): {about(module)} | " + " | ".join(cells) + " |" * (1 + len(columns) - len(cells)))
         for name, values in results.items():
             if values["direct"].startswith("FAILED"):
@@ -383,6 +372,7 @@ def main():
     work.chmod(0o755)
     ports = {module.__name__: free_port() for module in modules}
     processes = Processes(work)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     all_results = []
     try:
         proxies = cluster(processes, work, modules, ports)

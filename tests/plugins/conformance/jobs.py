@@ -8,7 +8,8 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import PIKO, ROOT, equal, eventually
+from harness import PIKO, ROOT, equal
+from testkit import wait_for
 
 from .client import ABORTED, start
 from .components import LANGUAGES, RELEASE, component, probe, sdk_files
@@ -175,7 +176,7 @@ def stalled_uploads(lang):
             for _ in range(50):
                 connection = held.enter_context(client.connect())
                 connection.request("POST", "/", b"{", {"x-piko-endpoint": "app", "content-length": "60000"})
-            eventually("the uploads", lambda calls=calls: client.metric("calls_total") >= calls)
+            wait_for("the uploads", lambda calls=calls: client.metric("calls_total") >= calls)
         client.check_ordinary_requests()
 
 

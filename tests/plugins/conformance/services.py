@@ -9,7 +9,7 @@ import subprocess
 import threading
 from pathlib import Path
 
-from harness import eventually, free_ports
+from testkit import free_port, wait_for
 
 # 100 kB of server-sent events. Chunks end inside the multibyte characters, which have no case.
 EVENT = f"data: {'some text ' * 46}{'€' * 10}..\n\n".encode()
@@ -63,7 +63,7 @@ def nginx():
     """Serve BLOCK with gzip and ranges, and yield the port."""
     program = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
     assert program, "missing program: install nginx"
-    (port,) = free_ports(1)
+    port = free_port()
     Path("index.html").write_bytes(BLOCK)
     paths = "".join(f"{name}_temp_path {name};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     Path("nginx.conf").write_text(f"""
@@ -71,7 +71,7 @@ def nginx():
         http {{ access_log off; {paths} gzip on; gzip_proxied any; server {{ listen 127.0.0.1:{port}; root .; }} }}""")
     with subprocess.Popen([program, "-p", Path.cwd(), "-c", "nginx.conf", "-e", "stderr"]) as process:
         try:
-            eventually("NGINX", lambda: socket.create_connection(("127.0.0.1", port)).close() or True)
+            wait_for("NGINX", lambda: socket.create_connection(("127.0.0.1", port)).close() or True)
             yield port
         finally:
             process.kill()
