@@ -1,5 +1,6 @@
 """A Docker engine and a Piko node in the sandbox of tests/kubernetes, with images made of this machine's programs."""
 
+import contextlib
 import re
 import shlex
 import shutil
@@ -8,10 +9,10 @@ import time
 import sandbox
 from support import ROOT, Daemons, Program, check, request, run, wait_for
 
-PROGRAMS = "dockerd docker docker-compose containerd runc iptables ip nginx busybox".split()
+PROGRAMS = "dockerd docker docker-compose podman containerd runc iptables ip nginx busybox".split()
 # The node's address, which containers reach through their gateway.
 NODE_IP = "10.77.0.1"
-ENDPOINTS = "shop,file,File,web,slow,typo,host,guarded,named,second,tcp,sidecar,kept,new,*.churn"
+ENDPOINTS = "shop,file,File,web,slow,typo,host,guarded,named,second,tcp,sidecar,foreign,kept,new,*.churn"
 GUIDE = ROOT / "docs/guides/compose.md"
 NGINX = """
     user root;
@@ -24,6 +25,18 @@ NGINX = """
             location / { return 200 $hostname; }
         }
     }
+"""
+# Podman keeps all its state in the sandbox, and its containers inherit the caller's limits.
+PODMAN = """
+    [containers]
+    default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
+    [network]
+    network_config_dir = "/run/podman-networks"
+    [engine]
+    cgroup_manager = "cgroupfs"
+    events_logger = "file"
+    lock_type = "file"
+    runtime = "runc"
 """
 
 
@@ -44,11 +57,12 @@ class Host:
         self.import_images(program)
         self.start_node(program)
 
-    def start_engine(self):
+    def start_engine(self, live_restore=False):
         config = {
             "hosts": [f"unix://{self.socket}"],
             "containerd": "/run/containerd/containerd.sock",
             "deprecated-key-path": f"{self.dir}/key.json",
+            "live-restore": live_restore,
         }
         command = ["dockerd", f"--config-file={self.daemons.write('daemon.json', config)}"]
         self.daemons.start("dockerd", *sandbox.without_memory_cgroup(*command))
@@ -58,6 +72,20 @@ class Host:
         engine = self.daemons.running.pop("dockerd")
         engine.terminate()
         engine.wait()
+
+    @contextlib.contextmanager
+    def podman(self):
+        """Makes Podman the engine, and yields its own client."""
+        self.docker("save", f"--output={self.dir}/nginx.tar", "nginx:stable")
+        config = f"CONTAINERS_CONF={self.daemons.write('containers.conf', PODMAN)}"
+        command = sandbox.without_memory_cgroup("env", config, "STORAGE_DRIVER=vfs", "podman")
+        previous, self.socket = self.socket, self.dir / "podman.sock"
+        self.daemons.start("podman", *command, "system", "service", "--time=0", f"unix://{self.socket}")
+        wait_for("Podman", lambda: self.daemons.ensure_running() or self.docker("ps"))
+        self.docker("load", f"--input={self.dir}/nginx.tar")
+        yield lambda *arguments: run(*command, f"--url=unix://{self.socket}", *arguments)
+        self.daemons.running.pop("podman").terminate()
+        self.socket = previous
 
     def docker(self, *arguments, **options):
         return run("docker", f"--host=unix://{self.socket}", *arguments, **options).strip()
@@ -82,6 +110,10 @@ class Host:
             self.daemons.write(nginx / "etc" / path, text)
         command = 'CMD ["/bin/nginx", "-e", "stderr", "-g", "daemon off;"]'
         self.import_image(nginx, "nginx:stable", command, "EXPOSE 80")
+        # As in the official image. `import` cannot set it.
+        container = self.docker("create", "--stop-signal=SIGQUIT", "nginx:stable")
+        self.docker("commit", container, "nginx:stable")
+        self.docker("rm", container)
 
     def import_image(self, rootfs, name, *changes):
         flags = shlex.join(f"--change={change}" for change in changes)
@@ -105,12 +137,12 @@ class Host:
         flags += tuple(f"--label=piko.{key}={value}" for key, value in labels.items())
         self.docker("run", "--detach", f"--name={name}", f"--hostname={name}", *flags, "nginx:stable", *command)
 
-    def response(self, endpoint, **headers):
+    def response(self, endpoint, method="GET", **headers):
         host = endpoint if endpoint.endswith(".org") else f"{endpoint}.tunnel.example.com"
-        return request(f"{NODE_IP}:8000", "GET", "/", {"host": host} | headers)
+        return request(f"{NODE_IP}:8000", method, "/", {"host": host} | headers)
 
-    def get(self, endpoint):
-        response = self.response(endpoint)
+    def get(self, endpoint, method="GET"):
+        response = self.response(endpoint, method)
         check(response.status == 200, f"{endpoint}: {response.status} {response.body}")
         return response.body.decode()
 
@@ -125,6 +157,9 @@ class Host:
 
     def is_absent(self, endpoint):
         return self.response(endpoint).headers["x-piko-error"] in ("no_upstream", "endpoint_unknown")
+
+    def is_closed(self, endpoint):
+        return self.response(endpoint).headers["x-piko-error"] == "no_backend"
 
     def time_to_serve(self, endpoint):
         began = time.monotonic()
