@@ -12,8 +12,10 @@ from pathlib import Path
 import backend
 import cluster
 import discovery
+import isolation
 import lifecycle
 import outages
+import pods
 import public
 import sandbox
 from installation import Installation
@@ -21,9 +23,8 @@ from support import ROOT, CheckError, run
 
 SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
-    for scenario in (
-        lifecycle.SCENARIOS + public.SCENARIOS + outages.SCENARIOS + discovery.SCENARIOS + discovery.EXCLUSIVE
-    )
+    for module in (lifecycle, public, outages, isolation, pods, discovery)
+    for scenario in module.SCENARIOS + getattr(module, "EXCLUSIVE", [])
 }
 
 

@@ -50,7 +50,7 @@ class Controller:
     def start(self, *namespaces):
         """Starts agents for these namespaces, or for all."""
         endpoints = ",".join(f"*.{namespace.name}" for namespace in namespaces or [self.piko])
-        grants = [f"--endpoints={endpoints}", "--hosts=*.example.org", "--ports=auto,15000-15099"]
+        grants = [f"--endpoints=app,{endpoints}", "--hosts=*.example.org", "--ports=auto,15000-15099"]
         token = self.piko.token("agents.key", *grants)
         self.piko.kubectl("create", "secret", "generic", "piko-agent-token", f"--from-literal=token={token}")
         names = [namespace.name for namespace in namespaces]
@@ -101,22 +101,23 @@ class Controller:
         for name in names:
             namespace.add_service(name, 80, backend.start_named(name), "http")
 
-    def get(self, host, path="/"):
-        return request(f"{self.ip}:8000", "GET", path, {"host": host})
+    def get(self, host, path="/", headers=None):
+        return request(f"{self.ip}:8000", "GET", path, {"host": host} | (headers or {}))
 
-    def check(self, expected):
-        """`expected` maps HOST/PATH to a backend's name, to a status, or to None if the host is not published."""
+    def check(self, expected, headers=None):
+        """`expected` maps HOST/PATH to a backend's name, a status, None for an unknown host, or a tuple of those."""
         for url, wanted in expected.items():
             host, slash, path = url.partition("/")
-            response = self.get(host, slash + path)
+            response = self.get(host, slash + path, headers)
             is_absent = response.headers["x-piko-error"] in ("no_upstream", "endpoint_unknown", "missing_endpoint")
             found = response.body.decode() if response.status == 200 else None if is_absent else response.status
-            check(found == wanted, f"{url}: expected {wanted}, got {response.status} {response.body}")
+            allowed = wanted if isinstance(wanted, tuple) else (wanted,)
+            check(found in allowed, f"{url}: expected {wanted}, got {response.status} {response.body}")
         return True
 
-    def expect(self, expected):
+    def expect(self, expected, headers=None):
         """Waits until the requests succeed several times in a row, and so through both agents."""
-        wait_for("the routes", lambda: all(self.check(expected) for _ in range(4)))
+        wait_for("the routes", lambda: all(self.check(expected, headers) for _ in range(4)))
 
     def status(self, namespace, resource):
         api = "apis/networking.k8s.io/v1" if resource.startswith("ingresses") else "api/v1"
@@ -129,13 +130,17 @@ class Controller:
 
         wait_for(f"the status of {resource}", has_status)
 
-    def wait_for_event(self, namespace, name, text):
+    def wait_for_event(self, namespace, name, text, reason="NotPublished"):
         def has_event():
-            events = namespace.get(f"events?fieldSelector=involvedObject.name={name},reason=NotPublished")["items"]
+            events = namespace.get(f"events?fieldSelector=involvedObject.name={name},reason={reason}")["items"]
             messages = [event["message"] for event in events]
             return check(any(text in message for message in messages), f"it has {messages}") or True
 
         wait_for(f"an event of {name} with {text!r}", has_event)
+
+    def restart_agents(self):
+        self.piko.kubectl("delete", "pods", f"--selector={AGENTS}")
+        self.piko.kubectl("rollout", "status", "deployment/tunnel-piko-agent")
 
     def agent_addresses(self):
         return [f"{pod['status'].get('podIP')}:5000" for pod in self.piko.pods(AGENTS).values()]

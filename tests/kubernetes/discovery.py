@@ -9,7 +9,7 @@ from backend import ECHO_PORT, HTTP_PORT
 from clients import steady, tcp_echo, udp_echo
 from controller import GUIDE, Controller, ingress, load_balancer
 from namespace import Namespace
-from support import CheckError, check, wait_for
+from support import CheckError, check, request, wait_for
 
 
 def services_guide(piko):
@@ -70,7 +70,7 @@ def ingress_rules(piko):
         "paths.example.org/v1-deep": "b", "paths.example.org/V1": 404, "paths.example.org/gone": 503,
         "paths.example.org/headless": 503, "x.w.example.org/": "a", "y.x.w.example.org/": 404,
         "app.w.example.org/x": "b", "app.w.example.org/y": "c", f"hostless.{piko.name}.tunnel.example.com/": "c",
-        "guarded.example.org/": 403, "typo.example.org/": None, "longest.example.org/": longest,
+        "guarded.example.org/": 403, "typo.example.org/": 503, "longest.example.org/": longest,
     })  # fmt: skip
     nodes.wait_for_status(piko, "ingresses/wildcard", [{"ip": "192.0.2.7"}])
     for name, text in [("typo", "piko/alow_ips"), ("forbidden", "example.net"), ("paths", "Service gone")]:
@@ -163,6 +163,8 @@ def api_server_restart(piko):
     piko.apply(nodes.ingress("before", "before.example.org", {"/": "web"}))
     served = {"before.example.org/": "web"}
     nodes.expect(served)
+    cluster_ip = piko.get("services/web")["spec"]["clusterIP"]
+    wait_for("kube-proxy, which the agents fall back to", lambda: request(f"{cluster_ip}:80", "GET", "/"))
     agents = nodes.agent_addresses()
     with steady({"Ingress": functools.partial(nodes.check, served)}, piko.report):
         with piko.cluster.api_server_stopped():
@@ -183,13 +185,15 @@ def discovery_times(piko):
         piko.post("ingresses", nodes.ingress(f"i{n}", f"i{n}.example.org", {"/": "web"}), "apis/networking.k8s.io/v1")
         wait_for("the Ingress", lambda n=n: nodes.get(f"i{n}.example.org").status == 200, 0.01)
         times.append(time.monotonic() - began)
-    # The first also waits for kube-proxy to learn of the backend.
+    # The first may also wait for the backend.
     piko.report(f"a new Ingress serves: median {sorted(times[1:])[5]:.2f} s, maximum {max(times[1:]):.2f} s")
 
     piko.kubectl("scale", "deployment/tunnel-piko-agent", "--replicas=0")
     wait_for("the agents to stop", lambda: not nodes.agent_addresses())
     for n in range(1000):
         piko.post("services", load_balancer(f"s{n:03}", nodes.class_name, [(80, "TCP")], hosts=f"s{n}.example.org"))
+        endpoints = piko.endpoint_slice(f"s{n:03}", [{"name": "tcp", "port": HTTP_PORT}])
+        piko.post("endpointslices", endpoints, "apis/discovery.k8s.io/v1")
     with piko.timed("1,000 Services, from scaling the agents up to the last status"):
         with piko.timed("1,000 Services, from scaling the agents up to all hosts at the node"):
             piko.kubectl("scale", "deployment/tunnel-piko-agent", "--replicas=2")
@@ -197,6 +201,9 @@ def discovery_times(piko):
         wait_for("the last status", lambda: nodes.status(piko, "services/s999"), 0.1)
     has_status = lambda service: service["spec"]["type"] != "LoadBalancer" or service["status"]["loadBalancer"]  # noqa: E731
     wait_for("every status", lambda: all(map(has_status, piko.get("services")["items"])))
+    piko.kubectl("patch", "endpointslice", "s999", "--type=merge", '-p={"endpoints": []}')
+    with piko.timed("1,000 Services, until a removed pod gets no requests"):
+        nodes.expect({"s999.example.org/": 503})
 
 
 SCENARIOS = [services_guide, ingress_rules, namespace_conflicts, load_balancer_ports]

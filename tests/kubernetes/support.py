@@ -4,8 +4,9 @@ import http.client
 import json
 import subprocess
 import sys
-import time
 from pathlib import Path
+
+import testkit
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "compat"))
 
@@ -37,15 +38,7 @@ def run(*command, **options):
 
 def wait_for(what, probe, interval=0.5):
     """Polls until `probe` returns a true value. Its errors count as false."""
-    deadline, last = time.monotonic() + TIMEOUT, ""
-    while time.monotonic() < deadline:
-        try:
-            if result := probe():
-                return result
-        except (CheckError, *NETWORK_ERRORS) as error:
-            last = f": {error}"
-        time.sleep(interval)
-    raise CheckError(f"timed out waiting for {what}{last}")
+    return testkit.wait_for(what, probe, interval, TIMEOUT, ignore=(CheckError, *NETWORK_ERRORS), error=CheckError)
 
 
 class Daemons:
