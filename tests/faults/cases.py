@@ -7,6 +7,8 @@ from load import Connection, Load, frame, websocket
 
 #: Name, what is wanted, the function, in the order of the report.
 CASES = []
+#: The time limit of each case that mostly waits. These run at the same time, each in a process and namespace of its own.
+CONCURRENT = {}
 MIXED = ("GET", "POST")
 
 
@@ -15,9 +17,11 @@ def tally(counts):
     return ", ".join(f"{count:,} × {kind}" for kind, count in counts.items())
 
 
-def case(what, wanted):
+def case(what, wanted, concurrent_limit=None):
     def add(function):
         CASES.append((function.__name__, what, wanted, function))
+        if concurrent_limit:
+            CONCURRENT[function.__name__] = concurrent_limit
         return function
     return add
 

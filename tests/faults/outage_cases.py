@@ -35,6 +35,8 @@ CRITERION = "Every ssh session, open psql transaction and WebSocket continues"
 class Program:
     """A client that reads commands from standard input."""
 
+    sent = 0
+
     async def start(self, cleanup, *command):
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         self.process = await asyncio.create_subprocess_exec(*command, **pipes)
@@ -57,13 +59,14 @@ class Ssh(Program):
     async def open(self, cleanup, host):
         options = openssh.options(types.SimpleNamespace(port=PORTS["tcp-ssh"]))
         await self.start(cleanup, "ssh", "-F", "none", *options, host, "sh")
-        await self.expect("state=before; echo $state", "before")
+        await self.expect("n=0; echo $n", "0")
 
     async def send(self):
-        await self.expect("state=$state,during; echo $state", "before,during")
+        self.sent += 1
+        await self.expect("echo $((n += 1))", str(self.sent))
 
     async def finish(self):
-        await self.expect("echo $state; exit 7", "before,during")
+        await self.expect("echo $n; exit 7", str(self.sent))
         assert await self.process.wait() == 7
 
 
@@ -73,13 +76,14 @@ class Psql(Program):
     async def open(self, cleanup, host):
         url = f"postgresql://me@{host}:{PORTS['tcp-psql']}/postgres"
         await self.start(cleanup, "psql", "-XqAt", "-v", "ON_ERROR_STOP=1", url)
-        await self.expect("begin; create temporary table t (n int); insert into t values (1) returning n;", "1")
+        await self.expect("begin; create temporary table t (n int); insert into t values (0) returning n;", "0")
 
     async def send(self):
-        await self.expect("insert into t values (2) returning n;", "2")
+        self.sent += 1
+        await self.expect(f"insert into t values ({self.sent}) returning n;", str(self.sent))
 
     async def finish(self):
-        await self.expect("commit; select sum(n) from t;", "3")
+        await self.expect("commit; select count(*) from t;", str(self.sent + 1))
 
 
 class WebSocket:
@@ -124,42 +128,54 @@ async def start_services(cleanup, link):
     await lab.until("PostgreSQL is ready", ready)
 
 
-def start_nginx():
-    """Runs the configuration that the load balancer guide recommends, with only addresses and paths changed."""
-    text = (lab.ROOT / "docs/demo/config/nginx.conf").read_text()
-    text = re.sub(r"piko-(\d):800(\d)", lambda found: f"127.0.0.1:{lab.port(*map(int, found.groups()))}", text)
-    text = text.replace("listen 8000", f"listen {lab.CLIENTS}").replace("listen 8001", f"listen {lab.AGENTS}")
+def documented_config(path, nodes):
+    """Returns a configuration that the load balancer guide recommends, with only its addresses changed."""
+
+    def servers(found):
+        line = re.sub(r"piko-1:800\d", "127.0.0.1:{port}", found[1]).replace("piko-1", "piko-{number}")
+        return "".join(line.format(number=number, port=lab.port(number, int(found[2]))) for number in nodes)
+
+    text = re.sub(r"(.*piko-1:800(\d).*\n)(.*piko-\d:.*\n)+", servers, (lab.ROOT / path).read_text())
+    return re.sub(r"\b800([01])\b", lambda found: str((lab.CLIENTS, lab.AGENTS)[int(found[1])]), text)
+
+
+def start_nginx(nodes):
+    text = documented_config("docs/demo/config/nginx.conf", nodes)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = " ".join(f"{kind}_temp_path {lab.scratch}/{kind};" for kind in kinds)
     config = lab.scratch / "nginx-guide.conf"
     config.write_text(text.replace("http {", f"http {{ access_log off; {paths}"))
-    lab.start("nginx", "nginx", "-c", config, "-g", f"daemon off; pid {config}.pid; error_log stderr info;")
+    # A single process, so that SIGKILL leaves no worker.
+    directives = f"daemon off; master_process off; pid {config}.pid; error_log stderr info;"
+    return lab.start("nginx", "nginx", "-c", config, "-g", directives)
 
 
-async def start_piko(link, nodes):
-    """Returns the port of HTTP clients."""
+async def start_piko(link, nodes, balanced, more_listeners=()):
+    """Returns the port of HTTP clients, and the agent."""
     config = json.loads(lab.CONFIG.read_text())
     config["proxy"]["endpoints"] |= {endpoint: {"port": port} for endpoint, port in PORTS.items()}
     lab.CONFIG.write_text(json.dumps(config))
-    if len(nodes) == 1:
+    if not balanced:
         clients, agents = lab.port(1, 0), lab.port(1, 1)
         await lab.cluster(1, f"--upstream.bind-addr={wan.LOCAL}:{agents}")
     else:
         clients, agents = lab.CLIENTS, lab.AGENTS
         await lab.cluster(len(nodes))
-        start_nginx()
     listeners = [{"endpoint_id": endpoint, "addr": port, "protocol": "tcp"} for endpoint, port in PORTS.items()]
-    listeners.append({"endpoint_id": "e", "addr": lab.SERVICE})
+    listeners += [{"endpoint_id": "e", "addr": lab.SERVICE}, *more_listeners]
     path = lab.scratch / "remote-agent.yaml"
     path.write_text(json.dumps({"connect": {"url": f"http://{wan.LOCAL}:{agents}"}, "listeners": listeners}))
     with link.remote():
-        lab.start("remote-agent", lab.PIKO, "agent", "start", f"--config.path={path}")
+        agent = lab.start("remote-agent", lab.PIKO, "agent", "start", f"--config.path={path}")
     await lab.serving([clients, *(lab.port(number, 0) for number in nodes)])
+    return clients, agent
+
+
+async def start_forwards(clients):
     for endpoint, port in PORTS.items():
         flags = f"--connect.url=http://127.0.0.1:{clients}", f"--connect.token={guards.TOKEN}"
         lab.start("forward", lab.PIKO, "forward", "tcp", f"{FORWARDED}:{port}", endpoint, *flags)
         await listens(FORWARDED, port)
-    return clients
 
 
 async def survives(session):
@@ -176,7 +192,10 @@ async def outage(nodes):
     async with contextlib.AsyncExitStack() as cleanup:
         link = cleanup.enter_context(contextlib.closing(wan.Link(wan.Profile())))
         await start_services(cleanup, link)
-        clients = await start_piko(link, nodes)
+        if balanced := len(nodes) > 1:
+            start_nginx(nodes)
+        clients, _ = await start_piko(link, nodes, balanced)
+        await start_forwards(clients)
         # With a session on every node, some also cross a peer link.
         sessions = {kind(): host for kind in (Ssh, Psql) for host in (FORWARDED, *map(lab.public_address, nodes))}
         sessions |= {WebSocket(): clients for _ in nodes}

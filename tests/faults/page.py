@@ -7,7 +7,10 @@ SECTIONS = {
     "Nodes and links": {
         *("freeze_node", "freeze_sole_node", "cut_link", "many_endpoints", "reconnect_storm"),
         *("kill_node", "kill_sole_node", "kill_behind_nginx", "ports_kill_node"),
-        *("outage_one_node", "outage_behind_nginx"),
+    },
+    "Sessions": {
+        *("outage_one_node", "outage_behind_nginx", "resume_one_node", "resume_behind_nginx", "resume_behind_haproxy"),
+        *("posts_one_node", "posts_five_nodes"),
     },
     "Restarts and reloads": {"drain_with_streams", "rolling", "reloads"},
     "Clients and backends": set(),
@@ -24,6 +27,12 @@ def table(rows):
     filled = [n for n in range(len(COLUMNS)) if any(row[n] for row in rows)]
     lines = ["| " + " | ".join(row[n].replace("|", "\\|") for n in filled) + " |" for row in [COLUMNS, *rows]]
     return "\n".join([lines[0], "|---" * len(filled) + "|", *lines[1:]])
+
+
+def published_rows(text):
+    """The rows of `sections`, by their first cell."""
+    lines = (line[2:-2].split(" | ") for line in text.splitlines() if line.startswith("| "))
+    return {row[0]: [cell.replace("\\|", "|") for cell in row] + [""] * (len(COLUMNS) - len(row)) for row in lines}
 
 
 def sections(rows_by_case):
