@@ -18,9 +18,10 @@ import sys
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
+from ipaddress import IPv4Address
 
 #: From the range for benchmarks (RFC 2544).
-SUBNET, LOCAL, REMOTE, RENUMBERED = "198.18.0.0/24", "198.18.0.1", "198.18.0.2", "198.18.0.3"
+SUBNET, LOCAL, REMOTE = "198.18.0.0/24", "198.18.0.1", "198.18.0.2"
 DEVICE, MTU = "wan", 1500
 CLONE_NEWNET, TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x40000000, 0x400454CA, 0x1, 0x1000
 #: The relay's shortest sleep, in seconds. Batching packets saves most of its CPU time.
@@ -80,6 +81,7 @@ class Link:
     """The caller must already have left the host's network namespace."""
 
     def __init__(self, profile: Profile) -> None:
+        self.remote_address = IPv4Address(REMOTE)
         self.local_namespace = open_namespace()
         call_libc("unshare", CLONE_NEWNET)
         self.remote_namespace = open_namespace()
@@ -116,8 +118,25 @@ class Link:
             self.state.down = False
 
     def renumber(self) -> None:
+        old = self.remote_address
+        self.remote_address += 1
         with self.remote():
-            ip(f"address add {RENUMBERED}/32 dev {DEVICE}", f"address del {REMOTE}/32 dev {DEVICE}")
+            ip(f"address add {self.remote_address}/32 dev {DEVICE}", f"address del {old}/32 dev {DEVICE}")
+
+    def flush_nat(self, reset: bool = False) -> None:
+        """Put the remote host behind a NAT that has lost its mappings. Needs iptables and conntrack.
+
+        UDP flows continue from a new port. Segments of open TCP connections are dropped, or their sender gets a reset.
+        """
+        unknown = "-m conntrack --ctstate NEW,INVALID"
+        # Outgoing segments need no rule for a reset: they leave from a new port, which the local host rejects.
+        reject = f"-A INPUT -i {DEVICE} -p tcp {unknown} -j REJECT --reject-with tcp-reset"
+        drop = f"-A OUTPUT -o {DEVICE} -p tcp ! --syn {unknown} -j DROP"
+        rules = ["*filter", reject if reset else drop, f"-A INPUT -i {DEVICE} {unknown} -j DROP", "COMMIT"]
+        rules += ["*nat", f"-A POSTROUTING -o {DEVICE} -j MASQUERADE --random", "COMMIT", ""]
+        with self.remote():
+            subprocess.run(["iptables-restore"], input="\n".join(rules), text=True, check=True)
+            subprocess.run(["conntrack", "--flush"], capture_output=True, check=True)
 
     def close(self) -> None:
         self.relay.communicate()

@@ -1,7 +1,10 @@
 """What is measured on a running system."""
 
+import math
+import socket
 import sys
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from statistics import median
@@ -66,13 +69,19 @@ def first_byte(bed: Testbed) -> Sample:
     return sample
 
 
-def outage(bed: Testbed, seconds: float) -> Sample:
+def open_sessions(bed: Testbed, meter: Meter | None = None) -> tuple[list[socket.socket], Task]:
+    """Return the interactive sessions and the download, once this trial's fault is due."""
     sessions = [connect(bed.entry.echo), traffic.open_websocket(bed.entry.http)]
     for session in sessions:
         keystroke(session)
-    # At 1 Mbit/s, this is still running when the latest outage begins.
-    download = Task(partial(get, connect(bed.entry.http), 2_000_000))
+    # At 1 Mbit/s, this is still running when the latest fault begins.
+    download = Task(partial(get, connect(bed.entry.http), 2_000_000, meter))
     time.sleep(3 + bed.phase * PHASE_PERIOD)
+    return sessions, download
+
+
+def outage(bed: Testbed, seconds: float) -> Sample:
+    sessions, download = open_sessions(bed)
     with bed.link.outage():
         # A waiting request can make a tunnel give up sooner.
         Task(lambda: get(connect(bed.entry.http)))
@@ -96,6 +105,22 @@ def new_address(bed: Testbed) -> Sample:
     time.sleep(3 + bed.phase * PHASE_PERIOD)
     bed.link.renumber()
     return {"served": time_to_success(bed.entry.http, get, RECOVERY_LIMIT)}
+
+
+def broken_connection(bed: Testbed, fault: Callable[[Link], None]) -> Sample:
+    meter = Meter()
+    sessions, download = open_sessions(bed, meter)
+    fault(bed.link)
+    began = time.monotonic()
+    deadline = began + RECOVERY_LIMIT
+    tasks = [Task(partial(keystroke, session)) for session in sessions]
+    echoes = [task.succeeds(deadline) for task in tasks]
+    pause = time.monotonic() - began if all(echoes) else math.inf
+    download.join(deadline - 10 - time.monotonic())
+    received = meter.bytes
+    # A download that has only become too slow to finish has survived.
+    continues = download.succeeds(deadline) or (download.is_alive() and meter.bytes > received)
+    return {"sessions": sum(echoes) + continues, "pause": pause}
 
 
 def idle(bed: Testbed) -> Sample:

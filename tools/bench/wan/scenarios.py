@@ -4,8 +4,18 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from wan.link import Profile
-from wan.measurements import Sample, Testbed, first_byte, idle, new_address, outage, slow_transfer, under_load
+from wan.link import Link, Profile
+from wan.measurements import (
+    Sample,
+    Testbed,
+    broken_connection,
+    first_byte,
+    idle,
+    new_address,
+    outage,
+    slow_transfer,
+    under_load,
+)
 from wan.tunnels import SYSTEMS, Flags
 
 TUNNELS = tuple(system for system in SYSTEMS if system != "direct")
@@ -42,10 +52,16 @@ def with_variants(name: str, scenario: Scenario) -> dict[str, Scenario]:
     }
 
 
+def sessions_after(title: str, fault: Callable[[Link], None]) -> Scenario:
+    rows = SURVIVAL | {"pause": "their pause, s"}
+    return Scenario(title, SLOW, partial(broken_connection, fault=fault), rows, TUNNELS, trials=3)
+
+
 KEYSTROKE, RATE = {"keystroke": "keystroke, ms"}, {"rate": "Mbit/s"}
 LATENCY = KEYSTROKE | {"request": "small request, ms"}
 SERVED = {"served": "served after, s"}
-OUTAGE = {"sessions": "sessions that survive"} | SERVED
+SURVIVAL = {"sessions": "sessions that survive"}
+OUTAGE = SURVIVAL | SERVED
 FIRST_BYTE = {"request": "first HTTP byte, ms", "keystroke": "first TCP byte, ms"}
 TRANSFER, TRAFFIC = {"completes": "transfer"}, {"traffic": "MB per day"}
 
@@ -75,6 +91,9 @@ SCENARIOS = {
     "outage-10": Scenario("Outage of 10 s, 1 Mbit/s", SLOW, partial(outage, seconds=10), OUTAGE, trials=3),
     "outage-60": Scenario("Outage of 60 s, 1 Mbit/s", SLOW, partial(outage, seconds=60), OUTAGE, trials=3),
     "new-address": Scenario("New address, 1 Mbit/s", SLOW, new_address, SERVED, TUNNELS, trials=3),
+    "sessions-new-address": sessions_after("… with open sessions", Link.renumber),
+    "sessions-nat-drop": sessions_after("A NAT loses its mappings and drops, 1 Mbit/s", Link.flush_nat),
+    "sessions-nat-reset": sessions_after("… and resets", partial(Link.flush_nat, reset=True)),
     "idle": Scenario("Idle", SLOW, idle, TRAFFIC, TUNNELS),
     "idle-2m": Scenario(
         "… with `ping_interval: 2m` at the agent",

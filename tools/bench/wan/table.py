@@ -38,7 +38,7 @@ def cell(metric: str, samples: list[Sample]) -> str:
     if metric == "completes":
         return "completes" if all(values) else "fails"
     if math.isinf(median(values)):
-        return f"> {RECOVERY_LIMIT}"
+        return "–" if metric == "pause" else f"> {RECOVERY_LIMIT}"
     text = format(median(values), RELATIVE.get(metric, ".2f" if metric == "traffic" else ".1f"))
     return text + (" †" if any(map(is_distorted, samples)) else "")
 
