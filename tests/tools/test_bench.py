@@ -27,9 +27,11 @@ class BenchTest(unittest.TestCase):
 
     def test_results_of_other_builds_are_not_published(self) -> None:
         env = {**os.environ, "PIKO": "target/pgo/release/piko"}
-        result = subprocess.run([sys.executable, BENCH, "--write"], env=env, capture_output=True, text=True)
-        self.assertEqual(result.returncode, 1)
-        self.assertIn("bin/piko only", result.stderr)
+        for script in ("compare.py", "networks.py"):
+            command = [sys.executable, BENCH / script, "--write"]
+            result = subprocess.run(command, env=env, capture_output=True, text=True)
+            self.assertEqual(result.returncode, 2)
+            self.assertIn("bin/piko only", result.stderr)
 
     def test_nodes_and_agents_run_the_binary_that_a_script_selects(self) -> None:
         """Otherwise the PGO training would run bin/piko, and leave the instrumented binary's profile empty."""

@@ -59,7 +59,7 @@ def find_systems(results: Results) -> Systems:
     versions, skipped = results["versions"], results["skipped"]
     found: Systems = {PIKO: partial(systems.piko, parts.PIKO)}
     versions[PIKO] = version(parts.PIKO)
-    if path := find_optional(skipped, PIKO_PLAIN, "PIKO_PLAIN"):
+    if path := find_optional([], PIKO_PLAIN, "PIKO_PLAIN"):
         found[PIKO_PLAIN] = partial(systems.piko, path)
     found[NGINX] = systems.nginx_hops
     versions["NGINX"] = version(parts.NGINX, "-v")

@@ -1,9 +1,9 @@
-"""What a request costs, counted and not timed: instructions by callgrind, without the kernel's, and system calls by strace. The counts are
+"""What a request costs, counted and not timed: instructions by callgrind, without the kernel's. The counts are
 the same on any machine, however busy it is."""
-import re, signal, subprocess
+import re, subprocess
 
 import load
-from parts import Node, agent, get, scratch, start, stop, wait_for
+from parts import Node, agent, get, scratch, stop, wait_for
 
 WARM, COUNTED = 3_000, 10_000
 #: A large copy is one instruction to the processor. Callgrind would count it once for each byte.
@@ -26,21 +26,6 @@ def of(name, origin, flags=(), post=0, logs=False):
     found = {program: total(program, name) / COUNTED for program in counted}
     stop(behind), stop(node.process)
     return found
-
-
-def system_calls(port, processes):
-    """Calls of these processes for each request of a single client, by name. Returns None where strace may not attach to them."""
-    counts = scratch / "system-calls"
-    args = ["strace", "-f", "-c", "-U", "name,calls", "-o", counts, *(f"-p{process.pid}" for process in processes)]
-    with subprocess.Popen(args, stderr=subprocess.PIPE, text=True) as strace:
-        try:
-            if not all("attached" in strace.stderr.readline() for _ in processes):
-                return None
-            send(port, COUNTED, connections=1)
-        finally:
-            strace.send_signal(signal.SIGINT)
-            strace.communicate()
-    return {name: int(calls) / COUNTED for name, calls in re.findall(r"^(\w+) +(\d+)$", counts.read_text(), re.M)}
 
 
 def send(port, requests, post=0, connections=16):

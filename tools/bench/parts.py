@@ -1,6 +1,8 @@
 """The parts of the bench: what is started, and how it is asked. All on loopback, all ended by `stop_all`."""
-import contextlib, ctypes, http.client, json, os, random, re, signal, socket, subprocess, sys, tempfile, time
+import ctypes, http.client, json, os, re, signal, subprocess, sys, tempfile, time
 from pathlib import Path
+
+from testkit import free_port as free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 #: The program that is measured.
@@ -34,26 +36,6 @@ def stop(child):
 def stop_all():
     for child in reversed(list(children)):
         stop(child)
-
-
-def spare_ports():
-    """Ports outside the ephemeral range, in which a connection could take one before its server binds it."""
-    low, high = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
-    ports = [port for port in range(10_000, 65_536) if not low <= port <= high]
-    random.shuffle(ports)
-    return ports
-
-
-unused_ports = spare_ports()
-
-
-def free_port():
-    """Never the same one twice."""
-    while unused_ports:
-        with socket.socket() as s, contextlib.suppress(OSError):
-            s.bind(("127.0.0.1", unused_ports.pop()))
-            return s.getsockname()[1]
-    sys.exit("no free port from 10000 on outside the ephemeral range: narrow net.ipv4.ip_local_port_range")
 
 
 def wait_for(what, check, within=30):
