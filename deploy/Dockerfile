@@ -4,13 +4,13 @@
 FROM rust:1.95.0-slim-bookworm AS build
 ENV RUSTUP_TOOLCHAIN=1.95.0
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates cmake make gcc g++ libc6-dev \
+    && apt-get install -y --no-install-recommends ca-certificates cmake make gcc g++ libc6-dev python3 \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    tools/pgo --release \
-    && tools/split target/pgo/release/piko /tmp/piko && tools/rootfs /tmp/piko /rootfs \
+    tools/pgo --release && tools/third-party /tmp/licenses \
+    && tools/split target/pgo/release/piko /tmp/piko && tools/rootfs /tmp/piko /rootfs /tmp/licenses \
     && chown 65534:65534 /rootfs/var/cache/piko /rootfs/var/lib/piko
 
 # No shell or packages. The root file system can be read-only: only /var/cache/piko is written, for compiled plugins.
