@@ -1,4 +1,4 @@
-.PHONY: piko help demo agent image agent-image dist profile plugins docs lint test bench fuzz cross programs chaos soak versions
+.PHONY: piko help demo agent image agent-image dist desktop-agent release-check advisories profile plugins docs lint test bench fuzz cross programs chaos soak versions
 
 piko: ## Build bin/piko, with its debug symbols in bin/piko.debug
 	tools/setup build
@@ -25,6 +25,17 @@ agent-image: ## Build piko-agent:latest in the local container engine
 
 dist: ## Build all release artifacts into dist/
 	tools/dist
+
+desktop-agent: ## On macOS or Windows, build and smoke-test the agent's archive in dist/
+	tools/desktop-agent
+
+release-check: ## Run every suite on dist/, or continue; SKIP="SUITE SUITE:TEXT" accepts skips (hours, needs root)
+	tools/setup test image package
+	test -f dist/SHA256SUMS || tools/dist
+	tests/release-check --skip="$(SKIP)" $(SUITE)
+
+advisories: ## Check the dependencies against the RustSec database
+	tools/deny advisories
 
 profile: ## Regenerate the optimization profile of the release builds
 	tools/setup build bench
@@ -60,7 +71,7 @@ programs: piko ## Run third-party programs through Piko, and write docs/compatib
 	tools/setup programs
 	tests/programs/run --write
 
-chaos: piko ## Inject faults, and write docs/reliability.md (13 minutes, needs root)
+chaos: piko ## Inject faults, and write docs/reliability.md (25 minutes, needs root)
 	tools/setup test chaos
 	python3 tests/faults $(if $(ONLY),--only $(ONLY),--write)
 
