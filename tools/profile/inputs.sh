@@ -7,7 +7,7 @@ stamp=tools/profile/piko.stamp
 crates=(
   piko piko-agent piko-auth piko-body piko-gateway piko-net piko-plugin-host piko-policy piko-service piko-telemetry piko-tunnel piko-wire
   bytes h2 http http-body http-body-util httparse hyper hyper-util mio pingora-core pingora-http pingora-proxy prometheus
-  rustls tokio tokio-rustls tokio-util wasmtime wasmtime-internal-core wasmtime-internal-fiber
+  rustls tokio tokio-rustls tokio-util wasmtime wasmtime-internal-fiber
 )
 
 of_profile() { echo "profile $(cksum <"$profile")"; }
