@@ -1,6 +1,8 @@
 //! Head-of-line blocking: clients and services that stop reading do not affect anyone else.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::TryStreamExt as _;
 use http::Request;
@@ -21,6 +23,21 @@ const BODY_LEN: u64 = 64 << 20;
 /// Enough stalled streams to exhaust a 16 MiB tunnel window at 1 MiB each, twice over.
 const STALLED: usize = 40;
 
+/// Waits until `sent` stays the same while several small requests pass. Until the buffers on the path are full, another
+/// transfer gets only its fair share of the CPU.
+async fn wait_until_stalled(proxy: SocketAddr, sent: impl Fn() -> u64) {
+    eventually("the transfers start", || async { (sent() >= STALLED as u64 * (64 << 10)).then_some(()) })
+        .await;
+    let mut unchanged = 0;
+    while unchanged < 20 {
+        let before = sent();
+        let response = client::get(proxy, "/", &[("x-piko-endpoint", "other")]).await.unwrap();
+        assert_eq!(response.status, 200);
+        unchanged = if sent() == before { unchanged + 1 } else { 0 };
+    }
+    assert!(sent() < STALLED as u64 * BODY_LEN, "nobody stalled");
+}
+
 /// Connects clients that request large responses and never read them.
 async fn stall(proxy: SocketAddr, endpoint: &str, service: &Service) -> Vec<TcpStream> {
     let mut clients = Vec::new();
@@ -33,13 +50,7 @@ async fn stall(proxy: SocketAddr, endpoint: &str, service: &Service) -> Vec<TcpS
     }
     eventually("all requests reach the service", || async { (service.served() >= STALLED).then_some(()) })
         .await;
-    let mut sent = 0;
-    eventually("the transfers stall", || {
-        let before = std::mem::replace(&mut sent, service.sent());
-        async move { (before == sent && sent >= STALLED as u64 * (64 << 10)).then_some(()) }
-    })
-    .await;
-    assert!(sent < STALLED as u64 * BODY_LEN, "nobody stalled");
+    wait_until_stalled(proxy, || service.sent()).await;
     clients
 }
 
@@ -99,13 +110,17 @@ async fn stalled_uploads_do_not_block_other_requests() {
     nodes[0].routes("deaf", 200).await;
     nodes[0].routes("other", 200).await;
     let mut uploads = JoinSet::new();
-    let served = blocked.served();
+    let (served, sent) = (blocked.served(), Arc::new(AtomicU64::new(0)));
     for _ in 0..STALLED {
         let stream = TcpStream::connect(nodes[0].proxy).await.unwrap();
+        let sent = Arc::clone(&sent);
+        let chunks = pattern(BODY_LEN).inspect_ok(move |chunk| {
+            sent.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+        });
         uploads.spawn(async move {
             let (mut sender, connection) =
                 hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
-            let body = StreamBody::new(Box::pin(pattern(BODY_LEN).map_ok(Frame::data)));
+            let body = StreamBody::new(Box::pin(chunks.map_ok(Frame::data)));
             let request = Request::builder().method("POST").uri("/hold").header("host", "x");
             let request = request.header("x-piko-endpoint", "deaf").body(body).unwrap();
             let _ = tokio::join!(connection, sender.send_request(request));
@@ -113,6 +128,7 @@ async fn stalled_uploads_do_not_block_other_requests() {
     }
     eventually("all uploads have begun", || async { (blocked.served() >= served + STALLED).then_some(()) })
         .await;
+    wait_until_stalled(nodes[0].proxy, || sent.load(Ordering::Relaxed)).await;
     assert_serves(nodes[0].proxy, "other").await;
     assert_serves(nodes[0].proxy, "deaf").await;
     assert!(uploads.try_join_next().is_none(), "an upload ended by itself");
