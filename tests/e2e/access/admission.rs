@@ -186,7 +186,6 @@ async fn a_plugin_does_not_send_tcp_past_http_guards_to_a_go_agent() {
         &["app"],
         json!({
             "plugins": [{ "name": "probe", "path": probe, "timeout": "5s", "endpoints": ["front"] }],
-            "plugin_cache_dir": concat!(env!("CARGO_TARGET_TMPDIR"), "/plugins"),
             "proxy": { "endpoints": { "chosen": { "protocol": "any" } } },
         }),
     )
@@ -213,7 +212,6 @@ async fn tcp_reaches_the_target_of_a_plugin_only_where_direct_http_does() {
         &["app"],
         json!({
             "plugins": [{ "name": "probe", "path": probe, "timeout": "5s", "endpoints": ["front", "watched"] }],
-            "plugin_cache_dir": concat!(env!("CARGO_TARGET_TMPDIR"), "/plugins"),
             "proxy": { "endpoints": { "hidden": { "internal": true } } },
         }),
     )

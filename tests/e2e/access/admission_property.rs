@@ -88,8 +88,7 @@ fn random_config(rng: &mut StdRng) -> Value {
     let router = json!({ "routes": [{ "path": "/open", "endpoint": pick(rng, &["api", "lan"]), "strip_prefix": true }] });
     let router = json!({ "name": "router", "path": "builtin:path-router", "timeout": "5s", "endpoints": ["shop"], "config": router });
     let plugins: Vec<_> = rng.random_bool(0.3).then_some(router).into_iter().collect();
-    let cache = concat!(env!("CARGO_TARGET_TMPDIR"), "/plugins");
-    json!({ "proxy": { "endpoints": endpoints }, "plugins": plugins, "plugin_cache_dir": cache })
+    json!({ "proxy": { "endpoints": endpoints }, "plugins": plugins })
 }
 
 fn with_another_guard(rng: &mut StdRng, mut config: Value) -> Value {

@@ -26,12 +26,10 @@ pub(crate) struct Setup {
     _agent: Program,
 }
 
-/// Writes the configuration as JSON, which is valid YAML. All tests share one compilation cache, because the
-/// unoptimized compiler is slow and would starve plugins that have a deadline.
+/// Writes the configuration as JSON, which is valid YAML.
 pub(crate) fn write(dir: &TempDir, plugins: &Value) -> String {
     let file = dir.path().join("piko.yaml");
-    let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("plugins");
-    let config = json!({ "plugins": plugins, "plugin_cache_dir": cache });
+    let config = json!({ "plugins": plugins });
     std::fs::write(&file, config.to_string()).unwrap();
     format!("--config.path={}", file.display())
 }

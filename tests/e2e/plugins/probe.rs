@@ -30,7 +30,6 @@ pub(crate) fn configure(dir: &TempDir, mut plugin: Value, mut top: Value) -> Str
         plugin["timeout"] = json!("5s");
     }
     top["plugins"] = json!([plugin]);
-    top["plugin_cache_dir"] = json!(Path::new(env!("CARGO_TARGET_TMPDIR")).join("plugins"));
     let file = dir.path().join("piko.yaml");
     std::fs::write(&file, top.to_string()).unwrap();
     format!("--config.path={}", file.display())

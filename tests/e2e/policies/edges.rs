@@ -10,8 +10,7 @@ use crate::policies::cluster::{PolicyCluster, outcome, received};
 const KEY: (&str, &str) = ("x-api-key", "change-me");
 
 fn with_plugins(endpoints: Value, plugins: Value) -> Value {
-    let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("plugins");
-    json!({ "proxy": { "endpoints": endpoints }, "plugins": plugins, "plugin_cache_dir": cache })
+    json!({ "proxy": { "endpoints": endpoints }, "plugins": plugins })
 }
 
 /// A plugin that requires [`KEY`] on one endpoint.

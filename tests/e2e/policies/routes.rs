@@ -1,7 +1,5 @@
 //! Path routes and internal endpoints.
 
-use std::path::Path;
-
 use percent_encoding::percent_decode_str;
 use piko_test_support::client::{self, HttpResponse};
 use rand::rngs::StdRng;
@@ -152,7 +150,6 @@ async fn internal_endpoint_looks_like_an_unknown_one() {
 #[tokio::test]
 async fn changes_by_a_plugin_are_checked_again() {
     let mut config = config();
-    config["plugin_cache_dir"] = json!(Path::new(env!("CARGO_TARGET_TMPDIR")).join("plugins"));
     config["plugins"] = json!([{
         "name": "router",
         "path": "builtin:path-router",

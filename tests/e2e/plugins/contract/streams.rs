@@ -35,7 +35,6 @@ fn configure(dir: &TempDir, plugins: &[(&str, Value)], mut top: Value) -> String
         plugin
     };
     top["plugins"] = plugins.iter().map(entry).collect();
-    top["plugin_cache_dir"] = json!(Path::new(env!("CARGO_TARGET_TMPDIR")).join("plugins"));
     let file = dir.path().join("piko.yaml");
     std::fs::write(&file, top.to_string()).unwrap();
     format!("--config.path={}", file.display())
