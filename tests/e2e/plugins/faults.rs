@@ -4,9 +4,12 @@ use piko_test_support::client::get;
 use piko_test_support::eventually;
 use piko_test_support::program::{Program, run};
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 
 use crate::piko;
 use crate::plugins::hooks::{component, setup, setup_with, write};
+use crate::plugins::probe::read_until;
 
 #[tokio::test]
 async fn plugin_failure_rejects_only_its_own_request() {
@@ -101,14 +104,18 @@ async fn repeated_failures_open_the_circuit_breaker() {
 #[tokio::test]
 async fn a_thousand_requests_share_eight_instances() {
     let s = setup(json!([{ "name": "x", "path": component("chaos"), "endpoints": ["a"], "max_instances": 8, "timeout": "5s" }])).await;
-    let requests =
-        (0..1000).map(|_| get(s.node.proxy, "/", &[("x-piko-endpoint", "a"), ("x-chaos", "count")]));
-    let responses = futures_util::future::join_all(requests).await;
-    let good = responses
-        .iter()
-        .filter(|response| response.as_ref().is_ok_and(|response| response.status == 200))
-        .count();
-    assert_eq!(good, 1000);
+    let mut clients = Vec::new();
+    for _ in 0..1000 {
+        let mut client = TcpStream::connect(s.node.proxy).await.unwrap();
+        let request = b"GET / HTTP/1.1\r\nhost: x\r\nx-piko-endpoint: a\r\nx-chaos: count\r\n\r\n";
+        client.write_all(request).await.unwrap();
+        clients.push(client);
+    }
+    // Each read has its own timeout. One for the whole burst would be a check of throughput.
+    for client in &mut clients {
+        let head = read_until(client, "\r\n\r\n").await;
+        assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+    }
     let instances = s.node.metric("piko_plugin_instances").await;
     assert!((1.0..=8.0).contains(&instances), "{instances}");
 }
