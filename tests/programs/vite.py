@@ -6,7 +6,7 @@ import re
 import requests
 import websocket
 
-from common import step
+from common import WAYS, step
 
 KIND = "http"
 NEEDS = ["node", "npm"]
@@ -27,7 +27,10 @@ def start(work, port):
     site.mkdir()
     (site / "index.html").write_text('<html><body><p id="at"></p><script type="module" src="/main.ts"></script></body></html>')
     (site / "main.ts").write_text('import { word } from "./word";\nconst at: HTMLElement = document.getElementById("at")!;\nat.textContent = word;\n'
-                                  "import.meta.hot?.accept();\n")
+                                  "import.meta.hot?.accept();\n" + "".join(f'import "./edited{n}";\n' for n in range(len(WAYS))))
+    # One for each way: Vite ignores a file's second change within 50 ms.
+    for n in range(len(WAYS)):
+        (site / f"edited{n}.ts").write_text("export {};\n")
     (site / "word.ts").write_text('export const word: string = "one";\n')
     yield ["node", "-e", SERVER, site, port]
 
@@ -63,15 +66,16 @@ def a_module_that_has_not_changed(way):
 
 @step
 def hot_reload(way):
-    get(way, "/main.ts"), get(way, "/word.ts")
+    edited = f"edited{WAYS.index(way.name)}.ts"
+    get(way, "/main.ts"), get(way, f"/{edited}")
     ws = hot(way, way.url(""))
     seen = [json.loads(ws.recv())["type"]]
-    word = way.work.parent / "site/word.ts"
+    word = way.work.parent / "site" / edited
     word.write_text(f'export const word: string = "{way.name}";\n')
     update = json.loads(ws.recv())
     ws.close()
     seen.append([(one["type"], one["path"], one["acceptedPath"]) for one in update.get("updates", [])])
-    return seen, way.name in get(way, "/word.ts")[1]
+    return seen, way.name in get(way, f"/{edited}")[1]
 
 
 @step
