@@ -19,6 +19,10 @@ PIP = ["mcp~=2.4", "pyyaml", "requests"]
 LISTENER = {"host_header": "service"}
 DIRECT_HOST = "localhost"
 INIT = True
+REASONS = {
+    (name, "Caddy"): "Caddy truncates some streamed responses without `enable_full_duplex`; also without Piko"
+    for name in ("list_and_call_tools", "progress", "progress_in_a_session", "identity")
+}
 
 HERE = Path(__file__).resolve().parent
 GUIDE = HERE.parents[1] / "docs/guides/mcp.md"
