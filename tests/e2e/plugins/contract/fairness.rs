@@ -1,6 +1,7 @@
 //! No client, and no hook in the background, can fail another client's requests.
 
 use futures_util::future::join_all;
+use piko_test_support::within;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
@@ -13,14 +14,26 @@ const OTHER: (&str, &str) = ("x-forwarded-for", "192.0.2.7");
 async fn large_bodies_that_time_out_leave_small_requests_alone() {
     let s = Streams::one(json!({"timeout": "50ms", "max_instances": 4})).await;
     let body = vec![b'x'; 20 << 10];
-    let large = join_all((0..12).map(|_| s.send("/", &[("x-a-request", "read loop")], &body)));
-    let small = async {
-        while s.node.status("/status/plugins").await[0]["errors"]["deadline"] != 12 {
-            assert_eq!(s.send("/", &[("x-a-request", "read")], b"small").await.status, 200);
-        }
-    };
-    let (large, ()) = tokio::join!(large, small);
-    assert!(large.iter().all(|response| response.status == 503));
+    let headers = format!("x-a-request: read loop\r\ncontent-length: {}\r\n", body.len());
+    let mut large = Vec::new();
+    for _ in 0..12 {
+        let mut client = s.open("POST /", "echo", &headers).await;
+        client.write_all(&body).await.unwrap();
+        large.push(client);
+    }
+    // The hooks use up their CPU budgets one after another, so one timeout for all would be a check of throughput.
+    for failed in 1..=12 {
+        let small = async {
+            while s.node.status("/status/plugins").await[0]["errors"]["deadline"].as_u64() < Some(failed) {
+                assert_eq!(s.send("/", &[("x-a-request", "read")], b"small").await.status, 200);
+            }
+        };
+        within("the next hook to time out", small).await;
+    }
+    for client in &mut large {
+        let head = read_until(client, "\r\n\r\n").await;
+        assert!(head.starts_with("HTTP/1.1 503"), "{head}");
+    }
     assert_eq!(s.node.status("/status/plugins").await[0]["state"], "active");
 }
 
