@@ -13,6 +13,7 @@ use hyper::client::conn::http1::Builder;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use piko_wire::framing::content_length;
+use piko_wire::headers::strip_trailers;
 
 use crate::client::head::normalize;
 use crate::fuzz::{ReadResponse, Script, read_response};
@@ -37,7 +38,8 @@ fn read_with_hyper(method: &Method, input: &[u8]) -> Option<ReadResponse> {
             normalize(&mut parts).ok()?;
         }
         let mut body = body.collect().await.ok().map(|body| {
-            let trailers = body.trailers().cloned().unwrap_or_default();
+            let mut trailers = body.trailers().cloned().unwrap_or_default();
+            strip_trailers(&mut trailers);
             (body.to_bytes().to_vec(), trailers)
         });
         // hyper reads a body with the identity coding to the end of the connection, even if it has a length.
