@@ -1,4 +1,4 @@
-//! Mutation fuzzing on stable Rust: runs the seeds in `tests/fuzz/corpus`, then mutated seeds for a fixed time.
+//! Mutation fuzzing on stable Rust: runs the seeds in `tests/fuzz/corpus`, then mutated seeds.
 //!
 //! The same entry points run under coverage-guided libFuzzer (`make fuzz`). This loop has no coverage feedback, so it
 //! only finds shallow bugs, but it runs in every `cargo test` and is deterministic for a given seed.
@@ -7,15 +7,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Seconds per target, unless `FUZZ_SECONDS` is set.
-const DEFAULT_SECONDS: u64 = 1;
+/// Inputs per target. With a duration instead, the machine's speed would decide whether a test reaches a failing one.
+const MIN_EXECUTIONS: usize = 5000;
 /// Maximum input size in bytes. Larger inputs are slower and find no more bugs.
 const MAX_INPUT_LEN: usize = 16 << 10;
 /// Maximum number of mutations per input.
 const MAX_MUTATIONS: u64 = 6;
 
-/// Runs `entry` on every seed of `target`, then on mutated seeds until the time is up. Does nothing if `FUZZ_TARGETS`
-/// is set and does not list `target`.
+/// Runs `entry` on every seed of `target`, then on a fixed number of mutated seeds, and on more until `FUZZ_SECONDS`
+/// have passed. Does nothing if `FUZZ_TARGETS` is set and does not list `target`.
 ///
 /// # Panics
 /// If `entry` panics. The input is saved in `tests/fuzz/artifacts/TARGET`.
@@ -29,13 +29,13 @@ pub fn run(target: &str, entry: impl Fn(&[u8])) {
     assert!(!seeds.is_empty(), "tests/fuzz/corpus/{target} has no seeds");
     let number =
         |name: &str, default| std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(default);
-    let deadline = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS", DEFAULT_SECONDS));
+    let deadline = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS", 0));
     let artifacts = root.join("artifacts").join(target);
     seeds.iter().for_each(|seed| one(&artifacts, &entry, seed));
     let words = words(&seeds);
     let mut random = Random(number("FUZZ_SEED", 1));
     let mut executions = seeds.len();
-    while Instant::now() < deadline {
+    while executions < MIN_EXECUTIONS || Instant::now() < deadline {
         // Check the clock once per batch: most inputs take microseconds.
         for _ in 0..64 {
             one(&artifacts, &entry, &random.mutated(&seeds, &words));
