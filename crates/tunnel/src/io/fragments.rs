@@ -73,6 +73,10 @@ impl<S> Fragments<S> {
                     }
                 }
                 Next::ExtendedLength { remaining, length, mask } => {
+                    // tungstenite truncates the length to `usize` before it checks its limit.
+                    if cfg!(target_pointer_width = "32") && remaining == 4 && length != 0 {
+                        *byte = u8::MAX;
+                    }
                     let length = length << 8 | u64::from(*byte);
                     match remaining - 1 {
                         0 => payload(length.saturating_add(mask)),

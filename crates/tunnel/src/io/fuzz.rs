@@ -21,7 +21,12 @@ pub fn websocket_fragments(input: &[u8]) {
         assert_eq!(rewrite(step), whole, "read by {step}");
     }
     let (rewritten, is_between_messages) = whole;
-    let ((expected, expected_end), (data, end)) = (receive(input), receive(&rewritten));
+    let (data, end) = receive(&rewritten);
+    // On 32-bit targets, tungstenite alone misreads a length of 4 GiB or more.
+    if cfg!(target_pointer_width = "32") && end == End::Rejected {
+        return;
+    }
+    let (expected, expected_end) = receive(input);
     assert_eq!(end, expected_end);
     assert!(data.starts_with(&expected), "the data has changed");
     if is_between_messages && end == End::Eof {
@@ -76,8 +81,17 @@ impl Write for Peer<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_above_4_gib_is_rejected() {
+        let mut frame = *b"\x82\x7f\0\0\0\x01\0\0\0\x01x";
+        Fragments::new(()).rewrite(&mut frame);
+        assert_eq!(receive(&frame), (Vec::new(), End::Rejected));
+    }
+
     #[test]
     fn any_websocket_fragments() {
-        piko_test_mutate::run("websocket_fragments", super::websocket_fragments);
+        piko_test_mutate::run("websocket_fragments", websocket_fragments);
     }
 }
