@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
 use opentelemetry_otlp::{
     Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _, WithTonicConfig as _,
 };
@@ -24,12 +24,16 @@ const TRACES_PATH: &str = "/v1/traces";
 pub(super) fn build(settings: &Settings) -> anyhow::Result<SpanExporter> {
     let Settings { config, exact_endpoint } = settings;
     let tls = LiveClientTls::load(&config.tls)?;
-    let headers =
-        config.headers.iter().map(|(name, value)| (name.clone(), value.expose().to_owned())).collect();
+    let mut headers = HeaderMap::new();
+    for (name, value) in &config.headers {
+        let mut value = HeaderValue::from_bytes(value.expose().as_bytes())?;
+        value.set_sensitive(true);
+        headers.insert(name.parse::<HeaderName>()?, value);
+    }
     if config.protocol == TracesProtocol::Grpc {
         let endpoint = Endpoint::from_shared(config.endpoint.clone())?;
         let channel = endpoint.connect_with_connector_lazy(LiveConnector::new(tls, true));
-        let headers = MetadataMap::from_headers(HeaderMap::try_from(&headers)?);
+        let headers = MetadataMap::from_headers(headers);
         let builder = SpanExporter::builder().with_tonic().with_timeout(TIMEOUT);
         return Ok(builder.with_channel(channel).with_metadata(headers).build()?);
     }
@@ -37,13 +41,16 @@ pub(super) fn build(settings: &Settings) -> anyhow::Result<SpanExporter> {
     let configured: Uri = config.endpoint.parse()?;
     let client = Collector {
         client: HttpClient::new(tls, Limits { timeout: TIMEOUT, max_body: MAX_RESPONSE }),
+        headers,
         fallback: (url != config.endpoint && configured.path() != "/").then_some(configured),
         use_fallback: AtomicBool::new(false),
     };
     let builder = SpanExporter::builder().with_http().with_protocol(Protocol::HttpBinary);
     Ok(builder
         .with_http_client(client)
-        .with_headers(headers)
+        .with_headers(
+            config.headers.iter().map(|(name, value)| (name.clone(), value.expose().to_owned())).collect(),
+        )
         .with_timeout(TIMEOUT)
         .with_endpoint(url)
         .build()?)
@@ -59,6 +66,8 @@ fn traces_url(endpoint: &str) -> String {
 #[derive(Debug)]
 struct Collector {
     client: HttpClient,
+    /// The exporter drops those whose values are not ASCII.
+    headers: HeaderMap,
     /// The endpoint as configured, for collectors with a non-standard path. Tried if the standard path does not exist.
     fallback: Option<Uri>,
     use_fallback: AtomicBool,
@@ -70,6 +79,9 @@ impl opentelemetry_http::HttpClient for Collector {
         &self,
         mut request: Request<Bytes>,
     ) -> Result<Response<Bytes>, opentelemetry_http::HttpError> {
+        for (name, value) in &self.headers {
+            request.headers_mut().entry(name).or_insert_with(|| value.clone());
+        }
         let Some(fallback) = &self.fallback else { return Ok(self.client.send(request).await?) };
         if !self.use_fallback.load(Relaxed) {
             let response = self.client.send(request.clone()).await?;

@@ -27,7 +27,7 @@ impl ExtraHeaders {
         if of_connection {
             return Err(format!("{parsed} is set for each connection and cannot be overridden"));
         }
-        let mut value = HeaderValue::from_str(value.trim())
+        let mut value = HeaderValue::from_bytes(value.trim().as_bytes())
             .map_err(|_| format!("the value of {parsed} is not a valid header value"))?;
         value.set_sensitive(true);
         self.0.append(parsed, value);

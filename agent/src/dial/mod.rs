@@ -227,7 +227,7 @@ fn request(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Request
     let headers = request.headers_mut();
     headers.insert(header::USER_AGENT, options.user_agent());
     let mut set = |name, value: &str, secret: bool| {
-        if let Ok(mut value) = HeaderValue::from_str(value) {
+        if let Ok(mut value) = HeaderValue::from_bytes(value.as_bytes()) {
             value.set_sensitive(secret);
             headers.insert(name, value);
         }

@@ -152,7 +152,7 @@ fn headers(lines: &[(String, String)], real: &HeaderMap) -> Option<HeaderMap> {
         let known = HeaderName::try_from(name.as_str()).ok()?;
         let value = match value.contains(Secret::SHOWN) {
             true => redact::original_header(real, name, headers.get_all(&known).iter().count())?.clone(),
-            false => HeaderValue::try_from(value).ok()?,
+            false => HeaderValue::from_bytes(value.as_bytes()).ok()?,
         };
         headers.append(known, value);
     }

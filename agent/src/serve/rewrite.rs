@@ -113,7 +113,7 @@ impl RequestRewriter {
         }
         if !self.stripped.is_empty() {
             head.path = self.strip(&head.path)?;
-            if let Ok(value) = HeaderValue::from_str(&self.stripped) {
+            if let Ok(value) = HeaderValue::from_bytes(self.stripped.as_bytes()) {
                 head.headers.insert(FORWARDED_PREFIX, value);
             }
         }
@@ -169,7 +169,8 @@ impl RequestRewriter {
             let port = split_port(url.authority).1.unwrap_or(default_port(self.scheme));
             head.headers.insert(FORWARDED_PORT, port.into());
         }
-        head.headers.insert(DESTINATION, mapped.try_into().map_err(|_| AgentFailure::PathOutside)?);
+        head.headers
+            .insert(DESTINATION, mapped.into_bytes().try_into().map_err(|_| AgentFailure::PathOutside)?);
         Ok(())
     }
 
@@ -223,9 +224,9 @@ fn rewrite_origin(
     if !own_scheme || !same_host(authority, &client.authority, scheme) {
         return;
     }
-    if let Ok(value) =
-        HeaderValue::try_from(format!("{}://{}{prefix}{path}", service.scheme, service.authority))
-    {
+    if let Ok(value) = HeaderValue::try_from(
+        format!("{}://{}{prefix}{path}", service.scheme, service.authority).into_bytes(),
+    ) {
         headers.insert(name, value);
     }
 }
@@ -234,7 +235,7 @@ fn rewrite_origin(
 fn rewrite_forwarded(headers: &mut HeaderMap, client: &Origin, service: &Origin) {
     let mut set = |name: HeaderName, value: &str, always: bool| {
         if (headers.remove(&name).is_some() || always)
-            && let Ok(value) = HeaderValue::from_str(value)
+            && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
         {
             headers.insert(name, value);
         }

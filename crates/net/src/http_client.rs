@@ -160,7 +160,7 @@ fn head_of(received: &mut reqwest::Response) -> Response<()> {
 /// # Errors
 /// If the content is not one line of text.
 pub fn bearer(token: &str) -> Result<HeaderValue, &'static str> {
-    let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+    let value = HeaderValue::try_from(format!("Bearer {}", token.trim()).into_bytes());
     let mut value = value.map_err(|_| "expected one line with a token")?;
     value.set_sensitive(true);
     Ok(value)

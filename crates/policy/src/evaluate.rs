@@ -231,7 +231,8 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                     .try_for_each(|made| made.check(&head.method, &target, &effects.stripped))?;
             }
             set_target(head, rest.try_into().map_err(|_| Failure::BadRequest)?)?;
-            head.insert_header(FORWARDED_PREFIX, &effects.stripped).map_err(|_| Failure::BadRequest)?;
+            head.insert_header(FORWARDED_PREFIX, effects.stripped.as_bytes())
+                .map_err(|_| Failure::BadRequest)?;
         }
         effects.via.push(from.endpoint.to_smolstr());
         let Some(name) = endpoint else { return Ok(from) };

@@ -94,7 +94,9 @@ impl Route {
         };
         let mut response = Response::new(Bytes::new());
         *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
-        response.headers_mut().extend(HeaderValue::try_from(location).map(|value| (header::LOCATION, value)));
+        response
+            .headers_mut()
+            .extend(HeaderValue::try_from(location.into_bytes()).map(|value| (header::LOCATION, value)));
         Some(response)
     }
 }
@@ -102,8 +104,9 @@ impl Route {
 fn fixed(config: &RespondConfig) -> Response<Bytes> {
     let mut response = Response::new(Bytes::from(config.body.clone()));
     *response.status_mut() = StatusCode::from_u16(config.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let parse =
-        |(name, value): (&String, &String)| Some((HeaderName::try_from(name).ok()?, value.parse().ok()?));
+    let parse = |(name, value): (&String, &String)| {
+        Some((HeaderName::try_from(name).ok()?, value.as_bytes().try_into().ok()?))
+    };
     *response.headers_mut() = config.headers.iter().filter_map(parse).collect();
     if !config.body.is_empty() {
         response

@@ -302,7 +302,8 @@ fn head(request: &SimulatedRequest) -> Result<RequestHeader, String> {
         RequestHeader::build_no_case(method, path.as_bytes(), None).ok().filter(|_| path.starts_with('/'));
     let mut head = head.ok_or_else(|| format!("{method:?} {path:?} is not a valid method and path"))?;
     for (name, value) in &request.headers {
-        head.append_header(name.clone(), value).map_err(|_| format!("header {name:?} is not valid"))?;
+        head.append_header(name.clone(), value.as_bytes())
+            .map_err(|_| format!("header {name:?} is not valid"))?;
     }
     Ok(head)
 }

@@ -63,7 +63,7 @@ pub(super) fn respond(root: &Path, request: &Parts) -> Response<Body> {
 fn empty(status: StatusCode, name: header::HeaderName, value: &str) -> Response<Body> {
     let mut response = Response::new(Either::Right(String::new()));
     *response.status_mut() = status;
-    response.headers_mut().extend(value.parse().ok().map(|value| (name, value)));
+    response.headers_mut().extend(value.as_bytes().try_into().ok().map(|value| (name, value)));
     response
 }
 

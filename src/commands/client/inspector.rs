@@ -90,7 +90,7 @@ impl Inspector {
         let url = &self.url;
         let mut request = Request::builder().method(method).uri(format!("{url}{path}"));
         if let Some(token) = token {
-            request = request.header("x-piko-inspect-token", token);
+            request = request.header("x-piko-inspect-token", token.as_bytes());
         }
         let request = request.body(Full::default());
         let request = request.with_context(|| {

@@ -83,7 +83,7 @@ impl Collector {
 }
 
 async fn collect(request: Request<Incoming>, log: SpanLog) -> Result<Response<Body>, hyper::Error> {
-    assert_eq!(request.headers()["x-key"], "open sesame");
+    assert_eq!(request.headers()["x-key"], "öffne dich");
     if request.headers()[header::CONTENT_TYPE] == "application/grpc" {
         let Ok(response) = TraceServiceServer::new(log).call(request).await;
         return Ok(response);
@@ -150,7 +150,7 @@ fn config(collector: &Collector, protocol: &str, ratio: f64) -> (tempfile::TempD
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("traces.yaml");
     let text = format!(
-        "traces: {{endpoint: 'http://{}', protocol: {protocol}, sample_ratio: {ratio}, headers: {{x-key: open sesame}}}}\n",
+        "traces: {{endpoint: 'http://{}', protocol: {protocol}, sample_ratio: {ratio}, headers: {{x-key: öffne dich}}}}\n",
         collector.addr
     );
     std::fs::write(&file, text).unwrap();

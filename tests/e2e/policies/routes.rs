@@ -276,3 +276,21 @@ async fn webdav_destination_is_guarded_whether_or_not_the_service_knows_its_pref
         assert_eq!(received(&response)["headers"][name], json!([value]));
     }
 }
+
+/// `HeaderValue::from_str` refuses such text, which is valid as bytes (RFC 9110, section 5.5).
+#[tokio::test]
+async fn header_values_may_be_utf8() {
+    let config = json!({ "proxy": { "endpoints": { "shop": {
+        "headers": { "response": { "set": { "x-city": "Zürich" } } },
+        "routes": [
+            { "path": "/closed", "respond": { "status": 503, "headers": { "x-reason": "fermé" } } },
+            { "path": "/old", "redirect": "/new" },
+        ],
+    } } } });
+    let cluster = PolicyCluster::start(1, &["shop"], config).await;
+    for (path, name, value) in
+        [("/", "x-city", "Zürich"), ("/closed", "x-reason", "fermé"), ("/old?q=é", "location", "/new?q=é")]
+    {
+        assert_eq!(cluster.get("shop", path, &[]).await.headers[name], value);
+    }
+}

@@ -63,7 +63,7 @@ pub async fn send(
             request = request.header("host", addr.to_string());
         }
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         let exchange = async {
             let response = sender.send_request(request.body(Full::new(body))?).await?;
@@ -104,7 +104,7 @@ pub async fn raw(addr: SocketAddr, bytes: &[u8]) -> Result<String, Error> {
 pub async fn get_h2(addr: SocketAddr, url: &str, headers: &[(&str, &str)]) -> Result<HttpResponse, Error> {
     let mut request = Request::get(url);
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(*name, value.as_bytes());
     }
     send_h2(addr, request.body(())?, None).await
 }

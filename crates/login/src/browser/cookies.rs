@@ -152,7 +152,7 @@ impl<'a> Cookies<'a> {
         let (prefix, secure) = if self.is_secure { (HOST_PREFIX, "; Secure") } else { ("", "") };
         let cookie =
             format!("{prefix}{name}={value}; Path=/; Max-Age={max_age}; HttpOnly; SameSite=Lax{secure}");
-        let mut cookie = HeaderValue::from_str(&cookie).ok()?;
+        let mut cookie = HeaderValue::from_bytes(cookie.as_bytes()).ok()?;
         cookie.set_sensitive(true);
         Some(cookie)
     }

@@ -8,7 +8,7 @@ use crate::error::LoginError;
 
 /// A 303, which turns any method into GET.
 pub(crate) fn redirect(location: &str, cookies: Vec<HeaderValue>) -> Result<Response<Bytes>, LoginError> {
-    let location = HeaderValue::from_str(location)
+    let location = HeaderValue::from_bytes(location.as_bytes())
         .map_err(|_| LoginError::invalid("the redirect target is not a valid URL"))?;
     let mut response = private(Bytes::new(), cookies);
     *response.status_mut() = StatusCode::SEE_OTHER;

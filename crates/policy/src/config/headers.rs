@@ -49,7 +49,7 @@ impl HeaderEditsConfig {
                 if !seen.insert(name.to_ascii_lowercase()) {
                     return Err(Invalid::new(key, "is listed twice; header names are case-insensitive"));
                 }
-                if HeaderValue::from_str(value.expose()).is_err() {
+                if HeaderValue::from_bytes(value.expose().as_bytes()).is_err() {
                     return Err(Invalid::new(key, "contains a line break or control character; remove it"));
                 }
                 // HTTP/2 treats such a value as malformed (RFC 9113, section 8.2.1).

@@ -201,7 +201,7 @@ impl RespondConfig {
         }
         for (name, value) in &self.headers {
             let is_valid = HeaderName::try_from(name).is_ok_and(|name| !headers::is_not_forwarded(&name));
-            if !is_valid || HeaderValue::try_from(value).is_err() {
+            if !is_valid || HeaderValue::from_bytes(value.as_bytes()).is_err() {
                 let message = "is not a valid header, or is one that the node sets itself";
                 return Err(Invalid::new(format!("{key}.headers.{name}"), message));
             }

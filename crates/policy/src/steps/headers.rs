@@ -100,7 +100,7 @@ impl HeaderEdits {
 fn parse(entries: &BTreeMap<String, Secret>) -> Vec<(HeaderName, HeaderValue)> {
     entries
         .iter()
-        .filter_map(|(name, value)| Some((name.parse().ok()?, value.expose().parse().ok()?)))
+        .filter_map(|(name, value)| Some((name.parse().ok()?, value.expose().as_bytes().try_into().ok()?)))
         .collect()
 }
 

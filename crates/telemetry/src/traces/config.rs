@@ -69,7 +69,9 @@ impl TracesConfig {
             return Err(Invalid::new("traces.endpoint", message));
         }
         for (name, value) in &self.headers {
-            if name.parse::<HeaderName>().is_err() || HeaderValue::from_str(value.expose()).is_err() {
+            if name.parse::<HeaderName>().is_err()
+                || HeaderValue::from_bytes(value.expose().as_bytes()).is_err()
+            {
                 return Err(Invalid::new(
                     "traces.headers",
                     format!("invalid header name or value: {name:?}"),

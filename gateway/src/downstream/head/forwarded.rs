@@ -90,7 +90,7 @@ impl ClientInfo {
             extend(headers, FOR, peer);
         }
         headers.entry(PROTO).or_insert_with(|| HeaderValue::from_static(self.scheme));
-        if let Some(host) = host.and_then(|host| HeaderValue::from_str(host).ok()) {
+        if let Some(host) = host.and_then(|host| HeaderValue::from_bytes(host.as_bytes()).ok()) {
             headers.entry(HOST).or_insert(host);
         }
         if self.trusted {

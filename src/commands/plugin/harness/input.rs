@@ -153,6 +153,6 @@ pub(crate) fn header_lines(flag: &str, lines: &[String]) -> anyhow::Result<Heade
 fn append(headers: &mut HeaderMap, name: &str, value: &str) -> anyhow::Result<()> {
     let invalid = || format!("header {name:?}: {value:?}");
     let name = http::HeaderName::try_from(name.trim()).with_context(invalid)?;
-    headers.append(name, http::HeaderValue::try_from(value.trim()).with_context(invalid)?);
+    headers.append(name, http::HeaderValue::from_bytes(value.trim().as_bytes()).with_context(invalid)?);
     Ok(())
 }
