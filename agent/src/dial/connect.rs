@@ -109,7 +109,10 @@ mod tests {
     async fn a_stalled_tls_handshake_yields_to_the_next_address() {
         let issued = rcgen::generate_simple_self_signed(["node.test".to_owned()]).unwrap();
         let key = PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
-        let config = rustls::ServerConfig::builder().with_no_client_auth();
+        let config = rustls::ServerConfig::builder_with_provider(piko_net::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let config = config.with_single_cert(vec![issued.cert.der().clone()], key.into()).unwrap();
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let serve =

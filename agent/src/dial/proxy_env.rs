@@ -98,7 +98,7 @@ fn exceptions(no_proxy: &str, url: &ServerUrl) -> Option<String> {
 
 /// Parses a proxy URL. Returns `None` if `no_proxy` matches the destination or the scheme is unsupported.
 fn intercept(proxy: &str, no_proxy: &str, url: &ServerUrl) -> Option<Intercept> {
-    let found = Matcher::builder().all(proxy).no(no_proxy).build().intercept(url.uri())?;
+    let found = Matcher::builder().all(proxy).no(no_proxy).build_lossy().intercept(url.uri())?;
     found.uri().scheme_str().is_some_and(|scheme| PROXY_SCHEMES.contains(&scheme)).then_some(found)
 }
 

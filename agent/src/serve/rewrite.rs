@@ -501,7 +501,7 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.append("set-cookie", HeaderValue::from_static("b=2"));
-            headers.append(HeaderName::from_static(name), value.parse().unwrap());
+            headers.append(HeaderName::from_static(name), value.as_bytes().try_into().unwrap());
             responses.apply(&mut headers);
             assert_eq!(headers.get_all(name).into_iter().next_back().unwrap(), expected, "{name}: {value}");
             assert_eq!(headers["set-cookie"], "b=2");

@@ -209,6 +209,46 @@ async fn stalled_streams_time_out_but_idle_ones_do_not() {
     assert_eq!(events.data().await.unwrap().unwrap().len(), 5, "the wait for data is no stall");
 }
 
+/// A stream that has carried more than the new window, but too little for a WINDOW_UPDATE, is left with a negative one
+/// (RFC 9113, section 6.9.2). No further DATA can arrive to prompt the update.
+#[tokio::test(start_paused = true)]
+async fn a_quiet_stream_continues_after_the_windows_shrink() {
+    const CARRIED: usize = 80_000;
+    let (near, far) = duplex(64 << 10);
+    let settings = Settings { connection_window: 1 << 20, ..settings() };
+    let (opener, mut incoming) = tunnel(near, far, &settings).await;
+    let mut both_directions = async || {
+        let (response, upload) = open(&opener, false).await;
+        let Incoming { request, mut respond } = incoming.recv().await.unwrap();
+        let download = respond.send_response(Response::new(()), false).unwrap();
+        let response = opener.windows().receive(response.await.unwrap().into_body());
+        [(upload, request.into_body()), (download, response)]
+    };
+    let mut quiet = both_directions().await;
+    for (sender, receiver) in &mut quiet {
+        sender.send_data(vec![0; CARRIED].into(), false).unwrap();
+        let mut read = 0;
+        while read < CARRIED {
+            read += receiver.data().await.unwrap().unwrap().len();
+        }
+    }
+    let mut unread = Vec::new();
+    for _ in 0..40 {
+        for (mut sender, receiver) in both_directions().await {
+            sender.send_data(vec![0; 16 << 10].into(), false).unwrap();
+            unread.push((sender, receiver));
+        }
+    }
+    sleep(Duration::from_secs(15)).await;
+    for (sender, receiver) in &mut quiet {
+        sender.reserve_capacity(MIB);
+        assert!(sender.capacity() < CARRIED / 2, "the window did not shrink: {}", sender.capacity());
+        sender.send_data(Bytes::from_static(b"next"), false).unwrap();
+        let next = timeout(Duration::from_secs(5), receiver.data()).await;
+        assert_eq!(next.expect("the stream is not frozen").unwrap().unwrap(), "next");
+    }
+}
+
 /// By default, h2 counts in-flight frames for reset streams as errors and closes the connection after 1,024.
 #[tokio::test(start_paused = true)]
 async fn clients_that_abort_their_downloads_together_do_not_end_the_tunnel() {

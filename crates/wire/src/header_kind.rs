@@ -17,7 +17,7 @@ pub enum HeaderKind {
     TransferEncoding,
     /// `TE`.
     Te,
-    /// Any other hop-by-hop header (RFC 9110, section 7.6.1), or a name that HTTP/1 cannot carry.
+    /// Any other hop-by-hop header (RFC 9110, section 7.6.1).
     HopByHop,
     /// `Trailer` or `Expect`, which the hop that reads the body handles.
     BodyControl,
@@ -45,22 +45,10 @@ impl HeaderKind {
             "trailer" | "expect" => HeaderKind::BodyControl,
             "cookie" => HeaderKind::Cookie,
             "authorization" | "proxy-authorization" => HeaderKind::Credentials,
-            name if CONNECTION_ONLY.contains(&name) || has_quote(name) => HeaderKind::HopByHop,
+            name if CONNECTION_ONLY.contains(&name) => HeaderKind::HopByHop,
             name if name.starts_with("x-piko-") => HeaderKind::Piko,
             _ => HeaderKind::Other,
         }
-    }
-}
-
-/// The `http` crate allows a double quote in names that are already lowercase, so h2 accepts one from clients. It is not
-/// valid in a token (RFC 9110, section 5.6.2), and no HTTP/1.1 parser would accept it.
-#[inline]
-fn has_quote(name: &str) -> bool {
-    // Without an early exit, each word compiles to one comparison.
-    let in_word = |word: &[u8; 8]| word.iter().fold(false, |found, byte| found | (*byte == b'"'));
-    match name.as_bytes().last_chunk() {
-        Some(last) => in_word(last) || name.as_bytes().as_chunks().0.iter().any(in_word),
-        None => name.bytes().any(|byte| byte == b'"'),
     }
 }
 
@@ -103,16 +91,6 @@ mod tests {
     use super::*;
     use crate::headers::{PRIVATE, strip};
     use crate::test_headers::map;
-
-    #[test]
-    fn quote_is_found_at_any_position() {
-        for length in 1..30 {
-            assert!(!has_quote(&"a".repeat(length)));
-            for at in 0..length {
-                assert!(has_quote(&format!("{}\"{}", "a".repeat(at), "a".repeat(length - at - 1))));
-            }
-        }
-    }
 
     #[test]
     fn only_headers_that_strip_keeps_are_end_to_end() {

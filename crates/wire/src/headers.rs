@@ -303,13 +303,10 @@ mod tests {
     }
 
     #[test]
-    fn names_invalid_in_http1_are_dropped() {
-        let mut headers = map(&[("x-a", "1")]);
-        let quoted = HeaderName::from_lowercase(b"x-\"b").unwrap();
-        headers.insert(quoted.clone(), HeaderValue::from_static("2"));
-        assert!(is_not_forwarded(&quoted));
-        strip(&mut headers);
-        assert_eq!(headers, map(&[("x-a", "1")]));
+    fn every_http2_name_is_valid_in_http1() {
+        for byte in (0..=u8::MAX).filter(|byte| HeaderName::from_lowercase(&[b'x', *byte]).is_ok()) {
+            assert!(byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte), "{byte}");
+        }
     }
 
     #[test]

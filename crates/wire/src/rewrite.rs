@@ -164,7 +164,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         // Not only the first value is mapped.
         for _ in 0..2 {
-            headers.append(name, value.parse().unwrap());
+            headers.append(name, value.as_bytes().try_into().unwrap());
         }
         restore_prefix(&mut headers, prefix, host);
         String::from_utf8(headers.get_all(name).iter().nth(1).unwrap().as_bytes().into()).unwrap()

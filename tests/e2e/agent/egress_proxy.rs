@@ -71,7 +71,12 @@ async fn http_proxy(to: Option<SocketAddr>) -> RunningProxy {
 async fn https_proxy(files: &Files) -> RunningProxy {
     let cert = CertificateDer::from_pem_file(files.path("cert")).unwrap();
     let key = PrivateKeyDer::from_pem_file(files.path("key")).unwrap();
-    let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![cert], key).unwrap();
+    let tls = ServerConfig::builder_with_provider(piko_net::tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![cert], key)
+        .unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     serve(move |stream, heads| {
         let acceptor = acceptor.clone();

@@ -5,19 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request};
-use piko_test_support::eventually;
 use piko_test_support::http2::{
     DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PREFACE, PRIORITY, RST_STREAM, SETTINGS,
     WINDOW_UPDATE, frame, read_frame, request,
 };
 use piko_test_support::program::{Node, Program, agent};
 use piko_test_support::service::Service;
+use piko_test_support::{eventually, within};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
 use crate::piko;
 
 const UNKNOWN: u8 = 0xbe;
+/// `:status: 200` from the static table (RFC 7541, appendix A).
+const STATUS_200: u8 = 0x88;
 const NO_ERROR: u32 = 0;
 const ENHANCE_YOUR_CALM: u32 = 11;
 /// Number of frames after which the node must have closed a flooding connection.
@@ -102,6 +104,31 @@ async fn empty_data_flood_closes_the_connection() {
     let ended = flood(node.proxy, post, |_| frame(DATA, 0, 1, &[])).await;
     assert!(matches!(ended, CloseKind::GoAway(ENHANCE_YOUR_CALM) | CloseKind::Closed), "{ended:?}");
     node.routes("my-endpoint", 200).await;
+}
+
+/// Google Cloud's load balancers send these.
+#[tokio::test]
+async fn an_empty_data_frame_in_each_request_is_no_flood() {
+    let (node, _service, _agent) = setup(&[]).await;
+    let mut client = TcpStream::connect(node.proxy).await.unwrap();
+    client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
+    for stream in (1..300).step_by(2) {
+        let post = [
+            frame(HEADERS, END_HEADERS, stream, &request("POST", &[("content-length", "4")])),
+            frame(DATA, 0, stream, b"body"),
+            frame(DATA, 0, stream, &[]),
+            frame(DATA, END_STREAM, stream, &[]),
+        ];
+        client.write_all(&post.concat()).await.unwrap();
+        loop {
+            let frame = within("a response", read_frame(&mut client)).await.expect("the connection is open");
+            assert_ne!(frame.kind, GOAWAY, "at stream {stream}");
+            if frame.kind == HEADERS {
+                assert_eq!(frame.payload[0], STATUS_200);
+                break;
+            }
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -49,6 +49,7 @@ impl TlsError {
 }
 
 /// The cryptography provider: ring.
+#[allow(deprecated, reason = "rustls deprecates ring only for its lack of post-quantum key exchange")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -6,9 +6,10 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use http::{Method, Request, StatusCode, header};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
 use hyper::client::conn::http1::Builder;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -21,18 +22,14 @@ use crate::limits::MAX_HEADERS;
 
 /// Reads a response with hyper, and applies the agent's header rules. `reusable` is always false.
 fn read_with_hyper(method: &Method, input: &[u8]) -> Option<ReadResponse> {
-    let mut builder = Builder::new();
-    builder.max_headers(MAX_HEADERS).ignore_invalid_headers_in_responses(true);
-    builder.allow_obsolete_multiline_headers_in_responses(true);
-    let handshake = builder.handshake(TokioIo::new(Script::new(input, usize::MAX)));
-    let (mut sender, connection) = handshake.now_or_never().unwrap().unwrap();
-    let mut request = Request::builder().method(method).body(Empty::<Bytes>::new()).unwrap();
-    let informational = Arc::new(Mutex::new(Vec::new()));
-    let seen = informational.clone();
-    hyper::ext::on_informational(&mut request, move |head| seen.lock().push(head.status()));
-    let response = sender.send_request(request);
-    let mut reading = pin!(async {
-        let (mut parts, body) = response.await.ok()?.into_parts();
+    exchange(method, input, async |informational, response| {
+        let (mut parts, body) = response.into_parts();
+        // hyper removes a length beside a transfer coding, which the agent's rules need.
+        if parts.headers.contains_key(header::TRANSFER_ENCODING) {
+            for length in headers_without_coding(input).get_all(header::CONTENT_LENGTH) {
+                parts.headers.append(header::CONTENT_LENGTH, length.clone());
+            }
+        }
         let has_coding = parts.headers.contains_key(header::TRANSFER_ENCODING) && !body.is_end_stream();
         if parts.status != StatusCode::SWITCHING_PROTOCOLS {
             normalize(&mut parts).ok()?;
@@ -46,7 +43,6 @@ fn read_with_hyper(method: &Method, input: &[u8]) -> Option<ReadResponse> {
         if has_coding && let Some(length) = content_length(&parts.headers).unwrap() {
             body = body.and_then(|(data, trailers)| Some((data.get(..length as usize)?.to_vec(), trailers)));
         }
-        let informational = informational.lock().clone();
         Some(ReadResponse {
             informational,
             status: parts.status,
@@ -54,6 +50,38 @@ fn read_with_hyper(method: &Method, input: &[u8]) -> Option<ReadResponse> {
             body,
             reusable: false,
         })
+    })
+}
+
+fn headers_without_coding(input: &[u8]) -> HeaderMap {
+    const NAME: &[u8] = b"transfer-encoding";
+    let mut renamed = input.to_vec();
+    for (at, _) in input.windows(NAME.len()).enumerate().filter(|(_, text)| text.eq_ignore_ascii_case(NAME)) {
+        renamed[at] = b'x';
+    }
+    exchange(&Method::HEAD, &renamed, async |_, response| Some(response.headers().clone())).unwrap()
+}
+
+/// Runs hyper's connection until `read` has finished with the informational statuses and the final response.
+fn exchange<T>(
+    method: &Method,
+    input: &[u8],
+    read: impl AsyncFnOnce(Vec<StatusCode>, Response<Incoming>) -> Option<T>,
+) -> Option<T> {
+    let mut builder = Builder::new();
+    builder.max_headers(MAX_HEADERS).ignore_invalid_headers_in_responses(true);
+    builder.allow_obsolete_multiline_headers_in_responses(true);
+    let handshake = builder.handshake(TokioIo::new(Script::new(input, usize::MAX)));
+    let (mut sender, connection) = handshake.now_or_never().unwrap().unwrap();
+    let mut request = Request::builder().method(method).body(Empty::<Bytes>::new()).unwrap();
+    let informational = Arc::new(Mutex::new(Vec::new()));
+    let seen = informational.clone();
+    hyper::ext::on_informational(&mut request, move |head| seen.lock().push(head.status()));
+    let response = sender.send_request(request);
+    let mut reading = pin!(async {
+        let response = response.await.ok()?;
+        let informational = informational.lock().clone();
+        read(informational, response).await
     });
     let (mut connection, cx) = (connection.fuse(), &mut Context::from_waker(Waker::noop()));
     loop {
