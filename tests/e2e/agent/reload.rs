@@ -32,14 +32,7 @@ impl Agent {
             json!({"connect": connect, "grace_period": "100ms", "tunnel": {"stream_window": "64KiB"}, "listeners": listeners}),
         );
         let program = Program::start(piko(), &["agent".into(), config(&dir, "agent.yaml", &base)]);
-        let count = listeners.as_array().unwrap().len();
-        for registered in (1..count).step_by(BATCH) {
-            eventually("more listeners are registered", || async {
-                (node.metric("piko_upstreams_connected_upstreams").await >= registered as f64).then_some(())
-            })
-            .await;
-        }
-        node.upstreams(count).await;
+        registered(node, listeners.as_array().unwrap().len()).await;
         Agent { program, dir, base }
     }
 
@@ -57,6 +50,16 @@ impl Agent {
         self.program.signal("HUP");
         eventually(expected, || async { (count() > before).then_some(()) }).await;
     }
+}
+
+async fn registered(node: &Node, count: usize) {
+    for registered in (1..count).step_by(BATCH) {
+        eventually("more listeners are registered", || async {
+            (node.metric("piko_upstreams_connected_upstreams").await >= registered as f64).then_some(())
+        })
+        .await;
+    }
+    node.upstreams(count).await;
 }
 
 fn http(endpoint: &str, service: &Service) -> Value {
@@ -237,5 +240,17 @@ async fn many_listeners_register_at_startup_and_on_reload() {
     for n in (700..1401).step_by(BATCH) {
         node.routes(&format!("a{n:0127}"), 200).await;
     }
+    assert!(!node.program.log().contains("agent disconnected"));
+}
+
+#[tokio::test]
+async fn thousands_of_listeners_register_at_startup_and_on_reload() {
+    let (node, service) = (cluster(piko(), 1, &[]).await.remove(0), Service::start("one").await);
+    let listeners =
+        |count: usize| (0..count).map(|n| http(&format!("a{n:060}"), &service)).collect::<Value>();
+    let agent = Agent::start(&node, listeners(4000)).await;
+    agent.reload(listeners(8000)).await;
+    registered(&node, 8000).await;
+    node.routes(&format!("a{:060}", 7999), 200).await;
     assert!(!node.program.log().contains("agent disconnected"));
 }

@@ -1,8 +1,9 @@
 //! The fuzz target for the rewriting of WebSocket fragments.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Cursor, Read, Write};
 
 use tokio_tungstenite::tungstenite::error::ProtocolError;
+use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, WebSocket};
 
@@ -22,16 +23,27 @@ pub fn websocket_fragments(input: &[u8]) {
     }
     let (rewritten, is_between_messages) = whole;
     let (data, end) = receive(&rewritten);
-    // On 32-bit targets, tungstenite alone misreads a length of 4 GiB or more.
-    if cfg!(target_pointer_width = "32") && end == End::Rejected {
-        return;
-    }
-    let (expected, expected_end) = receive(input);
+    let (expected, expected_end) = receive(&with_32_bit_lengths(input));
     assert_eq!(end, expected_end);
     assert!(data.starts_with(&expected), "the data has changed");
     if is_between_messages && end == End::Eof {
         assert_eq!(data, expected);
     }
+}
+
+/// Lowers the first frame length of 4 GiB or more to `u32::MAX`. Both exceed the limit, but on 32-bit targets
+/// tungstenite alone would read only the low half.
+fn with_32_bit_lengths(input: &[u8]) -> Vec<u8> {
+    let mut frames = Cursor::new(input.to_vec());
+    while let Ok(Some((header, length))) = FrameHeader::parse(&mut frames) {
+        if length > u32::MAX.into() {
+            let end = frames.position() as usize - header.mask.map_or(0, |mask| mask.len());
+            frames.get_mut()[end - 8..end].copy_from_slice(&u64::from(u32::MAX).to_be_bytes());
+            break;
+        }
+        frames.set_position(frames.position() + length);
+    }
+    frames.into_inner()
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -86,6 +98,7 @@ mod tests {
     #[test]
     fn a_frame_above_4_gib_is_rejected() {
         let mut frame = *b"\x82\x7f\0\0\0\x01\0\0\0\x01x";
+        websocket_fragments(&frame);
         Fragments::new(()).rewrite(&mut frame);
         assert_eq!(receive(&frame), (Vec::new(), End::Rejected));
     }

@@ -34,7 +34,9 @@ async fn large_bodies_that_time_out_leave_small_requests_alone() {
         let head = read_until(client, "\r\n\r\n").await;
         assert!(head.starts_with("HTTP/1.1 503"), "{head}");
     }
-    assert_eq!(s.node.status("/status/plugins").await[0]["state"], "active");
+    let status = s.node.status("/status/plugins").await;
+    assert_eq!(status[0]["errors"]["deadline"], 12);
+    assert_eq!(status[0]["state"], "active");
 }
 
 #[tokio::test]
