@@ -1,10 +1,10 @@
 //! Token authentication and authorization on the upstream, proxy and admin ports.
 
 use piko_test_support::client::get;
-use piko_test_support::eventually;
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, agent, cluster, run};
 use piko_test_support::service::Service;
+use piko_test_support::{eventually, require};
 use serde_json::json;
 
 use crate::cli::walkthrough::shipped;
@@ -100,6 +100,7 @@ async fn tunnel_closes_when_its_token_expires() {
 /// A token for another tenant cannot be renewed in place, so the agent reconnects with it before the old one expires.
 #[tokio::test]
 async fn renewed_token_replaces_the_tunnel_before_expiry() {
+    require!("nginx");
     let nodes = cluster(piko(), 3, &[&format!("--upstream.auth.hmac-secret-key={KEY}")]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let service = Service::start("one").await;

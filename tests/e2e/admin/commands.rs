@@ -9,7 +9,7 @@ use piko_test_support::line::Line;
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, agent, run};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, require};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -98,6 +98,7 @@ async fn run_cli(node: &Node, args: &[&str]) -> (Option<i32>, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_loses_no_request_and_can_be_undone() {
+    require!("nginx");
     let operator = Operator::new();
     let nodes = operator.cluster(3, &[SECRET]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;

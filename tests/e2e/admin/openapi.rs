@@ -4,10 +4,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use piko_test_support::client::{HttpResponse, get, send};
-use piko_test_support::eventually;
 use piko_test_support::program::{Node, agent, run};
 use piko_test_support::redis::Redis;
 use piko_test_support::service::Service;
+use piko_test_support::{eventually, require};
 use serde_json::{Value, json};
 
 use crate::piko;
@@ -136,6 +136,7 @@ fn every_route_is_described() {
 
 #[tokio::test]
 async fn every_operation_responds_as_described() {
+    require!("redis-server");
     let dir = tempfile::tempdir().unwrap();
     let (key, config) = (dir.path().join("key"), dir.path().join("piko.yaml"));
     std::fs::write(&key, KEY).unwrap();

@@ -9,7 +9,7 @@ use piko_agent::config::ConnectConfig;
 use piko_test_support::client::{get, raw};
 use piko_test_support::program::{Node, Program, cluster, run};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, free_addr, within};
+use piko_test_support::{eventually, free_addr, installed, require, within};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -67,7 +67,7 @@ pub(super) async fn proxy(node: &Node, more: &[&str]) -> (SocketAddr, Program) {
 
 /// Runs curl, and returns the body and the status, or else its error message.
 pub(super) async fn curl(args: &str) -> String {
-    let mut curl = tokio::process::Command::new("curl");
+    let mut curl = tokio::process::Command::new(installed("curl"));
     let output = curl
         .args(["-sS", "--noproxy", "", "-w", " %{http_code}"])
         .args(args.split(' '))
@@ -194,6 +194,7 @@ async fn a_node_never_becomes_an_open_proxy() {
 
 #[tokio::test]
 async fn the_proxy_speaks_socks_and_http() {
+    require!("curl");
     let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
     let (one, two, closed) = (Service::start("one").await, Service::start("two").await, free_addr());
     let (first, second) = (format!("localhost:{}", one.addr.port()), two.addr.to_string());

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use piko_test_support::nginx::NginxProcess;
 use piko_test_support::program::{Node, Program};
-use piko_test_support::{eventually, free_addr, within};
+use piko_test_support::{eventually, free_addr, require, within};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -56,6 +56,7 @@ async fn nginx() -> (SocketAddr, NginxProcess) {
 
 #[tokio::test]
 async fn nginx_accepts_forwarded_requests() {
+    require!("curl", "nginx");
     let (site, (to, _nginx)) = (Site::start().await, nginx().await);
     for (flags, expected) in [
         ("-H Host:other", "1.1 piko|||"),
@@ -106,6 +107,7 @@ async fn many_headers_pass_and_a_sloppy_response_is_repaired() {
 
 #[tokio::test]
 async fn only_targets_are_percent_encoded() {
+    require!("nginx");
     let (site, (to, _nginx)) = (Site::start().await, nginx().await);
     let body = "GET /<a>?\"b\" HTTP/1.1\r\n\r\n.";
     let post = format!(
@@ -134,6 +136,7 @@ async fn an_idle_connection_is_closed_without_a_reset() {
 
 #[tokio::test]
 async fn failed_handshakes_are_logged_without_the_token() {
+    require!("curl");
     let node = guarded_nodes(1).await.remove(0);
     let (addr, program) = proxy(&node, &[]).await;
     // Java truncates the length to one byte.
@@ -150,6 +153,7 @@ async fn failed_handshakes_are_logged_without_the_token() {
 
 #[tokio::test]
 async fn a_forwarder_never_dials_itself() {
+    require!("curl");
     let node = guarded_nodes(1).await.remove(0);
     // Proxy variables do not apply to the usual spellings of loopback.
     let url = format!("--connect.url=http://[::ffff:127.0.0.1]:{}", node.proxy.port());

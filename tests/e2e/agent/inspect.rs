@@ -6,7 +6,7 @@ use bytes::Bytes;
 use piko_test_support::client::{HttpResponse, get, send};
 use piko_test_support::program::{Node, Program, agent, run};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, within};
+use piko_test_support::{eventually, installed, require, within};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -276,6 +276,7 @@ async fn list_requests(at: SocketAddr, filter: &str) -> Value {
 
 #[tokio::test]
 async fn inspector_runs_only_when_enabled() {
+    require!("ss");
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -295,11 +296,9 @@ async fn inspector_runs_only_when_enabled() {
     for (agent, endpoint) in [(&off, "off"), (&configured, "other")] {
         node.routes(endpoint, 200).await;
         assert!(!agent.log().contains("inspector"), "{}", agent.log());
-        let listening = std::process::Command::new("ss").args(["-ltnp"]).output();
-        if let Ok(listening) = listening {
-            let pid = format!("pid={},", agent.pid());
-            assert!(!String::from_utf8_lossy(&listening.stdout).contains(&pid), "the node listens");
-        }
+        let listening = std::process::Command::new(installed("ss")).args(["-ltnp"]).output().unwrap();
+        let pid = format!("pid={},", agent.pid());
+        assert!(!String::from_utf8_lossy(&listening.stdout).contains(&pid), "the node listens");
     }
     let open = run(piko(), &["agent", "http", "a", "1", "--inspect.bind-addr=0.0.0.0:4040"]);
     assert_eq!(open.status.code(), Some(78), "{open:?}");

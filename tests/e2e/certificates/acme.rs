@@ -9,7 +9,7 @@ use piko_test_support::client::get;
 use piko_test_support::pebble::Pebble;
 use piko_test_support::program::{Node, Program, agent, run};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, require};
 use serde_json::{Value, json};
 
 use crate::certificates::sni::{https, serves};
@@ -69,6 +69,7 @@ async fn stored(dir: &Path, host: &str) -> PathBuf {
 
 #[tokio::test]
 async fn http_01_issues_a_certificate_and_a_corrupt_file_is_kept() {
+    require!("curl", "pebble");
     let (dir, mut pebble, redirect) = (tempfile::tempdir().unwrap(), Pebble::new(piko()), free_addr());
     pebble.start(redirect.port(), free_addr().port()).await;
     let proxy = |names: &[&str]| json!({"redirect_bind_addr": redirect.to_string(), "acme": {"challenges": ["http-01"], "names": names}});
@@ -97,6 +98,7 @@ async fn http_01_issues_a_certificate_and_a_corrupt_file_is_kept() {
 
 #[tokio::test]
 async fn dns_01_issues_one_wildcard_for_a_domain() {
+    require!("curl", "pebble");
     let (dir, mut pebble) = (tempfile::tempdir().unwrap(), Pebble::new(piko()));
     pebble.start(free_addr().port(), free_addr().port()).await;
     let proxy = json!({"domains": ["piko.test"], "acme": {"dns_command": pebble.dns_command()}});
@@ -109,6 +111,7 @@ async fn dns_01_issues_one_wildcard_for_a_domain() {
 
 #[tokio::test]
 async fn login_callback_and_reloaded_agent_host_get_certificates() {
+    require!("curl", "pebble");
     let (dir, mut pebble, redirect) = (tempfile::tempdir().unwrap(), Pebble::new(piko()), free_addr());
     pebble.start(redirect.port(), free_addr().port()).await;
     let login = json!({
@@ -151,6 +154,7 @@ async fn all_active(nodes: &[Node]) {
 
 #[tokio::test]
 async fn a_cluster_orders_each_certificate_once_with_tls_alpn_01() {
+    require!("curl", "haproxy", "pebble");
     let dirs: [_; 3] = std::array::from_fn(|_| tempfile::tempdir().unwrap());
     let (mut pebble, mut nodes) = (Pebble::new(piko()), Vec::<Node>::new());
     for dir in &dirs {
@@ -218,6 +222,7 @@ async fn a_cluster_orders_each_certificate_once_with_tls_alpn_01() {
 /// Follows docs/start/public-server.md.
 #[tokio::test]
 async fn three_commands_publish_a_service() {
+    require!("curl", "pebble");
     let (dir, mut pebble) = (tempfile::tempdir().unwrap(), Pebble::new(piko()));
     let (http, tls) = (free_addr(), free_addr());
     pebble.start(http.port(), tls.port()).await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use piko_test_support::program::{Program, agent, run};
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, require};
 use serde_json::{Value, json};
 
 use crate::certificates::acme_front::{SECRET, Site, problem, stop};
@@ -24,6 +24,7 @@ fn has_failed(entry: &Value) -> bool {
 
 #[tokio::test]
 async fn an_interrupted_order_is_resumed_after_a_restart() {
+    require!("curl", "pebble");
     let is_down = Arc::new(AtomicBool::new(true));
     let down = is_down.clone();
     let site = Site::new(json!({}), move |path, _, earlier| match path {
@@ -45,6 +46,7 @@ async fn an_interrupted_order_is_resumed_after_a_restart() {
 
 #[tokio::test]
 async fn a_rate_limit_survives_a_restart_a_reload_and_a_renewal() {
+    require!("curl", "pebble");
     let mut site = Site::new(json!({}), |path, payload, _| {
         let is_limited = path == NEW_ORDER && payload["identifiers"][0]["value"] == "one.test";
         problem(429, "rateLimited", "too many certificates", 86_400).filter(|_| is_limited)
@@ -65,6 +67,7 @@ async fn a_rate_limit_survives_a_restart_a_reload_and_a_renewal() {
 
 #[tokio::test]
 async fn orders_stop_at_max_orders_also_after_a_restart() {
+    require!("curl", "pebble");
     let mut site = plain_site().await;
     site.config["proxy"]["acme"]["names"] = json!(["a.test", "b.test", "c.test"]);
     site.config["proxy"]["acme"]["max_orders"] = 2.into();
@@ -80,6 +83,7 @@ async fn orders_stop_at_max_orders_also_after_a_restart() {
 
 #[tokio::test]
 async fn a_reload_supplies_the_external_account_and_a_profile() {
+    require!("curl", "pebble");
     let key = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
     let settings = json!({"externalAccountBindingRequired": true, "externalAccountMACKeys": {"kid-1": key}});
     let mut site = Site::new(settings, |_, _, _| None).await;
@@ -104,6 +108,7 @@ async fn a_reload_supplies_the_external_account_and_a_profile() {
 
 #[tokio::test]
 async fn a_deactivated_account_is_replaced_and_a_new_email_is_sent() {
+    require!("curl", "pebble");
     let mut site = Site::new(json!({}), |path, _, earlier| {
         problem(403, "unauthorized", "Account has been deactivated", 0)
             .filter(|_| path == NEW_ORDER && earlier == 0)
@@ -120,6 +125,7 @@ async fn a_deactivated_account_is_replaced_and_a_new_email_is_sent() {
 
 #[tokio::test]
 async fn a_new_authoritys_wildcard_replaces_the_certificates_that_it_covers() {
+    require!("curl", "pebble");
     let (mut staging, mut production) = (plain_site().await, plain_site().await);
     staging.config["proxy"]["acme"]["names"] = json!(["app.piko.test"]);
     let node = staging.start().await;
@@ -139,6 +145,7 @@ async fn a_new_authoritys_wildcard_replaces_the_certificates_that_it_covers() {
 
 #[tokio::test]
 async fn the_previous_secret_keeps_every_certificate() {
+    require!("curl", "pebble");
     let mut site = plain_site().await;
     let node = site.start().await;
     let before = site.valid(&node, "one.test").await;
@@ -156,6 +163,7 @@ async fn the_previous_secret_keeps_every_certificate() {
 
 #[tokio::test]
 async fn only_usable_names_are_ordered_and_invalid_ones_are_reported() {
+    require!("curl", "pebble");
     let mut site = plain_site().await;
     site.config["proxy"]["domains"] = json!(["piko.test"]);
     site.config["proxy"]["acme"]["names"] = json!([]);
@@ -187,6 +195,7 @@ async fn only_usable_names_are_ordered_and_invalid_ones_are_reported() {
 
 #[tokio::test]
 async fn an_endpoint_with_a_public_port_costs_no_order() {
+    require!("curl", "pebble");
     let (mut site, port) = (plain_site().await, free_addr().port());
     site.config["proxy"]["domains"] = json!(["piko.test"]);
     site.config["proxy"]["acme"]["names"] = json!([]);
@@ -206,6 +215,7 @@ async fn an_endpoint_with_a_public_port_costs_no_order() {
 
 #[tokio::test]
 async fn shutdown_removes_the_dns_record() {
+    require!("curl", "pebble");
     let mut site = plain_site().await;
     let log = site.dir.path().join("actions");
     let script = format!("echo $1 >>{}; test $1 = cleanup || exec sleep 300", log.display());
@@ -220,6 +230,7 @@ async fn shutdown_removes_the_dns_record() {
 
 #[tokio::test]
 async fn a_reload_changes_files_and_switches_acme() {
+    require!("curl", "pebble");
     let mut site = plain_site().await;
     let dir = site.dir.path().display().to_string();
     let [first, second] = ["first.test", "second.test"].map(|host| {
@@ -256,6 +267,7 @@ async fn a_reload_changes_files_and_switches_acme() {
 
 #[tokio::test]
 async fn empty_files_cost_one_order() {
+    require!("curl", "pebble");
     let site = plain_site().await;
     let data = site.dir.path().join("data");
     std::fs::create_dir_all(data.join("certificates")).unwrap();

@@ -2,7 +2,7 @@
 
 use http::Response;
 use piko_test_support::program::Node;
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, require};
 use serde_json::{Value, json};
 
 use crate::certificates::acme_front::{Site, problem, stop};
@@ -13,6 +13,7 @@ const NEW_ORDER: &str = "/order-plz";
 /// The window is always in the past, as after a revocation.
 #[tokio::test]
 async fn a_certificate_is_replaced_once_when_the_authority_says_so() {
+    require!("curl", "pebble");
     let site = Site::new(json!({}), |path, _, _| {
         let window =
             json!({"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}});
@@ -35,6 +36,7 @@ async fn a_certificate_is_replaced_once_when_the_authority_says_so() {
 
 #[tokio::test]
 async fn a_rejected_replaces_field_is_left_out() {
+    require!("curl", "pebble");
     let site = Site::new(json!({}), |_, payload, _| {
         problem(409, "alreadyReplaced", "already has a replacement order", 0)
             .filter(|_| payload["replaces"].is_string())
@@ -52,6 +54,7 @@ async fn a_rejected_replaces_field_is_left_out() {
 /// The stored certificate expires later than any that Pebble issues, as after a change to a short-lived profile.
 #[tokio::test]
 async fn a_shorter_certificate_replaces_a_longer_one_on_every_node() {
+    require!("curl", "pebble");
     let mut site = Site::new(json!({}), |_, _, _| None).await;
     let first = site.start().await;
     site.valid(&first, "one.test").await;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use axum::Router;
 use http::{HeaderMap, Method, StatusCode, Uri};
 use piko_test_support::pebble::Pebble;
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, require};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
@@ -61,6 +61,7 @@ fn call(hook: &[String], action: &str, value: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cloudflare_hook_issues_a_wildcard_and_keeps_other_records() {
+    require!("curl", "jq", "pebble");
     let (dir, mut pebble) = (tempfile::tempdir().unwrap(), Pebble::new(piko()));
     pebble.start(free_addr().port(), free_addr().port()).await;
     let zone = Arc::new(Zone { records: Mutex::default(), publish: pebble.dns_command() });

@@ -1,13 +1,12 @@
 //! Certificates and keys as the `openssl` command makes them, against OpenSSL's own server.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 
 use piko_test_support::client::get;
 use piko_test_support::program::{Node, Program, run};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, installed, require};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -25,7 +24,8 @@ impl Pki {
     }
 
     fn openssl(&self, args: &str) {
-        let output = Command::new("openssl").args(args.split(' ')).current_dir(&self.0).output().unwrap();
+        let output =
+            Command::new(installed("openssl")).args(args.split(' ')).current_dir(&self.0).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
@@ -49,7 +49,7 @@ impl Pki {
         let args =
             format!("s_server -www -cipher ALL:@SECLEVEL=0 -accept {addr} -cert {cert} -key {key} {version}");
         let server =
-            Program::start(Path::new("openssl"), &args.split(' ').map(String::from).collect::<Vec<_>>());
+            Program::start(&installed("openssl"), &args.split(' ').map(String::from).collect::<Vec<_>>());
         eventually("openssl listens", || async { tokio::net::TcpStream::connect(addr).await.ok() }).await;
         (addr, server)
     }
@@ -57,6 +57,7 @@ impl Pki {
 
 #[tokio::test]
 async fn trust_options_control_certificate_verification() {
+    require!("openssl");
     let pki = Pki::new();
     pki.self_signed("plain", "rsa:2048", "");
     pki.self_signed(
@@ -112,6 +113,7 @@ async fn trust_options_control_certificate_verification() {
 
 #[tokio::test]
 async fn self_signed_certificates_work_for_mutual_tls() {
+    require!("openssl");
     let pki = Pki::new();
     pki.bare("node", "-signkey node.key");
     pki.self_signed("agent", "rsa:2048", "");
@@ -145,6 +147,7 @@ async fn self_signed_certificates_work_for_mutual_tls() {
 
 #[test]
 fn unusable_keys_are_reported_with_a_hint() {
+    require!("openssl");
     let pki = Pki::new();
     pki.self_signed("good", "rsa:2048", "");
     pki.self_signed("other", "rsa:2048", "");

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use piko_test_support::client::{get, raw};
-use piko_test_support::eventually;
 use piko_test_support::program::{Node, Program, run};
 use piko_test_support::service::Service;
+use piko_test_support::{eventually, installed, require};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
@@ -72,7 +72,7 @@ async fn curl(ca: &Path, url: &str, more: &[&str]) -> Result<String, String> {
     let ca = ca.display().to_string();
     let common = ["-sS", "-m", "20", "--cacert", &ca, "-w", "\n%{http_code} %{http_version}", url];
     let args: Vec<_> = common.iter().chain(more).map(ToString::to_string).collect();
-    let curl = tokio::process::Command::new("curl").args(args).output().await.unwrap();
+    let curl = tokio::process::Command::new(installed("curl")).args(args).output().await.unwrap();
     match curl.status.success() {
         true => Ok(String::from_utf8_lossy(&curl.stdout).into_owned()),
         false => Err(String::from_utf8_lossy(&curl.stderr).into_owned()),
@@ -81,6 +81,7 @@ async fn curl(ca: &Path, url: &str, more: &[&str]) -> Result<String, String> {
 
 #[tokio::test]
 async fn every_port_speaks_tls_between_two_nodes() {
+    require!("curl");
     let files = Files::make();
     // The peer port uses the proxy port's certificate, as in Piko in Go.
     let mut flags = files.on(&["proxy", "upstream", "admin"]);
@@ -156,6 +157,7 @@ async fn agents_check_the_nodes_certificate() {
 
 #[tokio::test]
 async fn client_certificates_are_required_when_configured() {
+    require!("curl");
     let files = Files::make();
     let mut flags = files.on(&["proxy", "upstream", "admin"]);
     for port in ["proxy", "upstream", "admin"] {

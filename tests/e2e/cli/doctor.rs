@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, agent, cluster, run};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, require};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -140,6 +140,7 @@ async fn load_balancer_that_strips_upgrades_is_detected() {
 /// The example NGINX configuration passes. With three lines broken, it fails.
 #[tokio::test]
 async fn load_balancer_that_breaks_clients_is_detected() {
+    require!("nginx");
     let nodes = cluster(piko(), 3, &[]).await;
     let good = shipped("docs/demo/config/nginx.conf");
     let mut text = std::fs::read_to_string(&good).unwrap();

@@ -6,7 +6,7 @@ use std::path::Path;
 use piko_test_support::pebble::Pebble;
 use piko_test_support::program::{Node, Program};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, require};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -97,6 +97,7 @@ async fn proxy_to(target: SocketAddr) -> SocketAddr {
 /// Only ports differ from the printed commands.
 #[tokio::test]
 async fn init_leads_to_shared_services_and_a_revoked_token() {
+    require!("curl", "pebble");
     let (mut shell, mut pebble) = (Shell::new(), Pebble::new(piko()));
     let (http, tls, public) = (free_addr(), free_addr(), free_addr());
     pebble.start(http.port(), tls.port()).await;
@@ -175,6 +176,7 @@ async fn local_node() -> (Node, Shell) {
 
 #[tokio::test]
 async fn suggestions_work_on_a_local_node() {
+    require!("curl");
     let ((node, shell), service) = (local_node().await, Service::start(BODY).await);
     for name in ["", "Shop", "my_app", "api.dev", "'*.s3'"] {
         let agent = shell.on_terminal(&format!("piko agent http {name} {}", service.addr));
@@ -219,6 +221,7 @@ async fn a_command_cannot_drop_a_guard_of_the_file() {
 
 #[tokio::test]
 async fn url_from_a_domain_has_the_port() {
+    require!("curl");
     let (node, shell) = (Node::start(piko(), &[], &["--proxy.domains=piko.localhost"]), Shell::new());
     node.ready().await;
     let service = Service::start(BODY).await;

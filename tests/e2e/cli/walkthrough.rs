@@ -8,7 +8,7 @@ use piko_test_support::client::get;
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Program, agent, cluster, run};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, within};
+use piko_test_support::{eventually, require, within};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
@@ -38,6 +38,7 @@ pub(crate) async fn websocket_echoes(proxy: std::net::SocketAddr, endpoint: &str
 
 #[tokio::test]
 async fn walkthrough_commands_work_behind_nginx() {
+    require!("nginx");
     let nodes = cluster(piko(), 3, &["--cluster.abort-if-join-fails=false"]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let admin = format!("http://{}", nginx.admin);

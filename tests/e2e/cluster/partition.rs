@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use piko_test_support::eventually;
 use piko_test_support::lan::Lan;
 use piko_test_support::program::Program;
+use piko_test_support::{eventually, installed, require};
 
 use crate::piko;
 
@@ -61,7 +61,7 @@ fn status_of(lan: &Lan, host: usize, endpoint: &str) -> String {
     let header = format!("x-piko-endpoint: {endpoint}");
     let args =
         ["-s", "-m", "5", "-o", "/dev/null", "-w", "%{http_code}", "-H", &header, "http://127.0.0.1:8000"];
-    String::from_utf8_lossy(&lan.run(host, Path::new("curl"), &args).stdout).into_owned()
+    String::from_utf8_lossy(&lan.run(host, &installed("curl"), &args).stdout).into_owned()
 }
 
 /// Waits until requests for the endpoint through a host's node return `status`.
@@ -82,6 +82,7 @@ fn drop_udp(lan: &Lan, host: usize, lose: bool) {
 
 #[tokio::test]
 async fn healed_partition_merges_changes_from_both_sides() {
+    require!("curl", "python3");
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
         Err(why) => return piko_test_support::skip(&format!("cannot create network namespaces: {why}")),
@@ -90,7 +91,7 @@ async fn healed_partition_merges_changes_from_both_sides() {
     for host in 1..=3 {
         wait_for_statuses(&lan, host, &["active"; 3]).await;
     }
-    let _service = lan.start(3, Path::new("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
+    let _service = lan.start(3, &installed("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
     let agent = |endpoint: &str| {
         lan.start(3, piko(), &["agent", "--endpoints", &format!("{endpoint}/localhost:4000")])
     };
@@ -121,6 +122,7 @@ async fn healed_partition_merges_changes_from_both_sides() {
 
 #[tokio::test]
 async fn requests_detour_around_a_broken_link() {
+    require!("curl", "python3");
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
         Err(why) => return piko_test_support::skip(&format!("cannot create network namespaces: {why}")),
@@ -129,7 +131,7 @@ async fn requests_detour_around_a_broken_link() {
     for host in 1..=3 {
         wait_for_links(&lan, host, 2).await;
     }
-    let _service = lan.start(2, Path::new("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
+    let _service = lan.start(2, &installed("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
     let _agent = lan.start(2, piko(), &["agent", "--endpoints", "far/localhost:4000"]);
     for host in 1..=3 {
         wait_for_status(&lan, host, "far", "200").await;
@@ -145,7 +147,7 @@ async fn requests_detour_around_a_broken_link() {
         assert_eq!(statuses(&lan, 1), ["active"; 3]);
         wait_for_status(&lan, 1, "far", "200").await;
     }
-    let metrics = lan.run(1, Path::new("curl"), &["-s", "http://127.0.0.1:8002/metrics"]);
+    let metrics = lan.run(1, &installed("curl"), &["-s", "http://127.0.0.1:8002/metrics"]);
     let metrics = String::from_utf8_lossy(&metrics.stdout).into_owned();
     let links: Vec<_> = metrics.lines().filter(|line| line.starts_with("piko_cluster_links{")).collect();
     assert!(links.len() == 2 && links.iter().any(|line| line.ends_with(" 0")), "{links:?}");
@@ -169,6 +171,7 @@ async fn requests_detour_around_a_broken_link() {
 /// Simulates a firewall that opens the gossip port for TCP only.
 #[tokio::test]
 async fn cluster_works_when_udp_is_blocked() {
+    require!("curl", "python3");
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
         Err(why) => return piko_test_support::skip(&format!("cannot create network namespaces: {why}")),
@@ -177,7 +180,7 @@ async fn cluster_works_when_udp_is_blocked() {
     for host in 1..=3 {
         wait_for_links(&lan, host, 2).await;
     }
-    let _service = lan.start(2, Path::new("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
+    let _service = lan.start(2, &installed("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
     let agent = |endpoint: &str| {
         lan.start(2, piko(), &["agent", "--endpoints", &format!("{endpoint}/localhost:4000")])
     };

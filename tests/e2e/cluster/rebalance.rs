@@ -1,10 +1,10 @@
 //! Rebalancing: a node with more than its share of agents sheds some without losing requests.
 
 use piko_test_support::client::get;
-use piko_test_support::eventually;
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, agent, cluster};
 use piko_test_support::service::Service;
+use piko_test_support::{eventually, require};
 
 use crate::cli::walkthrough::shipped;
 use crate::piko;
@@ -19,6 +19,7 @@ async fn upstreams(nodes: &[Node]) -> Vec<u64> {
 
 #[tokio::test]
 async fn agents_on_one_node_are_rebalanced() {
+    require!("nginx");
     let flags = [
         "--upstream.rebalance.threshold=0.2",
         "--upstream.rebalance.shed-rate=0.5",

@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use piko_test_support::client::{get, raw, send};
 use piko_test_support::program::{Node, agent, cluster};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, within};
+use piko_test_support::{eventually, require, within};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -98,6 +98,7 @@ async fn in_flight_response_gets_connection_close_on_shutdown() {
 /// Restarts the nodes in turn, ten times, while clients use the others. Agents connect through NGINX.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restarts_of_three_nodes_lose_nothing() {
+    require!("nginx");
     let mut nodes = cluster(piko(), 3, &["--shutdown-delay=200ms"]).await;
     // Each node joins all the others, or the first would restart as a separate cluster.
     let gossip: Vec<_> = nodes.iter().map(|node| node.gossip).collect();

@@ -2,7 +2,7 @@
 
 use piko_test_support::program::{Node, cluster};
 use piko_test_support::redis::{self, Redis};
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, require};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -40,6 +40,7 @@ async fn assert_password_is_hidden(nodes: &[Node]) {
 
 #[tokio::test]
 async fn counters_and_kv_are_exact_across_nodes() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let (nodes, _dir) = start(&redis, "deny").await;
     let (first, second) = (nodes[0].proxy, nodes[1].proxy);
@@ -67,6 +68,7 @@ async fn counters_and_kv_are_exact_across_nodes() {
 
 #[tokio::test]
 async fn a_connection_that_was_closed_while_idle_fails_no_operation() {
+    require!("redis-server");
     let mut redis = Redis::start().await;
     let (nodes, _dir) = start(&redis, "deny").await;
     redis.stop();
@@ -78,6 +80,7 @@ async fn a_connection_that_was_closed_while_idle_fails_no_operation() {
 
 #[tokio::test]
 async fn outage_with_deny_fails_only_requests_that_need_the_store() {
+    require!("redis-server");
     let mut redis = Redis::start().await;
     let (nodes, _dir) = start(&redis, "deny").await;
     redis.stop();
@@ -93,6 +96,7 @@ async fn outage_with_deny_fails_only_requests_that_need_the_store() {
 
 #[tokio::test]
 async fn outage_with_allow_counts_on_each_node() {
+    require!("redis-server");
     let mut redis = Redis::start().await;
     let (nodes, _dir) = start(&redis, "allow").await;
     redis.stop();
@@ -108,6 +112,7 @@ async fn outage_with_allow_counts_on_each_node() {
 
 #[tokio::test]
 async fn a_store_with_a_private_ca_requires_the_client_certificate() {
+    require!("redis-server");
     let (dir, addr) = (tempfile::tempdir().unwrap(), free_addr());
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -139,6 +144,7 @@ async fn a_store_with_a_private_ca_requires_the_client_certificate() {
 
 #[tokio::test]
 async fn nodes_follow_a_sentinel_failover() {
+    require!("redis-server");
     let (mut primary, dir) = (Redis::start().await, tempfile::tempdir().unwrap());
     let (first, second, sentinel) = (primary.addr, free_addr(), free_addr());
     let (password, of_primary) = (Redis::PASSWORD, format!("{} {}", first.ip(), first.port()));

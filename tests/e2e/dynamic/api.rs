@@ -2,13 +2,14 @@
 
 use futures_util::future::join_all;
 use piko_test_support::client::raw;
-use piko_test_support::free_addr;
 use piko_test_support::program::run;
+use piko_test_support::{free_addr, require};
 
 use super::*;
 
 #[tokio::test]
 async fn a_write_is_in_effect_on_every_node_when_it_returns() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(2, &redis, json!({})).await;
     let (_agent, [first, second]) = (cluster.agent(&["shop"], &[]), [0, 1].map(|n| &cluster.nodes[n]));
@@ -79,6 +80,7 @@ async fn a_write_is_in_effect_on_every_node_when_it_returns() {
 
 #[tokio::test]
 async fn concurrent_writes_on_two_nodes_lose_nothing() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(2, &redis, json!({})).await;
     let node = |n: usize| &cluster.nodes[n % 2];
@@ -102,6 +104,7 @@ async fn concurrent_writes_on_two_nodes_lose_nothing() {
 
 #[tokio::test]
 async fn the_file_wins_and_required_endpoints_wait_for_their_entry() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let denied = json!({ "access": { "deny_ips": ["127.0.0.1"] } });
     let endpoints = json!({ "fixed": {}, "ops-*": denied, "s*": { "max_body": "1MiB" } });
@@ -127,6 +130,7 @@ async fn the_file_wins_and_required_endpoints_wait_for_their_entry() {
 
 #[tokio::test]
 async fn a_write_leaves_the_limits_and_connections_of_other_entries_alone() {
+    require!("redis-server");
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     let redis = Redis::start().await;
@@ -162,6 +166,7 @@ async fn a_write_leaves_the_limits_and_connections_of_other_entries_alone() {
 
 #[tokio::test]
 async fn apply_shows_a_diff_and_writes_all_entries_or_none() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(1, &redis, json!({})).await;
     let (node, [file, token]) =

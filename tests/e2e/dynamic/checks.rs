@@ -1,13 +1,14 @@
 //! The errors and warnings of entries, from the API and from the tools.
 
-use piko_test_support::free_addr;
 use piko_test_support::program::run;
+use piko_test_support::{free_addr, require};
 
 use super::url::Origin;
 use super::*;
 
 #[tokio::test]
 async fn a_write_that_crosses_to_another_tenant_or_loops_is_refused() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(1, &redis, json!({ "proxy": { "domains": ["example.com"] } })).await;
     let node = &cluster.nodes[0];
@@ -39,6 +40,7 @@ async fn a_write_that_crosses_to_another_tenant_or_loops_is_refused() {
 
 #[tokio::test]
 async fn warnings_and_a_port_in_use_are_reported() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let cluster =
         Cluster::with_store(2, &redis, json!({ "proxy": { "ports": { "bind_ip": "127.0.0.1" } } })).await;
@@ -69,6 +71,7 @@ async fn warnings_and_a_port_in_use_are_reported() {
 
 #[tokio::test]
 async fn an_invalid_entry_keeps_its_addresses() {
+    require!("nginx");
     let (own, contested) = (free_addr().port(), free_addr().port());
     let endpoints = json!({
         "shop": { "hosts": ["shop.org.test", "https://typo/"], "port": own },
@@ -99,6 +102,7 @@ async fn an_invalid_entry_keeps_its_addresses() {
 
 #[tokio::test]
 async fn the_tools_compile_the_document() {
+    require!("nginx");
     let mut origin = Origin::new("<html>Sign in</html>");
     origin.start().await;
     let (mut config, dir) = (origin.config(), tempfile::tempdir().unwrap());
@@ -137,6 +141,7 @@ async fn the_tools_compile_the_document() {
 
 #[tokio::test]
 async fn a_copied_key_and_a_released_domain_are_reported() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(1, &redis, json!({ "proxy": { "domains": ["test"] } })).await;
     let (node, auth) =

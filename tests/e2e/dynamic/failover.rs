@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use piko_test_support::{free_addr, redis};
+use piko_test_support::{free_addr, redis, require};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
@@ -26,6 +26,7 @@ async fn has_entry(server: SocketAddr, name: &str) {
 
 #[tokio::test]
 async fn a_killed_or_flushed_store_is_refilled() {
+    require!("redis-server");
     let mut redis = Redis::start().await;
     let store = json!({ "url": redis.url(), "timeout": "10s" });
     let mut cluster =
@@ -60,6 +61,7 @@ async fn a_killed_or_flushed_store_is_refilled() {
 /// The other node would not poll for an hour.
 #[tokio::test]
 async fn a_node_that_starts_after_a_flush_does_not_trust_the_empty_store() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let mut cluster = Cluster::with_store(1, &redis, json!({})).await;
     call(&cluster.nodes[0], "PUT /config/endpoints/shop", PRIVATE).await;
@@ -71,6 +73,7 @@ async fn a_node_that_starts_after_a_flush_does_not_trust_the_empty_store() {
 
 #[tokio::test]
 async fn a_stale_replica_neither_removes_nor_revives_an_entry() {
+    require!("redis-server");
     let (mut primary, dir, addr) = (Redis::start().await, tempfile::tempdir().unwrap(), free_addr());
     let (port, password) = (primary.addr.port(), Redis::PASSWORD);
     let config = format!(

@@ -1,5 +1,6 @@
 //! Properties of the compiled document, over seeded sequences of writes, deletions, invalid entries and restarts.
 
+use piko_test_support::require;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -242,6 +243,7 @@ async fn check_sequence(seed: u64) {
 /// `SEED=N` runs another sequence.
 #[tokio::test]
 async fn decisions_depend_only_on_the_document_and_writes_stay_in_their_tenant() {
+    require!("nginx");
     let chosen = std::env::var("SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
     for seed in chosen.map_or(0..=1, |seed| seed..=seed) {
         check_sequence(seed).await;

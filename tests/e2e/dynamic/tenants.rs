@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use piko_test_support::require;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
@@ -14,6 +15,7 @@ const CLIENTS: &str = "the-secret-of-acmes-clients-000000";
 
 #[tokio::test]
 async fn the_first_tenant_locks_out_no_other_agent_and_a_deleted_one_stays_closed() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let cluster =
         Cluster::with_store(2, &redis, json!({ "upstream": { "auth": { "hmac_secret_key": SHARED } } }))
@@ -65,6 +67,7 @@ async fn the_first_tenant_locks_out_no_other_agent_and_a_deleted_one_stays_close
 
 #[tokio::test]
 async fn the_domain_of_a_deleted_tenant_reaches_no_anonymous_agent() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let mut cluster = Cluster::with_store(1, &redis, json!({})).await;
     let (_agent, host) = (cluster.agent(&["shop"], &[]), [("host", "shop.acme.example")]);
@@ -83,6 +86,7 @@ async fn the_domain_of_a_deleted_tenant_reaches_no_anonymous_agent() {
 
 #[tokio::test]
 async fn a_write_that_contests_an_agents_claim_is_refused_until_an_entry_holds_it() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let cluster =
         Cluster::with_store(2, &redis, json!({ "upstream": { "auth": { "hmac_secret_key": SHARED } } }))
@@ -129,6 +133,7 @@ async fn server(head: String) -> (String, Arc<AtomicUsize>) {
 
 #[tokio::test]
 async fn an_entry_makes_a_node_call_only_allowed_urls() {
+    require!("redis-server");
     let (other, calls_to_other) = server("200 OK".into()).await;
     let (allowed, calls) = server(format!("302 Found\r\nlocation: {other}")).await;
     let redis = Redis::start().await;

@@ -1,6 +1,7 @@
 //! Writes that must not remove more than they name, and the recovery from those that did.
 
 use piko_test_support::program::run;
+use piko_test_support::require;
 
 use super::failover::command;
 use super::*;
@@ -40,6 +41,7 @@ async fn filled(nodes: usize, redis: &Redis) -> Cluster {
 
 #[tokio::test]
 async fn apply_changes_only_what_its_files_name() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let cluster = filled(1, &redis).await;
     let utf16: Vec<_> = agents("acme").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -79,6 +81,7 @@ fn a_repeated_flag_drops_no_input_silently() {
 
 #[tokio::test]
 async fn an_export_undoes_a_prune_and_the_loss_of_every_copy() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let mut cluster = filled(2, &redis).await;
     let backup = cli(&cluster, &["export", "-"]).unwrap();
@@ -105,6 +108,7 @@ async fn an_export_undoes_a_prune_and_the_loss_of_every_copy() {
 
 #[tokio::test]
 async fn a_restore_adds_revocations_and_lifts_none() {
+    require!("redis-server");
     let secret = json!({ "cluster": { "secret": "the-secret-of-the-cluster-32-bytes" } });
     let (redis, other) = (Redis::start().await, Redis::start().await);
     let (lost, new) = (filled(1, &redis).await, Cluster::with_store(2, &other, secret).await);
@@ -158,6 +162,7 @@ async fn restart_with(cluster: &mut Cluster, copy: &str) {
 
 #[tokio::test]
 async fn a_restored_copy_that_loses_to_a_prune_is_kept() {
+    require!("redis-server");
     let redis = Redis::start().await;
     let mut cluster = filled(1, &redis).await;
     let export = cli(&cluster, &["export", "-"]).unwrap();
@@ -178,6 +183,7 @@ async fn a_restored_copy_that_loses_to_a_prune_is_kept() {
 
 #[tokio::test]
 async fn a_copy_of_another_document_is_not_merged() {
+    require!("redis-server");
     let (redis, other) = (Redis::start().await, Redis::start().await);
     let (mut production, staging) = (filled(1, &redis).await, filled(1, &other).await);
     let export = cli(&production, &["export", "-"]).unwrap();

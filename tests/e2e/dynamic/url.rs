@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use piko_test_support::free_addr;
 use piko_test_support::nginx::NginxProcess;
+use piko_test_support::{free_addr, require};
 
 use super::*;
 
@@ -53,6 +53,7 @@ fn document(endpoints: &str) -> String {
 
 #[tokio::test]
 async fn nodes_follow_the_document_and_keep_the_last_good_one() {
+    require!("nginx");
     let mut origin = Origin::new(&document(&format!("shop: {PRIVATE}")));
     origin.start().await;
     let cluster = Cluster::start(2, origin.config()).await;
@@ -106,6 +107,7 @@ async fn nodes_follow_the_document_and_keep_the_last_good_one() {
 
 #[tokio::test]
 async fn an_invalid_entry_closes_only_its_own_endpoint() {
+    require!("nginx");
     let mut origin = Origin::new(&document(&format!("shop: {{acess: {{}}}}, wiki: {PRIVATE}, fixed: {{}}")));
     origin.start().await;
     let mut config = origin.config();
@@ -126,6 +128,7 @@ async fn an_invalid_entry_closes_only_its_own_endpoint() {
 
 #[tokio::test]
 async fn a_node_is_ready_only_with_the_source_or_a_saved_copy() {
+    require!("nginx");
     let mut origin = Origin::new(&document(&format!("shop: {PRIVATE}")));
     let mut cluster = Cluster::new(origin.config()).await;
     listening(cluster.add()).await;
@@ -153,6 +156,7 @@ async fn a_node_is_ready_only_with_the_source_or_a_saved_copy() {
 
 #[tokio::test]
 async fn a_deleted_tenant_is_closed_on_a_node_that_never_knew_it() {
+    require!("nginx");
     const KEY: &str = "the-secret-of-the-tenant-acme-0000";
     let auth = json!({ "hmac_secret_key": KEY });
     let endpoints = json!({ "acme/shop": { "hosts": ["www.example.org"] } });
@@ -178,6 +182,7 @@ async fn a_deleted_tenant_is_closed_on_a_node_that_never_knew_it() {
 
 #[tokio::test]
 async fn a_new_tenants_agent_and_a_reload_do_not_wait_for_the_interval() {
+    require!("nginx");
     const KEY: &str = "the-secret-of-acmes-agents-0000000";
     let mut origin = Origin::new("{}");
     origin.start().await;
@@ -214,6 +219,7 @@ async fn a_new_tenants_agent_and_a_reload_do_not_wait_for_the_interval() {
 
 #[tokio::test]
 async fn a_host_that_an_entry_and_another_tenants_agent_claim_is_closed() {
+    require!("nginx");
     const KEY: &str = "the-shared-secret-of-32-bytes-0000";
     let mut origin = Origin::new("{}");
     origin.start().await;
@@ -233,6 +239,7 @@ async fn a_host_that_an_entry_and_another_tenants_agent_claim_is_closed() {
 
 #[tokio::test]
 async fn an_entry_takes_nothing_from_the_wildcard_of_another_tenants_agent() {
+    require!("nginx");
     const KEY: &str = "the-shared-secret-of-32-bytes-0000";
     let host = "proxy: {tenants: {acme: {}}, endpoints: {acme/a: {hosts: [a.b.org.test, a.net.test]}}}";
     let domain = "proxy: {tenants: {acme: {domains: [b.org.test]}}}";

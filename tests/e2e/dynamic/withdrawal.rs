@@ -1,6 +1,7 @@
 //! The end of a tenant's tunnels, connections and reservations.
 
 use piko_test_support::program::run;
+use piko_test_support::require;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
@@ -40,6 +41,7 @@ async fn hold(cluster: &Cluster, node: &Node, headers: &str) -> TcpStream {
 
 #[tokio::test]
 async fn a_successor_inherits_nothing_whether_or_not_a_node_saw_the_deletion() {
+    require!("redis-server");
     for sees_deletion in [true, false] {
         let redis = Redis::start().await;
         let cluster = Cluster::with_store(2, &redis, json!({})).await;

@@ -3,14 +3,13 @@
 use std::fs::Permissions;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use piko_test_support::client::get;
 use piko_test_support::program::{Node, Program, run};
-use piko_test_support::{eventually, free_addr, within};
+use piko_test_support::{eventually, free_addr, installed, require, within};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
@@ -53,7 +52,7 @@ impl Registry {
         let file = dir.path().join("config.yml");
         std::fs::write(&file, config.to_string()).unwrap();
         let args = ["serve".to_owned(), file.display().to_string()];
-        let program = Program::start(Path::new("docker-registry"), &args);
+        let program = Program::start(&installed("docker-registry"), &args);
         eventually("the registry listens", || async move { TcpStream::connect(addr).await.ok() }).await;
         Registry { addr, program, _dir: dir }
     }
@@ -124,6 +123,7 @@ async fn refuses_to_start(mut node: Node, expected: &[&str]) {
 
 #[tokio::test]
 async fn a_pushed_plugin_is_a_wasm_artifact_and_can_be_pulled() {
+    require!("docker-registry");
     let (registry, user, digest) = (Registry::start(|_| {}).await, User::new(), sha256(&wasm()));
     let reference = registry.reference();
     for _ in 0..2 {
@@ -160,6 +160,7 @@ async fn a_pushed_plugin_is_a_wasm_artifact_and_can_be_pulled() {
 
 #[tokio::test]
 async fn a_node_ignores_a_moved_tag_and_restarts_while_the_registry_is_down() {
+    require!("docker-registry");
     let (mut registry, user, digest) = (Registry::start(|_| {}).await, User::new(), sha256(&wasm()));
     let reference = registry.reference();
     // An empty custom section named `x` changes the digest.
@@ -191,6 +192,7 @@ async fn a_node_ignores_a_moved_tag_and_restarts_while_the_registry_is_down() {
 
 #[tokio::test]
 async fn a_node_refuses_a_wrong_or_missing_digest() {
+    require!("docker-registry");
     let (registry, user) = (Registry::start(|_| {}).await, User::new());
     let (reference, wrong) = (registry.reference(), sha256(b"other"));
     user.plugin(&["push", "plugin.wasm", &reference], &[]).await.unwrap();
@@ -202,8 +204,9 @@ async fn a_node_refuses_a_wrong_or_missing_digest() {
 
 #[tokio::test]
 async fn a_private_registry_needs_credentials() {
+    require!("docker-registry", "htpasswd");
     let user = User::new();
-    user.write("htpasswd", run(Path::new("htpasswd"), &["-Bbn", "anna", "hunter2"]).stdout);
+    user.write("htpasswd", run(&installed("htpasswd"), &["-Bbn", "anna", "hunter2"]).stdout);
     let auth = json!({ "htpasswd": { "realm": "test", "path": user.0.path().join("htpasswd") } });
     let registry = Registry::start(|config| config["auth"] = auth).await;
     let reference = registry.reference();
@@ -245,6 +248,7 @@ async fn a_private_registry_needs_credentials() {
 
 #[tokio::test]
 async fn an_https_source_with_a_private_ca_needs_ssl_cert_file() {
+    require!("docker-registry");
     let (files, user, digest) = (Files::make(), User::new(), sha256(&wasm()));
     let tls = json!({ "certificate": files.path("cert"), "key": files.path("key") });
     let registry = Registry::start(|config| config["http"]["tls"] = tls).await;

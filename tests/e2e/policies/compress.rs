@@ -9,7 +9,7 @@ use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
 use piko_test_support::client::get;
 use piko_test_support::program::{Node, Program, agent};
-use piko_test_support::within;
+use piko_test_support::{installed, require, within};
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
@@ -71,7 +71,7 @@ async fn start() -> ([Node; 2], Program, AbortOnDropHandle<()>) {
 }
 
 fn curl(node: &Node, endpoint: &str, coding: &str, path: &str) -> Command {
-    let mut curl = Command::new("curl");
+    let mut curl = Command::new(installed("curl"));
     curl.args(["-sSiN", "--compressed", "--noproxy", "*", "-H", &format!("accept-encoding: {coding}"), "-H"]);
     curl.args([format!("host: {endpoint}.test"), format!("http://{}{path}", node.proxy)]).kill_on_drop(true);
     curl
@@ -79,6 +79,7 @@ fn curl(node: &Node, endpoint: &str, coding: &str, path: &str) -> Command {
 
 #[tokio::test]
 async fn every_coding_decodes_and_no_stream_is_delayed() {
+    require!("curl");
     let ([node, _other], _agent, _service) = start().await;
     for coding in ["zstd", "br", "gzip"] {
         for (path, body) in [("/?etag=%22v1%22", text(50_000)), ("/fixed", text(500))] {

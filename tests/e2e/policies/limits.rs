@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use piko_test_support::client::{self, HttpResponse};
-use piko_test_support::eventually;
 use piko_test_support::redis::Redis;
+use piko_test_support::{eventually, require};
 use serde_json::{Value, json};
 
 use crate::policies::cluster::{PolicyCluster, outcome, received};
@@ -115,6 +115,7 @@ async fn start_with_store(redis: &Redis, nodes: usize, on_error: &str) -> Policy
 
 #[tokio::test]
 async fn store_makes_a_rate_limit_exact_and_its_outage_denies() {
+    require!("redis-server");
     let mut redis = Redis::start().await;
     let cluster = start_with_store(&redis, 2, "deny").await;
     cluster.nodes[1].routes("other", 200).await;
@@ -137,6 +138,7 @@ async fn store_makes_a_rate_limit_exact_and_its_outage_denies() {
 
 #[tokio::test]
 async fn store_outage_with_allow_limits_on_each_node() {
+    require!("redis-server");
     let mut redis = Redis::start().await;
     let cluster = start_with_store(&redis, 1, "allow").await;
     redis.stop();

@@ -1,7 +1,6 @@
 //! The example load balancer configurations, each run with the real load balancer.
 
 use std::net::SocketAddr;
-use std::path::Path;
 
 use bytes::Bytes;
 use piko_test_support::balancer::Balancer;
@@ -9,7 +8,7 @@ use piko_test_support::client::{get, raw, send};
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, free_addr, within};
+use piko_test_support::{eventually, free_addr, installed, require, within};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -67,6 +66,7 @@ async fn assert_first_event_arrives(proxy: SocketAddr) {
 
 #[tokio::test]
 async fn haproxy_example_forwards_all_traffic() {
+    require!("haproxy");
     let nodes = cluster(piko(), 3, &[]).await;
     let balancer = Balancer::haproxy(&shipped("config/examples/balancers/haproxy.cfg"), &nodes).await;
     assert_forwards_all_traffic(&nodes, balancer.proxy, balancer.upstream).await;
@@ -74,6 +74,7 @@ async fn haproxy_example_forwards_all_traffic() {
 
 #[tokio::test]
 async fn caddy_example_forwards_all_traffic() {
+    require!("caddy");
     let nodes = cluster(piko(), 3, &[]).await;
     let balancer = Balancer::caddy(&shipped("config/examples/balancers/Caddyfile"), &nodes).await;
     assert_forwards_all_traffic(&nodes, balancer.proxy, balancer.upstream).await;
@@ -81,6 +82,7 @@ async fn caddy_example_forwards_all_traffic() {
 
 #[tokio::test]
 async fn nginx_example_forwards_all_traffic() {
+    require!("nginx");
     let nodes = cluster(piko(), 3, &[]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     assert_forwards_all_traffic(&nodes, nginx.proxy, nginx.upstream).await;
@@ -90,6 +92,7 @@ async fn nginx_example_forwards_all_traffic() {
 /// that into a 502.
 #[tokio::test]
 async fn early_response_reaches_the_client_through_nginx() {
+    require!("nginx");
     let nodes = cluster(piko(), 3, &[]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -135,6 +138,7 @@ async fn early_response_reaches_the_client_through_nginx() {
 /// An L4 load balancer cannot set `X-Forwarded-For`, so it passes the client address in a PROXY header.
 #[tokio::test]
 async fn proxy_protocol_provides_the_client_address() {
+    require!("haproxy");
     let trusted = "--proxy.trusted-proxies=127.0.0.1";
     let node = Node::start(piko(), &[], &[trusted, "--proxy.proxy-protocol=true"]);
     let service = Service::start("one").await;
@@ -149,7 +153,7 @@ async fn proxy_protocol_provides_the_client_address() {
         );
         std::fs::write(&file, lines).unwrap();
         let run = ["-db", "-f", file.to_str().unwrap()].map(str::to_owned);
-        let _haproxy = Program::start_with(Path::new("/usr/sbin/haproxy"), &run, &[]);
+        let _haproxy = Program::start_with(&installed("haproxy"), &run, &[]);
         // All of 127.0.0.0/8 is loopback.
         let echoed = eventually("the node responds", || async {
             let socket = TcpSocket::new_v4().unwrap();

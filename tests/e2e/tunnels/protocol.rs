@@ -1,10 +1,10 @@
 //! Redundant tunnels: an agent connects to several nodes, so clients do not notice the loss of one.
 
 use piko_test_support::client::get;
-use piko_test_support::eventually;
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, agent, cluster};
 use piko_test_support::service::Service;
+use piko_test_support::{eventually, require};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
@@ -32,6 +32,7 @@ async fn has_two(nodes: &[Node]) -> Vec<u64> {
 
 #[tokio::test]
 async fn lost_tunnel_fails_over_and_is_replaced() {
+    require!("nginx");
     let mut nodes = cluster(piko(), 3, &["--cluster.abort-if-join-fails=false"]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let service = Service::start("one").await;
@@ -85,6 +86,7 @@ async fn single_node_gets_a_single_tunnel() {
 /// Two agents, one with two tunnels. Each still gets half of the traffic.
 #[tokio::test]
 async fn traffic_is_weighted_by_agent_not_by_tunnel() {
+    require!("nginx");
     let nodes = cluster(piko(), 3, &["--cluster.abort-if-join-fails=false"]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let services = [Service::start("two").await, Service::start("one").await];

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use crate::program::{Node, Program};
-use crate::{eventually, free_addr};
+use crate::{eventually, free_addr, installed};
 
 /// A running load balancer.
 pub struct Balancer {
@@ -24,14 +24,14 @@ impl Balancer {
     pub async fn haproxy(file: &Path, nodes: &[Node]) -> Balancer {
         let listen = |addr: SocketAddr| format!("bind {addr}\n");
         let run = |at: &str| vec!["-db".to_owned(), "-f".to_owned(), at.to_owned()];
-        Balancer::start("/usr/sbin/haproxy", file, nodes, ["bind :8000\n", "bind :8001\n"], listen, run).await
+        Balancer::start("haproxy", file, nodes, ["bind :8000\n", "bind :8001\n"], listen, run).await
     }
 
     /// Starts Caddy with `file`.
     pub async fn caddy(file: &Path, nodes: &[Node]) -> Balancer {
         let listen = |addr: SocketAddr| format!("\nhttp://:{} {{\n\tbind {}\n", addr.port(), addr.ip());
         let run = |at: &str| ["run", "--adapter", "caddyfile", "--config", at].map(str::to_owned).into();
-        Balancer::start("/usr/bin/caddy", file, nodes, ["\n:8000 {\n", "\n:8001 {\n"], listen, run).await
+        Balancer::start("caddy", file, nodes, ["\n:8000 {\n", "\n:8001 {\n"], listen, run).await
     }
 
     async fn start(
@@ -60,8 +60,7 @@ impl Balancer {
         std::fs::write(&at, text).expect("write a temporary file");
         let home = dir.path().display().to_string();
         let homes = ["HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME"].map(|name| (name, home.clone()));
-        assert!(Path::new(program).exists(), "{program} is missing; tools/setup test installs it");
-        let running = Program::start_with(Path::new(program), &run(&at.display().to_string()), &homes);
+        let running = Program::start_with(&installed(program), &run(&at.display().to_string()), &homes);
         for addr in [proxy, upstream] {
             eventually("the load balancer listens", || async { TcpStream::connect(addr).await.ok() }).await;
         }

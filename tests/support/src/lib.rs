@@ -6,6 +6,8 @@ pub mod balancer;
 pub mod client;
 pub mod go_agent;
 pub mod http2;
+#[doc(hidden)]
+pub mod installed;
 pub mod lan;
 pub mod line;
 pub mod nginx;
@@ -18,6 +20,8 @@ use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
+
+pub use installed::installed;
 
 /// Timeout for any wait. It is generous because test machines are often busy.
 pub const DEADLINE: Duration = Duration::from_secs(30);

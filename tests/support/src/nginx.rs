@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use crate::program::Node;
-use crate::{eventually, free_addr};
+use crate::{eventually, free_addr, installed};
 
 /// A running NGINX.
 pub struct Nginx {
@@ -61,14 +61,13 @@ impl NginxProcess {
         }
         text = text.replacen("http {", &format!("http {{\naccess_log off;\n{temp_paths}"), 1);
         std::fs::write(at.join("nginx.conf"), head + &text).expect("write a temporary file");
-        let program = if Path::new("/usr/sbin/nginx").exists() { "/usr/sbin/nginx" } else { "nginx" };
-        let child = Command::new(program)
+        let child = Command::new(installed("nginx"))
             .arg("-c")
             .arg(at.join("nginx.conf"))
             .args(["-e", "stderr"])
             .stdin(Stdio::null())
             .spawn()
-            .expect("nginx is installed; tools/setup test does that");
+            .expect("nginx starts");
         let nginx = NginxProcess { child, _dir: dir };
         eventually("nginx listens", || async { TcpStream::connect(addr).await.ok() }).await;
         nginx

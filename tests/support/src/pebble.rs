@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use crate::program::{Program, run};
-use crate::{eventually, free_addr};
+use crate::{eventually, free_addr, installed};
 
 /// A certificate authority. Its address is known before it starts, so that nodes can be configured first.
 pub struct Pebble {
@@ -48,18 +48,18 @@ impl Pebble {
         std::fs::write(self.path("pebble.json"), config.to_string()).expect("write a temporary file");
         let mut args = ["-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01="].map(str::to_owned).to_vec();
         args.extend([format!("-dns01={dns}"), format!("-management={}", self.dns_api)]);
-        let dns_server = Program::start(Path::new("pebble-challtestsrv"), &args);
+        let dns_server = Program::start(&installed("pebble").with_file_name("pebble-challtestsrv"), &args);
         let args = [format!("-config={}", self.path("pebble.json")), format!("-dnsserver={dns}")];
         let variables =
             [("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", "0")];
         let variables = variables.map(|(name, value)| (name, value.to_owned()));
-        self.programs = vec![Program::start_with(Path::new("pebble"), &args, &variables), dns_server];
+        self.programs = vec![Program::start_with(&installed("pebble"), &args, &variables), dns_server];
         for addr in [dns, self.dns_api, self.api, management] {
             eventually("pebble listens", || async { TcpStream::connect(addr).await.ok() }).await;
         }
         // Pebble generates a new root at every start.
         let (ca, root, url) = (self.api_ca(), self.root(), format!("https://{management}/roots/0"));
-        let output = run(Path::new("curl"), &["-fsS", "--noproxy", "*", "--cacert", &ca, "-o", &root, &url]);
+        let output = run(&installed("curl"), &["-fsS", "--noproxy", "*", "--cacert", &ca, "-o", &root, &url]);
         assert!(output.status.success(), "{output:?}");
     }
 

@@ -77,7 +77,8 @@ impl Program {
 
     /// Sends a signal by name, such as `TERM`, `STOP` or `CONT`.
     pub fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args(["-s", name, &self.pid().to_string()]).status();
+        // The shell's own `kill`, because a minimal system has no other.
+        let sent = Command::new("sh").args(["-c", &format!("kill -s {name} {}", self.pid())]).status();
         assert!(sent.is_ok_and(|status| status.success()), "kill -s {name} failed");
     }
 

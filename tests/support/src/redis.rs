@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use crate::program::Program;
-use crate::{eventually, free_addr};
+use crate::{eventually, free_addr, installed};
 
 /// A running Redis server. It keeps nothing on disk.
 pub struct Redis {
@@ -46,8 +46,7 @@ async fn launch(addr: SocketAddr, dir: &Path) -> Program {
     run(addr, dir, &format!("port {}\nrequirepass {}", addr.port(), Redis::PASSWORD), &[]).await
 }
 
-/// Starts a server with the lines of `config`, and waits until it accepts connections on `addr`. `REDIS_SERVER` may
-/// name another program, such as `valkey-server`.
+/// Starts a server with the lines of `config`, and waits until it accepts connections on `addr`.
 pub async fn run(addr: SocketAddr, dir: &Path, config: &str, args: &[&str]) -> Program {
     let file = dir.join(format!("{}.conf", addr.port()));
     let config = format!(
@@ -58,8 +57,7 @@ pub async fn run(addr: SocketAddr, dir: &Path, config: &str, args: &[&str]) -> P
     std::fs::write(&file, config).expect("write the configuration");
     let args: Vec<_> =
         [file.display().to_string()].into_iter().chain(args.iter().map(|arg| (*arg).to_owned())).collect();
-    let binary = std::env::var_os("REDIS_SERVER").unwrap_or_else(|| "redis-server".into());
-    let program = Program::start(Path::new(&binary), &args);
+    let program = Program::start(&installed("redis-server"), &args);
     eventually("redis-server listens", || async { tokio::net::TcpStream::connect(addr).await.ok() }).await;
     program
 }

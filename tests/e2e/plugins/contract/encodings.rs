@@ -1,8 +1,8 @@
 //! Codings, ranges, lengths and validators of edited bodies, between curl and NGINX.
 
-use piko_test_support::free_addr;
 use piko_test_support::nginx::NginxProcess;
 use piko_test_support::program::agent;
+use piko_test_support::{free_addr, installed, require};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -13,7 +13,7 @@ use crate::plugins::probe::read_until;
 
 /// Returns the lowercased head and the decoded body.
 async fn curl(s: &Streams, path: &str, args: &[&str]) -> (String, String) {
-    let mut curl = Command::new("curl");
+    let mut curl = Command::new(installed("curl"));
     curl.args(["-sSi", "--compressed", "--noproxy", "*", "-Hhost: site.test", "-Haccept-encoding: gzip"]);
     let output = curl.args(args).arg(format!("http://{}{path}", s.node.proxy)).output().await.unwrap();
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -23,6 +23,7 @@ async fn curl(s: &Streams, path: &str, args: &[&str]) -> (String, String) {
 
 #[tokio::test]
 async fn edits_and_compression_work_in_front_of_nginx() {
+    require!("curl", "nginx");
     let (dir, addr, text) = (tempfile::tempdir().unwrap(), free_addr(), "a secret line\n".repeat(4000));
     for name in ["gzip", "plain"] {
         std::fs::write(dir.path().join(name), &text).unwrap();
@@ -97,8 +98,9 @@ async fn a_page_of_items_is_transformed_and_no_coding_skips_a_transform() {
 
 #[tokio::test]
 async fn a_replaced_response_keeps_its_trailers() {
+    require!("curl");
     let s = Streams::one(json!({})).await;
-    let mut curl = Command::new("curl");
+    let mut curl = Command::new(installed("curl"));
     curl.args(["-sD-", "--noproxy", "*", "--http2-prior-knowledge", "-Hte: trailers", "-Hhost: manual.test"]);
     curl.args(["-Hx-a-response: read new", &format!("http://{}", s.node.proxy)]);
     // The second is a stored block without the zlib header.

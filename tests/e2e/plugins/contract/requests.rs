@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use piko_test_support::program::cluster;
+use piko_test_support::{installed, require};
 use serde_json::{Value, json};
 
 use crate::certificates::tls::Files;
@@ -98,6 +99,7 @@ async fn fallbacks_repeat_only_safe_and_permitted_requests() {
 
 #[tokio::test]
 async fn plugin_sees_the_tenant_and_the_tls_handshake() {
+    require!("curl");
     let (dir, files) = (tempfile::tempdir().unwrap(), Files::make());
     let auth = json!({ "hmac_secret_key": KEY });
     let tls = json!({ "cert": files.path("cert"), "key": files.path("key"), "client_cas": files.path("ca") });
@@ -108,7 +110,7 @@ async fn plugin_sees_the_tenant_and_the_tls_handshake() {
     let node = cluster(piko(), 1, &[&configure(&dir, json!({}), top)]).await.remove(0);
     let authorization = format!("authorization: {}", bearer(json!({ "tenant": "acme", "endpoints": ["a"] })));
     for (version, host, sni) in [("--http1.1", "localhost", "localhost"), ("--http2", "127.0.0.1", "none")] {
-        let mut curl = tokio::process::Command::new("curl");
+        let mut curl = tokio::process::Command::new(installed("curl"));
         curl.args(["-sS", "-m", "20", version, "-H", "x-piko-endpoint: a", "-H", authorization.as_str()]);
         curl.args(["-H", "x-on-request: tenant; protocol; sni; certificate; respond"]);
         for (flag, file) in [("--cacert", "ca"), ("--cert", "cert"), ("--key", "key")] {
