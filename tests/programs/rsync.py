@@ -1,5 +1,7 @@
 """rsync's daemon over `piko forward`: upload, download, update, delete"""
 
+import os
+
 from common import pattern, sh, step, tree
 
 KIND = "tcp"
@@ -8,7 +10,8 @@ NEEDS = ["rsync"]
 
 def start(work, port):
     (work / "module").mkdir(mode=0o777)
-    (work / "rsyncd.conf").write_text(f"use chroot = no\n[m]\npath = {work}/module\nread only = no\nuid = 0\ngid = 0\n")
+    owner = "uid = 0\ngid = 0\n" if os.geteuid() == 0 else ""
+    (work / "rsyncd.conf").write_text(f"use chroot = no\n[m]\npath = {work}/module\nread only = no\n{owner}")
     yield ["rsync", "--daemon", "--no-detach", "--address=127.0.0.1", f"--port={port}", f"--config={work}/rsyncd.conf"]
 
 

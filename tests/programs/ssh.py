@@ -1,5 +1,6 @@
 """OpenSSH over `piko forward`: commands, exit codes, standard input, scp, a forwarded port"""
 
+import os
 import pathlib
 import subprocess
 import time
@@ -14,7 +15,11 @@ HOME = pathlib.Path()
 def start(work, port):
     global HOME
     HOME = work
-    pathlib.Path("/run/sshd").mkdir(exist_ok=True)
+    if os.geteuid() == 0:
+        pathlib.Path("/run/sshd").mkdir(exist_ok=True)
+        # sshd refuses a locked account, as root's often is. Only this run's mount namespace sees the file.
+        (work / "shadow").write_text("root:*:::::::\n")
+        sh(["mount", "--bind", str(work / "shadow"), "/etc/shadow"])
     for name in ("host", "user"):
         sh(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(work / name)])
     (work / "authorized").write_text((work / "user.pub").read_text())
@@ -26,7 +31,7 @@ def start(work, port):
 
 
 def options(way, port="-p"):
-    return [port, str(way.port), "-i", str(HOME / "user"), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
+    return [port, str(way.port), "-F", "none", "-i", str(HOME / "user"), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
             "-o", "LogLevel=ERROR", "-o", "BatchMode=yes"]
 
 
