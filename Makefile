@@ -6,7 +6,7 @@ piko: ## Build bin/piko, with its debug symbols in bin/piko.debug
 	tools/split $(or $(CARGO_TARGET_DIR),target)/pgo/release/piko bin/piko
 
 help: ## List the targets and suites
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand --tabs=14
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 14
 	@for run in tests/run tools/bench/run; do echo && $$run --list; done
 
 demo: ## Run a local cluster until Ctrl-C

@@ -4,10 +4,10 @@
 # run_suite MAKE_TARGET [NAME | --list | --names]
 run_suite() {
   local target=$1 name=${2:-default} suites
-  suites=$(sed -n 's/^suite_\([a-z-]*\)() { # /\1\t/p' "$script")
+  suites=$(sed -n 's/^suite_\([a-z-]*\)() { # /\1'$'\t/p' "$script")
   case $name in
   --names) cut -f1 <<<"$suites" ;;
-  --list) echo "make $target SUITE=NAME" && expand --tabs=14 <<<"$suites" | sed 's/^/  /' ;;
+  --list) echo "make $target SUITE=NAME" && expand -t 14 <<<"$suites" | sed 's/^/  /' ;;
   *)
     declare -F "suite_$name" >/dev/null || { echo "no suite is called $name; see \`make help\`" >&2 && return 2; }
     "suite_$name"
@@ -15,4 +15,4 @@ run_suite() {
   esac
 }
 
-script=$(realpath "$0")
+script=$(cd "$(dirname "$0")" && pwd)/${0##*/}

@@ -13,7 +13,7 @@ import unittest
 if len(sys.argv) < 2:
     sys.exit(__doc__)
 if os.geteuid() != 0:
-    print("skipped: network namespaces need root")
+    print("SKIPPED tests/destinations: network namespaces need root")
     sys.exit(77)
 if "ISOLATED" not in os.environ:
     # All processes end with the process namespace.

@@ -71,7 +71,7 @@ def main() -> None:
 
     isolated = has_namespaces()
     if not isolated:
-        print("SKIPPED: commands need a network namespace (unshare, ip); checking configuration examples only")
+        print("SKIPPED the commands of tests/docs: needs `ip`, and root or user namespaces")
     with ThreadPoolExecutor(max_workers=4) as pool:
         results = pool.map(lambda page: run_page(page, pages[page], piko, isolated), pages)
         failures = [failure for failure in results if failure]

@@ -26,7 +26,7 @@ def enter():
         Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("10000 34900")
         return
     if subprocess.run(["unshare", "--net", "true"], capture_output=True).returncode:
-        print("skipped: network namespaces are not permitted here; run as root", file=sys.stderr)
+        print("SKIPPED tests/faults: network namespaces are not permitted here; run as root", file=sys.stderr)
         sys.exit(77)
     if not shutil.which(PIKO):
         print(f"there is no program at {PIKO}: make piko, or set PIKO", file=sys.stderr)

@@ -156,7 +156,7 @@ def main():
         sys.exit(__doc__)
     oauth2_proxy = os.environ.get("OAUTH2_PROXY") or shutil.which("oauth2-proxy")
     if not oauth2_proxy:
-        print("SKIPPED: oauth2-proxy is not on PATH; install it or set OAUTH2_PROXY")
+        print("SKIPPED tests/forward-auth: oauth2-proxy is not on PATH; install it or set OAUTH2_PROXY")
         sys.exit(77)
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         try:

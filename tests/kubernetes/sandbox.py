@@ -41,7 +41,7 @@ def enter(programs, modules=()):
         mount_cgroups()
         return scratch
     if reason := obstacle(programs, modules):
-        print(f"cannot run containers here: {reason}", file=sys.stderr)
+        print(f"SKIPPED {sys.argv[0]}: cannot run containers here: {reason}", file=sys.stderr)
         sys.exit(CANNOT_RUN)
     for number in SIGNALS:
         signal.signal(number, lambda number, _: sys.exit(128 + number))
