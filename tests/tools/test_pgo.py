@@ -1,6 +1,7 @@
 """The profile that tools/pgo builds with. A script in place of Cargo prints the flag."""
 
 import os
+import shutil
 import subprocess
 import tempfile
 import unittest
@@ -33,3 +34,20 @@ class Profile(unittest.TestCase):
         result = self.build(PIKO_PROFILE=str(self.dir / "missing"))
         self.assertEqual(result.returncode, 1)
         self.assertIn("PIKO_PROFILE: there is no file", result.stderr)
+
+
+class ReleaseCheck(unittest.TestCase):
+    def test_only_a_current_profile_in_dist_passes(self):
+        root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        shutil.copytree(PGO.parent / "profile", root / "tools/profile")
+
+        def check_after(script):
+            command = ["bash", "-c", f"source tools/profile/inputs.sh; {script}; tools/profile/check"]
+            result = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
+            return result.stderr if result.returncode else "passed"
+
+        record = "touch Cargo.lock; { of_compiler; of_sources; of_profile; } >$stamp"
+        self.assertIn("dist/ was not built with", check_after(record))
+        self.assertEqual(check_after("mkdir dist; cp $profile dist/piko-1.profdata"), "passed")
+        self.assertIn("is stale", check_after("echo changed >Cargo.lock"))
+        self.assertIn("is missing or damaged", check_after("echo >>$profile"))

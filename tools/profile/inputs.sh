@@ -19,3 +19,17 @@ of_sources() {
   local sources=(gateway/src/{downstream,ingress,peer,proxy,route} agent/src/{serve,tunnel} crates/{net,policy,service,tunnel}/src)
   echo "sources $(find Cargo.lock "${sources[@]}" -type f | LC_ALL=C sort | xargs cat | cksum)"
 }
+
+is_recorded() { grep -qxF "$1" "$stamp" 2>/dev/null; }
+
+profile_state() {
+  if [[ ! -f $profile ]] || ! is_recorded "$(of_profile)"; then
+    echo "missing or damaged"
+  elif ! is_recorded "$(of_compiler)"; then
+    echo "for another compiler"
+  elif ! is_recorded "$(of_sources)"; then
+    echo stale
+  else
+    echo current
+  fi
+}
