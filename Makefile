@@ -10,7 +10,7 @@ help: ## List the targets and suites
 	@for run in tests/run tools/bench/run; do echo && $$run --list; done
 
 demo: ## Run a local cluster until Ctrl-C
-	tools/setup build
+	tools/setup demo
 	cargo run --profile demo --no-default-features --features server --bin piko -- demo
 
 agent: ## Build the agent-only binary bin/piko-agent, which is static on Linux
