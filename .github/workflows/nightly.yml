@@ -8,6 +8,8 @@ permissions:
 jobs:
   release-check:
     uses: ./.github/workflows/release-check.yml
+    # The profile is regenerated for a release, not for every change.
+    with: {skip: profile}
   make:
     strategy:
       fail-fast: false

@@ -74,3 +74,10 @@ class ReleaseCheckTest(unittest.TestCase):
         self.assertEqual(self.check("", "a"), (1, "a"))
         self.assertEqual(self.check("", "--skip=typo"), (2, ""))
         self.assertEqual(self.check("", "--skip=b"), (0, "c"))
+
+    def test_each_suite_can_be_a_job_of_its_own(self) -> None:
+        self.assertEqual(self.check("", "--list", "--skip=c b:one"), (0, ""))
+        self.assertEqual(self.table, '["a", "b"]\n')
+        self.assertEqual(self.check("", "--only", "a"), (0, "a"))
+        self.assertEqual(self.check("echo SKIPPED one", "--only", "b"), (1, "b"))
+        self.assertEqual(self.check("", "--only"), (2, ""))
