@@ -27,6 +27,7 @@ import sessions
 import settings
 import snapshot
 import traffic
+import withdrawals
 from deployment import Deployment
 from program import CheckError, Program
 
@@ -115,6 +116,7 @@ def main() -> int:
         guard.check("released plugins", partial(released_files.check_plugins, piko))
         guard.check("released data directories", partial(data_dirs.check, piko))
         guard.check("released documents, events and store keys", partial(saved_state.check, piko))
+        guard.check("released blocks and exports", partial(withdrawals.check, piko))
         guard.check("released sessions", partial(sessions.check, piko))
         guard.check("deployment", partial(check_deployment, guard, piko))
 

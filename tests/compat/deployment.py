@@ -32,11 +32,11 @@ def base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
 
-def sign(claims: Mapping[str, Any]) -> str:
-    """Return a JWT that is signed with the key of the nodes' admin ports."""
+def sign(claims: Mapping[str, Any], secret: str = SECRET) -> str:
+    """Return a JWT, by default signed with the key of the nodes' admin ports."""
     parts = [{"alg": "HS256", "typ": "JWT"}, claims]
     payload = ".".join(base64url(json.dumps(part).encode()) for part in parts)
-    return f"{payload}.{base64url(hmac.digest(SECRET.encode(), payload.encode(), 'sha256'))}"
+    return f"{payload}.{base64url(hmac.digest(secret.encode(), payload.encode(), 'sha256'))}"
 
 
 def admin_token() -> str:

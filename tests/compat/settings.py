@@ -25,7 +25,8 @@ def flatten(text: str) -> dict[str, str]:
     """Map dotted keys to values in the YAML subset that `piko config print` writes."""
     values = {}
     path: list[str] = []
-    for line in text.splitlines():
+    # The keys of a list's items have no dotted name.
+    for line in re.sub(r"^( *)- .*\n(?:\1  .*\n)*", "", text, flags=re.MULTILINE).splitlines():
         if match := YAML_LINE.fullmatch(line):
             indent, name, value = match.groups()
             path[len(indent) // 2 :] = [name]
