@@ -390,7 +390,7 @@ def main():
             if wrong or broken:
                 for name, values in results.items():
                     if values["direct"].startswith("FAILED") or len(set(values.values())) > 1:
-                        print("   ", name, *(f"\n        {way}: {value[:300]}" for way, value in values.items()), flush=True)
+                        print("   ", name, *(f"\n        {way}: {value[:2000]}" for way, value in values.items()), flush=True)
     finally:
         processes.stop()
         if os.environ.get("KEEP"):
