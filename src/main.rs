@@ -1,17 +1,4 @@
-//! The `piko` binary. The subcommands are in `commands`.
-
-#![cfg_attr(
-    not(feature = "server"),
-    allow(dead_code, reason = "server commands share these modules, and the full build lints them")
-)]
-
-mod color;
-mod commands;
-mod json;
-mod log;
-mod memory;
-mod signal;
-mod traces;
+//! The `piko` binary.
 
 use std::process::ExitCode;
 
@@ -19,7 +6,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // Flushes the log on exit, including on a panic.
-    let _flush = log::Flush;
-    commands::run(std::env::args_os())
+    piko::run()
 }
