@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use piko_policy::PolicyLoader;
 use piko_store::StoreHandle;
 use tokio::runtime::Handle;
@@ -24,10 +24,10 @@ use crate::snapshot::Current;
 const STARTUP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Puts an overlay into effect.
-#[async_trait]
 pub(crate) trait Publisher: Send + Sync {
     /// If the file was reloaded meanwhile, the overlay's document is applied to the new one.
-    async fn publish(&self, overlay: Arc<Overlay>) -> Result<(), String>;
+    // With the lifetime bounds of `async_trait`, rustc takes seconds to prove that this future is `Send`.
+    fn publish(&self, overlay: Arc<Overlay>) -> BoxFuture<'_, Result<(), String>>;
 }
 
 /// The node components that a dynamic source uses.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use piko_net::tls::ServerTls;
 use piko_plugin_host::ReloadCounts;
 use piko_store::StoreHandle;
@@ -87,11 +87,8 @@ impl Reloader {
         }
         snapshot
     }
-}
 
-#[async_trait]
-impl Publisher for Reloader {
-    async fn publish(&self, mut overlay: Arc<Overlay>) -> Result<(), String> {
+    async fn apply_overlay(&self, mut overlay: Arc<Overlay>) -> Result<(), String> {
         let compiler = self.compiler.lock().await;
         let running = self.admin.snapshot.load_full();
         if !Arc::ptr_eq(overlay.file(), running.overlay.file()) {
@@ -119,5 +116,11 @@ impl Publisher for Reloader {
             "dynamic: document applied"
         );
         Ok(())
+    }
+}
+
+impl Publisher for Reloader {
+    fn publish(&self, overlay: Arc<Overlay>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(self.apply_overlay(overlay))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use piko_auth::Jwks;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -15,7 +16,8 @@ pub(crate) struct Tasks {
 
 impl Tasks {
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(task);
+        // Boxed, so that tokio's task machinery is compiled once for all of them.
+        self.tasks.spawn(task.boxed());
     }
 
     /// Refreshes a key set for as long as a port uses it.
