@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from testkit import share_plugin_cache
+
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
-# Shared with the end-to-end tests: a debug build takes seconds to compile each plugin.
-PLUGIN_CACHE = ROOT / "target/tmp/plugins"
 # An upper bound for a hung process or request, far above anything a loaded machine needs.
 TIMEOUT = 120.0
 
@@ -27,9 +27,7 @@ class Program:
 
     def link_plugin_cache(self) -> None:
         """Point the default location of compiled plugins at the shared cache."""
-        PLUGIN_CACHE.mkdir(mode=0o700, parents=True, exist_ok=True)
-        (self.scratch / "piko").mkdir(mode=0o700)
-        (self.scratch / "piko/plugins").symlink_to(PLUGIN_CACHE)
+        share_plugin_cache(self.scratch)
 
     def environment(self, extra: Mapping[str, str] | None = None) -> dict[str, str]:
         """Return an environment without the caller's settings, proxies or caches."""

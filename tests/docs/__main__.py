@@ -11,6 +11,7 @@ from pathlib import Path
 
 from examples import Command, Config, File, Step, parse
 from shell import ExampleError, Shell
+from testkit import share_plugin_cache
 
 ROOT = Path(__file__).resolve().parents[2]
 # A private network gives each page the documented ports and keeps its traffic away from the host.
@@ -42,6 +43,7 @@ def run_page(page: Path, steps: list[Step], piko: Path, isolated: bool) -> str |
         home = Path(temporary)
         directory = home / "work"
         directory.mkdir()
+        share_plugin_cache(home / ".cache")
         (home / "bin").mkdir()
         (home / "bin/piko").symlink_to(piko)
         for name in ("config", "plugins"):
