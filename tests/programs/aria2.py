@@ -1,12 +1,24 @@
 """NGINX static files with aria2c and curl: eight parallel ranges, resume, conditional requests, compression, ab"""
 
+import json
 import re
 
 from common import digest, pattern, sh, step
+from support.difference import Difference
 
 KIND = "http"
 NEEDS = ["aria2c", "curl", "nginx", "ab"]
-REASONS = {"headers_as_the_service_wrote_them": "HTTP/2 lowercases header names, which are case-insensitive (RFC 9110, 5.1)"}
+
+
+def same_fields(direct, result):
+    def fields(text):
+        return sorted(re.sub("^[^:]*", lambda name: name[0].lower(), line) for line in json.loads(text))
+
+    return result.startswith("[") and fields(direct) == [line for line in fields(result) if not line.startswith(("x-request-id:", "x-envoy-"))]
+
+
+REASONS = {"headers_as_the_service_wrote_them": Difference(
+    "HTTP/2 lowercases header names, which are case-insensitive (RFC 9110, 5.1), and the node adds `x-request-id`", same_fields)}
 
 
 def start(work, port):

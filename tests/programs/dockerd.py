@@ -6,6 +6,7 @@ import subprocess
 import tarfile
 
 from common import digest, pattern, sh, step
+from support.difference import Difference
 
 KIND = "http"
 NEEDS = ["docker", "dockerd", "busybox"]
@@ -16,8 +17,28 @@ WHY = {
     "Caddy": "Caddy 2.6 closes both directions of an upgrade when one ends, so output after the end of input is lost; also without Piko",
     "Envoy": "Envoy refuses upgrades that its configuration does not name (403); also without Piko",
 }
-STREAMS = ["run_with_input", "exec_alone", "exec_tells_output_from_errors", "exec_with_input_and_output", "exec_at_a_terminal"]
-REASONS = {(step, way): why for step in STREAMS for way, why in WHY.items()}
+# The engine's output races with the close, so some of it may arrive.
+LOST_OUTPUT = {
+    "run_with_input": "",
+    "exec_alone": "",
+    "exec_tells_output_from_errors": r'\["(out\\n)?", "(error\\n)?", [07]\]',
+    "exec_with_input_and_output": r'\["\w{16}", [12]?\d{1,6}, 0\]',
+}
+
+
+def refused_upgrade(status):
+    message = f"unable to upgrade to tcp, received {status}"
+    return {
+        "exec_alone": f"FAILED RuntimeError: exit 1: {message}",
+        "exec_tells_output_from_errors": rf'\["", "{message}\\n", 1\]',
+        "exec_with_input_and_output": r'\["e3b0c44298fc1c14", 0, (1|-9)\]',
+        "exec_at_a_terminal": rf"FAILED RuntimeError: exit (137: typed|1: typed\s+{message})",
+    }
+
+
+RESULTS = {"NGINX": LOST_OUTPUT, "Caddy": LOST_OUTPUT, "HAProxy": refused_upgrade(200), "Envoy": refused_upgrade(403)}
+RESULTS["Envoy"]["run_with_input"] = RESULTS["Envoy"]["exec_alone"]
+REASONS = {(step, way): Difference(WHY[way], result) for way in WHY for step, result in RESULTS[way].items()}
 COMMANDS = ["sh", "cat", "echo", "ls", "sha256sum", "sleep", "stty", "tty", "wc"]
 
 

@@ -2,7 +2,7 @@
 
 A file here is a program: `KIND` ("http", "h2c" or "tcp"), `NEEDS` (commands), `PIP` (packages), `start(work, port)` → commands
 to run, and steps.
-`REASONS` names steps that may differ, with why; a difference without a reason fails the run. `LISTENER` has more keys of the agent's
+`REASONS` names steps that may differ, with why and how; any other difference fails the run. `LISTENER` has more keys of the agent's
 listener, `DIRECT_HOST` the name that clients use without a tunnel, and `cannot()` says why the program cannot run here.
 """
 
@@ -216,6 +216,8 @@ def one_step(function, way):
             raise
         if os.environ.get("TRACE"):
             traceback.print_exc()
+        while isinstance(e, BaseExceptionGroup) and len(e.exceptions) == 1:
+            e = e.exceptions[0]
         return f"FAILED {type(e).__name__}: {str(e)[:400]}"
     finally:
         signal.alarm(0)
@@ -313,27 +315,34 @@ def report(all_results, not_here):
             rows = {}
             for way in tested:
                 if values[way] != values["direct"]:
-                    rows.setdefault((values[way], reasons.get((name, way)) or reasons.get(name)), []).append(way)
+                    expected = reasons.get((name, way)) or reasons.get(name)
+                    reason = expected.reason if expected and expected.accepts(values["direct"], values[way]) else None
+                    if reason is None:
+                        print(f"unexplained: {module.__name__}: {name}: {way}: {values[way]!r}")
+                    rows.setdefault((values[way], reason), []).append(way)
             for (value, reason), ways in rows.items():
                 unexplained += reason is None
                 details.append((module.__name__, name, ways, values["direct"], value, reason or "**unexplained**"))
+        seen = {detail[-1] for detail in details if detail[0] == module.__name__}
+        for key, expected in getattr(module, "REASONS", {}).items():
+            name, *ways = key if isinstance(key, tuple) else (key, *tested)
+            if expected.reason not in seen and set(ways) <= set(tested):
+                details.append((module.__name__, name, ways, "", "", expected.reason))
     for module, why in not_here:
         page.append(f"| {module.__name__}: {about(module)} | not run: {why} here |" + " |" * (len(columns) - 1))
     page.append("\n## Differences\n")
     if details:
-        page += ["| Program | Path | Steps | Reason |", "|---|---|---|---|"]
+        page += ["| Program | Path | Steps | Reason | Results: direct → through Piko |", "|---|---|---|---|---|"]
         # What has one reason is one row.
         rows = {}
         for program, step, ways, direct, through, why in details:
-            row = rows.setdefault((program, why), ([], [], *excerpts(direct, through)))
+            row = rows.setdefault((program, why), ([], [], {}))
+            row[2].setdefault(step, " → ".join(excerpts(direct, through)) if direct != through else "The same in this run")
             row[0].extend(way for way in ways if way not in row[0])
             row[1].extend([step] * (step not in row[1]))
-        for (program, why), (ways, steps, direct, through) in rows.items():
+        for (program, why), (ways, steps, shown) in rows.items():
             ways = "all" if len(ways) == len(WAYS[1:] + init_ways(sys.modules[program])) else ", ".join(ways)
-            # Only unexplained differences, which are bold, show the raw results.
-            if why.startswith("**"):
-                why += f": {direct} directly, {through} through Piko"
-            page.append(f"| {program} | {ways} | {', '.join(steps).replace('_', ' ').strip()} | {why} |")
+            page.append(f"| {program} | {ways} | {', '.join(steps).replace('_', ' ').strip()} | {why} | {'<br>'.join(dict.fromkeys(shown.values()))} |")
     else:
         page.append("None.")
     return "\n".join(page) + "\n", unexplained
@@ -390,7 +399,7 @@ def main():
             if wrong or broken:
                 for name, values in results.items():
                     if values["direct"].startswith("FAILED") or len(set(values.values())) > 1:
-                        print("   ", name, *(f"\n        {way}: {value[:2000]}" for way, value in values.items()), flush=True)
+                        print("   ", name, *(f"\n        {way}: {value[:300]}" for way, value in values.items()), flush=True)
     finally:
         processes.stop()
         if os.environ.get("KEEP"):

@@ -8,14 +8,19 @@ import requests
 import websockets.sync.client
 
 from common import digest, pattern, python, sh, step
+from support.difference import Difference, replacing
 
 KIND = "http"
 NEEDS = ["curl"]
 REASONS = {
-    ("each_method", "HTTPS"): "Expected: `X-Forwarded-Proto` reports HTTPS",
-    ("upload_by_curl_with_expect", "HTTPS"): "curl does not wait for 100 Continue over HTTP/2",
-    ("an_early_refusal_is_read", "HTTPS"): "curl 7.88 sometimes treats RST_STREAM(NO_ERROR) after a complete response (RFC 9113, 8.1) as an error; also with NGINX",
-    ("a_body_that_breaks_off_is_seen", "Caddy"): "Caddy 2.6 ends a truncated response as if it were complete; also without Piko",
+    ("each_method", "HTTPS"): Difference("Expected: `X-Forwarded-Proto` reports HTTPS",
+        replacing('"scheme": "http"', '"scheme": "https"')),
+    ("upload_by_curl_with_expect", "HTTPS"): Difference("curl does not wait for 100 Continue over HTTP/2",
+        replacing("true", "false")),
+    ("an_early_refusal_is_read", "HTTPS"): Difference("curl 7.88 sometimes treats RST_STREAM(NO_ERROR) after a complete response (RFC 9113, 8.1) as an error; also with NGINX",
+        r"FAILED RuntimeError: exit 92: (too large)?curl: \(92\) .*HTTP/2.*\n(too large)?(000|413)"),
+    ("a_body_that_breaks_off_is_seen", "Caddy"): Difference("Caddy 2.6 ends a truncated response as if it were complete; also without Piko",
+        "false"),
 }
 PIP = ["fastapi", "python-multipart", "requests", "uvicorn", "websockets"]
 

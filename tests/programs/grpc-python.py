@@ -5,11 +5,12 @@ import time
 import grpc
 
 from common import digest, pattern, python, step
+from support.difference import Difference
 
 KIND = "h2c"
 NEEDS = []
 PIP = ["grpcio"]
-REASONS = {("not_there", "Caddy"): "Caddy 2.6 loses the status of about one in twenty trailers-only responses; also without Piko"}
+REASONS = {("not_there", "Caddy"): Difference("Caddy 2.6 often loses the status of a trailers-only response; also without Piko", "UNKNOWN")}
 SERVER = r'''
 import concurrent.futures, sys, time
 import grpc

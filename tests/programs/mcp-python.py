@@ -12,6 +12,7 @@ import yaml
 from common import INIT_WITH_POLICIES, STEP_SECONDS, python, step, until
 from mcp import Client
 from mcp.client.oauth import BrowserAuth
+from support.difference import Difference
 
 KIND = "http"
 NEEDS = []
@@ -19,8 +20,13 @@ PIP = ["mcp~=2.4", "pyyaml", "requests"]
 LISTENER = {"host_header": "service"}
 DIRECT_HOST = "localhost"
 INIT = True
+TRUNCATED = Difference(
+    "Caddy truncates some streamed responses without `enable_full_duplex`; also without Piko",
+    r"FAILED RemoteProtocolError: peer closed connection without sending complete message body \(.*\)",
+    "FAILED ConnectionClosedError: SSE stream ended without a response",
+)
 REASONS = {
-    (name, "Caddy"): "Caddy truncates some streamed responses without `enable_full_duplex`; also without Piko"
+    (name, "Caddy"): TRUNCATED
     for name in ("list_and_call_tools", "progress", "progress_in_a_session", "identity")
 }
 
@@ -68,7 +74,9 @@ async def stream_progress(client):
         progressed.set()
 
     waiting = asyncio.create_task(call(client, "wait", on_progress, key=key))
+    waiting.add_done_callback(lambda _: progressed.set())
     await progressed.wait()
+    assert not waiting.done(), f"{waiting.result()} without progress"
     await call(client, "release", key=key)
     return client.protocol_version, await waiting
 

@@ -9,6 +9,7 @@ import requests_ntlm
 import spnego
 
 from common import python, sh, step
+from support.difference import Difference
 
 KIND = "http"
 NEEDS = ["chromium", "curl"]
@@ -19,8 +20,16 @@ WHY = {
     "Caddy": "Caddy shares its connections between clients, so logins are lost; without Piko, they leak to other clients",
     "Envoy": "Envoy shares its connections between clients, so logins are lost; without Piko, they leak to other clients",
 }
-LOGINS = ["a_login_by_curl", "whatever_the_service_offers", "who_is_logged_in_stays_so", "a_login_in_a_browser", "negotiate"]
-REASONS = {(step, way): why for step in LOGINS for way, why in WHY.items()}
+# A login may be lost, but nobody becomes another user.
+LOST_LOGINS = {
+    "a_login_by_curl": [r"((nobody 401|TEST\\anna 200)\n?){2}"],
+    "whatever_the_service_offers": ["nobody 401"],
+    "who_is_logged_in_stays_so": [r'\[("(nobody|TEST\\\\anna)"(, )?){5}\]',
+                                  "FAILED PermissionError: Access denied: Server did not respond with NTLM challenge token"],
+    "a_login_in_a_browser": [r'\["ERR_INVALID_AUTH_CREDENTIALS"\]'],
+    "negotiate": [r'\[\[401, "nobody"\], \[401, "nobody"\]\]'],
+}
+REASONS = {(step, way): Difference(why, *results) for step, results in LOST_LOGINS.items() for way, why in WHY.items()}
 
 SERVER = r'''
 import base64, http.server, sys

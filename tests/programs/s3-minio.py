@@ -4,15 +4,18 @@ import boto3
 import botocore.config
 import requests
 from common import INIT_WITH_POLICIES, STEP_SECONDS, digest, pattern, step, until
+from support.difference import Difference
 
 KIND = "http"
 NEEDS = ["minio"]
 PIP = ["boto3", "requests"]
 INIT = True
 REASONS = {
-    ("metadata_with_an_underscore", "NGINX"): "NGINX drops such headers unless `underscores_in_headers` is on",
-    ("signed_if_match", INIT_WITH_POLICIES): "The node restores the ETag of a compressed response in `If-Match`, which "
-    "breaks a signature over that header; only a tag that was read with a presigned URL is affected",
+    ("signed_if_match", INIT_WITH_POLICIES): Difference(
+        "The node restores the ETag of a compressed response in `If-Match`, which breaks a signature over that header; "
+        "only a tag that was read with a presigned URL is affected",
+        r"FAILED ClientError: An error occurred \(SignatureDoesNotMatch\) when calling the GetObject operation .*",
+    ),
 }
 
 USER, PASSWORD = "anna", "wonderland"

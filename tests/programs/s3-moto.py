@@ -5,10 +5,12 @@ import botocore.config
 import requests
 
 from common import digest, pattern, python, step
+from support.difference import Difference, replacing
 
 KIND = "http"
 NEEDS = []
-REASONS = {("put_and_get", "Caddy"): "Caddy capitalizes header names, which are case-insensitive (RFC 9110, 5.1)"}
+REASONS = {("put_and_get", "Caddy"): Difference("Caddy capitalizes header names, which are case-insensitive (RFC 9110, 5.1)",
+        replacing('"kind"', '"Kind"'))}
 PIP = ["boto3", "moto[s3,server]", "requests"]
 
 
