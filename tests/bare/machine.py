@@ -36,7 +36,8 @@ def bootstrap(root: Path) -> None:
 
     home = Path(f"{root}{HOME}")
     toolchain = Path(subprocess.check_output(["rustc", "--print", "sysroot"], cwd=ROOT, text=True).strip())
-    copy = home / ".rustup/toolchains" / toolchain.name
+    name = subprocess.check_output(["rustup", "show", "active-toolchain"], cwd=ROOT, text=True).split()[0]
+    copy = home / ".rustup/toolchains" / name
     shutil.copytree(toolchain, copy, symlinks=True, ignore=shutil.ignore_patterns("html"))
     (home / ".cargo/bin").mkdir(parents=True)
     shutil.copy(shutil.which("rustup"), home / ".cargo/bin")
@@ -57,6 +58,7 @@ class Machine:
             *("nsenter", "--all", f"--target={self.init}"),
             *("setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups"),
             *("env", "-i", "--default-signal", f"HOME={home}", f"USER={user}", "TERM=dumb", *TRUST),
+            "RUSTUP_AUTO_INSTALL=0",
             f"PATH={HOME}/.cargo/bin:/usr/bin{system}",
             *("bash", "-ec", f"ulimit -Sn 1024; cd {CHECKOUT}; {script}"),
         ]
