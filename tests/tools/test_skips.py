@@ -29,6 +29,7 @@ class SkipsTest(unittest.TestCase):
     def test_a_failure_stays_one(self):
         self.assertEqual(run("echo SKIPPED a; exit 3")[0], 3)
         self.assertEqual(run("exit 77")[0], 77)
+        self.assertEqual(run("echo SKIPPED a; echo error: not permitted; exit 77")[0], 77)
 
     def test_a_suite_without_its_tool_is_skipped_by_name(self):
         for suite, tool, stub in (
