@@ -11,7 +11,7 @@ env:
   SKIP: >-
     docker kubernetes forward-auth go:GO_PIKO login:DEX login:KEYCLOAK
     programs-all:code-server programs-all:gitea programs-all:s3-minio ${{ inputs.skip }}
-# A hosted runner has 6 hours and 14 GB. docs/contributing/packaging.md lists what the jobs need.
+# A hosted runner has 6 hours and 14 GB.
 jobs:
   dist:
     runs-on: ubuntu-24.04
