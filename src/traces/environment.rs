@@ -1,8 +1,9 @@
 //! The standard `OTEL_*` variables, which fill in what the configuration leaves unset.
 //!
-//! The exporter itself reads `OTEL_EXPORTER_OTLP_HEADERS` and `OTEL_EXPORTER_OTLP_COMPRESSION`.
+//! The exporter itself reads `OTEL_EXPORTER_OTLP_COMPRESSION`.
 
 use anyhow::bail;
+use http::{HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 use piko_telemetry::traces::{TracesConfig, TracesProtocol};
 
@@ -61,6 +62,15 @@ pub(super) fn settings(config: &TracesConfig, var: Lookup<'_>) -> anyhow::Result
     if let Err(e) = config.validate() {
         bail!("invalid OTEL_EXPORTER_OTLP_* variables: {}", e.message);
     }
+    // The exporter reads these too, but drops values that are not ASCII. Like it, skip invalid headers, and let the
+    // others override the file's.
+    for (name, value) in pairs(&otlp("HEADERS").unwrap_or_default()) {
+        let Ok(name) = name.parse::<HeaderName>() else { continue };
+        if !value.is_empty() && HeaderValue::from_bytes(value.as_bytes()).is_ok() {
+            config.headers.retain(|configured, _| name != configured.as_str());
+            config.headers.insert(name.to_string(), value.into());
+        }
+    }
     Ok(Some(Settings { config, exact_endpoint }))
 }
 
@@ -82,13 +92,19 @@ pub(super) fn sample_ratio(config: &TracesConfig, var: Lookup<'_>) -> f64 {
 /// Resource attributes from the variables and the configuration. Later entries override earlier ones.
 pub(super) fn resource(config: &TracesConfig, var: Lookup<'_>) -> Vec<(String, String)> {
     let list = var("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default();
-    let decode = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into_owned();
-    let pairs = list.split(',').filter_map(|pair| pair.split_once('='));
     let name = Some(config.service_name.clone())
         .filter(|name| !name.is_empty())
         .or_else(|| var("OTEL_SERVICE_NAME"));
     let name = name.map(|name| ("service.name".to_owned(), name));
-    pairs.map(|(key, value)| (decode(key), decode(value))).chain(name).collect()
+    pairs(&list).chain(name).collect()
+}
+
+/// The entries of a comma-separated list of percent-encoded `key=value` pairs.
+fn pairs(list: &str) -> impl Iterator<Item = (String, String)> {
+    let decode = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into_owned();
+    list.split(',')
+        .filter_map(|pair| pair.split_once('='))
+        .map(move |(key, value)| (decode(key), decode(value)))
 }
 
 #[cfg(test)]

@@ -128,6 +128,7 @@ async fn otel_variables_configure_the_exporter() {
         let variables = [
             ("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{}{base}", collector.addr)),
             ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip".into()),
+            ("OTEL_EXPORTER_OTLP_HEADERS", "x-team=k%C3%B6ln, not a name=1".into()),
             ("OTEL_TRACES_SAMPLER", "always_on".into()),
         ];
         let node = Node::start_with(piko(), &[], &[], &variables);
@@ -135,5 +136,6 @@ async fn otel_variables_configure_the_exporter() {
         get(node.proxy, "/", &[]).await.unwrap();
         let head = collector.request(&format!("POST {target} ")).await;
         assert!(head.contains("content-encoding: gzip\r\n"), "{head}");
+        assert!(head.contains("x-team: köln\r\n"), "{head}");
     }
 }
