@@ -89,11 +89,8 @@ fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
 pub fn map_values(headers: &mut HeaderMap, name: &HeaderName, map: impl Fn(&str) -> Option<String>) {
     let header::Entry::Occupied(mut values) = headers.entry(name) else { return };
     for value in values.iter_mut() {
-        if let Some(Ok(mapped)) = str::from_utf8(value.as_bytes())
-            .ok()
-            .and_then(&map)
-            .map(|text| HeaderValue::from_bytes(text.as_bytes()))
-        {
+        let mapped = str::from_utf8(value.as_bytes()).ok().and_then(&map);
+        if let Some(Ok(mapped)) = mapped.map(|text| HeaderValue::try_from(text.into_bytes())) {
             *value = mapped;
         }
     }
