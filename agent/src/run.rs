@@ -4,10 +4,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use piko_tunnel::SessionError;
 use piko_units::Backoff;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -32,6 +33,30 @@ impl Agent {
     /// take over, it serves new ones meanwhile, and closes idle connections early. Fails only
     /// before the first successful connection.
     pub async fn run(self, shutdown: CancellationToken, on_event: impl Fn(Event)) -> Result<(), AgentError> {
+        // Drained by this task, so it holds only the events of one poll.
+        let (events, mut pending) = mpsc::unbounded_channel();
+        let report = async {
+            while let Some(event) = pending.recv().await {
+                on_event(event);
+            }
+        };
+        tokio::join!(self.run_boxed(shutdown, events), report).0
+    }
+
+    /// Neither generic nor `async`, or each caller would compile the whole agent again.
+    fn run_boxed(
+        self,
+        shutdown: CancellationToken,
+        events: mpsc::UnboundedSender<Event>,
+    ) -> BoxFuture<'static, Result<(), AgentError>> {
+        Box::pin(self.serve_gracefully(shutdown, move |event| drop(events.send(event))))
+    }
+
+    async fn serve_gracefully(
+        self,
+        shutdown: CancellationToken,
+        on_event: impl Fn(Event),
+    ) -> Result<(), AgentError> {
         let (state, grace, stop) = (self.streams.shutdown.clone(), self.grace, CancellationToken::new());
         let shutting_down = async {
             shutdown.cancelled().await;

@@ -28,7 +28,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::commands::support::local_agent;
 use crate::commands::support::{process, secrets};
 
 /// Fixtures for `make bench`.
@@ -107,7 +106,7 @@ async fn tunnels(args: TunnelsArgs) -> anyhow::Result<()> {
         config.connect.token = token.trim().to_owned().into();
         // The only node would refuse a second tunnel, and the agent would retry it every 30 seconds.
         config.connect.tunnels = 1;
-        agents.spawn(local_agent::run(Agent::new(config)?, stop.clone(), Box::new(|_| {})));
+        agents.spawn(Agent::new(config)?.run(stop.clone(), |_| {}));
     }
     while let Some(ended) = agents.join_next().await {
         ended??;
@@ -129,7 +128,7 @@ async fn routable(url: &str, proxy: SocketAddr, service: SocketAddr) -> anyhow::
                 let _ = connected.send_replace(Some(Instant::now()));
             }
         };
-        let agent = tokio::spawn(local_agent::run(Agent::new(config)?, stop.clone(), Box::new(on_event)));
+        let agent = tokio::spawn(Agent::new(config)?.run(stop.clone(), on_event));
         let since = (*listening.wait_for(Option::is_some).await?).context("no agent")?;
         while !serves(proxy, &endpoint).await? {}
         latencies.push(since.elapsed().as_secs_f64() * 1e3);

@@ -2,6 +2,7 @@
 
 use std::hash::Hash;
 
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue};
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::Settings;
@@ -140,12 +141,13 @@ impl Cluster {
     }
 
     /// Like [`Cluster::dial`], on behalf of a client.
-    pub(crate) async fn dial_as(
-        &self,
-        purpose: &Purpose,
-        client: &Credentials,
-    ) -> Result<NodeConnection, AgentError> {
-        self.dial_with(purpose, client, HeaderMap::new()).await
+    pub(crate) fn dial_as<'a>(
+        &'a self,
+        purpose: &'a Purpose,
+        client: &'a Credentials,
+    ) -> BoxFuture<'a, Result<NodeConnection, AgentError>> {
+        // Boxed, so that it is compiled only in this crate.
+        Box::pin(self.dial_with(purpose, client, HeaderMap::new()))
     }
 
     async fn dial_with(

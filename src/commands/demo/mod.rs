@@ -23,7 +23,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::commands::support::{local_agent, process};
+use crate::commands::support::process;
 use crate::{log, signal};
 
 const ENDPOINT: &str = "my-endpoint";
@@ -71,7 +71,7 @@ async fn demo(count: u16, base: u16) -> anyhow::Result<()> {
     let on_event = move |event| {
         let _ = connected.send_replace(matches!(event, Event::Connected { .. }));
     };
-    let mut agent = tokio::spawn(local_agent::run(agent, stop_agent.clone(), Box::new(on_event)));
+    let mut agent = tokio::spawn(agent.run(stop_agent.clone(), on_event));
     tokio::select! {
         Ok(_) = up.wait_for(|up| *up) => {}
         ended = &mut agent => bail!("the agent exited: {ended:?}"),

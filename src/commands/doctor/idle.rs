@@ -20,7 +20,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::net;
 use super::report::Report;
-use crate::commands::support::local_agent;
 
 /// Registered for the duration of the check.
 const ENDPOINT: &str = "piko-doctor-idle";
@@ -58,7 +57,7 @@ async fn probe(config: &Config, url: &str, idle_time: Duration) -> anyhow::Resul
         }
     };
     tokio::select! {
-        ended = local_agent::run(Agent::new(agent)?, CancellationToken::new(), Box::new(on_event)) => {
+        ended = Agent::new(agent)?.run(CancellationToken::new(), on_event) => {
             ended?;
             anyhow::bail!("the agent exited")
         }

@@ -7,8 +7,6 @@ pub(crate) mod exit;
 #[cfg_attr(not(feature = "server"), path = "no_gateway.rs")]
 pub(crate) mod gateway;
 pub(crate) mod help;
-#[cfg(feature = "server")]
-pub(crate) mod local_agent;
 pub(crate) mod preflight;
 pub(crate) mod process;
 pub(crate) mod raw_path;

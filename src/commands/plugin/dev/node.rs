@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::args::Args;
 use super::{echo, output};
-use crate::commands::support::{local_agent, process};
+use crate::commands::support::process;
 
 const DEFAULT_ENDPOINT: &str = "app";
 /// Short, so that the command exits promptly.
@@ -77,7 +77,7 @@ impl DevNode {
             connected.send_replace(matches!(event, Event::Connected { .. }));
         };
         let agent = Agent::new(config).context("invalid --upstream or --endpoint")?;
-        let mut agent = tokio::spawn(local_agent::run(agent, stop_agent.clone(), Box::new(on_event)));
+        let mut agent = tokio::spawn(agent.run(stop_agent.clone(), on_event));
         tokio::select! {
             Ok(_) = up.wait_for(|up| *up) => {}
             ended = &mut agent => {
