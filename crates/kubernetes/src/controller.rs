@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use futures_util::future::{FutureExt as _, select_all};
+use futures_util::future::{FutureExt as _, LocalBoxFuture, select_all};
 use http::StatusCode;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -100,35 +100,43 @@ impl Kubernetes {
     }
 
     /// Keeps the reconciler's listeners in line with the cluster, and reports their state to it.
-    pub async fn follow(self, reconciler: &Reconciler) -> Infallible {
-        let (api, changed) = (&self.api, &Notify::new());
-        let reporter = Reporter::new(api, &self.address, &self.services, &self.ingresses);
-        let loops = [
-            self.reconcile_on_changes(reconciler, changed).boxed_local(),
-            reporter.run(|| (self.applied.lock().clone(), self.outcomes(reconciler, changed))).boxed_local(),
-            self.watch(changed).boxed_local(),
-        ];
-        select_all(loops).await.0
+    pub fn follow(self, reconciler: &Reconciler) -> LocalBoxFuture<'_, Infallible> {
+        // Boxed, so that it is compiled only in this crate.
+        Box::pin(async move {
+            let (api, changed) = (&self.api, &Notify::new());
+            let reporter = Reporter::new(api, &self.address, &self.services, &self.ingresses);
+            let loops = [
+                self.reconcile_on_changes(reconciler, changed).boxed_local(),
+                reporter
+                    .run(|| (self.applied.lock().clone(), self.outcomes(reconciler, changed)))
+                    .boxed_local(),
+                self.watch(changed).boxed_local(),
+            ];
+            select_all(loops).await.0
+        })
     }
 
     /// Reads the cluster once, and changes nothing.
     ///
     /// # Errors
     /// If the API server cannot be read.
-    pub async fn list(&self) -> Result<Listing, String> {
-        let changed = &Notify::new();
-        let first = async {
-            loop {
-                changed.notified().await;
-                if let Some(Wanted { mut plan, record, .. }) = self.wanted()? {
-                    Claims::read(&record).assign(&mut plan, claims::MAX_SIZE, RECORD_FULL);
-                    return Ok(plan.listing());
+    pub fn list(&self) -> LocalBoxFuture<'_, Result<Listing, String>> {
+        // Boxed, so that it is compiled only in this crate.
+        Box::pin(async move {
+            let changed = &Notify::new();
+            let first = async {
+                loop {
+                    changed.notified().await;
+                    if let Some(Wanted { mut plan, record, .. }) = self.wanted()? {
+                        Claims::read(&record).assign(&mut plan, claims::MAX_SIZE, RECORD_FULL);
+                        return Ok(plan.listing());
+                    }
                 }
-            }
-        };
-        select_all([first.boxed_local(), self.watch(changed).map(|never| match never {}).boxed_local()])
-            .await
-            .0
+            };
+            select_all([first.boxed_local(), self.watch(changed).map(|never| match never {}).boxed_local()])
+                .await
+                .0
+        })
     }
 
     async fn watch(&self, changed: &Notify) -> Infallible {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use piko_store::StoreHandle;
 use prometheus::Registry;
@@ -282,21 +283,24 @@ impl Host {
         self.swap(slots, self.live()).await;
     }
 
-    async fn load(
-        &self,
-        config: &PluginConfig,
-        before: Option<&Slot>,
+    /// Boxed, so that the loader is compiled only in this crate.
+    fn load<'a>(
+        &'a self,
+        config: &'a PluginConfig,
+        before: Option<&'a Slot>,
         when: When,
-    ) -> Result<Version, LoadError> {
-        let shared = before.map_or_else(|| self.shared(config), |slot| slot.version.shared.clone());
-        let started = std::time::Instant::now();
-        let load = Version::load(self.runtime.clone(), self.cache.clone(), shared, config.clone());
-        let version = log_progress(load, &config.name, when).await?;
-        version.shared.reloaded("loaded");
-        let digest = version.compiled().map(|compiled| compiled.digest.as_str());
-        let took_ms = started.elapsed().as_millis() as u64;
-        info!(plugin = %config.name, digest, took_ms, "plugin loaded");
-        Ok(version)
+    ) -> BoxFuture<'a, Result<Version, LoadError>> {
+        Box::pin(async move {
+            let shared = before.map_or_else(|| self.shared(config), |slot| slot.version.shared.clone());
+            let started = std::time::Instant::now();
+            let load = Version::load(self.runtime.clone(), self.cache.clone(), shared, config.clone());
+            let version = log_progress(load, &config.name, when).await?;
+            version.shared.reloaded("loaded");
+            let digest = version.compiled().map(|compiled| compiled.digest.as_str());
+            let took_ms = started.elapsed().as_millis() as u64;
+            info!(plugin = %config.name, digest, took_ms, "plugin loaded");
+            Ok(version)
+        })
     }
 
     fn shared(&self, config: &PluginConfig) -> Arc<Shared> {
