@@ -32,6 +32,10 @@ class SetupTest(unittest.TestCase):
         result = self.setup("sdks", "apt-get cargo make cmake node npm", failing="cc python3")
         self.assertEqual(result.stdout, "libc6-dev python3-venv\n")
 
+    def test_a_failed_installation_stops_only_a_target_that_needs_it(self):
+        self.assertEqual(self.setup("demo", "apt-get cargo cc make cmake", failing="apt/install").returncode, 0)
+        self.assertEqual(self.setup("demo", "apt-get cargo cc make", failing="apt/install").returncode, 1)
+
     def test_another_system_lists_all_that_is_missing(self):
         result = self.setup("demo", "make")
         self.assertEqual((result.returncode, result.stdout), (1, ""))
