@@ -4,6 +4,7 @@
 # run_suite MAKE_TARGET [NAME | --list | --names]
 run_suite() {
   local target=$1 name=${2:-default} suites
+  (($# <= 2)) || { echo "make $target runs one suite at a time, but SUITE is \"${*:2}\"" >&2 && return 2; }
   suites=$(sed -n 's/^suite_\([a-z-]*\)() { # /\1'$'\t/p' "$script")
   case $name in
   --names) cut -f1 <<<"$suites" ;;
