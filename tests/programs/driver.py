@@ -369,6 +369,10 @@ def main():
     modules = [module for module in modules if module not in dict(not_here)]
     for module, why in not_here:
         print(f"SKIPPED {module.__name__}: {why} here", flush=True)
+    # Envoy is installed only for a run of all programs.
+    for name in BALANCERS:
+        if name not in WAYS and (name != "Envoy" or all(a.startswith("-") for a in arguments)):
+            print(f"SKIPPED the programs behind {name}: no {name.lower()} here", flush=True)
     if not modules:
         sys.exit("tests/programs: no program can run")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)

@@ -26,6 +26,9 @@ class SkipsTest(unittest.TestCase):
     def test_an_expected_skip_passes_in_ci(self):
         self.assertEqual(run("echo SKIPPED a: set GO_PIKO", CI="true")[0], 0)
 
+    def test_an_expected_skip_does_not_excuse_another_on_its_line(self):
+        self.assertEqual(run("echo SKIPPED a: no rootSKIPPED b: GO_PIKO", CI="true")[0], 1)
+
     def test_a_failure_stays_one(self):
         self.assertEqual(run("echo SKIPPED a; exit 3")[0], 3)
         self.assertEqual(run("exit 77")[0], 77)
