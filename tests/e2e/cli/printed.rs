@@ -6,7 +6,7 @@ use std::path::Path;
 use piko_test_support::pebble::Pebble;
 use piko_test_support::program::{Node, Program};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, free_addr, require};
+use piko_test_support::{eventually, free_addr, installed, require};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -33,6 +33,9 @@ impl Shell {
     }
 
     fn start(&self, command: &str) -> Program {
+        if command.starts_with("curl ") {
+            installed("curl");
+        }
         Program::start(Path::new("sh"), &["-c".to_owned(), format!("{}exec env {command}", self.profile)])
     }
 

@@ -109,6 +109,7 @@ async fn agent_can_use_the_websocket_transport() {
 
 #[tokio::test]
 async fn the_demo_runs_a_whole_cluster() {
+    require!("curl");
     let base = piko_test_support::free_ports(3);
     let mut demo = Program::start(piko(), &["demo".into(), format!("--port-base={base}")]);
     // An unoptimized build compiles the demo's plugins slowly, unless they are cached.
