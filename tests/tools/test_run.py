@@ -28,7 +28,7 @@ class RunTest(unittest.TestCase):
         for suite in ("compat", "docs", "go"):
             code, output = self.run_suites(suite, CARGO_TARGET_DIR="elsewhere")
             self.assertEqual(code, 0, output)
-            self.assertRegex(output, "cargo build .*--bin piko\n.* elsewhere/debug/piko\n")
+            self.assertRegex(output, "cargo build .*--bin piko\n.* /.*/elsewhere/debug/piko\n")
 
     def test_a_second_suite_is_not_ignored(self):
         code, output = self.run_suites("docs", "compat")
