@@ -64,6 +64,20 @@ fn rejects_invalid_tokens_and_caches_that() {
 }
 
 #[test]
+fn rejects_bound_tokens() {
+    for response in [
+        json!({"active": true, "token_type": "DPoP"}),
+        json!({"active": true, "token_type": "Bearer", "cnf": {"jkt": "thumbprint"}}),
+        json!({"active": true, "cnf": {"x5t#S256": "thumbprint"}}),
+    ] {
+        assert_eq!(status(&load(json!({}), response.clone())), Some(401), "{response}");
+    }
+    let plugin = load(json!({}), json!({"active": true}));
+    let proof = Request::get("/").with_header("authorization", "DPoP a");
+    assert_eq!(plugin.on_request(&proof).unwrap().status(), Some(401));
+}
+
+#[test]
 fn requires_a_token_with_every_scope() {
     let token = json!({"active": true, "scope": "read writer", "aud": ["x", "api"]});
     let plugin = load(json!({"scopes": ["read"], "audience": "api"}), token.clone());

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use piko_plugin_sdk::{Result, Value, clock, serde_json};
 
-/// What providers call an access token, if they name the type at all.
-const ACCESS_TYPES: [&str; 9] =
-    ["", "bearer", "dpop", "jwt", "at+jwt", "access", "access_token", "access-token", "accesstoken"];
+/// What providers call a bearer access token, if they name the type at all.
+const ACCESS_TYPES: [&str; 8] =
+    ["", "bearer", "jwt", "at+jwt", "access", "access_token", "access-token", "accesstoken"];
 
 pub(crate) struct Token(Value);
 
@@ -18,7 +18,7 @@ impl Token {
         }
     }
 
-    /// Whether this is an access token that is valid now, and for `audience` if one is given.
+    /// Whether this is a bearer access token that is valid now, and for `audience` if one is given.
     pub(crate) fn is_valid(&self, audience: Option<&str>) -> bool {
         // Providers report their other tokens as active too, whatever the hint.
         let is_access = |member: &&str| {
@@ -34,6 +34,8 @@ impl Token {
             && !self.remaining().is_zero()
             && (self.0["nbf"].is_null() || self.time("nbf").is_some_and(|nbf| nbf <= clock::unix_time()))
             && ["token_type", "token_use", "typ"].iter().all(is_access)
+            // A bound token needs a proof of possession (RFC 9449, section 7.2; RFC 8705, section 3), which is not checked.
+            && self.0["cnf"].is_null()
             && audience.is_none_or(is_for)
     }
 
