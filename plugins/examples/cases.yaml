@@ -76,8 +76,9 @@ quota:
 response-cache:
   config: {ttl: 1m}
   cases:
-    - {request: GET /, response: {headers: {cache-control: public, content-length: "5"}, body: hello}}
-    - {request: GET /, expect: {status: 200, body: hello}}
+    - {request: GET /, endpoint: app, response: {headers: {cache-control: public, content-length: "5"}, body: hello}}
+    - {request: GET /, endpoint: app, expect: {status: 200, body: hello}}
+    - {request: GET /, endpoint: app, claims: {sub: ada}, expect: {endpoint: app}}
 tcp-router:
   config: {to: [db-primary, db-standby]}
   live: [db-standby]

@@ -9,6 +9,7 @@ use piko_plugin_sdk::{
     clock, config, kv, plugin,
 };
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use sha2::{Digest as _, Sha256};
 
 const STORED_HEADERS: [&str; 5] = ["content-type", "content-encoding", "cache-control", "etag", "vary"];
@@ -18,6 +19,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_ATTEMPTS: u32 = 50;
 /// The state of the request that holds the lock.
 const FILLS: &str = "cache_fills";
+/// The endpoint that its key was made for.
+const ENDPOINT: &str = "cache_endpoint";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -30,6 +33,19 @@ fn key(request: &Request) -> String {
     let encodings = request.header_all("accept-encoding");
     let parts = (request.endpoint(), request.authority(), request.path_with_query(), encodings);
     BASE64_STANDARD.encode(Sha256::digest(format!("{parts:?}")))
+}
+
+/// The key that this attempt fills.
+fn fills(request: &Request) -> Option<String> {
+    request.state(FILLS).filter(|key| !key.is_empty())
+}
+
+fn is_cacheable(request: &Request) -> bool {
+    // The node removes the credentials that it has verified, and leaves only `x-piko-auth-method` or the claims.
+    let bypass = ["authorization", "cookie", "x-piko-auth-method", "range", "upgrade"];
+    request.method() == "GET"
+        && bypass.iter().all(|name| request.header(name).is_none())
+        && matches!(request.claims::<IgnoredAny>(), Ok(None))
 }
 
 fn is_public(response: &ResponseHead) -> bool {
@@ -55,8 +71,9 @@ impl Plugin for ResponseCache {
     }
 
     fn on_request(&self, request: &Request) -> Result<Verdict> {
-        let is_special = ["authorization", "cookie", "range", "upgrade"].map(|name| request.header(name));
-        if request.method() != "GET" || is_special.iter().any(Option::is_some) {
+        // State outlives an attempt, and the next one must not fill the previous one's key.
+        request.set_state(FILLS, "")?;
+        if !is_cacheable(request) {
             return Ok(Verdict::Next);
         }
         let key = key(request);
@@ -66,6 +83,7 @@ impl Plugin for ResponseCache {
             }
             if kv::set_if_absent(&key, "", Some(LOCK_TIMEOUT))? {
                 request.set_state(FILLS, &key)?;
+                request.set_state(ENDPOINT, request.endpoint().unwrap_or_default())?;
                 break;
             }
             clock::sleep(LOCK_TIMEOUT / LOCK_ATTEMPTS);
@@ -74,8 +92,9 @@ impl Plugin for ResponseCache {
     }
 
     fn on_response(&self, request: &Request, response: &ResponseHead) -> Result<ResponseVerdict> {
-        let Some(key) = request.state(FILLS) else { return Ok(ResponseVerdict::Next) };
-        if is_public(response) {
+        let Some(key) = fills(request) else { return Ok(ResponseVerdict::Next) };
+        // After a later plugin's reroute, retry or fallback, a hit would skip the guards of the endpoint that responded.
+        if request.state(ENDPOINT) == Some(response.endpoint()) && is_public(response) {
             return response.read_start_of_body();
         }
         // An empty entry lets later requests pass without queueing.
@@ -91,36 +110,72 @@ impl Plugin for ResponseCache {
     ) -> Result<ResponseVerdict> {
         let head = STORED_HEADERS.map(|name| response.header_all(name).join(", ") + "\n").concat();
         let entry = if response.is_body_partial() { Vec::new() } else { [head.as_bytes(), body].concat() };
-        cache::set(&request.state(FILLS).unwrap_or_default(), entry, self.ttl);
+        cache::set(&fills(request).unwrap_or_default(), entry, self.ttl);
         Ok(ResponseVerdict::Next)
     }
 
     fn on_complete(&self, request: &Request, _: &Completion) -> Result<()> {
-        Ok(request.state(FILLS).map_or(Ok(()), |key| kv::delete(&key))?)
+        Ok(fills(request).map_or(Ok(()), |key| kv::delete(&key))?)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use piko_plugin_sdk::json;
+
     use super::*;
 
+    const PLUGIN: ResponseCache = ResponseCache { ttl: Duration::from_secs(60) };
+
+    fn get(path: &str) -> Request<'static> {
+        Request::get(path).with_endpoint("app")
+    }
+
+    fn public() -> ResponseHead<'static> {
+        ResponseHead::new(200).with_endpoint("app").with_header("cache-control", "max-age=9, public")
+    }
+
+    fn miss(request: &Request, response: &ResponseHead) {
+        assert_eq!(PLUGIN.on_request(request).unwrap(), Verdict::Next);
+        if PLUGIN.on_response(request, response).unwrap() == ResponseVerdict::ReadBody {
+            PLUGIN.on_response_body(request, response, b"one\ntwo").unwrap();
+        }
+    }
+
+    fn hit(request: &Request) -> Option<Vec<u8>> {
+        PLUGIN.on_request(request).unwrap().response().map(|response| response.body.clone())
+    }
+
     #[test]
-    fn stores_only_whole_public_responses() {
-        let plugin = ResponseCache { ttl: Duration::from_secs(60) };
-        let public = || ResponseHead::new(200).with_header("cache-control", "max-age=9, public");
+    fn stores_only_whole_public_responses_of_the_same_endpoint() {
         for (path, response, expected) in [
             ("/a", public(), Some(b"one\ntwo".to_vec())),
             ("/b", public().with_partial_body(), None),
             ("/c", public().with_header("vary", "origin"), None),
-            ("/d", ResponseHead::new(200), None),
+            ("/d", ResponseHead::new(200).with_endpoint("app"), None),
+            ("/e", public().with_endpoint("guarded"), None),
         ] {
-            let first = Request::get(path);
-            assert_eq!(plugin.on_request(&first).unwrap(), Verdict::Next);
-            if plugin.on_response(&first, &response).unwrap() == ResponseVerdict::ReadBody {
-                plugin.on_response_body(&first, &response, b"one\ntwo").unwrap();
-            }
-            let second = plugin.on_request(&Request::get(path)).unwrap();
-            assert_eq!(second.response().map(|response| response.body.clone()), expected, "{path}");
+            miss(&get(path), &response);
+            assert_eq!(hit(&get(path)), expected, "{path}");
         }
+    }
+
+    #[test]
+    fn authenticated_requests_neither_fill_nor_hit() {
+        let users = |path| {
+            [get(path).with_header("x-piko-auth-method", "basic_auth"), get(path).with_claims(&json!({}))]
+        };
+        users("/a").iter().for_each(|request| miss(request, &public()));
+        assert_eq!(hit(&get("/a")), None);
+        miss(&get("/b"), &public());
+        assert_eq!(users("/b").each_ref().map(hit), [None, None]);
+    }
+
+    #[test]
+    fn a_retry_does_not_fill_the_key_of_the_first_attempt() {
+        let request = get("/a");
+        assert_eq!(hit(&request), None);
+        miss(&request.with_header("authorization", "added by a plugin"), &public());
+        assert_eq!(hit(&get("/a")), None);
     }
 }
