@@ -42,6 +42,7 @@ impl Plugin for Oidc {
         };
         let Some(user) = user else { return Ok(self.start_login(request).into()) };
         request.set_header("x-user", user)?;
+        remove_session_cookie(request)?;
         Ok(Verdict::Next)
     }
 }
@@ -110,6 +111,18 @@ impl Oidc {
     }
 }
 
+/// With the cookie, a service or a later plugin could act as the user at every endpoint behind this plugin.
+fn remove_session_cookie(request: &Request) -> Result<()> {
+    let fields = request.headers_bytes().into_iter().filter(|(name, _)| name == "cookie");
+    let fields: Vec<_> = fields.map(|(_, value)| value).collect();
+    let pairs = fields.iter().flat_map(|field| field.split(|byte| *byte == b';')).map(<[u8]>::trim_ascii);
+    let others: Vec<_> = pairs.filter(|pair| !pair.starts_with(b"session=")).collect();
+    if others.is_empty() {
+        return Ok(request.remove_header("cookie")?);
+    }
+    Ok(request.set_header("cookie", others.join(&b"; "[..]))?)
+}
+
 fn digest(text: &str) -> String {
     BASE64URL.encode(Sha256::digest(text))
 }
@@ -144,11 +157,14 @@ mod tests {
     fn a_login_starts_a_session_that_expires() {
         let (plugin, response) = log_in("app", None);
         assert_eq!(response.header("location").unwrap(), "https://app/page?a");
-        let request = Request::get("/").with_header("cookie", response.header("set-cookie").unwrap());
+        let session = response.header("set-cookie").unwrap().split(';').next().unwrap().to_owned();
+        let visit = || Request::get("/").with_header("cookie", format!("a=1; {session}; b=2"));
+        let request = visit();
         assert_eq!(plugin.on_request(&request).unwrap(), Verdict::Next);
         assert_eq!(request.header("x-user").unwrap(), "ada");
+        assert_eq!(request.header_all("cookie"), ["a=1; b=2"]);
         mock::advance(SESSION);
-        assert_eq!(plugin.on_request(&request).unwrap().status(), Some(302));
+        assert_eq!(plugin.on_request(&visit()).unwrap().status(), Some(302));
     }
 
     #[test]

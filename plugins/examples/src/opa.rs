@@ -16,6 +16,8 @@ impl Plugin for Opa {
             "path": request.path(),
             "endpoint": request.endpoint(),
             "authorization": request.header_all("authorization"),
+            // A password or login cookie that a policy has verified does not reach plugins.
+            "user": request.header("x-piko-auth-user"),
             "claims": request.claims::<Value>()?,
         });
         let response =
@@ -39,6 +41,8 @@ mod tests {
         });
         assert_eq!(Opa.on_request(&Request::get("/")).unwrap(), Verdict::Next);
         assert_eq!(Opa.on_request(&Request::post("/")).unwrap().status(), Some(403));
+        Opa.on_request(&Request::get("/").with_header("x-piko-auth-user", "ada")).unwrap();
+        assert!(String::from_utf8_lossy(&mock::fetches("opa")[2].body).contains(r#""user":"ada""#));
         mock::backend("opa", |_| Err(fetch::ErrorKind::Timeout));
         assert!(Opa.on_request(&Request::get("/")).is_err());
     }
