@@ -349,7 +349,8 @@ impl Node {
         let table = self.cluster.table();
         let mut changes = table.subscribe_changes();
         while table.upstreams(endpoint) == 0 {
-            if changes.changed().await.is_err() {
+            // Only the changes of other nodes are announced.
+            if let Ok(Err(_)) = tokio::time::timeout(Duration::from_millis(20), changes.changed()).await {
                 return;
             }
         }
