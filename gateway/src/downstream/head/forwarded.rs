@@ -97,12 +97,15 @@ impl ClientInfo {
             // Leave `Forwarded` unchanged, and do not guess values that the proxy omitted.
             return;
         }
+        // The client's own have been stripped, so any that are present are a plugin's.
         if let Some(peer) = peer {
-            set(headers, FORWARDED, &element(peer.to_str().unwrap_or_default(), host, self.scheme));
-            headers.insert(REAL_IP, peer);
+            if let Ok(element) = element(peer.to_str().unwrap_or_default(), host, self.scheme).try_into() {
+                headers.entry(FORWARDED).or_insert(element);
+            }
+            headers.entry(REAL_IP).or_insert(peer);
         }
         let default_port = if self.scheme == "https" { 443 } else { 80 };
-        headers.insert(PORT, HeaderValue::from(host.and_then(port).unwrap_or(default_port)));
+        headers.entry(PORT).or_insert_with(|| host.and_then(port).unwrap_or(default_port).into());
     }
 
     /// Sets `X-Real-IP` to the resolved client, which the agent of a TCP service can pass on with the PROXY protocol. A
