@@ -46,8 +46,9 @@ pub(crate) fn of_entries(
     for (i, plugin) in plugins.iter().enumerate() {
         let misnamed = plugin.endpoints.iter().filter_map(|pattern| subdomain(pattern, &domains));
         warnings.extend(misnamed.map(|message| format!("plugins[{i}].endpoints: {message}")));
+        let messages = [routers::bypass(proxy, plugin), routers::early_key_check(plugin, &plugins[i + 1..])];
         warnings
-            .extend(routers::bypass(proxy, plugin).map(|message| format!("plugins[{i}].config: {message}")));
+            .extend(messages.into_iter().flatten().map(|message| format!("plugins[{i}].config: {message}")));
     }
     warnings
 }

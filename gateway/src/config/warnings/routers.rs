@@ -1,4 +1,4 @@
-//! The warning about targets of a built-in router that clients can also reach by name.
+//! The warnings about built-in routers: targets that clients can also reach by name, and keys that are checked first.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,8 @@ use crate::config::ProxyConfig;
 
 /// One warning for all targets, since they have one fix.
 pub(super) fn bypass(proxy: &ProxyConfig, plugin: &PluginConfig) -> Option<String> {
-    let builtin = Builtin::find(&plugin.path).ok()??;
-    let config: Value = match plugin.config.as_str() {
-        Some(text) => serde_json::from_str(text).ok()?,
-        None => serde_json::to_value(&plugin.config).ok()?,
-    };
-    let (targets, routes_all) = targets(builtin.name, &config)?;
+    let (builtin, config) = builtin(plugin)?;
+    let (targets, routes_all) = targets(builtin, &config)?;
     // Clients are meant to name an endpoint that the plugin lists.
     let is_routed = |name: &str| {
         plugin.endpoints.iter().any(|pattern| pattern == name || routes_all && matches(pattern, name))
@@ -34,10 +30,41 @@ pub(super) fn bypass(proxy: &ProxyConfig, plugin: &PluginConfig) -> Option<Strin
     let names = Vec::from_iter(exposed).join(", ");
     (!names.is_empty()).then(|| {
         format!(
-            "clients can reach {names} by name, which bypasses this router and any guard before it; set \
+            "clients can reach {names} by name, which bypasses this router and the guards of its endpoints; set \
              proxy.endpoints.NAME.internal to true, or if that is intended, list NAME in the plugin's endpoints"
         )
     })
+}
+
+/// `api-key` checks a key's `endpoints` against the endpoint that it sees, which one of the `later` plugins may change.
+pub(super) fn early_key_check(plugin: &PluginConfig, later: &[PluginConfig]) -> Option<String> {
+    let (_, config) = builtin(plugin).filter(|(name, _)| *name == "api-key")?;
+    let is_restricted =
+        |key: &Value| key["endpoints"].as_array().is_some_and(|list| list.iter().all(|name| name != "*"));
+    config["keys"].as_array()?.iter().find(|key| is_restricted(key))?;
+    let overlaps = |other: &PluginConfig| {
+        plugin
+            .endpoints
+            .iter()
+            .any(|own| other.endpoints.iter().any(|name| matches(own, name) || matches(name, own)))
+    };
+    let is_router = |other| builtin(other).is_some_and(|(name, config)| targets(name, &config).is_some());
+    let router = later.iter().find(|other| overlaps(other) && is_router(other))?;
+    Some(format!(
+        "a key's endpoints are checked before {0} reroutes the request, so they do not restrict its targets; move this \
+         plugin after {0}",
+        router.name
+    ))
+}
+
+/// The name and configuration of a built-in plugin.
+fn builtin(plugin: &PluginConfig) -> Option<(&'static str, Value)> {
+    let name = Builtin::find(&plugin.path).ok()??.name;
+    let config = match plugin.config.as_str() {
+        Some(text) => serde_json::from_str(text).ok()?,
+        None => serde_json::to_value(&plugin.config).ok()?,
+    };
+    Some((name, config))
 }
 
 /// A router's targets other than `default`, and whether it routes or rejects every request that it sees.
@@ -74,6 +101,27 @@ fn matches(pattern: &str, name: &str) -> bool {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
+
+    #[test]
+    fn restricted_keys_belong_after_routers() {
+        let plugin = |builtin: &str, endpoint: &str, config: &str| {
+            let yaml = format!(
+                "{{name: p, path: 'builtin:{builtin}', endpoints: ['{endpoint}'], config: {config}}}"
+            );
+            serde_yaml::from_str::<PluginConfig>(&yaml).unwrap()
+        };
+        for (key, later, endpoint, warns) in [
+            ("{endpoints: [app]}", "path-router", "*", true),
+            ("{endpoints: [app]}", "path-router", "other", false),
+            ("{endpoints: [app]}", "rate-limit", "app", false),
+            ("{endpoints: ['*']}", "path-router", "app", false),
+            ("{}", "path-router", "app", false),
+        ] {
+            let keys = plugin("api-key", "app", &format!("{{keys: [{key}]}}"));
+            let warning = early_key_check(&keys, &[plugin(later, endpoint, "{routes: []}")]);
+            assert_eq!(warning.is_some(), warns, "{key} {later} {endpoint}");
+        }
+    }
 
     #[test]
     fn names_the_targets_that_clients_can_reach() {
