@@ -1,10 +1,12 @@
 //! The `crypto` interface.
 
 use ring::hmac;
+use ring::rand::SystemRandom;
 use ring::signature::{
     self as ring_signature, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
 };
 
+use super::private_key::PrivateKey;
 use super::public_key::{Curve, PublicKey};
 use crate::call::store::State;
 use crate::contract::bindings::api::crypto::{self, CryptoError};
@@ -39,6 +41,10 @@ impl crypto::Host for State {
         signature: Vec<u8>,
     ) -> Result<bool, CryptoError> {
         verify(&algorithm, &key, &data, &signature)
+    }
+
+    fn sign(&mut self, algorithm: String, key: Vec<u8>, data: Vec<u8>) -> Result<Vec<u8>, CryptoError> {
+        sign(&algorithm, &key, &data)
     }
 }
 
@@ -86,6 +92,29 @@ fn verify(algorithm: &str, key: &[u8], data: &[u8], signature: &[u8]) -> Result<
     }
 }
 
+fn sign(algorithm: &str, key: &[u8], data: &[u8]) -> Result<Vec<u8>, CryptoError> {
+    let (key, random) = (PrivateKey::parse(key), SystemRandom::new());
+    let rsa = |padding| {
+        let pair = key.as_ref()?.rsa()?;
+        let mut signature = vec![0; pair.public().modulus_len()];
+        pair.sign(padding, &random, data, &mut signature).ok().map(|()| signature)
+    };
+    let ecdsa = |curve| Some(key.as_ref()?.ecdsa(curve)?.sign(&random, data).ok()?.as_ref().to_vec());
+    let signature = match algorithm {
+        "RS256" => rsa(&ring_signature::RSA_PKCS1_SHA256),
+        "RS384" => rsa(&ring_signature::RSA_PKCS1_SHA384),
+        "RS512" => rsa(&ring_signature::RSA_PKCS1_SHA512),
+        "PS256" => rsa(&ring_signature::RSA_PSS_SHA256),
+        "PS384" => rsa(&ring_signature::RSA_PSS_SHA384),
+        "PS512" => rsa(&ring_signature::RSA_PSS_SHA512),
+        "ES256" => ecdsa(&ring_signature::ECDSA_P256_SHA256_FIXED_SIGNING),
+        "ES384" => ecdsa(&ring_signature::ECDSA_P384_SHA384_FIXED_SIGNING),
+        "EdDSA" | "Ed25519" => key.and_then(|key| Some(key.ed25519()?.sign(data).as_ref().to_vec())),
+        _ => return Err(CryptoError::UnsupportedAlgorithm),
+    };
+    signature.ok_or(CryptoError::InvalidKey)
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
@@ -125,6 +154,32 @@ mod tests {
                     );
                 }
             }
+        }
+    }
+
+    /// Each entry has algorithms, and a key in the formats that Node.js exports, the last of which is its public part.
+    #[test]
+    fn a_key_signs_in_every_format_and_only_with_its_algorithms() {
+        let all: Vec<(Vec<String>, Vec<String>)> =
+            serde_json::from_str(include_str!("testdata/keys.json")).unwrap();
+        for (own, formats) in &all {
+            let (public, private) = formats.split_last().unwrap();
+            let der = x509_parser::pem::parse_x509_pem(private[0].as_bytes()).unwrap().1.contents;
+            for key in private.iter().map(String::as_bytes).chain([&der[..]]) {
+                for algorithm in all.iter().flat_map(|(algorithms, _)| algorithms) {
+                    let signature = sign(algorithm, key, b"data");
+                    let verified =
+                        signature.and_then(|tag| verify(algorithm, public.as_bytes(), b"data", &tag));
+                    let expected =
+                        if own.contains(algorithm) { Ok(true) } else { Err(CryptoError::InvalidKey) };
+                    assert_eq!(verified, expected, "{algorithm}, {}", String::from_utf8_lossy(key));
+                }
+                assert_eq!(sign("HS256", key, b"data"), Err(CryptoError::UnsupportedAlgorithm));
+                for end in 0..key.len() / 2 {
+                    assert_eq!(sign(&own[0], &key[..end], b"data"), Err(CryptoError::InvalidKey));
+                }
+            }
+            assert_eq!(sign(&own[0], public.as_bytes(), b"data"), Err(CryptoError::InvalidKey));
         }
     }
 

@@ -6,5 +6,6 @@ mod fetch;
 mod http;
 mod kv;
 mod node;
+mod private_key;
 mod public_key;
 mod v1;

@@ -7,7 +7,7 @@ use x509_parser::oid_registry::{OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIS
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, parse_x509_pem};
 
 /// Bounds the parsers' work. An RSA key of 8,192 bits with a certificate chain in its JWK is smaller.
-const MAX_KEY: usize = 32 << 10;
+pub(super) const MAX_KEY: usize = 32 << 10;
 
 pub(super) enum PublicKey {
     /// Big-endian, without leading zeros.
@@ -25,6 +25,10 @@ pub(super) enum Curve {
     Ed25519,
 }
 
+pub(super) fn jwk_field(jwk: &Value, name: &str) -> Option<Vec<u8>> {
+    URL_SAFE_NO_PAD.decode(jwk[name].as_str()?.trim_end_matches('=')).ok()
+}
+
 impl PublicKey {
     pub(super) fn parse(key: &[u8]) -> Option<PublicKey> {
         match key.trim_ascii_start() {
@@ -36,7 +40,7 @@ impl PublicKey {
     }
 
     fn from_jwk(jwk: &Value) -> Option<PublicKey> {
-        let field = |name: &str| URL_SAFE_NO_PAD.decode(jwk[name].as_str()?.trim_end_matches('=')).ok();
+        let field = |name| jwk_field(jwk, name);
         // SEC 1's uncompressed form.
         let point = |curve| Some(PublicKey::Point(curve, [vec![4], field("x")?, field("y")?].concat()));
         match jwk["crv"].as_str() {
