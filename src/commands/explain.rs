@@ -164,7 +164,10 @@ fn render(request: &str, explained: &Value) -> String {
     }
     let plugins: Vec<_> = list("plugins").iter().map(as_text).collect();
     if !plugins.is_empty() {
-        line("plugins", format!("{}: run first, and may respond or reroute the request", plugins.join(", ")));
+        line(
+            "plugins",
+            format!("{}: run in this order, and may respond or reroute the request", plugins.join(", ")),
+        );
     }
     for limit in list("limits") {
         let (at, max) = (as_text(&limit["at"]), &limit["most"]);

@@ -21,7 +21,7 @@ pub struct KeyScope {
 }
 
 /// An authenticated request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct AdmittedRequest {
     /// The tenant whose endpoints it addresses. `None` is the default tenant.
     pub tenant: Option<TenantId>,

@@ -207,6 +207,21 @@ impl BodyStream {
         (self.take_data(), self.ready.end.take())
     }
 
+    /// Undoes [`BodyStream::take`]. `data` may go on with bytes that were received since.
+    pub fn put_back(&mut self, data: Bytes, end: Option<Option<HeaderMap>>) {
+        self.is_closed |= end.is_some();
+        if !self.is_edited() {
+            self.received = data.len() as u64;
+        }
+        self.ready = Chunk { data, end };
+    }
+
+    /// A copy that shares the bytes. `None` while a filter holds a part of them.
+    pub fn try_clone(&self) -> Option<BodyStream> {
+        let ready = Chunk { data: self.ready.data.clone(), end: self.ready.end.clone() };
+        (!self.has_filters()).then(|| BodyStream { ready, filters: Vec::new(), buffering: None, ..*self })
+    }
+
     /// Replaces the first `len` bytes that are ready.
     pub fn splice(&mut self, len: usize, replacement: &[u8]) {
         crate::metadata::remove_trailing_digests(&mut self.ready);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use piko_units::fold_name;
+use smol_str::SmolStr;
 
 use crate::call::failure::PluginError;
 use crate::call::subject::Subject;
@@ -17,6 +18,8 @@ use crate::version::Version;
 #[derive(Default)]
 pub struct Chain {
     pub(crate) plugins: Vec<Arc<Version>>,
+    /// A plugin can retry or set fallbacks.
+    pub(crate) may_reroute: bool,
 }
 
 /// The chain's decision on an agent's listener.
@@ -33,6 +36,18 @@ pub enum ListenOutcome {
 }
 
 impl Chain {
+    pub(crate) fn new(plugins: Vec<Arc<Version>>) -> Chain {
+        let falls_back =
+            |plugin: &Version| plugin.compiled().is_some_and(|compiled| compiled.imports_fallbacks);
+        Chain { may_reroute: plugins.iter().any(|plugin| plugin.may_retry || falls_back(plugin)), plugins }
+    }
+
+    /// Bit set of the plugins that match this endpoint.
+    pub(crate) fn matching(&self, endpoint: &str) -> u64 {
+        let matching = self.plugins.iter().enumerate().filter(|(_, plugin)| plugin.matches(Some(endpoint)));
+        matching.fold(0, |set, (at, _)| set | 1 << at)
+    }
+
     /// Whether there are no plugins, so the caller can skip copying heads.
     pub fn is_empty(&self) -> bool {
         self.plugins.is_empty()
@@ -54,9 +69,9 @@ impl Chain {
         Hook::all().filter(|hook| matching().any(|plugin| plugin.hooks.contains(*hook))).collect()
     }
 
-    /// The names of the plugins that match this endpoint, in order. Ignores rerouting by earlier plugins.
-    pub fn seeing(&self, endpoint: Option<&str>) -> Vec<String> {
-        let seeing = self.plugins.iter().filter(|plugin| plugin.matches(endpoint));
+    /// The names of the plugins that match this endpoint or one that routes have led away from, in order.
+    pub fn seeing(&self, endpoint: Option<&SmolStr>, via: &[SmolStr]) -> Vec<String> {
+        let seeing = self.plugins.iter().filter(|plugin| plugin.matches_way(endpoint, via));
         seeing.map(|plugin| plugin.config.name.clone()).collect()
     }
 

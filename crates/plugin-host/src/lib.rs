@@ -30,7 +30,7 @@ mod remote;
 mod version;
 
 pub use call::failure::PluginError;
-pub use call::subject::Fallbacks;
+pub use call::subject::{Fallbacks, Retryable};
 pub use chain::{Chain, ListenOutcome};
 pub use config::{Isolation, KvScope, OnError, PluginConfig};
 pub use contract::head::{Certificate, Completion, Listener, Protocol, RequestHead, ResponseHead, TlsInfo};
@@ -40,7 +40,7 @@ pub use contract::overlay::LocalResponse as Answer;
 pub use contract::overlay::{Edit, LocalResponse};
 pub use contract::released::Hook;
 pub use contract::request_state::RequestState;
-pub use exchange::{BodyError, Exchange, Outcome, ReadBody, Response, Rewrite};
+pub use exchange::{BodyError, Checkpoint, Exchange, Outcome, ReadBody, Response, Retries, Retry, Rewrite};
 pub use grants::config::{BackendConfig, SecretConfig};
 pub use host::status::PluginStatus;
 pub use host::{Host, HostError, HostOptions, ReloadCounts, When};

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use piko_units::fold_name;
+use smol_str::SmolStr;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
@@ -15,7 +16,6 @@ use crate::call::failure::{Failed, PluginError};
 use crate::call::subject::Subject;
 use crate::config::{OnError, PluginConfig};
 use crate::contract::bindings::api::types::Response;
-use crate::contract::head::RequestHead;
 use crate::contract::hooks::{Hook, Hooks};
 use crate::contract::overlay::LocalResponse;
 use crate::instances::exports::{Export, Exports};
@@ -35,6 +35,8 @@ pub(crate) struct Version {
     pub(crate) pool: Option<Arc<Pool>>,
     pub(crate) hooks: Hooks,
     pub(crate) contract: Contract,
+    /// It imports `retry`, and has a hook that may call it.
+    pub(crate) may_retry: bool,
     /// Whether its `on-tick` task has been started.
     pub(crate) is_ticking: AtomicBool,
     pub(crate) retired: CancellationToken,
@@ -67,7 +69,11 @@ impl Version {
         let factory = factory.await.map_err(|e| LoadError::Compile(e.to_string()))??;
         let pool = Pool::new(runtime, factory, &config).await?;
         let (hooks, contract) = (pool.hooks, pool.factory.compiled.contract);
-        Ok(Version { pool: Some(pool), hooks, contract, ..Version::new(config, shared) })
+        let may_retry = pool.factory.compiled.imports_retry
+            && [Hook::Response, Hook::ResponseBody, Hook::LocalResponse]
+                .into_iter()
+                .any(|hook| hooks.contains(hook));
+        Ok(Version { pool: Some(pool), hooks, contract, may_retry, ..Version::new(config, shared) })
     }
 
     /// A placeholder for a plugin that is not loaded yet. It is assumed to have every hook that admits something, so
@@ -89,6 +95,7 @@ impl Version {
             pool: None,
             hooks: Hooks::default(),
             contract: Contract::V1,
+            may_retry: false,
             is_ticking: AtomicBool::new(false),
             retired: CancellationToken::new(),
             requests: TaskTracker::new(),
@@ -112,8 +119,8 @@ impl Version {
     }
 
     /// Whether the plugin applies to the request's endpoint, or to one whose route has forwarded it.
-    pub(crate) fn matches_request(&self, head: &RequestHead) -> bool {
-        self.matches(head.endpoint.as_deref()) || head.via.iter().any(|via| self.matches(Some(via)))
+    pub(crate) fn matches_way(&self, endpoint: Option<&SmolStr>, via: &[SmolStr]) -> bool {
+        self.matches(endpoint.map(SmolStr::as_str)) || via.iter().any(|via| self.matches(Some(via)))
     }
 
     /// Calls a hook of contract 0.2.

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use piko_wire::EndpointKey;
 use serde::Serialize;
 use smol_str::SmolStr;
 
 use crate::auth::request::{Identity, is_same_header};
 use crate::cors::Cors;
+use crate::credentials::Credentials;
 use crate::head::remove_if;
 use crate::rule::{Decision, Rule};
 use crate::webdav::Selection;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Effects {
     /// The endpoints that routes led away from.
     pub(crate) via: Vec<SmolStr>,
@@ -34,8 +36,10 @@ pub(crate) struct Effects {
     pub(crate) reserved: Vec<HeaderName>,
     /// Headers from auth services, for the service.
     pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
-    /// The headers with the credentials that were verified.
-    pub(crate) consumed: Vec<HeaderName>,
+    pub(crate) credentials: Credentials,
+    /// The rate limits that have counted the request, each with the endpoint.
+    pub(crate) counted: Vec<(SmolStr, EndpointKey)>,
+    /// The cookies that renew sessions.
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
     /// Headers of the error response, which replace the node's defaults.
     pub(crate) error_headers: Vec<(HeaderName, HeaderValue)>,
@@ -64,17 +68,20 @@ impl Effects {
 
     /// Takes over a method's result. A later method replaces the identity only if it knows the user.
     pub(crate) fn admit(&mut self, method: &'static str, mut identity: Identity) {
-        self.set_request_headers(std::mem::take(&mut identity.headers));
-        self.response_headers.append(&mut identity.response_headers);
-        self.consumed.extend(identity.consumed.take());
+        self.request_headers.retain(|(name, _)| identity.headers.iter().all(|(new, _)| new != name));
+        self.request_headers.append(&mut identity.headers);
+        self.add_cookies(identity.response_headers.drain(..));
         if identity.user.is_some() || self.identity.is_none() {
             self.identity = Some((method, identity));
         }
     }
 
-    pub(crate) fn set_request_headers(&mut self, mut headers: Vec<(HeaderName, HeaderValue)>) {
-        self.request_headers.retain(|(name, _)| headers.iter().all(|(new, _)| new != name));
-        self.request_headers.append(&mut headers);
+    pub(crate) fn add_cookies(&mut self, cookies: impl Iterator<Item = (HeaderName, HeaderValue)>) {
+        for cookie in cookies {
+            if !self.response_headers.contains(&cookie) {
+                self.response_headers.push(cookie);
+            }
+        }
     }
 
     pub(crate) fn reserve<'n>(&mut self, names: impl Iterator<Item = &'n HeaderName>) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use http::header::AUTHORIZATION;
 use piko_units::fold_name;
 use piko_wire::EndpointKey;
 use smol_str::ToSmolStr as _;
@@ -9,6 +10,7 @@ use smol_str::ToSmolStr as _;
 use crate::auth::login;
 use crate::auth::request::{FORWARDED_PREFIX, stripped_prefix};
 use crate::cors::is_preflight;
+use crate::credentials::Credentials;
 use crate::endpoint::Matched;
 use crate::failure::Failure;
 use crate::head::{edit_headers, set_target};
@@ -55,6 +57,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         destination: Option<ResolvedEndpoint>,
     ) -> Result<Option<ResolvedEndpoint>, Stop> {
         let head = &self.request.head;
+        self.state.effects.credentials = Credentials::of(&head.headers);
         if self.set.has_logins && head.uri.path().starts_with(piko_login::PATH_PREFIX) {
             let logins =
                 self.set.logins.as_ref().filter(|_| self.assumed.is_none()).ok_or(Failure::LoginFailed)?;
@@ -82,30 +85,22 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     pub async fn resume(&mut self, mut destination: ResolvedEndpoint) -> Result<ResolvedEndpoint, Stop> {
         if !self.state.covers(&destination.endpoint, self.request.head) {
             self.note_stripped_prefix();
+            let from_plugin = self.authorization_of_plugin();
             destination = self.follow(destination, Origin::Plugin).await?;
+            // An auth service that is asked again must not undo it.
+            if let Some(value) = from_plugin {
+                edit_headers(self.request.head, |headers| headers.insert(AUTHORIZATION, value));
+            }
         }
-        self.state.fallbacks.clear();
         self.check_length()?;
         Ok(destination)
     }
 
-    /// Whether a plugin's fallback endpoint would serve the request as it is. If so, its policy is queued for
-    /// [`PolicyState::enter_fallback`].
-    pub async fn allows_fallback(&mut self, destination: &ResolvedEndpoint) -> bool {
-        // Separate, so that the fallback's policy does not affect a request that never gets there.
-        let mut state = self.state.for_fallback();
-        let next =
-            Evaluation::new(self.set, self.request, &mut state).pass(destination, Origin::Plugin).await;
-        let is_allowed = matches!(next, Ok(None)) && state.effects.is_permitted;
-        self.state.effects.consumed.append(&mut state.effects.consumed);
-        // The check may have spent a refresh token, so its cookies are sent even if the fallback is never used.
-        let cookies = &mut self.state.effects.response_headers;
-        state.effects.response_headers.retain(|cookie| !cookies.contains(cookie));
-        cookies.append(&mut state.effects.response_headers);
-        if is_allowed {
-            self.state.fallbacks.push_back(state);
-        }
-        is_allowed
+    fn authorization_of_plugin(&self) -> Option<http::HeaderValue> {
+        let (value, effects) = (self.request.head.headers.get(AUTHORIZATION)?, &self.state.effects);
+        let is_copied =
+            effects.request_headers.iter().any(|(name, copied)| name == AUTHORIZATION && copied == value);
+        (!is_copied && !effects.credentials.has_authorization(value)).then(|| value.clone())
     }
 
     /// Passes the steps at each endpoint, until no route forwards the request.
@@ -144,7 +139,11 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         // Only the wider entries hold rules that an unknown endpoint would meet.
         entries.truncate(hidden.unwrap_or(usize::MAX));
         let inherits = self.inherits(destination, origin, is_internal);
+        self.state.visits.iter_mut().for_each(|(_, visit)| visit.is_current = false);
         let current: Vec<_> = entries.iter().map(|matched| self.visit(*matched, destination)).collect();
+        if !self.state.tried.is_empty() {
+            edit_headers(self.request.head, |headers| self.state.withhold_copied_headers(headers));
+        }
         let PolicyState { visits, effects, .. } = &mut *self.state;
         let mut cx = Context {
             request: self.request,
@@ -203,7 +202,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             visits.len() - 1
         });
         let (visit, tenant) = (&mut visits[at].1, destination.endpoint.tenant.as_ref());
-        (visit.is_exact, visit.route, visit.is_public) = (is_exact, None, false);
+        (visit.is_current, visit.is_exact, visit.route, visit.is_public) = (true, is_exact, None, false);
         // A tenant's own key gives way only to an entry that is written for that tenant.
         visit.replaces_token =
             is_exact && (!self.set.keys.has_own_keys(tenant) || entry.names_tenant(tenant));
@@ -211,8 +210,8 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let folded = (!is_exact || destination.is_under_wildcard())
             .then(|| fold_name(&destination.endpoint.to_smolstr()).parse::<EndpointKey>().ok());
         let endpoint = folded.flatten().unwrap_or_else(|| destination.endpoint.clone());
-        visit.is_first = !visit.endpoints.contains(&endpoint);
-        visit.endpoints.extend(visit.is_first.then_some(endpoint));
+        visit.endpoints.retain(|earlier| *earlier != endpoint);
+        visit.endpoints.push(endpoint);
         at
     }
 

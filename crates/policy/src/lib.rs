@@ -5,11 +5,13 @@
 //! [`Evaluation`] takes it through the steps that `steps/mod.rs` lists. What remains to be applied to the request and
 //! its response is kept in a [`PolicyState`]. The crate opens no port, and sees the cluster only through [`Endpoints`].
 
+mod attempts;
 mod auth;
 mod authorize;
 mod body;
 pub mod config;
 mod cors;
+mod credentials;
 mod effects;
 mod endpoint;
 mod entry;

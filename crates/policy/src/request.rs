@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use http::Response;
+use http::{Response, StatusCode};
 use piko_wire::Protocol;
 use pingora_http::RequestHeader;
 
@@ -49,6 +49,16 @@ pub enum Stop {
     Fail(Failure),
     /// With a response from a policy or a plugin.
     Respond(Box<Response<Bytes>>),
+}
+
+impl Stop {
+    /// The status of the response.
+    pub fn status(&self) -> StatusCode {
+        match self {
+            Stop::Fail(failure) => failure.reply().status,
+            Stop::Respond(response) => response.status(),
+        }
+    }
 }
 
 impl From<Failure> for Stop {

@@ -9,6 +9,7 @@ use piko_wire::{DestinationAddr, EndpointKey, Protocol, TenantId, framing, heade
 use pingora_http::RequestHeader;
 use serde::Serialize;
 use serde_json::{Map, Value};
+use smol_str::SmolStr;
 
 use crate::authorize::authorize;
 use crate::effects::Step;
@@ -101,6 +102,8 @@ pub struct Simulated {
     pub requested: Option<ResolvedEndpoint>,
     /// Where an allowed request goes.
     pub destination: Option<ResolvedEndpoint>,
+    /// The endpoints that routes led away from.
+    pub via: Vec<SmolStr>,
     /// The address that the client names behind the endpoint.
     pub addr: Option<DestinationAddr>,
     /// The node's error, unless the request is allowed or a policy responds to it.
@@ -205,6 +208,7 @@ impl Simulation<'_> {
             Ok(found)
         });
         let failure = if let Err(Stop::Fail(failure)) = result { Some(failure) } else { None };
+        let via = state.via().to_vec();
         let verdict = verdict(&result, &head, state);
         let (takes_token, destination) = (public.is_none(), result.ok());
         Ok(Simulated {
@@ -214,6 +218,7 @@ impl Simulation<'_> {
             takes_token,
             requested,
             destination,
+            via,
             addr,
             failure,
             verdict,

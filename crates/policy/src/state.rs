@@ -1,6 +1,5 @@
 //! The policy state of one request: what has been checked, and what remains to be applied.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
@@ -15,10 +14,11 @@ use crate::config::CompressSettings;
 use crate::effects::Effects;
 use crate::entry::Entry;
 use crate::rule::{Decision, Rule};
+use crate::set::PolicySet;
 use crate::step::{PolicyStep, Visit};
 
 /// Filled by an [`crate::Evaluation`], and applied by the node as it forwards the request.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct PolicyState {
     /// The entries that have applied so far, in order.
     pub(crate) visits: Vec<(Arc<Entry>, Visit)>,
@@ -27,8 +27,8 @@ pub struct PolicyState {
     pub(crate) checked: Option<(EndpointKey, Method)>,
     /// Also set for a request that named no endpoint.
     pub(crate) checked_target: Option<Uri>,
-    /// The results for the allowed fallback endpoints, in order.
-    pub(crate) fallbacks: VecDeque<PolicyState>,
+    /// The entries of the endpoints that earlier attempts have tried.
+    pub(crate) tried: Vec<Arc<Entry>>,
 }
 
 impl PolicyState {
@@ -68,7 +68,7 @@ impl PolicyState {
     }
 
     /// The steps of every entry that has applied.
-    fn steps(&self) -> impl Iterator<Item = (&dyn PolicyStep, &Visit)> {
+    pub(crate) fn steps(&self) -> impl Iterator<Item = (&dyn PolicyStep, &Visit)> {
         let positions = 0..if self.visits.is_empty() { 0 } else { crate::steps::STEPS.len() };
         positions.flat_map(|at| {
             self.visits.iter().filter_map(move |(entry, visit)| Some((entry.step(at)?, visit)))
@@ -107,35 +107,17 @@ impl PolicyState {
         chain.has_filters().then(|| Box::new(chain))
     }
 
-    /// The state from which a fallback endpoint is checked. An entry that has already applied does not authenticate the
-    /// request again.
-    pub(crate) fn for_fallback(&self) -> PolicyState {
-        let mut visits = self.visits.clone();
-        visits.iter_mut().for_each(|(_, visit)| visit.routes_taken.clear());
-        let Effects { by_policy, identity, stripped, reserved, .. } = &self.effects;
-        let effects = Effects {
-            by_policy: *by_policy,
-            identity: identity.clone(),
-            stripped: stripped.clone(),
-            reserved: reserved.clone(),
-            ..Effects::default()
-        };
-        PolicyState { visits, effects, ..PolicyState::default() }
+    /// The client's own `Authorization` or `Cookie`, which the request may no longer have.
+    pub fn credential(&self, name: HeaderName) -> Option<&HeaderValue> {
+        self.effects.credentials.get(name).next()
     }
 
-    /// Adds the policy of the next fallback endpoint, and writes its identity to the request's `headers`.
-    pub fn enter_fallback(&mut self, headers: &mut HeaderMap) {
-        let Some(next) = self.fallbacks.pop_front() else { return };
-        for (entry, visit) in next.visits {
-            match self.visits.iter_mut().find(|(known, _)| Arc::ptr_eq(known, &entry)) {
-                Some((_, known)) => known.endpoints = visit.endpoints,
-                None => self.visits.push((entry, visit)),
-            }
+    /// Removes the credentials that are for the node, before plugins see a request.
+    pub fn remove_credentials(&self, set: &PolicySet, headers: &mut HeaderMap) {
+        self.effects.credentials.remove_password(headers);
+        if set.has_logins {
+            piko_login::strip_cookies(headers);
         }
-        self.effects.reserve(next.effects.reserved.iter());
-        self.effects.set_request_headers(next.effects.request_headers);
-        self.effects.identity = next.effects.identity;
-        self.effects.write_identity(headers);
     }
 
     /// Records that a listener's policy has identified the user.
@@ -154,13 +136,11 @@ impl PolicyState {
         self.effects.response_headers
     }
 
-    /// Removes consumed credentials from the upstream request, and applies the steps' edits.
+    /// Removes the client's password from the upstream request, and applies the steps' edits.
     pub fn edit_request(&self, headers: &mut HeaderMap) {
-        let Effects { consumed, request_headers, .. } = &self.effects;
-        // An auth service may have replaced the credential with one for the service.
-        let consumed = consumed.iter().filter(|name| request_headers.iter().all(|(set, _)| set != *name));
-        consumed.for_each(|name| drop(headers.remove(name)));
-        self.steps().for_each(|(step, visit)| step.edit_request(visit, headers));
+        self.effects.credentials.remove_password(headers);
+        let steps = self.steps().filter(|(_, visit)| !visit.is_withheld);
+        steps.for_each(|(step, visit)| step.edit_request(visit, headers));
     }
 
     /// Puts the prefix that routes have stripped back into the URLs and cookies of an upstream's response.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_body::BodyStream;
 use piko_login::Logins;
 use piko_store::StoreHandle;
@@ -41,6 +41,11 @@ pub(crate) trait PolicyStep: Send + Sync {
     /// Rejects a request body by its length, before any of it is forwarded.
     fn check_length(&self, _: u64) -> Result<(), &Rule> {
         Ok(())
+    }
+
+    /// Whether this `Authorization` value is meant for the step, and so for neither plugins nor services.
+    fn owns(&self, _: &HeaderValue) -> bool {
+        false
     }
 
     /// Edits the head of the upstream request.
@@ -124,10 +129,14 @@ pub(crate) struct Visit {
     pub(crate) is_exact: bool,
     /// The entry may take the place of the token that the endpoint's tenant requires.
     pub(crate) replaces_token: bool,
-    /// The endpoints at which the entry has applied, as limits count them. The last is the current one.
+    /// The endpoints at which the entry has applied, as limits count them. The last is the latest.
     pub(crate) endpoints: Vec<EndpointKey>,
-    /// It applies at the current endpoint for the first time.
-    pub(crate) is_first: bool,
+    /// It matches the current endpoint.
+    pub(crate) is_current: bool,
+    /// It contributes no headers to this attempt: see [`crate::attempts`].
+    pub(crate) is_withheld: bool,
+    /// The headers from its auth service.
+    pub(crate) copied: Vec<(HeaderName, HeaderValue)>,
     /// The route that matches at the current endpoint.
     pub(crate) route: Option<Arc<Route>>,
     /// Routes that have forwarded the request. Each does so only once, which rules out loops.

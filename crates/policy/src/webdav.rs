@@ -10,6 +10,7 @@ use crate::failure::Failure;
 use crate::route::{Action, Route};
 
 /// An entry's choice among its routes, kept because a later route may strip a prefix.
+#[derive(Clone)]
 pub(crate) struct Selection {
     pub(crate) routes: Vec<Arc<Route>>,
     pub(crate) found: Option<Arc<Route>>,

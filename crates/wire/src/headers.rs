@@ -241,6 +241,15 @@ pub fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
+/// Removes those values of a header that match.
+pub fn remove_values(headers: &mut HeaderMap, name: &HeaderName, matches: impl Fn(&HeaderValue) -> bool) {
+    if headers.get_all(name).iter().any(&matches) {
+        let kept: Vec<_> = headers.get_all(name).iter().filter(|value| !matches(value)).cloned().collect();
+        headers.remove(name);
+        headers.extend(kept.into_iter().map(|value| (name.clone(), value)));
+    }
+}
+
 /// Whether the comma-separated value contains `token`. Parameters after `;` are ignored.
 pub fn has_token(value: &HeaderValue, token: &str) -> bool {
     let is_token = |item: &[u8]| {

@@ -26,6 +26,7 @@ const STREAM_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client side of one request. Unlike the session it can be shared, so both directions run concurrently.
+#[derive(Clone)]
 pub(crate) struct Client {
     exchange: Arc<dyn ClientExchange>,
 }
@@ -57,6 +58,11 @@ impl Client {
     /// not processed, and `NO_ERROR` that the response is complete (RFC 9113, sections 7 and 8.1).
     pub(crate) fn cancel(&self) {
         self.exchange.abort(Reason::CANCEL);
+    }
+
+    /// The bytes of the request body that have been read.
+    pub(crate) fn bytes_read(&self) -> usize {
+        self.exchange.bytes_read()
     }
 
     /// Whether the request body has been read completely.

@@ -61,7 +61,7 @@ impl ProxyMetrics {
             retries: counter(
                 r,
                 "piko_proxy_retries_total",
-                "Retries on another upstream after a failed attempt",
+                "Retries on another upstream, fallbacks, and retries by plugins",
             ),
             errors: counters(r, "piko_proxy_errors_total", "Failed requests, by error code", &["code"]),
             shed: counters(

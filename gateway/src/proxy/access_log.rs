@@ -32,7 +32,9 @@ pub(crate) fn log(
     // A request that `enforce: false` let through is logged like the failure that it would have been.
     let decision = ctx.policy.as_ref().and_then(|state| state.rule());
     let is_dry_run = matches!(decision, Some((_, Decision::NotEnforced)));
-    if !log.wants(status, failure.is_some() || is_dry_run, || {
+    // So is one that an endpoint has failed, even if another has served it.
+    let reroutes = ctx.reroutes.as_deref().filter(|reroutes| reroutes.has_history());
+    if !log.wants(status, failure.is_some() || is_dry_run || reroutes.is_some(), || {
         Some(request.headers.get(headers::REQUEST_ID)?.as_bytes())
     }) {
         return;
@@ -47,6 +49,8 @@ pub(crate) fn log(
     });
     let host = log.show(Field::Host, || ctx.logged_host(request)).flatten();
     let path = log.show(Field::Path, || request.uri.path());
+    let attempts =
+        log.show(Field::Tries, || Some(reroutes?.summary(ctx.endpoint.as_ref(), status))).flatten();
     let status = log.show(Field::Status, || status);
     let endpoint = ctx.endpoint.as_ref().filter(|_| log.show(Field::Endpoint, || ()).is_some());
     let destination = endpoint.and(ctx.head.destination.as_deref()).map(tracing::field::display);
@@ -65,7 +69,7 @@ pub(crate) fn log(
     let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();
     let gone_s = log.show(Field::GoneS, || ctx.gone.map(|gone| gone.as_secs())).flatten();
-    let tries = log.show(Field::Tries, || ctx.attempts.count);
+    let tries = log.show(Field::Tries, || ctx.tries());
     let bytes_in = log.show(Field::BytesIn, || session.body_bytes_read());
     let bytes_out = log.show(Field::BytesOut, || session.body_bytes_sent());
     let duration_ms = log.show(Field::DurationMs, || ms(elapsed));
@@ -80,7 +84,7 @@ pub(crate) fn log(
     access_line!(
         log.config.level.as_str(), target: "piko::access", method, host, path, status,
         endpoint = endpoint.map(tracing::field::display), destination, upstream, agent, plugin, plugin_fields, rule, enforced, user, client, request_id, trace_id, error, gone_s,
-        tries, bytes_in, bytes_out, duration_ms, queue_ms, first_byte_ms, scheme, protocol, user_agent, request_headers,
+        tries, attempts, bytes_in, bytes_out, duration_ms, queue_ms, first_byte_ms, scheme, protocol, user_agent, request_headers,
         response_headers, "request"
     );
 }

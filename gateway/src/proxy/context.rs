@@ -13,6 +13,7 @@ use piko_wire::EndpointKey;
 use pingora_http::RequestHeader;
 use smol_str::SmolStr;
 
+use super::admission::reroutes::Reroutes;
 use super::admitted::Admitted;
 use super::forward::response_body::ResponseBody;
 use crate::downstream::head::connection;
@@ -41,6 +42,8 @@ pub(crate) struct RequestContext {
     pub(super) policy: Option<Box<PolicyState>>,
     /// The plugins that saw the request, if they have later hooks or state.
     pub(super) plugins: Option<Box<Exchange>>,
+    /// Set if a plugin can retry the request, or has set fallbacks.
+    pub(super) reroutes: Option<Box<Reroutes>>,
     /// The client's `Accept-Encoding`, if a plugin has edited it.
     pub(super) accept_encoding: Option<Box<HeaderMap>>,
     /// The plugin that responded or failed.
@@ -93,6 +96,7 @@ impl RequestContext {
             trace: None,
             policy: None,
             plugins: None,
+            reroutes: None,
             accept_encoding: None,
             plugin: None,
             endpoint: None,
@@ -120,6 +124,11 @@ impl RequestContext {
     /// The endpoints that routes led away from.
     pub(super) fn via(&self) -> &[SmolStr] {
         self.policy.as_ref().map_or(&[], |state| state.via())
+    }
+
+    /// The number of upstreams that have been tried, at all endpoints.
+    pub(super) fn tries(&self) -> usize {
+        self.attempts.count + self.reroutes.as_ref().map_or(0, |reroutes| reroutes.tries)
     }
 
     /// A new chain of filters for one of the request's bodies, if it has any.

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::compress;
 use super::context::RequestContext;
 use super::filter::{request_id, wasm};
-use super::local_reply::LocalReply;
+use super::local_reply::{self, LocalReply};
 use crate::config::ProxyConfig;
 use crate::downstream::client::Client;
 use crate::metrics::Metrics;
@@ -93,6 +93,22 @@ impl Gateway {
         }
     }
 
+    /// The node's error response, in the client's format.
+    pub(super) fn reply_for(
+        &self,
+        failure: Failure,
+        session: &Session,
+        ctx: &RequestContext,
+    ) -> Result<LocalReply> {
+        let mut reply = failure.reply();
+        if failure == Failure::NotTcp
+            && ctx.listener.as_ref().is_some_and(|name| self.router.has_only_udp(name))
+        {
+            reply.message = "endpoint serves only UDP datagrams";
+        }
+        local_reply::for_failure(&reply, ctx.gone, session.req_header(), &self.snapshot.pages)
+    }
+
     /// Sends a response that this node generated.
     pub(super) async fn reply(
         &self,
@@ -100,10 +116,12 @@ impl Gateway {
         ctx: &mut RequestContext,
         mut reply: LocalReply,
     ) -> Result<()> {
-        if let Some(chain) = self.snapshot.plugins.current().filter(|chain| chain.sees_local_responses()) {
-            Box::pin(wasm::local::run(chain, session, ctx, &mut reply)).await;
+        if !reply.has_passed_plugins
+            && self.snapshot.plugins.current().is_some_and(|chain| chain.sees_local_responses())
+        {
+            Box::pin(wasm::local::run(self, session, ctx, &mut reply)).await;
         }
-        let LocalReply { mut head, mut body } = reply;
+        let LocalReply { mut head, mut body, .. } = reply;
         let request = session.req_header();
         request_id::echo(self.config().request_id, request, &mut head)?;
         ctx.plugins

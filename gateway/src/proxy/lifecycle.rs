@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `early_request_filter` | Pingora | client address, request ID, head parsed once |
 //! | `request_filter` | Pingora | [`admit`] |
-//! | `proxy_upstream_filter` | Pingora | concurrency permit, then [`forward`] |
+//! | `proxy_upstream_filter` | Pingora | [`forward`], and [`admit`] again for each retry or fallback |
 //! | `upstream_request_filter` | [`forward`], per attempt | `Forwarded`, `X-Forwarded-*`, `headers.request` |
 //! | `response_filter` | [`forward`] | stripped prefix, `Server-Timing`, request ID, plugins, CORS, `headers.response`, affinity cookie |
 //! | `fail_to_proxy` | Pingora | local error response |
@@ -26,14 +26,14 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::{FailToProxy, ProxyHttp, Session};
 use tracing::debug;
 
-use super::admission::{Admission, head};
+use super::admission::{Admission, Progress, head};
 use super::admitted::Admitted;
 use super::context::RequestContext;
 use super::filter::{request_id, server_timing, wasm};
 use super::forward::forward;
 use super::gateway::Gateway;
 use super::local_reply::LocalReply;
-use super::{access_log, local_reply, trace};
+use super::{access_log, trace};
 use crate::downstream::client::Client;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::{self, ClientInfo};
@@ -42,24 +42,18 @@ use piko_policy::Failure;
 /// Size limit of the forwarding future, which is allocated for every request. Rare paths box their own futures.
 const MAX_FORWARD_FUTURE: usize = 7 << 10;
 
-/// Plugins see a request once, and once more if their change makes a route forward it to an endpoint with others.
-const MAX_PLUGIN_ROUNDS: usize = 2;
-
-/// Decides whether a request is served, and by which endpoint. The policy steps are listed, in order, in
-/// crates/policy/src/steps/mod.rs.
-async fn admit(gateway: &Gateway, session: &mut Session, ctx: &mut RequestContext) -> Result<Admitted, Stop> {
-    // Tenant and endpoint, from the head and the token.
-    let mut request = Admission::identify(gateway, session, ctx).await?;
-    request.run_policy().await?;
-    for _ in 0..MAX_PLUGIN_ROUNDS {
-        let is_changed = request.run_plugins().await?;
-        if !is_changed {
-            break;
-        }
+/// Decides whether a request is served, and by which endpoint. A retry or a fallback comes here again, from its
+/// checkpoint. The policy steps are listed, in order, in crates/policy/src/steps/mod.rs.
+pub(super) async fn admit(request: &mut Admission<'_>) -> Result<Admitted, Stop> {
+    loop {
+        // The steps and routes, unless the endpoint, path and method are those that they have last allowed.
         request.run_policy().await?;
+        // The plugins that match an endpoint on the request's way, up to the next change. Each runs once.
+        if request.run_plugins().await? == Progress::Done {
+            // After the last reroute: the endpoint that is authorized is the endpoint that is served.
+            return Ok(request.authorize()?);
+        }
     }
-    // After the last reroute: the endpoint that is authorized is the endpoint that is served.
-    Ok(request.authorize()?)
 }
 
 #[async_trait]
@@ -85,7 +79,9 @@ impl ProxyHttp for Gateway {
     }
 
     async fn request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
-        match admit(self, session, ctx).await {
+        // Tenant and endpoint, from the head and the token.
+        let mut request = Admission::identify(self, session, ctx).await.map_err(Failure::into_error)?;
+        match admit(&mut request).await {
             Ok(admitted) => ctx.admitted = Some(admitted),
             Err(Stop::Fail(failure)) => return Err(failure.into_error()),
             Err(Stop::Respond(response)) => {
@@ -173,12 +169,7 @@ impl ProxyHttp for Gateway {
         debug!(error = %error, endpoint = ctx.endpoint.as_ref().map(tracing::field::display), "request failed");
         let aborted = FailToProxy { error_code: 0, can_reuse_downstream: false };
         ctx.failure = Some(failure);
-        let mut reply = failure.reply();
-        if failure == Failure::NotTcp
-            && ctx.listener.as_ref().is_some_and(|name| self.router.has_only_udp(name))
-        {
-            reply.message = "endpoint serves only UDP datagrams";
-        }
+        let reply = failure.reply();
         self.metrics.proxy.errors.with_label_values(&[reply.code]).inc();
         if response_head(session).is_some() {
             // A response that has started can only be aborted.
@@ -195,9 +186,8 @@ impl ProxyHttp for Gateway {
         if failure.ends_connection() {
             let _ = Client::of(&session.downstream_session).map(|client| client.set_keep_alive(false));
         }
-        let Ok(response) =
-            local_reply::for_failure(&reply, ctx.gone, session.req_header(), &self.snapshot.pages)
-        else {
+        let edited = ctx.reroutes.as_mut().and_then(|reroutes| reroutes.reply.take());
+        let Ok(response) = edited.map_or_else(|| self.reply_for(failure, session, ctx), Ok) else {
             return aborted;
         };
         if self.reply(session, ctx, response).await.is_err() {

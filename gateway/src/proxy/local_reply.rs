@@ -15,20 +15,26 @@ use piko_policy::Reply;
 pub(crate) struct LocalReply {
     pub(super) head: ResponseHeader,
     pub(super) body: Bytes,
+    /// `on-local-response` has run.
+    pub(super) has_passed_plugins: bool,
 }
 
 impl LocalReply {
+    fn new(head: ResponseHeader, body: Bytes) -> LocalReply {
+        LocalReply { head, body, has_passed_plugins: false }
+    }
+
     /// Frames a response from a plugin or policy.
     pub(super) fn framed(response: Response<Bytes>) -> Result<LocalReply> {
         let (head, body) = response.into_parts();
         let mut head = ResponseHeader::from(head);
         if matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
-            return Ok(LocalReply { head, body: Bytes::new() });
+            return Ok(LocalReply::new(head, Bytes::new()));
         }
         // RFC 9110, section 15.3.6.
         let body = if head.status == StatusCode::RESET_CONTENT { Bytes::new() } else { body };
         head.insert_header(header::CONTENT_LENGTH, body.len())?;
-        Ok(LocalReply { head, body })
+        Ok(LocalReply::new(head, body))
     }
 }
 
@@ -46,7 +52,7 @@ pub(super) fn for_failure(
             // gRPC-Web, over HTTP/1.1.
             head.insert_header(header::CONTENT_LENGTH, 0)?;
         }
-        return Ok(LocalReply { head, body: Bytes::new() });
+        return Ok(LocalReply::new(head, Bytes::new()));
     }
     let mut head = ResponseHeader::build(reply.status, Some(8))?;
     let body = match pages.of_node(reply.code, &request.headers) {
@@ -66,5 +72,5 @@ pub(super) fn for_failure(
     if reply.status == StatusCode::UNAUTHORIZED {
         head.insert_header(header::WWW_AUTHENTICATE, "Bearer")?;
     }
-    Ok(LocalReply { head, body })
+    Ok(LocalReply::new(head, body))
 }

@@ -33,7 +33,7 @@ pub(crate) fn attempt(ctx: &RequestContext, target: &Target) -> Option<Recording
     };
     attempt.set("piko.upstream.kind", Some(kind));
     attempt.set("piko.upstream.id", Some(id));
-    attempt.set("http.request.resend_count", (ctx.attempts.count > 1).then(|| ctx.attempts.count - 1));
+    attempt.set("http.request.resend_count", (ctx.tries() > 1).then(|| ctx.tries() - 1));
     Some(attempt)
 }
 

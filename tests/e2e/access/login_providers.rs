@@ -187,7 +187,7 @@ async fn doctor_checks_discovery_and_prints_the_callback() {
 }
 
 #[tokio::test]
-async fn a_fallback_that_is_denied_or_unused_still_renews_the_cookie() {
+async fn a_fallback_renews_the_cookie_even_if_it_is_denied() {
     let (setup, url) = (setup(1).await, "http://open.example.com/");
     let probe = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plugins/probe.wasm");
     let plugins = json!([{ "name": "probe", "path": probe, "timeout": "5s", "endpoints": ["open"] }]);
@@ -197,13 +197,25 @@ async fn a_fallback_that_is_denied_or_unused_still_renews_the_cookie() {
         let mut browser = Browser::new(&setup);
         let start = browser.get(url, &[PAGE[0], ("x-on-request", "set-endpoint shop")]).await;
         browser.follow(start.header("location"), 3).await;
-        let command = format!("set-fallbacks {fallback} idempotent");
+        let command = format!("set-endpoint absent; set-fallbacks {fallback},open idempotent");
         eventually("the cookie is renewed", || async {
             let response = browser.clone().get(url, &[("x-on-request", &command)]).await;
             (response.status == 200 && response.headers.contains_key("set-cookie")).then_some(())
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn plugins_do_not_see_the_session_cookie() {
+    let setup = setup(1).await;
+    let mut browser = Browser::new(&setup);
+    browser.follow(SHOP, 4).await;
+    // It lets a request pass only if the header has nothing but the browser's own cookie.
+    let config = json!({ "header": "cookie", "keys": [{ "key": "theme=dark", "tenant": "acme" }] });
+    let plugins = json!([{ "name": "keys", "path": "builtin:api-key", "timeout": "5s", "config": config }]);
+    reload_file(&setup, |config| config["plugins"] = plugins).await;
+    assert_eq!(browser.get(SHOP, &[]).await.status, 200);
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use crate::contract::request_state::RequestState;
 use crate::isolation::fairness::Client;
 use crate::limits::BYTES_PER_TIMEOUT;
 
-/// Maximum size of a request target in bytes.
+/// Maximum size of a request target in bytes, unless the request has come with a longer one.
 const MAX_TARGET: usize = 8 << 10;
 /// Maximum fallback endpoints per request.
 pub(crate) const MAX_FALLBACKS: usize = 4;
@@ -37,8 +37,22 @@ pub(crate) struct Subject {
     /// More of the body follows.
     pub(crate) is_partial: bool,
     pub(crate) seen: Seen,
+    pub(crate) retryable: Retryable,
     /// Boxed because most calls make none.
     pub(crate) changes: Option<Box<Changes>>,
+}
+
+/// How a call may use `request.retry`.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Retryable {
+    /// Not at all.
+    #[default]
+    No,
+    /// The node no longer has the body.
+    WithoutBody,
+    /// In either way.
+    WithBody,
 }
 
 /// The headers that a call has read, which show that the plugin handles codings or ranges itself.
@@ -71,6 +85,8 @@ pub(crate) struct Changes {
     pub(crate) method: Option<Method>,
     pub(crate) target: Option<PathAndQuery>,
     pub(crate) fallbacks: Option<Fallbacks>,
+    /// The argument of `retry`.
+    pub(crate) retry: Option<bool>,
     pub(crate) body: Option<Bytes>,
     pub(crate) response_headers: HeaderOverlay,
     pub(crate) state: Option<RequestState>,
@@ -200,7 +216,7 @@ impl Subject {
         if self.read(|head| head.connection.is_some()) {
             return Err(EditError::Forbidden);
         }
-        if target.len() > MAX_TARGET {
+        if target.len() > MAX_TARGET.max(self.read(|head| head.target.len())) {
             return Err(EditError::TooLarge);
         }
         // The parser would silently drop a fragment.
@@ -208,6 +224,19 @@ impl Subject {
         let target = PathAndQuery::try_from(target).ok().filter(|_| is_valid);
         self.changes().target = Some(target.ok_or(EditError::InvalidValue)?);
         Ok(())
+    }
+
+    pub(crate) fn request_retry(&mut self, with_body: bool) -> Result<(), EditError> {
+        match self.retryable {
+            Retryable::No => return Err(EditError::Forbidden),
+            Retryable::WithoutBody if with_body => return Err(EditError::TooLarge),
+            _ => self.changes().retry = Some(with_body),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn retry(&self) -> Option<bool> {
+        self.changes.as_ref()?.retry
     }
 
     pub(crate) fn set_body(&mut self, body: Vec<u8>, max: usize) -> Result<(), EditError> {

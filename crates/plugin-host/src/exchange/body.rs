@@ -22,6 +22,9 @@ pub trait ReadBody: Send {
     fn stream(&mut self) -> Option<&mut BodyStream> {
         None
     }
+
+    /// Called before a plugin's edit replaces or transforms the bytes, which a retry may need.
+    fn before_edit(&mut self) {}
 }
 
 /// A failure to buffer a body.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::StatusCode;
 
 use super::response::{Response, edit_headers};
-use super::state::{Exchange, track};
+use super::state::Exchange;
 use crate::call::subject::Subject;
 use crate::contract::head::{RequestHead, ResponseHead};
 use crate::contract::hooks::Hook;
@@ -22,30 +22,36 @@ impl Exchange {
         body: Bytes,
     ) -> Response {
         self.collect_state();
-        let request = self.head.get_or_insert_with(|| Arc::new(request()));
+        let (chain, retries) = (self.chain.clone(), self.retries.take());
+        let mut request = self.head.get_or_insert_with(|| Arc::new(request())).clone();
         // Without an upstream's response, a plugin may serve a stale one. Any other status is a decision.
         let is_denial = !head.status.is_success()
             && !matches!(head.status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT);
         let mut response = Response { head, body: None };
-        for (i, plugin) in self.chain.plugins.iter().enumerate().rev() {
-            let has_seen = self.visited & (1 << i) != 0;
-            let applies = has_seen || plugin.matches_request(request);
+        for (i, plugin) in chain.plugins.iter().enumerate().rev() {
+            let applies =
+                self.matched & (1 << i) != 0 || plugin.matches_way(request.endpoint.as_ref(), &request.via);
             if !plugin.hooks.contains(Hook::LocalResponse) || !applies || self.responder == Some(i) {
                 continue;
             }
-            if !has_seen {
-                self.visited |= 1 << i;
-                track(plugin, &mut self.started, &mut self.in_flight);
+            if self.visited & (1 << i) == 0 {
+                self.visit(i);
             }
             let body = response.body.as_ref().unwrap_or(&body).clone();
             let mut subject = Subject::response(Hook::LocalResponse, Some(request.clone()), &response.head)
                 .with_body(&body, false);
             subject.endpoint.clone_from(&request.endpoint);
             subject.changes().is_denial = is_denial;
-            let called =
-                plugin.call(subject, |exports| exports.local_response, (handle(), handle(), body)).await;
-            let Ok(Some(((), mut subject))) = plugin.settle(called) else { continue };
-            subject.commit_state(request);
+            let called = Exchange::retryable(retries.as_deref(), i, |retryable| {
+                let subject = Subject { retryable, ..subject };
+                plugin.call(subject, |exports| exports.local_response, (handle(), handle(), body))
+            });
+            let Ok(Some(((), mut subject))) = plugin.settle(called.await) else { continue };
+            if self.accept_retry(i, &mut subject, response.head.status) {
+                break;
+            }
+            subject.commit_state(&mut request);
+            self.head = Some(request.clone());
             let (new, edits) =
                 (subject.changes.and_then(|changes| changes.body), subject.overlay.into_edits());
             edit_headers(Arc::make_mut(&mut response.head.headers), edits, new.is_some());

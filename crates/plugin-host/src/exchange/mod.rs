@@ -1,6 +1,8 @@
 //! The passage of one request through the chain: request hooks, response hooks, then observation and completion.
 
+mod additions;
 mod body;
+mod checkpoint;
 mod local;
 mod observer;
 mod plain;
@@ -10,6 +12,7 @@ mod state;
 mod transform;
 
 pub use body::{BodyError, ReadBody};
+pub use checkpoint::{Checkpoint, Retries, Retry};
 pub use request::{Outcome, Rewrite};
 pub use response::Response;
 pub use state::Exchange;

@@ -11,10 +11,10 @@ use smol_str::SmolStr;
 
 use super::body::{BodyError, Buffered, EditedBody, ReadBody};
 use super::plain;
-use super::state::{Exchange, track};
-use super::transform::{Transform, WrittenState};
+use super::state::Exchange;
+use super::transform::Transform;
 use crate::call::failure::{Failed, PluginError};
-use crate::call::subject::{Fallbacks, Subject};
+use crate::call::subject::{Changes, Fallbacks, Subject};
 use crate::chain::Chain;
 use crate::contract::bindings::api::types::{Admission, Response, Verdict};
 use crate::contract::head::RequestHead;
@@ -61,36 +61,19 @@ enum Step {
 
 /// The request on its way through the chain.
 struct Pass<'a> {
-    head: &'a mut Arc<RequestHead>,
-    response_edits: &'a mut Vec<Edit>,
-    written: &'a mut Option<WrittenState>,
+    exchange: &'a mut Exchange,
+    head: Arc<RequestHead>,
     edits: Vec<Edit>,
     /// The number of `edits` that `head` includes. The headers are copied only when a later hook needs them.
     applied: usize,
     rewrite: Option<Box<Rewrite>>,
     /// A replacement for the whole body.
     body: Option<Bytes>,
+    /// The last plugin has changed something that policies depend on, or has set fallbacks.
+    is_changed: bool,
 }
 
 impl Chain {
-    /// Starts a request that no plugin has seen yet.
-    pub fn start(self: Arc<Self>) -> Exchange {
-        Exchange {
-            chain: self,
-            visited: 0,
-            last: 0,
-            head: None,
-            response_edits: Vec::new(),
-            observer: None,
-            started: None,
-            completion: None,
-            responder: None,
-            written: None,
-            wants_whole_body: false,
-            in_flight: Vec::new(),
-        }
-    }
-
     /// Starts a request and runs its request hooks.
     pub async fn on_request(
         self: Arc<Self>,
@@ -104,57 +87,92 @@ impl Chain {
 }
 
 impl Exchange {
-    /// Runs the request hooks in order. Each sees the changes of those before it. A further call, after the endpoint has
-    /// changed, runs only the plugins that have not seen the request.
-    pub async fn on_request(&mut self, mut head: RequestHead, body: &mut impl ReadBody) -> Outcome {
-        let mut read_later = self.head.is_some();
+    /// Runs the request hooks of all plugins that match the request's way. Each sees the changes of those before it.
+    pub async fn on_request(&mut self, head: RequestHead, body: &mut impl ReadBody) -> Outcome {
+        self.enter(head.endpoint.as_ref(), &head.via);
+        self.run_request_hooks(head, body, false).await
+    }
+
+    /// Like [`Exchange::on_request`], after [`Exchange::enter`], but stops wherever the node has work to do: after a
+    /// change that its policies must check, and before a plugin that needs a checkpoint.
+    pub fn advance(&mut self, head: RequestHead, body: &mut impl ReadBody) -> impl Future<Output = Outcome> {
+        self.run_request_hooks(head, body, true)
+    }
+
+    async fn run_request_hooks(
+        &mut self,
+        mut head: RequestHead,
+        body: &mut impl ReadBody,
+        stops: bool,
+    ) -> Outcome {
+        let mut read_later = self.head.is_some() || self.chain.may_reroute;
         if let Some(earlier) = &self.head {
             head.state.clone_from(&earlier.state);
         }
-        let head = self.head.insert(Arc::new(head));
-        let (response_edits, written) = (&mut self.response_edits, &mut self.written);
-        let mut pass =
-            Pass { head, response_edits, written, edits: Vec::new(), applied: 0, rewrite: None, body: None };
+        let (chain, head) = (self.chain.clone(), Arc::new(head));
+        let mut pass = Pass {
+            exchange: self,
+            head,
+            edits: Vec::new(),
+            applied: 0,
+            rewrite: None,
+            body: None,
+            is_changed: false,
+        };
         let mut stopped = None;
-        for (i, plugin) in self.chain.plugins.iter().enumerate() {
-            if !plugin.matches_request(pass.head) || self.visited & (1 << i) != 0 {
-                continue;
-            }
-            // Mark plugins without a request hook too, so their later hooks run.
-            self.visited |= 1 << i;
-            self.last = i;
-            track(plugin, &mut self.started, &mut self.in_flight);
+        while let Some(at) = pass.exchange.next_plugin() {
+            let plugin = &chain.plugins[at];
+            // Also a plugin without a request hook, so that its later hooks run.
+            pass.exchange.visit(at);
+            pass.exchange.last = at;
             read_later |= plugin.contract == Contract::V2 && plugin.hooks.sees_response()
                 || plugin.hooks.contains(Hook::LocalResponse);
             stopped = match pass.run(plugin, body).await {
-                Ok(None) => continue,
+                Ok(None) if stops && pass.needs_node() => None,
+                Ok(None) => {
+                    if std::mem::take(&mut pass.is_changed) {
+                        pass.exchange.enter(pass.head.endpoint.as_ref(), &[]);
+                    }
+                    continue;
+                }
                 Ok(Some(response)) => {
-                    self.responder = Some(i);
+                    pass.exchange.responder = Some(at);
                     Some(Outcome::Answer(*response))
                 }
                 Err(error) => Some(Outcome::Failed(error)),
             };
             break;
         }
-        let keep =
-            read_later || self.started.is_some() || pass.head.state.is_some() || pass.written.is_some();
+        let keep = read_later
+            || pass.exchange.started.is_some()
+            || pass.head.state.is_some()
+            || pass.exchange.written.is_some();
         if keep {
             pass.apply_edits();
         }
-        let Pass { head, edits, mut rewrite, body, .. } = pass;
-        if body.is_some() {
-            rewrite.get_or_insert_default().body = body;
+        let (edits, mut rewrite) = (std::mem::take(&mut pass.edits), pass.rewrite.take());
+        if pass.body.is_some() {
+            rewrite.get_or_insert_default().body = pass.body.take();
         }
-        let outcome =
-            stopped.unwrap_or_else(|| Outcome::Next { edits, endpoint: head.endpoint.clone(), rewrite });
-        if !keep {
-            self.head = None;
-        }
-        outcome
+        let endpoint = pass.head.endpoint.clone();
+        drop(pass);
+        self.head.take_if(|_| !keep);
+        stopped.unwrap_or(Outcome::Next { edits, endpoint, rewrite })
+    }
+}
+
+/// Also if the request is canceled, whose `on-complete` needs the head.
+impl Drop for Pass<'_> {
+    fn drop(&mut self) {
+        self.exchange.head = Some(self.head.clone());
     }
 }
 
 impl Pass<'_> {
+    fn needs_node(&self) -> bool {
+        self.is_changed || self.exchange.follows_attempt() || self.exchange.next_retrier().is_some()
+    }
+
     /// Runs one plugin. Returns its response, if it has one.
     async fn run(
         &mut self,
@@ -211,12 +229,12 @@ impl Pass<'_> {
 
     fn subject(&mut self, hook: Hook) -> Subject {
         self.apply_edits();
-        Subject::request(hook, self.head)
+        Subject::request(hook, &self.head)
     }
 
     fn apply_edits(&mut self) {
         if self.applied < self.edits.len() {
-            let headers = Arc::make_mut(&mut Arc::make_mut(self.head).headers);
+            let headers = Arc::make_mut(&mut Arc::make_mut(&mut self.head).headers);
             self.edits[self.applied..].iter().for_each(|edit| edit.clone().apply(headers));
             self.applied = self.edits.len();
         }
@@ -248,9 +266,9 @@ impl Pass<'_> {
         } else {
             None
         };
-        subject.commit_state(self.head);
+        subject.commit_state(&mut self.head);
         if let Some(changes) = &mut subject.changes {
-            self.response_edits.append(&mut changes.response_headers.edits);
+            self.exchange.response_edits.append(&mut changes.response_headers.edits);
         }
         let instance = subject.take_instance();
         if matches!(step, Step::Respond(_)) {
@@ -261,6 +279,11 @@ impl Pass<'_> {
             let stale = DIGESTS.into_iter().chain(decoder.is_some().then_some(CONTENT_ENCODING));
             self.edits.extend(stale.map(Edit::Remove));
         }
+        if self.exchange.chain.may_reroute {
+            let target = subject.changes.as_ref().and_then(|changes| changes.target.as_ref());
+            let (plugin, target) = (self.exchange.last, target.map_or("", PathAndQuery::as_str));
+            self.exchange.additions.record(plugin, &subject.overlay.edits, &self.head.target, target);
+        }
         // Usually only one plugin makes edits, so its list can be moved.
         if self.edits.is_empty() {
             self.edits = subject.overlay.edits;
@@ -268,10 +291,20 @@ impl Pass<'_> {
             self.edits.extend(subject.overlay.edits);
         }
         if self.head.endpoint != subject.endpoint {
-            Arc::make_mut(self.head).endpoint = subject.endpoint;
+            Arc::make_mut(&mut self.head).endpoint = subject.endpoint;
+            self.is_changed = true;
         }
-        if let Some(changes) = subject.changes {
-            let (head, rewrite) = (Arc::make_mut(self.head), self.rewrite.get_or_insert_default());
+        let edits_body = instance.is_some()
+            || received.is_some() && subject.changes.as_ref().is_some_and(|changes| changes.body.is_some());
+        let rewrites = |changes: &Changes| {
+            changes.method.is_some() || changes.target.is_some() || changes.fallbacks.is_some()
+        };
+        if let Some(changes) = subject.changes.filter(|changes| edits_body || rewrites(changes)) {
+            self.is_changed = true;
+            if edits_body {
+                source.before_edit();
+            }
+            let (head, rewrite) = (Arc::make_mut(&mut self.head), self.rewrite.get_or_insert_default());
             if let Some(method) = changes.method {
                 head.method = rewrite.method.insert(method).clone();
             }
@@ -289,7 +322,7 @@ impl Pass<'_> {
             match instance {
                 Some(instance) if !body.is_empty() => {
                     plugin.settle(decoder.map_or(Ok(()), |decoder| body.transform(decoder)))?;
-                    let written = self.written.get_or_insert_default().clone();
+                    let written = self.exchange.written.get_or_insert_default().clone();
                     let added =
                         body.transform(Transform::new(plugin.clone(), instance, self.head.clone(), written));
                     plugin.settle(added)?;

@@ -8,12 +8,13 @@ use http::{HeaderMap, Method, StatusCode};
 use piko_body::metadata;
 
 use super::body::{BodyError, Buffered, EditedBody, ReadBody};
+use super::checkpoint::Retries;
 use super::observer::Observer;
 use super::plain;
 use super::state::Exchange;
 use super::transform::Transform;
 use crate::call::failure::{Failed, PluginError};
-use crate::call::subject::{Seen, Subject};
+use crate::call::subject::{Retryable, Seen, Subject};
 use crate::contract::bindings::api::types::ResponseVerdict;
 use crate::contract::head::ResponseHead;
 use crate::contract::hooks::Hook;
@@ -42,14 +43,14 @@ enum Step {
 }
 
 impl Exchange {
-    /// Runs the response hooks in reverse order.
+    /// Runs the response hooks in reverse order, or until one of them [retries](Exchange::retry).
     pub async fn on_response(
         &mut self,
         head: ResponseHead,
         body: &mut impl ReadBody,
     ) -> Result<Response, PluginError> {
         self.collect_state();
-        let (chain, mut observers) = (self.chain.clone(), Vec::new());
+        let (chain, retries, mut observers) = (self.chain.clone(), self.retries.take(), Vec::new());
         if let Some(request) =
             self.head.as_mut().filter(|request| request.endpoint.as_ref() != Some(&head.endpoint))
         {
@@ -66,7 +67,14 @@ impl Exchange {
             }
             let mut seen = Seen::default();
             let mut step = if plugin.hooks.contains(Hook::Response) {
-                let mut called = on_response(plugin, self.subject(Hook::Response, &response)).await;
+                let subject = self.subject(Hook::Response, &response);
+                let call = |retryable| on_response(plugin, Subject { retryable, ..subject });
+                let mut called = Exchange::retryable(retries.as_deref(), i, call).await;
+                if let Ok((_, subject)) = &mut called
+                    && self.accept_retry(i, subject, response.head.status)
+                {
+                    return Ok(response);
+                }
                 if let Ok((verdict, subject)) = &mut called
                     && self.may_decide_otherwise(plugin, &response.head, verdict, subject)
                     && let Some(repeated) = Box::pin(self.repeat(plugin, &response.head, subject)).await?
@@ -89,8 +97,17 @@ impl Exchange {
                 && self.may_have_body(&response)
             {
                 self.prepare(plugin, &mut response, body, seen, allows_partial)?;
-                step = Box::pin(self.on_response_body(plugin, &mut response, body, seen, allows_partial))
-                    .await?;
+                let hook = self.on_response_body(
+                    (i, plugin),
+                    &mut response,
+                    body,
+                    (seen, allows_partial),
+                    retries.as_deref(),
+                );
+                step = Box::pin(hook).await?;
+                if self.retry.is_some() {
+                    return Ok(response);
+                }
             }
             if step == Step::Observe && !response.head.status.is_informational() {
                 observers.push(plugin.clone());
@@ -207,11 +224,12 @@ impl Exchange {
         response: &mut Response,
         source: &mut impl ReadBody,
         received: &mut Buffered,
-        seen: Seen,
+        (seen, retryable): (Seen, Retryable),
     ) -> Called {
         let encoded_len = received.data.len();
         let is_encoded = !seen.coding && metadata::coding(&response.head.headers).is_some();
-        let (mut subject, mut is_decoded) = (self.subject(Hook::ResponseBody, response), false);
+        let mut subject = Subject { retryable, ..self.subject(Hook::ResponseBody, response) };
+        let mut is_decoded = false;
         let max = plugin.config.max_body.0 as usize;
         if is_encoded
             && let Some((headers, data)) =
@@ -238,7 +256,7 @@ impl Exchange {
                 Some(stream) => stream.splice(encoded_len, &received.data),
                 None => response.body = Some(received.data.clone()),
             }
-        } else if is_encoded && !is_decoded && !subject.seen.handles_coding() {
+        } else if is_encoded && !is_decoded && !subject.seen.handles_coding() && subject.retry().is_none() {
             // It has taken the encoded bytes for the content.
             return Err(plain::undecodable());
         }
@@ -247,16 +265,24 @@ impl Exchange {
 
     async fn on_response_body(
         &mut self,
-        plugin: &Arc<Version>,
+        (at, plugin): (usize, &Arc<Version>),
         response: &mut Response,
         source: &mut impl ReadBody,
-        seen: Seen,
-        allows_partial: bool,
+        (seen, allows_partial): (Seen, bool),
+        retries: Option<&dyn Retries>,
     ) -> Result<Step, PluginError> {
         let mut body = EditedBody { source, replacement: &mut response.body };
         let called = match body.buffer(plugin, allows_partial).await {
             Ok(Ok(mut received)) => {
-                let called = self.call_with_body(plugin, response, source, &mut received, seen).await;
+                let mut called = Exchange::retryable(retries, at, |retryable| {
+                    self.call_with_body(plugin, response, source, &mut received, (seen, retryable))
+                })
+                .await;
+                if let Ok((_, subject)) = &mut called
+                    && self.accept_retry(at, subject, response.head.status)
+                {
+                    return Ok(Step::Next);
+                }
                 return self.commit(plugin, called, response, source, Some(&received));
             }
             Ok(Err(BodyError::TooLarge)) => {

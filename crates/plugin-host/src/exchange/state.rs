@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use piko_body::BodyStream;
+use smol_str::SmolStr;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::additions::Additions;
+use super::checkpoint::{Retries, Retry};
 use super::observer::{self, Observer};
 use super::transform::WrittenState;
 use crate::chain::Chain;
@@ -18,9 +21,13 @@ use crate::version::Version;
 /// The plugins that saw a request, and their state. Dropping it runs their `on-complete`, so that happens exactly once.
 pub struct Exchange {
     pub(super) chain: Arc<Chain>,
-    /// Bit set of the plugins that saw the request.
+    /// Bit set of the plugins that match an endpoint on the request's way.
+    pub(super) matched: u64,
+    /// Those that saw the request.
     pub(super) visited: u64,
-    /// The index of the last of them.
+    /// Those whose `on-complete` is up to this exchange, rather than to that of another attempt.
+    pub(super) incomplete: u64,
+    /// The index of the last plugin that saw the request.
     pub(super) last: usize,
     /// The request as the plugins left it. Dropped after the request hooks unless something needs it later.
     pub(super) head: Option<Arc<RequestHead>>,
@@ -36,33 +43,79 @@ pub struct Exchange {
     pub(super) wants_whole_body: bool,
     /// Delays the `on-unload` of the plugins that saw the request.
     pub(super) in_flight: Vec<TaskTrackerToken>,
+    pub(super) additions: Additions,
+    pub(super) retries: Option<Box<dyn Retries>>,
+    pub(super) retry: Option<Retry>,
 }
 
-/// Prepares the hooks that follow a request, for a plugin that sees it.
-pub(super) fn track(plugin: &Version, started: &mut Option<Instant>, in_flight: &mut Vec<TaskTrackerToken>) {
-    if plugin.hooks.contains(Hook::Complete) {
-        started.get_or_insert_with(Instant::now);
-    }
-    if plugin.hooks.contains(Hook::Unload) {
-        in_flight.push(plugin.requests.token());
+impl Chain {
+    /// Starts a request that no plugin has seen yet.
+    pub fn start(self: Arc<Self>) -> Exchange {
+        Exchange {
+            chain: self,
+            matched: 0,
+            visited: 0,
+            incomplete: 0,
+            last: 0,
+            head: None,
+            response_edits: Vec::new(),
+            observer: None,
+            started: None,
+            completion: None,
+            responder: None,
+            written: None,
+            wants_whole_body: false,
+            in_flight: Vec::new(),
+            additions: Additions::default(),
+            retries: None,
+            retry: None,
+        }
     }
 }
 
 impl Exchange {
+    /// Adds the request's endpoint to its way, with those whose routes have forwarded it. The plugins of each one run,
+    /// so that no reroute can bypass a guard.
+    pub fn enter(&mut self, endpoint: Option<&SmolStr>, via: &[SmolStr]) {
+        for (at, plugin) in self.chain.plugins.iter().enumerate() {
+            if self.matched & (1 << at) == 0 && plugin.matches_way(endpoint, via) {
+                self.matched |= 1 << at;
+            }
+        }
+        if let Some(head) = self.head.as_mut().filter(|head| head.endpoint.as_ref() != endpoint) {
+            Arc::make_mut(head).endpoint = endpoint.cloned();
+        }
+    }
+
+    /// The position of the first plugin that matches the way and has not run.
+    pub fn next_plugin(&self) -> Option<usize> {
+        let pending = self.matched & !self.visited;
+        (pending != 0).then(|| pending.trailing_zeros() as usize)
+    }
+
+    /// Whether one of those plugins can transform the request body.
+    pub fn may_transform(&self) -> bool {
+        self.select(self.matched & !self.visited)
+            .filter_map(|plugin| plugin.compiled())
+            .any(|compiled| compiled.imports_transform)
+    }
+
+    /// Prepares the hooks that follow a request, for a plugin that sees it.
+    pub(super) fn visit(&mut self, at: usize) {
+        let plugin = &self.chain.plugins[at];
+        self.visited |= 1 << at;
+        self.incomplete |= 1 << at;
+        if plugin.hooks.contains(Hook::Complete) {
+            self.started.get_or_insert_with(Instant::now);
+        }
+        if plugin.hooks.contains(Hook::Unload) {
+            self.in_flight.push(plugin.requests.token());
+        }
+    }
+
     /// The last plugin that saw the request. If the chain stopped early, this is the one that responded or failed.
     pub fn last(&self) -> Option<&str> {
         (self.visited != 0).then(|| self.chain.plugins[self.last].config.name.as_str())
-    }
-
-    /// Whether a plugin that could deny requests for `endpoint` has not seen this one.
-    pub fn skips_guard_of(&self, endpoint: &str) -> bool {
-        self.chain.plugins.iter().enumerate().any(|(i, plugin)| {
-            self.visited & (1 << i) == 0
-                && [Hook::Request, Hook::RequestBody, Hook::Connect]
-                    .into_iter()
-                    .any(|hook| plugin.hooks.contains(hook))
-                && plugin.matches(Some(endpoint))
-        })
     }
 
     /// Whether the caller must keep this until the request ends.
@@ -134,8 +187,12 @@ impl Exchange {
     }
 
     fn visited(&self) -> impl DoubleEndedIterator<Item = &Arc<Version>> {
+        self.select(self.visited)
+    }
+
+    fn select(&self, set: u64) -> impl DoubleEndedIterator<Item = &Arc<Version>> {
         let plugins = self.chain.plugins.iter().enumerate();
-        plugins.filter(|(i, _)| self.visited & (1 << i) != 0).map(|(_, plugin)| plugin)
+        plugins.filter(move |(i, _)| set & (1 << i) != 0).map(|(_, plugin)| plugin)
     }
 }
 
@@ -150,7 +207,8 @@ impl Drop for Exchange {
             duration_ms: started.elapsed().as_millis() as u64,
         };
         let completion = self.completion.take().map_or_else(canceled, |completion| *completion);
-        let plugins = self.visited().rev().filter(|plugin| plugin.hooks.contains(Hook::Complete));
+        let plugins =
+            self.select(self.incomplete).rev().filter(|plugin| plugin.hooks.contains(Hook::Complete));
         let (plugins, in_flight) = (plugins.cloned().collect(), std::mem::take(&mut self.in_flight));
         observer::complete(plugins, head, (self.observer.take(), self.written.take()), completion, in_flight);
     }

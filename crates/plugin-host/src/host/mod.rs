@@ -319,7 +319,7 @@ impl Host {
         // `None` while a plugin is pending, since its digest is not known yet.
         let running: Option<Vec<_>> = plugins.iter().map(digest).collect();
         let before = std::mem::replace(&mut *self.slots.lock(), slots);
-        let chain = Arc::new(Chain { plugins });
+        let chain = Arc::new(Chain::new(plugins));
         live.store(chain.clone());
         self.current.store(live);
         let runs = |slot: &&Slot| chain.plugins.iter().any(|version| Arc::ptr_eq(version, &slot.version));

@@ -112,6 +112,10 @@ impl wit::HostRequest for State {
         Ok(())
     }
 
+    fn retry(&mut self, _: Req, with_body: bool) -> Edited {
+        self.subject.request_retry(with_body)
+    }
+
     fn header(&mut self, _: Req, name: String) -> Option<Vec<u8>> {
         self.subject.seen.note(&name);
         self.request_headers(|headers| headers.first(&name))

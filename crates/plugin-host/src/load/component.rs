@@ -1,6 +1,7 @@
 //! Loading, validation and compilation of a plugin component.
 
 use sha2::{Digest as _, Sha256};
+use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{Component, ComponentExportIndex, InstancePre};
 
 use crate::call::store::State;
@@ -119,6 +120,9 @@ pub(crate) struct CompiledPlugin {
     pub(crate) digest: String,
     pub(crate) size: usize,
     pub(crate) imports: Vec<String>,
+    pub(crate) imports_retry: bool,
+    pub(crate) imports_fallbacks: bool,
+    pub(crate) imports_transform: bool,
     pub(crate) pre: InstancePre<State>,
     pub(crate) init: ComponentExportIndex,
     pub(crate) contract: Contract,
@@ -174,7 +178,27 @@ pub(crate) fn load(
     let mut linker = runtime.linker.clone();
     let pre = wasi::link(&mut linker, &component).and_then(|()| linker.instantiate_pre(&component));
     let pre = pre.map_err(|e| LoadError::Link(format!("{e:#}")))?;
-    Ok(CompiledPlugin { digest, size: bytes.len(), imports, pre, init, contract, hooks, more_hooks, exports })
+    Ok(CompiledPlugin {
+        digest,
+        size: bytes.len(),
+        imports,
+        imports_retry: imports_function(runtime, &component, "[method]request.retry"),
+        imports_fallbacks: imports_function(runtime, &component, "[method]request.set-fallbacks"),
+        imports_transform: imports_function(runtime, &component, "[method]request.transform-body"),
+        pre,
+        init,
+        contract,
+        hooks,
+        more_hooks,
+        exports,
+    })
+}
+
+fn imports_function(runtime: &Runtime, component: &Component, name: &str) -> bool {
+    component.component_type().imports(&runtime.engine).any(|(_, import)| match import.ty {
+        ComponentItem::ComponentInstance(interface) => interface.get_export(&runtime.engine, name).is_some(),
+        _ => false,
+    })
 }
 
 /// Distinguishes components from core modules by the first eight bytes.

@@ -46,8 +46,6 @@ pub(crate) struct Identity {
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     /// Appended to the response, such as a renewed cookie.
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
-    /// The header with the credential, which must not reach the service.
-    pub(crate) consumed: Option<HeaderName>,
 }
 
 pub(crate) enum AuthResult {

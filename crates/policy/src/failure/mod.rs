@@ -370,6 +370,12 @@ impl Failure {
         )
     }
 
+    /// Whether the endpoint's upstream is missing, has failed or is overloaded, so that another endpoint might do better.
+    pub fn is_upstream_failure(self) -> bool {
+        matches!(self.reply().status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT)
+            || matches!(self, Failure::EndpointOverloaded | Failure::TunnelOverloaded)
+    }
+
     /// Whether the client is gone, so that no response can be sent.
     pub fn is_client_error(self) -> bool {
         matches!(self, Failure::ClientClosed | Failure::ClientStalled)

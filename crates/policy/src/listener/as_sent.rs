@@ -18,7 +18,7 @@ const METHOD: &str = ":method";
 const TARGET: &str = ":path";
 
 /// What a listener's policy decides on.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct AsSent {
     pub(super) client: Option<IpAddr>,
     pub(super) is_secure: bool,

@@ -60,6 +60,7 @@ pub struct Resolution<'h> {
 }
 
 /// The result of `proxy.auth`, which policies may use, replace or skip.
+#[derive(Clone)]
 pub struct Token {
     /// Anonymous if `status` is an error.
     pub admitted: AdmittedRequest,

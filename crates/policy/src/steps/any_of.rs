@@ -1,18 +1,16 @@
 //! `access.any_of`: the first method that succeeds admits the request.
 
+use http::HeaderValue;
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderValue};
 use piko_auth::Denied;
 use piko_units::Invalid;
 use piko_wire::Protocol;
-use pingora_http::RequestHeader;
 
 use crate::auth::denial::Denial;
 use crate::auth::login;
 use crate::auth::method::Method;
 use crate::auth::request::{AuthRequest, AuthResult, Identity};
 use crate::failure::Failure;
-use crate::head::edit_headers;
 use crate::matcher::claims::ClaimRules;
 use crate::request::{Assumed, Stop};
 use crate::rule::{Decision, Rule};
@@ -57,18 +55,18 @@ impl PolicyStep for AnyOf {
         let reserved = self.methods.iter().flat_map(|(_, method)| method.reserved_headers());
         cx.effects.reserve(reserved.filter(|name| self.enforce || **name != AUTHORIZATION));
         cx.replaces_token |= self.enforce && visit.replaces_token;
+        // Browsers also send a password to public routes, and when another method admits the request.
+        let credentials = &mut cx.effects.credentials;
+        let is_owned = credentials.get(AUTHORIZATION).next().is_some_and(|value| self.owns(value));
+        credentials.has_password |= is_owned;
         if visit.is_public || visit.is_authenticated || cx.follows_preflight {
             return Check::Ready(Ok(()));
         }
         Check::Pending(Box::pin(self.authenticate(cx, visit)))
     }
 
-    /// Browsers also send a password to public routes, and when another method admits the request.
-    fn edit_request(&self, _: &Visit, headers: &mut HeaderMap) {
-        let is_owned = |value: &HeaderValue| self.methods.iter().any(|(_, method)| method.owns(value));
-        if self.enforce && headers.get(AUTHORIZATION).is_some_and(is_owned) {
-            headers.remove(AUTHORIZATION);
-        }
+    fn owns(&self, authorization: &HeaderValue) -> bool {
+        self.enforce && self.methods.iter().any(|(_, method)| method.owns(authorization))
     }
 
     fn guards(&self) -> Vec<&'static str> {
@@ -126,9 +124,9 @@ impl AnyOf {
             }
         }
         if !self.enforce {
-            identity.consumed = None;
             identity.headers.retain(|(name, _)| name != AUTHORIZATION);
         }
+        visit.copied.clone_from(&identity.headers);
         cx.effects.admit(method.name(), identity);
     }
 }
@@ -136,7 +134,10 @@ impl AnyOf {
 /// Returns `None` if the method does not apply, so that no credential could help.
 async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthResult> {
     let (request, stripped) = (cx.request, &cx.effects.stripped);
-    let auth = request.for_auth();
+    // Its first response, or a plugin, may have replaced the headers that an auth service has allowed.
+    let first_headers = visit.first_headers.as_deref().filter(|_| matches!(method, Method::Forward(_)));
+    let restored = cx.effects.credentials.restore(request.head, first_headers);
+    let auth = AuthRequest { head: restored.as_deref().unwrap_or(request.head), ..request.for_auth() };
     Some(match (method, cx.assumed) {
         (Method::Ips(networks), _) => {
             request.client.filter(|client| networks.contains(*client))?;
@@ -150,21 +151,10 @@ async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthR
             Box::pin(login::check(cx.logins?, name, rules, &auth, stripped)).await
         }
         (Method::Basic(basic), None) => Box::pin(basic.check(&auth)).await,
-        (Method::Forward(forward), None) => {
-            // Its first response, or a plugin, may have replaced the client's credentials since.
-            let restored = visit.first_headers.as_deref().map(|headers| with_headers(auth.head, headers));
-            let auth = AuthRequest { head: restored.as_deref().unwrap_or(auth.head), ..auth };
-            Box::pin(forward.check(&auth, stripped, request.endpoints)).await
-        }
+        (Method::Forward(forward), None) => Box::pin(forward.check(&auth, stripped, request.endpoints)).await,
         (Method::ClientCert(certificates), None) => certificates.check(&auth),
         (Method::Unloaded(_), None) => return None,
     })
-}
-
-fn with_headers(head: &RequestHeader, headers: &HeaderMap) -> Box<RequestHeader> {
-    let mut head = Box::new(head.clone());
-    edit_headers(&mut head, |current| current.clone_from(headers));
-    head
 }
 
 fn check_token(rules: &ClaimRules, cx: &Context<'_>) -> AuthResult {

@@ -46,8 +46,14 @@ impl<const IS_BY_ADDRESS: bool> PolicyStep for RateLimit<IS_BY_ADDRESS> {
     }
 
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
-        match visit.endpoints.last().filter(|_| visit.is_first && (IS_BY_ADDRESS || !cx.follows_preflight)) {
-            Some(_) if cx.assumed.is_some() => cx.effects.trace(&self.rule, "skipped"),
+        let is_new = |endpoint: &&EndpointKey| {
+            !cx.effects.counted.iter().any(|(rule, counted)| *rule == self.rule.name && counted == *endpoint)
+        };
+        match visit.endpoints.last().filter(is_new).filter(|_| IS_BY_ADDRESS || !cx.follows_preflight) {
+            Some(endpoint) if cx.assumed.is_some() => {
+                cx.effects.counted.push((self.rule.name.clone(), endpoint.clone()));
+                cx.effects.trace(&self.rule, "skipped");
+            }
             Some(endpoint) => return Check::Pending(Box::pin(self.count(cx, endpoint))),
             None => {}
         }
@@ -63,8 +69,15 @@ impl<const IS_BY_ADDRESS: bool> RateLimit<IS_BY_ADDRESS> {
     async fn count(&self, cx: &mut Context<'_>, endpoint: &EndpointKey) -> Result<(), Stop> {
         let request = cx.request;
         let user = cx.effects.user().or_else(|| request.token.claims()?.get("sub")?.as_str());
-        let subject = RateSubject { endpoint, client: request.client, user, headers: &request.head.headers };
-        match self.limiter.check(subject).await {
+        let restored = cx.effects.credentials.restore(request.head, None);
+        let headers = &restored.as_deref().unwrap_or(request.head).headers;
+        let decision =
+            self.limiter.check(RateSubject { endpoint, client: request.client, user, headers }).await;
+        // A request that is denied here must be denied in a later attempt too.
+        if matches!(decision, RateDecision::Allowed) || !self.enforce {
+            cx.effects.counted.push((self.rule.name.clone(), endpoint.clone()));
+        }
+        match decision {
             RateDecision::Allowed => Ok(()),
             RateDecision::Limited { retry_after } => {
                 let seconds = HeaderValue::from((retry_after.as_secs_f64().ceil() as u64).max(1));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use piko_policy::{Failure, PolicySummary, ResolvedEndpoint, Simulated, SimulatedRequest, Simulation};
 use piko_wire::{EndpointKey, Protocol, RouteId};
-use smol_str::ToSmolStr as _;
+use smol_str::{SmolStr, ToSmolStr as _};
 use tokio::sync::watch;
 pub(crate) use view::Explanation;
 use view::{ErrorView, Row};
@@ -45,6 +45,7 @@ impl Explainer {
             takes_token,
             requested,
             destination,
+            via,
             addr,
             failure,
             verdict,
@@ -90,11 +91,16 @@ impl Explainer {
                 let listener = destination.listener();
                 let route =
                     if is_udp { self.router.flow_route(&listener) } else { listener.by(protocol).into() };
+                explanation.plugins = plugins(&snapshot, Some(&destination.endpoint), &via);
                 self.explain_route(&mut explanation, &snapshot, &destination, &route);
             }
             // A plugin may choose one.
             None if failure == Some(Failure::MissingEndpoint) => {
-                explanation.plugins = plugins(&snapshot, None)
+                explanation.plugins = plugins(&snapshot, None, &[])
+            }
+            // A plugin may choose one that the token permits.
+            None if failure == Some(Failure::NotPermitted) && via.is_empty() => {
+                explanation.plugins = plugins(&snapshot, requested.as_ref(), &[])
             }
             None => {}
         }
@@ -128,7 +134,6 @@ impl Explainer {
             explanation.listener = Some(listener.to_string());
         }
         explanation.endpoint = Some(destination.endpoint.to_string());
-        explanation.plugins = plugins(snapshot, Some(&destination.endpoint));
         explanation.limits =
             snapshot.limiter.usage(&listener, snapshot.policies.policy(&listener).in_flight());
         if explanation.limits.iter().any(Usage::is_full) {
@@ -198,7 +203,7 @@ impl Explainer {
 }
 
 /// The plugins that would see a request, in order.
-fn plugins(snapshot: &Snapshot, endpoint: Option<&EndpointKey>) -> Vec<String> {
+fn plugins(snapshot: &Snapshot, endpoint: Option<&EndpointKey>, via: &[SmolStr]) -> Vec<String> {
     let name = endpoint.map(EndpointKey::to_smolstr);
-    snapshot.plugins.current().map(|chain| chain.seeing(name.as_deref())).unwrap_or_default()
+    snapshot.plugins.current().map(|chain| chain.seeing(name.as_ref(), via)).unwrap_or_default()
 }

@@ -1,20 +1,24 @@
 //! The operations of admission. [`super::lifecycle`] has their order.
 
+pub(super) mod checkpoint;
 pub(super) mod head;
+pub(super) mod reroutes;
 mod underscores;
 
+use http::Method;
+use piko_body::BodyStream;
 use piko_policy::head::edit_headers;
 use piko_policy::{
     AsSent, Evaluation, Failure, PolicyRequest, RequestHead, ResolvedEndpoint, Selector, Stop, authorize,
     resolve,
 };
 use piko_tunnel::boxed::boxed;
+use piko_wire::Protocol;
 use piko_wire::framing::Framing;
-use piko_wire::{EndpointKey, Protocol};
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
-use super::admitted::{Admitted, Fallbacks, Pending};
+use super::admitted::{Admitted, Identified, Pending};
 use super::context::RequestContext;
 use super::filter::{affinity, wasm};
 use super::gateway::Gateway;
@@ -27,13 +31,16 @@ pub(super) struct Admission<'a> {
     session: &'a mut Session,
     ctx: &'a mut RequestContext,
     pending: Pending,
-    as_sent: AsSent,
-    /// How many routes had forwarded the request when plugins last saw it. `None` until they have.
-    routes_seen: Option<usize>,
-    /// The endpoint of a TCP connection before the plugins.
-    dialed: Option<EndpointKey>,
-    /// The endpoint in a host of the form `PORT--NAME`. The port means nothing at another one.
-    port_owner: Option<EndpointKey>,
+    /// The policies have seen the request as the client sent it.
+    is_started: bool,
+    has_plugins: bool,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Progress {
+    /// Policies or further plugins may have work.
+    More,
+    Done,
 }
 
 impl<'a> Admission<'a> {
@@ -83,8 +90,26 @@ impl<'a> Admission<'a> {
         if let Some(addr) = &ctx.head.destination {
             edit_headers(session.req_header_mut(), |headers| addr.write(headers));
         }
-        let pending = Pending { token, destination, body: None, fallbacks: Fallbacks::default() };
-        Ok(Admission { gateway, session, ctx, pending, as_sent, routes_seen: None, dialed: None, port_owner })
+        let dialed = destination.as_ref().filter(|_| ctx.head.protocol() == Protocol::Tcp);
+        let dialed = dialed.map(|destination| destination.endpoint.clone());
+        let pending =
+            Pending { client: Identified { token, as_sent, dialed, port_owner }, destination, body: None };
+        Ok(Admission { gateway, session, ctx, pending, is_started: false, has_plugins: false })
+    }
+
+    /// Continues with a request that has been restored to a checkpoint.
+    pub(super) fn resume(
+        gateway: &'a Gateway,
+        session: &'a mut Session,
+        ctx: &'a mut RequestContext,
+        pending: Pending,
+    ) -> Admission<'a> {
+        Admission { gateway, session, ctx, pending, is_started: true, has_plugins: true }
+    }
+
+    /// The body of a request that was not admitted.
+    pub(super) fn into_body(self) -> Option<Box<BodyStream>> {
+        self.pending.body
     }
 
     /// Runs the policy steps and follows the routes.
@@ -92,45 +117,39 @@ impl<'a> Admission<'a> {
         if self.gateway.snapshot.policies.has_policies() { boxed(|| self.evaluate()).await } else { Ok(()) }
     }
 
-    /// Runs the request hooks of the plugins that have not seen the request. Returns whether they have changed anything
-    /// that a policy depends on.
-    pub(super) async fn run_plugins(&mut self) -> Result<bool, Stop> {
-        let exchange = match self.routes_seen {
-            None => self.gateway.snapshot.plugins.current().map(|chain| chain.start()),
-            Some(seen) if seen < self.ctx.via().len() => self.ctx.plugins.take().map(|exchange| *exchange),
-            Some(_) => None,
+    /// Runs the next plugins' request hooks.
+    pub(super) async fn run_plugins(&mut self) -> Result<Progress, Stop> {
+        let start = || self.gateway.snapshot.plugins.current().map(|chain| chain.start());
+        let Some(exchange) = self.ctx.plugins.take().map(|exchange| *exchange).or_else(start) else {
+            return Ok(Progress::Done);
         };
-        let Some(exchange) = exchange else { return Ok(false) };
-        if self.ctx.head.protocol() == Protocol::Tcp && self.routes_seen.is_none() {
-            self.dialed = self.pending.destination.as_ref().map(|destination| destination.endpoint.clone());
-        }
-        self.routes_seen = Some(self.ctx.via().len());
+        self.has_plugins = true;
         boxed(|| wasm::request::run(self.gateway, exchange, self.session, self.ctx, &mut self.pending)).await
     }
 
     /// Checks that the request, as it is now, has passed every guard of the endpoint that will serve it.
-    pub(super) fn authorize(mut self) -> Result<Admitted, Failure> {
+    pub(super) fn authorize(&mut self) -> Result<Admitted, Failure> {
         let destination = self.pending.destination.take().ok_or(Failure::MissingEndpoint)?;
-        let Pending { token, fallbacks, .. } = &self.pending;
-        let state = self.ctx.policy.as_deref();
-        authorize(token, state, &destination, self.session.req_header())?;
-        // With policies, the fallbacks that are not permitted are gone.
-        let has_forbidden_fallback =
-            state.is_none() && !fallbacks.destinations.iter().all(|next| token.permits(next));
-        if has_forbidden_fallback || self.skips_plugin(&destination) {
-            return Err(Failure::NotPermitted);
+        if self.has_plugins {
+            wasm::request::check_name(&destination, self.ctx)?;
         }
-        if self.port_owner.as_ref() != Some(&destination.endpoint) {
-            self.ctx.head.forget_port();
-        }
-        if std::iter::once(&destination)
-            .chain(&fallbacks.destinations)
-            .any(|next| self.tunnels_past_guard(next))
-        {
+        authorize(
+            &self.pending.client.token,
+            self.ctx.policy.as_deref(),
+            &destination,
+            self.session.req_header(),
+        )?;
+        if self.tunnels_past_guard(&destination) {
             return Err(Failure::NotTcp);
         }
-        let Admission { gateway, session, ctx, pending, mut as_sent, .. } = self;
-        ctx.policy.iter().for_each(|state| as_sent.renew_sessions(state));
+        if self.ctx.reroutes.is_some() {
+            self.prepare_later_attempt(&destination)?;
+        }
+        let Admission { gateway, session, ctx, pending: Pending { client, body, .. }, .. } = self;
+        if client.port_owner.as_ref() != Some(&destination.endpoint) {
+            ctx.head.forget_port();
+        }
+        ctx.policy.iter().for_each(|state| client.as_sent.renew_sessions(state));
         let (policies, listener) = (&gateway.snapshot.policies, destination.listener());
         let policy = policies.policy(&destination.endpoint);
         if let Some(by) = policy.affinity() {
@@ -141,33 +160,64 @@ impl<'a> Admission<'a> {
             false => policy.in_flight(),
         };
         (ctx.endpoint, ctx.listener) = (Some(destination.endpoint), Some(listener.clone()));
-        if let Some(body) = &pending.body {
+        // An empty body that was only read must not gain a length.
+        body.take_if(|body| matches!(ctx.head.body, Framing::Absent) && !body.is_transformed());
+        if let Some(body) = body {
             let declared = if let Framing::Length(length) = ctx.head.body { Some(length) } else { None };
             ctx.head.body = body.length(declared).map_or(Framing::Open, Framing::Length);
         }
+        let token = &mut client.token.admitted;
         Ok(Admitted {
             route: piko_wire::RouteId::new(listener, ctx.head.protocol()),
             timeout: policy.timeout().unwrap_or(gateway.config().timeout).limit(),
             in_flight,
-            body: pending.body,
-            fallbacks: pending.fallbacks,
-            as_sent,
-            token: pending.token.admitted.claims.zip(Some(pending.token.admitted.tenant)),
+            body: body.take(),
+            as_sent: std::mem::take(&mut client.as_sent),
+            token: token.claims.take().map(|claims| (claims, token.tenant.take())),
         })
     }
 
+    /// Applies the rules that only a retry or a fallback has.
+    fn prepare_later_attempt(&mut self, destination: &ResolvedEndpoint) -> Result<(), Failure> {
+        let ctx = &mut *self.ctx;
+        let Some(reroutes) = ctx.reroutes.as_ref().filter(|reroutes| !reroutes.tried.is_empty()) else {
+            return Ok(());
+        };
+        reroutes.check_tenant(&destination.endpoint)?;
+        if let Some((state, plugins)) = ctx.policy.as_ref().zip(ctx.plugins.as_ref()) {
+            let is_from_plugin = |name: &_| plugins.has_set(name);
+            edit_headers(self.session.req_header_mut(), |headers| {
+                state.remove_replaced_headers(headers, is_from_plugin)
+            });
+        }
+        // Some servers respond to these with 411 if a retry has left them without a length.
+        let expects_body =
+            matches!(self.session.req_header().method, Method::POST | Method::PUT | Method::PATCH);
+        if expects_body && matches!(ctx.head.body, Framing::Absent) {
+            ctx.head.body = Framing::Length(0);
+        }
+        (ctx.affinity_key, ctx.affinity_cookie) = (None, None);
+        Ok(())
+    }
+
     async fn evaluate(&mut self) -> Result<(), Stop> {
-        let (ctx, Pending { token, destination, body, fallbacks }) = (&mut *self.ctx, &mut self.pending);
+        // An auth service must not see another endpoint's credentials either.
+        if self.ctx.reroutes.is_some()
+            && let Some(exchange) = &mut self.ctx.plugins
+        {
+            wasm::request::withhold(exchange, self.session, &self.pending)?;
+        }
+        let (ctx, Pending { client, destination, body }) = (&mut *self.ctx, &mut self.pending);
         let tls = exchange::tls_of(self.session.req_header()).cloned();
         let declared = if let Framing::Length(length) = ctx.head.body { Some(length) } else { None };
         let mut request = PolicyRequest {
             host: ctx.head.host().unwrap_or_default(),
-            is_secure: self.as_sent.is_secure(),
+            is_secure: client.as_sent.is_secure(),
             client: ctx.client_info.address(),
             protocol: ctx.head.protocol(),
             certificates: tls.as_ref().map_or(&[], |tls| &tls.chain),
             body_length: declared.or(body.as_ref().map(|body| body.received())),
-            token,
+            token: &client.token,
             endpoints: &*self.gateway.router,
             head: self.session.req_header_mut(),
         };
@@ -175,24 +225,13 @@ impl<'a> Admission<'a> {
         ctx.endpoint = destination.as_ref().map(|destination| destination.endpoint.clone());
         let state = ctx.policy.get_or_insert_default();
         let mut evaluation = Evaluation::new(&self.gateway.snapshot.policies, &mut request, state);
-        *destination = match destination.take() {
-            Some(chosen) if self.routes_seen.is_some() => Some(Box::pin(evaluation.resume(chosen)).await?),
-            requested => evaluation.start(requested).await?,
+        *destination = match (std::mem::replace(&mut self.is_started, true), destination.take()) {
+            (false, requested) => evaluation.start(requested).await?,
+            (true, Some(chosen)) => Some(Box::pin(evaluation.resume(chosen)).await?),
+            // A later plugin may choose the endpoint.
+            (true, None) => None,
         };
-        for fallback in std::mem::take(&mut fallbacks.destinations) {
-            if Box::pin(evaluation.allows_fallback(&fallback)).await {
-                fallbacks.destinations.push_back(fallback);
-            }
-        }
         Ok(())
-    }
-
-    /// Whether routes have taken the request, after the last round of plugins, to an endpoint that another plugin guards.
-    fn skips_plugin(&self, destination: &ResolvedEndpoint) -> bool {
-        let (Some(seen), Some(plugins)) = (self.routes_seen, &self.ctx.plugins) else { return false };
-        let via = &self.ctx.via()[seen..];
-        !via.is_empty()
-            && via.iter().chain([&destination.endpoint.to_smolstr()]).any(|name| plugins.skips_guard_of(name))
     }
 
     /// Whether a plugin has sent a TCP connection from an endpoint with HTTP guards to a Go agent that may serve HTTP. The
@@ -200,7 +239,7 @@ impl<'a> Admission<'a> {
     fn tunnels_past_guard(&self, to: &ResolvedEndpoint) -> bool {
         let snapshot = &self.gateway.snapshot;
         let served = |endpoint| snapshot.policies.protocols(endpoint, snapshot.plugins.hooks_for(endpoint));
-        self.dialed.as_ref().is_some_and(|dialed| {
+        self.pending.client.dialed.as_ref().is_some_and(|dialed| {
             *dialed != to.endpoint
                 && self.gateway.router.serves_tcp_as_http(&to.listener())
                 && served(dialed).http_guard.is_some()

@@ -9,7 +9,11 @@ use crate::route::affinity::Key;
 /// Keys a request by a header, a cookie or the client address. A client without the cookie gets one.
 pub(crate) fn assign(by: &Affinity, headers: &HeaderMap, ctx: &mut RequestContext) {
     ctx.affinity_key = match by {
-        Affinity::Header(name) => headers.get(name).map(|value| Key::of(value.as_bytes())),
+        Affinity::Header(name) => {
+            // A password has been removed if plugins have run.
+            let credential = || ctx.policy.as_ref()?.credential(name.clone());
+            headers.get(name).or_else(credential).map(|value| Key::of(value.as_bytes()))
+        }
         Affinity::ClientIp => {
             ctx.client_info.address().map(|address| Key::of(address.to_string().as_bytes()))
         }

@@ -186,11 +186,17 @@ impl Attempt<'_> {
             (_, Outcome::Bad(_)) if self.probe_timeout.is_some() => {
                 Err(AttemptError::Declined(FailurePoint::ProbeFailed, response.into()))
             }
-            _ if !self.admitted.fallbacks.destinations.is_empty() && response.status().is_server_error() => {
+            _ if response.status().is_server_error() && self.may_fall_back() => {
                 Err(AttemptError::Declined(FailurePoint::ResponseStarted, response.into()))
             }
             _ => Ok(response),
         }
+    }
+
+    fn may_fall_back(&self) -> bool {
+        let fallbacks = self.ctx.reroutes.as_ref().and_then(|reroutes| reroutes.fallbacks());
+        fallbacks
+            .is_some_and(|(_, any_method)| any_method || self.session.req_header().method.is_idempotent())
     }
 
     /// HTTP/1.0 has no informational responses, and this node sends its own 100.

@@ -15,6 +15,8 @@ pub(super) enum AttemptError {
     Upstream(FailurePoint, Failure),
     /// The upstream failed with a response, which the client gets unless a retry follows.
     Declined(FailurePoint, Box<Response<Receiver>>),
+    /// The response waits for a fallback to be admitted, or a plugin has discarded it for a retry.
+    Rerouted,
 }
 
 impl From<StreamError> for AttemptError {

@@ -11,6 +11,7 @@ pub(super) mod fuzz;
 pub(super) mod headers;
 mod last_hop;
 mod request_body;
+mod reroute;
 mod response;
 pub(super) mod response_body;
 mod select;
@@ -20,12 +21,12 @@ mod ws_frames;
 
 use http::header::RANGE;
 use piko_telemetry::traces::Recording;
+use piko_tunnel::boxed::boxed;
 use piko_tunnel::stream::timeout;
-use piko_wire::framing::Framing;
 use pingora_error::{Error, Result};
 use pingora_proxy::Session;
 
-use super::admitted::{Admitted, Fallbacks};
+use super::admitted::Admitted;
 use super::context::RequestContext;
 use super::gateway::Gateway;
 use super::trace;
@@ -38,8 +39,8 @@ use crate::route::transport::{RequestSender, StreamError, Transport};
 use attempt::Attempt;
 use error::AttemptError;
 use piko_policy::Failure;
-use piko_policy::head::edit_headers;
 use request_body::RequestBody;
+use reroute::{Held, Rerouted};
 use select::{acquire_permit, select_upstream};
 
 /// A client request in the retry loop.
@@ -55,6 +56,7 @@ struct Forward<'a> {
     saw_overload: bool,
     /// A service may have received the request.
     maybe_processed: bool,
+    held: Option<Box<Held>>,
 }
 
 /// Completes when the whole response has been sent.
@@ -64,31 +66,36 @@ pub(super) async fn forward(
     ctx: &mut Box<RequestContext>,
     admitted: &mut Admitted,
 ) -> Result<()> {
-    acquire_permit(gateway, ctx, admitted).await.map_err(Failure::into_error)?;
     let mut request = Forward {
         gateway,
         client: Client::of(&session.downstream_session)?,
-        body: match admitted.body.take() {
-            Some(body) => {
-                RequestBody::buffered(body, ctx.policy.as_ref().and_then(|state| state.max_length()))
-            }
-            None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
-        },
+        body: RequestBody::of(admitted.body.take(), ctx),
         maybe_processed: false,
         idempotent: session.req_header().method.is_idempotent(),
         saw_overload: false,
+        held: None,
         session,
         ctx,
         admitted,
     };
-    while let Err(error) = dispatch(&mut request).await {
-        if request.drop_range() || request.fall_back(&error) {
-            continue;
-        }
+    loop {
+        let error = match acquire_permit(gateway, request.ctx, request.admitted).await {
+            Ok(()) => match dispatch(&mut request).await {
+                Ok(()) => break,
+                Err(_) if request.drop_range() => continue,
+                Err(error) => error,
+            },
+            Err(failure) => failure.into_error(),
+        };
         if Failure::of(&error) == Failure::TunnelOverloaded {
             gateway.metrics.proxy.shed(ShedReason::TunnelsFull);
         }
-        return Err(error);
+        if request.ctx.reroutes.is_none() {
+            return Err(error);
+        }
+        if let Rerouted::Responded = boxed(|| request.reroute(error)).await? {
+            break;
+        }
     }
     if !request.client.body_ended() {
         Box::pin(request.client.drain_body()).await;
@@ -142,20 +149,40 @@ impl Dispatch for Forward<'_> {
                 () = gateway.abort_requests.cancelled() => Err(AttemptError::fatal(Failure::Draining)),
             }
         };
-        let result = result.map_err(|error| match error {
-            AttemptError::Client(error) => Failed { point: FailurePoint::ResponseStarted, error },
-            AttemptError::Declined(point, _) => Failed { point, error: Failure::Unreachable.into_error() },
-            AttemptError::Upstream(point, failure) => {
-                span.iter_mut().for_each(|span| span.fail(failure.reply().code));
-                self.saw_overload |= failure == Failure::TunnelOverloaded;
-                Failed { point, error: failure.into_error() }
-            }
-        });
-        result.inspect_err(|failed| self.maybe_processed |= !failed.point.is_unprocessed())
+        result.map_err(|error| self.failed(error, span.as_mut()))
     }
 }
 
 impl Forward<'_> {
+    fn failed(&mut self, error: AttemptError, span: Option<&mut Recording>) -> Failed<Box<Error>> {
+        let failed = match error {
+            AttemptError::Client(error) => Failed { point: FailurePoint::ResponseStarted, error },
+            AttemptError::Declined(point, _) => Failed { point, error: Failure::Unreachable.into_error() },
+            // No other upstream of this endpoint is tried.
+            AttemptError::Rerouted => {
+                return Failed {
+                    point: FailurePoint::ResponseStarted,
+                    error: Failure::Internal.into_error(),
+                };
+            }
+            AttemptError::Upstream(point, failure) => {
+                span.into_iter().for_each(|span| span.fail(failure.reply().code));
+                self.saw_overload |= failure == Failure::TunnelOverloaded;
+                Failed { point, error: failure.into_error() }
+            }
+        };
+        self.maybe_processed |= !failed.point.is_unprocessed();
+        failed
+    }
+
+    /// Starts over, with a request that has been admitted again.
+    fn start(&mut self, mut admitted: Admitted) {
+        self.body = RequestBody::of(admitted.body.take(), self.ctx);
+        *self.admitted = admitted;
+        self.idempotent = self.session.req_header().method.is_idempotent();
+        (self.saw_overload, self.maybe_processed) = (false, false);
+    }
+
     /// Prepares a request for the whole body, if a plugin has refused a part of it.
     fn drop_range(&mut self) -> bool {
         let is_refused = self.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_whole_body());
@@ -169,32 +196,25 @@ impl Forward<'_> {
         true
     }
 
-    /// Moves on to the next fallback endpoint, if there is one and that is safe.
-    fn fall_back(&mut self, error: &Error) -> bool {
-        let failure = Failure::of(error);
-        let is_upstream_failure = failure.reply().status.is_server_error() && failure != Failure::Draining;
-        let is_safe = may_fall_back(
-            &self.admitted.fallbacks,
-            self.ctx,
-            &self.body,
-            self.idempotent || !self.maybe_processed,
-        );
-        if !is_upstream_failure || !is_safe {
-            return false;
-        }
-        let ctx = &mut **self.ctx;
-        let Some(next) = self.admitted.fallbacks.destinations.pop_front() else { return false };
-        if let Some(state) = &mut ctx.policy {
-            edit_headers(self.session.req_header_mut(), |headers| state.enter_fallback(headers));
-            if !state.allows_length(self.body.bytes_read()) {
-                return false;
-            }
-        }
-        ctx.head.forget_port();
-        self.admitted.route.endpoint = next.listener();
-        (ctx.listener, ctx.endpoint) = (Some(next.listener()), Some(next.endpoint));
-        (ctx.attempts, ctx.endpoint_metrics, ctx.gone) = (Attempts::default(), None, None);
-        true
+    fn attempt_at(&mut self, upstream: InFlight, transport: Transport) -> (Attempt<'_>, &mut RequestBody) {
+        let Forward { gateway, session, ctx, client, admitted, body, .. } = self;
+        let timeout = timeout::with(&session.req_header().headers, admitted.timeout);
+        let (probe_timeout, early_bytes) = (None, 0.into());
+        (
+            Attempt {
+                gateway,
+                session,
+                ctx,
+                client,
+                admitted,
+                upstream,
+                transport,
+                timeout,
+                probe_timeout,
+                early_bytes,
+            },
+            body,
+        )
     }
 
     /// Runs one attempt. An error response that no retry can improve on is relayed to the client.
@@ -205,26 +225,13 @@ impl Forward<'_> {
         sender: Result<RequestSender, StreamError>,
         span: Option<&Recording>,
     ) -> Result<(), AttemptError> {
-        let Forward { gateway, client, admitted, body, idempotent, .. } = self;
         if std::mem::take(&mut self.ctx.expects_continue) {
-            Box::pin(client.send_continue(gateway.keep_alive, gateway.timeouts.write))
+            Box::pin(self.client.send_continue(self.gateway.keep_alive, self.gateway.timeouts.write))
                 .await
                 .map_err(AttemptError::Client)?;
         }
-        let timeout = timeout::with(&self.session.req_header().headers, admitted.timeout);
-        let (session, ctx) = (&mut *self.session, &mut *self.ctx);
-        let mut attempt = Attempt {
-            gateway,
-            session,
-            ctx,
-            client,
-            admitted,
-            upstream,
-            transport,
-            timeout,
-            probe_timeout: None,
-            early_bytes: 0.into(),
-        };
+        let idempotent = self.idempotent;
+        let (mut attempt, body) = self.attempt_at(upstream, transport);
         attempt.probe_timeout =
             attempt.upstream.probe().filter(|_| attempt.ctx.repeatable && attempt.has_alternative());
         let (point, declined) = match send::run(&mut attempt, sender, body, span).await {
@@ -237,31 +244,32 @@ impl Forward<'_> {
             }
             result => return result,
         };
-        let facts = RetryFacts {
-            idempotent: *idempotent,
-            replayable: body.is_replayable(),
-            attempts: attempt.ctx.attempts.count,
-        };
-        let falls_back = declined.status().is_server_error()
-            && may_fall_back(
-                &attempt.admitted.fallbacks,
-                attempt.ctx,
-                body,
-                *idempotent || point.is_unprocessed(),
-            );
-        let retries = may_retry(point, facts)
-            && (attempt.has_alternative() || attempt.readmit_relay(point, !body.is_empty()));
-        if falls_back || retries {
+        let facts =
+            RetryFacts { idempotent, replayable: body.is_replayable(), attempts: attempt.ctx.attempts.count };
+        if may_retry(point, facts)
+            && (attempt.has_alternative() || attempt.readmit_relay(point, !body.is_empty()))
+        {
             return Err(AttemptError::Declined(point, declined));
         }
-        Box::pin(body.discard_during(client, response::relay(&mut attempt, *declined))).await
+        let Attempt { upstream, transport, .. } = attempt;
+        let held = Box::new(Held { upstream, transport, response: *declined });
+        self.maybe_processed |= !point.is_unprocessed();
+        if held.response.status().is_server_error() && self.next_fallback().is_some() {
+            self.held = Some(held);
+            return Err(AttemptError::Rerouted);
+        }
+        boxed(|| self.relay_declined(held)).await
     }
-}
 
-/// `harmless` means that sending the request again cannot duplicate its effects.
-fn may_fall_back(fallbacks: &Fallbacks, ctx: &RequestContext, body: &RequestBody, harmless: bool) -> bool {
-    !fallbacks.destinations.is_empty()
-        && (harmless || fallbacks.any_method)
-        && body.is_replayable()
-        && ctx.first_byte.is_none()
+    async fn relay_declined(&mut self, held: Box<Held>) -> Result<(), AttemptError> {
+        let (mut attempt, body) = self.attempt_at(held.upstream, held.transport);
+        body.discard_during(attempt.client, response::relay(&mut attempt, held.response)).await
+    }
+
+    /// Sends a response that was held for fallbacks, none of which has been admitted.
+    async fn relay(&mut self, held: Box<Held>) -> Result<()> {
+        let relayed = self.gateway.abort_requests.run_until_cancelled(self.relay_declined(held)).await;
+        let relayed = relayed.unwrap_or(Err(AttemptError::fatal(Failure::Draining)));
+        relayed.map_err(|error| self.failed(error, None).error)
+    }
 }

@@ -1,5 +1,7 @@
 //! Request body forwarding, with a replay buffer for retries.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -8,7 +10,7 @@ use http::HeaderMap;
 use piko_body::BodyStream;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
-use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
+use piko_wire::framing::{Framing, MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
 use piko_wire::headers;
 use tokio::task::yield_now;
 
@@ -16,7 +18,9 @@ use super::error::AttemptError;
 use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
+use crate::proxy::admission::reroutes::Upload;
 use crate::proxy::body_buffer::{advance_request, check_received};
+use crate::proxy::context::RequestContext;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
 use piko_policy::Failure;
@@ -35,6 +39,10 @@ pub(crate) struct RequestBody {
     filters: Option<Box<BodyStream>>,
     /// The plugins that transform what the client sends, and the limit on that. The replay buffer has their output.
     transformed: Option<(Box<BodyStream>, Option<u64>)>,
+    /// Otherwise the stream that plugins have seen, which knows how their edits have changed the length.
+    emptied: Option<Box<BodyStream>>,
+    /// Set if the request can be rerouted.
+    pub(super) shared: Option<Arc<Upload>>,
 }
 
 impl RequestBody {
@@ -47,24 +55,46 @@ impl RequestBody {
             ended: empty.then_some(None),
             filters: None,
             transformed: None,
+            emptied: None,
+            shared: None,
         }
     }
 
+    /// The body of an admitted request.
+    pub(super) fn of(body: Option<Box<BodyStream>>, ctx: &RequestContext) -> RequestBody {
+        let mut body = match body {
+            Some(body) => {
+                RequestBody::buffered(body, ctx.policy.as_ref().and_then(|state| state.max_length()))
+            }
+            None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
+        };
+        if let Some(reroutes) = &ctx.reroutes {
+            body.shared.insert(reroutes.upload.clone()).has_overflowed.store(false, Relaxed);
+        }
+        body
+    }
+
     /// A body that plugins have seen. What they have read can be replayed whatever its size. `limit` is `max_body`.
-    pub(crate) fn buffered(mut body: Box<BodyStream>, limit: Option<u64>) -> RequestBody {
+    fn buffered(mut body: Box<BodyStream>, limit: Option<u64>) -> RequestBody {
         let (data, ended) = body.take();
-        let transformed = body.is_transformed().then_some((body, limit));
+        let (transformed, emptied) =
+            if body.is_transformed() { (Some((body, limit)), None) } else { (None, Some(body)) };
         let buffered_bytes = data.len();
         let buffered = if data.is_empty() { Vec::new() } else { vec![data] };
-        RequestBody { buffered, buffered_bytes, ended, transformed, ..RequestBody::new(false) }
+        RequestBody { buffered, buffered_bytes, ended, transformed, emptied, ..RequestBody::new(false) }
+    }
+
+    /// Takes the body back for another admission. `None` if a part of it is gone.
+    pub(super) fn rewind(&mut self) -> Option<Box<BodyStream>> {
+        let RequestBody { mut buffered, overflowed, ended, transformed, emptied, .. } =
+            std::mem::replace(self, RequestBody::new(true));
+        let mut body = transformed.map(|(body, _)| body).or(emptied).unwrap_or_default();
+        body.put_back(if buffered.len() == 1 { buffered.remove(0) } else { buffered.concat().into() }, ended);
+        (!overflowed).then_some(body)
     }
 
     pub(crate) fn set_filters(&mut self, filters: Option<Box<BodyStream>>) {
         self.filters = filters;
-    }
-
-    pub(crate) fn bytes_read(&self) -> u64 {
-        self.buffered_bytes as u64
     }
 
     /// Whether there is nothing to send after the request head.
@@ -80,6 +110,7 @@ impl RequestBody {
     /// Rules out retries and fallbacks.
     pub(crate) fn forbid_replay(&mut self) {
         self.overflowed = true;
+        self.shared.iter().for_each(|shared| shared.has_overflowed.store(true, Relaxed));
     }
 
     /// Buffers the entire body of an upgrade request, since a partial one is useless and retries need all of it.
@@ -257,7 +288,7 @@ impl RequestBody {
     fn buffer(&mut self, data: &Bytes) {
         self.buffered_bytes += data.len();
         if self.overflowed || self.buffered_bytes > MAX_RETRY_BUFFER {
-            self.overflowed = true;
+            self.forbid_replay();
             self.buffered.clear();
             return;
         }
@@ -281,7 +312,8 @@ impl RequestBody {
                 self.buffer(&data);
             }
         }
-        Ok(())
+        // A retry may have left the body behind.
+        if self.shared.is_some() { Box::pin(skip_rest(client)).await } else { Ok(()) }
     }
 
     /// Transforms only what a retry could use. A plugin may also have ended the body before the client has.
@@ -290,12 +322,16 @@ impl RequestBody {
             self.read_transformed(client, None).await?;
         }
         self.ended.get_or_insert(None);
-        self.transformed = None;
-        while !client.body_ended()
-            && matches!(client.read(None).await.map_err(AttemptError::Client)?, BodyChunk::Data(_))
-        {}
-        Ok(())
+        self.emptied = self.transformed.take().map(|(body, _)| body);
+        skip_rest(client).await
     }
+}
+
+async fn skip_rest(client: &Client) -> Result<(), AttemptError> {
+    while !client.body_ended()
+        && matches!(client.read(None).await.map_err(AttemptError::Client)?, BodyChunk::Data(_))
+    {}
+    Ok(())
 }
 
 /// Sends a chunk through the body's filters, if it has any. Returns `false` if the upstream has stopped reading.

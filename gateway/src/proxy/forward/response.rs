@@ -1,7 +1,7 @@
 //! Relay of an upstream's response to the client.
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Response};
+use http::{HeaderMap, Method, Response, header};
 use piko_tunnel::shutdown::activity;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
@@ -14,7 +14,9 @@ use super::headers::downstream_response;
 use super::last_hop;
 use super::response_body::ResponseBody;
 use crate::downstream::pages::Page;
+use crate::proxy::admission::reroutes::allow_retries;
 use crate::proxy::compress;
+use crate::proxy::context::RequestContext;
 use crate::route::Kind;
 use piko_policy::{Body, Failure};
 
@@ -25,6 +27,14 @@ pub(super) async fn relay(
 ) -> Result<(), AttemptError> {
     let (head, body) = response.into_parts();
     last_hop::check_response(attempt, &head.headers)?;
+    if attempt.ctx.reroutes.is_some() {
+        keep_login_cookies(attempt.ctx, &head.headers);
+        // A guard at another node or at the agent has denied the request.
+        let is_denial = head.headers.contains_key(headers::ERROR) && !head.status.is_server_error();
+        if !is_denial {
+            allow_retries(attempt.gateway, attempt.ctx, attempt.client);
+        }
+    }
     let mut body = ResponseBody::new(body, attempt.ctx.body_filters(Body::Response));
     if grpc::may_stay_open(&head.headers) {
         attempt.release_permits();
@@ -42,6 +52,17 @@ pub(super) async fn relay(
     let ended = body.is_ended();
     attempt.client.queue_head(head, ended).map_err(AttemptError::Client)?;
     copy_body(attempt, body, ended).await
+}
+
+/// Saves the sessions that another node has renewed, in case the response is discarded.
+pub(super) fn keep_login_cookies(ctx: &mut RequestContext, response: &HeaderMap) {
+    let renewed = response
+        .get_all(header::SET_COOKIE)
+        .iter()
+        .filter(|cookie| piko_login::is_login_cookie(cookie.as_bytes()));
+    if let Some(reroutes) = &mut ctx.reroutes {
+        reroutes.cookies = renewed.cloned().collect();
+    }
 }
 
 /// Records, for the access log, which agent of another node responded.

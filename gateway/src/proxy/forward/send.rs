@@ -1,6 +1,9 @@
 //! The sequence of one attempt: build the head, open the stream, then move both bodies.
 
+use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, request};
@@ -137,7 +140,13 @@ async fn exchange(
         let read_timeout = attempt.gateway.timeouts.request_body;
         // Each attempt sends the body from its start.
         body.set_filters(if end_stream { None } else { attempt.ctx.body_filters(Body::Request) });
-        let upload = pin!(body.send(attempt.client, &mut stream, &progress, read_timeout, end_stream));
+        let shared = body.shared.clone();
+        let mut upload = pin!(body.send(attempt.client, &mut stream, &progress, read_timeout, end_stream));
+        // A pause ends during a poll of `download`, after which this is polled again.
+        let upload = poll_fn(|cx| match &shared {
+            Some(shared) if shared.is_paused.load(Relaxed) => Poll::Pending,
+            _ => upload.as_mut().poll(cx),
+        });
         let download = pin!(async {
             let response = attempt.response_head(response, &progress).await?;
             response::relay(attempt, response).await

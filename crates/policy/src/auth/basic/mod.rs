@@ -51,11 +51,7 @@ impl BasicAuth {
             return challenge();
         };
         match self.verifier.verify(&user, &password).await {
-            Ok(true) => AuthResult::Allowed(Identity {
-                user: Some(user),
-                consumed: Some(AUTHORIZATION),
-                ..Identity::default()
-            }),
+            Ok(true) => AuthResult::Allowed(Identity { user: Some(user), ..Identity::default() }),
             Ok(false) => challenge(),
             Err(Overloaded) => AuthResult::Unavailable(Failure::AuthServiceUnavailable),
         }

@@ -86,7 +86,6 @@ pub(super) fn identity(response: &HeaderMap, copied: &[HeaderName]) -> Identity 
             .collect(),
         headers: select(response, copied),
         response_headers: select(response, &[SET_COOKIE]),
-        consumed: None,
     }
 }
 

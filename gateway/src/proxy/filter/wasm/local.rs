@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::header;
-use piko_plugin_host::{Chain, RequestHead, ResponseHead};
+use piko_plugin_host::{RequestHead, ResponseHead};
 use piko_policy::remove_identity;
 use piko_wire::headers;
 use pingora_proxy::Session;
@@ -12,16 +12,18 @@ use smol_str::ToSmolStr as _;
 use super::head::{anonymous_head, scheme};
 use super::response::framed;
 use crate::proxy::context::RequestContext;
+use crate::proxy::gateway::Gateway;
 use crate::proxy::local_reply::LocalReply;
 
-/// Runs `on-local-response`. `chain` is for a request that no plugin has kept.
+/// Runs `on-local-response`.
 pub(crate) async fn run(
-    chain: Arc<Chain>,
+    gateway: &Gateway,
     session: &Session,
     ctx: &mut RequestContext,
     reply: &mut LocalReply,
 ) {
-    let mut exchange = ctx.plugins.take().unwrap_or_else(|| Box::new(chain.start()));
+    let start = || gateway.snapshot.plugins.current().map(|chain| Box::new(chain.start()));
+    let Some(mut exchange) = ctx.plugins.take().or_else(start) else { return };
     let head = ResponseHead {
         status: reply.head.status,
         endpoint: Default::default(),
@@ -34,7 +36,7 @@ pub(crate) async fn run(
         head.remove_header(&headers::ERROR);
         ctx.policy.iter_mut().for_each(|state| state.clear_error_headers());
     }
-    reply.head = head;
+    (reply.head, reply.has_passed_plugins) = (head, true);
     if let Some(body) = body {
         reply.body = body;
     }

@@ -6,82 +6,161 @@ use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, TE};
 use http::{HeaderValue, Response};
 use piko_auth::Claims;
-use piko_plugin_host::{
-    Answer, BodyError, BodyStream, Exchange, Outcome, PluginError, ReadBody, RequestHead, Rewrite,
-};
+use piko_plugin_host::{BodyStream, Exchange, Fallbacks, LocalResponse, Outcome, RequestHead, Rewrite};
 use piko_policy::head::{edit_headers, set_target};
-use piko_policy::{Failure, ResolvedEndpoint, Stop};
+use piko_policy::{Failure, ResolvedEndpoint, Stop, authorize};
 use piko_wire::framing::Framing;
+use piko_wire::headers::join_cookies;
 use piko_wire::{EndpointKey, grpc};
-use pingora_error::Result;
 use pingora_proxy::Session;
 use smol_str::{SmolStr, ToSmolStr as _};
 
+use super::client_body::ClientBody;
 use super::error::failure;
 use super::head::{anonymous_head, scheme};
-use crate::downstream::client::Client;
-use crate::proxy::admitted::{Fallbacks, Pending};
-use crate::proxy::body_buffer::fill_request;
+use crate::proxy::admission::Progress;
+use crate::proxy::admission::checkpoint::{Checkpoint, Purpose, SavedBody, SavedRequest};
+use crate::proxy::admission::reroutes::Reroutes;
+use crate::proxy::admitted::Pending;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::proxy::trace;
+use crate::route::MAX_RETRY_BUFFER;
 
-/// The client's body, read only if a plugin asks for it.
-struct ClientBody<'a> {
-    gateway: &'a Gateway,
-    session: &'a Session,
-    ctx: &'a mut RequestContext,
-    buffer: &'a mut Option<Box<BodyStream>>,
-    failure: Option<Failure>,
-}
+const MAX_REPLAYED: u64 = MAX_RETRY_BUFFER as u64;
 
-/// Runs the hooks and applies their verdict. Returns whether they have changed the endpoint, the request line, the body
-/// or the fallbacks.
-pub(crate) async fn run(
+/// Runs the next plugins, up to a change that policies must check or to a checkpoint, and applies their verdict.
+pub(in crate::proxy) async fn run(
     gateway: &Gateway,
     mut exchange: Exchange,
     session: &mut Session,
     ctx: &mut RequestContext,
     pending: &mut Pending,
-) -> Result<bool, Stop> {
-    let requested = pending.destination.take();
-    let name = requested.as_ref().map(|destination| destination.endpoint.to_smolstr());
-    let (mut outcome, body_failure) = call(gateway, &mut exchange, session, ctx, pending, name.clone()).await;
+) -> Result<Progress, Stop> {
+    let progress = advance(gateway, &mut exchange, session, ctx, pending).await;
+    let is_needed = matches!(progress, Ok(Progress::More)) || exchange.is_needed() || ctx.reroutes.is_some();
+    ctx.plugins = is_needed.then(|| Box::new(exchange));
+    progress
+}
+
+async fn advance(
+    gateway: &Gateway,
+    exchange: &mut Exchange,
+    session: &mut Session,
+    ctx: &mut RequestContext,
+    pending: &mut Pending,
+) -> Result<Progress, Stop> {
+    let name = pending.destination.as_ref().map(|destination| destination.endpoint.to_smolstr());
+    exchange.enter(name.as_ref(), ctx.via());
+    if ctx.reroutes.is_some() && withhold(exchange, session, pending)? {
+        return Ok(Progress::More);
+    }
+    if exchange.next_plugin().is_none() {
+        // WSGI servers read no body without a length, so a small one is transformed before it is sent.
+        if let Framing::Length(declared) = ctx.head.body
+            && pending.body.as_ref().is_some_and(|body| body.is_transformed())
+            && let Some(max) = exchange.buffer_limit(declared)
+        {
+            let filled =
+                Box::pin(ClientBody::new(gateway, session, ctx, &mut pending.body).prefetch(max)).await;
+            filled
+                .inspect_err(|_| (ctx.plugin, ctx.requested) = (exchange.last().map(SmolStr::from), name))?;
+        }
+        return Ok(Progress::Done);
+    }
+    if let Some(plugin) = exchange.next_retrier()
+        && ctx.reroutes.as_ref().is_none_or(|reroutes| reroutes.checkpoint_of(plugin).is_none())
+    {
+        let purpose = Purpose::Retry { plugin, destination: pending.destination.clone() };
+        save(purpose, exchange, session, ctx, pending);
+    }
+    // A transform consumes what it reads, so a body that fits the replay buffer is read before one can start.
+    if ctx.reroutes.is_some()
+        && matches!(ctx.head.body, Framing::Length(1..=MAX_REPLAYED))
+        && exchange.may_transform()
+    {
+        Box::pin(ClientBody::new(gateway, session, ctx, &mut pending.body).prefetch(MAX_RETRY_BUFFER))
+            .await?;
+    }
+    let (outcome, body_failure) = call(gateway, exchange, session, ctx, pending, name.clone()).await;
     trace::plugins(ctx);
-    if !matches!(outcome, Outcome::Next { .. }) {
-        (ctx.plugin, ctx.requested) = (exchange.last().map(SmolStr::from), name.clone());
-    }
-    let mut is_changed = false;
-    if let Outcome::Next { endpoint, rewrite, .. } = &mut outcome {
-        is_changed = *endpoint != name || rewrite.is_some();
-        if let Some(fallbacks) = rewrite.as_mut().and_then(|rewrite| rewrite.fallbacks.as_mut()) {
-            // No request hook runs when a request falls back.
-            fallbacks.endpoints.retain(|name| !exchange.skips_guard_of(name));
+    let stop = match outcome {
+        Outcome::Next { endpoint, rewrite, .. } => {
+            let is_changed = endpoint != name || rewrite.is_some();
+            if let Some(endpoint) = endpoint.filter(|endpoint| Some(endpoint) != name.as_ref()) {
+                reroute(find(gateway, &endpoint, ctx)?, ctx, pending)?;
+            }
+            if let Some(rewrite) = rewrite {
+                apply(gateway, *rewrite, exchange, session, ctx, pending)?;
+            }
+            let is_done = !is_changed
+                && pending.body.is_none()
+                && ctx.reroutes.is_none()
+                && exchange.next_plugin().is_none();
+            return Ok(if is_done { Progress::Done } else { Progress::More });
         }
-    }
-    // An empty body that was only read must not gain a length.
-    pending.body.take_if(|body| matches!(ctx.head.body, Framing::Absent) && !body.is_transformed());
-    // A changed request may match a route, whose target may have further plugins.
-    ctx.plugins = (is_changed || exchange.is_needed()).then(|| Box::new(exchange));
-    let (endpoint, rewrite) = match outcome {
-        Outcome::Next { endpoint, rewrite, .. } => (endpoint, rewrite),
-        Outcome::Answer(Answer { status, headers, body }) => {
-            ctx.endpoint = requested.map(|destination| destination.endpoint);
-            let mut response = Response::new(body);
-            (*response.status_mut(), *response.headers_mut()) = (status, headers);
-            return Err(Stop::Respond(Box::new(response)));
-        }
-        Outcome::Failed(error) => return Err(body_failure.unwrap_or_else(|| failure(error)).into()),
+        Outcome::Answer(response) => respond(response, session, ctx, pending),
+        Outcome::Failed(error) => body_failure.unwrap_or_else(|| failure(error)).into(),
     };
-    pending.destination =
-        Some(match requested.filter(|old| endpoint == name && !old.endpoint.endpoint.is_wildcard()) {
-            Some(unchanged) => fit_host(unchanged, ctx)?,
-            None => find(gateway, endpoint.as_deref(), ctx)?,
-        });
-    if let Some(rewrite) = rewrite {
-        apply(gateway, *rewrite, session, ctx, pending)?;
+    (ctx.plugin, ctx.requested) = (exchange.last().map(SmolStr::from), name);
+    Err(stop)
+}
+
+/// A plugin may deny any request. It may serve one, as a cache does, only for an endpoint that the token permits.
+fn respond(response: LocalResponse, session: &Session, ctx: &mut RequestContext, pending: &Pending) -> Stop {
+    let LocalResponse { status, headers, body } = response;
+    ctx.endpoint = pending.destination.as_ref().map(|destination| destination.endpoint.clone());
+    if let Some(destination) = pending.destination.as_ref().filter(|_| status.as_u16() < 400)
+        && let Err(failure) =
+            authorize(&pending.client.token, ctx.policy.as_deref(), destination, session.req_header())
+    {
+        return failure.into();
     }
-    Ok(is_changed || pending.body.is_some())
+    let mut response = Response::new(body);
+    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    Stop::Respond(Box::new(response))
+}
+
+fn reroute(to: ResolvedEndpoint, ctx: &mut RequestContext, pending: &mut Pending) -> Result<(), Failure> {
+    if let Some(reroutes) = &ctx.reroutes {
+        reroutes.check_tenant(&to.endpoint)?;
+        // A router after the plugin that set the fallbacks would choose the endpoint that has just failed.
+        if reroutes.is_fallback && reroutes.tried.contains(&to.endpoint) {
+            return Ok(());
+        }
+    }
+    pending.destination = Some(to);
+    Ok(())
+}
+
+fn save(
+    purpose: Purpose,
+    exchange: &Exchange,
+    session: &Session,
+    ctx: &mut RequestContext,
+    pending: &Pending,
+) {
+    let retrier = if let Purpose::Retry { plugin, .. } = purpose { Some(plugin) } else { None };
+    let (request, plugins) = (SavedRequest::of(session, ctx), exchange.checkpoint(retrier));
+    let reroutes = ctx.reroutes.get_or_insert_with(|| Box::new(Reroutes::new(pending.client.clone())));
+    reroutes.checkpoints.push(Checkpoint { purpose, request, plugins, body: SavedBody::Unedited });
+}
+
+/// Removes what plugins have added for the endpoints of earlier attempts. Returns whether that changes the query.
+pub(in crate::proxy) fn withhold(
+    exchange: &mut Exchange,
+    session: &mut Session,
+    pending: &Pending,
+) -> Result<bool, Failure> {
+    let Some(destination) = pending.destination.as_ref().filter(|_| exchange.follows_attempt()) else {
+        return Ok(false);
+    };
+    let (head, endpoint) = (session.req_header_mut(), destination.endpoint.to_smolstr());
+    let target = head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
+    let Some(target) = edit_headers(head, |headers| exchange.withhold(&endpoint, headers, &target)) else {
+        return Ok(false);
+    };
+    set_target(head, target.try_into().map_err(|_| Failure::BadRequest)?).map(|()| true)
 }
 
 /// Runs the hooks and applies their header edits. Also returns the failure from reading the body, if any.
@@ -93,24 +172,20 @@ async fn call(
     pending: &mut Pending,
     endpoint: Option<SmolStr>,
 ) -> (Outcome, Option<Failure>) {
-    let (identity, scheme) = (&pending.token.admitted, scheme(session));
+    let (identity, scheme) = (&pending.client.token.admitted, scheme(session));
     // The session has no headers while the plugins borrow them. Do not return before they are put back.
-    let borrowed = Arc::new(edit_headers(session.req_header_mut(), std::mem::take));
+    let mut borrowed = edit_headers(session.req_header_mut(), std::mem::take);
+    ctx.policy.iter().for_each(|state| state.remove_credentials(&gateway.snapshot.policies, &mut borrowed));
+    // As the service gets them (RFC 9113, section 8.2.3).
+    join_cookies(&mut borrowed);
+    let borrowed = Arc::new(borrowed);
     let head = RequestHead {
         claims: identity.claims.as_deref().map(json),
         tenant: identity.tenant.as_ref().map(|tenant| tenant.as_str().into()),
         ..anonymous_head(session, ctx, scheme, endpoint, borrowed.clone())
     };
-    let mut body = ClientBody { gateway, session, ctx, buffer: &mut pending.body, failure: None };
-    let mut outcome = exchange.on_request(head, &mut body).await;
-    // WSGI servers read no body without a length, so a small one is transformed before it is sent.
-    if let (Outcome::Next { .. }, Framing::Length(declared)) = (&outcome, body.ctx.head.body)
-        && body.buffer.as_ref().is_some_and(|body| body.is_transformed())
-        && let Some(max) = exchange.buffer_limit(declared)
-        && Box::pin(body.fill(max)).await.is_err()
-    {
-        outcome = Outcome::Failed(PluginError::BodyUnreadable);
-    }
+    let mut body = ClientBody::new(gateway, session, ctx, &mut pending.body);
+    let mut outcome = exchange.advance(head, &mut body).await;
     let body_failure = body.failure;
     edit_headers(session.req_header_mut(), |headers| {
         // Copies only if a later hook or a failed call still holds them.
@@ -136,6 +211,7 @@ async fn call(
 fn apply(
     gateway: &Gateway,
     rewrite: Rewrite,
+    exchange: &Exchange,
     session: &mut Session,
     ctx: &mut RequestContext,
     pending: &mut Pending,
@@ -151,70 +227,37 @@ fn apply(
         ctx.head.body = Framing::Length(body.len() as u64);
         pending.body = Some(Box::new(BodyStream::complete(body)));
     }
-    if let Some(fallbacks) = rewrite.fallbacks {
-        let destinations = fallbacks.endpoints.iter().map(|name| find(gateway, Some(name), ctx));
-        let destinations = destinations.collect::<Result<_, _>>()?;
-        pending.fallbacks = Fallbacks { destinations, any_method: fallbacks.any_method };
+    if let Some(Fallbacks { endpoints, any_method }) = rewrite.fallbacks {
+        for name in &endpoints {
+            if let (Ok(fallback), Some(state)) = (find(gateway, name, ctx), &mut ctx.policy) {
+                state.expect_fallback(&gateway.snapshot.policies, &fallback);
+            }
+        }
+        save(Purpose::Fallbacks { endpoints: endpoints.into(), any_method }, exchange, session, ctx, pending);
     }
     Ok(())
 }
 
 /// The destination of an endpoint that a plugin names.
-fn find(gateway: &Gateway, name: Option<&str>, ctx: &RequestContext) -> Result<ResolvedEndpoint, Failure> {
-    let key = name.ok_or(Failure::MissingEndpoint)?.parse::<EndpointKey>().ok();
-    let key = key.filter(|key| !key.endpoint.is_wildcard()).ok_or(Failure::InvalidEndpoint)?;
-    fit_host(ResolvedEndpoint::named(&*gateway.router, &key), ctx)
+pub(in crate::proxy) fn find(
+    gateway: &Gateway,
+    name: &str,
+    ctx: &RequestContext,
+) -> Result<ResolvedEndpoint, Failure> {
+    let key: EndpointKey = name.parse().map_err(|_| Failure::InvalidEndpoint)?;
+    let destination = ResolvedEndpoint::named(&*gateway.router, &key);
+    check_name(&destination, ctx).map(|()| destination)
 }
 
-/// A plugin may have named a different part of a wildcard than the client's host does.
-fn fit_host(destination: ResolvedEndpoint, ctx: &RequestContext) -> Result<ResolvedEndpoint, Failure> {
-    let fits = destination.fits_host(ctx.head.host().unwrap_or_default());
-    fits.then_some(destination).ok_or(Failure::NotPermitted)
-}
-
-impl ReadBody for ClientBody<'_> {
-    async fn read(&mut self, max: usize) -> Result<Bytes, BodyError> {
-        // Before the client uploads anything.
-        if let Framing::Length(declared) = self.ctx.head.body
-            && self.body().length(Some(declared)).is_some_and(|length| length > max as u64)
-        {
-            return Err(BodyError::TooLarge);
-        }
-        self.fill(max).await?;
-        self.body().read(max).await
+/// Plugins see one name, so that must be no wildcard, nor a different part of one than the client's host names.
+pub(in crate::proxy) fn check_name(
+    destination: &ResolvedEndpoint,
+    ctx: &RequestContext,
+) -> Result<(), Failure> {
+    if destination.endpoint.endpoint.is_wildcard() {
+        return Err(Failure::InvalidEndpoint);
     }
-
-    async fn fill(&mut self, max: usize) -> Result<(), BodyError> {
-        self.fill_from_client(max).await.map_err(|error| {
-            self.failure = Some(Failure::of(&error));
-            BodyError::Unreadable
-        })
-    }
-
-    fn stream(&mut self) -> Option<&mut BodyStream> {
-        Some(self.body())
-    }
-}
-
-impl ClientBody<'_> {
-    fn body(&mut self) -> &mut BodyStream {
-        let is_empty = matches!(self.ctx.head.body, Framing::Absent | Framing::Length(0));
-        self.buffer.get_or_insert_with(|| {
-            Box::new(if is_empty { BodyStream::complete(Bytes::new()) } else { BodyStream::default() })
-        })
-    }
-
-    async fn fill_from_client(&mut self, max: usize) -> Result<()> {
-        if self.body().is_complete() {
-            return Ok(());
-        }
-        let (client, timeouts) = (Client::of(&self.session.downstream_session)?, self.gateway.timeouts);
-        if std::mem::take(&mut self.ctx.expects_continue) {
-            client.send_continue(self.gateway.keep_alive, timeouts.write).await?;
-        }
-        let limit = self.ctx.policy.as_ref().and_then(|state| state.max_length());
-        fill_request(self.body(), &client, (max, limit), timeouts.request_body).await
-    }
+    destination.fits_host(ctx.head.host().unwrap_or_default()).then_some(()).ok_or(Failure::NotPermitted)
 }
 
 fn json(claims: &Claims) -> Bytes {

@@ -1,0 +1,77 @@
+//! The policy state from one attempt to the next, after a retry or a fallback.
+//!
+//! An entry that has applied to an endpoint that was tried still guards the request. It contributes no headers to an
+//! attempt at an endpoint that it does not match, since those may be credentials for its own service.
+
+use std::sync::Arc;
+
+use http::header::{AUTHORIZATION, SET_COOKIE};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use piko_wire::headers::remove_values;
+
+use crate::head::remove_if;
+use crate::resolve::destination::ResolvedEndpoint;
+use crate::set::PolicySet;
+use crate::state::PolicyState;
+use crate::step::Visit;
+use crate::steps::STEPS;
+
+impl PolicyState {
+    /// Continues from a checkpoint, whose request has these `headers`, after the attempt `abandoned`.
+    pub fn follow_attempt(&mut self, abandoned: &PolicyState, headers: &mut HeaderMap) {
+        self.keep_effects_of(abandoned);
+        let served = abandoned.visits.iter().filter(|(_, visit)| visit.is_current).map(|(entry, _)| entry);
+        self.tried = abandoned.tried.iter().chain(served).cloned().collect();
+        self.withhold_copied_headers(headers);
+    }
+
+    /// Takes over what another attempt has done for good: it has renewed sessions, counted against rate limits, and
+    /// recognized a password.
+    pub fn keep_effects_of(&mut self, other: &PolicyState) {
+        let (own, other) = (&mut self.effects, &other.effects);
+        own.add_cookies(other.response_headers.iter().cloned());
+        own.counted.clone_from(&other.counted);
+        own.credentials.has_password |= other.credentials.has_password;
+    }
+
+    /// Keeps the sessions that another node has renewed, from a response that is discarded.
+    pub fn keep_cookies(&mut self, cookies: Vec<HeaderValue>) {
+        self.effects.add_cookies(cookies.into_iter().map(|cookie| (SET_COOKIE, cookie)));
+    }
+
+    /// Recognizes a password for a fallback, which the first endpoint must not get. This verifies nothing.
+    pub fn expect_fallback(&mut self, set: &PolicySet, fallback: &ResolvedEndpoint) {
+        let (entries, credentials) = (set.policy_of(fallback).entries, &mut self.effects.credentials);
+        let mut steps =
+            entries.iter().flat_map(|matched| (0..STEPS.len()).filter_map(|at| matched.entry.step(at)));
+        let is_owned =
+            credentials.get(AUTHORIZATION).next().is_some_and(|value| steps.any(|step| step.owns(value)));
+        credentials.has_password |= is_owned;
+    }
+
+    /// Decides which entries are withheld at the current endpoint, and removes the headers of their auth services.
+    pub(crate) fn withhold_copied_headers(&mut self, headers: &mut HeaderMap) {
+        for (entry, visit) in &mut self.visits {
+            visit.is_withheld = !visit.is_current && self.tried.iter().any(|tried| Arc::ptr_eq(tried, entry));
+            for copied in visit.copied.extract_if(.., |_| visit.is_withheld) {
+                remove_values(headers, &copied.0, |value| *value == copied.1);
+                self.effects.request_headers.retain(|header| *header != copied);
+            }
+        }
+    }
+
+    /// Removes the headers that the withheld entries would have replaced, which clients still must not supply.
+    pub fn remove_replaced_headers(
+        &self,
+        headers: &mut HeaderMap,
+        is_from_plugin: impl Fn(&HeaderName) -> bool,
+    ) {
+        let mut rest = headers.clone();
+        for (step, _) in self.steps().filter(|(_, visit)| visit.is_withheld) {
+            step.edit_request(&Visit::default(), &mut rest);
+        }
+        let is_copied =
+            |name: &HeaderName| self.effects.request_headers.iter().any(|(copied, _)| copied == name);
+        remove_if(headers, |name| !rest.contains_key(name) && !is_from_plugin(name) && !is_copied(name));
+    }
+}

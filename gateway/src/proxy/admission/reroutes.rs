@@ -1,0 +1,180 @@
+//! The retries and fallbacks of one request: where it can return to, what it has tried, and the limits on both.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use http::{HeaderValue, StatusCode};
+use piko_body::BodyStream;
+use piko_plugin_host::{Retries, Retryable};
+use piko_policy::{Failure, Stop};
+use piko_wire::{EndpointKey, Protocol};
+use tokio::sync::watch;
+
+use super::checkpoint::{Checkpoint, Purpose, Replay};
+use crate::downstream::client::Client;
+use crate::proxy::admitted::Identified;
+use crate::proxy::context::RequestContext;
+use crate::proxy::gateway::Gateway;
+use crate::proxy::local_reply::LocalReply;
+use crate::runtime::phase::Phase;
+
+/// Maximum retries and fallbacks of one request, together.
+const MAX_RETRIES: usize = 4;
+
+/// Exists once a request has passed a plugin that can retry, or that has set fallbacks.
+pub(in crate::proxy) struct Reroutes {
+    pub(in crate::proxy) client: Identified,
+    /// In the order of admission.
+    pub(in crate::proxy) checkpoints: Vec<Checkpoint>,
+    /// The later checkpoints of the last attempt, while a fallback is admitted. They return if it is skipped.
+    pub(in crate::proxy) undone: Vec<Checkpoint>,
+    pub(in crate::proxy) upload: Arc<Upload>,
+    /// The endpoints of the abandoned attempts.
+    pub(in crate::proxy) tried: Vec<EndpointKey>,
+    /// The endpoint whose response a plugin has last retried.
+    pub(in crate::proxy) retried: Option<EndpointKey>,
+    /// The attempt is a fallback.
+    pub(in crate::proxy) is_fallback: bool,
+    /// The upstreams that the abandoned attempts have tried.
+    pub(in crate::proxy) tries: usize,
+    /// The login cookies in the attempt's response, which another node may have renewed.
+    pub(in crate::proxy) cookies: Vec<HeaderValue>,
+    /// The node's error response, if it has passed `on-local-response` without a retry.
+    pub(in crate::proxy) reply: Option<LocalReply>,
+    /// For the access log: the abandoned attempts, and the fallbacks that were skipped after the present one.
+    history: String,
+    skipped: String,
+}
+
+/// What the upload shares with the response hooks, which run beside it.
+#[derive(Default)]
+pub(in crate::proxy) struct Upload {
+    /// The replay buffer lacks a part of what has been read.
+    pub(in crate::proxy) has_overflowed: AtomicBool,
+    /// A plugin decides on a retry, for which the buffer must stay as it is.
+    pub(in crate::proxy) is_paused: AtomicBool,
+}
+
+impl Reroutes {
+    pub(in crate::proxy) fn new(client: Identified) -> Reroutes {
+        Reroutes {
+            client,
+            checkpoints: Vec::new(),
+            undone: Vec::new(),
+            upload: Arc::default(),
+            tried: Vec::new(),
+            retried: None,
+            is_fallback: false,
+            tries: 0,
+            cookies: Vec::new(),
+            reply: None,
+            history: String::new(),
+            skipped: String::new(),
+        }
+    }
+
+    /// The position of the checkpoint for this plugin's retries.
+    pub(in crate::proxy) fn checkpoint_of(&self, retrier: usize) -> Option<usize> {
+        let is_own =
+            |at: &Checkpoint| matches!(at.purpose, Purpose::Retry { plugin, .. } if plugin == retrier);
+        self.checkpoints.iter().position(is_own)
+    }
+
+    /// The checkpoint of the last plugin that has set fallbacks, if one of them is left, and its `any-method`.
+    pub(in crate::proxy) fn fallbacks(&self) -> Option<(usize, bool)> {
+        let mut all = self.checkpoints.iter().enumerate().rev();
+        let (at, is_left, any_method) = all.find_map(|(at, checkpoint)| match &checkpoint.purpose {
+            Purpose::Fallbacks { endpoints, any_method } => Some((at, !endpoints.is_empty(), *any_method)),
+            Purpose::Retry { .. } => None,
+        })?;
+        (is_left && self.tried.len() < MAX_RETRIES).then_some((at, any_method))
+    }
+
+    /// Saves the body for the checkpoints that still share it. `read` bytes have been read from the client.
+    pub(in crate::proxy) fn preserve_body(&mut self, body: Option<&BodyStream>, read: usize) {
+        let all = self.checkpoints.iter_mut().chain(&mut self.undone);
+        all.for_each(|checkpoint| checkpoint.body.preserve(body, read));
+    }
+
+    /// A service may have chosen the target of a retry, so that stays in its tenant, whatever the token permits.
+    pub(in crate::proxy) fn check_tenant(&self, endpoint: &EndpointKey) -> Result<(), Failure> {
+        let stays = self.retried.as_ref().is_none_or(|retried| retried.tenant == endpoint.tenant);
+        if stays { Ok(()) } else { Err(Failure::NotPermitted) }
+    }
+
+    /// Records an attempt that is abandoned, after this many upstreams.
+    pub(in crate::proxy) fn note_attempt(
+        &mut self,
+        endpoint: &EndpointKey,
+        status: StatusCode,
+        tries: usize,
+    ) {
+        let _ = write!(self.history, "{endpoint}={} {}", status.as_u16(), std::mem::take(&mut self.skipped));
+        self.tries += tries;
+        (self.undone, self.cookies, self.reply) = Default::default();
+    }
+
+    /// Records a fallback that was not admitted.
+    pub(in crate::proxy) fn note_skipped(&mut self, endpoint: &str, stop: &Stop) {
+        let _ = match stop {
+            Stop::Fail(failure) => write!(self.skipped, "{endpoint}=skipped:{} ", failure.reply().code),
+            Stop::Respond(response) => {
+                write!(self.skipped, "{endpoint}=skipped:{} ", response.status().as_u16())
+            }
+        };
+    }
+
+    /// Each endpoint in order, given the last one and its status.
+    pub(in crate::proxy) fn summary(&self, endpoint: Option<&EndpointKey>, status: u16) -> String {
+        let (history, skipped) = (&self.history, &self.skipped);
+        let last = endpoint.map_or_else(|| "none".to_owned(), ToString::to_string);
+        format!("{history}{last}={status} {skipped}").trim_end().to_owned()
+    }
+
+    pub(in crate::proxy) fn has_history(&self) -> bool {
+        !self.history.is_empty() || !self.skipped.is_empty()
+    }
+}
+
+/// Lets the hooks that run next call `request.retry`, unless the request has reached its limit or is a connection.
+pub(in crate::proxy) fn allow_retries(gateway: &Gateway, ctx: &mut RequestContext, client: &Client) -> bool {
+    let Some((reroutes, exchange)) = ctx.reroutes.as_ref().zip(ctx.plugins.as_mut()) else { return false };
+    let retriers =
+        Vec::from_iter(reroutes.checkpoints.iter().filter_map(|checkpoint| match checkpoint.purpose {
+            Purpose::Retry { plugin, .. } => Some((plugin, checkpoint.body.replay())),
+            Purpose::Fallbacks { .. } => None,
+        }));
+    let is_allowed =
+        !retriers.is_empty() && reroutes.tried.len() < MAX_RETRIES && ctx.head.protocol() == Protocol::Http;
+    if is_allowed {
+        let (upload, client, phase) = (reroutes.upload.clone(), client.clone(), gateway.phase.clone());
+        exchange.allow_retries(Box::new(Allowance { retriers, upload, client, phase }));
+    }
+    is_allowed
+}
+
+struct Allowance {
+    retriers: Vec<(usize, Replay)>,
+    upload: Arc<Upload>,
+    client: Client,
+    phase: watch::Receiver<Phase>,
+}
+
+impl Retries for Allowance {
+    fn begin_call(&self, plugin: usize) -> Retryable {
+        let replay = self.retriers.iter().find(|(retrier, _)| *retrier == plugin);
+        let Some((_, replay)) = replay.filter(|_| !self.phase.borrow().is_draining()) else {
+            return Retryable::No;
+        };
+        self.upload.is_paused.store(true, Relaxed);
+        match replay.is_possible(!self.upload.has_overflowed.load(Relaxed), self.client.bytes_read()) {
+            true => Retryable::WithBody,
+            false => Retryable::WithoutBody,
+        }
+    }
+
+    fn end_call(&self) {
+        self.upload.is_paused.store(false, Relaxed);
+    }
+}
