@@ -61,3 +61,20 @@ pub fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, 
     let millis = UNITS.iter().find_map(millis);
     millis.map(Duration::from_millis).ok_or_else(|| D::Error::custom("expected a duration such as 30s or 5m"))
 }
+
+/// Checks that the value of `key` is an endpoint's name, optionally after `TENANT/`. Call it in `new`, so that a typo
+/// rejects the configuration instead of failing requests.
+pub fn check_endpoint(key: &str, name: &str) -> Result<()> {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.~".contains(&b))
+    };
+    let is_endpoint = |name: &str| name.len() <= 128 && is_name(name.strip_prefix("*.").unwrap_or(name));
+    let is_valid = match name.split_once('/') {
+        Some((tenant, endpoint)) => tenant.len() <= 64 && is_name(tenant) && is_endpoint(endpoint),
+        None => is_endpoint(name),
+    };
+    if is_valid {
+        return Ok(());
+    }
+    Err(format!("{key}: {name:?} is not an endpoint name of up to 128 letters, digits and . _ ~ -").into())
+}

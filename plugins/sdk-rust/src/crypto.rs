@@ -1,4 +1,4 @@
-//! Digests and signature verification in the node, which is faster than WebAssembly.
+//! Digests and signatures in the node, which is faster than WebAssembly.
 //!
 //! `hash` is `SHA-256`, `SHA-384`, `SHA-512` or `SHA-1`. The mock node has no algorithms: use `piko plugin test`.
 
@@ -24,4 +24,10 @@ pub fn verify_hmac(hash: &str, key: &[u8], data: &[u8], tag: &[u8]) -> Result<bo
 /// `SubjectPublicKeyInfo` in DER or PEM.
 pub fn verify(algorithm: &str, key: &[u8], data: &[u8], signature: &[u8]) -> Result<bool, CryptoError> {
     sys::crypto::verify(algorithm, key, data, signature)
+}
+
+/// Signs `data` with an algorithm of [`verify`]. `key` is a private JWK, or an unencrypted PKCS #8, PKCS #1 or SEC 1
+/// key in DER or PEM. An ECDSA signature is `r || s`, as in a JWT.
+pub fn sign(algorithm: &str, key: &[u8], data: &[u8]) -> Result<Vec<u8>, CryptoError> {
+    sys::crypto::sign(algorithm, key, data)
 }

@@ -7,7 +7,7 @@ use crate::response::text;
 use crate::{Certificate, Chunk, EditError, Protocol, Result, Verdict, body, sys};
 
 /// A request or TCP connection, including edits by earlier plugins and by this call. After it has been forwarded,
-/// only [`set_state`](Self::set_state) and [`set_log_field`](Self::set_log_field) succeed.
+/// only [`set_state`](Self::set_state), [`set_log_field`](Self::set_log_field) and [`retry`](Self::retry) succeed.
 ///
 /// Header names are case-insensitive. Methods that return header values as strings replace invalid UTF-8.
 pub struct Request<'a>(pub(crate) &'a sys::http::Request);
@@ -114,6 +114,17 @@ impl Request<'_> {
     pub fn set_fallbacks(&self, endpoints: &[impl AsRef<str>], any_method: bool) -> Result<(), EditError> {
         let endpoints: Vec<_> = endpoints.iter().map(|endpoint| endpoint.as_ref().to_owned()).collect();
         edit("set_fallbacks", "", self.0.set_fallbacks(&endpoints, any_method))
+    }
+
+    /// Discards the response, and runs this plugin's request hooks again on the request as they first received it. Use
+    /// [`set_state`](Self::set_state) to tell them what to change. This declares that the request is safe to repeat,
+    /// whatever its method.
+    ///
+    /// Only in `on_response` and `on_response_body`, and in `on_local_response` for a missing, failed or overloaded
+    /// upstream. The error is `TooLarge` if the node no longer has the whole body, and `Forbidden` after four retries
+    /// or if the request cannot be repeated. The response then stands.
+    pub fn retry(&self, with_body: bool) -> Result<(), EditError> {
+        edit("retry", "", self.0.retry(with_body))
     }
 
     /// The header's first value.

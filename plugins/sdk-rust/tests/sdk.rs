@@ -79,6 +79,32 @@ fn rejected_edits_name_the_header() {
 }
 
 #[test]
+fn finds_a_cookie_in_any_field() {
+    let request = Request::get("/").with_header("cookie", "xb=1; b").with_header("cookie", "a=;b=c=d; b=2");
+    assert_eq!(["a", "b", "c"].map(|name| request.cookie(name)), [Some("".into()), Some("c=d".into()), None]);
+}
+
+#[test]
+fn retries_need_the_whole_body_and_end_after_four() {
+    let request = Request::post("/").with_partial_body();
+    assert_eq!(request.retry(true).unwrap_err().kind, EditErrorKind::TooLarge);
+    let results = [false; 5].map(|with_body| request.retry(with_body).map_err(|error| error.kind));
+    assert_eq!(results, [Ok(()), Ok(()), Ok(()), Ok(()), Err(EditErrorKind::Forbidden)]);
+    assert_eq!(request.retries(), [false; 4]);
+    assert_eq!(Request::tcp("db").retry(false).unwrap_err().kind, EditErrorKind::Forbidden);
+}
+
+#[test]
+fn checks_endpoint_names() {
+    for name in ["a", "A.b_c~-1", "acme/shop", "*.s3", &"a".repeat(128)] {
+        assert!(config::check_endpoint("to", name).is_ok(), "{name}");
+    }
+    for name in ["", "no pe", "a/", "/a", "a/b/c", "*", "*.", "é", &"a".repeat(129)] {
+        assert!(config::check_endpoint("to", name).is_err(), "{name}");
+    }
+}
+
+#[test]
 fn fetch_encodes_queries_and_forms() {
     assert_eq!(fetch::get("api", "").send().unwrap_err().kind, fetch::ErrorKind::UnknownBackend);
     mock::backend("api", |_| Ok(Response::json(200, &json!("secret"))));

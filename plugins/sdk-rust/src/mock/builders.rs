@@ -95,6 +95,11 @@ impl Request<'static> {
         self.0.0.borrow().fallbacks.clone()
     }
 
+    /// The `with_body` of each retry that succeeded. The mock neither undoes edits nor runs hooks again.
+    pub fn retries(&self) -> Vec<bool> {
+        self.0.0.borrow().retries.clone()
+    }
+
     /// An access log field that the plugin set.
     pub fn log_field(&self, key: &str) -> Option<String> {
         self.0.0.borrow().log_fields.get(key).cloned()

@@ -24,10 +24,7 @@ pub(super) fn check_header(name: &str, value: &[u8]) -> Edit {
 }
 
 fn check_endpoint(id: &str) -> Edit {
-    let is_name = |name: &str| {
-        !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.~".contains(&b))
-    };
-    ensure(id.splitn(2, '/').all(is_name), Kind::InvalidName)
+    ensure(crate::config::check_endpoint("", id).is_ok(), Kind::InvalidName)
 }
 
 pub(super) fn remove(headers: &mut Headers, name: &str) -> Edit {
@@ -114,6 +111,7 @@ pub(super) struct RequestData {
     pub claims: Option<String>,
     pub endpoint: Option<String>,
     pub fallbacks: Vec<String>,
+    pub retries: Vec<bool>,
     pub headers: Headers,
     pub body: Option<Vec<u8>>,
     pub is_body_partial: bool,
@@ -140,7 +138,7 @@ impl Request {
     }
 
     pub fn set_path_with_query(&self, target: &str) -> Edit {
-        ensure(target.len() <= 8 << 10, Kind::TooLarge)?;
+        ensure(target.len() <= self.path_with_query().len().max(8 << 10), Kind::TooLarge)?;
         ensure(
             target.starts_with('/') && target.parse::<http::uri::PathAndQuery>().is_ok(),
             Kind::InvalidValue,
@@ -159,6 +157,14 @@ impl Request {
         ensure(ids.len() <= 4, Kind::TooLarge)?;
         ids.iter().try_for_each(|id| check_endpoint(id))?;
         self.0.borrow_mut().fallbacks = ids.to_vec();
+        Ok(())
+    }
+
+    pub fn retry(&self, with_body: bool) -> Edit {
+        let mut request = self.0.borrow_mut();
+        ensure(!request.is_tcp && request.retries.len() < 4, Kind::Forbidden)?;
+        ensure(!(with_body && request.is_body_partial), Kind::TooLarge)?;
+        request.retries.push(with_body);
         Ok(())
     }
 

@@ -102,6 +102,10 @@ pub mod crypto {
     pub fn verify(_: &str, _: &[u8], _: &[u8], _: &[u8]) -> Result<bool, CryptoError> {
         Err(UnsupportedAlgorithm)
     }
+
+    pub fn sign(_: &str, _: &[u8], _: &[u8]) -> Result<Vec<u8>, CryptoError> {
+        Err(UnsupportedAlgorithm)
+    }
 }
 
 pub mod clock {
