@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use piko_plugin_sdk::{Config, Plugin, Protocol, Request, Response, Result, Verdict, plugin};
+use piko_plugin_sdk::{Config, Plugin, Protocol, Request, Response, Result, Verdict, config, plugin};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -28,6 +28,12 @@ impl Plugin for BodyRouter {
         if router.field.split('.').any(str::is_empty) {
             return Err("field: expected member names separated by dots, such as model or user.plan".into());
         }
+        for (value, endpoint) in &router.routes {
+            config::check_endpoint(&format!("routes.{value}"), endpoint)?;
+        }
+        if let Some(default) = &router.default {
+            config::check_endpoint("default", default)?;
+        }
         Ok(router)
     }
 
@@ -52,7 +58,9 @@ impl Plugin for BodyRouter {
 impl BodyRouter {
     /// Extracts the field. Other members are skipped without being decoded.
     fn value(&self, body: &[u8]) -> Option<String> {
-        let mut json = std::str::from_utf8(body).ok()?;
+        let text = std::str::from_utf8(body).ok()?;
+        // The service's parser may ignore a byte order mark (RFC 8259, section 8.1).
+        let mut json = text.strip_prefix('\u{feff}').unwrap_or(text);
         for name in self.field.split('.') {
             json = serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok()?.get(name)?.get();
         }
@@ -101,6 +109,7 @@ mod tests {
             (r#"{"x": [{"model": "g"}], "a": {"model": "gpt-\u0034"}}"#, "exact"),
             (r#"{"a": {"model": "gpt-5"}}"#, "long"),
             (r#"{"a": {"model": "gemma"}}"#, "short"),
+            ("\u{feff}{\"a\": {\"model\": \"gpt-4\"}}", "exact"),
             (r#"{"a": {"model": 7 }}"#, "number"),
             (r#"{"a": {"model": ["gpt-4"]}}"#, "other"),
             (r#"{"a": {"model": "gpt-4"}"#, "other"),
@@ -120,6 +129,17 @@ mod tests {
         assert_eq!(plugin.on_request(&upload).unwrap().status(), Some(404));
         assert_eq!(plugin.on_request(&Request::get("/")).unwrap().status(), Some(404));
         assert_eq!(plugin.on_request(&Request::tcp("db")).unwrap(), Verdict::Next);
+    }
+
+    #[test]
+    fn rejects_an_invalid_target() {
+        for (config, key) in [
+            (json!({"field": "a", "routes": {"b": "no pe"}}), "routes.b"),
+            (json!({"field": "a", "routes": {}, "default": "no pe"}), "default"),
+        ] {
+            let error = mock::load::<BodyRouter>(config).err().unwrap().to_string();
+            assert!(error.starts_with(&format!("{key}: \"no pe\" is not an endpoint name")), "{error}");
+        }
     }
 
     #[test]

@@ -45,6 +45,10 @@ impl Canary {
         if self.to.iter().all(|target| target.weight == 0) {
             return Err("to: no target has a weight, so nothing could be chosen".into());
         }
+        check_endpoint("endpoint", &self.endpoint)?;
+        for (at, target) in self.to.iter().enumerate() {
+            check_endpoint(&format!("to[{at}].endpoint"), &target.endpoint)?;
+        }
         Ok(self)
     }
 
@@ -72,6 +76,22 @@ impl Canary {
             Sticky::Address => request.client_ip().into_bytes(),
         }
     }
+}
+
+/// As `config::check_endpoint` in the SDK for contract 0.2, which this plugin does not use.
+fn check_endpoint(key: &str, name: &str) -> Result<(), String> {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.~".contains(&b))
+    };
+    let is_endpoint = |name: &str| name.len() <= 128 && is_name(name.strip_prefix("*.").unwrap_or(name));
+    let is_valid = match name.split_once('/') {
+        Some((tenant, endpoint)) => tenant.len() <= 64 && is_name(tenant) && is_endpoint(endpoint),
+        None => is_endpoint(name),
+    };
+    if is_valid {
+        return Ok(());
+    }
+    Err(format!("{key}: {name:?} is not an endpoint name of up to 128 letters, digits and . _ ~ -"))
 }
 
 fn cookie(request: &Request, name: &str) -> Option<String> {
@@ -143,6 +163,17 @@ mod tests {
     fn all_zero_weights_are_rejected() {
         assert!(canary([0, 0]).is_err());
         assert_eq!(canary([0, 1]).expect("fine").choose(b"x"), Some("v2"));
+    }
+
+    #[test]
+    fn invalid_endpoint_names_are_rejected() {
+        let error = |endpoint: &str, target: &str| {
+            let to = format!(r#"[{{"endpoint":"v1","weight":1}},{{"endpoint":"{target}","weight":0}}]"#);
+            Canary::new(&format!(r#"{{"endpoint":"{endpoint}","to":{to}}}"#)).err().unwrap_or_default()
+        };
+        assert_eq!(error("acme/app", "acme/v2"), "");
+        assert!(error("app", "no pe").starts_with("to[1].endpoint: \"no pe\" is not an endpoint name"));
+        assert!(error("no pe", "v2").starts_with("endpoint: \"no pe\" is not an endpoint name"));
     }
 
     #[test]

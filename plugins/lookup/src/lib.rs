@@ -62,6 +62,9 @@ impl Plugin for Lookup {
         if !settings.path.starts_with(['/', '?']) || !settings.path.contains("{key}") {
             return Err("path: must start with / or ? and contain {key}, such as /customers/{key}".into());
         }
+        if let Some(default) = &settings.default {
+            config::check_endpoint("default", default)?;
+        }
         Ok(Lookup { settings, token: secrets::optional("token")? })
     }
 
@@ -193,6 +196,12 @@ mod tests {
             assert_eq!(request.endpoint().unwrap(), "signup");
         }
         assert!(mock::fetches("api").is_empty());
+    }
+
+    #[test]
+    fn an_invalid_default_is_refused() {
+        let error = mock::load::<Lookup>(json!({"default": "no pe"})).err().unwrap().to_string();
+        assert!(error.starts_with("default: \"no pe\" is not an endpoint name"), "{error}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Routing by host and path. The first matching route selects the endpoint.
 
-use piko_plugin_sdk::{Config, Plugin, Protocol, Request, Response, Result, Verdict, plugin, router};
+use piko_plugin_sdk::{Config, Plugin, Protocol, Request, Response, Result, Verdict, config, plugin, router};
 use serde::Deserialize;
 use wildmatch::WildMatch;
 
@@ -59,9 +59,13 @@ struct Route {
 impl Plugin for PathRouter {
     fn new(config: &Config) -> Result<Self> {
         let settings: Settings = config.parse()?;
+        if let Some(default) = &settings.default {
+            config::check_endpoint("default", default)?;
+        }
         let route = |(at, route): (usize, RouteConfig)| {
+            config::check_endpoint(&format!("routes[{at}].endpoint"), &route.endpoint)?;
             if !route.path.starts_with('/') {
-                return Err(format!("routes[{at}].path: {:?} does not begin with /", route.path));
+                return Err(format!("routes[{at}].path: {:?} does not begin with /", route.path).into());
             }
             Ok(Route {
                 host: WildMatch::new(&route.host.to_ascii_lowercase()),
@@ -71,7 +75,7 @@ impl Plugin for PathRouter {
                 strip_prefix: route.strip_prefix,
             })
         };
-        let routes = settings.routes.into_iter().enumerate().map(route).collect::<Result<_, _>>()?;
+        let routes = settings.routes.into_iter().enumerate().map(route).collect::<Result<_>>()?;
         Ok(PathRouter { routes, default: settings.default, strict: settings.strict })
     }
 
@@ -89,9 +93,7 @@ impl Plugin for PathRouter {
                 Verdict::Next
             });
         };
-        if request.set_endpoint(endpoint).is_err() {
-            return Ok(Response::text(500, format!("path-router: {endpoint:?} is no endpoint\n")).into());
-        }
+        request.set_endpoint(endpoint)?;
         match route {
             Some(route) if route.strip_prefix && !route.path.is_empty() => {
                 strip(request, &target, &route.path)
@@ -119,7 +121,7 @@ fn strip(request: &Request, target: &str, prefix: &str) -> Result<Verdict> {
     let slash = if rest.starts_with('/') { "" } else { "/" };
     // The client chose the target, so this is its error and must not count as a plugin failure.
     if request.set_path_with_query(&format!("{slash}{rest}")).is_err() {
-        return Ok(Response::text(400, "the request target is too long or malformed\n").into());
+        return Ok(Response::text(400, "the request target is malformed\n").into());
     }
     request.set_header("x-forwarded-prefix", prefix)?;
     Ok(Verdict::Next)
@@ -174,7 +176,19 @@ mod tests {
             assert_eq!(request.header_all("x-forwarded-prefix"), ["/api"]);
         }
         let long = Request::get(&format!("/api/{}", "x".repeat(9000)));
-        assert_eq!(plugin.on_request(&long).unwrap().status(), Some(400));
+        assert_eq!(plugin.on_request(&long).unwrap(), Verdict::Next);
+        assert_eq!(long.path_with_query(), format!("/{}", "x".repeat(9000)));
+    }
+
+    #[test]
+    fn an_invalid_target_is_refused() {
+        for (config, key) in [
+            (json!({"routes": [{"endpoint": "a"}, {"endpoint": "no pe"}]}), "routes[1].endpoint"),
+            (json!({"routes": [], "default": "no pe"}), "default"),
+        ] {
+            let error = mock::load::<PathRouter>(config).err().unwrap().to_string();
+            assert!(error.starts_with(&format!("{key}: \"no pe\" is not an endpoint name")), "{error}");
+        }
     }
 
     #[test]
