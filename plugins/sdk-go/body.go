@@ -19,16 +19,16 @@ var activeTransform Transform
 
 // TransformBody passes the body through transform as it streams. Only in OnRequest and OnRequestBody.
 func (r *Request) TransformBody(transform Transform) error {
-	return r.transformBody(abi.RequestTransformBody, transform)
+	return r.transformBody("Request.TransformBody", abi.RequestTransformBody, transform)
 }
 
 // TransformBody passes the body through transform as it streams. Only in OnResponse and OnResponseBody.
 func (r *ResponseHead) TransformBody(transform Transform) error {
-	return r.transformBody(abi.ResponseHeadTransformBody, transform)
+	return r.transformBody("ResponseHead.TransformBody", abi.ResponseHeadTransformBody, transform)
 }
 
-func (h handle) transformBody(call func(self, ret uint32), transform Transform) error {
-	if err := h.enable(call); err != nil {
+func (h handle) transformBody(function string, call func(self, ret uint32), transform Transform) error {
+	if err := h.enable(function, call); err != nil {
 		return err
 	}
 	activeTransform = transform
@@ -38,13 +38,13 @@ func (h handle) transformBody(call func(self, ret uint32), transform Transform) 
 // ReadStartOfBody is like ReadBody, but passes the first max_body bytes of a larger body instead of rejecting it.
 // Return its results from OnRequest.
 func (r *Request) ReadStartOfBody() (Verdict, error) {
-	return ReadBody, r.enable(abi.RequestAllowPartialBody)
+	return ReadBody, r.enable("Request.ReadStartOfBody", abi.RequestAllowPartialBody)
 }
 
 // ReadStartOfBody is like ReadBody, but passes the first max_body bytes of a larger body instead of failing. Return
 // its results from OnResponse.
 func (r *ResponseHead) ReadStartOfBody() (Verdict, error) {
-	return ReadBody, r.enable(abi.ResponseHeadAllowPartialBody)
+	return ReadBody, r.enable("ResponseHead.ReadStartOfBody", abi.ResponseHeadAllowPartialBody)
 }
 
 // IsBodyPartial reports whether OnRequestBody received only the start of the body.
@@ -60,7 +60,7 @@ func (Chunk) Finish() error {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.BodyFinish(ret)
-	return resultError(ret, 1, editErrors)
+	return operation{function: "Chunk.Finish"}.result(ret, 1, editErrors)
 }
 
 // Trailers returns the trailers, which arrive with the last chunk.
@@ -76,7 +76,7 @@ func (Chunk) SetTrailer(name, value string) error {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.BodySetTrailer(abi.Ptr(name), abi.Len(name), abi.Ptr(value), abi.Len(value), ret)
-	return resultError(ret, 1, editErrors)
+	return operation{"Chunk.SetTrailer", name}.result(ret, 1, editErrors)
 }
 
 // RemoveTrailer removes all values of a trailer.
@@ -84,5 +84,5 @@ func (Chunk) RemoveTrailer(name string) error {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.BodyRemoveTrailer(abi.Ptr(name), abi.Len(name), ret)
-	return resultError(ret, 1, editErrors)
+	return operation{"Chunk.RemoveTrailer", name}.result(ret, 1, editErrors)
 }

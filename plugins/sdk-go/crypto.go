@@ -7,7 +7,7 @@ func Digest(hash string, data []byte) ([]byte, error) {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.CryptoDigest(abi.Ptr(hash), abi.Len(hash), abi.Ptr(data), abi.Len(data), ret)
-	return liftDigest(ret)
+	return liftBytes(operation{"Digest", hash}, ret)
 }
 
 // HMAC returns the HMAC of data. hash is as for Digest.
@@ -15,32 +15,43 @@ func HMAC(hash string, key, data []byte) ([]byte, error) {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.CryptoHmac(abi.Ptr(hash), abi.Len(hash), abi.Ptr(key), abi.Len(key), abi.Ptr(data), abi.Len(data), ret)
-	return liftDigest(ret)
+	return liftBytes(operation{"HMAC", hash}, ret)
 }
 
 // VerifyHMAC checks an HMAC in constant time.
 func VerifyHMAC(hash string, key, data, tag []byte) (bool, error) {
-	return verify(abi.CryptoVerifyHmac, hash, key, data, tag)
+	return verify("VerifyHMAC", abi.CryptoVerifyHmac, hash, key, data, tag)
 }
 
 // VerifySignature checks a signature. algorithm is a JOSE name such as RS256, PS256, ES256 or EdDSA. key is a JWK, or a
 // SubjectPublicKeyInfo in DER or PEM.
 func VerifySignature(algorithm string, key, data, signature []byte) (bool, error) {
-	return verify(abi.CryptoVerify, algorithm, key, data, signature)
+	return verify("VerifySignature", abi.CryptoVerify, algorithm, key, data, signature)
 }
 
-func liftDigest(ret uint32) ([]byte, error) {
-	if err := resultError(ret, 4, cryptoErrors); err != nil {
+// Sign returns the signature of data. algorithm is as for VerifySignature. key is a private JWK, or an unencrypted
+// PKCS #8, PKCS #1 or SEC 1 key in DER or PEM. An ECDSA signature is r || s, as in a JWT.
+func Sign(algorithm string, key, data []byte) ([]byte, error) {
+	ret := abi.Begin()
+	defer abi.End()
+	abi.CryptoSign(abi.Ptr(algorithm), abi.Len(algorithm), abi.Ptr(key), abi.Len(key), abi.Ptr(data), abi.Len(data), ret)
+	return liftBytes(operation{"Sign", algorithm}, ret)
+}
+
+func liftBytes(op operation, ret uint32) ([]byte, error) {
+	if err := op.result(ret, 4, cryptoErrors); err != nil {
 		return nil, err
 	}
 	return abi.Bytes(ret + 4), nil
 }
 
-func verify(call func(_, _, _, _, _, _, _, _, _ uint32), algorithm string, key, data, signature []byte) (bool, error) {
+func verify(
+	function string, call func(_, _, _, _, _, _, _, _, _ uint32), algorithm string, key, data, signature []byte,
+) (bool, error) {
 	ret := abi.Begin()
 	defer abi.End()
 	call(abi.Ptr(algorithm), abi.Len(algorithm), abi.Ptr(key), abi.Len(key), abi.Ptr(data), abi.Len(data),
 		abi.Ptr(signature), abi.Len(signature), ret)
-	err := resultError(ret, 1, cryptoErrors)
+	err := operation{function, algorithm}.result(ret, 1, cryptoErrors)
 	return err == nil && abi.U8(ret+1) != 0, err
 }

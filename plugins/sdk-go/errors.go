@@ -1,8 +1,13 @@
 package piko
 
-import "piko/internal/abi"
+import (
+	"fmt"
 
-// Error is the reason that the node refused an operation. Test for one with errors.Is.
+	"piko/internal/abi"
+)
+
+// Error is the reason that the node refused an operation. The error that a function returns wraps it and names the
+// operation, so test for one with errors.Is.
 type Error string
 
 func (e Error) Error() string { return string(e) }
@@ -33,10 +38,21 @@ var (
 	cryptoErrors = []Error{ErrUnsupportedAlgorithm, ErrInvalidKey}
 )
 
-// resultError decodes the error of a result whose payload is at offset.
-func resultError(ret, offset uint32, cases []Error) error {
+// operation describes a call in its error. It holds no values or store keys, because they may be secrets.
+type operation struct {
+	function string
+	// name is the header, endpoint, backend or algorithm that the call applies to, or empty.
+	name string
+}
+
+// result decodes the error of a result whose payload is at offset.
+func (o operation) result(ret, offset uint32, cases []Error) error {
 	if abi.U8(ret) == 0 {
 		return nil
 	}
-	return cases[abi.U8(ret+offset)]
+	reason := cases[abi.U8(ret+offset)]
+	if o.name == "" {
+		return fmt.Errorf("%s: %w", o.function, reason)
+	}
+	return fmt.Errorf("%s %q: %w", o.function, o.name, reason)
 }

@@ -23,7 +23,7 @@ func Fetch(backend string, request FetchRequest) (Response, error) {
 	ret := abi.Begin()
 	defer abi.End()
 	request.send(abi.FetchSend, backend, ret)
-	if err := resultError(ret, 4, fetchErrors); err != nil {
+	if err := (operation{"Fetch", backend}).result(ret, 4, fetchErrors); err != nil {
 		return Response{}, err
 	}
 	return Response{Status: int(abi.U16(ret + 4)), Headers: liftHeaders(ret + 8), Body: abi.Bytes(ret + 16)}, nil
@@ -34,7 +34,7 @@ func FetchDetached(backend string, request FetchRequest) error {
 	ret := abi.Begin()
 	defer abi.End()
 	request.send(abi.FetchSendDetached, backend, ret)
-	return resultError(ret, 1, fetchErrors)
+	return operation{"FetchDetached", backend}.result(ret, 1, fetchErrors)
 }
 
 func (r FetchRequest) send(call func(_, _, _, _, _, _, _, _, _, _, _, _ uint32), backend string, ret uint32) {

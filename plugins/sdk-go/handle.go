@@ -40,23 +40,23 @@ func (h handle) values(call func(self, key, keyLen, ret uint32), key string) []s
 	return abi.Strings(ret)
 }
 
-func (h handle) enable(call func(self, ret uint32)) error {
+func (h handle) enable(function string, call func(self, ret uint32)) error {
 	ret := abi.Begin()
 	defer abi.End()
 	call(uint32(h), ret)
-	return resultError(ret, 1, editErrors)
+	return operation{function: function}.result(ret, 1, editErrors)
 }
 
-func (h handle) edit(call func(self, value, valueLen, ret uint32), value string) error {
+func (h handle) edit(op operation, call func(self, value, valueLen, ret uint32), value string) error {
 	ret := abi.Begin()
 	defer abi.End()
 	call(uint32(h), abi.Ptr(value), abi.Len(value), ret)
-	return resultError(ret, 1, editErrors)
+	return op.result(ret, 1, editErrors)
 }
 
-func (h handle) put(call func(self, key, keyLen, value, valueLen, ret uint32), key, value string) error {
+func (h handle) put(function string, call func(self, key, keyLen, value, valueLen, ret uint32), key, value string) error {
 	ret := abi.Begin()
 	defer abi.End()
 	call(uint32(h), abi.Ptr(key), abi.Len(key), abi.Ptr(value), abi.Len(value), ret)
-	return resultError(ret, 1, editErrors)
+	return operation{function, key}.result(ret, 1, editErrors)
 }

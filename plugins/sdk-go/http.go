@@ -15,7 +15,9 @@ type Request struct{ handle }
 func (r *Request) Method() string { return r.text(abi.RequestMethod) }
 
 // SetMethod changes the method. HEAD and CONNECT cannot be set or replaced.
-func (r *Request) SetMethod(method string) error { return r.edit(abi.RequestSetMethod, method) }
+func (r *Request) SetMethod(method string) error {
+	return r.edit(operation{"Request.SetMethod", method}, abi.RequestSetMethod, method)
+}
 
 // PathWithQuery returns the target, such as /a/b?c=d, neither decoded nor normalized.
 func (r *Request) PathWithQuery() string { return r.text(abi.RequestPathWithQuery) }
@@ -28,7 +30,7 @@ func (r *Request) Path() string {
 
 // SetPathWithQuery replaces the target. It must start with / and be percent-encoded.
 func (r *Request) SetPathWithQuery(target string) error {
-	return r.edit(abi.RequestSetPathWithQuery, target)
+	return r.edit(operation{function: "Request.SetPathWithQuery"}, abi.RequestSetPathWithQuery, target)
 }
 
 // Authority returns the Host header, including the port.
@@ -80,7 +82,9 @@ func (r *Request) Claims() json.RawMessage { return r.optional(abi.RequestClaims
 func (r *Request) Endpoint() string { return string(r.optional(abi.RequestEndpoint)) }
 
 // SetEndpoint routes the request to another endpoint.
-func (r *Request) SetEndpoint(id string) error { return r.edit(abi.RequestSetEndpoint, id) }
+func (r *Request) SetEndpoint(id string) error {
+	return r.edit(operation{"Request.SetEndpoint", id}, abi.RequestSetEndpoint, id)
+}
 
 // SetFallbacks names up to 4 endpoints to try in order. Without anyMethod, a request that a service may have
 // processed is sent again only if its method is idempotent.
@@ -92,7 +96,20 @@ func (r *Request) SetFallbacks(ids []string, anyMethod bool) error {
 		words = append(words, abi.Ptr(id), abi.Len(id))
 	}
 	abi.RequestSetFallbacks(uint32(r.handle), abi.Words(words...), uint32(len(ids)), abi.Bool(anyMethod), ret)
-	return resultError(ret, 1, editErrors)
+	return operation{function: "Request.SetFallbacks"}.result(ret, 1, editErrors)
+}
+
+// Retry discards the response, and runs this plugin's request hooks again on the request as they first received it.
+// Use SetState to tell them what to change. It declares that the request is safe to repeat, whatever its method.
+//
+// It works in OnResponse and OnResponseBody, and in OnLocalResponse for a missing, failed or overloaded upstream. The
+// error is ErrTooLarge if the node no longer has the whole body, and ErrForbidden after four retries or if the request
+// cannot be repeated. The response then stands.
+func (r *Request) Retry(withBody bool) error {
+	ret := abi.Begin()
+	defer abi.End()
+	abi.RequestRetry(uint32(r.handle), abi.Bool(withBody), ret)
+	return operation{function: "Request.Retry"}.result(ret, 1, editErrors)
 }
 
 // Header returns the first value of a header, or "". Names are case-insensitive.
@@ -104,30 +121,46 @@ func (r *Request) HeaderValues(name string) []string { return r.values(abi.Reque
 // Headers returns all headers, with lowercase names.
 func (r *Request) Headers() Headers { return r.headers(abi.RequestHeaders) }
 
+// Cookie returns the first cookie of this name, undecoded, or "".
+func (r *Request) Cookie(name string) string {
+	for _, header := range r.HeaderValues("cookie") {
+		for pair := range strings.SplitSeq(header, ";") {
+			if key, value, ok := strings.Cut(strings.TrimSpace(pair), "="); ok && key == name {
+				return value
+			}
+		}
+	}
+	return ""
+}
+
 // SetHeader replaces all values of a header.
 func (r *Request) SetHeader(name, value string) error {
-	return r.put(abi.RequestSetHeader, name, value)
+	return r.put("Request.SetHeader", abi.RequestSetHeader, name, value)
 }
 
 // AddHeader appends a value.
 func (r *Request) AddHeader(name, value string) error {
-	return r.put(abi.RequestAppendHeader, name, value)
+	return r.put("Request.AddHeader", abi.RequestAppendHeader, name, value)
 }
 
 // RemoveHeader removes all values of a header.
-func (r *Request) RemoveHeader(name string) error { return r.edit(abi.RequestRemoveHeader, name) }
+func (r *Request) RemoveHeader(name string) error {
+	return r.edit(operation{"Request.RemoveHeader", name}, abi.RequestRemoveHeader, name)
+}
 
 // SetBody replaces the bytes that OnRequestBody received.
-func (r *Request) SetBody(body []byte) error { return r.edit(abi.RequestSetBody, string(body)) }
+func (r *Request) SetBody(body []byte) error {
+	return r.edit(operation{function: "Request.SetBody"}, abi.RequestSetBody, string(body))
+}
 
 // SetResponseHeader sets a header of the eventual response, proxied or local.
 func (r *Request) SetResponseHeader(name, value string) error {
-	return r.put(abi.RequestSetResponseHeader, name, value)
+	return r.put("Request.SetResponseHeader", abi.RequestSetResponseHeader, name, value)
 }
 
 // AddResponseHeader is like SetResponseHeader, but keeps existing values.
 func (r *Request) AddResponseHeader(name, value string) error {
-	return r.put(abi.RequestAppendResponseHeader, name, value)
+	return r.put("Request.AddResponseHeader", abi.RequestAppendResponseHeader, name, value)
 }
 
 // State returns a value that any plugin stored earlier in this request, or nil.
@@ -135,12 +168,12 @@ func (r *Request) State(key string) []byte { return r.lookup(abi.RequestState, k
 
 // SetState stores a value for all later hooks of this request.
 func (r *Request) SetState(key string, value []byte) error {
-	return r.put(abi.RequestSetState, key, string(value))
+	return r.put("Request.SetState", abi.RequestSetState, key, string(value))
 }
 
 // SetLogField adds a field to the request's access log line.
 func (r *Request) SetLogField(key, value string) error {
-	return r.put(abi.RequestSetLogField, key, value)
+	return r.put("Request.SetLogField", abi.RequestSetLogField, key, value)
 }
 
 // ResponseHead is the head of a response. It is valid only until its hook returns.
@@ -154,7 +187,7 @@ func (r *ResponseHead) SetStatus(status int) error {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.ResponseHeadSetStatus(uint32(r.handle), lowerStatus(status), ret)
-	return resultError(ret, 1, editErrors)
+	return operation{function: "ResponseHead.SetStatus"}.result(ret, 1, editErrors)
 }
 
 // lowerStatus saturates, so that the node rejects a status that would otherwise wrap around to a valid one.
@@ -178,22 +211,22 @@ func (r *ResponseHead) Headers() Headers { return r.headers(abi.ResponseHeadHead
 
 // SetHeader replaces all values of a header.
 func (r *ResponseHead) SetHeader(name, value string) error {
-	return r.put(abi.ResponseHeadSetHeader, name, value)
+	return r.put("ResponseHead.SetHeader", abi.ResponseHeadSetHeader, name, value)
 }
 
 // AddHeader appends a value.
 func (r *ResponseHead) AddHeader(name, value string) error {
-	return r.put(abi.ResponseHeadAppendHeader, name, value)
+	return r.put("ResponseHead.AddHeader", abi.ResponseHeadAppendHeader, name, value)
 }
 
 // RemoveHeader removes all values of a header.
 func (r *ResponseHead) RemoveHeader(name string) error {
-	return r.edit(abi.ResponseHeadRemoveHeader, name)
+	return r.edit(operation{"ResponseHead.RemoveHeader", name}, abi.ResponseHeadRemoveHeader, name)
 }
 
 // SetBody replaces the bytes that OnResponseBody or OnLocalResponse received.
 func (r *ResponseHead) SetBody(body []byte) error {
-	return r.edit(abi.ResponseHeadSetBody, string(body))
+	return r.edit(operation{function: "ResponseHead.SetBody"}, abi.ResponseHeadSetBody, string(body))
 }
 
 // ErrorCode returns a code such as no_upstream if the node or an agent generated the response, or "".

@@ -50,7 +50,7 @@ func (kv) Get(key string) ([]byte, error) {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.KvGet(abi.Ptr(key), abi.Len(key), ret)
-	if err := resultError(ret, 4, kvErrors); err != nil {
+	if err := (operation{function: "KV.Get"}).result(ret, 4, kvErrors); err != nil {
 		return nil, err
 	}
 	return abi.OptionalBytes(ret + 4), nil
@@ -61,7 +61,7 @@ func (kv) Set(key string, value []byte, ttl time.Duration) error {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.KvSet(abi.Ptr(key), abi.Len(key), abi.Ptr(value), abi.Len(value), abi.Bool(ttl != 0), milliseconds(ttl), ret)
-	return resultError(ret, 1, kvErrors)
+	return operation{function: "KV.Set"}.result(ret, 1, kvErrors)
 }
 
 // SetIfAbsent atomically stores a value unless the key exists, and reports whether it did.
@@ -70,7 +70,7 @@ func (kv) SetIfAbsent(key string, value []byte, ttl time.Duration) (bool, error)
 	defer abi.End()
 	abi.KvSetIfAbsent(
 		abi.Ptr(key), abi.Len(key), abi.Ptr(value), abi.Len(value), abi.Bool(ttl != 0), milliseconds(ttl), ret)
-	err := resultError(ret, 1, kvErrors)
+	err := operation{function: "KV.SetIfAbsent"}.result(ret, 1, kvErrors)
 	return err == nil && abi.U8(ret+1) != 0, err
 }
 
@@ -79,7 +79,7 @@ func (kv) Delete(key string) error {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.KvDelete(abi.Ptr(key), abi.Len(key), ret)
-	return resultError(ret, 1, kvErrors)
+	return operation{function: "KV.Delete"}.result(ret, 1, kvErrors)
 }
 
 // Increment atomically adds delta and returns the new value. Only a new counter uses ttl.
@@ -87,7 +87,7 @@ func (kv) Increment(key string, delta int64, ttl time.Duration) (int64, error) {
 	ret := abi.Begin()
 	defer abi.End()
 	abi.KvIncrement(abi.Ptr(key), abi.Len(key), uint64(delta), abi.Bool(ttl != 0), milliseconds(ttl), ret)
-	if err := resultError(ret, 8, kvErrors); err != nil {
+	if err := (operation{function: "KV.Increment"}).result(ret, 8, kvErrors); err != nil {
 		return 0, err
 	}
 	return int64(abi.U64(ret + 8)), nil
@@ -98,7 +98,7 @@ func Count(key string, delta uint64, window time.Duration) (total uint64, reset 
 	ret := abi.Begin()
 	defer abi.End()
 	abi.CountersAdd(abi.Ptr(key), abi.Len(key), delta, milliseconds(window), ret)
-	if err := resultError(ret, 8, kvErrors); err != nil {
+	if err := (operation{function: "Count"}).result(ret, 8, kvErrors); err != nil {
 		return 0, 0, err
 	}
 	return abi.U64(ret + 8), time.Duration(abi.U64(ret+16)) * time.Millisecond, nil

@@ -37,6 +37,8 @@ func RequestSetEndpoint(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { panic(unav
 
 func RequestSetFallbacks(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32) { panic(unavailable) }
 
+func RequestRetry(p0 uint32, p1 uint32, p2 uint32) { panic(unavailable) }
+
 func RequestHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { panic(unavailable) }
 
 func RequestHeaderAll(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { panic(unavailable) }
@@ -134,6 +136,10 @@ func CryptoVerifyHmac(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 
 }
 
 func CryptoVerify(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32) {
+	panic(unavailable)
+}
+
+func CryptoSign(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32) {
 	panic(unavailable)
 }
 

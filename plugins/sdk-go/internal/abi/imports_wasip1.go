@@ -47,6 +47,9 @@ func RequestSetEndpoint(p0 uint32, p1 uint32, p2 uint32, p3 uint32)
 //go:wasmimport piko:plugin/http@0.2.0 [method]request.set-fallbacks
 func RequestSetFallbacks(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32)
 
+//go:wasmimport piko:plugin/http@0.2.0 [method]request.retry
+func RequestRetry(p0 uint32, p1 uint32, p2 uint32)
+
 //go:wasmimport piko:plugin/http@0.2.0 [method]request.header
 func RequestHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32)
 
@@ -163,6 +166,9 @@ func CryptoVerifyHmac(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 
 
 //go:wasmimport piko:plugin/crypto@0.2.0 verify
 func CryptoVerify(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32)
+
+//go:wasmimport piko:plugin/crypto@0.2.0 sign
+func CryptoSign(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32)
 
 //go:wasmimport piko:plugin/fetch@0.2.0 send
 func FetchSend(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32, p9 uint32, p10 uint32, p11 uint32)
