@@ -1,7 +1,9 @@
 // `crypto.subtle` on the node's algorithms, with workarounds for the rest of it in ComponentizeJS 0.23.
 
-import { type Named, copy, named, view } from './crypto/encoding.ts';
+import { type Named, copy, named, unsupported, view } from './crypto/encoding.ts';
 import * as host from './crypto/host.ts';
+import { type ImportArguments, Key, algorithmName } from './crypto/key.ts';
+import { PrivateKey, isPrivateKey } from './crypto/private-key.ts';
 import { PublicKey } from './crypto/public-key.ts';
 
 /** Above the size that the engine stores inside the array object, where a garbage collection moves it. */
@@ -33,7 +35,7 @@ function hmacKey(algorithm: unknown, key: unknown, usage: string) {
   return host.hasHost() && nameOf(algorithm) === 'HMAC' && found?.usages.includes(usage) ? found : undefined;
 }
 
-const { digest, importKey, sign, verify } = subtle;
+const { digest, exportKey, importKey, sign, verify } = subtle;
 
 subtle.digest = async (algorithm, data) => {
   const hash = nameOf(algorithm);
@@ -41,9 +43,10 @@ subtle.digest = async (algorithm, data) => {
 };
 
 subtle.importKey = async (...args) => {
-  const [format, data, algorithm, , usages] = args as ConstructorParameters<typeof PublicKey>;
+  const [format, data, algorithm, , usages] = args as ImportArguments;
+  const name = algorithmName(algorithm);
   // The engine traps on RSA and EC keys at run time, and lacks RSA-PSS and Ed25519.
-  if (PublicKey.supports(algorithm)) return new PublicKey(...(args as ConstructorParameters<typeof PublicKey>));
+  if (name) return new (isPrivateKey(format, data) ? PrivateKey : PublicKey)(name, args as ImportArguments);
   const hash = nameOf(named(algorithm)?.hash);
   const secret = format === 'raw' && nameOf(algorithm) === 'HMAC' && HOST_HASHES.has(hash) && copy(data);
   const key = (await importKey(...args)) as object;
@@ -51,7 +54,14 @@ subtle.importKey = async (...args) => {
   return key;
 };
 
+subtle.exportKey = async (format, key) => {
+  if (key instanceof Key) return key.export(format);
+  if (!exportKey) throw unsupported('only RSA, EC and Ed25519 keys can be exported');
+  return exportKey.call(subtle, format, key);
+};
+
 subtle.sign = async (algorithm, key, data) => {
+  if (key instanceof PrivateKey) return key.sign(algorithm as Named, data);
   const found = hmacKey(algorithm, key, 'sign');
   return found ? host.hmac(found.hash, found.secret, view(data)) : sign(algorithm, key, data);
 };

@@ -47,6 +47,7 @@ declare module 'piko:plugin/http@0.2.0' {
     endpoint(): string | undefined;
     setEndpoint(id: string): void;
     setFallbacks(ids: string[], anyMethod: boolean): void;
+    retry(withBody: boolean): void;
     setResponseHeader(name: string, value: Uint8Array): void;
     appendResponseHeader(name: string, value: Uint8Array): void;
     state(key: string): Uint8Array | undefined;
@@ -74,6 +75,7 @@ declare module 'piko:plugin/crypto@0.2.0' {
   export function hmac(hash: string, key: Uint8Array, data: Uint8Array): Uint8Array;
   export function verifyHmac(hash: string, key: Uint8Array, data: Uint8Array, tag: Uint8Array): boolean;
   export function verify(algorithm: string, key: Uint8Array, data: Uint8Array, signature: Uint8Array): boolean;
+  export function sign(algorithm: string, key: Uint8Array, data: Uint8Array): Uint8Array;
 }
 
 declare module 'piko:plugin/fetch@0.2.0' {

@@ -151,6 +151,27 @@ export class Request extends Message<host.Request> {
     attempt('set fallbacks', () => this.raw.setFallbacks(ids, anyMethod));
   }
 
+  /**
+   * Discards the response, and runs this plugin's request hooks again on the request as they first received it. Use
+   * `setState` to tell them what to change. This declares that the request is safe to repeat, whatever its method.
+   *
+   * Only in `onResponse` and `onResponseBody`, and in `onLocalResponse` for a missing, failed or overloaded upstream.
+   * Throws `PikoError` with `too-large` if the node no longer has the whole body, and with `forbidden` after four
+   * retries or if the request cannot be repeated. The response then stands.
+   */
+  retry({ withBody }: { withBody: boolean }): void {
+    // In JavaScript, `retry(true)` would otherwise drop the body.
+    if (typeof withBody !== 'boolean') throw new TypeError('retry: expected { withBody: true } or { withBody: false }');
+    attempt('retry', () => this.raw.retry(withBody));
+  }
+
+  /** The first cookie of this name, undecoded. */
+  cookie(name: string): string | undefined {
+    const prefix = `${name}=`;
+    const pairs = this.headerAll('cookie').join(';').split(';');
+    return pairs.find((pair) => pair.trimStart().startsWith(prefix))?.trim().slice(prefix.length);
+  }
+
   /** Sets a header of the eventual response, proxied or local. */
   setResponseHeader(name: string, value: Bytes): void {
     attempt(`set response header ${name}`, () => this.raw.setResponseHeader(name, bytes(value)));

@@ -3,7 +3,8 @@
 // This import comes first: @noble/curves probes for random numbers when it loads, and verifies without them.
 import { restoreRandom } from './no-random.ts';
 import { p256, p384, p521 } from '@noble/curves/nist.js';
-import { type Verifier, digest, encodeSpki, hashName, hex, invalidKey, unhex, unsupported } from './encoding.ts';
+import { type Verifier, base64url, concat, digest, encodeSpki, hashName, hex } from './encoding.ts';
+import { invalidKey, member, unhex, unsupported } from './encoding.ts';
 import { hasHost, hostVerifier } from './host.ts';
 
 restoreRandom();
@@ -32,16 +33,32 @@ export function namedCurve(name = '') {
   return curve;
 }
 
-export function ecdsaVerifier(curveName: string | undefined, encoded: Uint8Array): Verifier {
-  const { ecdsa, size, identifier } = namedCurve(curveName);
-  let point = encoded;
+/** Checks a point, and returns it in the only form that the node takes. */
+export function uncompressed(curveName: string | undefined, encoded: Uint8Array): Uint8Array {
+  const { ecdsa, size } = namedCurve(curveName);
   try {
     const decoded = ecdsa.Point.fromBytes(encoded);
-    // The node takes only uncompressed points.
-    if (encoded.length <= 2 * size) point = decoded.toBytes(false);
+    return encoded.length <= 2 * size ? decoded.toBytes(false) : encoded;
   } catch {
     throw invalidKey('the point is not on the curve');
   }
+}
+
+export function pointFromJwk(jwk: JsonWebKey, size: number): Uint8Array {
+  const [x, y] = [member(jwk, 'x'), member(jwk, 'y')];
+  if (x.length !== size || y.length !== size) throw invalidKey(`"x" and "y" must have ${size} bytes`);
+  return concat(Uint8Array.of(4), x, y);
+}
+
+/** `point` is uncompressed. */
+export function pointToJwk(crv: string | undefined, point: Uint8Array): JsonWebKey {
+  const { size } = namedCurve(crv);
+  return { kty: 'EC', crv, x: base64url(point.subarray(1, 1 + size)), y: base64url(point.subarray(1 + size)) };
+}
+
+/** `point` is the result of `uncompressed`. */
+export function ecdsaVerifier(curveName: string | undefined, point: Uint8Array): Verifier {
+  const { ecdsa, size, identifier } = namedCurve(curveName);
   const inHost = hostVerifier(`ES${8 * size}`, encodeSpki(identifier, point));
   const inScript = async (hash: string, signature: Uint8Array, data: Uint8Array): Promise<boolean> =>
     // Web Crypto accepts both values of `s`, and signers produce both.

@@ -10,7 +10,7 @@ export interface Named {
 
 export type Verifier = (algorithm: Named, signature: Uint8Array, data: Uint8Array) => boolean | Promise<boolean>;
 
-export const invalidKey = (reason: string): Error => new DOMException(`invalid public key: ${reason}`, 'DataError');
+export const invalidKey = (reason: string): Error => new DOMException(`invalid key: ${reason}`, 'DataError');
 export const unsupported = (message: string): Error => new DOMException(message, 'NotSupportedError');
 
 export const named = (algorithm: string | Named): Named =>
@@ -57,22 +57,46 @@ export function hex(bytes: Uint8Array): string {
 export const unhex = (text: string): Uint8Array =>
   Uint8Array.from(text.match(/../g) ?? [], (digits) => parseInt(digits, 16));
 
-// The engine has this method of ES2026.
+// The engine has these methods of ES2026.
 const decoding = Uint8Array as unknown as { fromBase64(text: string, options: { alphabet: string }): Uint8Array };
+type Encoding = { toBase64(options: { alphabet: string; omitPadding: boolean }): string };
+
+/** The members of a JWK that hold key material. */
+export type Member = 'n' | 'e' | 'd' | 'p' | 'q' | 'dp' | 'dq' | 'qi' | 'x' | 'y';
+
+export const base64url = (bytes: Uint8Array): string =>
+  (bytes as unknown as Encoding).toBase64({ alphabet: 'base64url', omitPadding: true });
 
 /** Decodes a base64url member of a JWK. */
-export function member(jwk: JsonWebKey, name: 'n' | 'e' | 'x' | 'y'): Uint8Array {
+export function member(jwk: JsonWebKey, name: Member): Uint8Array {
   const value = jwk[name];
   if (typeof value !== 'string' || !/^[\w-]+={0,2}$/.test(value)) throw invalidKey(`"${name}" must be base64url`);
   return decoding.fromBase64(value, { alphabet: 'base64url' });
 }
 
+/** Checks the members that restrict a JWK's use. `algs` are the JOSE names of the algorithm. */
+export function checkJwk(jwk: JsonWebKey, usage: string, kty: string, crv: string | undefined, algs: string[]): void {
+  if (jwk.kty !== kty) throw invalidKey(`"kty" must be ${kty}`);
+  if (crv && jwk.crv !== crv) throw invalidKey(`"crv" must be ${crv}`);
+  if (jwk.alg !== undefined && !algs.includes(jwk.alg)) throw invalidKey(`"alg" must be ${algs.join(' or ')}`);
+  if (jwk.use !== undefined && jwk.use !== 'sig') throw invalidKey('"use" must be sig');
+  if (jwk.key_ops !== undefined && !jwk.key_ops.includes(usage)) throw invalidKey(`"key_ops" must include ${usage}`);
+}
+
 export const INTEGER = 0x02;
 export const BIT_STRING = 0x03;
+export const OCTET_STRING = 0x04;
 export const SEQUENCE = 0x30;
 
 /** Returns the contents of consecutive DER elements, which must have these tags and fill `der`. */
 export function elements(der: Uint8Array, ...tags: number[]): Uint8Array[] {
+  const [contents, rest] = leadingElements(der, ...tags);
+  if (rest.length > 0) throw invalidKey('malformed DER');
+  return contents;
+}
+
+/** Like `elements`, but also returns the bytes that follow them. */
+export function leadingElements(der: Uint8Array, ...tags: number[]): [Uint8Array[], Uint8Array] {
   let at = 0;
   const contents = tags.map((tag) => {
     if (der[at++] !== tag) throw invalidKey('malformed DER');
@@ -83,8 +107,9 @@ export function elements(der: Uint8Array, ...tags: number[]): Uint8Array[] {
     at += length;
     return der.subarray(at - length, at);
   });
-  if (at !== der.length) throw invalidKey('malformed DER');
-  return contents;
+  // `at` is NaN if a length is truncated.
+  if (!(at <= der.length)) throw invalidKey('malformed DER');
+  return [contents, der.subarray(at)];
 }
 
 /** Encodes a DER element of less than 64 KiB. */

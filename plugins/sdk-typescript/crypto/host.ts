@@ -1,4 +1,4 @@
-// The node's digests and signature verification.
+// The node's digests and signatures.
 
 import * as host from 'piko:plugin/crypto@0.2.0';
 import { attempt } from '../errors.ts';
@@ -30,3 +30,9 @@ export const hostVerifier =
     if (!isAvailable) throw new Error(`cannot verify ${algorithm} at build time: do it in a hook`);
     return attempt('verify', () => host.verify(algorithm, spki, data, signature));
   };
+
+/** `algorithm` is a JOSE name. */
+export function sign(algorithm: string, pkcs8: Uint8Array, data: Uint8Array): ArrayBufferLike {
+  if (!isAvailable) throw new Error(`cannot sign with ${algorithm} at build time: do it in a hook`);
+  return adopt(attempt('sign', () => host.sign(algorithm, pkcs8, data))).buffer;
+}

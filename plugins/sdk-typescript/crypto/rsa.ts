@@ -16,13 +16,13 @@ export interface RsaKey extends fallback.Key {
   spki: Uint8Array;
 }
 
-function withoutLeadingZeros(bytes: Uint8Array): Uint8Array {
+export function withoutLeadingZeros(bytes: Uint8Array): Uint8Array {
   let at = 0;
   while (bytes[at] === 0) at++;
   return bytes.subarray(at);
 }
 
-const encodeInteger = (bytes: Uint8Array): Uint8Array =>
+export const encodeInteger = (bytes: Uint8Array): Uint8Array =>
   bytes[0] & 0x80 ? element(INTEGER, ZERO, bytes) : element(INTEGER, bytes);
 
 export function rsaKey(modulus: Uint8Array, exponent: Uint8Array): RsaKey {
