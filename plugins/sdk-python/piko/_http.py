@@ -165,6 +165,22 @@ class Request(Message[http.Request]):
         """Name up to 4 endpoints to try in order. `any_method` also resends requests that are not idempotent."""
         attempt("set fallbacks", self._raw.set_fallbacks, [string(name) for name in endpoints], any_method)
 
+    def retry(self, *, with_body: bool) -> None:
+        """Discard the response, and run this plugin's request hooks again on the request as they first received it.
+
+        Use `set_state` to tell them what to change. This declares that the request is safe to repeat, whatever its
+        method. Only in `on_response` and `on_response_body`, and in `on_local_response` for a missing, failed or
+        overloaded upstream. Raises `Error` with `too-large` if the node no longer has the whole body, and with
+        `forbidden` after four retries or if the request cannot be repeated. The response then stands.
+        """
+        attempt("retry", self._raw.retry, bool(with_body))
+
+    def cookie(self, name: str) -> str | None:
+        """Return the first cookie of this name, undecoded."""
+        prefix = f"{name}="
+        cookies = (pair.strip() for header in self.header_all("cookie") for pair in header.split(";"))
+        return next((pair.removeprefix(prefix) for pair in cookies if pair.startswith(prefix)), None)
+
     def set_response_header(self, name: str, value: Data) -> None:
         """Set a header of the eventual response, proxied or local."""
         attempt(f"set response header {name}", self._raw.set_response_header, string(name), encode(value))

@@ -1,4 +1,4 @@
-"""Public-key verification for PyJWT, whose own needs the native package `cryptography`."""
+"""Public-key signatures for PyJWT, whose own need the native package `cryptography`."""
 
 import sys
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ Key = Data | Mapping[str, object]
 
 
 def register_algorithms() -> None:
-    """Add the node's algorithms to `jwt.decode`, if the plugin has imported PyJWT."""
+    """Add the node's algorithms to `jwt.encode` and `jwt.decode`, if the plugin has imported PyJWT."""
     jwt: Any = sys.modules.get("jwt")
     if not hasattr(jwt, "PyJWS"):
         return
@@ -36,10 +36,16 @@ def register_algorithms() -> None:
             except Error as error:
                 raise jwt.InvalidKeyError(f"expected a public key for {self.name}, as PEM or a JWK") from error
 
-        def sign(self, *_args: object, **_kwargs: object) -> NoReturn:
-            raise NotImplementedError(f"a plugin can only verify {self.name}")
+        def sign(self, msg: bytes, key: Key) -> bytes:
+            try:
+                return crypto.sign(self.name, key, msg)
+            except Error as error:
+                raise jwt.InvalidKeyError(f"expected a private key for {self.name}, as PEM or a JWK") from error
 
-        to_jwk = from_jwk = sign
+        def to_jwk(self, *_args: object, **_kwargs: object) -> NoReturn:
+            raise NotImplementedError(f"a plugin cannot convert {self.name} keys: pass PEM or a JWK as it is")
+
+        from_jwk = to_jwk
 
     for name in ALGORITHMS:
         try:

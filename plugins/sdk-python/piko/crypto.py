@@ -1,4 +1,4 @@
-"""Digests and signature verification in the node. `hash_name` is `SHA-256`, `SHA-384`, `SHA-512` or `SHA-1`.
+"""Digests and signatures in the node. `hash_name` is `SHA-256`, `SHA-384`, `SHA-512` or `SHA-1`.
 
 An unknown algorithm or an unusable key raises `Error`.
 """
@@ -31,5 +31,16 @@ def verify(algorithm: str, key: Data | Mapping[str, object], data: Data, signatu
     `algorithm` is a JOSE name such as `RS256`, `PS256`, `ES256` or `EdDSA`. `key` is a JWK, or a SubjectPublicKeyInfo
     in DER or PEM.
     """
-    encoded = encode(json.dumps(dict(key)) if isinstance(key, Mapping) else key)
-    return attempt("verify", crypto.verify, string(algorithm), encoded, encode(data), encode(signature))
+    return attempt("verify", crypto.verify, string(algorithm), _encode_key(key), encode(data), encode(signature))
+
+
+def sign(algorithm: str, key: Data | Mapping[str, object], data: Data) -> bytes:
+    """Sign with an algorithm of `verify`. An ECDSA signature is `r || s`, as in a JWT.
+
+    `key` is a private JWK, or an unencrypted PKCS #8, PKCS #1 or SEC 1 key in DER or PEM.
+    """
+    return attempt("sign", crypto.sign, string(algorithm), _encode_key(key), encode(data))
+
+
+def _encode_key(key: Data | Mapping[str, object]) -> bytes:
+    return encode(json.dumps(dict(key)) if isinstance(key, Mapping) else key)
