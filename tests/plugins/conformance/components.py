@@ -87,7 +87,7 @@ def project_files(lang, commit):
         text = read(f"src/commands/plugin/templates/{lang}/{name}", commit)
         text = text.replace(b"{{source}}", language.source.encode())
         files[name.removesuffix(".in")] = re.sub(rb"{{(name|ident)}}", b"hello", text)
-    source = re.sub(r"(?s)begin framing.*?end framing", "", probe(lang)) if commit else probe(lang)
+    source = re.sub(r"(?s)begin since 0\.4\.0.*?end since 0\.4\.0", "", probe(lang)) if commit else probe(lang)
     return files | {language.source: source.encode()}
 
 

@@ -19,6 +19,17 @@ JOBS = {}
 MIB = 1 << 20
 # More than the default `max_waiting` and its reserve.
 FLOOD = 1300
+# RFC 8032, section 7.1, test 2, which signs "r".
+ED25519_KEY = {
+    "kty": "OKP",
+    "crv": "Ed25519",
+    "d": "TM0Imyj_ltqdtsNG7BFOD1uKMZ81q6Yk2oz27U-4pvs",
+    "x": "PUAXw-hDiVqStwqnTRt-vJyYLM8uxJaMwM1V8Sr0Zgw",
+}
+ED25519_SIGNATURE = (
+    "92a009a9f0d4cab8720e820b5f642540a2b27b5416503f8fb3762223ebdb69da"
+    "085ac1e43e15996e458f3613d0f11d8c387b2eaeb4302aeeb00d291612bb0c00"
+)
 
 
 def job(function):
@@ -107,6 +118,25 @@ def events(lang):
         with client.get("/blocks/100", "events") as response:
             equal(response.read().replace(b"\0", b""), b"data: [%b]\n\n" % EVENT[6:-2] * 20_000)
         check_held_limit(client, "events", b"a" * 999 + b"\n", "a server-sent event")
+
+
+@job
+def retries(lang: str) -> None:
+    """Retries until the node refuses. Each attempt starts from the client's request, and signs one of its cookies."""
+    with start(component(lang), secrets={"key": {"value": json.dumps(ED25519_KEY)}}) as client:
+
+        def put(mode: str, body: bytes) -> tuple[str, list[tuple[list[str] | None, bytes]]]:
+            client.service.attempts.clear()
+            # Two fields, because names are case-insensitive.
+            cookies = {"cookie": "ab=1; b; xb=2", "Cookie": "a=b=3;b=r; b=4"}
+            with client.connect() as connection:
+                connection.request("PUT", "/", body, {"x-piko-endpoint": "app", "x-transform": mode, **cookies})
+                return connection.getresponse().headers["x-retry"], client.service.attempts
+
+        signed = [[f"{'i' * count} {ED25519_SIGNATURE}"] for count in range(1, 5)]
+        equal(put("retry", b"small"), ("forbidden", [(header, b"small") for header in [None, *signed]]))
+        equal(put("retry", BLOCK), ("too-large", [(None, BLOCK)]))
+        equal(put("retry-without-body", BLOCK), ("forbidden", [(None, BLOCK), *((header, b"") for header in signed)]))
 
 
 @job

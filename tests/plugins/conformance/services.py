@@ -39,6 +39,14 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.wfile.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
         self.wfile.write(b"0\r\n\r\n")
 
+    def do_PUT(self) -> None:
+        """Record the request in the server's `attempts`."""
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        self.server.attempts.append((self.headers.get_all("x-attempt"), body))
+        self.send_response(200)
+        self.send_header("content-length", "0")
+        self.end_headers()
+
     def handle(self):
         with contextlib.suppress(ConnectionError):
             super().handle()
@@ -51,6 +59,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 def streaming_service():
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.script = queue.SimpleQueue()
+        server.attempts = []
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
             yield server

@@ -65,6 +65,21 @@ var probes = map[string]func(r *piko.Request) any{
 		}
 		return must(isValid, err)
 	},
+	"/sign": func(r *piko.Request) any {
+		var c struct{ Alg, PKCS8 string }
+		must(0, json.Unmarshal([]byte(r.Header("x-case")), &c))
+		encode := base64.RawURLEncoding.EncodeToString
+		data := encode(fmt.Appendf(nil, `{"alg":%q}`, c.Alg)) + "." + encode([]byte(`{"sub":"alice"}`))
+		signature, err := piko.Sign(c.Alg, []byte(c.PKCS8), []byte(data))
+		if errors.Is(err, piko.ErrInvalidKey) {
+			return "refused"
+		}
+		return data + "." + encode(must(signature, err))
+	},
+	"/errors": func(r *piko.Request) any {
+		_, fetchErr := piko.Fetch("none", piko.FetchRequest{})
+		return []string{r.SetHeader("x-a", "secret\n").Error(), r.Retry(true).Error(), fetchErr.Error()}
+	},
 	"/library": func(*piko.Request) any {
 		garbage = make([]byte, 256<<10)
 		var claims struct{ Sub string }

@@ -94,6 +94,14 @@ def pyjwt(r):
         return type(error).__name__
 
 
+def sign(r: piko.Request) -> str:
+    case = json.loads(r.header("x-case"))
+    try:
+        return jwt.encode({"sub": "alice"}, case[r.header("x-way")], case["alg"])
+    except jwt.InvalidKeyError:
+        return "refused"
+
+
 def stdlib(r):
     """Functions that import a module or read a file on first use, or that need OpenSSL."""
     calls = {
@@ -129,7 +137,7 @@ class Upper:
         return data[:-1]
 
 
-NAMED = (library, throw, request, node, store, fetch, sleep, signature, pyjwt, stdlib)
+NAMED = (library, throw, request, node, store, fetch, sleep, signature, sign, pyjwt, stdlib)
 PROBES = {f"/{probe.__name__}": probe for probe in NAMED} | {
     "/crypto": digests,
     "/time": lambda _: int(time.time()),

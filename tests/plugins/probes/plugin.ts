@@ -1,6 +1,6 @@
 // A plugin for tests/plugins/templates that uses every hook and import. The probes of all languages behave alike.
 
-import { SignJWT, createLocalJWKSet, importJWK, importSPKI, jwtVerify } from 'jose';
+import { SignJWT, createLocalJWKSet, exportJWK, exportPKCS8, exportSPKI, importJWK, importPKCS8, importSPKI, jwtVerify } from 'jose';
 import * as piko from './sdk/index.ts';
 
 const { cache, kv, log, text } = piko;
@@ -21,6 +21,30 @@ async function verify(request: piko.Request) {
     async () => jwtVerify(token, createLocalJWKSet({ keys: [jwk] })),
   ];
   return ways[Number(request.header('x-way'))]().then(({ payload }) => payload.sub, (error) => error.message);
+}
+
+async function sign(request: piko.Request): Promise<string> {
+  const { alg, jwk, pkcs8 } = JSON.parse(request.header('x-case') ?? '');
+  try {
+    const key = await (request.header('x-way') === 'jwk' ? importJWK(jwk, alg) : importPKCS8(pkcs8, alg));
+    return await new SignJWT({ sub: 'alice' }).setProtectedHeader({ alg }).sign(key);
+  } catch (error) {
+    if (error instanceof DOMException) return 'refused';
+    throw error;
+  }
+}
+
+/** Converts each key to its other format. */
+async function exportKeys(request: piko.Request): Promise<unknown[]> {
+  const { alg, jwk, pkcs8, publicJwk, spki } = JSON.parse(request.header('x-case') ?? '');
+  const options = { extractable: true };
+  return [
+    await exportJWK(await importSPKI(spki, alg)),
+    await exportSPKI((await importJWK(publicJwk, alg)) as CryptoKey),
+    await exportJWK(await importPKCS8(pkcs8, alg, options)).catch((error) => error.name),
+    await exportPKCS8((await importJWK(jwk, alg, options)) as CryptoKey),
+    await crypto.subtle.exportKey('jwk', await importPKCS8(pkcs8, alg)).catch((error) => error.name),
+  ];
 }
 
 const encode = (value: string) => new TextEncoder().encode(value);
@@ -88,6 +112,8 @@ const probes: Record<string, (request: piko.Request) => unknown> = {
   '/print': () => console.log('probe output'),
   '/library': library,
   '/verify': verify,
+  '/sign': sign,
+  '/export': exportKeys,
   '/crypto': digests,
   '/subtle': subtleVerify,
   '/sleep': sleep,

@@ -8,13 +8,13 @@ static KEPT: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
 struct Conformance;
 
-// begin framing
+// begin since 0.4.0
 fn acknowledge(
     mut transform: impl FnMut(&Request, Chunk) -> Result<Vec<u8>>,
 ) -> impl FnMut(&Request, Chunk) -> Result<Vec<u8>> {
     move |request, chunk| Ok([transform(request, chunk)?, vec![0]].concat())
 }
-// end framing
+// end since 0.4.0
 
 #[plugin]
 impl Plugin for Conformance {
@@ -23,6 +23,16 @@ impl Plugin for Conformance {
     }
 
     fn on_request(&self, request: &Request) -> Result<Verdict> {
+        // begin since 0.4.0
+        if let Some(attempts) = request.state("attempts") {
+            let cookie = request.cookie("b").unwrap_or_default();
+            let key = secrets::require("key")?;
+            let signature =
+                crypto::sign("EdDSA", key.as_bytes(), cookie.as_bytes()).map_err(|_| "cannot sign")?;
+            let hex: String = signature.iter().map(|byte| format!("{byte:02x}")).collect();
+            request.append_header("x-attempt", format!("{attempts} {hex}"))?;
+        }
+        // end since 0.4.0
         Ok(if request.method() == "POST" { Verdict::ReadBody } else { Verdict::Next })
     }
 
@@ -46,7 +56,16 @@ impl Plugin for Conformance {
                 std::hint::black_box(&KEPT).lock().unwrap().push(chunk.data.clone());
                 Ok(chunk.data)
             })?,
-            // begin framing
+            // begin since 0.4.0
+            Some(mode @ ("retry" | "retry-without-body")) => match request.retry(mode == "retry") {
+                Ok(()) => {
+                    request.set_state("attempts", request.state("attempts").unwrap_or_default() + "i")?
+                }
+                Err(error) if error.kind == EditErrorKind::TooLarge => {
+                    response.set_header("x-retry", "too-large")?
+                }
+                Err(_) => response.set_header("x-retry", "forbidden")?,
+            },
             Some("lines") => response.transform_body(acknowledge(body::lines(|_, line| {
                 Ok(format!("[{}]", String::from_utf8(line)?).into())
             })))?,
@@ -57,7 +76,7 @@ impl Plugin for Conformance {
                 }
                 Ok(event.into())
             })))?,
-            // end framing
+            // end since 0.4.0
             _ => {}
         }
         Ok(ResponseVerdict::Next)

@@ -3,6 +3,10 @@ package main
 
 import (
 	"encoding/json"
+	// begin since 0.4.0
+	"errors"
+	"fmt"
+	// end since 0.4.0
 
 	"piko"
 )
@@ -16,6 +20,12 @@ func init() {
 }
 
 func onRequest(req *piko.Request) (piko.Verdict, error) {
+	// begin since 0.4.0
+	if attempts := req.State("attempts"); attempts != nil {
+		signature, err := piko.Sign("EdDSA", piko.Secret("key"), []byte(req.Cookie("b")))
+		return piko.Next, errors.Join(err, req.AddHeader("x-attempt", fmt.Sprintf("%s %x", attempts, signature)))
+	}
+	// end since 0.4.0
 	if req.Method() == "POST" {
 		return piko.ReadBody, nil
 	}
@@ -58,7 +68,15 @@ func onResponse(req *piko.Request, resp *piko.ResponseHead) (piko.Verdict, error
 			kept = append(kept, chunk.Data)
 			return chunk.Data, nil
 		})
-	// begin framing
+	// begin since 0.4.0
+	case "retry", "retry-without-body":
+		switch err := req.Retry(req.Header("x-transform") == "retry"); {
+		case errors.Is(err, piko.ErrTooLarge):
+			return piko.Next, resp.SetHeader("x-retry", "too-large")
+		case errors.Is(err, piko.ErrForbidden):
+			return piko.Next, resp.SetHeader("x-retry", "forbidden")
+		}
+		return piko.Next, req.SetState("attempts", append(req.State("attempts"), 'i'))
 	case "lines":
 		return piko.Next, resp.TransformBody(acknowledge(piko.Lines(func(_ *piko.Request, line []byte) ([]byte, error) {
 			return []byte("[" + string(line) + "]"), nil
@@ -74,7 +92,7 @@ func onResponse(req *piko.Request, resp *piko.ResponseHead) (piko.Verdict, error
 			}
 			return event.Bytes(), nil
 		})))
-		// end framing
+		// end since 0.4.0
 	}
 	return piko.Next, nil
 }

@@ -31,6 +31,11 @@ def acknowledge(transform):
 @piko.register
 class Conformance(piko.Plugin):
     def on_request(self, request):
+        # begin since 0.4.0
+        if attempts := request.state("attempts"):
+            signature = piko.crypto.sign("EdDSA", piko.secret("key"), request.cookie("b") or "")
+            request.append_header("x-attempt", f"{attempts.decode()} {signature.hex()}")
+        # end since 0.4.0
         return piko.READ_BODY if request.method == "POST" else None
 
     def on_request_body(self, request, body):
@@ -47,9 +52,15 @@ class Conformance(piko.Plugin):
                 response.transform_body(store)
             case "keep":
                 response.transform_body(keep)
-            # begin framing
+            # begin since 0.4.0
+            case "retry" | "retry-without-body" as mode:
+                try:
+                    request.retry(with_body=mode == "retry")
+                    request.set_state("attempts", (request.state("attempts") or b"") + b"i")
+                except piko.Error as error:
+                    response.set_header("x-retry", error.code)
             case "lines":
                 response.transform_body(acknowledge(piko.lines(lambda _, line: f"[{line.decode()}]")))
             case "events":
                 response.transform_body(acknowledge(piko.events(describe)))
-            # end framing
+            # end since 0.4.0

@@ -11,8 +11,28 @@ const acknowledge =
     return `${typeof output === 'string' ? output : piko.text(output)}\0`;
   };
 
+// begin since 0.4.0
+let key: CryptoKey;
+
+async function signAttempt(request: piko.Request, attempts: string): Promise<void> {
+  const signature = await crypto.subtle.sign('Ed25519', key, new TextEncoder().encode(request.cookie('b')));
+  const hex = Array.from(new Uint8Array(signature), (byte) => byte.toString(16).padStart(2, '0')).join('');
+  request.appendHeader('x-attempt', `${attempts} ${hex}`);
+}
+// end since 0.4.0
+
 export default piko.definePlugin({
+  // begin since 0.4.0
+  async init() {
+    const jwk = piko.text(piko.secret('key'));
+    if (jwk) key = await crypto.subtle.importKey('jwk', JSON.parse(jwk), 'Ed25519', false, ['sign']);
+  },
+  // end since 0.4.0
   onRequest(request) {
+    // begin since 0.4.0
+    const attempts = piko.text(request.state('attempts'));
+    if (attempts) return signAttempt(request, attempts);
+    // end since 0.4.0
     if (request.method === 'POST') return 'read-body';
   },
   onRequestBody(_, body) {
@@ -42,7 +62,16 @@ export default piko.definePlugin({
           return chunk.data;
         });
         break;
-      // begin framing
+      // begin since 0.4.0
+      case 'retry':
+      case 'retry-without-body':
+        try {
+          head.retry({ withBody: head.header('x-transform') === 'retry' });
+          head.setState('attempts', `${piko.text(head.state('attempts')) ?? ''}i`);
+        } catch (error) {
+          response.setHeader('x-retry', (error as piko.PikoError).code);
+        }
+        break;
       case 'lines': {
         const bracket = piko.lines((line) => {
           const output = `[${piko.text(line)}]`;
@@ -62,7 +91,7 @@ export default piko.definePlugin({
         response.transformBody(acknowledge(describe));
         break;
       }
-      // end framing
+      // end since 0.4.0
     }
   },
 });
