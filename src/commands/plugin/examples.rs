@@ -3,8 +3,7 @@
 use anyhow::Context as _;
 use serde_yaml::{Mapping, Value};
 
-/// The only example in Go.
-pub(super) const WAF: &str = "waf";
+use super::new::Lang;
 
 macro_rules! sources {
     ($($name:literal: $module:ident),*) => {
@@ -20,6 +19,32 @@ const RUST: &[(&str, &str)] = sources! {
     "tcp-router": tcp_router, "token-count": token_count, "wake": wake
 };
 
+/// An example with a directory of its own in `plugins/`.
+struct Project {
+    name: &'static str,
+    lang: Lang,
+    cases: &'static str,
+    files: &'static [(&'static str, &'static str)],
+}
+
+macro_rules! project {
+    ($dir:literal / $name:literal, $lang:ident: $($path:literal),*) => {
+        Project {
+            name: $name,
+            lang: Lang::$lang,
+            cases: include_str!(concat!("../../../plugins/", $dir, "/", $name, "/cases.yaml")),
+            files: &[$(($path, include_str!(concat!("../../../plugins/", $dir, "/", $name, "/", $path)))),*],
+        }
+    };
+}
+
+const PROJECTS: &[Project] = &[
+    project! { "examples-go" / "internal-redirect", Go: "plugin.go" },
+    project! { "examples-typescript" / "model-failover", Ts: "plugin.ts" },
+    project! { "examples-python" / "signed-identity", Python: "plugin.py", "requirements.txt", "test-jwks.json" },
+    project! { "examples-go" / "waf", Go: "plugin.go", "go.mod", "go.sum", "Makefile" },
+];
+
 /// The crates that some examples import, beyond those of the template.
 const CRATES: [(&str, &str); 4] = [
     ("base64", r#""0.22""#),
@@ -29,20 +54,29 @@ const CRATES: [(&str, &str); 4] = [
 ];
 
 pub(super) fn names() -> Vec<&'static str> {
-    RUST.iter().map(|(name, _)| *name).chain([WAF]).collect()
+    RUST.iter().map(|(name, _)| *name).chain(PROJECTS.iter().map(|project| project.name)).collect()
+}
+
+fn find_project(name: &str) -> Option<&'static Project> {
+    PROJECTS.iter().find(|project| project.name == name)
+}
+
+pub(super) fn lang(name: &str) -> Lang {
+    find_project(name).map_or(Lang::Rust, |project| project.lang)
 }
 
 /// Paths and contents, with the placeholders of a template.
 pub(super) fn files(name: &str) -> anyhow::Result<Vec<(&'static str, String)>> {
-    let (mut files, mut cases) = match RUST.iter().find(|(other, _)| *other == name) {
-        Some((_, source)) => {
+    let (mut files, mut cases): (_, Mapping) = match find_project(name) {
+        Some(project) => (relocate(project), serde_yaml::from_str(project.cases)?),
+        None => {
+            let (_, source) = RUST.iter().find(|(other, _)| *other == name).context("unknown example")?;
             let all: Value = serde_yaml::from_str(include_str!("../../../plugins/examples/cases.yaml"))?;
             (rust(source), all[name].as_mapping().context("the example has no cases")?.clone())
         }
-        None => (waf(), serde_yaml::from_str(include_str!("../../../plugins/examples-go/waf/cases.yaml"))?),
     };
     cases.retain(|key, _| key.as_str() != Some("plugin"));
-    if cases.contains_key("files") {
+    if name == "geo-ip" {
         files.push(("countries.csv", include_str!("../../../plugins/examples/countries.csv").into()));
     }
     files.push(("README.md", include_str!("templates/example.md").replace("{{example}}", name)));
@@ -61,16 +95,11 @@ fn rust(source: &str) -> Vec<(&'static str, String)> {
     vec![("Cargo.toml", manifest), ("src/lib.rs", source.into())]
 }
 
-fn waf() -> Vec<(&'static str, String)> {
-    vec![
-        ("plugin.go", include_str!("../../../plugins/examples-go/waf/plugin.go").into()),
-        ("go.mod", include_str!("../../../plugins/examples-go/waf/go.mod").replace("../../sdk-go", "./sdk")),
-        ("go.sum", include_str!("../../../plugins/examples-go/waf/go.sum").into()),
-        (
-            "Makefile",
-            include_str!("../../../plugins/examples-go/waf/Makefile").replace("waf.wasm", "{{wasm}}"),
-        ),
-    ]
+/// Replaces the paths of the SDK and the component in the repository with those of a new project.
+fn relocate(project: &Project) -> Vec<(&'static str, String)> {
+    let wasm = format!("{}.wasm", project.name);
+    let edit = |text: &str| text.replace("../../sdk-go", "./sdk").replace(&wasm, "{{wasm}}");
+    project.files.iter().map(|&(path, text)| (path, edit(text))).collect()
 }
 
 /// Converts the keys of a cases file to those of a node. The echo service stands in for each backend.

@@ -99,7 +99,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
-enum Lang {
+pub(super) enum Lang {
     Rust,
     Go,
     #[value(alias = "typescript")]
@@ -113,7 +113,7 @@ enum Lang {
 pub(super) fn run(Args { name, lang, example }: &Args) -> anyhow::Result<ExitCode> {
     let example = example.as_deref();
     let name = name.as_deref().or(example).unwrap_or_default();
-    let lang = if example == Some(examples::WAF) { Lang::Go } else { *lang };
+    let lang = example.map_or(*lang, examples::lang);
     let is_valid = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !is_valid || !name.starts_with(|c: char| c.is_ascii_lowercase()) {
         bail!(
