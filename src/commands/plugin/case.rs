@@ -2,17 +2,18 @@
 
 mod expect;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use expect::{Expect, ExpectResponse};
+use expect::{Expect, ExpectRequest, ExpectResponse};
 use piko_plugin_host::{Certificate, Listener, Protocol, TlsInfo};
+use piko_policy::Failure;
 use serde::Deserialize;
 
 use super::harness::chunks::Chunks;
+use super::harness::headers::Headers;
 use super::harness::input::{self, Body, Claims, Time};
 use super::harness::mocks::Backends;
 use super::harness::scenario::{Report, Request, Scenario, ServiceResponse};
@@ -29,7 +30,7 @@ pub(super) struct Case {
     listen: Option<Listen>,
     tick: bool,
     unload: bool,
-    headers: BTreeMap<String, String>,
+    headers: Headers,
     body: Option<Body>,
     chunks: Vec<Body>,
     /// The node or a policy responds, and no request hook runs.
@@ -47,6 +48,8 @@ pub(super) struct Case {
     pub(super) backends: Backends,
     expect: Expect,
     response: Option<Response>,
+    /// In place of `response`, one for each attempt.
+    responses: Vec<Response>,
 }
 
 /// The service's response to a forwarded request, which the response hooks receive.
@@ -54,10 +57,14 @@ pub(super) struct Case {
 #[serde(deny_unknown_fields, default)]
 struct Response {
     status: Option<u16>,
-    headers: BTreeMap<String, String>,
+    headers: Headers,
     body: Option<Body>,
     chunks: Vec<Body>,
-    trailers: BTreeMap<String, String>,
+    trailers: Headers,
+    /// The attempt fails in the node with this code, such as `no_upstream`.
+    error: Option<String>,
+    /// What the attempt must have sent.
+    request: Option<ExpectRequest>,
     expect: Option<ExpectResponse>,
 }
 
@@ -68,7 +75,7 @@ struct Rejected {
     status: u16,
     error: String,
     #[serde(default)]
-    headers: BTreeMap<String, String>,
+    headers: Headers,
     body: Option<Body>,
 }
 
@@ -118,8 +125,16 @@ impl Case {
     /// Validates the case and builds its scenario.
     pub(super) fn scenario(&self) -> anyhow::Result<Scenario> {
         ensure!(
+            self.response.is_none() || self.responses.is_empty(),
+            "the case has both response and responses: keep one"
+        );
+        ensure!(
+            self.responses.iter().rev().skip(1).all(|response| response.expect.is_none()),
+            "the client gets only the last of the responses: move expect there, or check an attempt with request"
+        );
+        ensure!(
             self.request.is_some()
-                || self.body.is_none() && self.response.is_none() && self.endpoint.is_none(),
+                || self.body.is_none() && self.responses().is_empty() && self.endpoint.is_none(),
             "body, endpoint and response only apply to a case with request"
         );
         ensure!(
@@ -129,7 +144,7 @@ impl Case {
         ensure!(self.body.is_none() || self.chunks.is_empty(), "the case has both body and chunks: keep one");
         ensure!(
             self.rejected.is_none()
-                || self.request.is_some() && self.response.is_none() && self.expect.has_status(),
+                || self.request.is_some() && self.responses().is_empty() && self.expect.has_status(),
             "rejected needs request and expect.status, and excludes response"
         );
         let scenario = match (&self.request, &self.connect, &self.listen, self.tick || self.unload) {
@@ -148,11 +163,58 @@ impl Case {
 
     /// Returns one line per mismatch.
     pub(super) fn compare(&self, report: &Report) -> Vec<String> {
-        self.expect.compare(report, self.expected_response())
+        let mut mismatches = self.expect.compare(report, self.expected_response());
+        let (expected, got) = (self.responses().len(), report.attempts.len());
+        // The plugin may respond or fail in place of the first attempt.
+        if expected > 0 && got > 0 && expected != got {
+            let endpoints =
+                Vec::from_iter(report.attempts.iter().map(|sent| sent.endpoint.as_deref().unwrap_or("none")));
+            mismatches
+                .insert(0, format!("attempts: expected {expected}, got {got}, at {}", endpoints.join(", ")));
+        }
+        for (at, (response, sent)) in self.responses().iter().zip(&report.attempts).enumerate() {
+            mismatches.extend(response.request.iter().flat_map(|request| request.compare(at + 1, sent)));
+        }
+        mismatches
+    }
+
+    /// Fails for a key that needs a look inside the plugin, or a client other than one of plain HTTP.
+    pub(super) fn check_for_node(&self) -> anyhow::Result<()> {
+        ensure!(self.request.is_some(), "with node, every case is a request");
+        let keys = [
+            ("rejected", self.rejected.is_some()),
+            ("sni", self.sni.is_some()),
+            ("client_certificate", self.client_certificate.is_some()),
+            ("now", self.now.is_some()),
+            ("a response's trailers", self.responses().iter().any(|response| !response.trailers.is_empty())),
+            (
+                "a response's error (leave the endpoint out of live)",
+                self.responses().iter().any(|response| response.error.is_some()),
+            ),
+        ];
+        let key =
+            keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key)).or(self.expect.internal_key());
+        key.map_or(Ok(()), |key| bail!("{key} does not apply with node"))
+    }
+
+    /// The endpoints that it names.
+    pub(super) fn endpoints(&self) -> impl Iterator<Item = String> {
+        let attempts =
+            self.responses().iter().filter_map(|response| response.request.as_ref()?.endpoint.as_ref());
+        let names = attempts.chain(&self.endpoint).chain(&self.expect.endpoint);
+        names.map(|name| input::qualify(self.tenant.as_deref(), name))
+    }
+
+    pub(super) fn expected_fetches(&self) -> usize {
+        self.expect.fetch_count()
+    }
+
+    fn responses(&self) -> &[Response] {
+        if self.response.is_some() { self.response.as_slice() } else { &self.responses }
     }
 
     fn expected_response(&self) -> Option<&ExpectResponse> {
-        self.response.as_ref()?.expect.as_ref()
+        self.responses().last()?.expect.as_ref()
     }
 
     fn request(
@@ -174,10 +236,10 @@ impl Case {
             head.tls = Some(Arc::new(TlsInfo { sni: self.sni.clone(), certificate, chain: Vec::new() }));
             head.scheme = "https".into();
         }
-        let response = self.response.as_ref().map(Response::parse).transpose()?;
-        let response = self.rejected.as_ref().map(Rejected::parse).transpose()?.or(response);
+        let responses = self.responses().iter().map(Response::parse).collect::<Result<_, _>>()?;
+        let rejected = self.rejected.as_ref().map(Rejected::parse).transpose()?;
         let body = Chunks::new([&body].into_iter().chain(&self.chunks).map(Body::bytes), Default::default());
-        Ok(Scenario::Request(Box::new(Request { head, body, response })))
+        Ok(Scenario::Request(Box::new(Request { head, body, responses, rejected })))
     }
 
     fn listener(&self, listen: &Listen) -> Listener {
@@ -210,11 +272,18 @@ impl Response {
             body.label(&mut headers);
         }
         let chunks = self.body.iter().chain(&self.chunks).map(Body::bytes);
+        let failure = self.error.as_deref().map(|code| {
+            let failure = Failure::of_code(code).filter(|failure| failure.is_upstream_failure());
+            failure.with_context(|| {
+                format!("response.error {code:?}: expected an upstream's failure, such as no_upstream")
+            })
+        });
+        let status = self.status.or(failure.transpose()?.map(|failure| failure.reply().status.as_u16()));
         Ok(ServiceResponse {
-            status: input::status(self.status).context("response.status")?,
+            status: input::status(status).context("response.status")?,
             headers,
             body: Chunks::new(chunks, input::header_map(&self.trailers)?),
-            error: None,
+            error: self.error.clone(),
         })
     }
 }

@@ -1,9 +1,12 @@
 //! Harness for `piko plugin run`, `bench` and `test`: a standalone plugin host and synthetic requests.
 
+mod attempts;
 pub(super) mod chunks;
 mod flags;
+pub(super) mod headers;
 pub(super) mod input;
 pub(super) mod mocks;
+pub(super) mod node;
 pub(super) mod scenario;
 
 use std::path::PathBuf;

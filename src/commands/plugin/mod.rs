@@ -9,6 +9,7 @@ mod examples;
 mod harness;
 mod inspect;
 mod list;
+mod local;
 mod new;
 mod project;
 mod pull;

@@ -62,10 +62,15 @@ impl Project {
 
     /// Builds the component. The compiler writes to this process's stdout and stderr.
     pub(super) async fn build(&self) -> anyhow::Result<()> {
+        // Without the target, Cargo fails only after it has compiled the build scripts and macros.
+        if let Build::Cargo = self.build
+            && let Some(hint) = toolchain::missing_for_rust().await
+        {
+            bail!(hint);
+        }
         let Err(error) = self.compile().await else { return Ok(()) };
         let missing = match self.build {
-            Build::Shell(_) => None,
-            Build::Cargo => toolchain::missing_for_rust().await,
+            Build::Shell(_) | Build::Cargo => None,
             Build::Go => toolchain::missing("go").await,
             Build::Npm => toolchain::missing("npm").await,
             Build::Make => toolchain::missing(&format!("make\n{}", makefile())).await,

@@ -42,6 +42,15 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
 }
 
 fn print_effects(out: &mut impl Write, report: &Report) -> io::Result<()> {
+    for attempt in report.attempts.iter().rev().skip(1).rev() {
+        writeln!(
+            out,
+            "retried: {} {} at {}",
+            attempt.method,
+            attempt.target,
+            attempt.endpoint.as_deref().unwrap_or("none")
+        )?;
+    }
     // Headers and bodies are omitted, since they usually carry credentials.
     for fetch in &report.fetches {
         writeln!(
@@ -65,7 +74,7 @@ fn print_effects(out: &mut impl Write, report: &Report) -> io::Result<()> {
 fn print_forwarded(out: &mut impl Write, request: &Forwarded) -> io::Result<()> {
     writeln!(out, "verdict: next")?;
     let changed = if request.rerouted { " (set by the plugin)" } else { "" };
-    writeln!(out, "endpoint: {}{changed}", request.endpoint.as_deref().unwrap_or("none"))?;
+    writeln!(out, "endpoint: {}{changed}", request.sent.endpoint.as_deref().unwrap_or("none"))?;
     if !request.fallbacks().is_empty() {
         writeln!(out, "fallbacks: {}", request.fallbacks().join(", "))?;
     }
@@ -77,7 +86,7 @@ fn print_forwarded(out: &mut impl Write, request: &Forwarded) -> io::Result<()> 
     }
     print_edits(out, "", &request.edits)?;
     if request.is_body_edited {
-        writeln!(out, "body: {}", text(&request.body))?;
+        writeln!(out, "body: {}", text(&request.sent.body))?;
     }
     Ok(())
 }

@@ -224,7 +224,12 @@ fn cases_have_the_memory_of_a_node_and_repeat_shows_a_leak() {
 fn new_creates_every_example_of_the_cookbook() {
     let dir = tempfile::tempdir().unwrap();
     let features = include_str!("../../../plugins/examples/Cargo.toml").lines();
-    for name in features.filter_map(|line| line.strip_suffix(" = []")).chain(["waf"]) {
+    for name in features.filter_map(|line| line.strip_suffix(" = []")).chain([
+        "waf",
+        "internal-redirect",
+        "model-failover",
+        "signed-identity",
+    ]) {
         assert_output(plugin_without_tools(dir.path(), &["new", "--example", name]), 0, &["created"]);
         let read = |file: &str| std::fs::read_to_string(dir.path().join(name).join(file)).unwrap();
         assert!(read("cases.yaml").contains(&format!("{}.wasm", name.replace('-', "_"))));

@@ -8,14 +8,17 @@ use http::HeaderMap;
 use piko_plugin_host::LocalResponse;
 use serde::Deserialize;
 
+use crate::commands::plugin::harness::headers::Values;
 use crate::commands::plugin::harness::input::Body;
 use crate::commands::plugin::harness::mocks::Fetch;
-use crate::commands::plugin::harness::scenario::{Forwarded, Report, Scenario, Verdict, apply, error_code};
+use crate::commands::plugin::harness::scenario::{
+    Forwarded, Report, Scenario, Sent, Verdict, apply, error_code,
+};
 
 const ERRORS: [&str; 3] = ["plugin_failed", "plugin_backend_failed", "body_too_large"];
 
 /// Expected values by name. `null` means that the name must be absent.
-type Fields = BTreeMap<String, Option<String>>;
+type Fields = BTreeMap<String, Option<Values>>;
 
 /// The expected outcome. Omitted fields are not checked.
 #[derive(Default, Deserialize)]
@@ -27,7 +30,7 @@ pub(super) struct Expect {
     headers: Fields,
     /// Body of the plugin's response.
     body: Option<Body>,
-    endpoint: Option<String>,
+    pub(super) endpoint: Option<String>,
     method: Option<String>,
     path: Option<String>,
     request_body: Option<Body>,
@@ -40,6 +43,17 @@ pub(super) struct Expect {
     error: Option<String>,
     allow: Option<bool>,
     reason: Option<String>,
+}
+
+/// The expected request of one attempt.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct ExpectRequest {
+    pub(super) endpoint: Option<String>,
+    method: Option<String>,
+    path: Option<String>,
+    headers: Fields,
+    body: Option<Body>,
 }
 
 /// The expected response after the response hooks.
@@ -68,14 +82,26 @@ impl Expect {
         self.status.is_some()
     }
 
+    pub(super) fn fetch_count(&self) -> usize {
+        self.fetches.as_ref().map_or(0, Vec::len)
+    }
+
+    /// A key that checks what neither a client nor a service sees.
+    pub(super) fn internal_key(&self) -> Option<&'static str> {
+        let keys = [
+            ("expect.state", !self.state.is_empty()),
+            ("expect.log_fields", !self.log_fields.is_empty()),
+            ("expect.fallbacks", self.fallbacks.is_some()),
+        ];
+        keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key))
+    }
+
     /// Rejects expectations that can never be met, or would never be checked.
     pub(super) fn check(&self, scenario: &Scenario, response: Option<&ExpectResponse>) -> anyhow::Result<()> {
         let (is_request, admits, has_response) = match scenario {
-            Scenario::Request(request) => (
-                true,
-                request.head.connection.is_some(),
-                request.response.as_ref().is_some_and(|response| response.error.is_none()),
-            ),
+            Scenario::Request(request) => {
+                (true, request.head.connection.is_some(), !request.responses.is_empty())
+            }
             Scenario::Listen(_) => (false, true, false),
             Scenario::Tick | Scenario::Unload => (false, false, false),
         };
@@ -121,10 +147,19 @@ impl Expect {
 
     /// Returns one line per mismatch.
     pub(super) fn compare(&self, report: &Report, response: Option<&ExpectResponse>) -> Vec<String> {
-        if let Some(mismatch) = self.compare_verdict(&report.verdict) {
-            return vec![mismatch];
-        }
         let mut out = Mismatches::default();
+        // After a retry, the plugin may respond in place of another attempt.
+        let late_reply = match (&report.verdict, response) {
+            (Verdict::Responded(reply), Some(expected)) if !report.attempts.is_empty() => {
+                Some((reply, expected))
+            }
+            _ => None,
+        };
+        match late_reply {
+            Some((reply, expected)) => expected.compare(reply, &mut out),
+            None if let Some(mismatch) = self.compare_verdict(&report.verdict) => return vec![mismatch],
+            None => {}
+        }
         let mut response_headers = HeaderMap::new();
         apply(&report.response_edits, &mut response_headers);
         match &report.verdict {
@@ -181,10 +216,13 @@ impl Expect {
             Verdict::Allowed => (passes, "the plugin allowed it".to_owned()),
             Verdict::Ticked => (passes, "the hook succeeded".to_owned()),
             Verdict::Denied(reason) => (denies, format!("the plugin denied it: {reason:?}")),
-            Verdict::Responded(reply) => (
-                self.status.is_some() || denies,
-                format!("the plugin responded with {}: {:?}", reply.status.as_u16(), text(&reply.body)),
-            ),
+            Verdict::Responded(reply) => {
+                let by =
+                    if reply.headers.contains_key(piko_wire::headers::ERROR) { "node" } else { "plugin" };
+                let got =
+                    format!("the {by} responded with {}: {:?}", reply.status.as_u16(), text(&reply.body));
+                (self.status.is_some() || denies, got)
+            }
         };
         let expected = match (self.status, &self.error) {
             (Some(status), _) => format!("a response with status {status}"),
@@ -197,13 +235,27 @@ impl Expect {
     }
 
     fn compare_forwarded(&self, request: &Forwarded, out: &mut Mismatches) {
-        out.value("endpoint", self.endpoint.as_deref(), request.endpoint.as_deref().unwrap_or("none"));
-        out.value("method", self.method.as_deref(), request.method.as_str());
-        out.value("path", self.path.as_deref(), request.target.as_str());
-        out.body("request body", self.request_body.as_ref(), &request.body);
+        let sent = &request.sent;
+        out.value("endpoint", self.endpoint.as_deref(), sent.endpoint.as_deref().unwrap_or("none"));
+        out.value("method", self.method.as_deref(), sent.method.as_str());
+        out.value("path", self.path.as_deref(), sent.target.as_str());
+        out.body("request body", self.request_body.as_ref(), &sent.body);
         let fallbacks = self.fallbacks.as_ref().map(|fallbacks| format!("{fallbacks:?}"));
         out.value("fallbacks", fallbacks, format!("{:?}", request.fallbacks()));
-        out.headers("header", &self.headers, &request.headers);
+        out.headers("header", &self.headers, &sent.headers);
+    }
+}
+
+impl ExpectRequest {
+    /// Returns one line per mismatch in the attempt of this number.
+    pub(super) fn compare(&self, attempt: usize, sent: &Sent) -> Vec<String> {
+        let mut out = Mismatches::default();
+        out.value("endpoint", self.endpoint.as_deref(), sent.endpoint.as_deref().unwrap_or("none"));
+        out.value("method", self.method.as_deref(), sent.method.as_str());
+        out.value("path", self.path.as_deref(), sent.target.as_str());
+        out.headers("header", &self.headers, &sent.headers);
+        out.body("body", self.body.as_ref(), &sent.body);
+        out.0.into_iter().map(|line| format!("attempt {attempt}: {line}")).collect()
     }
 }
 
@@ -259,8 +311,9 @@ impl Mismatches {
         };
         for (name, expected) in expected {
             let got = values(name.as_str());
-            if got.iter().ne(expected) {
-                let (expected, got) = (shown(expected.as_slice()), shown(&got));
+            let expected = expected.as_ref().map_or(&[][..], |Values(values)| values);
+            if got != expected {
+                let (expected, got) = (shown(expected), shown(&got));
                 self.0.push(format!("{what} {name}: expected {expected}, got {got}"));
             }
         }

@@ -14,12 +14,16 @@ pub(crate) struct Args {
     /// Service that receives forwarded requests: a port, host:port or URL. Default: an echo service.
     #[arg(long, value_name = "addr")]
     pub(super) upstream: Option<String>,
-    /// Endpoint to serve, which clients or the plugin then name. Repeatable. Default: every request goes to `app`.
+    /// Endpoint to serve, which clients or the plugin then name. Repeatable. Default: those that --node names, or else
+    /// every request goes to `app`.
     #[arg(long = "endpoint", value_name = "endpoint")]
     pub(super) endpoints: Vec<String>,
     /// YAML file with the plugin's keys, such as config, backends and secrets. Default: dev.yaml, if it exists.
     #[arg(long, value_name = "file")]
     pub(super) keys: Option<PathBuf>,
+    /// A node's file, whose policies and plugins take part. Its entry for this plugin takes the place of --keys.
+    #[arg(long, value_name = "file", conflicts_with = "keys")]
+    pub(super) node: Option<PathBuf>,
     #[command(flatten)]
     pub(super) project: project::Args,
 }

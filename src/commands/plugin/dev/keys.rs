@@ -1,21 +1,33 @@
-//! The file with the keys of the plugin under development.
+//! The file with the keys of the plugin under development: its own, or a node's.
 
 use std::path::Path;
 
 use anyhow::Context as _;
+use piko_gateway::config::Config;
 use piko_plugin_host::PluginConfig;
 use serde_yaml::Mapping;
 
 use super::args::Args;
+use crate::commands::plugin::local;
 
 const DEFAULT_KEYS: &str = "dev.yaml";
 
 pub(super) fn file(args: &Args) -> &Path {
-    args.keys.as_deref().unwrap_or(Path::new(DEFAULT_KEYS))
+    args.node.as_deref().or(args.keys.as_deref()).unwrap_or(Path::new(DEFAULT_KEYS))
 }
 
-/// Reads the keys for the component `wasm`.
-pub(super) fn read(args: &Args, wasm: &Path) -> anyhow::Result<PluginConfig> {
+/// Reads the configuration of a node that runs the component `wasm`.
+pub(super) fn read(args: &Args, wasm: &Path) -> anyhow::Result<Config> {
+    let Some(node) = &args.node else {
+        return Ok(Config { plugins: vec![read_keys(args, wasm)?], ..Config::default() });
+    };
+    let mut config = local::config::read(node)?;
+    let plugin = local::config::entry_of(&mut config, wasm).with_context(|| node.display().to_string())?;
+    (plugin.path, plugin.sha256) = (wasm.to_owned(), String::new());
+    Ok(config)
+}
+
+fn read_keys(args: &Args, wasm: &Path) -> anyhow::Result<PluginConfig> {
     let file = file(args);
     let read = || {
         let mut keys = Mapping::new();

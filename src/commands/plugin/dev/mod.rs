@@ -27,8 +27,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
 async fn serve(args: &Args, project: &Project) -> anyhow::Result<()> {
     let signals = signal::shutdown();
-    let mut node = DevNode::start(args).await?;
-    let example = match args.endpoints.first() {
+    let mut node = DevNode::start(args, &project.wasm).await?;
+    let example = match node.endpoints().first() {
         Some(endpoint) => format!(" -H 'x-piko-endpoint: {endpoint}'"),
         None => String::new(),
     };
@@ -63,7 +63,7 @@ async fn rebuild_on_change(args: &Args, project: &Project, node: &mut DevNode) {
 }
 
 async fn rebuild(args: &Args, project: &Project, node: &mut DevNode) -> anyhow::Result<()> {
-    let plugin = keys::read(args, &project.wasm)?;
+    let config = keys::read(args, &project.wasm)?;
     project.build().await?;
-    node.load(plugin).await
+    node.load(config, &project.wasm).await
 }

@@ -1,35 +1,27 @@
 //! The local node, with an agent and the service behind it.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use piko_agent::config::AgentConfig;
-use piko_agent::{Agent, AgentError, Event};
 use piko_gateway::config::Config;
-use piko_gateway::{Node, Workers};
 use piko_plugin_host::PluginConfig;
-use piko_telemetry::traces::Traces;
-use piko_units::{BindAddr, ConfigSpec as _, HumanDuration};
-use tokio::net::TcpListener;
-use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
-use tokio_util::sync::CancellationToken;
+use piko_units::ConfigSpec as _;
+use tokio::task::JoinSet;
 
 use super::args::Args;
-use super::{echo, output};
+use super::{echo, keys, output};
+use crate::commands::plugin::local::{LocalNode, config, server};
 use crate::commands::support::process;
 
 const DEFAULT_ENDPOINT: &str = "app";
-/// Short, so that the command exits promptly.
-const GRACE: HumanDuration = HumanDuration::secs(2);
 
 pub(super) struct DevNode {
-    node: Node,
-    /// The node's configuration without the plugin under development.
+    local: LocalNode,
+    /// The configuration that it has started with, of which only `proxy` and `plugins` change.
     base: Config,
-    agent: JoinHandle<Result<(), AgentError>>,
-    stop_agent: CancellationToken,
+    /// Those that clients can name. Without any, every request goes to [`DEFAULT_ENDPOINT`].
+    endpoints: Vec<String>,
     _echo: JoinSet<()>,
     loaded: Option<Snapshot>,
     version: u32,
@@ -46,50 +38,37 @@ impl Drop for Snapshot {
 
 impl DevNode {
     /// Starts a node that responds with 503 until a plugin is loaded.
-    pub(super) async fn start(args: &Args) -> anyhow::Result<DevNode> {
-        let base = base_config(args)?;
+    pub(super) async fn start(args: &Args, wasm: &Path) -> anyhow::Result<DevNode> {
+        let mut endpoints = args.endpoints.clone();
+        if args.node.is_some() && endpoints.is_empty() {
+            endpoints.extend(config::endpoints(&keys::read(args, wasm)?));
+        }
+        let mut base = config::confine(Config::default(), args.port)?;
+        base.proxy.access_log.fields = output::ACCESS_FIELDS.map(str::to_owned).into();
         let mut config = base.clone();
         config.plugins.push(builtin("not-built-yet", "maintenance", "the plugin is not built yet\n".into()));
-        let workers = Workers::start(process::threads()?).context("failed to start threads")?;
-        let node = Node::start(config, workers, Traces::default())
-            .await
-            .with_context(|| format!("failed to start a node with --port {}", args.port))?;
-        node.mark_ready().await;
+        let started = LocalNode::start(config).await;
+        let mut local =
+            started.with_context(|| format!("failed to start a node with --port {}", args.port))?;
 
         let mut echo = JoinSet::new();
-        let service = if let Some(addr) = &args.upstream {
-            addr.clone()
-        } else {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-            let addr = listener.local_addr()?;
-            echo.spawn(echo::serve(listener));
-            addr.to_string()
+        let service = match &args.upstream {
+            Some(addr) => addr.clone(),
+            None => server::start(&mut echo, echo::respond).await?.to_string(),
         };
         let default = [DEFAULT_ENDPOINT.to_owned()];
-        let names = if args.endpoints.is_empty() { &default[..] } else { &args.endpoints };
-        let endpoints = names.iter().map(|name| format!("{name}/{service}")).collect();
-        let mut config = AgentConfig { endpoints, grace_period: GRACE, ..AgentConfig::default() };
-        config.connect.url = format!("http://{}", node.local().upstream);
-
-        let stop_agent = CancellationToken::new();
-        let (connected, mut up) = watch::channel(false);
-        let on_event = move |event| {
-            connected.send_replace(matches!(event, Event::Connected { .. }));
-        };
-        let agent = Agent::new(config).context("invalid --upstream or --endpoint")?;
-        let mut agent = tokio::spawn(agent.run(stop_agent.clone(), on_event));
-        tokio::select! {
-            Ok(_) = up.wait_for(|up| *up) => {}
-            ended = &mut agent => {
-                ended??;
-                bail!("the agent exited");
-            }
-        }
-        Ok(DevNode { node, base, agent, stop_agent, _echo: echo, loaded: None, version: 0 })
+        let names = if endpoints.is_empty() { &default[..] } else { &endpoints };
+        let services = Vec::from_iter(names.iter().map(|name| (name.clone(), service.clone())));
+        local.listen(&services).await.context("invalid --upstream or --endpoint")?;
+        Ok(DevNode { local, base, endpoints, _echo: echo, loaded: None, version: 0 })
     }
 
     pub(super) fn addr(&self) -> SocketAddr {
-        self.node.local().proxy
+        self.local.node.local().proxy
+    }
+
+    pub(super) fn endpoints(&self) -> &[String] {
+        &self.endpoints
     }
 
     /// The number of successful loads.
@@ -97,17 +76,23 @@ impl DevNode {
         self.version
     }
 
-    /// Replaces the plugin. On error, the previous one keeps running.
-    pub(super) async fn load(&mut self, mut plugin: PluginConfig) -> anyhow::Result<()> {
+    /// Replaces the policies and plugins with those of `file`, one of which is `built`. On error, the previous ones stay.
+    pub(super) async fn load(&mut self, file: Config, built: &Path) -> anyhow::Result<()> {
         let snapshot =
             Snapshot(std::env::temp_dir().join(format!("piko-dev-{:032x}.wasm", rand::random::<u128>())));
-        let built = std::mem::replace(&mut plugin.path, snapshot.0.clone());
-        std::fs::copy(&built, &snapshot.0).with_context(|| format!("copy {}", built.display()))?;
-        plugin.wait_until_loaded = true;
-        let mut config = self.base.clone();
-        config.plugins.push(plugin);
+        std::fs::copy(built, &snapshot.0).with_context(|| format!("copy {}", built.display()))?;
+        let Config { proxy, plugins, .. } = config::confine(file, self.base.proxy.bind_addr.socket().port())?;
+        let mut config = Config { proxy, plugins, ..self.base.clone() };
+        config.proxy.access_log.clone_from(&self.base.proxy.access_log);
+        for plugin in config.plugins.iter_mut().filter(|plugin| plugin.path == built) {
+            plugin.path.clone_from(&snapshot.0);
+        }
+        if self.endpoints.is_empty() {
+            let routes = serde_yaml::from_str(&format!("routes: []\ndefault: {DEFAULT_ENDPOINT}"))?;
+            config.plugins.insert(0, builtin("default-endpoint", "path-router", routes));
+        }
         config.validate().map_err(|invalid| anyhow::anyhow!("{}: {}", invalid.key, invalid.message))?;
-        if let Err(e) = self.node.reload(config).await {
+        if let Err(e) = self.local.node.reload(config).await {
             let message = process::error_chain(&e.into());
             bail!(message.replace(&*snapshot.0.to_string_lossy(), &built.to_string_lossy()));
         }
@@ -117,29 +102,8 @@ impl DevNode {
     }
 
     pub(super) async fn shutdown(self) {
-        self.stop_agent.cancel();
-        let _ = self.agent.await;
-        self.node.shutdown().await;
+        self.local.shutdown().await;
     }
-}
-
-fn base_config(args: &Args) -> anyhow::Result<Config> {
-    let mut config = Config { grace_period: GRACE, ..Config::default() };
-    let any: BindAddr = "127.0.0.1:0".parse()?;
-    config.proxy.bind_addr = format!("127.0.0.1:{}", args.port).parse()?;
-    config.upstream.bind_addr = any.clone();
-    config.admin.bind_addr = any.clone();
-    config.cluster.gossip.bind_addr = Some(any.clone());
-    config.cluster.peer.bind_addr = Some(any);
-    // A random secret keeps other local processes from joining.
-    config.cluster.secret =
-        Some(format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()).into());
-    config.proxy.access_log.fields = output::ACCESS_FIELDS.map(str::to_owned).into();
-    if args.endpoints.is_empty() {
-        let routes = serde_yaml::from_str(&format!("routes: []\ndefault: {DEFAULT_ENDPOINT}"))?;
-        config.plugins.push(builtin("default-endpoint", "path-router", routes));
-    }
-    Ok(config)
 }
 
 fn builtin(name: &str, builtin: &str, config: serde_yaml::Value) -> PluginConfig {

@@ -12,8 +12,8 @@ use crate::commands::support::process;
 
 const ACCESS: &str = "piko::access";
 /// The access log fields that make up a verdict.
-pub(super) const ACCESS_FIELDS: [&str; 7] =
-    ["method", "path", "status", "endpoint", "plugin", "error", "duration_ms"];
+pub(super) const ACCESS_FIELDS: [&str; 9] =
+    ["method", "path", "status", "endpoint", "plugin", "rule", "error", "tries", "duration_ms"];
 
 pub(super) fn init() {
     let filter = Targets::new()
@@ -59,11 +59,15 @@ impl Fields {
         let verdict = match (self.get("error"), self.get("plugin"), self.get("endpoint")) {
             (Some(code), ..) => format!("failed with {code}"),
             (None, Some(_), _) => "the plugin responded".into(),
+            (None, None, _) if self.get("tries") == Some("0") => "a policy responded".into(),
             (None, None, endpoint) => format!("forwarded to {}", endpoint.unwrap_or("no endpoint")),
         };
         let [method, path, status, ms] =
             ["method", "path", "status", "duration_ms"].map(|name| self.get(name).unwrap_or("-"));
-        format!("{method} {path} -> {status}, {verdict} ({ms} ms)")
+        let details = ["plugin", "rule", "attempts"]
+            .map(|name| self.get(name).map(|value| format!("; {name}: {value}")));
+        let details = String::from_iter(details.into_iter().flatten());
+        format!("{method} {path} -> {status}, {verdict} ({ms} ms{details})")
     }
 
     fn log_line(&self, level: Level) -> String {

@@ -11,14 +11,25 @@ pub(crate) struct Chunks {
     stream: BodyStream,
     rest: VecDeque<Bytes>,
     trailers: HeaderMap,
+    /// A plugin has read all of it before editing it.
+    is_buffered: bool,
 }
 
 impl Chunks {
     pub(crate) fn new(chunks: impl IntoIterator<Item = Bytes>, trailers: HeaderMap) -> Chunks {
         let rest = chunks.into_iter().filter(|chunk| !chunk.is_empty()).collect();
-        let mut body = Chunks { stream: BodyStream::default(), rest, trailers };
+        let mut body = Chunks { stream: BodyStream::default(), rest, trailers, is_buffered: false };
         body.close_at_end();
         body
+    }
+
+    /// A copy of a request body that has not been read.
+    pub(super) fn restart(&self) -> Chunks {
+        Chunks::new(self.rest.iter().cloned(), HeaderMap::new())
+    }
+
+    pub(super) fn was_buffered(&self) -> bool {
+        self.is_buffered
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -69,6 +80,7 @@ impl ReadBody for Chunks {
         while !self.stream.is_complete() && self.stream.ready().len() <= max {
             self.advance().await.map_err(|_| BodyError::Unreadable)?;
         }
+        self.is_buffered |= self.stream.is_complete() && self.stream.ready().len() <= max;
         Ok(())
     }
 

@@ -125,7 +125,8 @@ impl Flags {
         Ok(Scenario::Request(Box::new(Request {
             head,
             body: Chunks::new([body], Default::default()),
-            response,
+            responses: response.into_iter().collect(),
+            rejected: None,
         })))
     }
 

@@ -1,6 +1,5 @@
 //! Synthetic requests, bodies and times, as written in flags and cases files.
 
-use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,6 +10,8 @@ use http::{HeaderMap, StatusCode};
 use piko_plugin_host::RequestHead;
 use serde::Deserialize;
 use serde_json::Value;
+
+use super::headers::{Headers, Values};
 
 /// The claims of a verified token.
 pub(crate) type Claims = serde_json::Map<String, Value>;
@@ -90,11 +91,17 @@ fn rfc3339(text: &str) -> Option<SystemTime> {
 }
 
 /// Builds a request from a local client. `line` is the method and target, such as `GET /a`.
-pub(crate) fn head(line: &str, headers: HeaderMap, endpoint: Option<&str>) -> anyhow::Result<RequestHead> {
+pub(crate) fn head(
+    line: &str,
+    mut headers: HeaderMap,
+    endpoint: Option<&str>,
+) -> anyhow::Result<RequestHead> {
     let (method, target) = line.split_once(' ').unwrap_or(("GET", line));
     if !target.starts_with('/') {
         bail!("request {line:?}: expected a method and a path, such as 'GET /a'");
     }
+    // As a node does.
+    piko_wire::headers::join_cookies(&mut headers);
     let authority =
         headers.get(http::header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
     // Derive the client address as a node behind a load balancer would.
@@ -132,10 +139,10 @@ pub(crate) fn status(code: Option<u16>) -> anyhow::Result<StatusCode> {
 }
 
 /// Parses the headers of a cases file.
-pub(crate) fn header_map(fields: &BTreeMap<String, String>) -> anyhow::Result<HeaderMap> {
+pub(crate) fn header_map(fields: &Headers) -> anyhow::Result<HeaderMap> {
     let mut headers = HeaderMap::new();
-    for (name, value) in fields {
-        append(&mut headers, name, value)?;
+    for (name, Values(values)) in fields {
+        values.iter().try_for_each(|value| append(&mut headers, name, value))?;
     }
     Ok(headers)
 }

@@ -11,6 +11,7 @@ use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use super::headers::Headers;
 use super::input::{self, Body};
 use crate::commands::support::static_directory::StaticDirectory;
 
@@ -35,7 +36,7 @@ struct MockConfig {
     method: Option<String>,
     path: Option<String>,
     status: Option<u16>,
-    headers: BTreeMap<String, String>,
+    headers: Headers,
     body: Option<Body>,
     error: Option<MockError>,
 }
@@ -145,15 +146,19 @@ impl MockDirectory {
         std::mem::take(&mut *self.fetches.lock())
     }
 
-    fn respond(
+    pub(crate) fn fetch_count(&self) -> usize {
+        self.fetches.lock().len()
+    }
+
+    pub(crate) fn respond(
         &self,
-        endpoint: &str,
+        backend: String,
         request: Request<Bytes>,
         max_body: usize,
     ) -> Result<Response<Bytes>, SendError> {
         let (parts, body) = request.into_parts();
         let fetch = Fetch {
-            backend: self.names.get(endpoint).cloned().unwrap_or_default(),
+            backend,
             method: parts.method.to_string(),
             path: parts.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned(),
             headers: parts.headers,
@@ -198,6 +203,7 @@ impl Directory for MockDirectory {
         request: Request<Bytes>,
         max_body: usize,
     ) -> Pin<Box<dyn Future<Output = Result<Response<Bytes>, SendError>> + Send + 'a>> {
-        Box::pin(std::future::ready(self.respond(endpoint, request, max_body)))
+        let backend = self.names.get(endpoint).cloned().unwrap_or_default();
+        Box::pin(std::future::ready(self.respond(backend, request, max_body)))
     }
 }
