@@ -1,5 +1,6 @@
 //! WebAssembly plugins and their tools.
 
+mod admission;
 mod builtins;
 mod contract;
 mod dev;

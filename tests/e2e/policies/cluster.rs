@@ -55,14 +55,7 @@ impl PolicyCluster {
     pub(crate) async fn reload(&self, config: &Value) {
         std::fs::write(self.file(), config.to_string()).unwrap();
         for node in &self.nodes {
-            let reloads = || node.program.log().matches("\"reloaded\"").count();
-            let before = reloads();
-            node.program.signal("HUP");
-            eventually("the node reloads", || async {
-                assert!(!node.program.log().contains("configuration refused"), "{config}");
-                (reloads() > before).then_some(())
-            })
-            .await;
+            reload(node).await;
         }
     }
 
@@ -105,6 +98,18 @@ impl PolicyCluster {
             .await
             .unwrap()
     }
+}
+
+/// Makes a node read its file again, which it must accept.
+pub(crate) async fn reload(node: &Node) {
+    let reloads = || node.program.log().matches("\"reloaded\"").count();
+    let before = reloads();
+    node.program.signal("HUP");
+    eventually("the node reloads", || async {
+        assert!(!node.program.log().contains("configuration refused"));
+        (reloads() > before).then_some(())
+    })
+    .await;
 }
 
 /// The status and the node's error code.

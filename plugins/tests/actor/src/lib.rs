@@ -1,0 +1,112 @@
+//! A test plugin that plays the role that a request gives it: guard, router, signer, responder or retrier.
+//!
+//! `config` is a name, so that several copies can be chained. The request header `x-NAME` holds the commands of
+//! `on-request`, separated by `; `. Those after a ` | ` replace them after a retry. With `x-NAME-retry: with-body` or
+//! `without-body`, it retries a status of 400 or more. It reports each request to the backend `witness`, if there is one.
+
+use piko_plugin_sdk::{
+    Chunk, Completion, Config, Plugin, Request, Response, ResponseHead, ResponseVerdict, Result, Verdict,
+    fetch, log, plugin,
+};
+
+struct Actor(String);
+
+impl Actor {
+    fn header(&self, request: &Request, suffix: &str) -> Option<String> {
+        request.header(&format!("x-{}{suffix}", self.0))
+    }
+
+    fn retries(&self, request: &Request) -> usize {
+        request.state(&self.0).map_or(0, |marks| marks.len())
+    }
+
+    fn report(&self, request: &Request) {
+        let mut report = fetch::get("witness", &format!("/plugin/{}", self.0));
+        for (name, value) in request.headers() {
+            report = report.query(&name, &value);
+        }
+        let _ = report.query(":endpoint", &request.endpoint().unwrap_or_default()).send();
+    }
+
+    /// Adds its name to `x-seen-by`, and the result of a retry to `x-retry`.
+    fn decide(&self, request: &Request, response: &ResponseHead) -> Result<()> {
+        response.append_header("x-seen-by", &self.0)?;
+        let Some(how) = self.header(request, "-retry").filter(|_| response.status() >= 400) else {
+            return Ok(());
+        };
+        match request.retry(how != "without-body") {
+            Ok(()) => request.set_state(&self.0, "|".repeat(self.retries(request) + 1))?,
+            Err(error) => response.append_header("x-retry", error.kind.name())?,
+        }
+        Ok(())
+    }
+}
+
+#[plugin]
+impl Plugin for Actor {
+    fn new(config: &Config) -> Result<Self> {
+        Ok(Actor(config.text().to_owned()))
+    }
+
+    fn on_request(&self, request: &Request) -> Result<Verdict> {
+        self.report(request);
+        let scripts = self.header(request, "").unwrap_or_default();
+        let script = scripts.split(" | ").take(self.retries(request) + 1).last().unwrap_or_default();
+        for command in script.split("; ") {
+            match *command.splitn(3, ' ').collect::<Vec<_>>() {
+                ["" | "allow"] => {}
+                ["deny"] => return Ok(Response::text(403, self.0.clone()).into()),
+                ["respond"] => return Ok(Response::text(203, request.endpoint().unwrap_or_default()).into()),
+                ["set-endpoint", name] => request.set_endpoint(name)?,
+                ["set-method", method] => request.set_method(method)?,
+                ["append-path", end] => request.set_path_with_query(&(request.path_with_query() + end))?,
+                ["set-header", name, value] => request.set_header(name, value)?,
+                ["remove-header", name] => request.remove_header(name)?,
+                ["set-response-header", name, value] => request.append_response_header(name, value)?,
+                ["set-fallbacks", names] => request.set_fallbacks(&Vec::from_iter(names.split(',')), true)?,
+                ["read-body"] => return request.read_start_of_body(),
+                ["transform"] => {
+                    request.transform_body(|_, Chunk { data, .. }| Ok(data.to_ascii_uppercase()))?
+                }
+                _ => return Err(format!("unknown command {command:?}").into()),
+            }
+        }
+        Ok(Verdict::Next)
+    }
+
+    /// Puts the value of `x-NAME-prefix` before the body.
+    fn on_request_body(&self, request: &Request, body: &[u8]) -> Result<Verdict> {
+        if let Some(prefix) = self.header(request, "-prefix") {
+            request.set_body([prefix.as_bytes(), body].concat())?;
+        }
+        Ok(Verdict::Next)
+    }
+
+    fn on_response(&self, request: &Request, response: &ResponseHead) -> Result<ResponseVerdict> {
+        if self.header(request, "-retry").is_some_and(|how| how == "after-reading") {
+            return Ok(ResponseVerdict::ReadBody);
+        }
+        self.decide(request, response).map(|()| ResponseVerdict::Next)
+    }
+
+    fn on_response_body(
+        &self,
+        request: &Request,
+        response: &ResponseHead,
+        _: &[u8],
+    ) -> Result<ResponseVerdict> {
+        self.decide(request, response).map(|()| ResponseVerdict::Next)
+    }
+
+    fn on_local_response(&self, request: &Request, response: &ResponseHead, _: &[u8]) -> Result<()> {
+        self.decide(request, response)
+    }
+
+    fn on_complete(&self, request: &Request, completion: &Completion) -> Result<()> {
+        if let Some(tag) = request.header("x-tag") {
+            let error = completion.error.as_deref().unwrap_or("none");
+            log::info!("{} completed {tag}: {} {error}", self.0, completion.status);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,7 @@
+//! Admission with routers, guards, fallbacks and retries together.
+
+mod generate;
+mod retries;
+mod rules;
+mod site;
+mod tools;
