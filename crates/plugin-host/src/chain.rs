@@ -42,12 +42,6 @@ impl Chain {
         Chain { may_reroute: plugins.iter().any(|plugin| plugin.may_retry || falls_back(plugin)), plugins }
     }
 
-    /// Bit set of the plugins that match this endpoint.
-    pub(crate) fn matching(&self, endpoint: &str) -> u64 {
-        let matching = self.plugins.iter().enumerate().filter(|(_, plugin)| plugin.matches(Some(endpoint)));
-        matching.fold(0, |set, (at, _)| set | 1 << at)
-    }
-
     /// Whether there are no plugins, so the caller can skip copying heads.
     pub fn is_empty(&self) -> bool {
         self.plugins.is_empty()

@@ -40,7 +40,9 @@ pub use contract::overlay::LocalResponse as Answer;
 pub use contract::overlay::{Edit, LocalResponse};
 pub use contract::released::Hook;
 pub use contract::request_state::RequestState;
-pub use exchange::{BodyError, Checkpoint, Exchange, Outcome, ReadBody, Response, Retries, Retry, Rewrite};
+pub use exchange::{
+    BodyError, Checkpoint, Exchange, ForeignSecret, Outcome, ReadBody, Response, Retries, Retry, Rewrite,
+};
 pub use grants::config::{BackendConfig, SecretConfig};
 pub use host::status::PluginStatus;
 pub use host::{Host, HostError, HostOptions, ReloadCounts, When};

@@ -1,30 +1,28 @@
 //! What plugins have added to a request, so that what was meant for one endpoint does not reach the next.
 //!
-//! Once an endpoint has been tried, a plugin that matches it contributes nothing to an attempt at an endpoint that it
-//! does not match. It still runs there, since it may guard the request. A plugin before the checkpoint runs only once,
-//! and the identity that it has established belongs to the request, so only its credentials are withheld.
+//! A plugin is foreign to an attempt if it matches or has chosen an endpoint that was tried, and not the present one. It
+//! contributes nothing to the attempt, though it still runs, since it may guard the request. A plugin before the
+//! checkpoint runs only once, and the identity that it has established belongs to the request, so only its credentials
+//! are withheld.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_wire::headers::remove_values;
+use smol_str::SmolStr;
 
 use super::state::Exchange;
+use crate::chain::Chain;
 use crate::contract::overlay::Edit;
 use crate::version::Version;
 
 /// The endings of the names of headers and query parameters that carry credentials.
-const CREDENTIALS: [&str; 11] = [
-    "assertion",
-    "auth",
-    "authorization",
-    "cookie",
-    "credential",
-    "key",
-    "password",
-    "secret",
-    "sig",
-    "signature",
-    "token",
-];
+const CREDENTIAL_NAMES: &str = "assertion auth authorization cookie credential credentials hmac jwt key pass password secret session sig signature token";
+/// The beginnings of values that are credentials. The last is that of a JWT.
+const CREDENTIAL_VALUES: [&str; 3] = ["Basic ", "Bearer ", "eyJ"];
+
+/// A plugin has put one of its `secrets` into the path or the body, for an endpoint that was tried.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ForeignSecret;
 
 /// Filled only if a plugin of the chain can retry or set fallbacks.
 #[derive(Clone, Default)]
@@ -33,8 +31,21 @@ pub(super) struct Additions {
     list: Vec<Addition>,
     /// How many of them precede the checkpoint.
     earlier: usize,
-    /// Bit set of the plugins that match an endpoint that has been tried.
-    tried: u64,
+    /// The plugins that have rerouted the request, each with its choice.
+    routers: Vec<(usize, SmolStr)>,
+    /// The endpoints of the earlier attempts.
+    tried: Vec<SmolStr>,
+    /// The plugin that has started this attempt.
+    owner: Option<Owner>,
+}
+
+/// The plugin that a checkpoint is for, by its position.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// It runs again, and edits the request for the new attempt.
+    Retrier(usize),
+    /// It has named the fallbacks beside its own choice.
+    Fallbacks(usize),
 }
 
 #[derive(Clone)]
@@ -49,6 +60,8 @@ enum Part {
     Header(Edit),
     /// `NAME=VALUE`, as in the query.
     Parameter(String),
+    /// A secret in the path or the body, which cannot be taken out again.
+    Secret,
 }
 
 fn parameters(target: &str) -> impl Iterator<Item = &str> {
@@ -63,15 +76,17 @@ impl Part {
         }
     }
 
-    /// By its name, or because it has one of the plugin's `secrets`.
+    /// By its name or form, or because it has one of the plugin's `secrets`.
     fn is_credential(&self, plugin: &Version) -> bool {
         let (name, value) = match (self, self.header()) {
             (Part::Parameter(pair), _) => pair.split_once('=').unwrap_or((pair, "")),
             (_, Some((name, value))) => (name.as_str(), value.to_str().unwrap_or_default()),
-            (_, None) => return false,
+            (part, None) => return matches!(part, Part::Secret),
         };
         let name = name.to_ascii_lowercase();
-        CREDENTIALS.iter().any(|end| name.ends_with(end)) || plugin.redact(value) != value
+        CREDENTIAL_NAMES.split(' ').any(|end| name.ends_with(end))
+            || CREDENTIAL_VALUES.iter().any(|start| value.starts_with(start))
+            || plugin.redact(value) != value
     }
 }
 
@@ -84,9 +99,37 @@ impl Additions {
         self.list.extend(parts.map(|part| Addition { plugin, part, is_withheld: false }));
     }
 
-    /// Those of a checkpoint, for the attempt after `abandoned`, whose endpoint the plugins `tried` match.
-    pub(super) fn after(&self, abandoned: &Additions, tried: u64) -> Additions {
-        Additions { list: self.list.clone(), earlier: self.list.len(), tried: abandoned.tried | tried }
+    /// Notes whether the new path or body of a call has a secret of the plugin.
+    pub(super) fn record_secrets(&mut self, at: usize, plugin: &Version, target: &str, body: &[u8]) {
+        let (path, _) = target.split_once('?').unwrap_or((target, ""));
+        let has_secret = |text: &str| plugin.redact(text) != text;
+        if !plugin.config.secrets.is_empty()
+            && (has_secret(path) || has_secret(&String::from_utf8_lossy(body)))
+        {
+            self.list.push(Addition { plugin: at, part: Part::Secret, is_withheld: false });
+        }
+    }
+
+    pub(super) fn record_choice(&mut self, plugin: usize, endpoint: Option<&SmolStr>) {
+        self.routers.extend(endpoint.map(|endpoint| (plugin, endpoint.clone())));
+    }
+
+    /// Those of a checkpoint, for the attempt after `abandoned`, which has gone to `endpoint`.
+    pub(super) fn after(&self, owner: Owner, abandoned: &Additions, endpoint: &str) -> Additions {
+        let tried = abandoned.tried.iter().cloned().chain([endpoint.into()]).collect();
+        Additions { earlier: self.list.len(), tried, owner: Some(owner), ..self.clone() }
+    }
+
+    fn is_foreign(&self, chain: &Chain, at: usize, endpoint: &str) -> bool {
+        let has_chosen =
+            |name: &str| self.routers.iter().any(|(router, choice)| *router == at && choice == name);
+        if has_chosen(endpoint) || self.owner == Some(Owner::Retrier(at)) {
+            return false;
+        }
+        let (plugin, chose_all) = (&chain.plugins[at], self.owner == Some(Owner::Fallbacks(at)));
+        self.tried.iter().any(|tried| {
+            plugin.matches(Some(tried)) && !plugin.matches(Some(endpoint)) || has_chosen(tried) && !chose_all
+        })
     }
 
     /// Makes a header what it would be without the additions that are withheld. A value of the client that one of them
@@ -107,21 +150,33 @@ impl Additions {
 impl Exchange {
     /// Whether anything may have to be withheld.
     pub fn follows_attempt(&self) -> bool {
-        self.additions.tried != 0
+        !self.additions.tried.is_empty()
     }
 
     /// Takes out of a request for `endpoint` what plugins have added for the endpoints that were tried before. Returns
     /// the new target, if that changes.
-    pub fn withhold(&mut self, endpoint: &str, headers: &mut HeaderMap, target: &str) -> Option<String> {
-        let Additions { list, earlier, tried } = &mut self.additions;
-        let (foreign, mut changed) = (*tried & !self.chain.matching(endpoint), Vec::new());
+    ///
+    /// # Errors
+    /// If that is not possible, so that the request must not be sent.
+    pub fn withhold(
+        &mut self,
+        endpoint: &str,
+        headers: &mut HeaderMap,
+        target: &str,
+    ) -> Result<Option<String>, ForeignSecret> {
+        let plugins = 0..self.chain.plugins.len();
+        let foreign = Vec::from_iter(plugins.map(|at| self.additions.is_foreign(&self.chain, at, endpoint)));
+        let (Additions { list, earlier, .. }, mut changed) = (&mut self.additions, Vec::new());
         for (at, item) in list.iter_mut().enumerate() {
-            let is_withheld = foreign & (1 << item.plugin) != 0
+            let is_withheld = foreign[item.plugin]
                 && !matches!(item.part, Part::Header(Edit::Remove(_)))
                 && (at >= *earlier || item.part.is_credential(&self.chain.plugins[item.plugin]));
             if std::mem::replace(&mut item.is_withheld, is_withheld) != is_withheld {
                 changed.extend(item.part.header().map(|(name, _)| name.clone()));
             }
+        }
+        if list.iter().any(|item| item.is_withheld && matches!(item.part, Part::Secret)) {
+            return Err(ForeignSecret);
         }
         changed.iter().for_each(|name| self.additions.rebuild(name, headers));
         let is_withheld = |pair: &str| {
@@ -129,9 +184,17 @@ impl Exchange {
             let last = added.find(|item| matches!(&item.part, Part::Parameter(own) if own == pair));
             last.is_some_and(|item| item.is_withheld)
         };
-        let (path, _) = target.split_once('?').filter(|_| parameters(target).any(is_withheld))?;
-        let kept = Vec::from_iter(parameters(target).filter(|pair| !is_withheld(pair)));
-        Some(if kept.is_empty() { path.to_owned() } else { format!("{path}?{}", kept.join("&")) })
+        Ok(target.split_once('?').filter(|_| parameters(target).any(is_withheld)).map(|(path, _)| {
+            let kept = Vec::from_iter(parameters(target).filter(|pair| !is_withheld(pair)));
+            if kept.is_empty() { path.to_owned() } else { format!("{path}?{}", kept.join("&")) }
+        }))
+    }
+
+    /// Whether the last plugin has run only for an earlier endpoint on the way than this one, and has not started the
+    /// attempt.
+    pub fn is_last_for_earlier_endpoint(&self, endpoint: Option<&str>) -> bool {
+        self.additions.owner != Some(Owner::Retrier(self.last))
+            && !self.chain.plugins[self.last].matches(endpoint)
     }
 
     /// Whether a plugin has replaced this header, with a value that is not withheld.

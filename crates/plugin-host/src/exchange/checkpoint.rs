@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 
-use super::additions::Additions;
+use super::additions::{Additions, Owner};
 use super::state::Exchange;
 use crate::call::subject::{Retryable, Subject};
 use crate::contract::head::{Completion, RequestHead};
@@ -17,8 +17,7 @@ pub struct Checkpoint {
     head: Option<Arc<RequestHead>>,
     response_edits: usize,
     additions: Additions,
-    /// The bit of the plugin that runs next, if the checkpoint is for its retries.
-    retrier: u64,
+    owner: Owner,
 }
 
 /// The node's side of `request.retry`.
@@ -56,7 +55,7 @@ impl Exchange {
             head: self.head.clone(),
             response_edits: self.response_edits.len(),
             additions: self.additions.clone(),
-            retrier: retrier.map_or(0, |at| 1 << at),
+            owner: retrier.map_or(Owner::Fallbacks(self.last), Owner::Retrier),
         }
     }
 
@@ -81,7 +80,7 @@ impl Exchange {
         let mut fork = self.chain.clone().start();
         (fork.visited, fork.matched, fork.head) = (checkpoint.visited, checkpoint.matched, head);
         fork.response_edits = self.response_edits.iter().take(checkpoint.response_edits).cloned().collect();
-        fork.additions = checkpoint.additions.after(&self.additions, self.chain.matching(tried));
+        fork.additions = checkpoint.additions.after(checkpoint.owner, &self.additions, tried);
         (fork.started, fork.written, fork.last) = (self.started, self.written.clone(), self.last);
         fork
     }
@@ -89,7 +88,8 @@ impl Exchange {
     /// Takes the place of the exchange that it was forked from. The plugins after the checkpoint get their
     /// `on-complete` for that attempt.
     pub fn replace(&mut self, mut abandoned: Exchange, checkpoint: &Checkpoint, status: StatusCode) {
-        let kept = abandoned.incomplete & (checkpoint.visited | checkpoint.retrier);
+        let (Owner::Retrier(owner) | Owner::Fallbacks(owner)) = checkpoint.owner;
+        let kept = abandoned.incomplete & (checkpoint.visited | 1 << owner);
         self.incomplete |= kept;
         abandoned.incomplete &= !kept;
         self.in_flight.extend_from_slice(&abandoned.in_flight);

@@ -11,6 +11,7 @@ mod response;
 mod state;
 mod transform;
 
+pub use additions::ForeignSecret;
 pub use body::{BodyError, ReadBody};
 pub use checkpoint::{Checkpoint, Retries, Retry};
 pub use request::{Outcome, Rewrite};

@@ -281,8 +281,14 @@ impl Pass<'_> {
         }
         if self.exchange.chain.may_reroute {
             let target = subject.changes.as_ref().and_then(|changes| changes.target.as_ref());
-            let (plugin, target) = (self.exchange.last, target.map_or("", PathAndQuery::as_str));
-            self.exchange.additions.record(plugin, &subject.overlay.edits, &self.head.target, target);
+            let (at, target) = (self.exchange.last, target.map_or("", PathAndQuery::as_str));
+            self.exchange.additions.record(at, &subject.overlay.edits, &self.head.target, target);
+            self.exchange.additions.record_secrets(
+                at,
+                plugin,
+                target,
+                subject.new_body().map_or(&[], |body| body),
+            );
         }
         // Usually only one plugin makes edits, so its list can be moved.
         if self.edits.is_empty() {
@@ -291,6 +297,9 @@ impl Pass<'_> {
             self.edits.extend(subject.overlay.edits);
         }
         if self.head.endpoint != subject.endpoint {
+            if self.exchange.chain.may_reroute {
+                self.exchange.additions.record_choice(self.exchange.last, subject.endpoint.as_ref());
+            }
             Arc::make_mut(&mut self.head).endpoint = subject.endpoint;
             self.is_changed = true;
         }

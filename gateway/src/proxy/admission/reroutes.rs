@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use piko_body::BodyStream;
 use piko_plugin_host::{Retries, Retryable};
 use piko_policy::{Failure, Stop};
-use piko_wire::{EndpointKey, Protocol};
+use piko_wire::{EndpointKey, Protocol, headers};
 use tokio::sync::watch;
 
 use super::checkpoint::{Checkpoint, Purpose, Replay};
@@ -91,6 +91,11 @@ impl Reroutes {
         (is_left && self.tried.len() < MAX_RETRIES).then_some((at, any_method))
     }
 
+    /// Whether this response is a reason to try the next fallback: a 5xx, or a fallback's denial by its listener.
+    pub(in crate::proxy) fn calls_for_fallback(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+        status.is_server_error() || self.is_fallback && is_denial(status, headers)
+    }
+
     /// Saves the body for the checkpoints that still share it. `read` bytes have been read from the client.
     pub(in crate::proxy) fn preserve_body(&mut self, body: Option<&BodyStream>, read: usize) {
         let all = self.checkpoints.iter_mut().chain(&mut self.undone);
@@ -135,6 +140,11 @@ impl Reroutes {
     pub(in crate::proxy) fn has_history(&self) -> bool {
         !self.history.is_empty() || !self.skipped.is_empty()
     }
+}
+
+/// Whether a guard at another node or at the agent has generated this response.
+pub(in crate::proxy) fn is_denial(status: StatusCode, response: &HeaderMap) -> bool {
+    response.contains_key(headers::ERROR) && !status.is_server_error()
 }
 
 /// Lets the hooks that run next call `request.retry`, unless the request has reached its limit or is a connection.

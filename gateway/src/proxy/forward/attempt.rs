@@ -186,17 +186,18 @@ impl Attempt<'_> {
             (_, Outcome::Bad(_)) if self.probe_timeout.is_some() => {
                 Err(AttemptError::Declined(FailurePoint::ProbeFailed, response.into()))
             }
-            _ if response.status().is_server_error() && self.may_fall_back() => {
+            _ if self.may_fall_back(&response) => {
                 Err(AttemptError::Declined(FailurePoint::ResponseStarted, response.into()))
             }
             _ => Ok(response),
         }
     }
 
-    fn may_fall_back(&self) -> bool {
-        let fallbacks = self.ctx.reroutes.as_ref().and_then(|reroutes| reroutes.fallbacks());
-        fallbacks
-            .is_some_and(|(_, any_method)| any_method || self.session.req_header().method.is_idempotent())
+    fn may_fall_back(&self, response: &Response<Receiver>) -> bool {
+        let Some(reroutes) = &self.ctx.reroutes else { return false };
+        let is_safe = |(_, any_method)| any_method || self.session.req_header().method.is_idempotent();
+        reroutes.calls_for_fallback(response.status(), response.headers())
+            && reroutes.fallbacks().is_some_and(is_safe)
     }
 
     /// HTTP/1.0 has no informational responses, and this node sends its own 100.

@@ -254,7 +254,10 @@ impl Forward<'_> {
         let Attempt { upstream, transport, .. } = attempt;
         let held = Box::new(Held { upstream, transport, response: *declined });
         self.maybe_processed |= !point.is_unprocessed();
-        if held.response.status().is_server_error() && self.next_fallback().is_some() {
+        let (status, headers) = (held.response.status(), held.response.headers());
+        let has_failed =
+            self.ctx.reroutes.as_ref().is_some_and(|reroutes| reroutes.calls_for_fallback(status, headers));
+        if has_failed && self.next_fallback().is_some() {
             self.held = Some(held);
             return Err(AttemptError::Rerouted);
         }

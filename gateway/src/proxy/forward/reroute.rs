@@ -4,7 +4,7 @@ use http::{Response, StatusCode, header};
 use piko_body::{BodyStream, metadata};
 use piko_plugin_host::{Exchange, Retry};
 use piko_policy::head::edit_headers;
-use piko_policy::{Failure, ResolvedEndpoint, Stop};
+use piko_policy::{Failure, ListenerGuard, ResolvedEndpoint, Stop};
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
@@ -25,7 +25,7 @@ use crate::route::InFlight;
 use crate::route::dispatch::Attempts;
 use crate::route::transport::Transport;
 
-/// A 5xx response, which the client gets unless a fallback is admitted.
+/// An error response, which the client gets unless a fallback is admitted.
 pub(super) struct Held {
     pub(super) upstream: InFlight,
     pub(super) transport: Transport,
@@ -66,6 +66,11 @@ impl Forward<'_> {
                 return Ok(Rerouted::Admitted);
             }
             self.run_local_hooks(failure).await?;
+        } else if ListenerGuard::FAILURES.contains(&failure)
+            && self.ctx.reroutes.as_ref().is_some_and(|reroutes| reroutes.is_fallback)
+            && let Ok(true) = self.fall_back(failure.reply().status).await
+        {
+            return Ok(Rerouted::Admitted);
         }
         let retry = self.ctx.plugins.as_ref().and_then(|exchange| exchange.retry()).ok_or(error)?;
         match self.retry(retry).await {

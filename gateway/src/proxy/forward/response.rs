@@ -14,7 +14,7 @@ use super::headers::downstream_response;
 use super::last_hop;
 use super::response_body::ResponseBody;
 use crate::downstream::pages::Page;
-use crate::proxy::admission::reroutes::allow_retries;
+use crate::proxy::admission::reroutes::{allow_retries, is_denial};
 use crate::proxy::compress;
 use crate::proxy::context::RequestContext;
 use crate::route::Kind;
@@ -29,9 +29,7 @@ pub(super) async fn relay(
     last_hop::check_response(attempt, &head.headers)?;
     if attempt.ctx.reroutes.is_some() {
         keep_login_cookies(attempt.ctx, &head.headers);
-        // A guard at another node or at the agent has denied the request.
-        let is_denial = head.headers.contains_key(headers::ERROR) && !head.status.is_server_error();
-        if !is_denial {
+        if !is_denial(head.status, &head.headers) {
             allow_retries(attempt.gateway, attempt.ctx, attempt.client);
         }
     }

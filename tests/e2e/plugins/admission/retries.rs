@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use super::site::{Event, PASSWORD, Party, Site, secret_of};
+use super::site::{Event, PASSWORD, Party, SECRET, Site, secret_of};
 use crate::plugins::probe::read_until;
 use crate::tokens::{KEY, bearer};
 
@@ -257,6 +257,16 @@ async fn a_fallback_has_its_own_routes_and_is_not_sent_back_by_a_router() {
 }
 
 #[tokio::test]
+async fn a_later_router_does_not_undo_a_retry() {
+    let site = site(json!({}), &["*", "a"]).await;
+    for (script, expected) in [(RETRY[0].1, &["c", "b"][..]), ("allow", &["c"; 5])] {
+        let headers = [("x-p0", script), RETRY[1], ("x-p1", "set-endpoint c"), ("x-fail", "c")];
+        let (_, events) = send(&site, "GET", &[&headers], b"").await;
+        assert_eq!(Vec::from_iter(events.iter().map(|event| event.endpoint.as_str())), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_fallback_gets_the_identity_but_no_key_of_the_first_endpoint() {
     let site = Site::start().await;
     let first = json!({ "headers": { "request": { "set": { "x-role": secret_of("a") } } } });
@@ -281,6 +291,51 @@ async fn a_fallback_gets_the_identity_but_no_key_of_the_first_endpoint() {
     };
     assert_eq!(seen(0), ["/?page=2&key=k&for=a", "acme", "k", "for-a", &secret_of("a"), ""]);
     assert_eq!(seen(1), ["/?page=2", "acme", "", "", "", ""]);
+}
+
+#[tokio::test]
+async fn a_key_goes_with_the_endpoint_that_its_plugin_has_chosen() {
+    let site = site(json!({}), &["a", "*"]).await;
+    let keys = async |headers: &[(&str, &str)]| {
+        let events = send(&site, "GET", &[headers, &[("x-fail", "a,c")]], b"").await.1;
+        Vec::from_iter(events.iter().map(|event| format!("{}:{}", event.endpoint, event.header("x-key"))))
+    };
+    let own = "set-header x-key 1 | set-endpoint b; set-header x-key 2";
+    assert_eq!(keys(&[("x-p0", own), RETRY[1]]).await, ["a:1", "b:2"]);
+    let router = "set-endpoint c; set-header x-key 3";
+    assert_eq!(keys(&[("x-p0", router), ("x-p1", "set-fallbacks b")]).await, ["c:3", "b:"]);
+    assert_eq!(keys(&[("x-p0", &format!("{router}; set-fallbacks b"))]).await, ["c:3", "b:3"]);
+    assert_eq!(keys(&[("x-p0", "set-fallbacks b"), ("x-p1", router)]).await, ["c:3", "b:"]);
+}
+
+#[tokio::test]
+async fn a_secret_in_the_path_or_body_keeps_a_request_from_other_endpoints() {
+    let (site, path) = (site(json!({}), &["a", "*", "a"]).await, format!("append-path bot{SECRET}"));
+    for edit in [
+        &[("x-p0", path.as_str())][..],
+        &[("x-p2", &path)],
+        &[("x-p2", "read-body"), ("x-p2-prefix", SECRET)],
+    ] {
+        let (response, events) =
+            send(&site, "POST", &[edit, &[("x-p1", "set-fallbacks b"), A_FAILS]], b"order").await;
+        assert_eq!((served(&response), events.len()), ((503, "a".into()), 1), "{edit:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_fallback_that_its_listener_denies_gives_way_to_the_next() {
+    for guard in [(" --allow-ip=192.0.2.0/24", None), ("", Some("alice:wonderland"))] {
+        let site = site(json!({}), &["*"]).await;
+        let _agent = site.listen(guard).await;
+        for node in 0..2 {
+            let headers = [("x-piko-endpoint", "a"), ("x-p0", "set-fallbacks guarded,b"), A_FAILS];
+            assert_eq!(
+                served(&site.send(node, ("GET", "/"), &headers, b"").await.0),
+                (200, "b".into()),
+                "{guard:?}"
+            );
+        }
+    }
 }
 
 #[tokio::test]

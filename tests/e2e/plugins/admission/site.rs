@@ -24,6 +24,8 @@ use crate::tokens::{KEY, sign_with};
 pub(super) const ENDPOINTS: [&str; 6] = ["a", "b", "c", "d", "acme/a", "acme/b"];
 /// `alice:wonderland`.
 pub(super) const PASSWORD: &str = "Basic YWxpY2U6d29uZGVybGFuZA==";
+/// In the `secrets` of every plugin.
+pub(super) const SECRET: &str = "s3cr3t";
 const USERS: &str = "alice:$2y$04$abcdefghijklmnopqrstuujZkTwHUiJ9XdZPwKfcfDo7dMp5DjlTu";
 
 #[derive(Debug, Clone, PartialEq)]
@@ -111,6 +113,7 @@ impl Site {
         let plugins = patterns.iter().enumerate().map(|(at, pattern)| {
             json!({
                 "name": format!("p{at}"), "config": format!("p{at}"), "path": path, "endpoints": [pattern],
+                "secrets": { "own": { "value": SECRET } },
                 "timeout": "5s", "backends": { "witness": { "url": format!("http://{}", self.witness) } },
             })
         });
@@ -118,6 +121,27 @@ impl Site {
         for node in &self.nodes {
             reload(node).await;
         }
+    }
+
+    /// Starts an agent for the endpoint `guarded`, whose listener has a flag, or a password.
+    pub(super) async fn listen(&self, (flag, password): (&str, Option<&str>)) -> Program {
+        let token = sign_with(&format!("agents-{KEY}"), json!({ "piko": { "endpoints": ["guarded"] } }));
+        let (service, node) = (self.witness, self.nodes[0].upstream);
+        let args = format!(
+            "agent http guarded {service} --connect.url=http://{node} --connect.token={token} --inspect.disable{flag}"
+        );
+        let agent = Program::start_with(
+            piko(),
+            &Vec::from_iter(args.split(' ').map(str::to_owned)),
+            password.map(|value| ("PIKO_BASIC_AUTH", value.to_owned())).as_slice(),
+        );
+        eventually("the other node knows the endpoint", || async {
+            let response =
+                client::get(self.nodes[1].proxy, "/", &[("x-piko-endpoint", "guarded")]).await.unwrap();
+            matches!(response.status, 401 | 403).then_some(())
+        })
+        .await;
+        agent
     }
 
     pub(super) fn basic_auth(&self) -> Value {

@@ -88,7 +88,8 @@ async fn advance(
         Outcome::Next { endpoint, rewrite, .. } => {
             let is_changed = endpoint != name || rewrite.is_some();
             if let Some(endpoint) = endpoint.filter(|endpoint| Some(endpoint) != name.as_ref()) {
-                reroute(find(gateway, &endpoint, ctx)?, ctx, pending)?;
+                let is_late = || exchange.is_last_for_earlier_endpoint(name.as_deref());
+                reroute(find(gateway, &endpoint, ctx)?, is_late, ctx, pending)?;
             }
             if let Some(rewrite) = rewrite {
                 apply(gateway, *rewrite, exchange, session, ctx, pending)?;
@@ -121,11 +122,17 @@ fn respond(response: LocalResponse, session: &Session, ctx: &mut RequestContext,
     Stop::Respond(Box::new(response))
 }
 
-fn reroute(to: ResolvedEndpoint, ctx: &mut RequestContext, pending: &mut Pending) -> Result<(), Failure> {
+/// `is_late` tells whether the router is for an endpoint that the request has already left.
+fn reroute(
+    to: ResolvedEndpoint,
+    is_late: impl Fn() -> bool,
+    ctx: &mut RequestContext,
+    pending: &mut Pending,
+) -> Result<(), Failure> {
     if let Some(reroutes) = &ctx.reroutes {
         reroutes.check_tenant(&to.endpoint)?;
-        // A router after the plugin that set the fallbacks would choose the endpoint that has just failed.
-        if reroutes.is_fallback && reroutes.tried.contains(&to.endpoint) {
+        // A router after the checkpoint would undo the fallback or the retry, by choosing the endpoint that has failed.
+        if reroutes.tried.contains(&to.endpoint) && (reroutes.is_fallback || is_late()) {
             return Ok(());
         }
     }
@@ -157,9 +164,8 @@ pub(in crate::proxy) fn withhold(
     };
     let (head, endpoint) = (session.req_header_mut(), destination.endpoint.to_smolstr());
     let target = head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
-    let Some(target) = edit_headers(head, |headers| exchange.withhold(&endpoint, headers, &target)) else {
-        return Ok(false);
-    };
+    let withheld = edit_headers(head, |headers| exchange.withhold(&endpoint, headers, &target));
+    let Some(target) = withheld.map_err(|_| Failure::NotPermitted)? else { return Ok(false) };
     set_target(head, target.try_into().map_err(|_| Failure::BadRequest)?).map(|()| true)
 }
 
