@@ -48,11 +48,12 @@ pub(super) fn early_key_check(plugin: &PluginConfig, later: &[PluginConfig]) -> 
             .iter()
             .any(|own| other.endpoints.iter().any(|name| matches(own, name) || matches(name, own)))
     };
-    let is_router = |other| builtin(other).is_some_and(|(name, config)| targets(name, &config).is_some());
+    // Any plugin of the operator's may reroute, retry or set fallbacks.
+    let is_router = |other| builtin(other).is_none_or(|(name, config)| targets(name, &config).is_some());
     let router = later.iter().find(|other| overlaps(other) && is_router(other))?;
     Some(format!(
-        "a key's endpoints are checked before {0} reroutes the request, so they do not restrict its targets; move this \
-         plugin after {0}",
+        "a key's endpoints are checked before {0} runs, so they do not restrict where it sends the request; if it \
+         reroutes, retries or sets fallbacks, move this plugin after it",
         router.name
     ))
 }
@@ -104,10 +105,9 @@ mod tests {
 
     #[test]
     fn restricted_keys_belong_after_routers() {
-        let plugin = |builtin: &str, endpoint: &str, config: &str| {
-            let yaml = format!(
-                "{{name: p, path: 'builtin:{builtin}', endpoints: ['{endpoint}'], config: {config}}}"
-            );
+        let plugin = |name: &str, endpoint: &str, config: &str| {
+            let path = if name.ends_with(".wasm") { name.to_owned() } else { format!("builtin:{name}") };
+            let yaml = format!("{{name: p, path: '{path}', endpoints: ['{endpoint}'], config: {config}}}");
             serde_yaml::from_str::<PluginConfig>(&yaml).unwrap()
         };
         for (key, later, endpoint, warns) in [
@@ -115,6 +115,7 @@ mod tests {
             ("{endpoints: [app]}", "path-router", "other", false),
             ("{endpoints: [app]}", "rate-limit", "app", false),
             ("{endpoints: ['*']}", "path-router", "app", false),
+            ("{endpoints: [app]}", "failover.wasm", "app", true),
             ("{}", "path-router", "app", false),
         ] {
             let keys = plugin("api-key", "app", &format!("{{keys: [{key}]}}"));
