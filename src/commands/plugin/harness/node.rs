@@ -99,16 +99,16 @@ impl NodeHarness {
         )));
         *sent.uri_mut() = format!("http://{}{}", self.local.node.local().proxy, head.target).parse()?;
         (*sent.method_mut(), *sent.headers_mut()) = (head.method, Arc::unwrap_or_clone(head.headers));
-        let name = head
-            .endpoint
-            .as_deref()
-            .map(|endpoint| endpoint.rsplit('/').next().unwrap_or(endpoint).to_owned());
+        let (tenant, name) = match head.endpoint.as_deref().and_then(|endpoint| endpoint.split_once('/')) {
+            Some((tenant, name)) => (Some(tenant), Some(name)),
+            None => (head.tenant.as_deref(), head.endpoint.as_deref()),
+        };
         let claims = head.claims.map(|claims| serde_json::from_slice(&claims)).transpose()?;
         let token = claims.map(|claims| config::sign(&self.key, &claims)).transpose()?;
         for (name, value) in [
             (HOST, Some(head.authority.to_string())),
-            (headers::ENDPOINT, name),
-            (piko_wire::TENANT_ID, head.tenant.as_deref().map(str::to_owned)),
+            (headers::ENDPOINT, name.map(str::to_owned)),
+            (piko_wire::TENANT_ID, tenant.map(str::to_owned)),
             (headers::AUTHORIZATION, token.map(|token| format!("Bearer {token}"))),
             (http::HeaderName::from_static("x-forwarded-for"), head.client.map(|client| client.to_string())),
         ] {

@@ -14,7 +14,7 @@ use crate::commands::plugin::harness::input::Claims;
 /// Short, so that the command exits promptly.
 pub(super) const GRACE: HumanDuration = HumanDuration::secs(2);
 
-/// Reads a node's file. Its variables are expanded if all of them are set.
+/// Reads a node's file. Its variables are expanded, unless the file is valid only without that.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Config> {
     let read = |expand| piko_config::check_file::<Config>(path, expand);
     Ok(read(true).or_else(|error| read(false).map_err(|_| error))?)

@@ -89,7 +89,7 @@ cases:
   - {request: GET /, endpoint: app, headers: {x-p0: set-endpoint standby}, expect: {status: 401}}
   - {request: GET /, endpoint: app, headers: {x-p0: set-endpoint standby}, client_ip: 192.0.2.9, expect: {status: 403}}
   - {request: GET /, endpoint: shop, expect: {status: 401}}
-  - {request: GET /, endpoint: shop, tenant: acme, claims: {piko: {endpoints: [shop], tenant: acme}}, expect: {endpoint: acme/shop}}
+  - {request: GET /, endpoint: acme/shop, claims: {piko: {endpoints: [shop], tenants: [acme]}}, expect: {endpoint: acme/shop}}
   - {request: GET /, endpoint: app, headers: {x-p0: nonsense}, expect: {error: plugin_failed}}
 ";
     let (code, output) = test(cases);
