@@ -60,3 +60,17 @@ fn a_directory_without_a_project_is_an_error() {
     let output = run(piko(), &["plugin", "dev", dir.path().to_str().unwrap()]);
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("pass --build"));
 }
+
+#[test]
+fn build_names_a_missing_rust_target_before_it_compiles() {
+    piko_test_support::require!("cargo", "rustc");
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join(".cargo")).unwrap();
+    std::fs::write(dir.path().join(".cargo/config.toml"), "[build]\ntarget = \"wasm32-wali-linux-musl\"\n")
+        .unwrap();
+    std::fs::write(dir.path().join("Cargo.toml"), "").unwrap();
+    let output = run(piko(), &["plugin", "build", dir.path().to_str().unwrap(), "--wasm=out.wasm"]);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(errors.contains("rustup target add wasm32-wali-linux-musl"), "{errors}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "");
+}
