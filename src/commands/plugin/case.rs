@@ -9,7 +9,6 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use expect::{Expect, ExpectRequest, ExpectResponse};
 use piko_plugin_host::{Certificate, Listener, Protocol, TlsInfo};
-use piko_policy::Failure;
 use serde::Deserialize;
 
 use super::harness::chunks::Chunks;
@@ -272,15 +271,19 @@ impl Response {
             body.label(&mut headers);
         }
         let chunks = self.body.iter().chain(&self.chunks).map(Body::bytes);
-        let failure = self.error.as_deref().map(|code| {
-            let failure = Failure::of_code(code).filter(|failure| failure.is_upstream_failure());
-            failure.with_context(|| {
-                format!("response.error {code:?}: expected an upstream's failure, such as no_upstream")
-            })
-        });
-        let status = self.status.or(failure.transpose()?.map(|failure| failure.reply().status.as_u16()));
+        let status = match self.error.as_deref() {
+            None => None,
+            Some("no_upstream" | "endpoint_unknown" | "node_unreachable" | "upstream_unreachable") => {
+                Some(502)
+            }
+            Some("endpoint_overloaded" | "tunnel_overloaded") => Some(503),
+            Some("upstream_timeout") => Some(504),
+            Some(code) => bail!(
+                "response.error {code:?}: expected no_upstream, endpoint_overloaded or upstream_timeout"
+            ),
+        };
         Ok(ServiceResponse {
-            status: input::status(status).context("response.status")?,
+            status: input::status(self.status.or(status)).context("response.status")?,
             headers,
             body: Chunks::new(chunks, input::header_map(&self.trailers)?),
             error: self.error.clone(),

@@ -6,7 +6,6 @@
 //! are withheld.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use piko_wire::headers::remove_values;
 use smol_str::SmolStr;
 
 use super::state::Exchange;
@@ -137,7 +136,9 @@ impl Additions {
     fn rebuild(&self, name: &HeaderName, headers: &mut HeaderMap) {
         let added =
             |value: &HeaderValue| self.list.iter().any(|item| item.part.header() == Some((name, value)));
-        remove_values(headers, name, added);
+        let own = Vec::from_iter(headers.get_all(name).iter().filter(|value| !added(value)).cloned());
+        headers.remove(name);
+        headers.extend(own.into_iter().map(|value| (name.clone(), value)));
         for item in self.list.iter().filter(|item| !item.is_withheld) {
             match &item.part {
                 Part::Header(edit) if edit.name() == name => edit.clone().apply(headers),
