@@ -27,6 +27,14 @@ pub(super) struct Pending {
     pub(super) body: Option<Box<BodyStream>>,
 }
 
+/// The state of admission after a run of plugins.
+#[derive(PartialEq, Eq)]
+pub(super) enum Progress {
+    /// Policies or further plugins may have work.
+    More,
+    Done,
+}
+
 /// A request that every guard has let through. Only admission makes one, and forwarding accepts nothing else.
 pub(super) struct Admitted {
     /// The listener that serves the endpoint, which may be a wildcard.

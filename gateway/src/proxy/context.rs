@@ -9,13 +9,16 @@ use piko_plugin_host::Exchange;
 use piko_policy::config::CompressSettings;
 use piko_policy::{Body, PolicyState};
 use piko_telemetry::traces::Recording;
-use piko_wire::EndpointKey;
+use piko_wire::{EndpointKey, Protocol};
 use pingora_http::RequestHeader;
 use smol_str::SmolStr;
+use tokio::sync::watch;
 
-use super::admission::reroutes::Reroutes;
 use super::admitted::Admitted;
 use super::forward::response_body::ResponseBody;
+use super::reroutes::Reroutes;
+use super::reroutes::checkpoint::SavedRequest;
+use crate::downstream::client::Client;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::ClientInfo;
 use crate::downstream::head::parse::{self, ParsedHead};
@@ -23,6 +26,7 @@ use crate::metrics::{EndpointRequest, GaugeGuard};
 use crate::route::affinity::Key;
 use crate::route::dispatch::Attempts;
 use crate::route::limiter::Permit;
+use crate::runtime::phase::Phase;
 use piko_policy::Failure;
 
 /// Pingora's `CTX`. Fields are grouped by the phase that sets them.
@@ -124,6 +128,41 @@ impl RequestContext {
     /// The endpoints that routes led away from.
     pub(super) fn via(&self) -> &[SmolStr] {
         self.policy.as_ref().map_or(&[], |state| state.via())
+    }
+
+    /// The request with this head, for a checkpoint.
+    pub(super) fn save(&self, head: &RequestHeader) -> SavedRequest {
+        SavedRequest {
+            head: head.clone(),
+            framing: self.head.body,
+            port: self.head.destination.clone(),
+            accept_encoding: self.accept_encoding.clone(),
+            policy: self.policy.clone(),
+            endpoint: None,
+            listener: None,
+            plugin: None,
+        }
+    }
+
+    /// Makes `saved` the request, and saves the one that it replaces.
+    pub(super) fn swap(&mut self, head: &mut RequestHeader, saved: &mut SavedRequest) {
+        use std::mem::swap;
+        swap(&mut saved.head, head);
+        swap(&mut saved.framing, &mut self.head.body);
+        swap(&mut saved.port, &mut self.head.destination);
+        swap(&mut saved.accept_encoding, &mut self.accept_encoding);
+        swap(&mut saved.policy, &mut self.policy);
+        swap(&mut saved.endpoint, &mut self.endpoint);
+        swap(&mut saved.listener, &mut self.listener);
+        swap(&mut saved.plugin, &mut self.plugin);
+    }
+
+    /// Lets the hooks that run next call `request.retry`, if that is possible. It never is for a connection.
+    pub(super) fn allow_retries(&mut self, client: &Client, phase: &watch::Receiver<Phase>) -> bool {
+        let reroutes = self.reroutes.as_ref().filter(|_| self.head.protocol() == Protocol::Http);
+        let allowed =
+            reroutes.and_then(|reroutes| reroutes.allowance(client, phase)).zip(self.plugins.as_mut());
+        allowed.map(|(allowance, exchange)| exchange.allow_retries(allowance)).is_some()
     }
 
     /// The number of upstreams that have been tried, at all endpoints.

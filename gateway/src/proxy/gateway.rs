@@ -116,10 +116,9 @@ impl Gateway {
         ctx: &mut RequestContext,
         mut reply: LocalReply,
     ) -> Result<()> {
-        if !reply.has_passed_plugins
-            && self.snapshot.plugins.current().is_some_and(|chain| chain.sees_local_responses())
-        {
-            Box::pin(wasm::local::run(self, session, ctx, &mut reply)).await;
+        let chain = self.snapshot.plugins.current().filter(|chain| chain.sees_local_responses());
+        if chain.is_some() && !reply.has_passed_plugins {
+            Box::pin(wasm::local::run(chain, session, ctx, &mut reply)).await;
         }
         let LocalReply { mut head, mut body, .. } = reply;
         let request = session.req_header();

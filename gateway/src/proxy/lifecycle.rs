@@ -26,13 +26,14 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::{FailToProxy, ProxyHttp, Session};
 use tracing::debug;
 
-use super::admission::{Admission, Progress, head};
-use super::admitted::Admitted;
+use super::admission::{Admission, head};
+use super::admitted::{Admitted, Progress};
 use super::context::RequestContext;
 use super::filter::{request_id, server_timing, wasm};
-use super::forward::forward;
+use super::forward::Forward;
 use super::gateway::Gateway;
 use super::local_reply::LocalReply;
+use super::readmission::Rerouted;
 use super::{access_log, trace};
 use crate::downstream::client::Client;
 use crate::downstream::head::connection;
@@ -44,7 +45,7 @@ const MAX_FORWARD_FUTURE: usize = 7 << 10;
 
 /// Decides whether a request is served, and by which endpoint. A retry or a fallback comes here again, from its
 /// checkpoint. The policy steps are listed, in order, in crates/policy/src/steps/mod.rs.
-pub(super) async fn admit(request: &mut Admission<'_>) -> Result<Admitted, Stop> {
+async fn admit(request: &mut Admission<'_>) -> Result<Admitted, Stop> {
     loop {
         // The steps and routes, unless the endpoint, path and method are those that they have last allowed.
         request.run_policy().await?;
@@ -54,6 +55,30 @@ pub(super) async fn admit(request: &mut Admission<'_>) -> Result<Admitted, Stop>
             return Ok(request.authorize()?);
         }
     }
+}
+
+/// Completes when the whole response has been sent.
+async fn forward(
+    gateway: &Gateway,
+    session: &mut Session,
+    ctx: &mut Box<RequestContext>,
+    admitted: &mut Admitted,
+) -> Result<()> {
+    let mut request = Forward::new(gateway, session, ctx, admitted)?;
+    while let Err(error) = request.send().await {
+        if request.ctx.reroutes.is_none() {
+            return Err(error);
+        }
+        // A fallback or a plugin's retry restores a checkpoint, and is admitted from there.
+        let rerouted = boxed(|| request.reroute(error, |restored| Box::pin(admit(restored)))).await?;
+        if let Rerouted::Responded = rerouted {
+            break;
+        }
+    }
+    if !request.client.body_ended() {
+        Box::pin(request.client.drain_body()).await;
+    }
+    Ok(())
 }
 
 #[async_trait]

@@ -3,6 +3,7 @@
 //! - [`admission`] decides whether a request is served, and by which endpoint.
 //! - [`filter`] has the plugins' hooks and the node's own edits of heads.
 //! - [`forward`] exchanges the request and response with an upstream.
+//! - [`readmission`] returns it to one of the checkpoints in [`reroutes`], for a retry or a fallback.
 //! - [`local_reply`] builds this node's own responses.
 
 mod access_log;
@@ -18,5 +19,7 @@ pub(crate) mod fuzz;
 mod gateway;
 mod lifecycle;
 mod local_reply;
+mod readmission;
+mod reroutes;
 mod trace;
 pub(crate) mod worker;

@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use serde_yaml::{Mapping, Value};
 
-use super::new::Lang;
+use super::sdks::Lang;
 
 macro_rules! sources {
     ($($name:literal: $module:ident),*) => {

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use clap::builder::PossibleValuesParser;
 
-use super::{examples, sdks};
+use super::examples;
+use super::sdks::{self, Lang};
 
 /// The plugin interface that this build implements.
 const WIT: &str = include_str!("../../../wit/plugin.wit");
@@ -96,18 +97,6 @@ pub(crate) struct Args {
     /// Start from an example of the plugin cookbook, in its language.
     #[arg(long, value_name = "name", conflicts_with = "lang", value_parser = PossibleValuesParser::new(examples::names()))]
     example: Option<String>,
-}
-
-#[derive(Clone, Copy, clap::ValueEnum)]
-pub(super) enum Lang {
-    Rust,
-    Go,
-    #[value(alias = "typescript")]
-    Ts,
-    #[value(alias = "javascript")]
-    Js,
-    Python,
-    C,
 }
 
 pub(super) fn run(Args { name, lang, example }: &Args) -> anyhow::Result<ExitCode> {

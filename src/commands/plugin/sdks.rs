@@ -34,3 +34,15 @@ pub(super) const PYTHON: Files = sdk! { "sdk-python":
     "piko/_loader.py", "piko/_node.py", "piko/_plugin.py", "piko/_pyjwt.py", "piko/_stdlib.py",
     "piko/_values.py", "piko/cache.py", "piko/crypto.py", "piko/kv.py", "piko/log.py", "piko/py.typed"
 };
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub(super) enum Lang {
+    Rust,
+    Go,
+    #[value(alias = "typescript")]
+    Ts,
+    #[value(alias = "javascript")]
+    Js,
+    Python,
+    C,
+}

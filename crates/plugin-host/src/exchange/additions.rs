@@ -8,7 +8,6 @@
 use http::{HeaderMap, HeaderName, HeaderValue};
 use smol_str::SmolStr;
 
-use super::state::Exchange;
 use crate::chain::Chain;
 use crate::contract::overlay::Edit;
 use crate::version::Version;
@@ -33,9 +32,9 @@ pub(super) struct Additions {
     /// The plugins that have rerouted the request, each with its choice.
     routers: Vec<(usize, SmolStr)>,
     /// The endpoints of the earlier attempts.
-    tried: Vec<SmolStr>,
+    pub(super) tried: Vec<SmolStr>,
     /// The plugin that has started this attempt.
-    owner: Option<Owner>,
+    pub(super) owner: Option<Owner>,
 }
 
 /// The plugin that a checkpoint is for, by its position.
@@ -146,32 +145,22 @@ impl Additions {
             }
         }
     }
-}
 
-impl Exchange {
-    /// Whether anything may have to be withheld.
-    pub fn follows_attempt(&self) -> bool {
-        !self.additions.tried.is_empty()
-    }
-
-    /// Takes out of a request for `endpoint` what plugins have added for the endpoints that were tried before. Returns
-    /// the new target, if that changes.
-    ///
-    /// # Errors
-    /// If that is not possible, so that the request must not be sent.
-    pub fn withhold(
+    /// See [`super::Exchange::withhold`].
+    pub(super) fn withhold(
         &mut self,
+        chain: &Chain,
         endpoint: &str,
         headers: &mut HeaderMap,
         target: &str,
     ) -> Result<Option<String>, ForeignSecret> {
-        let plugins = 0..self.chain.plugins.len();
-        let foreign = Vec::from_iter(plugins.map(|at| self.additions.is_foreign(&self.chain, at, endpoint)));
-        let (Additions { list, earlier, .. }, mut changed) = (&mut self.additions, Vec::new());
+        let plugins = 0..chain.plugins.len();
+        let foreign = Vec::from_iter(plugins.map(|at| self.is_foreign(chain, at, endpoint)));
+        let (Additions { list, earlier, .. }, mut changed) = (&mut *self, Vec::new());
         for (at, item) in list.iter_mut().enumerate() {
             let is_withheld = foreign[item.plugin]
                 && !matches!(item.part, Part::Header(Edit::Remove(_)))
-                && (at >= *earlier || item.part.is_credential(&self.chain.plugins[item.plugin]));
+                && (at >= *earlier || item.part.is_credential(&chain.plugins[item.plugin]));
             if std::mem::replace(&mut item.is_withheld, is_withheld) != is_withheld {
                 changed.extend(item.part.header().map(|(name, _)| name.clone()));
             }
@@ -179,9 +168,9 @@ impl Exchange {
         if list.iter().any(|item| item.is_withheld && matches!(item.part, Part::Secret)) {
             return Err(ForeignSecret);
         }
-        changed.iter().for_each(|name| self.additions.rebuild(name, headers));
+        changed.iter().for_each(|name| self.rebuild(name, headers));
         let is_withheld = |pair: &str| {
-            let mut added = self.additions.list.iter().rev();
+            let mut added = self.list.iter().rev();
             let last = added.find(|item| matches!(&item.part, Part::Parameter(own) if own == pair));
             last.is_some_and(|item| item.is_withheld)
         };
@@ -191,16 +180,8 @@ impl Exchange {
         }))
     }
 
-    /// Whether the last plugin has run only for an earlier endpoint on the way than this one, and has not started the
-    /// attempt.
-    pub fn is_last_for_earlier_endpoint(&self, endpoint: Option<&str>) -> bool {
-        self.additions.owner != Some(Owner::Retrier(self.last))
-            && !self.chain.plugins[self.last].matches(endpoint)
-    }
-
-    /// Whether a plugin has replaced this header, with a value that is not withheld.
-    pub fn has_set(&self, name: &HeaderName) -> bool {
-        let mut kept = self.additions.list.iter().filter(|item| !item.is_withheld);
+    pub(super) fn has_set(&self, name: &HeaderName) -> bool {
+        let mut kept = self.list.iter().filter(|item| !item.is_withheld);
         kept.any(|item| matches!(&item.part, Part::Header(Edit::Set(set, _)) if set == name))
     }
 }

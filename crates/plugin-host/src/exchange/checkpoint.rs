@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use http::StatusCode;
+use http::{HeaderMap, HeaderName, StatusCode};
 
-use super::additions::{Additions, Owner};
+use super::additions::{Additions, ForeignSecret, Owner};
+use super::retry::{Retries, Retry};
 use super::state::Exchange;
 use crate::call::subject::{Retryable, Subject};
 use crate::contract::head::{Completion, RequestHead};
@@ -18,27 +19,6 @@ pub struct Checkpoint {
     response_edits: usize,
     additions: Additions,
     owner: Owner,
-}
-
-/// The node's side of `request.retry`.
-pub trait Retries: Send + Sync {
-    /// What the call of this plugin may do. That must stay true until [`Retries::end_call`].
-    fn begin_call(&self, plugin: usize) -> Retryable;
-
-    /// The call has returned.
-    fn end_call(&self) {}
-}
-
-/// A call of `request.retry` that has succeeded.
-#[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
-pub struct Retry {
-    /// The position of the plugin in the chain.
-    pub plugin: usize,
-    /// The request keeps its body.
-    pub with_body: bool,
-    /// The status of the response that is discarded.
-    pub status: StatusCode,
 }
 
 impl Exchange {
@@ -101,6 +81,37 @@ impl Exchange {
         let duration_ms = self.started.map_or(0, |started| started.elapsed().as_millis() as u64);
         let error = Some("retried".into());
         self.complete(Completion { status: status.as_u16(), error, bytes_in: 0, bytes_out: 0, duration_ms });
+    }
+
+    /// Whether anything may have to be withheld.
+    pub fn follows_attempt(&self) -> bool {
+        !self.additions.tried.is_empty()
+    }
+
+    /// Takes out of a request for `endpoint` what plugins have added for the endpoints that were tried before. Returns
+    /// the new target, if that changes.
+    ///
+    /// # Errors
+    /// If that is not possible, so that the request must not be sent.
+    pub fn withhold(
+        &mut self,
+        endpoint: &str,
+        headers: &mut HeaderMap,
+        target: &str,
+    ) -> Result<Option<String>, ForeignSecret> {
+        self.additions.withhold(&self.chain, endpoint, headers, target)
+    }
+
+    /// Whether the last plugin has run only for an earlier endpoint on the way than this one, and has not started the
+    /// attempt.
+    pub fn is_last_for_earlier_endpoint(&self, endpoint: Option<&str>) -> bool {
+        self.additions.owner != Some(Owner::Retrier(self.last))
+            && !self.chain.plugins[self.last].matches(endpoint)
+    }
+
+    /// Whether a plugin has replaced this header, with a value that is not withheld.
+    pub fn has_set(&self, name: &HeaderName) -> bool {
+        self.additions.has_set(name)
     }
 
     /// Awaits a call of a response hook, which `call` starts with what it may do.

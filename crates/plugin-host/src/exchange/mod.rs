@@ -8,12 +8,14 @@ mod observer;
 mod plain;
 mod request;
 mod response;
+mod retry;
 mod state;
 mod transform;
 
 pub use additions::ForeignSecret;
 pub use body::{BodyError, ReadBody};
-pub use checkpoint::{Checkpoint, Retries, Retry};
+pub use checkpoint::Checkpoint;
 pub use request::{Outcome, Rewrite};
 pub use response::Response;
+pub use retry::{Retries, Retry};
 pub use state::Exchange;

@@ -8,9 +8,9 @@ use http::{HeaderMap, Method, StatusCode};
 use piko_body::metadata;
 
 use super::body::{BodyError, Buffered, EditedBody, ReadBody};
-use super::checkpoint::Retries;
 use super::observer::Observer;
 use super::plain;
+use super::retry::Retries;
 use super::state::Exchange;
 use super::transform::Transform;
 use crate::call::failure::{Failed, PluginError};

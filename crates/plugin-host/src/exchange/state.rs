@@ -8,8 +8,8 @@ use smol_str::SmolStr;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::additions::Additions;
-use super::checkpoint::{Retries, Retry};
 use super::observer::{self, Observer};
+use super::retry::{Retries, Retry};
 use super::transform::WrittenState;
 use crate::chain::Chain;
 use crate::contract::head::{Completion, RequestHead};

@@ -1,8 +1,6 @@
 //! The operations of admission. [`super::lifecycle`] has their order.
 
-pub(super) mod checkpoint;
 pub(super) mod head;
-pub(super) mod reroutes;
 mod underscores;
 
 use http::Method;
@@ -18,7 +16,7 @@ use piko_wire::framing::Framing;
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
-use super::admitted::{Admitted, Identified, Pending};
+use super::admitted::{Admitted, Identified, Pending, Progress};
 use super::context::RequestContext;
 use super::filter::{affinity, wasm};
 use super::gateway::Gateway;
@@ -34,13 +32,6 @@ pub(super) struct Admission<'a> {
     /// The policies have seen the request as the client sent it.
     is_started: bool,
     has_plugins: bool,
-}
-
-#[derive(PartialEq, Eq)]
-pub(super) enum Progress {
-    /// Policies or further plugins may have work.
-    More,
-    Done,
 }
 
 impl<'a> Admission<'a> {

@@ -10,8 +10,7 @@ mod error;
 pub(super) mod fuzz;
 pub(super) mod headers;
 mod last_hop;
-mod request_body;
-mod reroute;
+pub(super) mod request_body;
 mod response;
 pub(super) mod response_body;
 mod select;
@@ -19,9 +18,11 @@ mod send;
 mod upgrade;
 mod ws_frames;
 
+use http::Response;
 use http::header::RANGE;
 use piko_telemetry::traces::Recording;
 use piko_tunnel::boxed::boxed;
+use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::timeout;
 use pingora_error::{Error, Result};
 use pingora_proxy::Session;
@@ -40,67 +41,66 @@ use attempt::Attempt;
 use error::AttemptError;
 use piko_policy::Failure;
 use request_body::RequestBody;
-use reroute::{Held, Rerouted};
 use select::{acquire_permit, select_upstream};
 
 /// A client request in the retry loop.
-struct Forward<'a> {
-    gateway: &'a Gateway,
-    session: &'a mut Session,
-    ctx: &'a mut Box<RequestContext>,
-    client: Client,
-    admitted: &'a mut Admitted,
-    body: RequestBody,
+pub(super) struct Forward<'a> {
+    pub(super) gateway: &'a Gateway,
+    pub(super) session: &'a mut Session,
+    pub(super) ctx: &'a mut Box<RequestContext>,
+    pub(super) client: Client,
+    pub(super) admitted: &'a mut Admitted,
+    pub(super) body: RequestBody,
     idempotent: bool,
     /// Another node refused an attempt because its tunnels are full.
     saw_overload: bool,
     /// A service may have received the request.
     maybe_processed: bool,
-    held: Option<Box<Held>>,
+    pub(super) held: Option<Box<Held>>,
 }
 
-/// Completes when the whole response has been sent.
-pub(super) async fn forward(
-    gateway: &Gateway,
-    session: &mut Session,
-    ctx: &mut Box<RequestContext>,
-    admitted: &mut Admitted,
-) -> Result<()> {
-    let mut request = Forward {
-        gateway,
-        client: Client::of(&session.downstream_session)?,
-        body: RequestBody::of(admitted.body.take(), ctx),
-        maybe_processed: false,
-        idempotent: session.req_header().method.is_idempotent(),
-        saw_overload: false,
-        held: None,
-        session,
-        ctx,
-        admitted,
-    };
-    loop {
-        let error = match acquire_permit(gateway, request.ctx, request.admitted).await {
-            Ok(()) => match dispatch(&mut request).await {
-                Ok(()) => break,
-                Err(_) if request.drop_range() => continue,
-                Err(error) => error,
-            },
-            Err(failure) => failure.into_error(),
-        };
-        if Failure::of(&error) == Failure::TunnelOverloaded {
-            gateway.metrics.proxy.shed(ShedReason::TunnelsFull);
-        }
-        if request.ctx.reroutes.is_none() {
+/// An error response, which the client gets unless a fallback is admitted.
+pub(super) struct Held {
+    upstream: InFlight,
+    transport: Transport,
+    pub(super) response: Response<Receiver>,
+}
+
+impl<'a> Forward<'a> {
+    pub(super) fn new(
+        gateway: &'a Gateway,
+        session: &'a mut Session,
+        ctx: &'a mut Box<RequestContext>,
+        admitted: &'a mut Admitted,
+    ) -> Result<Forward<'a>> {
+        Ok(Forward {
+            gateway,
+            client: Client::of(&session.downstream_session)?,
+            body: RequestBody::of(admitted.body.take(), ctx),
+            maybe_processed: false,
+            idempotent: session.req_header().method.is_idempotent(),
+            saw_overload: false,
+            held: None,
+            session,
+            ctx,
+            admitted,
+        })
+    }
+
+    /// Tries the upstreams of the admitted endpoint. Succeeds when the whole response has been sent.
+    pub(super) async fn send(&mut self) -> Result<()> {
+        acquire_permit(self.gateway, self.ctx, self.admitted).await.map_err(Failure::into_error)?;
+        while let Err(error) = dispatch(self).await {
+            if self.drop_range() {
+                continue;
+            }
+            if Failure::of(&error) == Failure::TunnelOverloaded {
+                self.gateway.metrics.proxy.shed(ShedReason::TunnelsFull);
+            }
             return Err(error);
         }
-        if let Rerouted::Responded = boxed(|| request.reroute(error)).await? {
-            break;
-        }
+        Ok(())
     }
-    if !request.client.body_ended() {
-        Box::pin(request.client.drain_body()).await;
-    }
-    Ok(())
 }
 
 impl Dispatch for Forward<'_> {
@@ -176,11 +176,20 @@ impl Forward<'_> {
     }
 
     /// Starts over, with a request that has been admitted again.
-    fn start(&mut self, mut admitted: Admitted) {
+    pub(super) fn start(&mut self, mut admitted: Admitted) {
         self.body = RequestBody::of(admitted.body.take(), self.ctx);
         *self.admitted = admitted;
         self.idempotent = self.session.req_header().method.is_idempotent();
         (self.saw_overload, self.maybe_processed) = (false, false);
+    }
+
+    /// The checkpoint of the next fallback, if there is one and it is safe to go there.
+    pub(super) fn next_fallback(&self) -> Option<usize> {
+        let reroutes = self.ctx.reroutes.as_ref()?;
+        let (at, any_method) = reroutes.fallbacks()?;
+        let replay = reroutes.checkpoints[at].body.replay();
+        let is_harmless = any_method || self.idempotent || !self.maybe_processed;
+        (is_harmless && replay.is_possible(self.body.is_replayable(), self.client.bytes_read())).then_some(at)
     }
 
     /// Prepares a request for the whole body, if a plugin has refused a part of it.
@@ -270,7 +279,7 @@ impl Forward<'_> {
     }
 
     /// Sends a response that was held for fallbacks, none of which has been admitted.
-    async fn relay(&mut self, held: Box<Held>) -> Result<()> {
+    pub(super) async fn relay(&mut self, held: Box<Held>) -> Result<()> {
         let relayed = self.gateway.abort_requests.run_until_cancelled(self.relay_declined(held)).await;
         let relayed = relayed.unwrap_or(Err(AttemptError::fatal(Failure::Draining)));
         relayed.map_err(|error| self.failed(error, None).error)

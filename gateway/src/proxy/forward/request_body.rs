@@ -18,9 +18,9 @@ use super::error::AttemptError;
 use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
-use crate::proxy::admission::reroutes::Upload;
 use crate::proxy::body_buffer::{advance_request, check_received};
 use crate::proxy::context::RequestContext;
+use crate::proxy::reroutes::Upload;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
 use piko_policy::Failure;
@@ -61,7 +61,7 @@ impl RequestBody {
     }
 
     /// The body of an admitted request.
-    pub(super) fn of(body: Option<Box<BodyStream>>, ctx: &RequestContext) -> RequestBody {
+    pub(in crate::proxy) fn of(body: Option<Box<BodyStream>>, ctx: &RequestContext) -> RequestBody {
         let mut body = match body {
             Some(body) => {
                 RequestBody::buffered(body, ctx.policy.as_ref().and_then(|state| state.max_length()))
@@ -85,7 +85,7 @@ impl RequestBody {
     }
 
     /// Takes the body back for another admission. `None` if a part of it is gone.
-    pub(super) fn rewind(&mut self) -> Option<Box<BodyStream>> {
+    pub(in crate::proxy) fn rewind(&mut self) -> Option<Box<BodyStream>> {
         let RequestBody { mut buffered, overflowed, ended, transformed, emptied, .. } =
             std::mem::replace(self, RequestBody::new(true));
         let mut body = transformed.map(|(body, _)| body).or(emptied).unwrap_or_default();
@@ -115,7 +115,7 @@ impl RequestBody {
 
     /// Buffers the entire body of an upgrade request, since a partial one is useless and retries need all of it.
     /// Trailers are dropped, because the new protocol has none.
-    pub(crate) async fn read_to_end(
+    pub(super) async fn read_to_end(
         &mut self,
         client: &Client,
         idle_timeout: Option<Duration>,
@@ -142,7 +142,7 @@ impl RequestBody {
 
     /// Sends the body, then waits for a disconnect. Returns only if the client disconnects or times out. If the
     /// upstream stops reading, its response reports the cause.
-    pub(crate) async fn send(
+    pub(super) async fn send(
         &mut self,
         client: &Client,
         stream: &mut Sender,
@@ -159,7 +159,7 @@ impl RequestBody {
     }
 
     /// Runs `forwarding` while discarding the rest of the body. Fails early if the client disconnects.
-    pub(crate) async fn discard_during(
+    pub(super) async fn discard_during(
         &mut self,
         client: &Client,
         forwarding: impl Future<Output = Result<(), AttemptError>>,

@@ -1,7 +1,7 @@
 //! Relay of an upstream's response to the client.
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Response, header};
+use http::{HeaderMap, Method, Response};
 use piko_tunnel::shutdown::activity;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
@@ -14,9 +14,8 @@ use super::headers::downstream_response;
 use super::last_hop;
 use super::response_body::ResponseBody;
 use crate::downstream::pages::Page;
-use crate::proxy::admission::reroutes::{allow_retries, is_denial};
 use crate::proxy::compress;
-use crate::proxy::context::RequestContext;
+use crate::proxy::reroutes::is_denial;
 use crate::route::Kind;
 use piko_policy::{Body, Failure};
 
@@ -27,10 +26,10 @@ pub(super) async fn relay(
 ) -> Result<(), AttemptError> {
     let (head, body) = response.into_parts();
     last_hop::check_response(attempt, &head.headers)?;
-    if attempt.ctx.reroutes.is_some() {
-        keep_login_cookies(attempt.ctx, &head.headers);
+    if let Some(reroutes) = &mut attempt.ctx.reroutes {
+        reroutes.keep_login_cookies(&head.headers);
         if !is_denial(head.status, &head.headers) {
-            allow_retries(attempt.gateway, attempt.ctx, attempt.client);
+            attempt.ctx.allow_retries(attempt.client, &attempt.gateway.phase);
         }
     }
     let mut body = ResponseBody::new(body, attempt.ctx.body_filters(Body::Response));
@@ -50,17 +49,6 @@ pub(super) async fn relay(
     let ended = body.is_ended();
     attempt.client.queue_head(head, ended).map_err(AttemptError::Client)?;
     copy_body(attempt, body, ended).await
-}
-
-/// Saves the sessions that another node has renewed, in case the response is discarded.
-pub(super) fn keep_login_cookies(ctx: &mut RequestContext, response: &HeaderMap) {
-    let renewed = response
-        .get_all(header::SET_COOKIE)
-        .iter()
-        .filter(|cookie| piko_login::is_login_cookie(cookie.as_bytes()));
-    if let Some(reroutes) = &mut ctx.reroutes {
-        reroutes.cookies = renewed.cloned().collect();
-    }
 }
 
 /// Records, for the access log, which agent of another node responded.

@@ -15,9 +15,6 @@ pub(super) async fn acquire_permit(
     ctx: &mut RequestContext,
     admitted: &Admitted,
 ) -> Result<(), Failure> {
-    if ctx.permit.is_some() {
-        return Ok(());
-    }
     let (limiter, listener) = (&gateway.snapshot.limiter, &admitted.route.endpoint);
     // Fast path without clock reads: a permit is usually free.
     ctx.permit = limiter.try_acquire(listener, admitted.in_flight);

@@ -8,8 +8,7 @@ use piko_auth::sign::Signer;
 use piko_gateway::config::{Config, ProxyConfig};
 use piko_plugin_host::PluginConfig;
 use piko_units::{BindAddr, HumanDuration};
-
-use crate::commands::plugin::harness::input::Claims;
+use serde_json::{Map, Value};
 
 /// Short, so that the command exits promptly.
 pub(super) const GRACE: HumanDuration = HumanDuration::secs(2);
@@ -55,7 +54,7 @@ pub(crate) fn random_key() -> String {
     format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>())
 }
 
-pub(crate) fn sign(key: &str, claims: &Claims) -> anyhow::Result<String> {
+pub(crate) fn sign(key: &str, claims: &Map<String, Value>) -> anyhow::Result<String> {
     Ok(Signer::from_text(key)?.sign(claims, None)?)
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::header;
-use piko_plugin_host::{RequestHead, ResponseHead};
+use piko_plugin_host::{Chain, RequestHead, ResponseHead};
 use piko_policy::remove_identity;
 use piko_wire::headers;
 use pingora_proxy::Session;
@@ -12,17 +12,16 @@ use smol_str::ToSmolStr as _;
 use super::head::{anonymous_head, scheme};
 use super::response::framed;
 use crate::proxy::context::RequestContext;
-use crate::proxy::gateway::Gateway;
 use crate::proxy::local_reply::LocalReply;
 
-/// Runs `on-local-response`.
+/// Runs `on-local-response`. `chain` is for a request that no plugin has kept.
 pub(crate) async fn run(
-    gateway: &Gateway,
+    chain: Option<Arc<Chain>>,
     session: &Session,
     ctx: &mut RequestContext,
     reply: &mut LocalReply,
 ) {
-    let start = || gateway.snapshot.plugins.current().map(|chain| Box::new(chain.start()));
+    let start = || chain.map(|chain| Box::new(chain.start()));
     let Some(mut exchange) = ctx.plugins.take().or_else(start) else { return };
     let head = ResponseHead {
         status: reply.head.status,

@@ -18,12 +18,11 @@ use smol_str::{SmolStr, ToSmolStr as _};
 use super::client_body::ClientBody;
 use super::error::failure;
 use super::head::{anonymous_head, scheme};
-use crate::proxy::admission::Progress;
-use crate::proxy::admission::checkpoint::{Checkpoint, Purpose, SavedBody, SavedRequest};
-use crate::proxy::admission::reroutes::Reroutes;
-use crate::proxy::admitted::Pending;
+use crate::proxy::admitted::{Pending, Progress};
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
+use crate::proxy::reroutes::Reroutes;
+use crate::proxy::reroutes::checkpoint::{Checkpoint, Purpose, SavedBody};
 use crate::proxy::trace;
 use crate::route::MAX_RETRY_BUFFER;
 
@@ -148,7 +147,7 @@ fn save(
     pending: &Pending,
 ) {
     let retrier = if let Purpose::Retry { plugin, .. } = purpose { Some(plugin) } else { None };
-    let (request, plugins) = (SavedRequest::of(session, ctx), exchange.checkpoint(retrier));
+    let (request, plugins) = (ctx.save(session.req_header()), exchange.checkpoint(retrier));
     let reroutes = ctx.reroutes.get_or_insert_with(|| Box::new(Reroutes::new(pending.client.clone())));
     reroutes.checkpoints.push(Checkpoint { purpose, request, plugins, body: SavedBody::Unedited });
 }

@@ -1,36 +1,29 @@
 //! The step from one endpoint to the next: a request returns to a checkpoint, and is admitted again from there.
 
-use http::{Response, StatusCode, header};
+use futures_util::future::BoxFuture;
+use http::{StatusCode, header};
 use piko_body::{BodyStream, metadata};
 use piko_plugin_host::{Exchange, Retry};
 use piko_policy::head::edit_headers;
 use piko_policy::{Failure, ListenerGuard, ResolvedEndpoint, Stop};
-use piko_tunnel::stream::receive::Receiver;
 use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
 use pingora_error::{Error, Result};
 use smol_str::ToSmolStr as _;
 
-use super::request_body::RequestBody;
-use super::{Forward, response};
-use crate::proxy::admission::Admission;
-use crate::proxy::admission::checkpoint::{Purpose, SavedBody, SavedRequest};
-use crate::proxy::admission::reroutes::{Reroutes, allow_retries};
-use crate::proxy::admitted::{Admitted, Pending};
-use crate::proxy::context::RequestContext;
-use crate::proxy::filter::wasm;
-use crate::proxy::lifecycle::admit;
-use crate::proxy::local_reply::LocalReply;
-use crate::route::InFlight;
+use super::admission::Admission;
+use super::admitted::{Admitted, Pending};
+use super::context::RequestContext;
+use super::filter::wasm;
+use super::forward::Forward;
+use super::forward::request_body::RequestBody;
+use super::local_reply::LocalReply;
+use super::reroutes::Reroutes;
+use super::reroutes::checkpoint::{Purpose, SavedBody, SavedRequest};
 use crate::route::dispatch::Attempts;
-use crate::route::transport::Transport;
 
-/// An error response, which the client gets unless a fallback is admitted.
-pub(super) struct Held {
-    pub(super) upstream: InFlight,
-    pub(super) transport: Transport,
-    pub(super) response: Response<Receiver>,
-}
+/// The admission loop.
+pub(super) type Admit = for<'a, 'r> fn(&'a mut Admission<'r>) -> BoxFuture<'a, Result<Admitted, Stop>>;
 
 /// The attempt that a request has left, until the next one has been admitted.
 struct Previous {
@@ -52,28 +45,28 @@ fn reroutes(ctx: &mut RequestContext) -> Result<&mut Reroutes, Failure> {
 
 impl Forward<'_> {
     /// Decides what follows an attempt that has ended with `error`: a fallback, a plugin's retry, or that error.
-    pub(super) async fn reroute(&mut self, mut error: Box<Error>) -> Result<Rerouted> {
+    pub(super) async fn reroute(&mut self, mut error: Box<Error>, admit: Admit) -> Result<Rerouted> {
         let failure = Failure::of(&error);
         if let Some(held) = self.held.take() {
-            response::keep_login_cookies(self.ctx, held.response.headers());
-            if let Ok(true) = self.fall_back(held.response.status()).await {
+            reroutes(self.ctx).map_err(Failure::into_error)?.keep_login_cookies(held.response.headers());
+            if let Ok(true) = self.fall_back(held.response.status(), admit).await {
                 return Ok(Rerouted::Admitted);
             }
             let Err(relayed) = self.relay(held).await else { return Ok(Rerouted::Responded) };
             error = relayed;
         } else if failure.is_upstream_failure() && self.ctx.first_byte.is_none() {
-            if self.fall_back(failure.reply().status).await.map_err(Failure::into_error)? {
+            if self.fall_back(failure.reply().status, admit).await.map_err(Failure::into_error)? {
                 return Ok(Rerouted::Admitted);
             }
             self.run_local_hooks(failure).await?;
         } else if ListenerGuard::FAILURES.contains(&failure)
             && self.ctx.reroutes.as_ref().is_some_and(|reroutes| reroutes.is_fallback)
-            && let Ok(true) = self.fall_back(failure.reply().status).await
+            && let Ok(true) = self.fall_back(failure.reply().status, admit).await
         {
             return Ok(Rerouted::Admitted);
         }
         let retry = self.ctx.plugins.as_ref().and_then(|exchange| exchange.retry()).ok_or(error)?;
-        match self.retry(retry).await {
+        match self.retry(retry, admit).await {
             Ok(()) => Ok(Rerouted::Admitted),
             Err(Stop::Fail(failure)) => Err(failure.into_error()),
             Err(Stop::Respond(response)) => {
@@ -83,18 +76,9 @@ impl Forward<'_> {
         }
     }
 
-    /// The checkpoint of the next fallback, if there is one and it is safe to go there.
-    pub(super) fn next_fallback(&self) -> Option<usize> {
-        let reroutes = self.ctx.reroutes.as_ref()?;
-        let (at, any_method) = reroutes.fallbacks()?;
-        let replay = reroutes.checkpoints[at].body.replay();
-        let is_harmless = any_method || self.idempotent || !self.maybe_processed;
-        (is_harmless && replay.is_possible(self.body.is_replayable(), self.client.bytes_read())).then_some(at)
-    }
-
     /// Admits the request at the first fallback that will have it. Fails only if none will, and one of them finds the
     /// body too large, which the client can change.
-    async fn fall_back(&mut self, status: StatusCode) -> Result<bool, Failure> {
+    async fn fall_back(&mut self, status: StatusCode, admit: Admit) -> Result<bool, Failure> {
         let mut result = Ok(false);
         while let Some(at) = self.next_fallback() {
             let Purpose::Fallbacks { endpoints, .. } = &mut reroutes(self.ctx)?.checkpoints[at].purpose
@@ -103,7 +87,7 @@ impl Forward<'_> {
             };
             let Some(name) = endpoints.pop_front() else { break };
             let stop = match wasm::request::find(self.gateway, &name, self.ctx) {
-                Ok(destination) => match self.try_fallback(at, destination, status).await {
+                Ok(destination) => match self.try_fallback(at, destination, status, admit).await {
                     Ok(()) => return Ok(true),
                     Err(stop) => stop,
                 },
@@ -123,10 +107,11 @@ impl Forward<'_> {
         at: usize,
         destination: ResolvedEndpoint,
         status: StatusCode,
+        admit: Admit,
     ) -> Result<(), Stop> {
         let (mut previous, body) = self.restore(at, true)?;
         let was_fallback = std::mem::replace(&mut reroutes(self.ctx)?.is_fallback, true);
-        let stop = match self.readmit(Some(destination), body).await {
+        let stop = match self.readmit(Some(destination), body, admit).await {
             Ok(admitted) => {
                 self.abandon(previous, at, status)?;
                 self.start(admitted);
@@ -134,7 +119,7 @@ impl Forward<'_> {
             }
             Err(stop) => stop,
         };
-        previous.request.swap(self.session, self.ctx);
+        self.ctx.swap(self.session.req_header_mut(), &mut previous.request);
         if let Some((own, skipped)) = self.ctx.policy.as_mut().zip(previous.request.policy) {
             own.keep_effects_of(&skipped);
         }
@@ -150,7 +135,7 @@ impl Forward<'_> {
     }
 
     /// A denial of the new attempt ends the request.
-    async fn retry(&mut self, retry: Retry) -> Result<(), Stop> {
+    async fn retry(&mut self, retry: Retry, admit: Admit) -> Result<(), Stop> {
         let at = reroutes(self.ctx)?.checkpoint_of(retry.plugin).ok_or(Failure::Internal)?;
         let (previous, body) = self.restore(at, retry.with_body)?;
         let reroutes = reroutes(self.ctx)?;
@@ -160,16 +145,16 @@ impl Forward<'_> {
         };
         let destination = destination.clone();
         self.abandon(previous, at, retry.status)?;
-        let admitted = self.readmit(destination, body).await?;
+        let admitted = self.readmit(destination, body, admit).await?;
         self.start(admitted);
         Ok(())
     }
 
     /// Lets plugins retry the node's own error, by running `on-local-response` now rather than in `fail_to_proxy`.
     async fn run_local_hooks(&mut self, failure: Failure) -> Result<()> {
-        if allow_retries(self.gateway, self.ctx, &self.client) {
+        if self.ctx.allow_retries(&self.client, &self.gateway.phase) {
             let mut reply = self.gateway.reply_for(failure, self.session, self.ctx)?;
-            wasm::local::run(self.gateway, self.session, self.ctx, &mut reply).await;
+            wasm::local::run(None, self.session, self.ctx, &mut reply).await;
             reroutes(self.ctx).map_err(Failure::into_error)?.reply = Some(reply);
         }
         Ok(())
@@ -187,7 +172,7 @@ impl Forward<'_> {
         let checkpoint = &reroutes.checkpoints[at];
         ctx.plugins = Some(Box::new(exchange.fork(&checkpoint.plugins, &endpoint.to_smolstr())));
         let (mut request, cookies) = (checkpoint.request.clone(), reroutes.cookies.clone());
-        request.swap(session, ctx);
+        ctx.swap(session.req_header_mut(), &mut request);
         edit_headers(session.req_header_mut(), |headers| {
             if let Some((state, abandoned)) = ctx.policy.as_mut().zip(request.policy.as_ref()) {
                 state.follow_attempt(abandoned, headers);
@@ -207,6 +192,7 @@ impl Forward<'_> {
         &mut self,
         destination: Option<ResolvedEndpoint>,
         body: Box<BodyStream>,
+        admit: Admit,
     ) -> Result<Admitted, Stop> {
         let pending = Pending { client: reroutes(self.ctx)?.client.clone(), destination, body: Some(body) };
         let mut request = Admission::resume(self.gateway, self.session, self.ctx, pending);

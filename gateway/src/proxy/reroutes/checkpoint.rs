@@ -8,10 +8,7 @@ use piko_policy::{PolicyState, ResolvedEndpoint};
 use piko_wire::framing::Framing;
 use piko_wire::{DestinationAddr, EndpointKey};
 use pingora_http::RequestHeader;
-use pingora_proxy::Session;
 use smol_str::SmolStr;
-
-use crate::proxy::context::RequestContext;
 
 pub(in crate::proxy) struct Checkpoint {
     pub(in crate::proxy) purpose: Purpose,
@@ -30,14 +27,14 @@ pub(in crate::proxy) enum Purpose {
 /// Everything in the session and the context that admission changes, apart from the plugins' state.
 #[derive(Clone)]
 pub(in crate::proxy) struct SavedRequest {
-    head: RequestHeader,
-    framing: Framing,
-    port: Option<Box<DestinationAddr>>,
-    accept_encoding: Option<Box<HeaderMap>>,
+    pub(in crate::proxy) head: RequestHeader,
+    pub(in crate::proxy) framing: Framing,
+    pub(in crate::proxy) port: Option<Box<DestinationAddr>>,
+    pub(in crate::proxy) accept_encoding: Option<Box<HeaderMap>>,
     pub(in crate::proxy) policy: Option<Box<PolicyState>>,
-    endpoint: Option<EndpointKey>,
-    listener: Option<EndpointKey>,
-    plugin: Option<SmolStr>,
+    pub(in crate::proxy) endpoint: Option<EndpointKey>,
+    pub(in crate::proxy) listener: Option<EndpointKey>,
+    pub(in crate::proxy) plugin: Option<SmolStr>,
 }
 
 /// The body as it was at a checkpoint.
@@ -47,34 +44,6 @@ pub(in crate::proxy) enum SavedBody {
     /// As it was before the first edit, when this many bytes had been read from the client.
     Original(Box<BodyStream>, usize),
     Lost,
-}
-
-impl SavedRequest {
-    pub(in crate::proxy) fn of(session: &Session, ctx: &RequestContext) -> SavedRequest {
-        SavedRequest {
-            head: session.req_header().clone(),
-            framing: ctx.head.body,
-            port: ctx.head.destination.clone(),
-            accept_encoding: ctx.accept_encoding.clone(),
-            policy: ctx.policy.clone(),
-            endpoint: None,
-            listener: None,
-            plugin: None,
-        }
-    }
-
-    /// Makes this the request, and keeps the one that it replaces.
-    pub(in crate::proxy) fn swap(&mut self, session: &mut Session, ctx: &mut RequestContext) {
-        use std::mem::swap;
-        swap(&mut self.head, session.req_header_mut());
-        swap(&mut self.framing, &mut ctx.head.body);
-        swap(&mut self.port, &mut ctx.head.destination);
-        swap(&mut self.accept_encoding, &mut ctx.accept_encoding);
-        swap(&mut self.policy, &mut ctx.policy);
-        swap(&mut self.endpoint, &mut ctx.endpoint);
-        swap(&mut self.listener, &mut ctx.listener);
-        swap(&mut self.plugin, &mut ctx.plugin);
-    }
 }
 
 impl SavedBody {

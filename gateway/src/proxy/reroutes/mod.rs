@@ -1,21 +1,21 @@
 //! The retries and fallbacks of one request: where it can return to, what it has tried, and the limits on both.
 
+pub(super) mod checkpoint;
+
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use piko_body::BodyStream;
 use piko_plugin_host::{Retries, Retryable};
 use piko_policy::{Failure, Stop};
-use piko_wire::{EndpointKey, Protocol, headers};
+use piko_wire::{EndpointKey, headers};
 use tokio::sync::watch;
 
-use super::checkpoint::{Checkpoint, Purpose, Replay};
+use self::checkpoint::{Checkpoint, Purpose, Replay};
 use crate::downstream::client::Client;
 use crate::proxy::admitted::Identified;
-use crate::proxy::context::RequestContext;
-use crate::proxy::gateway::Gateway;
 use crate::proxy::local_reply::LocalReply;
 use crate::runtime::phase::Phase;
 
@@ -96,6 +96,35 @@ impl Reroutes {
         status.is_server_error() || self.is_fallback && is_denial(status, headers)
     }
 
+    /// What `request.retry` may do. `None` if no plugin can call it, or the request has reached its limit.
+    pub(in crate::proxy) fn allowance(
+        &self,
+        client: &Client,
+        phase: &watch::Receiver<Phase>,
+    ) -> Option<Box<dyn Retries>> {
+        let retriers =
+            Vec::from_iter(self.checkpoints.iter().filter_map(|checkpoint| match checkpoint.purpose {
+                Purpose::Retry { plugin, .. } => Some((plugin, checkpoint.body.replay())),
+                Purpose::Fallbacks { .. } => None,
+            }));
+        if retriers.is_empty() || self.tried.len() >= MAX_RETRIES {
+            return None;
+        }
+        Some(Box::new(Allowance {
+            retriers,
+            upload: self.upload.clone(),
+            client: client.clone(),
+            phase: phase.clone(),
+        }))
+    }
+
+    /// Saves the sessions that another node has renewed, in case the response is discarded.
+    pub(in crate::proxy) fn keep_login_cookies(&mut self, response: &HeaderMap) {
+        let cookies = response.get_all(header::SET_COOKIE).iter();
+        self.cookies =
+            cookies.filter(|cookie| piko_login::is_login_cookie(cookie.as_bytes())).cloned().collect();
+    }
+
     /// Saves the body for the checkpoints that still share it. `read` bytes have been read from the client.
     pub(in crate::proxy) fn preserve_body(&mut self, body: Option<&BodyStream>, read: usize) {
         let all = self.checkpoints.iter_mut().chain(&mut self.undone);
@@ -145,23 +174,6 @@ impl Reroutes {
 /// Whether a guard at another node or at the agent has generated this response.
 pub(in crate::proxy) fn is_denial(status: StatusCode, response: &HeaderMap) -> bool {
     response.contains_key(headers::ERROR) && !status.is_server_error()
-}
-
-/// Lets the hooks that run next call `request.retry`, unless the request has reached its limit or is a connection.
-pub(in crate::proxy) fn allow_retries(gateway: &Gateway, ctx: &mut RequestContext, client: &Client) -> bool {
-    let Some((reroutes, exchange)) = ctx.reroutes.as_ref().zip(ctx.plugins.as_mut()) else { return false };
-    let retriers =
-        Vec::from_iter(reroutes.checkpoints.iter().filter_map(|checkpoint| match checkpoint.purpose {
-            Purpose::Retry { plugin, .. } => Some((plugin, checkpoint.body.replay())),
-            Purpose::Fallbacks { .. } => None,
-        }));
-    let is_allowed =
-        !retriers.is_empty() && reroutes.tried.len() < MAX_RETRIES && ctx.head.protocol() == Protocol::Http;
-    if is_allowed {
-        let (upload, client, phase) = (reroutes.upload.clone(), client.clone(), gateway.phase.clone());
-        exchange.allow_retries(Box::new(Allowance { retriers, upload, client, phase }));
-    }
-    is_allowed
 }
 
 struct Allowance {
