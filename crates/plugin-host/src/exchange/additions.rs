@@ -5,6 +5,9 @@
 //! checkpoint runs only once, and the identity that it has established belongs to the request, so only its credentials
 //! are withheld.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
+
 use http::{HeaderMap, HeaderName, HeaderValue};
 use smol_str::SmolStr;
 
@@ -91,7 +94,9 @@ impl Part {
 impl Additions {
     /// Records one call's header edits, and the parameters that its new `target` has beyond the old one.
     pub(super) fn record(&mut self, plugin: usize, edits: &[Edit], old_target: &str, target: &str) {
-        let added = parameters(target).filter(|pair| parameters(old_target).all(|old| old != *pair));
+        // A set, because the client chooses how many there are.
+        let old = LazyCell::new(|| parameters(old_target).collect::<HashSet<_>>());
+        let added = parameters(target).filter(|pair| !old.contains(pair));
         let parts =
             edits.iter().cloned().map(Part::Header).chain(added.map(|pair| Part::Parameter(pair.into())));
         self.list.extend(parts.map(|part| Addition { plugin, part, is_withheld: false }));
