@@ -240,6 +240,14 @@ impl Router {
         (failure, None)
     }
 
+    /// Fails if the endpoint has listeners, but none for this protocol.
+    pub(crate) fn check_protocol(&self, route: &RouteId) -> Result<(), Failure> {
+        match self.no_upstream_reason(route, &[]) {
+            (failure @ (Failure::NotTcp | Failure::NotHttp), _) if !self.exists(route) => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether an otherwise eligible tunnel or link is at its request limit. Requests do not wait for one to free up,
     /// because the concurrency limits in front of it ([`crate::config::LimitsConfig`]) already have a queue.
     fn is_full(&self, route: &RouteId, excluded: &[Exclusion]) -> bool {

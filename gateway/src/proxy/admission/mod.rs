@@ -11,8 +11,8 @@ use piko_policy::{
     resolve,
 };
 use piko_tunnel::boxed::boxed;
-use piko_wire::Protocol;
 use piko_wire::framing::Framing;
+use piko_wire::{Protocol, RouteId};
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
@@ -159,7 +159,7 @@ impl<'a> Admission<'a> {
         }
         let token = &mut client.token.admitted;
         Ok(Admitted {
-            route: piko_wire::RouteId::new(listener, ctx.head.protocol()),
+            route: RouteId::new(listener, ctx.head.protocol()),
             timeout: policy.timeout().unwrap_or(gateway.config().timeout).limit(),
             in_flight,
             body: body.take(),
@@ -175,6 +175,10 @@ impl<'a> Admission<'a> {
             return Ok(());
         };
         reroutes.check_tenant(&destination.endpoint)?;
+        // Now, while the fallback can still be skipped.
+        if reroutes.is_fallback && !ctx.head.is_udp_flow() {
+            self.gateway.router.check_protocol(&RouteId::new(destination.listener(), ctx.head.protocol()))?;
+        }
         if let Some((state, plugins)) = ctx.policy.as_ref().zip(ctx.plugins.as_ref()) {
             let is_from_plugin = |name: &_| plugins.has_set(name);
             edit_headers(self.session.req_header_mut(), |headers| {

@@ -249,6 +249,17 @@ async fn the_first_response_stands_if_every_fallback_is_skipped() {
 }
 
 #[tokio::test]
+async fn a_fallback_of_another_protocol_is_skipped() {
+    let site = site(json!({}), &["*"]).await;
+    let headers = [("connection", "upgrade"), ("upgrade", "piko-tcp"), ("x-p0", "set-fallbacks b")];
+    for node in 0..2 {
+        let (response, _) = site.send(node, ("GET", "/_piko/v1/tcp/absent"), &headers, b"").await;
+        assert_eq!(response.header("x-piko-error"), "endpoint_unknown");
+    }
+    assert!(logged(&site, "attempts").await["attempts"].as_str().unwrap().contains("b=skipped:"));
+}
+
+#[tokio::test]
 async fn a_fallback_has_its_own_routes_and_is_not_sent_back_by_a_router() {
     let site = site(json!({ "b": { "routes": [{ "path": "/", "endpoint": "d" }] } }), &["*", "*", "d"]).await;
     let headers = [("x-p0", "set-fallbacks b"), ("x-p1", "set-endpoint c"), ("x-fail", "c")];
