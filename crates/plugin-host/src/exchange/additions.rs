@@ -34,8 +34,8 @@ pub(super) struct Additions {
     earlier: usize,
     /// The plugins that have rerouted the request, each with its choice.
     routers: Vec<(usize, SmolStr)>,
-    /// The endpoints of the earlier attempts.
-    pub(super) tried: Vec<SmolStr>,
+    /// For each earlier attempt, its endpoint, and the last router's choice if routes have led from there to it.
+    pub(super) tried: Vec<Vec<SmolStr>>,
     /// The plugin that has started this attempt.
     pub(super) owner: Option<Owner>,
 }
@@ -117,9 +117,17 @@ impl Additions {
         self.routers.extend(endpoint.map(|endpoint| (plugin, endpoint.clone())));
     }
 
-    /// Those of a checkpoint, for the attempt after `abandoned`, which has gone to `endpoint`.
-    pub(super) fn after(&self, owner: Owner, abandoned: &Additions, endpoint: &str) -> Additions {
-        let tried = abandoned.tried.iter().cloned().chain([endpoint.into()]).collect();
+    /// Those of a checkpoint, for the attempt after `abandoned`, which routes have led `via` others to `endpoint`.
+    pub(super) fn after(
+        &self,
+        owner: Owner,
+        abandoned: &Additions,
+        endpoint: &str,
+        via: &[SmolStr],
+    ) -> Additions {
+        let choice = abandoned.routers.last().map(|(_, choice)| choice).filter(|choice| via.contains(choice));
+        let names = choice.cloned().into_iter().chain([endpoint.into()]).collect();
+        let tried = abandoned.tried.iter().cloned().chain([names]).collect();
         Additions { earlier: self.list.len(), tried, owner: Some(owner), ..self.clone() }
     }
 
@@ -130,7 +138,8 @@ impl Additions {
             return false;
         }
         let (plugin, chose_all) = (&chain.plugins[at], self.owner == Some(Owner::Fallbacks(at)));
-        self.tried.iter().any(|tried| {
+        let elsewhere = self.tried.iter().filter(|names| !names.iter().any(|name| name == endpoint));
+        elsewhere.flatten().any(|tried| {
             plugin.matches(Some(tried)) && !plugin.matches(Some(endpoint)) || has_chosen(tried) && !chose_all
         })
     }

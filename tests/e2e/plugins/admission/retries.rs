@@ -320,6 +320,20 @@ async fn a_key_goes_with_the_endpoint_that_its_plugin_has_chosen() {
 }
 
 #[tokio::test]
+async fn a_key_follows_the_routes_of_the_endpoint_that_its_plugin_has_chosen() {
+    let site = site(json!({ "c": { "routes": [{ "path": "/", "endpoint": "d" }] } }), &["*", "*"]).await;
+    let keys = async |headers: &[(&str, &str)]| {
+        let events = send(&site, "GET", &[headers, &[("x-fail", "d")]], b"").await.1;
+        Vec::from_iter(events.iter().map(|event| format!("{}:{}", event.endpoint, event.header("x-key"))))
+    };
+    let (router, retry) = ("set-endpoint c; set-header x-key 3", ("x-p1-retry", "with-body"));
+    assert_eq!(keys(&[("x-p0", router), ("x-p1", "set-fallbacks b")]).await, ["d:3", "b:"]);
+    assert_eq!(keys(&[("x-p0", "set-fallbacks b"), ("x-p1", router)]).await, ["d:3", "b:"]);
+    assert_eq!(keys(&[("x-p0", router), ("x-p1", "allow | set-endpoint b"), retry]).await, ["d:3", "b:"]);
+    assert_eq!(keys(&[("x-p0", router), retry]).await, ["d:3"; 5]);
+}
+
+#[tokio::test]
 async fn a_secret_in_the_path_or_body_keeps_a_request_from_other_endpoints() {
     let (site, path) = (site(json!({}), &["a", "*", "a"]).await, format!("append-path bot{SECRET}"));
     for edit in [

@@ -87,8 +87,10 @@ async fn advance(
         Outcome::Next { endpoint, rewrite, .. } => {
             let is_changed = endpoint != name || rewrite.is_some();
             if let Some(endpoint) = endpoint.filter(|endpoint| Some(endpoint) != name.as_ref()) {
-                let is_late = || exchange.is_last_for_earlier_endpoint(name.as_deref());
-                reroute(find(gateway, &endpoint, ctx)?, is_late, ctx, pending)?;
+                let to = find(gateway, &endpoint, ctx)?;
+                if accepts_choice((&to, &endpoint), name.as_deref(), exchange, ctx)? {
+                    pending.destination = Some(to);
+                }
             }
             if let Some(rewrite) = rewrite {
                 apply(gateway, *rewrite, exchange, session, ctx, pending)?;
@@ -121,22 +123,17 @@ fn respond(response: LocalResponse, session: &Session, ctx: &mut RequestContext,
     Stop::Respond(Box::new(response))
 }
 
-/// `is_late` tells whether the router is for an endpoint that the request has already left.
-fn reroute(
-    to: ResolvedEndpoint,
-    is_late: impl Fn() -> bool,
-    ctx: &mut RequestContext,
-    pending: &mut Pending,
-) -> Result<(), Failure> {
-    if let Some(reroutes) = &ctx.reroutes {
-        reroutes.check_tenant(&to.endpoint)?;
-        // A router after the checkpoint would undo the fallback or the retry, by choosing the endpoint that has failed.
-        if reroutes.tried.contains(&to.endpoint) && (reroutes.is_fallback || is_late()) {
-            return Ok(());
-        }
-    }
-    pending.destination = Some(to);
-    Ok(())
+/// Whether the request leaves the endpoint `from` for a router's choice. A router after the checkpoint must not undo the
+/// fallback or the retry, by choosing an endpoint that has failed.
+fn accepts_choice(
+    (to, name): (&ResolvedEndpoint, &str),
+    from: Option<&str>,
+    exchange: &Exchange,
+    ctx: &RequestContext,
+) -> Result<bool, Failure> {
+    let Some(reroutes) = &ctx.reroutes else { return Ok(true) };
+    reroutes.check_tenant(&to.endpoint)?;
+    Ok(!(exchange.has_tried(name) && (reroutes.is_fallback || exchange.is_last_for_earlier_endpoint(from))))
 }
 
 fn save(
