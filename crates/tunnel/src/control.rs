@@ -144,7 +144,7 @@ pub enum Message {
         /// Human-readable reason, for the agent's log.
         message: String,
     },
-    /// Agent: it checks a password for the listener that it has just requested. For display only.
+    /// Agent: it checks a password for the listener that it has just requested.
     BasicAuth {
         /// The listener ID from [`Message::Listen`].
         id: u64,

@@ -26,6 +26,7 @@ pub mod http1;
 mod key;
 mod node;
 pub mod ntlm;
+pub mod password;
 pub mod path;
 mod protocol;
 pub mod rewrite;

@@ -77,12 +77,16 @@ impl RelayAttempt<'_> {
         self.can_retry_locally() || self.router.alternatives(self.route, &self.attempts.excluded).remote
     }
 
-    /// Names the responding agent for the other node's access log. On a detour, the last node has done that.
+    /// Names the responding agent for the other node's access log, and reports whether it checks a password. On a detour,
+    /// the last node has done that.
     pub(super) fn name_agent(&self, response: &mut HeaderMap) {
         let Kind::Agent { agent_id, .. } = self.upstream.target().kind() else { return };
         response.remove(headers::FORWARD);
         if let Ok(id) = HeaderValue::from_str(agent_id) {
             response.insert(headers::FORWARD, id);
+        }
+        if self.upstream.checks_password() {
+            piko_wire::password::report_check(response);
         }
     }
 

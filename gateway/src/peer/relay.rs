@@ -182,6 +182,9 @@ impl Dispatch for Relay<'_> {
             let Some(response_headers) = Box::pin(admit).await else { return Ok(()) };
             attempt.response_headers = response_headers;
         }
+        if attempt.upstream.checks_password() {
+            piko_wire::password::restore(&mut head.headers);
+        }
         AsSent::remove(&mut head.headers);
         let guard = attempt.upstream.policy().map(|guard| &**guard);
         if let Err(failure) = ListenerGuard::address_stream(guard, destination, &mut head.headers) {

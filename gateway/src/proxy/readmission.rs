@@ -48,7 +48,8 @@ impl Forward<'_> {
     pub(super) async fn reroute(&mut self, mut error: Box<Error>, admit: Admit) -> Result<Rerouted> {
         let failure = Failure::of(&error);
         if let Some(held) = self.held.take() {
-            reroutes(self.ctx).map_err(Failure::into_error)?.keep_login_cookies(held.response.headers());
+            let request = &self.session.req_header().headers;
+            reroutes(self.ctx).map_err(Failure::into_error)?.note_response(request, held.response.headers());
             if let Ok(true) = self.fall_back(held.response.status(), admit).await {
                 return Ok(Rerouted::Admitted);
             }

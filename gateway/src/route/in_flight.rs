@@ -100,6 +100,11 @@ impl InFlight {
         self.local.as_ref()?.upstream.policy.as_ref()
     }
 
+    /// Whether this is a local upstream whose agent reports that it checks a password.
+    pub(crate) fn checks_password(&self) -> bool {
+        self.local.as_ref().is_some_and(|local| local.upstream.has_basic_auth())
+    }
+
     /// An exclusion for the path that this request takes.
     pub(crate) fn exclusion(&self) -> Exclusion {
         Exclusion {

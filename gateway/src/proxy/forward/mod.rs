@@ -10,6 +10,7 @@ mod error;
 pub(super) mod fuzz;
 pub(super) mod headers;
 mod last_hop;
+mod password;
 pub(super) mod request_body;
 mod response;
 pub(super) mod response_body;

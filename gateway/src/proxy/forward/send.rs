@@ -18,7 +18,7 @@ use super::attempt::Attempt;
 use super::error::AttemptError;
 use super::headers::upstream_request;
 use super::request_body::RequestBody;
-use super::{last_hop, response, upgrade};
+use super::{last_hop, password, response, upgrade};
 use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
 use crate::route::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
 use crate::route::{Kind, fits_retry_buffer};
@@ -49,6 +49,7 @@ pub(super) async fn run(
         }
         _ => AttemptError::fatal(failure),
     })?;
+    password::confine(attempt, &mut head.headers);
     let request = Request::from_parts(head, ());
     if attempt.ctx.head.upgrade.is_some() {
         return Box::pin(send_upgrade(attempt, sender, request, body)).await;

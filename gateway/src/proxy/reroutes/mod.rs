@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use piko_body::BodyStream;
 use piko_plugin_host::{Retries, Retryable};
 use piko_policy::{Failure, Stop};
-use piko_wire::{EndpointKey, headers};
+use piko_wire::{EndpointKey, headers, password};
 use tokio::sync::watch;
 
 use self::checkpoint::{Checkpoint, Purpose, Replay};
@@ -40,6 +40,8 @@ pub(in crate::proxy) struct Reroutes {
     pub(in crate::proxy) tries: usize,
     /// The login cookies in the attempt's response, which another node may have renewed.
     pub(in crate::proxy) cookies: Vec<HeaderValue>,
+    /// The `Authorization` that the listener of the first attempt has checked.
+    pub(in crate::proxy) password: Option<HeaderValue>,
     /// The node's error response, if it has passed `on-local-response` without a retry.
     pub(in crate::proxy) reply: Option<LocalReply>,
     /// For the access log: the abandoned attempts, and the fallbacks that were skipped after the present one.
@@ -68,6 +70,7 @@ impl Reroutes {
             is_fallback: false,
             tries: 0,
             cookies: Vec::new(),
+            password: None,
             reply: None,
             history: String::new(),
             skipped: String::new(),
@@ -118,8 +121,18 @@ impl Reroutes {
         }))
     }
 
-    /// Saves the sessions that another node has renewed, in case the response is discarded.
-    pub(in crate::proxy) fn keep_login_cookies(&mut self, response: &HeaderMap) {
+    /// Records that the attempt's listener checks a password. A later one may have denied a password for services.
+    pub(in crate::proxy) fn note_password_check(&mut self, request: &HeaderMap) {
+        if self.tried.is_empty() {
+            self.password = request.get(header::AUTHORIZATION).cloned();
+        }
+    }
+
+    /// Saves what another node reports, in case the response is discarded: a password check, and renewed sessions.
+    pub(in crate::proxy) fn note_response(&mut self, request: &HeaderMap, response: &HeaderMap) {
+        if password::was_checked(response) {
+            self.note_password_check(request);
+        }
         let cookies = response.get_all(header::SET_COOKIE).iter();
         self.cookies =
             cookies.filter(|cookie| piko_login::is_login_cookie(cookie.as_bytes())).cloned().collect();

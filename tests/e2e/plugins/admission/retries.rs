@@ -334,6 +334,26 @@ async fn a_key_follows_the_routes_of_the_endpoint_that_its_plugin_has_chosen() {
 }
 
 #[tokio::test]
+async fn a_password_that_an_agent_has_checked_reaches_no_service() {
+    let site = site(json!({}), &["*"]).await;
+    let _agent = site.listen(("", Some("alice:wonderland"))).await;
+    let passwords = async |node: usize, endpoint: &str, script: &[(&str, &str)]| {
+        let common = [("x-piko-endpoint", endpoint), ("x-fail", "guarded,a"), ("authorization", PASSWORD)];
+        let mut events = site.send(node, ("GET", "/"), &[&common[..], script].concat(), b"").await.1;
+        events.retain(|event| event.party == Party::Service);
+        assert!(events.iter().all(|event| event.header("x-piko-forward").is_empty()));
+        Vec::from_iter(events.iter().map(|event| event.header("authorization").to_owned()))
+    };
+    for node in 0..2 {
+        for script in [&RETRY[..], &[("x-p0", "set-fallbacks b")]] {
+            assert_eq!(passwords(node, "guarded", script).await, ["", ""], "{script:?}");
+            assert_eq!(passwords(node, "a", script).await, [PASSWORD; 2], "this one is for the services");
+        }
+        assert_eq!(passwords(node, "guarded", &[RETRY[1]]).await, [""; 5], "the agent still gets it");
+    }
+}
+
+#[tokio::test]
 async fn a_secret_in_the_path_or_body_keeps_a_request_from_other_endpoints() {
     let (site, path) = (site(json!({}), &["a", "*", "a"]).await, format!("append-path bot{SECRET}"));
     for edit in [

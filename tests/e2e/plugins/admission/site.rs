@@ -67,6 +67,8 @@ pub(super) struct Site {
     /// The agents are connected to the first.
     pub(super) nodes: Vec<Node>,
     witness: SocketAddr,
+    /// The service of [`Site::listen`].
+    guarded: SocketAddr,
     events: Events,
     _agents: [Program; 2],
     _servers: JoinSet<()>,
@@ -88,6 +90,7 @@ impl Site {
             addr
         };
         let (witness, mut listeners) = (serve(None).await, [Vec::new(), Vec::new()]);
+        let guarded = serve(Some("guarded")).await;
         for endpoint in ENDPOINTS {
             let name = endpoint.trim_start_matches("acme/");
             listeners[usize::from(name != endpoint)].push(format!("{name}/{}", serve(Some(endpoint)).await));
@@ -104,7 +107,7 @@ impl Site {
             ENDPOINTS.iter().all(|name| !status["endpoints"][*name].is_null()).then_some(())
         })
         .await;
-        Site { nodes, witness, events, _agents: agents, _servers: servers, dir }
+        Site { nodes, witness, guarded, events, _agents: agents, _servers: servers, dir }
     }
 
     /// Reloads with this `proxy` section, and with the plugins `p0`, `p1` and so on for these patterns.
@@ -126,7 +129,7 @@ impl Site {
     /// Starts an agent for the endpoint `guarded`, whose listener has a flag, or a password.
     pub(super) async fn listen(&self, (flag, password): (&str, Option<&str>)) -> Program {
         let token = sign_with(&format!("agents-{KEY}"), json!({ "piko": { "endpoints": ["guarded"] } }));
-        let (service, node) = (self.witness, self.nodes[0].upstream);
+        let (service, node) = (self.guarded, self.nodes[0].upstream);
         let args = format!(
             "agent http guarded {service} --connect.url=http://{node} --connect.token={token} --inspect.disable{flag}"
         );
