@@ -171,8 +171,7 @@ impl Forward<'_> {
         reroutes.tried.push(endpoint.clone());
         let body = restore_body(reroutes, self.body.rewind(), with_body, self.client.bytes_read())?;
         let checkpoint = &reroutes.checkpoints[at];
-        let via = ctx.policy.as_ref().map_or(&[][..], |state| state.via());
-        ctx.plugins = Some(Box::new(exchange.fork(&checkpoint.plugins, &endpoint.to_smolstr(), via)));
+        ctx.plugins = Some(Box::new(exchange.fork(&checkpoint.plugins, &endpoint.to_smolstr())));
         let (mut request, cookies) = (checkpoint.request.clone(), reroutes.cookies.clone());
         ctx.swap(session.req_header_mut(), &mut request);
         edit_headers(session.req_header_mut(), |headers| {

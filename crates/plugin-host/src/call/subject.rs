@@ -31,6 +31,8 @@ pub(crate) struct Subject {
     pub(crate) overlay: HeaderOverlay,
     pub(crate) request: Option<Arc<RequestHead>>,
     pub(crate) endpoint: Option<SmolStr>,
+    /// The call has set it, if only to the same.
+    pub(crate) has_set_endpoint: bool,
     pub(crate) status: StatusCode,
     /// The size of the body or chunk that the hook receives.
     pub(crate) body_len: usize,

@@ -32,12 +32,25 @@ pub(super) struct Additions {
     list: Vec<Addition>,
     /// How many of them precede the checkpoint.
     earlier: usize,
-    /// The plugins that have rerouted the request, each with its choice.
+    /// The plugins that have set the endpoint, each with its choice.
     routers: Vec<(usize, SmolStr)>,
-    /// For each earlier attempt, its endpoint, and the last router's choice if routes have led from there to it.
-    pub(super) tried: Vec<Vec<SmolStr>>,
+    pub(super) tried: Vec<Tried>,
     /// The plugin that has started this attempt.
     pub(super) owner: Option<Owner>,
+}
+
+/// An earlier attempt.
+#[derive(Clone)]
+pub(super) struct Tried {
+    endpoint: SmolStr,
+    /// What its routers have chosen. Routes or a later router may have led on from there.
+    choices: Vec<SmolStr>,
+}
+
+impl Tried {
+    pub(super) fn names(&self) -> impl Iterator<Item = &SmolStr> {
+        self.choices.iter().chain([&self.endpoint])
+    }
 }
 
 /// The plugin that a checkpoint is for, by its position.
@@ -117,17 +130,11 @@ impl Additions {
         self.routers.extend(endpoint.map(|endpoint| (plugin, endpoint.clone())));
     }
 
-    /// Those of a checkpoint, for the attempt after `abandoned`, which routes have led `via` others to `endpoint`.
-    pub(super) fn after(
-        &self,
-        owner: Owner,
-        abandoned: &Additions,
-        endpoint: &str,
-        via: &[SmolStr],
-    ) -> Additions {
-        let choice = abandoned.routers.last().map(|(_, choice)| choice).filter(|choice| via.contains(choice));
-        let names = choice.cloned().into_iter().chain([endpoint.into()]).collect();
-        let tried = abandoned.tried.iter().cloned().chain([names]).collect();
+    /// Those of a checkpoint, for the attempt after `abandoned`, which has gone to `endpoint`.
+    pub(super) fn after(&self, owner: Owner, abandoned: &Additions, endpoint: &str) -> Additions {
+        let choices = abandoned.routers.iter().map(|(_, choice)| choice.clone()).collect();
+        let tried =
+            abandoned.tried.iter().cloned().chain([Tried { endpoint: endpoint.into(), choices }]).collect();
         Additions { earlier: self.list.len(), tried, owner: Some(owner), ..self.clone() }
     }
 
@@ -138,8 +145,7 @@ impl Additions {
             return false;
         }
         let (plugin, chose_all) = (&chain.plugins[at], self.owner == Some(Owner::Fallbacks(at)));
-        let elsewhere = self.tried.iter().filter(|names| !names.iter().any(|name| name == endpoint));
-        elsewhere.flatten().any(|tried| {
+        self.tried.iter().filter(|tried| tried.endpoint != endpoint).flat_map(Tried::names).any(|tried| {
             plugin.matches(Some(tried)) && !plugin.matches(Some(endpoint)) || has_chosen(tried) && !chose_all
         })
     }

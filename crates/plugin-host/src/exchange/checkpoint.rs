@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, StatusCode};
-use smol_str::SmolStr;
 
-use super::additions::{Additions, ForeignSecret, Owner};
+use super::additions::{Additions, ForeignSecret, Owner, Tried};
 use super::retry::{Retries, Retry};
 use super::state::Exchange;
 use crate::call::subject::{Retryable, Subject};
@@ -50,9 +49,9 @@ impl Exchange {
         self.retry
     }
 
-    /// Starts another attempt from a checkpoint, after `tried` has failed. `via` are the endpoints whose routes have
-    /// forwarded the request. This exchange stays usable, in case the attempt is not admitted.
-    pub fn fork(&mut self, checkpoint: &Checkpoint, tried: &str, via: &[SmolStr]) -> Exchange {
+    /// Starts another attempt from a checkpoint, after `tried` has failed. This exchange stays usable, in case the
+    /// attempt is not admitted.
+    pub fn fork(&mut self, checkpoint: &Checkpoint, tried: &str) -> Exchange {
         self.collect_state();
         let mut head = checkpoint.head.clone().or_else(|| self.head.clone());
         if let Some((head, latest)) = head.as_mut().zip(self.head.as_ref()) {
@@ -61,7 +60,7 @@ impl Exchange {
         let mut fork = self.chain.clone().start();
         (fork.visited, fork.matched, fork.head) = (checkpoint.visited, checkpoint.matched, head);
         fork.response_edits = self.response_edits.iter().take(checkpoint.response_edits).cloned().collect();
-        fork.additions = checkpoint.additions.after(checkpoint.owner, &self.additions, tried, via);
+        fork.additions = checkpoint.additions.after(checkpoint.owner, &self.additions, tried);
         (fork.started, fork.written, fork.last) = (self.started, self.written.clone(), self.last);
         fork
     }
@@ -89,9 +88,9 @@ impl Exchange {
         !self.additions.tried.is_empty()
     }
 
-    /// Whether an earlier attempt has gone to this endpoint, or from there by its routes to another.
+    /// Whether an earlier attempt has gone to this endpoint, or a router has chosen it for one.
     pub fn has_tried(&self, endpoint: &str) -> bool {
-        self.additions.tried.iter().flatten().any(|tried| tried == endpoint)
+        self.additions.tried.iter().flat_map(Tried::names).any(|tried| tried == endpoint)
     }
 
     /// Takes out of a request for `endpoint` what plugins have added for the endpoints that were tried before. Returns

@@ -296,10 +296,10 @@ impl Pass<'_> {
         } else {
             self.edits.extend(subject.overlay.edits);
         }
+        if subject.has_set_endpoint && self.exchange.chain.may_reroute {
+            self.exchange.additions.record_choice(self.exchange.last, subject.endpoint.as_ref());
+        }
         if self.head.endpoint != subject.endpoint {
-            if self.exchange.chain.may_reroute {
-                self.exchange.additions.record_choice(self.exchange.last, subject.endpoint.as_ref());
-            }
             Arc::make_mut(&mut self.head).endpoint = subject.endpoint;
             self.is_changed = true;
         }

@@ -98,7 +98,8 @@ impl wit::HostRequest for State {
     fn set_endpoint(&mut self, _: Req, id: String) -> Edited {
         // Store the qualified name, since later plugins are matched against it and act on it.
         let endpoint = self.endpoint_of(&id).ok_or(EditError::InvalidName)?;
-        self.subject.editable()?.endpoint = Some(endpoint.into());
+        let subject = self.subject.editable()?;
+        (subject.endpoint, subject.has_set_endpoint) = (Some(endpoint.into()), true);
         Ok(())
     }
 

@@ -125,7 +125,7 @@ impl Request {
                 (response, response_trailers) = (Some(reply), trailers);
             }
             if let Some(retry) = exchange.retry() {
-                let fork = exchange.fork(&checkpoint, sent.endpoint.as_deref().unwrap_or_default(), &[]);
+                let fork = exchange.fork(&checkpoint, sent.endpoint.as_deref().unwrap_or_default());
                 let abandoned = std::mem::replace(exchange, fork);
                 exchange.replace(abandoned, &checkpoint, retry.status);
                 with_body = retry.with_body;

@@ -317,6 +317,9 @@ async fn a_key_goes_with_the_endpoint_that_its_plugin_has_chosen() {
     assert_eq!(keys(&[("x-p0", router), ("x-p1", "set-fallbacks b")]).await, ["c:3", "b:"]);
     assert_eq!(keys(&[("x-p0", &format!("{router}; set-fallbacks b"))]).await, ["c:3", "b:3"]);
     assert_eq!(keys(&[("x-p0", "set-fallbacks b"), ("x-p1", router)]).await, ["c:3", "b:"]);
+    let (same, onward) = ("set-endpoint a; set-header x-key 4", "set-endpoint a; set-fallbacks b");
+    assert_eq!(keys(&[("x-p0", same), ("x-p1", "set-fallbacks b")]).await, ["a:4", "b:"]);
+    assert_eq!(keys(&[("x-p0", router), ("x-p1", onward)]).await, ["a:3", "b:"]);
 }
 
 #[tokio::test]
