@@ -15,8 +15,8 @@ use super::admission::Admission;
 use super::admitted::{Admitted, Pending};
 use super::context::RequestContext;
 use super::filter::wasm;
-use super::forward::Forward;
 use super::forward::request_body::RequestBody;
+use super::forward::{Forward, Held};
 use super::local_reply::LocalReply;
 use super::reroutes::Reroutes;
 use super::reroutes::checkpoint::{Purpose, SavedBody, SavedRequest};
@@ -47,9 +47,13 @@ impl Forward<'_> {
     /// Decides what follows an attempt that has ended with `error`: a fallback, a plugin's retry, or that error.
     pub(super) async fn reroute(&mut self, mut error: Box<Error>, admit: Admit) -> Result<Rerouted> {
         let failure = Failure::of(&error);
+        if let Some(Held { response, .. }) = self.held.as_deref() {
+            reroutes(self.ctx)
+                .map_err(Failure::into_error)?
+                .note_response(response.status(), response.headers());
+        }
+        self.note_password(failure);
         if let Some(held) = self.held.take() {
-            let request = &self.session.req_header().headers;
-            reroutes(self.ctx).map_err(Failure::into_error)?.note_response(request, held.response.headers());
             if let Ok(true) = self.fall_back(held.response.status(), admit).await {
                 return Ok(Rerouted::Admitted);
             }
@@ -74,6 +78,19 @@ impl Forward<'_> {
                 self.gateway.reply(self.session, self.ctx, LocalReply::framed(*response)?).await?;
                 Ok(Rerouted::Responded)
             }
+        }
+    }
+
+    /// Records the password of an attempt that has ended, if it was for the listener. One that was denied may be for the
+    /// services.
+    fn note_password(&mut self, failure: Failure) {
+        let Some(reroutes) = &mut self.ctx.reroutes else { return };
+        let is_checked = || self.gateway.router.checks_password(&self.admitted.route);
+        if reroutes.has_password.take().unwrap_or_else(is_checked)
+            && !ListenerGuard::FAILURES.contains(&failure)
+        {
+            let sent = self.session.req_header().headers.get(header::AUTHORIZATION);
+            reroutes.password = reroutes.password.take().or_else(|| sent.cloned());
         }
     }
 

@@ -240,6 +240,11 @@ impl Router {
         (failure, None)
     }
 
+    /// Whether one of the route's listeners on this node checks a password.
+    pub(crate) fn checks_password(&self, route: &RouteId) -> bool {
+        self.registry.lookup(route).is_some_and(|all| all.iter().any(|upstream| upstream.has_basic_auth()))
+    }
+
     /// Fails if the endpoint has listeners, but none for this protocol.
     pub(crate) fn check_protocol(&self, route: &RouteId) -> Result<(), Failure> {
         match self.no_upstream_reason(route, &[]) {

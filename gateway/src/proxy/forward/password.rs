@@ -8,18 +8,20 @@ use piko_wire::password;
 use super::attempt::Attempt;
 use crate::route::Kind;
 
-/// Records the password for a local listener that checks it, or takes a recorded one out of the upstream request's
-/// `headers`. Another node reports its listener's check in the response.
-pub(super) fn confine(attempt: &mut Attempt<'_>, headers: &mut HeaderMap) {
-    let Some(reroutes) = &mut attempt.ctx.reroutes else { return };
-    if attempt.upstream.checks_password() {
-        return reroutes.note_password_check(&attempt.session.req_header().headers);
+/// Takes a recorded password out of the upstream request's `headers`, unless the listener checks it or a plugin has set it.
+pub(super) fn confine(attempt: &Attempt<'_>, headers: &mut HeaderMap) {
+    let Some(checked) = attempt.ctx.reroutes.as_ref().and_then(|reroutes| reroutes.password.as_ref()) else {
+        return;
+    };
+    let is_from_plugin = attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.has_set(&AUTHORIZATION));
+    if is_from_plugin
+        || attempt.upstream.checks_password()
+        || headers.get_all(AUTHORIZATION).iter().all(|value| value != checked)
+    {
+        return;
     }
-    let Some(checked) = reroutes.password.as_ref().filter(|_| !reroutes.tried.is_empty()) else { return };
-    if headers.get_all(AUTHORIZATION).iter().any(|value| value == checked) {
-        remove_values(headers, &AUTHORIZATION, |value| value == checked);
-        if let Kind::Node { .. } = attempt.upstream.target().kind() {
-            password::enclose(checked, headers);
-        }
+    remove_values(headers, &AUTHORIZATION, |value| value == checked);
+    if let Kind::Node { .. } = attempt.upstream.target().kind() {
+        password::enclose(checked, headers);
     }
 }

@@ -27,7 +27,7 @@ pub(super) async fn relay(
     let (head, body) = response.into_parts();
     last_hop::check_response(attempt, &head.headers)?;
     if let Some(reroutes) = &mut attempt.ctx.reroutes {
-        reroutes.note_response(&attempt.session.req_header().headers, &head.headers);
+        reroutes.note_response(head.status, &head.headers);
         if !is_denial(head.status, &head.headers) {
             attempt.ctx.allow_retries(attempt.client, &attempt.gateway.phase);
         }

@@ -40,7 +40,9 @@ pub(in crate::proxy) struct Reroutes {
     pub(in crate::proxy) tries: usize,
     /// The login cookies in the attempt's response, which another node may have renewed.
     pub(in crate::proxy) cookies: Vec<HeaderValue>,
-    /// The `Authorization` that the listener of the first attempt has checked.
+    /// Whether the attempt's response shows that its listener has accepted a password. `None` if it does not tell.
+    pub(in crate::proxy) has_password: Option<bool>,
+    /// The `Authorization` of an earlier attempt whose listener checks one.
     pub(in crate::proxy) password: Option<HeaderValue>,
     /// The node's error response, if it has passed `on-local-response` without a retry.
     pub(in crate::proxy) reply: Option<LocalReply>,
@@ -70,6 +72,7 @@ impl Reroutes {
             is_fallback: false,
             tries: 0,
             cookies: Vec::new(),
+            has_password: None,
             password: None,
             reply: None,
             history: String::new(),
@@ -121,18 +124,13 @@ impl Reroutes {
         }))
     }
 
-    /// Records that the attempt's listener checks a password. A later one may have denied a password for services.
-    pub(in crate::proxy) fn note_password_check(&mut self, request: &HeaderMap) {
-        if self.tried.is_empty() {
-            self.password = request.get(header::AUTHORIZATION).cloned();
-        }
-    }
-
-    /// Saves what another node reports, in case the response is discarded: a password check, and renewed sessions.
-    pub(in crate::proxy) fn note_response(&mut self, request: &HeaderMap, response: &HeaderMap) {
-        if password::was_checked(response) {
-            self.note_password_check(request);
-        }
+    /// Saves what a response tells, in case it is discarded: a password check, and the sessions that another node has renewed.
+    pub(in crate::proxy) fn note_response(&mut self, status: StatusCode, response: &HeaderMap) {
+        self.has_password = if is_denial(status, response) {
+            Some(false)
+        } else {
+            password::was_checked(response).then_some(true)
+        };
         let cookies = response.get_all(header::SET_COOKIE).iter();
         self.cookies =
             cookies.filter(|cookie| piko_login::is_login_cookie(cookie.as_bytes())).cloned().collect();

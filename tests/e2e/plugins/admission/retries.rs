@@ -353,7 +353,20 @@ async fn a_password_that_an_agent_has_checked_reaches_no_service() {
             assert_eq!(passwords(node, "a", script).await, [PASSWORD; 2], "this one is for the services");
         }
         assert_eq!(passwords(node, "guarded", &[RETRY[1]]).await, [""; 5], "the agent still gets it");
+        assert_eq!(passwords(node, "absent", &[("x-p0", "set-fallbacks guarded,b")]).await, ["", ""]);
+        let passed_on = format!("allow | set-endpoint b; set-header authorization {PASSWORD}");
+        assert_eq!(passwords(node, "guarded", &[("x-p0", &passed_on), RETRY[1]]).await, ["", PASSWORD]);
     }
+
+    site.configure(json!({ "limits": { "queue_timeout": "10ms", "per_endpoint": 1 } }), &["*"]).await;
+    let mut stream = TcpStream::connect(site.nodes[0].proxy).await.unwrap();
+    let head = format!(
+        "POST / HTTP/1.1\r\nhost: guarded.test\r\nauthorization: {PASSWORD}\r\n\
+         content-length: 100000\r\nexpect: 100-continue\r\n\r\n"
+    );
+    stream.write_all(head.as_bytes()).await.unwrap();
+    read_until(&mut stream, "100 Continue").await;
+    assert_eq!(passwords(0, "guarded", &RETRY).await, [""], "the endpoint is full");
 }
 
 #[tokio::test]
