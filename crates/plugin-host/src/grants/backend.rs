@@ -97,23 +97,29 @@ impl Backend {
         Ok(Prepared { request, digest })
     }
 
-    pub(crate) async fn send(self: Arc<Self>, Prepared { request, digest }: Prepared) -> Fetched {
-        let Some(digest) = digest else { return self.exchange(request).await };
-        let flight = {
-            let mut in_flight = self.in_flight.lock();
-            in_flight.get(&digest).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let flight = Arc::new(Flight { response: OnceCell::new(), backend: self.clone(), digest });
-                in_flight.insert(digest, Arc::downgrade(&flight));
-                flight
-            })
-        };
-        let exchange = || async {
-            let response = self.exchange(request).await;
-            // Later calls must not get this response, or steady traffic could keep it alive forever.
-            self.in_flight.lock().remove(&digest);
-            response
-        };
-        flight.response.get_or_init(exchange).await.clone()
+    /// Joins an identical request before the first poll, so a call that is counted as waiting gets its response.
+    pub(crate) fn send(self: Arc<Self>, prepared: Prepared) -> impl Future<Output = Fetched> {
+        let Prepared { request, digest } = prepared;
+        let flight = digest.map(|digest| self.flight(digest));
+        async move {
+            let Some(flight) = flight else { return self.exchange(request).await };
+            let exchange = || async {
+                let response = self.exchange(request).await;
+                // Later calls must not get this response, or steady traffic could keep it alive forever.
+                self.in_flight.lock().remove(&flight.digest);
+                response
+            };
+            flight.response.get_or_init(exchange).await.clone()
+        }
+    }
+
+    fn flight(self: &Arc<Self>, digest: Digest) -> Arc<Flight> {
+        let mut in_flight = self.in_flight.lock();
+        in_flight.get(&digest).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let flight = Arc::new(Flight { response: OnceCell::new(), backend: self.clone(), digest });
+            in_flight.insert(digest, Arc::downgrade(&flight));
+            flight
+        })
     }
 
     async fn exchange(&self, request: Request<Bytes>) -> Fetched {
