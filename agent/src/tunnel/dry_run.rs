@@ -5,9 +5,9 @@ use piko_tunnel::control::{ControlStream, Message};
 use piko_tunnel::session::agent::AgentSession;
 use tokio::time::timeout;
 
+use super::register::LISTEN_TIMEOUT;
 use super::register::hold_streams;
 use super::registrations::Registrations;
-use super::session::LISTEN_TIMEOUT;
 use crate::agent::Agent;
 use crate::config::ResolvedListener;
 use crate::dial::Purpose;

@@ -1,6 +1,7 @@
 //! Listener registration: the `listen` messages of a new tunnel, and the node's confirmations.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use h2::Reason;
 use piko_service::limits::MAX_ACTIVE_STREAMS;
@@ -8,10 +9,14 @@ use piko_tunnel::SessionError;
 use piko_tunnel::control::{ControlReceiver, ControlSender, Message};
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::agent::{AgentSession, Incoming};
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use super::registrations::Registrations;
 use crate::error::AgentError;
 
+/// How long a node may take to respond to the next listener. Thousands of them take longer in all on a slow line.
+pub(super) const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node responds to each listener with up to two messages.
 const MAX_READ_AHEAD: usize = 2 * piko_tunnel::limits::MAX_LISTENERS;
 
@@ -21,17 +26,34 @@ pub(super) async fn listen(
     (sender, receiver): (&mut ControlSender, &mut ControlReceiver),
 ) -> Result<(), AgentError> {
     let host = registrations.dialed_host.take();
-    sender.send(&Message::Features { retry_admission: true, details: true, host }).await?;
-    let messages = registrations.start();
-    let send = async { send_all(sender, &messages).await.map_err(AgentError::from) };
-    let receive = async {
-        while registrations.is_pending() {
-            registrations.on_message(receiver.recv().await?.ok_or(SessionError::Closed)?)?;
-        }
+    let (messages, sent) = (registrations.start(), Notify::new());
+    let send = async {
+        sender.send(&Message::Features { retry_admission: true, details: true, host }).await?;
+        send_all(sender, &messages).await?;
+        sent.notify_one();
         Ok::<(), AgentError>(())
+    };
+    let receive = async {
+        let stalled = |_| AgentError::from(SessionError::HandshakeTimeout(LISTEN_TIMEOUT));
+        while registrations.pending() > 0 {
+            timeout(LISTEN_TIMEOUT, next_response(registrations, receiver)).await.map_err(stalled)??;
+        }
+        timeout(LISTEN_TIMEOUT, sent.notified()).await.map_err(stalled)
     };
     // Concurrently, for the reason given at `read_ahead`.
     tokio::try_join!(send, receive).map(drop)
+}
+
+/// Handles messages until one accepts or refuses a pending listener.
+async fn next_response(
+    registrations: &mut Registrations,
+    receiver: &mut ControlReceiver,
+) -> Result<(), AgentError> {
+    let before = registrations.pending();
+    while registrations.pending() == before {
+        registrations.on_message(receiver.recv().await?.ok_or(SessionError::Closed)?)?;
+    }
+    Ok(())
 }
 
 pub(super) async fn send_all(sender: &mut ControlSender, messages: &[Message]) -> Result<(), SessionError> {
@@ -82,5 +104,60 @@ pub(super) async fn hold_streams(
             Some(Err(e)) => return e,
             None => return SessionError::Closed,
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use piko_tunnel::Settings;
+    use piko_tunnel::session::node;
+    use serde_json::json;
+    use tokio_util::task::AbortOnDropHandle;
+
+    use super::*;
+    use crate::config::{AgentConfig, ListenerConfig, Protocol};
+    use crate::registry::Registry;
+
+    /// Registers three listeners with a node that sends `response` for each, after most of the timeout.
+    async fn register(response: fn(u64) -> serde_json::Value) -> Result<(), AgentError> {
+        let settings = Settings::from(&piko_tunnel::TunnelConfig::default());
+        let (agent, node) = tokio::io::duplex(1 << 20);
+        let listeners = (0..3).map(|i| ListenerConfig::new(format!("e{i}"), "1", Protocol::Tcp)).collect();
+        let resolved = AgentConfig { listeners, ..AgentConfig::default() }.resolve_all().unwrap();
+        let mut listeners = Registry::new(crate::tests::factory().all(&resolved).unwrap()).follow();
+        listeners.update();
+        let node = async {
+            let (_opener, driver, mut control) = node::handshake(node, &settings).await.unwrap();
+            let _driver = AbortOnDropHandle::new(tokio::spawn(driver.run()));
+            while let Some(message) = control.recv().await.unwrap() {
+                if let Message::Listen { id, .. } = message {
+                    tokio::time::sleep(LISTEN_TIMEOUT.mul_f32(0.9)).await;
+                    control.send(&serde_json::from_value(response(id)).unwrap()).await.unwrap();
+                }
+            }
+        };
+        let agent = async {
+            let (mut session, control) =
+                AgentSession::handshake(Box::new(agent) as BoxIo, &settings).await.unwrap();
+            let (mut sender, mut receiver) = control.split();
+            let (mut registrations, mut held) =
+                (Registrations::new("node".parse().unwrap(), listeners), Vec::new());
+            tokio::select! {
+                done = listen(&mut registrations, (&mut sender, &mut receiver)) => done,
+                ended = hold_streams(&mut session, &mut held) => panic!("{ended}"),
+            }
+        };
+        tokio::select! {
+            done = agent => done,
+            () = node => panic!("the node has ended"),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn registration_times_out_only_without_progress() {
+        register(|id| json!({"type": "listening", "id": id})).await.unwrap();
+        let error = register(|_| json!({"type": "cluster", "nodes": 2})).await.unwrap_err();
+        assert!(error.to_string().contains("did not finish the handshake"), "{error}");
     }
 }

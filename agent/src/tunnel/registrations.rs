@@ -81,8 +81,9 @@ impl Registrations {
         self.apply(Changes { removed: Vec::new(), added })
     }
 
-    pub(super) fn is_pending(&self) -> bool {
-        !self.pending.is_empty()
+    /// The number of listeners that await the node's response.
+    pub(super) fn pending(&self) -> usize {
+        self.pending.len()
     }
 
     /// Whether the message takes a listener's hosts or port away.
@@ -216,7 +217,11 @@ impl Registrations {
                 let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
                 let is_transient =
                     matches!(code.as_str(), HOST_UNAVAILABLE | PORT_UNAVAILABLE | PLUGIN_FAILED);
-                if entry.required && !is_retry && !is_transient && !self.is_pending() && self.has_none_left()
+                if entry.required
+                    && !is_retry
+                    && !is_transient
+                    && self.pending.is_empty()
+                    && self.has_none_left()
                 {
                     let message = with_endpoint(entry.service.endpoint.as_str(), &code, &message);
                     return Err(AgentError::Refused { code, message });

@@ -34,8 +34,6 @@ use crate::public_url::Public;
 use crate::registry::{Follower, Registry};
 use crate::serve::health::UnhealthyEndpoints;
 
-/// Time to register all listeners. A node responds immediately unless it is stuck.
-pub(super) const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a tunnel that is on its way out checks for open streams.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -122,10 +120,8 @@ impl Tunnel {
         }
         let mut tunnel = Tunnel::begin(&cluster, dialed, &settings, streams, Some(listeners)).await?;
         tunnel.registrations.dialed_host = cluster.plain_host();
-        match tokio::time::timeout(LISTEN_TIMEOUT, tunnel.register()).await {
-            Ok(done) => done.map(|()| DialResult::Tunnel(Box::new(tunnel))),
-            Err(_) => Err(SessionError::HandshakeTimeout(LISTEN_TIMEOUT).into()),
-        }
+        tunnel.register().await?;
+        Ok(DialResult::Tunnel(Box::new(tunnel)))
     }
 
     /// Opens an extra lane of a bundle. A lane registers no listeners.
