@@ -36,4 +36,9 @@ pub mod plugin_host {
     /// Former name of [`piko_plugin_host::ComponentInfo`].
     #[deprecated(note = "use `piko_plugin_host::ComponentInfo`")]
     pub type Found = piko_plugin_host::ComponentInfo;
+
+    // Released, and unused by the node.
+    #[allow(deprecated, reason = "it must keep compiling")]
+    const _: fn(&Exchange, &str) -> bool = Exchange::skips_guard_of;
+    const _: fn(&Chain, Option<&str>) -> Vec<String> = Chain::seeing;
 }

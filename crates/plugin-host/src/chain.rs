@@ -63,10 +63,15 @@ impl Chain {
         Hook::all().filter(|hook| matching().any(|plugin| plugin.hooks.contains(*hook))).collect()
     }
 
-    /// The names of the plugins that match this endpoint or one that routes have led away from, in order.
-    pub fn seeing(&self, endpoint: Option<&SmolStr>, via: &[SmolStr]) -> Vec<String> {
-        let seeing = self.plugins.iter().filter(|plugin| plugin.matches_way(endpoint, via));
-        seeing.map(|plugin| plugin.config.name.clone()).collect()
+    /// The names of the plugins that match this endpoint, in order. Ignores rerouting by earlier plugins.
+    pub fn seeing(&self, endpoint: Option<&str>) -> Vec<String> {
+        self.matching(endpoint.map(SmolStr::from).as_ref(), &[])
+    }
+
+    /// Like [`Chain::seeing`], with the plugins of the endpoints that routes have led away from.
+    pub fn matching(&self, endpoint: Option<&SmolStr>, via: &[SmolStr]) -> Vec<String> {
+        let matching = self.plugins.iter().filter(|plugin| plugin.matches_way(endpoint, via));
+        matching.map(|plugin| plugin.config.name.clone()).collect()
     }
 
     /// Runs the `on-listen` hooks in order, until one refuses.

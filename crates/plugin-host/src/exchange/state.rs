@@ -118,6 +118,15 @@ impl Exchange {
         (self.visited != 0).then(|| self.chain.plugins[self.last].config.name.as_str())
     }
 
+    /// Whether a plugin that could deny requests for `endpoint` has not seen this one.
+    #[deprecated(note = "use `enter` and `next_plugin`, which run that plugin")]
+    pub fn skips_guard_of(&self, endpoint: &str) -> bool {
+        let guards = [Hook::Request, Hook::RequestBody, Hook::Connect];
+        self.select(!self.visited).any(|plugin| {
+            guards.into_iter().any(|hook| plugin.hooks.contains(hook)) && plugin.matches(Some(endpoint))
+        })
+    }
+
     /// Whether the caller must keep this until the request ends.
     pub fn is_needed(&self) -> bool {
         self.head.is_some()

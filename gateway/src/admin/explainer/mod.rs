@@ -205,5 +205,5 @@ impl Explainer {
 /// The plugins that would see a request, in order.
 fn plugins(snapshot: &Snapshot, endpoint: Option<&EndpointKey>, via: &[SmolStr]) -> Vec<String> {
     let name = endpoint.map(EndpointKey::to_smolstr);
-    snapshot.plugins.current().map(|chain| chain.seeing(name.as_ref(), via)).unwrap_or_default()
+    snapshot.plugins.current().map(|chain| chain.matching(name.as_ref(), via)).unwrap_or_default()
 }
