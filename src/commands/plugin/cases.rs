@@ -94,9 +94,7 @@ impl Cases {
         }
         let mut config = local::config::read(&dir.join(node))?;
         if let Some(path) = self.component(dir) {
-            let plugin = local::config::entry_of(&mut config, &path)?;
-            (plugin.path, plugin.sha256) = (path, String::new());
-            self.configure(plugin, dir);
+            self.configure(local::config::substitute(&mut config, &path)?, dir);
         } else {
             let has_keys = !self.config.is_null() || !self.secrets.is_empty() || !self.files.is_empty();
             let has_limits = self.max_body.is_some() || self.memory.is_some() || self.timeout.is_some();

@@ -236,9 +236,7 @@ impl Expect {
 
     fn compare_forwarded(&self, request: &Forwarded, out: &mut Mismatches) {
         let sent = &request.sent;
-        out.value("endpoint", self.endpoint.as_deref(), sent.endpoint.as_deref().unwrap_or("none"));
-        out.value("method", self.method.as_deref(), sent.method.as_str());
-        out.value("path", self.path.as_deref(), sent.target.as_str());
+        out.request(self.endpoint.as_deref(), self.method.as_deref(), self.path.as_deref(), sent);
         out.body("request body", self.request_body.as_ref(), &sent.body);
         let fallbacks = self.fallbacks.as_ref().map(|fallbacks| format!("{fallbacks:?}"));
         out.value("fallbacks", fallbacks, format!("{:?}", request.fallbacks()));
@@ -250,9 +248,7 @@ impl ExpectRequest {
     /// Returns one line per mismatch in the attempt of this number.
     pub(super) fn compare(&self, attempt: usize, sent: &Sent) -> Vec<String> {
         let mut out = Mismatches::default();
-        out.value("endpoint", self.endpoint.as_deref(), sent.endpoint.as_deref().unwrap_or("none"));
-        out.value("method", self.method.as_deref(), sent.method.as_str());
-        out.value("path", self.path.as_deref(), sent.target.as_str());
+        out.request(self.endpoint.as_deref(), self.method.as_deref(), self.path.as_deref(), sent);
         out.headers("header", &self.headers, &sent.headers);
         out.body("body", self.body.as_ref(), &sent.body);
         out.0.into_iter().map(|line| format!("attempt {attempt}: {line}")).collect()
@@ -286,6 +282,12 @@ impl ExpectFetch {
 struct Mismatches(Vec<String>);
 
 impl Mismatches {
+    fn request(&mut self, endpoint: Option<&str>, method: Option<&str>, path: Option<&str>, sent: &Sent) {
+        self.value("endpoint", endpoint, sent.endpoint.as_deref().unwrap_or("none"));
+        self.value("method", method, sent.method.as_str());
+        self.value("path", path, sent.target.as_str());
+    }
+
     fn value<T: PartialEq + Display>(&mut self, what: &str, expected: Option<T>, got: T) {
         if let Some(expected) = expected.filter(|expected| *expected != got) {
             self.0.push(format!("{what}: expected {expected}, got {got}"));

@@ -22,8 +22,7 @@ pub(super) fn read(args: &Args, wasm: &Path) -> anyhow::Result<Config> {
         return Ok(Config { plugins: vec![read_keys(args, wasm)?], ..Config::default() });
     };
     let mut config = local::config::read(node)?;
-    let plugin = local::config::entry_of(&mut config, wasm).with_context(|| node.display().to_string())?;
-    (plugin.path, plugin.sha256) = (wasm.to_owned(), String::new());
+    local::config::substitute(&mut config, wasm).with_context(|| node.display().to_string())?;
     Ok(config)
 }
 

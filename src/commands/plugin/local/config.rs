@@ -58,8 +58,8 @@ pub(crate) fn sign(key: &str, claims: &Map<String, Value>) -> anyhow::Result<Str
     Ok(Signer::from_text(key)?.sign(claims, None)?)
 }
 
-/// The entry that a build of `wasm` stands in for: the one with that file name, or with its name without `.wasm`.
-pub(crate) fn entry_of<'c>(config: &'c mut Config, wasm: &Path) -> anyhow::Result<&'c mut PluginConfig> {
+/// Makes `wasm` the component of the entry with that file name, or with its name without `.wasm`. Returns that entry.
+pub(crate) fn substitute<'c>(config: &'c mut Config, wasm: &Path) -> anyhow::Result<&'c mut PluginConfig> {
     let normal = |name: &str| name.trim_start_matches("builtin:").replace('_', "-");
     let stem = |path: &Path| normal(&path.file_stem().unwrap_or_default().to_string_lossy());
     let (own, names) = (stem(wasm), Vec::from_iter(config.plugins.iter().map(|plugin| plugin.name.clone())));
@@ -70,7 +70,9 @@ pub(crate) fn entry_of<'c>(config: &'c mut Config, wasm: &Path) -> anyhow::Resul
             wasm.display()
         )
     })?;
-    Ok(&mut config.plugins[at])
+    let plugin = &mut config.plugins[at];
+    (plugin.path, plugin.sha256) = (wasm.to_owned(), String::new());
+    Ok(plugin)
 }
 
 /// The endpoints that the file names, other than by a pattern.
