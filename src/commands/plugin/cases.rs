@@ -22,7 +22,7 @@ use super::harness::node::NodeHarness;
 use super::harness::scenario::{Scenario, Verdict};
 use super::local;
 use crate::commands::support::exit::BadConfig;
-use crate::commands::support::process::Printer;
+use crate::commands::support::process::{Printer, error_chain};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -105,8 +105,8 @@ impl Cases {
         }
         let mut named = local::config::endpoints(&config);
         named.extend(self.cases.iter().flat_map(Case::endpoints));
-        NodeHarness::start(config, self.live.clone().unwrap_or_else(|| Vec::from_iter(named)), self.mocks())
-            .await
+        let live = self.live.clone().unwrap_or_else(|| Vec::from_iter(named));
+        NodeHarness::start(config, live, self.mocks()).await.with_context(|| node.display().to_string())
     }
 }
 
@@ -141,7 +141,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
         if args.repeat > 1 {
             return Err(invalid(&"--repeat does not apply with node").into());
         }
-        let harness = file.node_harness(dir, node).await.map_err(|e| invalid(&format!("{e:#}")))?;
+        let harness = file.node_harness(dir, node).await.map_err(|e| invalid(&error_chain(&e)))?;
         return run_on_node(&file.cases, scenarios, harness).await;
     }
     let harness = file.harness(dir).map_err(|e| invalid(&e))?;

@@ -103,6 +103,17 @@ cases:
     );
 }
 
+#[test]
+fn an_error_in_a_nodes_file_names_that_file_and_its_cause_once() {
+    let dir = project("node: piko.yaml\ncases: [{request: GET /, endpoint: app}]");
+    std::fs::write(dir.path().join("piko.yaml"), NODE.replace("tenant: acme", "tenet: acme")).unwrap();
+    let output = run(piko(), &["plugin", "test", dir.path().to_str().unwrap()]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(78), "{error}");
+    assert!(error.contains("piko.yaml: plugins[0]"), "{error}");
+    assert_eq!(error.matches("unknown field `tenet`").count(), 1, "{error}");
+}
+
 #[tokio::test]
 async fn plugin_dev_runs_a_nodes_file_and_follows_its_changes() {
     let dir = project("");
