@@ -30,6 +30,8 @@ mod serve;
 mod service;
 mod service_factory;
 mod shutdown;
+#[cfg(feature = "simulation")]
+mod simulated;
 mod socks;
 mod supervisor;
 #[cfg(test)]

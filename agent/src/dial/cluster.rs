@@ -69,6 +69,7 @@ impl Cluster {
             proxy,
             prefer_websocket: false,
             tunnel: None,
+            connector: None,
         };
         Ok(Cluster {
             options,
@@ -93,6 +94,11 @@ impl Cluster {
         self.instance =
             Instance::new((self.options.url.to_string(), &self.info.name, &self.info.labels, listeners));
         self
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn simulate(&mut self, network: super::Connector, instance: u64) {
+        (self.options.connector, self.instance) = (Some(network), Instance::named(instance));
     }
 
     /// Makes `connect.transport: auto` try WebSocket first.

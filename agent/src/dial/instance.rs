@@ -48,6 +48,11 @@ impl Instance {
         Instance::default()
     }
 
+    #[cfg(feature = "simulation")]
+    pub(crate) fn named(name: u64) -> Instance {
+        Instance { name: Some(name), ..Instance::default() }
+    }
+
     /// Adds the name to a tunnel's handshake.
     pub(crate) fn write(&self, headers: &mut HeaderMap) {
         let Some(name) = self.name else { return };

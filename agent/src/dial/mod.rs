@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
@@ -42,6 +43,9 @@ const MAX_REFUSAL: usize = 8 << 10;
 /// Web application firewalls refuse requests without a `User-Agent`.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("piko/", env!("CARGO_PKG_VERSION")));
 
+/// Opens a connection to a node, in place of TCP and TLS.
+pub(crate) type Connector = Arc<dyn Fn() -> BoxFuture<'static, std::io::Result<BoxIo>> + Send + Sync>;
+
 /// The target and credentials of a dial.
 #[derive(Clone)]
 pub(crate) struct DialOptions {
@@ -66,6 +70,8 @@ pub(crate) struct DialOptions {
     pub prefer_websocket: bool,
     /// The socket options of tunnels and lanes.
     pub tunnel: Option<Settings>,
+    /// Set only in a simulation.
+    pub connector: Option<Connector>,
 }
 
 impl DialOptions {
@@ -144,7 +150,14 @@ async fn handshake(
     let limit = purpose.timeout();
     let forwards = matches!(purpose, Purpose::Tcp(..) | Purpose::Udp(_));
     let proxy = options.proxy.as_ref().map(|proxy| (proxy, options.user_agent()));
-    let (io, addr) = connect::connect(&options.url, options.tls()?, proxy, purpose).await?;
+    let timed_out = |_| DialError::Late(options.url.to_string(), limit);
+    let (io, addr) = match &options.connector {
+        None => connect::connect(&options.url, options.tls()?, proxy, purpose).await?,
+        Some(connect) => {
+            let io = tokio::time::timeout(limit, connect()).await.map_err(timed_out)?;
+            (io.map_err(|e| DialError::Connect(options.url.to_string(), e))?, ([127, 0, 0, 1], 0).into())
+        }
+    };
     let (name, start) = (options.url.to_string(), Instant::now());
     let exchange = async {
         let failed = |e| DialError::Http(name.clone(), e);
@@ -180,7 +193,6 @@ async fn handshake(
         };
         Ok((upgraded.map_err(failed)?, response.into_parts().0.headers))
     };
-    let timed_out = |_| DialError::Late(options.url.to_string(), limit);
     let (upgraded, headers) = tokio::time::timeout(limit, exchange).await.map_err(timed_out)??;
     let (mut io, read): (BoxIo, _) = match upgraded.downcast::<TokioIo<BoxIo>>() {
         // hyper may have read past the 101. Those bytes start the upgraded stream.
