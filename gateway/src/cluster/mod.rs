@@ -15,6 +15,8 @@ mod join;
 mod options;
 mod packet;
 mod port;
+#[cfg(feature = "simulation")]
+pub(crate) mod simulated;
 mod stream;
 mod table;
 mod tcp;

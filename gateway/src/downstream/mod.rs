@@ -11,4 +11,6 @@ mod page_text;
 pub(crate) mod pages;
 pub(crate) mod raw;
 pub(crate) mod session;
+#[cfg(feature = "simulation")]
+pub(crate) mod simulated;
 mod tls_info;

@@ -10,6 +10,8 @@ pub(crate) mod reload;
 mod reloader;
 mod shared;
 mod shutdown;
+#[cfg(feature = "simulation")]
+pub mod simulated;
 mod sockets;
 
 use std::sync::Arc;
@@ -32,7 +34,7 @@ use crate::config::Config;
 use crate::dynamic::{Dynamic, DynamicParts, Publisher};
 use crate::events::{Events, Handover, Spool};
 use crate::metrics::{ConfigMetrics, Metrics};
-use crate::peer::refresh::SessionOwners;
+use crate::peer::{self, refresh::SessionOwners};
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::replicated::certificates::{CertificateParts, CertificateSource, Certificates};
 use crate::replicated::reservations::Reservations;
@@ -133,7 +135,7 @@ impl Node {
             events,
             reservations,
         };
-        let background = shared.spawn_background(&tls);
+        let background = shared.spawn_background(&tls, peer::dial_tcp(shared.link_auth.clone()));
         let peers = Arc::new(LinkedPeers { table: cluster.table(), links: shared.routing.links.clone() });
         let replicator = Replicator::new(revocations.clone(), peers.clone(), key.is_some());
         background.spawn(replicator.clone().run(background.stop.clone()));

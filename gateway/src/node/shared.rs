@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::events::{EndpointWatcher, Events, Handover};
 use crate::ingress::{ClientDescriptors, Proxy, ProxyParts};
 use crate::metrics::Metrics;
+use crate::peer::query::QueryHandler;
 use crate::peer::{self, Connector, Dialer, LastHop, PeerParts, PeerPort};
 use crate::plugins::Plugins;
 use crate::proxy::worker;
@@ -29,7 +30,7 @@ use crate::runtime::tls::{Acceptor, NodeTls};
 use crate::runtime::watchdog::{Heartbeat, Watchdog};
 use crate::runtime::workers::Workers;
 use crate::snapshot::Current;
-use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort, replaced, serve_relayed};
+use crate::upstream::{Tunnels, UpstreamOptions, UpstreamParts, UpstreamPort, replaced, serve_relayed};
 
 /// The router and its sources of upstreams.
 pub(super) struct Routing {
@@ -69,17 +70,14 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Spawns the background tasks: peer links, events, and the refresh of keys, certificates and plugins.
-    pub(super) fn spawn_background(&self, tls: &NodeTls) -> Tasks {
+    pub(super) fn spawn_background(&self, tls: &NodeTls, dial: peer::Dial) -> Tasks {
         let background = Tasks::default();
         let stop = || background.stop.clone();
         let dialer = Arc::new(Dialer {
             links: self.routing.links.clone(),
             table: self.routing.table.clone(),
             targets: self.routing.targets.clone(),
-            connector: Arc::new(Connector {
-                link_auth: self.link_auth.clone(),
-                settings: self.settings.clone(),
-            }),
+            connector: Arc::new(Connector { dial, settings: self.settings.clone() }),
             workers: self.workers.clone(),
         });
         background.spawn(dialer.run(stop()));
@@ -122,9 +120,38 @@ impl Shared {
         state: Arc<admin::State>,
         handover: Handover,
     ) -> std::io::Result<PeerPort> {
-        let snapshot = self.snapshot.clone();
-        let (tunnels, current) = (state.tunnels.clone(), self.snapshot.clone());
-        let parts = PeerParts {
+        let tunnels = state.tunnels.clone();
+        let query_handler: QueryHandler = Arc::new(move |method, path, query| {
+            let (state, handover) = (state.clone(), handover.clone());
+            Box::pin(async move {
+                let query = query.as_deref();
+                if let Some(response) = state.revocations.handle_peer_request(&method, &path, query).await {
+                    return response;
+                }
+                if let Some(response) =
+                    state.proxy_certificates.handle_peer_request(&method, &path, query).await
+                {
+                    return response;
+                }
+                let internal = peer::sync::respond(&method, &path, query, &state.table)
+                    .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels))
+                    .or_else(|| {
+                        peer::refresh::respond(&method, &path, query, &state.snapshot.load().policies)
+                    })
+                    .or_else(|| handover.handle_peer_request(&method, &path, query))
+                    .or_else(|| state.reservations.handle_peer_request(&method, &path, query));
+                match internal {
+                    Some(response) => response,
+                    None => admin::handle_peer_request(&method, &path, query, &state).await,
+                }
+            })
+        });
+        PeerPort::start(listener, port, self.peer_parts(tunnels, query_handler), self.workers.clone())
+    }
+
+    pub(super) fn peer_parts(&self, tunnels: Arc<Tunnels>, query_handler: QueryHandler) -> PeerParts {
+        let (snapshot, current) = (self.snapshot.clone(), self.snapshot.clone());
+        PeerParts {
             resume_handler: Arc::new(move |incoming| {
                 Box::pin(serve_relayed(incoming, tunnels.clone(), current.clone()))
             }),
@@ -137,36 +164,10 @@ impl Shared {
             }),
             router: self.routing.router.clone(),
             traces: self.traces.clone(),
-            query_handler: Arc::new(move |method, path, query| {
-                let (state, handover) = (state.clone(), handover.clone());
-                Box::pin(async move {
-                    let query = query.as_deref();
-                    if let Some(response) = state.revocations.handle_peer_request(&method, &path, query).await
-                    {
-                        return response;
-                    }
-                    if let Some(response) =
-                        state.proxy_certificates.handle_peer_request(&method, &path, query).await
-                    {
-                        return response;
-                    }
-                    let internal = peer::sync::respond(&method, &path, query, &state.table)
-                        .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels))
-                        .or_else(|| {
-                            peer::refresh::respond(&method, &path, query, &state.snapshot.load().policies)
-                        })
-                        .or_else(|| handover.handle_peer_request(&method, &path, query))
-                        .or_else(|| state.reservations.handle_peer_request(&method, &path, query));
-                    match internal {
-                        Some(response) => response,
-                        None => admin::handle_peer_request(&method, &path, query, &state).await,
-                    }
-                })
-            }),
+            query_handler,
             link_auth: self.link_auth.clone(),
             settings: self.settings.clone(),
-        };
-        PeerPort::start(listener, port, parts, self.workers.clone())
+        }
     }
 
     pub(super) fn upstream(
@@ -201,18 +202,26 @@ impl Shared {
             raw_tls: Acceptor::new(tls.proxy.as_ref())?,
             reservations: self.reservations.clone(),
             agents: upstream.handoff(),
-            parts: worker::Parts {
-                snapshot: self.snapshot.clone(),
-                router: self.routing.router.clone(),
-                revocations,
-                metrics: self.metrics.clone(),
-                traces: self.traces.clone(),
-                phase,
-                streams: Arc::default(),
-                close_websockets: CancellationToken::new(),
-                abort_requests: CancellationToken::new(),
-            },
+            parts: self.worker_parts(revocations, phase),
         };
         Proxy::start(listener, port, parts, &self.workers)
+    }
+
+    pub(super) fn worker_parts(
+        &self,
+        revocations: Arc<Revocations>,
+        phase: watch::Receiver<Phase>,
+    ) -> worker::Parts {
+        worker::Parts {
+            snapshot: self.snapshot.clone(),
+            router: self.routing.router.clone(),
+            revocations,
+            metrics: self.metrics.clone(),
+            traces: self.traces.clone(),
+            phase,
+            streams: Arc::default(),
+            close_websockets: CancellationToken::new(),
+            abort_requests: CancellationToken::new(),
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use piko_tunnel::control::ControlStream;
 use piko_tunnel::io::{BoxIo, socket};
 use piko_tunnel::session::node;
@@ -21,7 +22,7 @@ use crate::cluster::trust::{HandshakeError, LinkAuth};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LinkError {
+pub(crate) enum LinkError {
     #[error("connect: {0}")]
     Connect(#[from] std::io::Error),
     #[error("connect: timed out after {CONNECT_TIMEOUT:?}")]
@@ -36,8 +37,21 @@ pub(super) enum LinkError {
     WrongProcess,
 }
 
+/// Opens an authenticated connection to the peer port at an address.
+pub(crate) type Dial = Box<dyn Fn(String) -> BoxFuture<'static, Result<BoxIo, LinkError>> + Send + Sync>;
+
+pub(crate) fn dial_tcp(link_auth: LinkAuth) -> Dial {
+    Box::new(move |addr| {
+        let link_auth = link_auth.clone();
+        Box::pin(async move {
+            let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(&addr)).await;
+            Ok(link_auth.dial(&addr, stream.map_err(|_| LinkError::ConnectTimeout)??).await?)
+        })
+    })
+}
+
 pub(crate) struct Connector {
-    pub(crate) link_auth: LinkAuth,
+    pub(crate) dial: Dial,
     pub(crate) settings: Settings,
 }
 
@@ -55,9 +69,7 @@ impl Connector {
         node: &RemoteNode,
         byte_counters: &Arc<ByteCounters>,
     ) -> Result<Connection, LinkError> {
-        let connect = TcpStream::connect(&*node.peer_addr);
-        let stream = timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| LinkError::ConnectTimeout)??;
-        let io = self.link_auth.dial(&node.peer_addr, stream).await?;
+        let io = (self.dial)(node.peer_addr.to_string()).await?;
         let io: BoxIo = Box::new(self.settings.tune(io, |io| socket(&**io)));
         let settings = Settings { moved: byte_counters.clone(), ..self.settings.clone() };
         let (opener, driver, control): (_, Driver<BoxIo>, _) = node::handshake(io, &settings).await?;

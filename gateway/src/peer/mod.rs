@@ -18,7 +18,7 @@ mod serve;
 pub(crate) mod sync;
 mod worker_balance;
 
-pub(crate) use connect::Connector;
+pub(crate) use connect::{Connector, Dial, dial_tcp};
 pub(crate) use dial::Dialer;
 pub(crate) use last_hop::LastHop;
 pub(crate) use serve::{PeerParts, PeerPort};

@@ -1,6 +1,6 @@
 //! The peer port, which accepts links from other nodes and relays their requests to local agents.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,10 +42,7 @@ type ResumeHandler = Arc<dyn Fn(Incoming) -> BoxFuture<'static, ()> + Send + Syn
 /// A running peer port. Everything it started ends with [`PeerPort::stop`].
 pub(crate) struct PeerPort {
     port: Port,
-    /// Tells the other nodes to open no more streams.
-    leaving: CancellationToken,
-    abort: CancellationToken,
-    tasks: TaskTracker,
+    shared: Shared,
 }
 
 #[derive(Clone)]
@@ -59,6 +56,7 @@ struct Shared {
     query_permits: Arc<Semaphore>,
     link_auth: LinkAuth,
     settings: Settings,
+    /// Tells the other nodes to open no more streams.
     leaving: CancellationToken,
     abort: CancellationToken,
     tasks: TaskTracker,
@@ -86,12 +84,6 @@ impl PeerPort {
     ) -> std::io::Result<PeerPort> {
         let PeerParts { router, last_hop, traces, query_handler, resume_handler, link_auth, settings } =
             parts;
-        let peer = PeerPort {
-            port,
-            leaving: CancellationToken::new(),
-            abort: CancellationToken::new(),
-            tasks: TaskTracker::new(),
-        };
         let shared = Shared {
             router,
             last_hop,
@@ -101,43 +93,51 @@ impl PeerPort {
             query_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
             link_auth,
             settings,
-            leaving: peer.leaving.clone(),
-            abort: peer.abort.clone(),
-            tasks: peer.tasks.clone(),
+            leaving: CancellationToken::new(),
+            abort: CancellationToken::new(),
+            tasks: TaskTracker::new(),
         };
+        let peer = PeerPort { port, shared: shared.clone() };
         let balancer = WorkerBalancer::new(workers);
         let assign = move |from| balancer.assign(from);
         peer.port.accept(listener, &Handle::current(), assign, move |accepted| {
             let shared = shared.clone();
             async move {
                 let abort = shared.abort.clone();
-                abort.run_until_cancelled(serve_link(accepted, shared)).await;
+                abort.run_until_cancelled(accept_link(accepted, shared)).await;
             }
         })?;
         Ok(peer)
+    }
+
+    /// Serves a link that needs no authentication.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn adopt(&self, io: BoxIo, from: SocketAddr) {
+        let link = serve_link(io, from, self.shared.clone());
+        self.shared.tasks.spawn(self.shared.abort.clone().run_until_cancelled_owned(link));
     }
 
     /// Stops accepting streams, lets open ones finish within `grace`, then aborts the rest. Does not wait for a stalled
     /// worker.
     pub(crate) async fn stop(self, grace: Duration) {
         let deadline = Instant::now() + grace;
-        self.leaving.cancel();
+        self.shared.leaving.cancel();
         self.port.close();
-        self.tasks.close();
+        self.shared.tasks.close();
         let all = async {
             self.port.tasks().wait().await;
-            self.tasks.wait().await;
+            self.shared.tasks.wait().await;
         };
         if tokio::time::timeout_at(deadline, all).await.is_err() {
-            self.abort.cancel();
-            let _ = tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await;
+            self.shared.abort.cancel();
+            let _ = tokio::time::timeout(STOP_TIMEOUT, self.shared.tasks.wait()).await;
         }
         self.port.drain(deadline).await;
     }
 }
 
-/// Serves one inbound link.
-async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
+/// Authenticates and serves one inbound connection.
+async fn accept_link(accepted: AcceptedConnection, shared: Shared) {
     let AcceptedConnection { stream, from: addr, permit } = accepted;
     if let Err(e) = first_byte(&stream, FIRST_BYTE_TIMEOUT).await {
         if e.kind() == std::io::ErrorKind::TimedOut {
@@ -155,6 +155,10 @@ async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
     // The peer is authenticated, so the connection can no longer be evicted.
     permit.set(ConnState::Busy);
     let io: BoxIo = Box::new(shared.settings.tune(io, |io| socket(&**io)));
+    serve_link(io, addr, shared).await;
+}
+
+async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
     let (mut session, control) = match AgentSession::handshake(io, &shared.settings).await {
         Ok(parts) => parts,
         Err(e) => return debug!(peer.addr = %addr, error = %e, "peer link failed"),

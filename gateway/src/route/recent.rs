@@ -1,11 +1,12 @@
 //! Endpoints that recently had an upstream. Requests wait for an agent to reconnect only for these.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hashbrown::HashMap;
 use parking_lot::RwLock;
 use piko_wire::RouteId;
+use tokio::time::Instant;
 
 /// How long an endpoint counts as recent after its last request was routed.
 pub(super) const RETENTION: Duration = Duration::from_secs(30);

@@ -23,6 +23,12 @@ pub(crate) fn current() -> Option<usize> {
     INDEX.get()
 }
 
+/// Makes the current thread act as another worker.
+#[cfg(feature = "simulation")]
+pub fn set_current(index: usize) {
+    INDEX.set(Some(index));
+}
+
 /// The worker threads. Dropping this aborts their tasks.
 pub struct Workers {
     handles: Vec<Handle>,
@@ -52,6 +58,13 @@ impl Workers {
         };
         let heartbeats = handles.iter().enumerate().map(heart).collect();
         Ok(Arc::new(Workers { handles, _running: running, heartbeats, next: AtomicUsize::new(0) }))
+    }
+
+    /// Workers that all run on the current runtime.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn simulated(count: usize) -> Arc<Workers> {
+        let (handles, heartbeats) = (0..count).map(|_| (Handle::current(), Heartbeat::new("worker"))).unzip();
+        Arc::new(Workers { handles, _running: Vec::new(), heartbeats, next: AtomicUsize::new(0) })
     }
 
     /// All workers, in index order.

@@ -14,6 +14,7 @@ use piko_net::limiter::{ConnState, StateHandle};
 use piko_net::{AcceptedConnection, ConnLimits, Port};
 use piko_tunnel::agent_info::AgentInfo;
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, TRACES, YAMUX_PATH};
+use piko_tunnel::io::Io;
 use piko_tunnel::limits;
 use piko_tunnel::resume::handshake::{RESUMABLE, RESUME, STARTED};
 use piko_wire::headers;
@@ -125,6 +126,13 @@ impl UpstreamPort {
         Ok(upstream)
     }
 
+    /// Serves a connection that has no socket.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn adopt(&self, io: impl Io, from: SocketAddr, watch: StateHandle) {
+        let connection = serve_http(io, from, watch, self.shared.clone());
+        self.port.tasks().spawn(self.shared.abort.clone().run_until_cancelled_owned(connection));
+    }
+
     pub(crate) fn handoff(&self) -> AgentHandoff {
         AgentHandoff { shared: self.shared.clone(), port: self.port.clone() }
     }
@@ -201,6 +209,10 @@ async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: A
     let limits = ConnLimits { write: Some(shared.options.tunnel.max_outage()), ..LIMITS };
     let Some(conn) = tls.open(accepted, limits).await else { return };
     let (addr, watch) = (conn.from(), conn.watch());
+    serve_http(conn, addr, watch, shared).await;
+}
+
+async fn serve_http(conn: impl Io, addr: SocketAddr, watch: StateHandle, shared: Arc<Shared>) {
     let service = service_fn(move |request| {
         let (shared, watch) = (shared.clone(), watch.clone());
         async move { Ok::<_, std::convert::Infallible>(handle_handshake(request, addr, watch, shared).await) }

@@ -82,6 +82,12 @@ impl Tunnels {
         self.open.lock().len()
     }
 
+    /// The entries in all tables.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn entries(&self) -> usize {
+        self.count() + self.tickets.lock().len()
+    }
+
     /// The ID, the agent and the number of listeners of each open tunnel.
     pub(crate) fn agents(&self) -> Vec<(TargetId, Arc<Agent>, usize)> {
         self.open.lock().iter().map(|(id, tunnel)| (*id, tunnel.agent.clone(), tunnel.listeners)).collect()

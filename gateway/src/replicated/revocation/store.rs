@@ -118,6 +118,12 @@ impl Revocations {
         Merged { is_complete: dropped == 0, replaced }
     }
 
+    /// Enforces an entry on this node alone.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn insert(&self, entry: Revocation) {
+        self.merge(vec![entry]);
+    }
+
     pub(super) fn remove_expired(&self) {
         let _update = self.update.lock();
         let (list, now) = (self.current(), unix_time().as_secs());

@@ -1,0 +1,244 @@
+//! A node for `tests/tunnels`: the upstream port, the proxy lifecycle, routing and peer links, all on the current runtime
+//! and on streams in memory. It has no admin port, and no memberlist.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use http::Request;
+use parking_lot::Mutex;
+use piko_auth::{Revocation, RevocationKind};
+use piko_net::limiter::Limiter;
+use piko_net::{Counts, LimiterConfig, Port, Rejections};
+use piko_policy::PolicyLoader;
+use piko_store::StoreHandle;
+use piko_telemetry::traces::Traces;
+use piko_tunnel::Settings;
+use piko_tunnel::io::BoxIo;
+use pingora_core::apps::HttpServerApp as _;
+use tokio_util::io::InspectReader;
+
+use super::check::Loaded;
+use super::compile::Compiler;
+use super::error::StartError;
+use super::membership;
+use super::shared::{Routing, Shared};
+use super::sockets::LocalAddrs;
+use crate::cluster::simulated::Members;
+use crate::cluster::trust::{LinkAuth, Purpose};
+use crate::cluster::{Caps, Table};
+use crate::config::Config;
+pub use crate::downstream::simulated::{Client, Received};
+use crate::events::{Events, Spool};
+use crate::metrics::Metrics;
+use crate::peer::query::QueryHandler;
+use crate::peer::{self, PeerPort};
+use crate::plugins::{ClusterDirectory, Plugins};
+use crate::proxy::worker::WorkerProxy;
+use crate::replicated::reservations::Reservations;
+use crate::replicated::revocation::Revocations;
+use crate::runtime::phase::Lifecycle;
+use crate::runtime::tasks::Tasks;
+use crate::runtime::tls::Acceptor;
+use crate::runtime::workers::{self, Workers};
+use crate::upstream::{Tunnels, UpstreamOptions, UpstreamPort, replaced};
+
+/// The workers of each node. See [`workers::set_current`].
+pub const WORKERS: usize = 2;
+const LIMITS: LimiterConfig = LimiterConfig { max: 1000, address_share: 1.0, reserve: 0 };
+
+/// The network between the nodes, which has no faults.
+#[derive(Default)]
+pub struct Mesh {
+    members: Members,
+    peer_ports: Mutex<HashMap<String, PeerPort>>,
+}
+
+impl Mesh {
+    fn connect(&self, from: SocketAddr, to: &str) -> io::Result<BoxIo> {
+        let (near, far) = tokio::io::duplex(256 << 10);
+        self.peer_ports.lock().get(to).ok_or(ErrorKind::ConnectionRefused)?.adopt(Box::new(far), from);
+        Ok(Box::new(near))
+    }
+}
+
+/// A running node.
+pub struct SimulatedNode {
+    addr: SocketAddr,
+    mesh: Arc<Mesh>,
+    table: Arc<Table>,
+    routing: Routing,
+    tunnels: Arc<Tunnels>,
+    revocations: Arc<Revocations>,
+    limiter: Arc<Limiter>,
+    upstream: UpstreamPort,
+    proxy: WorkerProxy,
+    background: Tasks,
+}
+
+impl SimulatedNode {
+    /// Starts a node that has not joined yet. `addr` names it in the mesh.
+    pub async fn start(
+        config: Config,
+        addr: SocketAddr,
+        mesh: Arc<Mesh>,
+    ) -> Result<SimulatedNode, StartError> {
+        let config = Arc::new(config);
+        let Loaded { overlay, revocations, guards, tls, webhooks, .. } = Loaded::new(&config, None).await?;
+        let metrics = Arc::new(Metrics::new(0));
+        let store = Arc::new(StoreHandle::new(&metrics.registry()));
+        let compiler = Compiler {
+            policies: Arc::new(PolicyLoader::new(rand::random(), store.clone(), &metrics.registry())),
+            plugins: Arc::new(Plugins::new(
+                Arc::new(ClusterDirectory::default()),
+                metrics.registry(),
+                None,
+                store,
+            )),
+            reservations: Reservations::new(&config.proxy),
+            metrics: metrics.clone(),
+        };
+        let addrs = LocalAddrs { proxy: addr, upstream: addr, admin: addr, gossip: addr, peer: addr };
+        let options = membership::options(&config, &addrs, None)?;
+        let table = Arc::new(Table::new(piko_cluster::Config {
+            identity: options.identity,
+            caps: Caps { nodes: options.max_nodes, endpoints: options.max_endpoints },
+            max_packet: options.max_packet_size.into(),
+        }));
+        let shared = Shared {
+            routing: Routing::new(&config, table.clone(), &metrics),
+            snapshot: Arc::new(ArcSwap::from_pointee(compiler.compile(overlay, guards, None).await?.0)),
+            link_auth: LinkAuth::new(Purpose::Peer, None, tls.between_nodes()?)?,
+            settings: Settings::from(&config.tunnel),
+            workers: Workers::simulated(WORKERS),
+            traces: Traces::default(),
+            events: Events::new(table.local_id(), webhooks, Spool::new(None), &metrics.registry()),
+            plugins: compiler.plugins,
+            reservations: compiler.reservations,
+            metrics,
+        };
+        let (tunnels, peers) = (Arc::<Tunnels>::default(), mesh.clone());
+        let dial: peer::Dial =
+            Box::new(move |to| std::future::ready(peers.connect(addr, &to).map_err(Into::into)).boxed());
+        let options = UpstreamOptions {
+            node_id: table.local_id(),
+            tunnel: shared.settings.clone(),
+            tls: Acceptor::new(None)?,
+            tunnels: tunnels.clone(),
+            dynamic: None,
+            revocations: revocations.clone(),
+            reservations: shared.reservations.clone(),
+            rebalance: config.upstream.rebalance.clone(),
+            workers: shared.workers.clone(),
+            per_tenant: config.cluster.max_endpoints_per_tenant(),
+            traces: false,
+            grace_period: config.grace_period.into(),
+        };
+        let limiter = Limiter::new(LIMITS, Arc::new(Counts::new("simulated")));
+        // A port needs a listener, to which nobody connects.
+        let (listener, port) = (
+            || TcpListener::bind("127.0.0.1:0"),
+            || Port::with_limiter(limiter.clone(), Rejections::default()),
+        );
+        let parts = shared.peer_parts(tunnels.clone(), query_handler(table.clone(), tunnels.clone()));
+        mesh.peer_ports
+            .lock()
+            .insert(addr.to_string(), PeerPort::start(listener()?, port(), parts, shared.workers.clone())?);
+        Ok(SimulatedNode {
+            upstream: shared.upstream(listener()?, port(), options)?,
+            proxy: WorkerProxy::new(shared.worker_parts(revocations.clone(), Lifecycle::new().watch())),
+            background: shared.spawn_background(&tls, dial),
+            routing: shared.routing,
+            addr,
+            mesh,
+            table,
+            tunnels,
+            revocations,
+            limiter,
+        })
+    }
+
+    /// Joins the other nodes of the mesh.
+    pub fn join(&self) {
+        let (mesh, addr, table) = (self.mesh.clone(), self.addr, self.table.clone());
+        self.spawn(async move { mesh.members.join(addr, table).await });
+        self.routing.router.joined();
+    }
+
+    /// Accepts a connection on the upstream port.
+    pub fn accept(&self, io: BoxIo, from: SocketAddr) {
+        if let Ok(permit) = self.limiter.enter(from) {
+            let watch = permit.watch();
+            // The stream owns the permit, as a `Conn` does.
+            self.upstream.adopt(InspectReader::new(io, move |_| _ = permit.state()), from, watch);
+        }
+    }
+
+    /// Serves a client's request on one of the workers.
+    pub fn request(&self, request: Request<Bytes>, worker: usize) -> Client {
+        let (client, session) = crate::downstream::simulated::open(request);
+        let (proxy, (_, shutdown)) = (self.proxy.load().proxy.clone(), tokio::sync::watch::channel(false));
+        let mut lifecycle = Box::pin(async move { drop(proxy.process_new_http(session, &shutdown).await) });
+        self.spawn(poll_fn(move |cx| {
+            workers::set_current(worker);
+            lifecycle.poll_unpin(cx)
+        }));
+        client
+    }
+
+    /// Drains the node, or admits agents again.
+    pub fn set_drained(&self, is_drained: bool) {
+        if is_drained { self.tunnels.drain(Duration::ZERO) } else { self.tunnels.admit() }
+    }
+
+    /// Kicks every tunnel.
+    pub fn kick(&self) {
+        for (id, ..) in self.tunnels.agents() {
+            self.tunnels.drain_one(id);
+        }
+    }
+
+    /// Revokes the tokens with this ID.
+    pub fn revoke(&self, id: String) {
+        self.revocations.insert(Revocation::new(RevocationKind::Id, id, 1));
+    }
+
+    /// The number of open tunnels.
+    pub fn tunnels(&self) -> usize {
+        self.tunnels.count()
+    }
+
+    /// The entries in the tables of tunnels and upstreams.
+    pub fn entries(&self) -> usize {
+        self.tunnels.entries() + self.routing.registry.counts().upstreams
+    }
+
+    /// Ends all tasks, without draining.
+    pub async fn kill(self) {
+        self.background.stop().await;
+        self.mesh.members.remove(self.addr);
+        self.upstream.stop().await;
+        let peer = self.mesh.peer_ports.lock().remove(&self.addr.to_string());
+        if let Some(peer) = peer {
+            peer.stop(Duration::ZERO).await;
+        }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.background.spawn(self.background.stop.clone().run_until_cancelled_owned(task).map(drop));
+    }
+}
+
+fn query_handler(table: Arc<Table>, tunnels: Arc<Tunnels>) -> QueryHandler {
+    Arc::new(move |method, path, query| {
+        let response = peer::sync::respond(&method, &path, query.as_deref(), &table)
+            .or_else(|| replaced::handle_peer_request(&method, &path, query.as_deref(), &tunnels));
+        std::future::ready(response.unwrap_or_default()).boxed()
+    })
+}
