@@ -13,7 +13,7 @@ use piko_service::limits::MAX_ACTIVE_STREAMS;
 use piko_service::relay::tcp::is_udp_flow;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::limits::BUSY;
-use piko_tunnel::session::agent::Incoming;
+use piko_tunnel::session::agent::{Incoming, Siblings};
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::failure::Row;
 use piko_wire::{DestinationAddr, Protocol, grpc, headers};
@@ -46,6 +46,7 @@ pub(crate) struct Streams {
     /// Canceled when the tunnel drains or the agent shuts down. A UDP flow has no end to wait for.
     pub(crate) end_flows: CancellationToken,
     pub(crate) shutdown: Arc<Shutdown>,
+    pub(super) siblings: Siblings,
     rate: Arc<RateDetector>,
     /// The inspector's recordings, if nodes may query them.
     recordings: Option<Arc<Ring>>,
@@ -61,6 +62,7 @@ impl Streams {
             busy: Arc::default(),
             end_flows: CancellationToken::new(),
             shutdown: Arc::default(),
+            siblings: Siblings::default(),
             rate,
             recordings,
             traced_by_nodes: false,

@@ -53,8 +53,6 @@ pub(super) struct Resumer {
 
 impl Resumer {
     pub(super) fn spawn(self, settings: &Settings) -> AbortOnDropHandle<()> {
-        // The error may be local, in which case the node sees only silence, and waits this long.
-        self.handle.enable(self.line.clone(), settings.session_timeout);
         AbortOnDropHandle::new(tokio::spawn(self.run(settings.ping_interval / PINGS_WITH_STREAMS)))
     }
 

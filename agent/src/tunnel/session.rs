@@ -152,9 +152,11 @@ impl Tunnel {
             }
             _ => (io, None),
         };
-        let (session, control) = AgentSession::handshake(io, settings).await?;
+        let (mut session, control) = AgentSession::handshake(io, settings).await?;
+        session.join(&streams.siblings);
         let replace = CancellationToken::new();
         let resumer = resumption.map(|(ticket, handle)| {
+            session.resumable(&handle, settings);
             let (line, bytes_read, is_lane) =
                 (session.line().clone(), session.watch_streams(), listeners.is_none());
             let (cluster, replace) = (cluster.clone(), replace.clone());

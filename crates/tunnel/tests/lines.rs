@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, header};
 use piko_test_support::line::Line;
-use piko_tunnel::session::agent::{AgentSession, Incoming};
+use piko_tunnel::session::agent::{AgentSession, Incoming, Siblings};
 use piko_tunnel::session::bulk_lanes::BulkLanes;
 use piko_tunnel::session::node::{self, Opener};
 use piko_tunnel::stream::body::RecvBody;
@@ -22,6 +22,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
+
+thread_local! {
+    static SIBLINGS: Siblings = Siblings::default();
+}
 
 fn defaults() -> Settings {
     Settings::from(&TunnelConfig::default())
@@ -42,6 +46,7 @@ impl Tunnel {
         let ((near, far), (arrived, incoming)) = (line.pipe(), mpsc::unbounded_channel());
         tokio::spawn(async move {
             let (mut session, _control) = AgentSession::handshake(far, &agent).await.unwrap();
+            SIBLINGS.with(|siblings| session.join(siblings));
             while let Some(Ok(incoming)) = session.accept().await {
                 let _ = arrived.send(incoming);
             }

@@ -12,7 +12,7 @@ use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::io::{BoxIo, socket};
-use piko_tunnel::session::agent::{AgentSession, Incoming};
+use piko_tunnel::session::agent::{AgentSession, Incoming, Siblings};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -56,6 +56,8 @@ struct Shared {
     query_permits: Arc<Semaphore>,
     link_auth: LinkAuth,
     settings: Settings,
+    /// All links, since the port cannot tell which belong together.
+    siblings: Siblings,
     /// Tells the other nodes to open no more streams.
     leaving: CancellationToken,
     abort: CancellationToken,
@@ -93,6 +95,7 @@ impl PeerPort {
             query_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
             link_auth,
             settings,
+            siblings: Siblings::default(),
             leaving: CancellationToken::new(),
             abort: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -163,6 +166,7 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
         Ok(parts) => parts,
         Err(e) => return debug!(peer.addr = %addr, error = %e, "peer link failed"),
     };
+    session.join(&shared.siblings);
     let (mut control, _unread) = control.split();
     let mut draining = false;
     loop {

@@ -65,7 +65,7 @@ async fn only_its_own_agent_resumes_a_tunnel() {
     let (io, handle) = ResumeHandle::wrap(io, &settings);
     let (mut session, mut control) = AgentSession::handshake(io, &settings).await.unwrap();
     let line = session.line().clone();
-    handle.enable(line.clone(), settings.session_timeout);
+    session.resumable(&handle, &settings);
     tokio::spawn(async move { while let Some(Ok(_)) = session.accept().await {} });
     let mut works = async || {
         let renew = serde_json::from_value(json!({"type": "renew", "token": token("first")})).unwrap();

@@ -1,25 +1,42 @@
-//! The large chunks in h2's send queues, by address. h2 writes plain slices, and this lets a replay buffer keep a
-//! reference to their memory. A copy would cost a sixth of the bulk rate on loopback.
+//! The large chunks in one connection's send queue. h2 writes plain slices, and this lets the replay buffer keep a
+//! reference to their chunk. A copy would cost a sixth of the bulk rate on loopback.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 /// Smaller slices are cheap to copy, and could keep a much larger allocation alive.
 const MIN_SHARED: usize = 48 << 10;
+/// Further chunks are copied, which keeps a search short. A transfer queues about two.
+const MAX_CHUNKS: usize = 256;
 
-static QUEUED: Mutex<BTreeMap<usize, Bytes>> = Mutex::new(BTreeMap::new());
+/// Oldest first, which is about the order in which h2 writes them.
+#[derive(Debug, Default)]
+pub(crate) struct Payloads(Mutex<VecDeque<Bytes>>);
 
-/// A chunk that [`find`] can return, until this is dropped.
-pub(crate) struct Payload(Bytes);
+/// A chunk that [`Payloads::share`] can return, until this is dropped.
+pub(crate) struct Payload(Bytes, Option<Arc<Payloads>>);
 
-impl Payload {
-    pub(crate) fn new(data: Bytes) -> Payload {
-        if data.len() >= MIN_SHARED {
-            let _replaced = QUEUED.lock().insert(data.as_ptr().addr(), data.clone());
+impl Payloads {
+    pub(crate) fn add(self: &Arc<Self>, data: Bytes) -> Payload {
+        let queued =
+            (data.len() >= MIN_SHARED).then(|| self.0.lock()).filter(|queued| queued.len() < MAX_CHUNKS);
+        let owner = queued.map(|mut queued| queued.push_back(data.clone())).map(|()| self.clone());
+        Payload(data, owner)
+    }
+
+    /// A reference to `slice`, if it is a part of a queued chunk.
+    pub(crate) fn share(&self, slice: &[u8]) -> Option<Bytes> {
+        if slice.len() < MIN_SHARED {
+            return None;
         }
-        Payload(data)
+        let (queued, part) = (self.0.lock(), slice.as_ptr_range());
+        let chunk = queued
+            .iter()
+            .find(|chunk| chunk.as_ptr() <= part.start && part.end <= chunk.as_ptr_range().end)?;
+        Some(chunk.slice_ref(slice))
     }
 }
 
@@ -31,19 +48,9 @@ impl AsRef<[u8]> for Payload {
 
 impl Drop for Payload {
     fn drop(&mut self) {
-        if self.0.len() >= MIN_SHARED {
-            // Dropped after the lock is released, since its owner may be another payload.
-            let _removed = QUEUED.lock().remove(&self.0.as_ptr().addr());
+        let Some(mut queued) = self.1.as_ref().map(|payloads| payloads.0.lock()) else { return };
+        if let Some(at) = queued.iter().position(|chunk| std::ptr::eq(&**chunk, &*self.0)) {
+            queued.remove(at);
         }
     }
-}
-
-/// A reference to the memory of `slice`. `Bytes` are immutable, so any chunk that spans it will do.
-pub(crate) fn find(slice: &[u8]) -> Option<Bytes> {
-    if slice.len() < MIN_SHARED {
-        return None;
-    }
-    let queued = QUEUED.lock();
-    let (_, chunk) = queued.range(..=slice.as_ptr().addr()).next_back()?;
-    (slice.as_ptr_range().end <= chunk.as_ptr_range().end).then(|| chunk.slice_ref(slice))
 }

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use super::payloads::Payload;
 use super::windows::{Registered, Windows};
 use crate::limits::TRANSFER;
 use crate::liveness::line::Line;
@@ -24,8 +23,8 @@ const NOTIFY_AFTER: u64 = 16 << 10;
 /// A line that holds data for this long explains why a transfer has made no progress.
 const SLOW_LINE: Duration = Duration::from_secs(1);
 
-/// All transfers of the process. A peer port cannot tell which of its connections belong together.
-static ALL: Mutex<BTreeMap<Key, Arc<Transfer>>> = Mutex::new(BTreeMap::new());
+/// The transfers that started on one connection.
+type Table = Arc<Mutex<BTreeMap<Key, Arc<Transfer>>>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
@@ -74,9 +73,9 @@ pub(crate) enum Carrier {
     Closed,
 }
 
-/// Keeps a transfer in [`ALL`].
+/// Keeps a transfer in its connection's table.
 #[derive(Debug)]
-pub(crate) struct Listed(pub(crate) Arc<Transfer>);
+pub(crate) struct Listed(pub(crate) Arc<Transfer>, Table);
 
 /// Data that counts as queued until h2 drops it.
 struct Queued<T: AsRef<[u8]>>(T, Arc<Transfer>);
@@ -100,18 +99,25 @@ impl Windows {
             carrier: Mutex::new(Carrier::None),
             lane: Mutex::default(),
         });
-        ALL.lock().insert(transfer.key, transfer.clone());
-        Listed(transfer)
+        let table = self.table().clone();
+        table.lock().insert(transfer.key, transfer.clone());
+        Listed(transfer, table)
+    }
+
+    fn table(&self) -> &Table {
+        self.transfers
+            .get_or_init(|| Box::<Table>::default())
+            .downcast_ref()
+            .expect("only this function sets it")
     }
 
     /// The transfers that started on this connection.
     pub(crate) fn transfers(&self) -> Vec<Arc<Transfer>> {
-        let Some(&connection) = self.id.get() else { return Vec::new() };
-        let all = ALL.lock();
-        let own = all
-            .range(Key { connection, stream: 0, sends: false }..)
-            .take_while(|(key, _)| key.connection == connection);
-        own.map(|(_, transfer)| transfer.clone()).collect()
+        self.table().lock().values().cloned().collect()
+    }
+
+    pub(crate) fn find_transfer(&self, key: Key) -> Option<Arc<Transfer>> {
+        self.table().lock().get(&key).cloned()
     }
 
     /// The bytes that those transfers have queued for sending.
@@ -121,10 +127,6 @@ impl Windows {
 }
 
 impl Transfer {
-    pub(crate) fn find(key: Key) -> Option<Arc<Transfer>> {
-        ALL.lock().get(&key).cloned()
-    }
-
     /// Records progress on the connection of `windows`.
     pub(crate) fn count(&self, bytes: usize, windows: &Windows) {
         let progress = &mut *self.progress.lock();
@@ -172,12 +174,11 @@ impl Transfer {
     }
 
     /// Counts `data` as queued for as long as the result exists.
-    pub(crate) fn queue(self: &Arc<Self>, data: Bytes, line: &Line) -> Bytes {
+    pub(crate) fn queue(self: &Arc<Self>, data: Bytes, windows: &Windows) -> Bytes {
         self.queued.fetch_add(data.len(), SeqCst);
-        if line.resumable.load(SeqCst) {
-            Bytes::from_owner(Queued(Payload::new(data), self.clone()))
-        } else {
-            Bytes::from_owner(Queued(data, self.clone()))
+        match windows.payloads.get() {
+            Some(payloads) => Bytes::from_owner(Queued(payloads.add(data), self.clone())),
+            None => Bytes::from_owner(Queued(data, self.clone())),
         }
     }
 
@@ -213,7 +214,7 @@ impl Transfer {
 
 impl Drop for Listed {
     fn drop(&mut self) {
-        ALL.lock().remove(&self.0.key);
+        self.1.lock().remove(&self.0.key);
         // h2 drops `Queued` under its own lock, which dropping a stream would take again.
         *self.0.carrier.lock() = Carrier::Closed;
     }

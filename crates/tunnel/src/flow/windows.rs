@@ -10,6 +10,7 @@
 //! stream that has buffered the most data for the longest time is evicted. `session/maintenance.rs` schedules the
 //! scans.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -21,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::frame_size::FrameSize;
+use super::payloads::Payloads;
 use super::recv_buffer::RecvBuffer;
 use crate::limits::{ACTIVE_WITHIN, BYTE_STREAM_TIMEOUT_FACTOR, MIN_STREAM_WINDOW, STALLED_AFTER};
 use crate::liveness::line::Line;
@@ -40,6 +42,10 @@ pub struct Windows {
     line: Arc<Line>,
     /// Names the connection's streams on other connections. Random, and known only to its two ends.
     pub(crate) id: OnceLock<[u8; 16]>,
+    /// Set if what is sent also goes into a replay buffer.
+    pub(crate) payloads: OnceLock<Arc<Payloads>>,
+    /// The table of `transfer.rs`, which builds on this module. Most connections never need one.
+    pub(super) transfers: OnceLock<Box<dyn Any + Send + Sync>>,
     /// Both ends can move transfers to bulk lanes.
     pub(crate) can_move: AtomicBool,
     /// Notified when a transfer has made progress.
@@ -116,6 +122,8 @@ impl Windows {
             frame_size: FrameSize::adaptive(),
             line: Arc::default(),
             id: OnceLock::new(),
+            payloads: OnceLock::new(),
+            transfers: OnceLock::new(),
             can_move: AtomicBool::new(false),
             transferring: Notify::new(),
             consumed: AtomicU64::new(0),

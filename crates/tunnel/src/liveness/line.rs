@@ -13,8 +13,6 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub struct Line {
     suspended: AtomicBool,
-    /// What is sent also goes into a replay buffer.
-    pub(crate) resumable: AtomicBool,
     wants_ping: AtomicBool,
     state: Mutex<State>,
     changed: Notify,

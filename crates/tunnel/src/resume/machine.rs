@@ -46,7 +46,7 @@ pub enum ResumeError {
 }
 
 pub(super) struct Machine {
-    replay: ReplayBuffer,
+    pub(super) replay: ReplayBuffer,
     /// The bytes delivered so far.
     received: u64,
     /// The attempt that opened the current connection.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 
-use crate::flow::payloads;
+use crate::flow::payloads::Payloads;
 use crate::limits::{MAX_SHARED_REPLAY, MIN_REPLAY, REPLAY_BUDGET};
 
 /// Smaller writes share an allocation.
@@ -27,6 +27,7 @@ pub(super) struct ReplayBuffer {
     end: u64,
     limit: usize,
     budget: Arc<ReplayBudget>,
+    pub(super) payloads: Arc<Payloads>,
 }
 
 enum Chunk {
@@ -47,7 +48,7 @@ impl std::ops::Deref for Chunk {
 
 impl ReplayBuffer {
     pub(super) fn new(limit: usize, budget: Arc<ReplayBudget>) -> ReplayBuffer {
-        ReplayBuffer { chunks: VecDeque::new(), start: 0, end: 0, limit, budget }
+        ReplayBuffer { chunks: VecDeque::new(), start: 0, end: 0, limit, budget, payloads: Arc::default() }
     }
 
     /// The bytes acknowledged so far.
@@ -72,7 +73,7 @@ impl ReplayBuffer {
 
     pub(super) fn push(&mut self, data: &[u8]) {
         let charged = self.charge();
-        match payloads::find(data).filter(|_| self.budget.0.load(Relaxed) < MAX_SHARED_REPLAY) {
+        match self.payloads.share(data).filter(|_| self.budget.0.load(Relaxed) < MAX_SHARED_REPLAY) {
             Some(shared) => {
                 self.chunks.push_back((self.end, Chunk::Shared(shared)));
                 self.end += data.len() as u64;
@@ -140,7 +141,7 @@ mod tests {
         let data: Bytes = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
         for (others, is_shared) in [(0, true), (MAX_SHARED_REPLAY, false)] {
             let mut buffer = ReplayBuffer::new(1 << 20, Arc::new(ReplayBudget(others.into())));
-            let queued = payloads::Payload::new(data.slice(..200_000));
+            let queued = buffer.payloads.add(data.slice(..200_000));
             // The last reaches beyond the queued chunk.
             for range in [0..9, 9..100_000, 100_000..100_009, 100_009..300_000] {
                 buffer.push(&data[range]);

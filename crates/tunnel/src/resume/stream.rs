@@ -2,7 +2,6 @@
 
 use std::io::{ErrorKind, IoSlice, Result};
 use std::pin::Pin;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -13,9 +12,9 @@ use tokio::sync::oneshot;
 
 use super::machine::{Machine, Offsets, ResumeError, first_bytes};
 use super::replay::ReplayBuffer;
-use crate::Settings;
 use crate::io::BoxIo;
 use crate::liveness::line::Line;
+use crate::{Settings, Windows};
 
 /// The most bytes that one read or write moves in memory to remove or add a header.
 const MAX_COPY: usize = 32 << 10;
@@ -65,11 +64,13 @@ impl ResumeHandle {
         self.0.upgrade().map(|state| action(&mut state.lock()))
     }
 
-    /// From now on, the loss of the connection suspends `line`, whose session ends after `timeout` without another.
+    /// From now on, the loss of the connection suspends the session of `windows`, which ends after `timeout` without another.
     /// Until then, it ends the stream.
-    pub fn enable(&self, line: Arc<Line>, timeout: Duration) {
-        line.resumable.store(true, Relaxed);
-        self.with(|state| state.line = Some((line, timeout)));
+    pub(crate) fn enable(&self, windows: &Windows, timeout: Duration) {
+        self.with(|state| {
+            windows.payloads.get_or_init(|| state.machine.replay.payloads.clone());
+            state.line = Some((windows.line().clone(), timeout));
+        });
     }
 
     /// The bytes received so far.

@@ -13,6 +13,7 @@ use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout};
 
 use super::carrier;
+pub use super::carrier::Siblings;
 use super::maintenance::Maintenance;
 use crate::control::ControlStream;
 use crate::handshake::{BULK, CONTROL_PATH, PING_INTERVAL};
@@ -23,6 +24,7 @@ use crate::limits::{DEFAULT_PING_INTERVAL, HANDSHAKE_TIMEOUT};
 use crate::liveness::line::Line;
 use crate::liveness::rtt::RoundTrip;
 use crate::liveness::suspicion::Liveness;
+use crate::resume::ResumeHandle;
 use crate::stream::receive::Receiver;
 use crate::{SessionError, Settings, Windows};
 
@@ -36,6 +38,7 @@ pub struct AgentSession<I: Io> {
     /// The session's own references to `windows`. Every stream holds another.
     own_references: usize,
     round_trip: RoundTrip,
+    siblings: Option<Siblings>,
 }
 
 /// A stream the node opened: a request, a WebSocket or (method CONNECT) a TCP connection.
@@ -72,7 +75,27 @@ impl<I: Io> AgentSession<I> {
         let maintenance = Box::new(Maintenance::new(windows.clone(), liveness, pings, settings));
         let coalescer = Coalescer::new(Instant::now());
         let own_references = Arc::strong_count(&windows);
-        Ok(AgentSession { connection, io, maintenance, coalescer, windows, own_references, round_trip })
+        Ok(AgentSession {
+            connection,
+            io,
+            maintenance,
+            coalescer,
+            windows,
+            own_references,
+            round_trip,
+            siblings: None,
+        })
+    }
+
+    /// Lets transfers move between this connection and the others that have joined `siblings`.
+    pub fn join(&mut self, siblings: &Siblings) {
+        self.siblings.insert(siblings.clone()).add(&self.windows);
+    }
+
+    /// Takes the handle of the stream below. The session then outlives its connection for `session_timeout`: the error
+    /// may be local, in which case the node sees only silence.
+    pub fn resumable(&self, handle: &ResumeHandle, settings: &Settings) {
+        handle.enable(&self.windows, settings.session_timeout);
     }
 
     /// Returns the next stream, or `None` after a clean shutdown. This also drives the connection, so it must be polled
@@ -82,7 +105,7 @@ impl<I: Io> AgentSession<I> {
         loop {
             match self.next().await? {
                 Ok((request, respond)) if carrier::is_requested(&request) => {
-                    carrier::accept(request, respond, &self.windows)
+                    carrier::accept(request, respond, &self.windows, self.siblings.as_ref())
                 }
                 Ok((request, respond)) => {
                     let (mut head, body) = request.into_parts();

@@ -6,13 +6,15 @@
 //! ```
 //! The receiver always knows of the carrier before the sender does.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{Method, Request, Response};
+use parking_lot::Mutex;
 use piko_wire::LISTENER;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -23,9 +25,20 @@ use crate::limits::HANDSHAKE_TIMEOUT;
 
 const PATH: &str = "/piko/v1/carrier/";
 
-/// The agent's ID for the connection that the node knows by `id`. They differ, since both ends may be in one process.
+/// Connections whose transfers may move to each other, by ID: those of an agent, or of a peer port.
+#[derive(Clone, Default)]
+pub struct Siblings(Arc<Mutex<HashMap<[u8; 16], Weak<Windows>>>>);
+
+impl Siblings {
+    pub(super) fn add(&self, windows: &Arc<Windows>) {
+        let mut all = self.0.lock();
+        all.retain(|_, other| other.strong_count() > 0);
+        all.extend(windows.id.get().map(|id| (*id, Arc::downgrade(windows))));
+    }
+}
+
 pub(super) fn write_id(id: [u8; 16]) -> String {
-    format!("{:x}", !u128::from_be_bytes(id))
+    format!("{:x}", u128::from_be_bytes(id))
 }
 
 pub(super) fn read_id(hex: &str) -> Option<[u8; 16]> {
@@ -64,11 +77,17 @@ pub(super) fn is_requested(request: &Request<RecvStream>) -> bool {
 }
 
 /// The agent's side.
-pub(super) fn accept(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, windows: &Arc<Windows>) {
+pub(super) fn accept(
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+    windows: &Arc<Windows>,
+    siblings: Option<&Siblings>,
+) {
     let attach = || {
         let mut parts = request.uri().path().strip_prefix(PATH)?.split('/');
         let (connection, stream) = (read_id(parts.next()?)?, parts.next()?.parse().ok()?);
-        let transfer = Transfer::find(Key { connection, stream, sends: parts.next()? == "down" })?;
+        let origin = siblings?.0.lock().get(&connection)?.upgrade()?;
+        let transfer = origin.find_transfer(Key { connection, stream, sends: parts.next()? == "down" })?;
         if transfer.key.sends {
             let carrier = respond.send_response(Response::new(()), false).ok()?;
             return transfer.offer(Carrier::Send(carrier, windows.clone())).then_some(());

@@ -110,7 +110,7 @@ impl Maintenance {
     }
 
     pub(crate) fn enable_resume(&self, handle: &ResumeHandle) {
-        handle.enable(self.windows.line().clone(), self.keepalive.resume_timeout());
+        handle.enable(&self.windows, self.keepalive.resume_timeout());
     }
 
     /// Runs any work that is due. Ready when the tunnel has failed.

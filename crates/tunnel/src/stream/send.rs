@@ -225,7 +225,7 @@ impl Sender {
             }
             (Some(bulk), Some(windows)) => {
                 bulk.transfer.0.count(data.len(), windows);
-                data = bulk.transfer.0.queue(data, windows.line());
+                data = bulk.transfer.0.queue(data, windows);
                 bulk.frame_size
             }
         };
