@@ -5,6 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, SystemTime};
 
+use piko_tunnel::liveness::lifecycle::Event;
 use piko_tunnel::liveness::line::Line;
 use tokio::time::{Instant, sleep_until};
 
@@ -19,7 +20,7 @@ const PROBE_MARGIN: Duration = Duration::from_millis(250);
 
 /// Suspends the connection unless it still works.
 pub(crate) fn probe(line: &Line) {
-    line.probe(line.min_rtt() + PROBE_MARGIN);
+    line.send(Event::Probe(line.min_rtt() + PROBE_MARGIN));
 }
 
 /// Watches the routes to the addresses that the agent has connected to.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use piko_tunnel::limits::{PINGS_WITH_STREAMS, RESUME_TIMEOUT};
+use piko_tunnel::liveness::lifecycle::{Event, PINGS_WITH_STREAMS, RESUME_TIMEOUT};
 use piko_tunnel::liveness::line::Line;
 use piko_tunnel::resume::handshake::{Greeting, ResumeRequest, Ticket, UNKNOWN_OWNER, UNKNOWN_TUNNEL};
 use piko_tunnel::resume::{Offsets, ResumeHandle};
@@ -61,10 +61,10 @@ impl Resumer {
         let (mut bytes_read, mut read_at) = (0, Instant::now());
         loop {
             tokio::select! {
-                () = line.until_suspended(true) => {}
+                () = line.until(|line| line.link().is_down()) => {}
                 () = sleep(if read_at.elapsed() < INTERACTIVE { ping_interval / 2 } else { ping_interval }) => {
                     if let Some(bytes) = (self.bytes_read)() {
-                        line.request_ping();
+                        line.send(Event::Ping);
                         if std::mem::replace(&mut bytes_read, bytes) != bytes {
                             read_at = Instant::now();
                         }
@@ -73,12 +73,12 @@ impl Resumer {
                 // The supervisor probes the tunnels.
                 _ = changes.changed(), if self.is_lane => probe(&line),
             }
-            if !line.is_suspended() {
+            if !line.link().is_down() {
                 continue;
             }
             let outcome = tokio::select! {
                 biased;
-                () = line.until_suspended(false) => continue,
+                () = line.until(|line| !line.link().is_down()) => continue,
                 // Boxed to keep an idle tunnel small.
                 outcome = Box::pin(self.resume(ping_interval + RESUME_TIMEOUT)) => outcome,
             };

@@ -10,7 +10,7 @@
 //! - [`control`]: the control stream and its messages.
 //! - [`stream`]: the receiving and sending halves of a stream, response timeouts and failure classes.
 //! - [`flow`]: window and frame sizing, and the memory budget that keeps a stalled stream from blocking others.
-//! - [`liveness`]: failure detection by PING.
+//! - [`liveness`]: a connection's states and their transitions, and failure detection by PING.
 //! - [`resume`]: the layer that carries a session over to a new connection.
 //! - [`io`]: write batching, the poll budget and the WebSocket transport.
 //! - [`shutdown`]: which streams a process without a replacement waits for.

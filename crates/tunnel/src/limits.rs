@@ -98,9 +98,3 @@ pub const MAX_SHARED_REPLAY: usize = 16 << 20;
 pub const ACK_AFTER: u64 = 1 << 20;
 /// Received bytes that are acknowledged along with other data. An idle tunnel's replay buffer stays near this size.
 pub const ACK_WITH_DATA_AFTER: u64 = 64;
-/// With open streams, the agent of a resumable tunnel pings this many times per interval. A NAT may reset only the
-/// node's side, and the agent has to notice while the node still waits.
-pub const PINGS_WITH_STREAMS: u32 = 4;
-/// How long a node waits after a reset or an end of file, beyond the time between those PINGs: 10 s in all by default.
-/// It covers a PING timeout and a handshake, or a load balancer's restart. A killed agent's streams hang this long.
-pub const RESUME_TIMEOUT: Duration = Duration::from_millis(7_500);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, header};
 use piko_test_support::line::Line;
+use piko_tunnel::liveness::lifecycle::Event;
 use piko_tunnel::session::agent::{AgentSession, Incoming, Siblings};
 use piko_tunnel::session::bulk_lanes::BulkLanes;
 use piko_tunnel::session::node::{self, Opener};
@@ -258,7 +259,7 @@ async fn old_data_does_not_satisfy_a_probe() {
     let [_up, (mut sender, mut receiver)] = tunnel.stream(None).await;
     let state = tunnel.opener.windows().line();
     sender.data(Bytes::from_static(b"old"), false).await.unwrap();
-    state.probe(SECOND);
+    state.send(Event::Probe(SECOND));
     receiver.data().await.unwrap().unwrap();
     line.interrupt();
     timeout(2 * SECOND, state.until_suspended(true)).await.unwrap();

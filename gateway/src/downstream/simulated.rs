@@ -142,6 +142,6 @@ impl ClientExchange for Exchange {
     fn set_keep_alive(&self, _: bool) {}
 
     fn poll_close_write(&self, _: &mut Context<'_>) -> Poll<()> {
-        Poll::Ready(self.send_end(None).unwrap_or_default())
+        Poll::Ready(self.send_end(None)).map(drop)
     }
 }

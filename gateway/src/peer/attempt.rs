@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use h2::Reason;
 use http::{HeaderMap, HeaderValue};
-use piko_tunnel::liveness::suspicion::PING_AFTER;
+use piko_tunnel::liveness::lifecycle::PING_AFTER;
 use piko_tunnel::stream::classify::{FailureClass, overload_reason, tunnel_lost_reason};
 use piko_wire::{DestinationAddr, RouteId, headers};
 use tokio::time::timeout;

@@ -135,7 +135,7 @@ impl Bundles {
         let bundle = self.0.lock().get(&name).cloned();
         let bundle = bundle.filter(|bundle| bundle.resumed_at.is_none_or(|at| at.elapsed() > STALE_REPORT));
         if let Some(target) = bundle.and_then(|bundle| bundle.target.upgrade()) {
-            target.line().probe(Duration::ZERO);
+            target.line().send(piko_tunnel::liveness::lifecycle::Event::ReportedSuspended);
         }
     }
 

@@ -120,7 +120,7 @@ impl Windows {
             flushed: ByteCounters::default(),
             all_moved: settings.moved.clone(),
             frame_size: FrameSize::adaptive(),
-            line: Arc::default(),
+            line: Arc::new(Line::new(settings)),
             id: OnceLock::new(),
             payloads: OnceLock::new(),
             transfers: OnceLock::new(),

@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
 use crate::flow::windows::Windows;
-use crate::liveness::suspicion::Liveness;
+use crate::liveness::load::Load;
 
 /// Any byte stream a session can run on.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + Any {}
@@ -55,18 +55,18 @@ pub fn rewind(read: Bytes, io: BoxIo) -> BoxIo {
 pub(crate) struct MeteredIo<I> {
     pub(crate) io: I,
     pub(crate) windows: Arc<Windows>,
-    pub(crate) liveness: Arc<Liveness>,
+    pub(crate) load: Arc<Load>,
 }
 
 impl<I> MeteredIo<I> {
     fn wrote(&self, polled: Poll<Result<usize>>) -> Poll<Result<usize>> {
         match &polled {
             Poll::Ready(Ok(bytes)) => {
-                self.liveness.set_full(false);
+                self.load.set_full(false);
                 self.windows.count_sent(*bytes);
             }
             Poll::Ready(Err(_)) => {}
-            Poll::Pending => self.liveness.set_full(true),
+            Poll::Pending => self.load.set_full(true),
         }
         polled
     }

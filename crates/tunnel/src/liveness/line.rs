@@ -1,6 +1,6 @@
-//! The state of one connection as its PINGs show it, for the tasks that use the connection.
+//! A connection's lifecycle as its tasks share it. They send events, and read or await the published state.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -9,72 +9,133 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Whether a connection is suspended, and how long its queues are.
-#[derive(Debug, Default)]
+use super::lifecycle::{Event, Lifecycle};
+use super::state::{CloseReason, Link, Role};
+use crate::{SessionError, Settings};
+
+const SUSPECT: u8 = 1;
+const SUSPENDED: u8 = 2;
+/// Closed, or beyond [`Role::Leaving`].
+const ENDING: u8 = 4;
+
+/// The state of one connection, and how long its queues are.
+#[derive(Debug)]
 pub struct Line {
-    suspended: AtomicBool,
-    wants_ping: AtomicBool,
-    state: Mutex<State>,
+    lifecycle: Mutex<Lifecycle>,
+    /// What each request reads of it, without the lock.
+    summary: AtomicU8,
+    /// See [`Line::mark_undelivered`].
+    undelivered: Mutex<Option<Instant>>,
     changed: Notify,
     driver: AtomicWaker,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    /// When the last acknowledged PING was sent.
-    acknowledged: Option<Instant>,
-    min_rtt: Option<Duration>,
-    request: PingRequest,
-    is_closed: bool,
+/// Yields the changes of a [`Line`] to one task.
+pub struct Changes<'a> {
+    line: &'a Line,
+    is_suspended: bool,
+    role: Role,
 }
 
-/// What the connection's driver learns with a request for a PING.
-#[derive(Debug, Default)]
-pub(super) struct PingRequest {
-    /// The deadline of [`Line::probe`].
-    pub(super) probe: Option<Instant>,
-    /// Set for as long as the session has no connection.
-    pub(super) resume_by: Option<Instant>,
-    pub(super) was_resumed: bool,
+/// An item of [`Changes`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// See [`Link::is_suspended`].
+    Suspended,
+    /// The link is up again.
+    Recovered,
+    /// The connection has reached or passed this role. Each is reported once, in order.
+    Role(Role),
 }
 
 impl Line {
-    /// Whether a PING is overdue or the connection is lost. Open streams are kept, but new ones should go elsewhere.
-    pub fn is_suspended(&self) -> bool {
-        self.suspended.load(Relaxed)
+    pub(crate) fn new(settings: &Settings) -> Line {
+        Line {
+            lifecycle: Mutex::new(Lifecycle::new(settings, Instant::now())),
+            summary: AtomicU8::new(0),
+            undelivered: Mutex::default(),
+            changed: Notify::new(),
+            driver: AtomicWaker::new(),
+        }
     }
 
-    /// Waits until [`Line::is_suspended`] has this value. Cancel safe.
-    pub fn until_suspended(&self, suspended: bool) -> impl Future<Output = ()> {
-        self.until(move |line| line.is_suspended() == suspended)
+    /// The current link.
+    pub fn link(&self) -> Link {
+        self.lifecycle.lock().link()
+    }
+
+    /// The current role.
+    pub fn role(&self) -> Role {
+        self.lifecycle.lock().role()
+    }
+
+    /// Whether link and role allow new streams.
+    pub fn accepts(&self) -> bool {
+        self.summary.load(SeqCst) <= SUSPECT
+    }
+
+    /// Whether the link is [`Link::Suspect`], or has gone on to be suspended.
+    pub fn is_suspect(&self) -> bool {
+        self.summary.load(SeqCst) & (SUSPECT | SUSPENDED) != 0
+    }
+
+    /// See [`Link::is_suspended`].
+    pub fn is_suspended(&self) -> bool {
+        self.summary.load(SeqCst) & SUSPENDED != 0
     }
 
     /// Whether the connection has ended, so that only resuming can end the suspension.
     pub fn is_disconnected(&self) -> bool {
-        self.state.lock().request.resume_by.is_some()
+        matches!(self.link(), Link::Disconnected { .. })
     }
 
-    pub(crate) fn set_disconnected(&self, timeout: Duration) {
-        self.state.lock().request.resume_by = Some(Instant::now() + timeout);
-        self.set_suspended(true);
-        self.request_ping();
+    /// Applies an event, and wakes the driver.
+    pub fn send(&self, event: Event) {
+        self.update(|lifecycle| lifecycle.handle_event(event, Instant::now()));
+        self.driver.wake();
     }
 
-    pub(crate) fn set_resumed(&self) {
-        self.state.lock().request = PingRequest { was_resumed: true, ..PingRequest::default() };
-        self.set_suspended(false);
-        self.request_ping();
+    /// Sends [`Event::Advance`].
+    pub fn advance(&self, role: Role) {
+        self.send(Event::Advance(role));
     }
 
-    /// Sends a PING, and suspends the connection unless something arrives within `timeout`.
-    pub fn probe(&self, timeout: Duration) {
-        self.state.lock().request.probe = Some(Instant::now() + timeout);
-        self.request_ping();
+    /// Sends [`Event::Close`].
+    pub fn close(&self, reason: CloseReason) {
+        self.send(Event::Close(reason));
+    }
+
+    /// Why the session has ended with `error`, for logs and events. That error cannot name a decision of this end.
+    pub fn reason(&self, error: &SessionError) -> String {
+        match (self.link(), error) {
+            (Link::Closed(reason), SessionError::Closed) if reason != CloseReason::Ended => {
+                reason.to_string()
+            }
+            _ => error.to_string(),
+        }
     }
 
     /// The shortest round trip so far, which had the least queueing.
     pub fn min_rtt(&self) -> Duration {
-        self.state.lock().min_rtt.unwrap_or_default()
+        self.lifecycle.lock().min_rtt.unwrap_or_default()
+    }
+
+    /// When the session began, was resumed, or last received data after a silence.
+    pub fn silence_end(&self) -> Instant {
+        self.lifecycle.lock().silence_end
+    }
+
+    /// Records that a stream has ended whose last bytes no response confirms. The next PING does.
+    pub fn mark_undelivered(&self) {
+        *self.undelivered.lock() = Some(Instant::now());
+    }
+
+    /// Whether the bytes of such a stream may still be on their way.
+    pub fn has_undelivered(&self) -> bool {
+        self.undelivered
+            .lock()
+            .is_some_and(|at| self.lifecycle.lock().acknowledged.is_none_or(|sent| sent <= at))
     }
 
     /// Waits until the peer has read all that was written so far, or the connection has ended. Returns by how much that
@@ -82,10 +143,9 @@ impl Line {
     pub async fn queueing_delay(&self) -> Duration {
         let start = Instant::now();
         self.until(|line| {
-            let state = line.state.lock();
-            let is_done = state.is_closed || state.acknowledged.is_some_and(|sent| sent >= start);
+            let is_done = line.link().is_closed() || line.lifecycle.lock().acknowledged >= Some(start);
             if !is_done {
-                line.request_ping();
+                line.send(Event::Ping);
             }
             is_done
         })
@@ -93,7 +153,18 @@ impl Line {
         start.elapsed().saturating_sub(self.min_rtt())
     }
 
-    async fn until(&self, condition: impl Fn(&Line) -> bool) {
+    /// Waits until [`Line::is_suspended`] has this value. Cancel safe.
+    pub fn until_suspended(&self, suspended: bool) -> impl Future<Output = ()> {
+        self.until(move |line| line.is_suspended() == suspended)
+    }
+
+    /// Waits until the connection has reached or passed this role. Cancel safe.
+    pub fn until_role(&self, role: Role) -> impl Future<Output = ()> {
+        self.until(move |line| line.role() >= role)
+    }
+
+    /// Waits for a condition, which is checked after each change of the state, PING and [`Line::notify`]. Cancel safe.
+    pub async fn until(&self, condition: impl Fn(&Line) -> bool) {
         loop {
             // Created before the check, so that a change in between is not missed.
             let changed = self.changed.notified();
@@ -104,41 +175,60 @@ impl Line {
         }
     }
 
-    /// Sends a PING with the usual timeout, unless one is outstanding.
-    pub fn request_ping(&self) {
-        self.wants_ping.store(true, SeqCst);
-        self.driver.wake();
+    /// Makes each [`Line::until`] check its condition again.
+    pub fn notify(&self) {
+        self.changed.notify_waiters();
     }
 
-    pub(super) fn take_request(&self, driver: &Waker) -> Option<PingRequest> {
+    /// The changes since the start of the session. A suspension that is over by the next call is left out.
+    pub fn changes(&self) -> Changes<'_> {
+        Changes { line: self, is_suspended: false, role: Role::Registering }
+    }
+
+    pub(crate) fn set_driver(&self, driver: &Waker) {
         self.driver.register(driver);
-        (self.wants_ping.load(SeqCst) && self.wants_ping.swap(false, SeqCst)).then(|| {
-            let request = &mut self.state.lock().request;
-            std::mem::replace(request, PingRequest { resume_by: request.resume_by, ..PingRequest::default() })
-        })
     }
 
-    pub(crate) fn record_rtt(&self, rtt: Duration) {
-        let min_rtt = &mut self.state.lock().min_rtt;
-        *min_rtt = Some(min_rtt.map_or(rtt, |min| min.min(rtt)));
+    /// Runs a step of the state machine, and publishes its result.
+    pub(crate) fn update<T>(&self, step: impl FnOnce(&mut Lifecycle) -> T) -> T {
+        let mut lifecycle = self.lifecycle.lock();
+        let before = (lifecycle.link(), lifecycle.role());
+        let result = step(&mut lifecycle);
+        let (link, role) = (lifecycle.link(), lifecycle.role());
+        if (link, role) != before {
+            let bit = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
+            let ending = bit(ENDING, link.is_closed() || role > Role::Leaving);
+            self.summary.store(
+                bit(SUSPECT, link == Link::Suspect) | bit(SUSPENDED, link.is_suspended()) | ending,
+                SeqCst,
+            );
+            drop(lifecycle);
+            self.notify();
+        }
+        result
+    }
+}
+
+impl Changes<'_> {
+    /// Waits for the next change. Cancel safe.
+    pub async fn next(&mut self) -> Change {
+        loop {
+            let changed = self.line.changed.notified();
+            if let Some(change) = self.take() {
+                return change;
+            }
+            changed.await;
+        }
     }
 
-    pub(super) fn acknowledge(&self, sent: Instant) {
-        self.state.lock().acknowledged = Some(sent);
-        self.set_suspended(false);
-    }
-
-    pub(super) fn set_suspended(&self, suspended: bool) {
-        let state = self.state.lock();
-        self.suspended.store(suspended || state.request.resume_by.is_some(), Relaxed);
-        drop(state);
-        self.changed.notify_waiters();
-    }
-
-    pub(super) fn close(&self) {
-        self.state.lock().is_closed = true;
-        // The waker would keep the memory of the driver's task.
-        self.driver.take();
-        self.changed.notify_waiters();
+    fn take(&mut self) -> Option<Change> {
+        if self.line.role() > self.role {
+            self.role = self.role.next();
+            return Some(Change::Role(self.role));
+        }
+        let link = self.line.link();
+        let has_changed = !link.is_closed()
+            && std::mem::replace(&mut self.is_suspended, link.is_suspended()) != link.is_suspended();
+        has_changed.then_some(if link.is_suspended() { Change::Suspended } else { Change::Recovered })
     }
 }

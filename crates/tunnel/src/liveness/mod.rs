@@ -1,8 +1,11 @@
-//! Failure detection for the other end of a tunnel, by PING.
+//! The state of a connection, and failure detection by PING.
 
 pub(crate) mod heartbeat;
-pub(crate) mod keepalive;
+pub mod lifecycle;
 pub mod line;
+pub mod load;
 pub mod ping_timeout;
 pub mod rtt;
-pub mod suspicion;
+pub mod state;
+#[cfg(test)]
+mod tests;

@@ -51,6 +51,8 @@ pub(super) struct Machine {
     received: u64,
     /// The attempt that opened the current connection.
     attempt: u64,
+    /// The bytes that the peer and this end had received then, and whether any bytes had to be sent again.
+    resumed_at: Option<(u64, u64, bool)>,
     tx: Tx,
     rx: Rx,
     is_finishing: bool,
@@ -85,7 +87,16 @@ struct Rx {
 impl Machine {
     pub(super) fn new(replay: ReplayBuffer) -> Machine {
         let (tx, rx) = Default::default();
-        Machine { replay, received: 0, attempt: 0, tx, rx, is_finishing: false, has_ended: false }
+        Machine {
+            replay,
+            received: 0,
+            attempt: 0,
+            resumed_at: None,
+            tx,
+            rx,
+            is_finishing: false,
+            has_ended: false,
+        }
     }
 
     pub(super) fn received(&self) -> u64 {
@@ -131,10 +142,21 @@ impl Machine {
         is_possible.then_some(()).ok_or(ResumeError::Offset)
     }
 
+    /// Whether the current connection has brought a PING closer to its acknowledgment, given the offsets of the next.
+    /// The PING waits behind this end's backlog, and the acknowledgment behind the peer's.
+    pub(super) fn has_progressed(&self, next: Offsets) -> bool {
+        self.resumed_at.is_none_or(
+            |(sent, received, had_backlog)| {
+                if had_backlog { next.send > sent } else { self.received > received }
+            },
+        )
+    }
+
     /// Continues on a new connection.
     pub(super) fn resume(&mut self, offsets: Offsets) -> Result<(), ResumeError> {
         self.check(offsets)?;
         self.attempt = offsets.attempt;
+        self.resumed_at = Some((offsets.send, self.received, offsets.send < self.replay.end()));
         self.replay.acknowledge(offsets.send);
         self.tx = Tx { offset: offsets.send, ..Tx::default() };
         self.rx = Rx { offset: offsets.receive, acknowledged: offsets.receive, ..Rx::default() };

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use super::machine::{Machine, Offsets, ResumeError, first_bytes};
 use super::replay::ReplayBuffer;
 use crate::io::BoxIo;
+use crate::liveness::lifecycle::Event;
 use crate::liveness::line::Line;
 use crate::{Settings, Windows};
 
@@ -95,10 +96,11 @@ impl ResumeHandle {
         offsets: Offsets,
     ) -> std::result::Result<oneshot::Receiver<()>, ResumeError> {
         let resumed = self.with(|state| {
+            let has_progressed = state.machine.has_progressed(offsets);
             state.machine.resume(offsets)?;
             let (in_use, closed) = oneshot::channel();
             state.connection = Some(Connection { io, has_write_failed: false, _in_use: Some(in_use) });
-            state.line.iter().for_each(|(line, _)| line.set_resumed());
+            state.line.iter().for_each(|(line, _)| line.send(Event::Resumed { has_progressed }));
             state.waker.wake_by_ref();
             Ok(closed)
         });
@@ -123,7 +125,9 @@ impl State {
     fn disconnect(&mut self) {
         match (self.connection.take(), &self.line) {
             (None, _) => {}
-            (Some(_), Some((line, timeout))) if !self.machine.has_ended() => line.set_disconnected(*timeout),
+            (Some(_), Some((line, timeout))) if !self.machine.has_ended() => {
+                line.send(Event::ConnectionLost(*timeout))
+            }
             (Some(_), _) => self.machine.abort(),
         }
         self.waker.wake_by_ref();

@@ -22,8 +22,8 @@ use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{DEFAULT_PING_INTERVAL, HANDSHAKE_TIMEOUT};
 use crate::liveness::line::Line;
+use crate::liveness::load::Load;
 use crate::liveness::rtt::RoundTrip;
-use crate::liveness::suspicion::Liveness;
 use crate::resume::ResumeHandle;
 use crate::stream::receive::Receiver;
 use crate::{SessionError, Settings, Windows};
@@ -67,12 +67,12 @@ impl<I: Io> AgentSession<I> {
     async fn start(io: I, settings: &Settings) -> Result<Self, SessionError> {
         let windows = Windows::new(settings);
         // No request ever waits at this end, since only the node sends them.
-        let liveness = Liveness::new();
-        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), liveness: liveness.clone() });
+        let load = Arc::<Load>::default();
+        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), load: load.clone() });
         let mut connection = Box::new(settings.server().handshake::<_, Bytes>(io.clone()).await?);
         let pings = connection.ping_pong().expect("ping_pong is called only once");
-        let round_trip = liveness.round_trip().clone();
-        let maintenance = Box::new(Maintenance::new(windows.clone(), liveness, pings, settings));
+        let round_trip = load.round_trip.clone();
+        let maintenance = Box::new(Maintenance::new(windows.clone(), load, pings, settings));
         let coalescer = Coalescer::new(Instant::now());
         let own_references = Arc::strong_count(&windows);
         Ok(AgentSession {

@@ -17,8 +17,9 @@ use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{GATHER_AFTER, GATHER_EVERY, START_WINDOW};
 use crate::liveness::heartbeat::{self, Heartbeat};
-use crate::liveness::keepalive::Keepalive;
-use crate::liveness::suspicion::{Liveness, Observation, Step, Suspicion};
+use crate::liveness::lifecycle::{Lifecycle, SentPing};
+use crate::liveness::load::Load;
+use crate::liveness::state::{CloseReason, Link};
 use crate::resume::ResumeHandle;
 use crate::{SessionError, Settings};
 
@@ -26,8 +27,6 @@ use crate::{SessionError, Settings};
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between scans while unread data is limiting the windows, so that they recover quickly.
 const SCAN_INTERVAL_UNDER_PRESSURE: Duration = Duration::from_secs(1);
-/// Interval between heartbeats on a suspended connection, which keep a load balancer from closing it as idle.
-const SUSPENDED_HEARTBEAT: Duration = Duration::from_secs(20);
 
 /// Window control of an h2 client or server connection.
 pub(crate) trait Connection {
@@ -47,20 +46,22 @@ impl<I: Io> Connection for h2::server::Connection<BufferedIo<MeteredIo<I>>, Byte
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum PingFor {
+    Liveness,
+    Window,
+}
+
 /// Maintenance state of one session. Poll it before every poll of the connection.
 pub(crate) struct Maintenance {
     windows: Arc<Windows>,
     pings: PingPong,
     budget: u32,
     stall: Option<Duration>,
-    liveness: Arc<Liveness>,
-    keepalive: Keepalive,
+    load: Arc<Load>,
+    /// Whether a PING is outstanding in h2.
+    is_pinging: bool,
     heartbeat: Heartbeat,
-    /// Set while the connection is suspended.
-    next_heartbeat: Option<Instant>,
-    suspicion: Suspicion,
-    /// When `suspicion` needs its next step.
-    next_suspicion_step: Option<Instant>,
     next_scan: Option<Instant>,
     /// A scan is due when [`Windows::surplus`] reaches this value.
     scan_at: u64,
@@ -77,27 +78,19 @@ pub(crate) struct Maintenance {
 }
 
 impl Maintenance {
-    pub(crate) fn new(
-        windows: Arc<Windows>,
-        liveness: Arc<Liveness>,
-        pings: PingPong,
-        settings: &Settings,
-    ) -> Self {
+    pub(crate) fn new(windows: Arc<Windows>, load: Arc<Load>, pings: PingPong, settings: &Settings) -> Self {
         let now = Instant::now();
         let bdp = BdpEstimator::new(START_WINDOW, settings.max_window(), now);
         let next_ping = now + settings.ping_interval;
         let budget = settings.connection_window;
         Maintenance {
-            keepalive: Keepalive::new(windows.line().clone(), settings, now),
             windows,
             pings,
             budget,
             stall: settings.stall_timeout,
             heartbeat: Heartbeat::default(),
-            next_heartbeat: None,
-            suspicion: Suspicion::new(liveness.clone(), settings.ping_interval, now),
-            liveness,
-            next_suspicion_step: None,
+            load,
+            is_pinging: false,
             next_scan: None,
             scan_at: u64::from(budget / 8),
             open_at_scan: 0,
@@ -110,7 +103,7 @@ impl Maintenance {
     }
 
     pub(crate) fn enable_resume(&self, handle: &ResumeHandle) {
-        handle.enable(&self.windows, self.keepalive.resume_timeout());
+        handle.enable(&self.windows, self.windows.line().update(|lifecycle| lifecycle.resume_timeout()));
     }
 
     /// Runs any work that is due. Ready when the tunnel has failed.
@@ -120,71 +113,39 @@ impl Maintenance {
         now: Instant,
         connection: &mut impl Connection,
     ) -> Poll<SessionError> {
-        self.observe(now);
-        let is_requested = self.keepalive.is_requested(cx.waker(), now);
-        if self.keepalive.resume_by().is_some_and(|deadline| now >= deadline) {
-            return Poll::Ready(SessionError::Closed);
-        }
-        let needed = self.bdp.window();
-        self.bdp.grow_if_fast(self.windows.received(), now);
+        self.windows.line().set_driver(cx.waker());
+        let (received, needed) = (self.windows.received(), self.bdp.window());
+        self.bdp.grow_if_fast(received, now);
         let mut grown = self.bdp.window() > needed;
-        if let Some(sent) = self.keepalive.pending() {
-            match self.pings.poll_pong(cx) {
-                Poll::Ready(Ok(_)) => {
-                    let received = self.windows.received();
-                    self.liveness.round_trip().record(now - sent.at);
-                    self.windows.flush_counters();
-                    let (bytes, rtt) = (received - sent.received, now - sent.at);
-                    if !self.bdp.grow_if_unqueued(bytes, rtt, self.windows.line().min_rtt()) {
-                        self.bdp.record(bytes, rtt, received, now);
-                    }
-                    grown = self.bdp.window() > self.window;
-                    self.keepalive.acknowledged(sent, now);
-                }
-                Poll::Ready(Err(e)) => return Poll::Ready(SessionError::Http2(e)),
-                Poll::Pending => {
-                    if let Err(dead) = self.keepalive.check(now) {
-                        return Poll::Ready(dead);
-                    }
-                }
+        match self.is_pinging.then(|| self.pings.poll_pong(cx)) {
+            Some(Poll::Ready(Ok(_))) => {
+                self.handle_pong(now);
+                grown = self.bdp.window() > self.window;
             }
+            Some(Poll::Ready(Err(e))) => return Poll::Ready(SessionError::Http2(e)),
+            Some(Poll::Pending) | None => {}
         }
-        let crowded = self.windows.open() > self.open_at_scan.saturating_mul(2);
-        let mut scan =
-            grown || crowded || self.next_scan.is_some_and(|scan| now >= scan) || self.may_hold_more();
-        let observed = Observation {
-            received: self.windows.received(),
-            pinged: self.keepalive.pending().map(|sent| sent.at),
-            now,
-        };
-        let wants_ping = match self.suspicion.step(observed) {
-            Step::Ping => true,
-            Step::Wait(until) => {
-                self.next_suspicion_step = until;
-                false
-            }
+        let (ping, deadline) = match self.observe(now, |lifecycle| self.step(lifecycle, now)) {
+            Ok(step) => step,
+            Err(closed) => return Poll::Ready(closed),
         };
         // Needs no timer: frames accumulate only while the connection is being polled.
-        if observed.received >= self.gather_at.0 && now >= self.gather_at.1 {
+        if received >= self.gather_at.0 && now >= self.gather_at.1 {
             self.windows.gather();
-            self.gather_at = (observed.received + GATHER_AFTER, now + GATHER_EVERY);
+            self.gather_at = (received + GATHER_AFTER, now + GATHER_EVERY);
         }
-        let ping_due = is_requested || self.keepalive.is_due(now);
-        if observed.pinged.is_none() && (ping_due || wants_ping || self.bdp.is_due(observed.received, now)) {
+        if ping.is_some() {
             if let Err(e) = self.pings.send_ping(Ping::opaque()) {
                 return Poll::Ready(SessionError::Http2(e));
             }
-            self.keepalive.ping_sent(now);
-            // Scan on every regular PING, or a reader stalled on a small amount of data would go unnoticed.
-            scan |= ping_due;
+            self.is_pinging = true;
             // Register the waker: nothing else wakes this task when the acknowledgment arrives.
             let _ = self.pings.poll_pong(cx);
-            // Step again to get the deadline for this PING.
-            if let Step::Wait(until) = self.suspicion.step(Observation { pinged: Some(now), ..observed }) {
-                self.next_suspicion_step = until;
-            }
         }
-        if scan {
+        let crowded = self.windows.open() > self.open_at_scan.saturating_mul(2);
+        // Also on every regular PING, or a reader stalled on a small amount of data would go unnoticed.
+        let is_due = ping == Some(PingFor::Liveness) || self.next_scan.is_some_and(|scan| now >= scan);
+        if grown || crowded || is_due || self.may_hold_more() {
             self.scan(now);
         }
         let wanted = self.bdp.window().min(self.allowed);
@@ -192,34 +153,72 @@ impl Maintenance {
         if wanted.abs_diff(self.window) > self.window / 8 && connection.resize(wanted) {
             self.window = wanted;
         }
-        let is_suspended = self.windows.line().is_suspended();
-        self.next_heartbeat = is_suspended.then(|| self.next_heartbeat.unwrap_or(now + SUSPENDED_HEARTBEAT));
-        self.arm(cx);
+        self.arm(cx, self.next_scan.map_or(deadline, |scan| scan.min(deadline)));
         Poll::Pending
+    }
+
+    /// Returns the PING to send, if any, and the next deadline.
+    fn step(
+        &self,
+        lifecycle: &mut Lifecycle,
+        now: Instant,
+    ) -> Result<(Option<PingFor>, Instant), SessionError> {
+        lifecycle.handle_timeout(now);
+        let deadline = lifecycle.poll_timeout();
+        let ping = match lifecycle.link() {
+            Link::Closed(CloseReason::Timeout) => return Err(SessionError::Dead(lifecycle.max_silence())),
+            Link::Closed(_) => return Err(SessionError::Closed),
+            _ if lifecycle.can_ping() && now >= deadline => PingFor::Liveness,
+            _ if lifecycle.can_ping() && self.bdp.is_due(self.windows.received(), now) => PingFor::Window,
+            _ => return Ok((None, deadline)),
+        };
+        lifecycle.ping_sent(now);
+        Ok((Some(ping), lifecycle.poll_timeout()))
+    }
+
+    fn handle_pong(&mut self, now: Instant) {
+        self.is_pinging = false;
+        let min_rtt = self.windows.line().min_rtt();
+        let Some(SentPing { at, received: before, .. }) =
+            self.observe(now, |lifecycle| lifecycle.handle_pong(now))
+        else {
+            return;
+        };
+        let (received, rtt) = (self.windows.received(), now - at);
+        self.load.round_trip.record(rtt);
+        self.windows.flush_counters();
+        if !self.bdp.grow_if_unqueued(received - before, rtt, min_rtt) {
+            self.bdp.record(received - before, rtt, received, now);
+        }
+        self.windows.line().notify();
     }
 
     /// Call it after a poll of the connection has returned `Pending`.
     pub(crate) fn after_poll<I: Io>(&mut self, cx: &mut Context<'_>, now: Instant, io: &BufferedIo<I>) {
-        let is_idle = self.next_heartbeat.take_if(|at| now >= *at).is_some();
+        let (is_idle, has_changed, can_ping) = self.windows.line().update(|lifecycle| {
+            let before = lifecycle.link();
+            lifecycle.observe(self.load.counters(self.windows.received()), now);
+            (lifecycle.poll_heartbeat(now), lifecycle.link() != before, lifecycle.can_ping())
+        });
         if self.heartbeat.is_due(self.windows.own_bytes(), now) || is_idle {
             io.send_if_idle(cx, &heartbeat::FRAME);
         }
         // Maintenance ran before the read. Poll again if the new data made work due, rather than wait for the timer.
-        if self.is_due(now) || is_idle {
+        if is_idle
+            || has_changed
+            || self.may_hold_more()
+            || can_ping && self.bdp.is_due(self.windows.received(), now)
+        {
             cx.waker().wake_by_ref();
         }
     }
 
-    fn is_due(&mut self, now: Instant) -> bool {
-        self.observe(now);
-        let received = self.windows.received();
-        self.may_hold_more()
-            || self.suspicion.is_due(received)
-            || self.keepalive.pending().is_none() && self.bdp.is_due(received, now)
-    }
-
-    fn observe(&mut self, now: Instant) {
-        self.keepalive.observe(self.windows.received(), self.liveness.drained(), now);
+    /// Brings the lifecycle up to date, and then runs `step`.
+    pub(super) fn observe<T>(&self, now: Instant, step: impl FnOnce(&mut Lifecycle) -> T) -> T {
+        self.windows.line().update(|lifecycle| {
+            lifecycle.observe(self.load.counters(self.windows.received()), now);
+            step(lifecycle)
+        })
     }
 
     /// Whether unread data may have grown by an eighth of the budget since the last scan.
@@ -238,16 +237,20 @@ impl Maintenance {
         self.open_at_scan = self.windows.open();
     }
 
-    fn arm(&mut self, cx: &mut Context<'_>) {
-        let others =
-            [self.next_scan, self.next_suspicion_step, self.next_heartbeat, self.keepalive.resume_by()];
-        let next = others.into_iter().flatten().fold(self.keepalive.deadline(), Instant::min);
-        if self.timer.deadline() != next {
+    fn arm(&mut self, cx: &mut Context<'_>, next: Instant) {
+        // A deadline moves on with every request. Waking early once is cheaper than moving the timer each time.
+        if next < self.timer.deadline() || self.timer.is_elapsed() {
             self.timer.as_mut().reset(next);
         }
         if self.timer.as_mut().poll(cx).is_ready() {
             // The deadline has already passed, and an elapsed timer does not wake the task.
             cx.waker().wake_by_ref();
         }
+    }
+}
+
+impl Drop for Maintenance {
+    fn drop(&mut self) {
+        self.windows.line().close(CloseReason::Ended);
     }
 }

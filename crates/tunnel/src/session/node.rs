@@ -23,7 +23,8 @@ use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{DEFAULT_PING_INTERVAL, HANDSHAKE_TIMEOUT, MAX_PING_INTERVAL};
-use crate::liveness::suspicion::{Liveness, Waiting};
+use crate::liveness::lifecycle::Lifecycle;
+use crate::liveness::load::{Load, Waiting};
 use crate::resume::ResumeHandle;
 use crate::stream::send::Sender;
 use crate::{SessionError, Settings, Windows};
@@ -33,7 +34,7 @@ use crate::{SessionError, Settings, Windows};
 pub struct Opener {
     sender: SendRequest<Bytes>,
     windows: Arc<Windows>,
-    liveness: Arc<Liveness>,
+    load: Arc<Load>,
 }
 
 /// Drives a tunnel's I/O. The tunnel makes progress only while this runs.
@@ -51,8 +52,8 @@ pub async fn handshake<I: Io>(
 ) -> Result<(Opener, Driver<I>, ControlStream), SessionError> {
     let whole = async {
         let windows = Windows::new(settings);
-        let liveness = Liveness::new();
-        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), liveness: liveness.clone() });
+        let load = Arc::<Load>::default();
+        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), load: load.clone() });
         let (sender, connection) = settings.client().handshake::<_, Bytes>(io.clone()).await?;
         let mut connection = Box::new(connection);
         let start = Instant::now();
@@ -62,12 +63,15 @@ pub async fn handshake<I: Io>(
             ended = &mut connection => return Err(ended.map_or_else(Into::into, |()| SessionError::Closed)),
         };
         windows.can_move.store(headers.contains_key(BULK), Relaxed);
-        windows.line().record_rtt(start.elapsed());
         let settings =
             &Settings { ping_interval: ping_interval(settings.ping_interval, &headers), ..settings.clone() };
+        windows.line().update(|lifecycle| {
+            *lifecycle = Lifecycle::new(settings, Instant::now());
+            lifecycle.record_rtt(start.elapsed());
+        });
         let pings = connection.ping_pong().expect("ping_pong is called only once");
-        let maintenance = Box::new(Maintenance::new(windows.clone(), liveness.clone(), pings, settings));
-        Ok((Opener { sender, windows, liveness }, Driver { connection, io, maintenance }, control))
+        let maintenance = Box::new(Maintenance::new(windows.clone(), load.clone(), pings, settings));
+        Ok((Opener { sender, windows, load }, Driver { connection, io, maintenance }, control))
     };
     // Boxed, or its kilobytes would stay in the caller's future for the tunnel's lifetime.
     let whole = timeout(HANDSHAKE_TIMEOUT, Box::pin(whole));
@@ -112,32 +116,22 @@ impl Opener {
     /// Marks a request as waiting for its response head until the guard drops. Call it before sending. Silence raises
     /// suspicion only while a request waits.
     pub fn wait(&self) -> Waiting {
-        self.liveness.wait()
+        self.load.wait()
     }
 
     /// The number of requests so far.
     pub(super) fn requests(&self) -> u64 {
-        self.liveness.requests().1
+        self.load.requests().1
     }
 
     /// The streams on which something is still to arrive.
     pub(super) fn streams(&self) -> usize {
-        self.liveness.requests().0 + self.windows.open() as usize
-    }
-
-    /// Whether the peer has been silent for too long while a request waited. See [`crate::liveness::suspicion`].
-    pub fn is_suspect(&self) -> bool {
-        self.liveness.is_suspect()
-    }
-
-    /// Waits until the peer is suspect.
-    pub async fn suspected(&self) {
-        self.liveness.suspected().await;
+        self.load.requests().0 + self.windows.open() as usize
     }
 
     /// The round-trip time of the last PING, or `None` before the first one is acknowledged.
     pub fn round_trip(&self) -> Option<Duration> {
-        self.liveness.round_trip().last()
+        self.load.round_trip.last()
     }
 
     /// The sending half of a request that was opened on this tunnel.

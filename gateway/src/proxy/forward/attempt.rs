@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use http::{Response, StatusCode, Version};
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
-use piko_tunnel::liveness::suspicion::PING_AFTER;
+use piko_tunnel::liveness::lifecycle::PING_AFTER;
 use piko_tunnel::stream::classify::FailureClass;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;

@@ -12,7 +12,8 @@ use h2::client::{ResponseFuture, SendRequest};
 use http::{Request, Response};
 use piko_tunnel::ByteCounters;
 use piko_tunnel::liveness::line::Line;
-use piko_tunnel::liveness::suspicion::Waiting;
+use piko_tunnel::liveness::load::Waiting;
+use piko_tunnel::liveness::state::Link;
 use piko_tunnel::session::node::Opener;
 use piko_tunnel::stream::classify::timeout_reason;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
@@ -100,7 +101,7 @@ impl Transport {
 
     /// Whether the other end has missed a PING while a request was waiting.
     pub(crate) fn is_suspect(&self) -> bool {
-        self.0.is_suspect()
+        self.line().is_suspect()
     }
 
     pub(crate) fn opener(&self) -> &Opener {
@@ -113,15 +114,14 @@ impl Transport {
 
     /// Completes when a waiting request should move to another upstream, which `can_move` decides. It moves on suspicion
     /// if it is `repeatable`, and otherwise once the connection is suspended. Until then, the connection may recover.
+    /// It stays while the link is unproven, since the agent is about to start it.
     pub(crate) async fn unresponsive(&self, repeatable: bool, can_move: impl Fn() -> bool) {
+        let line = self.line();
         loop {
-            tokio::select! {
-                () = self.0.suspected(), if repeatable => {}
-                () = self.line().until_suspended(true) => {}
-            }
-            let (line, wait) = (self.line(), RESUME_WAIT + 4 * self.line().min_rtt());
+            line.until(|line| line.link().is_down() || repeatable && line.link() == Link::Suspect).await;
+            let resumed = line.until(|line| !line.is_disconnected());
             let is_resumed = line.is_disconnected()
-                && tokio::time::timeout(wait, line.until_suspended(false)).await.is_ok();
+                && tokio::time::timeout(RESUME_WAIT + 4 * line.min_rtt(), resumed).await.is_ok();
             if !is_resumed && can_move() {
                 return;
             }
