@@ -34,6 +34,9 @@ pub const FORWARD: HeaderName = HeaderName::from_static("x-piko-forward");
 pub const LENGTH: HeaderName = HeaderName::from_static("x-piko-length");
 /// The trailer that ends a stream whose data continues on a bulk lane.
 pub const MOVED: HeaderName = HeaderName::from_static("x-piko-moved");
+/// On a request stream: when it was sent, in milliseconds since the session began. On the control stream's response: the
+/// receiver reads it.
+pub const SENT: HeaderName = HeaderName::from_static("x-piko-sent");
 
 /// Node to node: the node to relay this stream to. Without it, the receiving node uses one of its own agents.
 pub const THROUGH: HeaderName = HeaderName::from_static("x-piko-through");
@@ -69,7 +72,8 @@ pub fn keep_unindexed(headers: &mut HeaderMap) {
 }
 
 /// Headers used only between nodes and agents. They are dropped from client and service messages.
-pub static PRIVATE: [HeaderName; 16] = [
+pub static PRIVATE: [HeaderName; 17] = [
+    SENT,
     LENGTH,
     MOVED,
     ENDPOINT,

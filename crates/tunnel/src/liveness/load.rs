@@ -1,8 +1,9 @@
 //! The demand on a connection: requests that wait for a response, and writes that wait for the socket.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
+use super::backlog::Timestamps;
 use super::lifecycle::Counters;
 use super::rtt::RoundTrip;
 
@@ -15,6 +16,8 @@ pub(crate) struct Load {
     is_full: AtomicBool,
     drained: AtomicU64,
     pub(crate) round_trip: RoundTrip,
+    /// Set if the peer reads them.
+    pub(crate) timestamps: OnceLock<Timestamps>,
 }
 
 /// Guard that counts a request as waiting for its response head until dropped.

@@ -1,5 +1,6 @@
 //! The state of a connection, and failure detection by PING.
 
+pub(crate) mod backlog;
 pub(crate) mod heartbeat;
 pub mod lifecycle;
 pub mod line;

@@ -3,12 +3,14 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
-use h2::RecvStream;
 use h2::server::{Connection, SendResponse};
+use h2::{Reason, RecvStream};
 use http::{Method, Request, Response};
+use piko_wire::LISTENER;
+use piko_wire::headers::SENT;
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout};
 
@@ -21,6 +23,8 @@ use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{DEFAULT_PING_INTERVAL, HANDSHAKE_TIMEOUT};
+use crate::liveness::backlog::Backlog;
+use crate::liveness::lifecycle::Event;
 use crate::liveness::line::Line;
 use crate::liveness::load::Load;
 use crate::liveness::rtt::RoundTrip;
@@ -34,12 +38,15 @@ pub struct AgentSession<I: Io> {
     io: BufferedIo<MeteredIo<I>>,
     maintenance: Box<Maintenance>,
     coalescer: Coalescer,
+    backlog: Backlog<Incoming>,
     windows: Arc<Windows>,
     /// The session's own references to `windows`. Every stream holds another.
     own_references: usize,
     round_trip: RoundTrip,
     siblings: Option<Siblings>,
 }
+
+type Accepted = (Request<RecvStream>, SendResponse<Bytes>);
 
 /// A stream the node opened: a request, a WebSocket or (method CONNECT) a TCP connection.
 pub struct Incoming {
@@ -55,7 +62,8 @@ impl<I: Io> AgentSession<I> {
     pub async fn handshake(io: I, settings: &Settings) -> Result<(Self, ControlStream), SessionError> {
         let whole = async {
             let mut session = Self::start(io, settings).await?;
-            let (request, respond) = session.next().await.ok_or(SessionError::Closed)??;
+            let first = poll_fn(|cx| session.poll_next(cx, Instant::now())).await;
+            let (request, respond) = first.ok_or(SessionError::Closed)??;
             let control = accept_control(request, respond, settings, &session.windows)?;
             Ok((session, control))
         };
@@ -84,6 +92,7 @@ impl<I: Io> AgentSession<I> {
             own_references,
             round_trip,
             siblings: None,
+            backlog: Backlog::new(Instant::now()),
         })
     }
 
@@ -99,46 +108,88 @@ impl<I: Io> AgentSession<I> {
     }
 
     /// Returns the next stream, or `None` after a clean shutdown. This also drives the connection, so it must be polled
-    /// continuously. Cancel safe.
+    /// continuously. It leaves out a stream that the node has already reset. Cancel safe.
     pub async fn accept(&mut self) -> Option<Result<Incoming, SessionError>> {
-        // `next` yields when its poll budget is used up.
-        loop {
-            match self.next().await? {
-                Ok((request, respond)) if carrier::is_requested(&request) => {
-                    carrier::accept(request, respond, &self.windows, self.siblings.as_ref())
-                }
-                Ok((request, respond)) => {
-                    let (mut head, body) = request.into_parts();
-                    let body = self.windows.receive_message(&mut head.headers, body);
-                    return Some(Ok(Incoming { request: Request::from_parts(head, body), respond }));
-                }
-                Err(error) => return Some(Err(error)),
-            }
-        }
-    }
-
-    async fn next(&mut self) -> Option<Result<(Request<RecvStream>, SendResponse<Bytes>), SessionError>> {
+        // `poll_next` yields when its poll budget is used up.
         poll_fn(|cx| {
-            let now = Instant::now();
-            if let Poll::Ready(dead) = self.maintenance.poll(cx, now, &mut *self.connection) {
-                return Poll::Ready(Some(Err(dead)));
+            loop {
+                let now = Instant::now();
+                let incoming = match self.release() {
+                    Some(incoming) => Some(incoming),
+                    None => match self.poll_next(cx, now)? {
+                        Poll::Ready(Some((request, respond))) => self.admit(request, respond, now),
+                        Poll::Ready(None) => return Poll::Ready(None),
+                        Poll::Pending if self.maintenance.acknowledged.is_some() => None,
+                        Poll::Pending => return Poll::Pending,
+                    },
+                };
+                if let Some(mut incoming) = incoming
+                    && incoming.respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_pending()
+                {
+                    return Poll::Ready(Some(Ok(incoming)));
+                }
             }
-            // One read can deliver hundreds of streams, and a flood never lets up. Without yielding, their tasks would
-            // never run to see that most were reset, and would accumulate.
-            let turn = ready!(poll_proceed(cx));
-            let Self { coalescer, io, connection, .. } = self;
-            let accepted = coalescer.poll(cx, now, |cx| io.turn(cx, |cx| connection.poll_accept(cx)));
-            if accepted.is_ready() {
-                turn.made_progress();
-                // Accept a batch of streams without yielding: no response can be ready in between.
-                coalescer.skip_next_yield();
-            }
-            if accepted.is_pending() {
-                self.maintenance.after_poll(cx, now, &self.io);
-            }
-            accepted.map_err(SessionError::Http2)
         })
         .await
+    }
+
+    /// Returns a new stream, unless it is a carrier or belongs to the backlog.
+    fn admit(
+        &mut self,
+        request: Request<RecvStream>,
+        respond: SendResponse<Bytes>,
+        now: Instant,
+    ) -> Option<Incoming> {
+        if carrier::is_requested(&request) {
+            carrier::accept(request, respond, &self.windows, self.siblings.as_ref());
+            return None;
+        }
+        let (mut head, body) = request.into_parts();
+        let observe = || self.maintenance.observe(now, |lifecycle| lifecycle.pending());
+        // Any other stream is a query of the node, which has no timestamp.
+        let is_delayed = head.headers.contains_key(LISTENER)
+            && self.backlog.is_delayed(&mut head.headers, self.windows.line(), now, observe);
+        let body = self.windows.receive_message(&mut head.headers, body);
+        let incoming = Incoming { request: Request::from_parts(head, body), respond };
+        if !is_delayed {
+            return Some(incoming);
+        }
+        self.line().send(Event::Ping);
+        self.backlog.hold(incoming, self.windows.received())?.respond.send_reset(Reason::REFUSED_STREAM);
+        None
+    }
+
+    /// Returns a stream of the backlog that has waited long enough.
+    fn release(&mut self) -> Option<Incoming> {
+        if let Some(ping) = self.maintenance.acknowledged.take().filter(|_| !self.backlog.is_empty()) {
+            self.backlog.acknowledged(ping, self.windows.received());
+            self.line().send(Event::Ping);
+        }
+        self.backlog.release()
+    }
+
+    fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+    ) -> Poll<Option<Result<Accepted, SessionError>>> {
+        if let Poll::Ready(dead) = self.maintenance.poll(cx, now, &mut *self.connection) {
+            return Poll::Ready(Some(Err(dead)));
+        }
+        // One read can deliver hundreds of streams, and a flood never lets up. Without yielding, their tasks would
+        // never run to see that most were reset, and would accumulate.
+        let turn = ready!(poll_proceed(cx));
+        let Self { coalescer, io, connection, .. } = self;
+        let accepted = coalescer.poll(cx, now, |cx| io.turn(cx, |cx| connection.poll_accept(cx)));
+        if accepted.is_ready() {
+            turn.made_progress();
+            // Accept a batch of streams without yielding: no response can be ready in between.
+            coalescer.skip_next_yield();
+        }
+        if accepted.is_pending() {
+            self.maintenance.after_poll(cx, now, &self.io);
+        }
+        accepted.map_err(SessionError::Http2)
     }
 
     /// Returns a handle to the tunnel's latest round-trip time.
@@ -178,6 +229,7 @@ fn accept_control(
         return Err(SessionError::NotControl(format!("{} {}", request.method(), request.uri().path())));
     }
     let mut response = Response::new(());
+    response.headers_mut().insert(SENT, 1.into());
     if let Some(id) = request.uri().query().and_then(carrier::read_id) {
         windows.id.get_or_init(|| id);
         windows.can_move.store(true, Relaxed);

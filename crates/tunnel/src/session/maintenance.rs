@@ -61,6 +61,8 @@ pub(crate) struct Maintenance {
     load: Arc<Load>,
     /// Whether a PING is outstanding in h2.
     is_pinging: bool,
+    /// The last PING that was acknowledged, until the session takes it.
+    pub(super) acknowledged: Option<SentPing>,
     heartbeat: Heartbeat,
     next_scan: Option<Instant>,
     /// A scan is due when [`Windows::surplus`] reaches this value.
@@ -91,6 +93,7 @@ impl Maintenance {
             heartbeat: Heartbeat::default(),
             load,
             is_pinging: false,
+            acknowledged: None,
             next_scan: None,
             scan_at: u64::from(budget / 8),
             open_at_scan: 0,
@@ -179,11 +182,8 @@ impl Maintenance {
     fn handle_pong(&mut self, now: Instant) {
         self.is_pinging = false;
         let min_rtt = self.windows.line().min_rtt();
-        let Some(SentPing { at, received: before, .. }) =
-            self.observe(now, |lifecycle| lifecycle.handle_pong(now))
-        else {
-            return;
-        };
+        self.acknowledged = self.observe(now, |lifecycle| lifecycle.handle_pong(now));
+        let Some(SentPing { at, received: before, .. }) = self.acknowledged else { return };
         let (received, rtt) = (self.windows.received(), now - at);
         self.load.round_trip.record(rtt);
         self.windows.flush_counters();

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use h2::SendStream;
 use h2::client::{Connection, SendRequest};
 use http::{HeaderMap, Method, Request, StatusCode, Uri};
+use piko_wire::headers::SENT;
 use tokio::time::{Instant, timeout};
 
 use super::carrier;
@@ -23,6 +24,7 @@ use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{DEFAULT_PING_INTERVAL, HANDSHAKE_TIMEOUT, MAX_PING_INTERVAL};
+use crate::liveness::backlog::Timestamps;
 use crate::liveness::lifecycle::Lifecycle;
 use crate::liveness::load::{Load, Waiting};
 use crate::resume::ResumeHandle;
@@ -62,6 +64,9 @@ pub async fn handshake<I: Io>(
             control = open_control(sender.clone(), *windows.id.get_or_init(rand::random)) => control?,
             ended = &mut connection => return Err(ended.map_or_else(Into::into, |()| SessionError::Closed)),
         };
+        if headers.contains_key(SENT) {
+            load.timestamps.get_or_init(Timestamps::default);
+        }
         windows.can_move.store(headers.contains_key(BULK), Relaxed);
         let settings =
             &Settings { ping_interval: ping_interval(settings.ping_interval, &headers), ..settings.clone() };
@@ -113,9 +118,12 @@ impl Opener {
         self.sender.clone().ready().await
     }
 
-    /// Marks a request as waiting for its response head until the guard drops. Call it before sending. Silence raises
-    /// suspicion only while a request waits.
-    pub fn wait(&self) -> Waiting {
+    /// Marks a request as waiting for its response head until the guard drops. Call it just before sending, since it may add a
+    /// timestamp. Silence raises suspicion only while a request waits.
+    pub fn wait(&self, request: &mut HeaderMap) -> Waiting {
+        if let Some(timestamps) = self.load.timestamps.get() {
+            timestamps.write(request, self.windows.now());
+        }
         self.load.wait()
     }
 

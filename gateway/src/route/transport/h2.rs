@@ -70,7 +70,7 @@ impl Transport {
         if !end_stream {
             self.0.windows().allow_move(request.headers_mut());
         }
-        let _waiting = Some(self.0.wait());
+        let _waiting = Some(self.0.wait(request.headers_mut()));
         let (future, body) = sender.send_request(request, end_stream)?;
         Ok((PendingResponse { future, _waiting }, self.0.sender(body)))
     }

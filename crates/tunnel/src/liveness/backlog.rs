@@ -1,0 +1,121 @@
+//! The requests that were on their way during an outage. The node may have retried or canceled any of them, and the
+//! reset may be far behind, so they are held until a PING has crossed what follows them.
+//!
+//! An idle receiver cannot tell an outage from a pause. Requests therefore carry the time at which they were sent.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue};
+use piko_wire::headers::SENT;
+use tokio::time::Instant;
+
+use super::lifecycle::{SILENCE, SentPing};
+use super::line::Line;
+use crate::limits::{MAX_STREAMS, SMALL_FRAME};
+
+/// A request within this many milliseconds of the last timestamp needs none of its own.
+const RESOLUTION: u64 = 100;
+/// An acknowledgment overtakes the resets that h2 has not written yet. While data flows, a request waits for this many.
+const MAX_ROUND_TRIPS: u8 = 3;
+
+/// The sender's side: when the next request needs a timestamp.
+#[derive(Debug, Default)]
+pub(crate) struct Timestamps(AtomicU64);
+
+impl Timestamps {
+    /// `now` is in milliseconds since the session began.
+    pub(crate) fn write(&self, headers: &mut HeaderMap, now: u64) {
+        if now >= self.0.load(Relaxed) {
+            self.0.store(now + RESOLUTION, Relaxed);
+            let mut value = HeaderValue::from(now);
+            // Keeps it out of the HPACK table.
+            value.set_sensitive(true);
+            headers.insert(SENT, value);
+        }
+    }
+}
+
+/// The receiver's side.
+pub(crate) struct Backlog<T> {
+    /// The start of the sender's session on this end's clock, plus the shortest delay of any request.
+    origin: Instant,
+    /// When the last request with a timestamp would have arrived without delay. Nodes up to 0.5.0 send none.
+    due_at: Option<Instant>,
+    held: VecDeque<Held<T>>,
+}
+
+struct Held<T> {
+    request: T,
+    /// The bytes received up to the request.
+    received: u64,
+    round_trips: u8,
+}
+
+impl<T> Backlog<T> {
+    pub(crate) fn new(now: Instant) -> Backlog<T> {
+        Backlog { origin: now, due_at: None, held: VecDeque::new() }
+    }
+
+    /// Removes a request's timestamp, and returns whether the request must be held. `observe` updates the line with the
+    /// data that has just arrived, and returns the outstanding PING.
+    pub(crate) fn is_delayed(
+        &mut self,
+        headers: &mut HeaderMap,
+        line: &Line,
+        now: Instant,
+        observe: impl FnOnce() -> Option<SentPing>,
+    ) -> bool {
+        if let Some(sent) = headers
+            .remove(SENT)
+            .and_then(|millis| millis.to_str().ok()?.parse().ok())
+            .map(Duration::from_millis)
+            && let Some(origin) = now.checked_sub(sent)
+        {
+            self.origin = self.origin.min(origin);
+            self.due_at = Some(self.origin + sent);
+        }
+        match self.due_at {
+            _ if line.is_suspended() => true,
+            Some(due_at) if now < due_at + SILENCE => false,
+            Some(due_at) => {
+                observe();
+                // Without a silence, the line is only slow.
+                let is_delayed = due_at < line.silence_end();
+                if is_delayed && self.held.is_empty() {
+                    // The clocks may have drifted apart. If not, the next timely request undoes this.
+                    self.origin += Duration::from_millis(RESOLUTION);
+                }
+                is_delayed
+            }
+            None => observe().is_some_and(|ping| ping.is_stale),
+        }
+    }
+
+    /// Holds a request, or returns it if there are too many. h2 does not limit those that are already reset.
+    pub(crate) fn hold(&mut self, request: T, received: u64) -> Option<T> {
+        if self.held.len() >= MAX_STREAMS as usize {
+            return Some(request);
+        }
+        self.held.push_back(Held { request, received, round_trips: 0 });
+        None
+    }
+
+    /// Counts a round trip for the requests that had arrived when `ping` was sent.
+    pub(crate) fn acknowledged(&mut self, ping: SentPing, received: u64) {
+        let weight = if received - ping.received < SMALL_FRAME as u64 { MAX_ROUND_TRIPS } else { 1 };
+        for held in self.held.iter_mut().take_while(|held| held.received <= ping.received) {
+            held.round_trips = if ping.is_stale { 0 } else { held.round_trips.saturating_add(weight) };
+        }
+    }
+
+    /// The oldest request, if its reset would have arrived by now.
+    pub(crate) fn release(&mut self) -> Option<T> {
+        self.held.pop_front_if(|held| held.round_trips >= MAX_ROUND_TRIPS).map(|held| held.request)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+}
