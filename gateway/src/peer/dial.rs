@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use piko_tunnel::SessionError;
+use piko_tunnel::liveness::state::Role;
 use piko_units::Backoff;
 use piko_wire::NodeId;
 use tokio::task::JoinSet;
@@ -144,7 +145,7 @@ impl Dialer {
         // The control stream carries no messages. Its end means that the other node is shutting down.
         let leaving = async {
             while let Ok(Some(_)) = receiver.recv().await {}
-            target.set_leaving();
+            target.line().advance(Role::Retired);
             sender.finish();
             std::future::pending().await
         };

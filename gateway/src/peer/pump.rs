@@ -85,7 +85,11 @@ pub(super) async fn pump(
     tokio::select! {
         done = &mut down => match done? {
             Remainder::Nothing => Ok(()),
-            Remainder::RestOfUpload => up.await.map_err(Stop::Reset),
+            Remainder::RestOfUpload => {
+                up.await?;
+                attempt.transport.line().mark_undelivered();
+                Ok(())
+            }
             Remainder::FlushUpload => {
                 // The agent learns the result from its stream.
                 let _ = timeout(UPLOAD_FLUSH_TIMEOUT, up).await;

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::target::{LaneGuard, Role};
+use super::target::{LaneGuard, LaneKind};
 
 /// An unused lane closes after one to two times this long, since it costs memory and PINGs.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +33,7 @@ pub(crate) async fn serve(
 async fn until_unused(lane: LaneGuard, control: ControlStream) {
     let (mut sender, mut receiver) = control.split();
     let (target, transport) = (lane.target.clone(), lane.transport.clone());
-    let is_worker = matches!(lane.role, Role::Worker(_));
+    let is_worker = matches!(lane.kind, LaneKind::Worker(_));
     let may_have_streams = tokio::select! {
         // The control stream carries no messages. Its end means that the remote side accepts no more streams.
         () = async { while let Ok(Some(_)) = receiver.recv().await {} } => true,
@@ -53,9 +53,9 @@ async fn until_unused(lane: LaneGuard, control: ControlStream) {
 
 async fn idle(lane: &LaneGuard) {
     let bytes = || lane.transport.opener().windows().own_bytes().iter().sum::<u64>();
-    let is_unused = || match &lane.role {
-        Role::Worker(_) => lane.target.inflight() == 0,
-        Role::Bulk(bulk) => lane.target.bulk.remove_if_unused(bulk),
+    let is_unused = || match &lane.kind {
+        LaneKind::Worker(_) => lane.target.inflight() == 0,
+        LaneKind::Bulk(bulk) => lane.target.bulk.remove_if_unused(bulk),
     };
     loop {
         let before = bytes();

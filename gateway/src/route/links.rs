@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use parking_lot::RwLock;
+use piko_tunnel::liveness::state::Role;
 use piko_wire::NodeId;
 use tokio::sync::watch;
 
@@ -102,7 +103,7 @@ impl Entry<'_> {
 
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
-        self.target.set_leaving();
+        self.target.line().advance(Role::Retired);
         let mut live = self.links.live.write();
         let key = self.node.as_link();
         // A newer link to the same process may have replaced this one.

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -114,7 +114,6 @@ pub(crate) struct Target {
     pub(crate) bulk: BulkLanes,
     inflight: AtomicUsize,
     max_inflight: u32,
-    leaving: AtomicBool,
 }
 
 /// Creates targets and assigns their IDs, which exclusions refer to.
@@ -132,7 +131,6 @@ impl Targets {
     /// Creates a target with a new ID.
     pub(crate) fn add(&self, kind: Kind, transport: impl Into<Transport>) -> Arc<Target> {
         let id = TargetId(self.next.fetch_add(1, Relaxed) + 1);
-        let (inflight, leaving) = (AtomicUsize::new(0), AtomicBool::new(false));
         let (lanes, primary_worker) = (ArcSwap::default(), workers::current());
         let max_inflight = match kind {
             Kind::Agent { .. } => self.per_tunnel,
@@ -146,9 +144,8 @@ impl Targets {
             primary_worker,
             lanes,
             bulk: BulkLanes::default(),
-            inflight,
+            inflight: AtomicUsize::new(0),
             max_inflight,
-            leaving,
         })
     }
 }
@@ -166,7 +163,7 @@ impl Target {
     /// The calling worker's lane if it has one, else the primary lane.
     fn lane(&self) -> Lane {
         let worker_lane = workers::current().and_then(|worker| self.lanes.load().get(worker)?.clone());
-        match worker_lane.filter(|lane| !lane.line().is_suspended()) {
+        match worker_lane.filter(|lane| lane.line().accepts()) {
             Some(transport) => Lane { transport, is_primary: false },
             None => Lane { transport: self.primary.clone(), is_primary: true },
         }
@@ -200,13 +197,13 @@ impl Target {
         // Only the worker's own thread adds its lane, so the check above cannot race.
         let transport = transport.into();
         self.set_lane(worker, Some(transport.clone()));
-        Some(LaneGuard { target: self.clone(), transport, role: Role::Worker(worker) })
+        Some(LaneGuard { target: self.clone(), transport, kind: LaneKind::Worker(worker) })
     }
 
     /// Registers a lane for transfers until the guard is dropped. Returns `None` if there are enough.
     pub(crate) fn add_bulk_lane(self: &Arc<Self>, opener: Opener) -> Option<LaneGuard> {
-        let role = Role::Bulk(self.bulk.add(opener.clone())?);
-        Some(LaneGuard { target: self.clone(), transport: opener.into(), role })
+        let kind = LaneKind::Bulk(self.bulk.add(opener.clone())?);
+        Some(LaneGuard { target: self.clone(), transport: opener.into(), kind })
     }
 
     /// Moves transfers off the primary lane whenever they congest it.
@@ -227,7 +224,7 @@ impl Target {
 
     /// Requests in flight, including idle byte streams.
     pub(crate) fn inflight(&self) -> usize {
-        self.inflight.load(Relaxed)
+        self.inflight.load(SeqCst)
     }
 
     /// Whether the target is at its request limit. Concurrent requests may overshoot it slightly, which h2 has headroom
@@ -238,11 +235,7 @@ impl Target {
 
     /// Whether the target accepts new requests, capacity aside.
     pub(crate) fn accepts(&self) -> bool {
-        !self.is_leaving() && !self.line().is_suspended()
-    }
-
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.leaving.load(Relaxed)
+        self.line().accepts()
     }
 
     /// The state of the primary lane.
@@ -261,7 +254,7 @@ impl Target {
     pub(crate) fn is_suspect(&self) -> bool {
         let lanes = self.lanes.load();
         let worker_lane = workers::current().and_then(|worker| lanes.get(worker)?.as_ref());
-        worker_lane.filter(|lane| !lane.line().is_suspended()).unwrap_or(&self.primary).is_suspect()
+        worker_lane.filter(|lane| lane.line().accepts()).unwrap_or(&self.primary).is_suspect()
     }
 
     /// The round-trip time of the last PING. Returns `None` before the first one.
@@ -274,18 +267,16 @@ impl Target {
         self.primary.byte_counters()
     }
 
-    /// Stops routing new requests to the target.
-    pub(crate) fn set_leaving(&self) {
-        self.leaving.store(true, Relaxed);
-    }
-
     /// Counts a request as in flight until [`Target::leave`].
     pub(crate) fn enter(&self) {
         self.inflight.fetch_add(1, Relaxed);
     }
 
     pub(crate) fn leave(&self) {
-        self.inflight.fetch_sub(1, Relaxed);
+        if self.inflight.fetch_sub(1, SeqCst) == 1 && self.line().is_suspended() {
+            // A suspended tunnel may have waited only for this request.
+            self.line().notify();
+        }
     }
 }
 
@@ -300,26 +291,26 @@ pub(crate) struct Lane {
 pub(crate) struct LaneGuard {
     pub(super) target: Arc<Target>,
     pub(super) transport: Transport,
-    pub(super) role: Role,
+    pub(super) kind: LaneKind,
 }
 
-pub(super) enum Role {
+pub(super) enum LaneKind {
     Worker(usize),
     Bulk(BulkLane),
 }
 
 impl Drop for LaneGuard {
     fn drop(&mut self) {
-        match &self.role {
-            Role::Worker(worker) => self.target.set_lane(*worker, None),
-            Role::Bulk(lane) => self.target.bulk.remove(lane),
+        match &self.kind {
+            LaneKind::Worker(worker) => self.target.set_lane(*worker, None),
+            LaneKind::Bulk(lane) => self.target.bulk.remove(lane),
         }
     }
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
-mod tests {
+pub(crate) mod tests {
     use std::num::NonZero;
 
     use piko_tunnel::session::agent::AgentSession;
@@ -332,7 +323,7 @@ mod tests {
     use crate::runtime::workers::Workers;
 
     /// Opens a tunnel that closes when the driver is dropped.
-    async fn tunnel() -> (Opener, Driver<DuplexStream>) {
+    pub(crate) async fn tunnel() -> (Opener, Driver<DuplexStream>) {
         let (near, far) = tokio::io::duplex(64 << 10);
         let settings = Settings {
             stream_window: 1 << 20,

@@ -1,14 +1,12 @@
 //! An authenticated agent, for the lifetime of one of its tunnels.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use piko_tunnel::agent_info::AgentInfo;
-use piko_tunnel::resume::ResumeHandle;
 
+use super::bundle::BundleName;
 use super::grant::Grant;
-use super::lanes::BundleName;
 use super::traffic::Traffic;
 use crate::events::{AgentEvent, AgentIdentity, Event, TunnelUsage};
 use crate::route::target::{Kind, agent_key};
@@ -23,13 +21,11 @@ pub(crate) struct Agent {
     pub(super) admitted: Grant,
     /// The name under which it adds lanes.
     pub(super) bundle: BundleName,
-    pub(super) traffic: Arc<Traffic>,
+    pub(super) traffic: Traffic,
     pub(super) connected_at: SystemTime,
     pub(super) can_resume: bool,
     /// See `Grant::instance`.
     pub(super) instance: Option<[u8; 16]>,
-    /// The secret of its ticket, and the stream that this resumes.
-    pub(super) resumption: OnceLock<([u8; 16], ResumeHandle)>,
 }
 
 impl Agent {
@@ -42,16 +38,11 @@ impl Agent {
             info: AgentInfo::default(),
             admitted,
             bundle: BundleName::random(),
-            traffic: Arc::default(),
+            traffic: Traffic::default(),
             connected_at: SystemTime::now(),
             can_resume: false,
             instance: None,
-            resumption: OnceLock::new(),
         }
-    }
-
-    pub(super) fn resume_handle(&self) -> Option<&ResumeHandle> {
-        self.resumption.get().map(|(_, handle)| handle)
     }
 
     pub(super) fn kind(&self) -> Kind {

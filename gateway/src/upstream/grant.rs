@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, header};
 use piko_auth::{AdmittedRequest, Claims, Denied, Guard};
+use piko_tunnel::liveness::line::Line;
+use piko_tunnel::liveness::state::Role;
 use piko_tunnel::resume::handshake::INSTANCE;
 use piko_wire::{EndpointKey, TENANT_ID, TenantId};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 
 use super::timer::sleep;
 use crate::replicated::reservations::Reservations;
@@ -143,16 +144,16 @@ impl Grant {
         });
     }
 
-    /// Waits until the tunnel has to close, and returns the reason. Cancelling `leave` asks the agent to reconnect.
+    /// Waits until the tunnel has to close, and returns the reason. With `line`, the agent is asked to reconnect first.
     pub(super) async fn ended(
         &self,
         snapshot: &Current,
         revocations: &Revocations,
-        leave: CancellationToken,
+        line: Option<&Line>,
     ) -> TokenEnd {
         match &self.token {
             // Boxed for the reason given in `timer.rs`.
-            Some(token) => Box::pin(self.follow(token.subscribe(), snapshot, revocations, leave)).await,
+            Some(token) => Box::pin(self.follow(token.subscribe(), snapshot, revocations, line)).await,
             None => std::future::pending().await,
         }
     }
@@ -169,7 +170,7 @@ impl Grant {
         mut tokens: watch::Receiver<Token>,
         snapshot: &Current,
         revocations: &Revocations,
-        leave: CancellationToken,
+        line: Option<&Line>,
     ) -> TokenEnd {
         let tenant = self.tenant.as_ref();
         loop {
@@ -184,17 +185,17 @@ impl Grant {
                     TokenEnd::TenantGone
                 }
                 () = revocations.revoked(&token.claims, tenant, Some(Holder::Agent)) => TokenEnd::Revoked,
-                () = expiry(&token, &leave) => TokenEnd::Expired,
+                () = expiry(&token, line) => TokenEnd::Expired,
             };
             self.end.get_or_init(|| end);
         }
     }
 }
 
-/// Waits until the token expires, if expiry closes its tunnel. Unless the agent renews in place, cancels `leave` shortly
+/// Waits until the token expires, if expiry closes its tunnel. Unless the agent renews in place, drains `line` shortly
 /// before, so that it reconnects. An agent that reuses the token is asked again after three quarters of the remaining
 /// time, a few times at most.
-async fn expiry(token: &Token, leave: &CancellationToken) {
+async fn expiry(token: &Token, line: Option<&Line>) {
     let Some(remaining) = token.claims.remaining() else { return std::future::pending().await };
     if remaining.is_zero() {
         return;
@@ -202,7 +203,7 @@ async fn expiry(token: &Token, leave: &CancellationToken) {
     let early = RENEWED_BEFORE.min(remaining / 4);
     sleep(remaining - early).await;
     if early >= MIN_NOTICE && !token.renews_in_place {
-        leave.cancel();
+        line.inspect(|line| line.advance(Role::Leaving));
     }
     sleep(early).await;
 }

@@ -1,67 +1,82 @@
 //! A tunnel's time in suspension.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use piko_tunnel::liveness::lifecycle::{IDLE_RESUME_TIMEOUT, RELEASE_AFTER};
+use piko_tunnel::liveness::state::{CloseReason, Link};
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::agent::Agent;
+use super::record::{Connection, Tunnel};
 use super::shared::Shared;
-use crate::route::target::{Target, agent_key};
+use super::tunnels::Tunnels;
+use crate::replicated::revocation::unix_time;
 
-/// How often a suspended tunnel's memory is counted.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a suspended tunnel's memory is measured.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// An estimate in bytes of a stream's own buffers, and of what it may queue before that is counted.
 const PER_STREAM: u64 = 128 << 10;
 
-/// How long a tunnel that has lost its connection and has nothing to finish waits to be resumed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// With fewer unacknowledged bytes, the replay buffer holds only PINGs and the like.
-const IDLE_BYTES: u64 = 256;
-
-/// Completes, with the reason, if a suspended tunnel has nothing to wait for.
-pub(super) async fn watch(target: &Target, agent: &Agent, shared: &Shared) -> &'static str {
+/// Reports each suspension, and closes the tunnel if it has nothing to wait for. `connection` is its own.
+pub(super) async fn watch(tunnel: &Tunnel, connection: &Connection, shared: &Shared) -> Infallible {
     loop {
-        target.line().until_suspended(true).await;
+        tunnel.line().until_suspended(true).await;
         // Boxed for the reason given in `timer.rs`.
-        if let Err(reason) = Box::pin(recovers(target, agent, shared)).await {
-            return reason;
-        }
+        Box::pin(suspension(tunnel, connection, shared)).await;
     }
 }
 
-async fn recovers(target: &Target, agent: &Agent, shared: &Shared) -> Result<(), &'static str> {
-    let since = Instant::now();
-    let (tunnels, streams) = (&shared.options.tunnels, target.inflight());
-    info!(agent.addr = %agent.addr, agent.id, streams, "tunnel suspended");
+async fn suspension(tunnel: &Tunnel, connection: &Connection, shared: &Shared) {
+    let (agent, line, tunnels) = (&tunnel.agent, tunnel.line(), &shared.options.tunnels);
+    info!(agent.addr = %agent.addr, agent.id, streams = tunnel.target.inflight(), "tunnel suspended");
     let _counted = shared.metrics.upstream.tunnel_suspended();
-    let share = (streams > 0).then(|| tunnels.suspended.enter(agent.bundle));
-    while timeout(CHECK_INTERVAL, target.line().until_suspended(false)).await.is_err() {
-        if target.inflight() == 0 && tunnels.draining().borrow().is_some() {
-            return Err("suspended on a draining node");
-        }
-        if agent
-            .instance
-            .is_some_and(|instance| tunnels.restarts.has_replaced(instance, agent_key(&agent.id)))
+    let not_resumed = async {
+        sleep(IDLE_RESUME_TIMEOUT).await;
+        line.until(|line| line.is_disconnected() && tunnel.is_idle()).await;
+    };
+    let drained = async {
+        tunnels.until_draining().await;
+        line.until(|line| line.link().is_down() && tunnel.is_idle()).await;
+    };
+    tokio::select! {
+        () = line.until(|line| line.link().is_up()) => info!(agent.addr = %agent.addr, agent.id, "tunnel recovered"),
+        () = not_resumed => tunnel.abort(CloseReason::NotResumed),
+        () = drained => tunnel.abort(CloseReason::Draining),
+        never = charge(tunnel, tunnels), if !tunnel.is_idle() => match never {},
+        never = release_when_silent(connection, agent) => match never {},
+    }
+}
+
+/// Closes the socket of a silent connection, whose session stays. See [`RELEASE_AFTER`].
+pub(super) async fn release_when_silent(connection: &Connection, agent: &Agent) -> Infallible {
+    let is_silent = || matches!(connection.line.link(), Link::Suspended { .. });
+    let until = |silent| connection.line.until(move |_| is_silent() == silent);
+    loop {
+        until(true).await;
+        // A tunnel may be allowed to outlive its token, with which the agent could not resume it.
+        if Box::pin(timeout(RELEASE_AFTER, until(false))).await.is_err()
+            && agent.token_expires_at().is_none_or(|at| at > unix_time().as_secs())
         {
-            return Err("the agent has restarted");
+            connection.handle().inspect(|handle| handle.release());
         }
-        let is_idle = target.inflight() == 0
-            && agent.resume_handle().is_some_and(|handle| handle.unacknowledged() < IDLE_BYTES);
-        if is_idle && target.line().is_disconnected() && since.elapsed() >= IDLE_TIMEOUT {
-            return Err("tunnel closed by the peer");
-        }
-        let bytes = agent.traffic.buffered() + target.inflight() as u64 * PER_STREAM;
-        for name in share.iter().flat_map(|share| share.set(bytes)) {
-            let evicted = tunnels.bundles.target(name);
-            let id = evicted.as_ref().map(|target| target.kind().name());
+        until(false).await;
+    }
+}
+
+/// Counts the tunnel's buffers against the budget of all that are suspended.
+async fn charge(tunnel: &Tunnel, tunnels: &Tunnels) -> Infallible {
+    let share = tunnels.suspended.enter(tunnel.agent.bundle);
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
+        let bytes = tunnel.agent.traffic.buffered() + tunnel.target.inflight() as u64 * PER_STREAM;
+        for evicted in share.set(bytes).into_iter().filter_map(|name| tunnels.get(name)) {
             warn!(
-                agent.id = id,
+                agent.id = evicted.agent.id,
                 "closing the oldest suspended tunnel: together they exceed their memory budget"
             );
-            tunnels.bundles.abort(name);
+            evicted.abort(CloseReason::MemoryBudget);
         }
     }
-    info!(agent.addr = %agent.addr, agent.id, "tunnel recovered");
-    Ok(())
 }

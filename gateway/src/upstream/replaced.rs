@@ -11,13 +11,15 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
 use http_body_util::Full;
 use piko_tunnel::handshake::{LOST_TUNNELS, SUSPENDED_TUNNELS, reported_tunnels};
+use piko_tunnel::liveness::lifecycle::Event;
+use piko_tunnel::liveness::state::CloseReason;
 use piko_wire::NodeId;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
+use tracing::{debug, info};
 
 use super::agent::Agent;
-use super::lanes::BundleName;
+use super::bundle::BundleName;
 use super::tunnels::Tunnels;
 use crate::peer::query::query;
 use crate::route::Links;
@@ -26,7 +28,7 @@ use crate::route::target::agent_key;
 /// The peer requests, followed by `?` and the bundle name. Nodes of earlier releases respond with 404.
 const LOST: &str = "/replaced";
 const SUSPENDED: &str = "/suspended";
-/// Followed by `?INSTANCE&AGENT`: see [`super::restarts`].
+/// Followed by `?INSTANCE&AGENT`: see [`Event::InstanceStarted`].
 const STARTED: &str = "/started";
 /// Concurrent peer requests. Beyond this a report is dropped, and PINGs find the dead tunnel.
 const MAX_IN_FLIGHT: usize = 256;
@@ -66,7 +68,7 @@ impl Reporter {
     /// Tells every node that an agent has started, since it cannot know where its previous process had tunnels.
     pub(super) fn report_start(&self, agent: &Agent, tunnels: &Tunnels, stop: &CancellationToken) {
         let (Some(instance), key) = (agent.instance, agent_key(&agent.id)) else { return };
-        tunnels.restarts.record(instance, key);
+        tunnels.instance_started(instance, key);
         for node in self.links.nodes() {
             self.notify(node, format!("{STARTED}?{}&{key}", hex::encode(instance)), stop);
         }
@@ -97,7 +99,7 @@ pub(crate) fn handle_peer_request(
         LOST | SUSPENDED => apply(path, BundleName::parse(query?)?, tunnels),
         STARTED => {
             let (instance, agent) = query?.split_once('&')?;
-            tunnels.restarts.record(hex::FromHex::from_hex(instance).ok()?, agent.parse().ok()?);
+            tunnels.instance_started(hex::FromHex::from_hex(instance).ok()?, agent.parse().ok()?);
         }
         _ => return None,
     }
@@ -105,9 +107,11 @@ pub(crate) fn handle_peer_request(
 }
 
 fn apply(path: &str, name: BundleName, tunnels: &Tunnels) {
+    let Some(tunnel) = tunnels.get(name) else { return };
     if path == LOST {
-        tunnels.bundles.close(name);
+        info!(agent.id = tunnel.agent.id, "closing a tunnel that its agent has replaced");
+        tunnel.line().close(CloseReason::Replaced);
     } else {
-        tunnels.bundles.suspend(name);
+        tunnel.line().send(Event::ReportedSuspended);
     }
 }

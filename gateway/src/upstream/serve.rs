@@ -26,6 +26,7 @@ use tracing::debug;
 
 use super::agent::Agent;
 use super::handshake::{Rejection, authenticate, raw};
+use super::lanes::Lane;
 use super::rebalance;
 use super::replaced::Reporter;
 use super::shared::{Shared, UpstreamOptions};
@@ -285,7 +286,7 @@ async fn handle_handshake(
         shared.metrics.upstream.handshake_refused("already_connected");
         return refuse(StatusCode::CONFLICT, "already_connected", "this agent has a tunnel to this node");
     }
-    let lane = match shared.options.tunnels.bundles.requested(request.headers()).transpose() {
+    let lane = match Lane::requested(request.headers(), &shared.options.tunnels).transpose() {
         Ok(lane) => lane,
         Err(rejection) => {
             let message = "no lane for this worker; the tunnel continues without it";
@@ -324,16 +325,11 @@ async fn handle_handshake(
             Err(e) => return debug!(agent.addr = %agent.addr, error = %e, "agent left during its upgrade"),
         };
         let io = raw(upgraded, kind, &shared.options.tunnel).await;
-        let Some(io) = resume::greet(io, &agent, &shared).await else { return };
+        let Some((io, resumption)) = resume::greet(io, &agent, &shared).await else { return };
         match lane {
-            Some(bundle) => {
-                bundle
-                    .run(io, agent.resume_handle(), &shared.options.tunnel, &shared.metrics, &shared.abort)
-                    .await
-            }
-            None => tunnel::run(io, &agent, &shared).await,
+            Some(lane) => lane.run(io, agent.addr, resumption, &shared).await,
+            None => tunnel::run(io, &agent, resumption, &shared).await,
         }
-        resume::forget(&agent, &shared.options.tunnels);
     };
     debug_assert!(size_of_val(&tunnel) <= MAX_TUNNEL, "{} bytes", size_of_val(&tunnel));
     watch.set_task(tunnels.spawn(tunnel).abort_handle());

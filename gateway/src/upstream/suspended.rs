@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-use super::lanes::BundleName;
+use super::bundle::BundleName;
 
 /// In bytes. It holds about 4,000 tunnels with one idle session each.
 const BUDGET: u64 = 512 << 20;

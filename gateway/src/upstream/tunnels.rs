@@ -1,55 +1,116 @@
 //! Registry of open tunnels, for draining and the inventory. A drained agent connects to another node before it disconnects.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::collections::{BTreeSet, HashMap};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use piko_tunnel::Windows;
+use piko_tunnel::liveness::lifecycle::Event;
+use piko_tunnel::liveness::state::{CloseReason, Role};
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::agent::Agent;
-use super::lanes::Bundles;
-use super::restarts::Restarts;
+use super::bundle::BundleName;
+use super::record::{Connection, Resumption, Tunnel};
 use super::suspended::Suspended;
 use crate::route::target::{Target, TargetId};
 
-/// The node's open tunnels, by ID.
+/// The tunnels that one start affects. Only clones of a machine have more, whose old tunnels then time out.
+const MAX_PER_INSTANCE: usize = 64;
+
+/// The node's tunnels.
 #[derive(Default)]
 pub(crate) struct Tunnels {
     /// The grace period while the node is draining. Zero means no deadline.
     drain: watch::Sender<Option<Duration>>,
-    open: Mutex<HashMap<TargetId, Tunnel>>,
-    pub(super) bundles: Bundles,
+    table: Mutex<Table>,
     pub(super) suspended: Suspended,
-    pub(super) restarts: Restarts,
-    /// The tunnels and lanes that can be resumed, by secret.
-    pub(super) tickets: Mutex<HashMap<[u8; 16], Weak<Agent>>>,
     /// Has a receiver for each draining tunnel that still takes requests.
     serving: watch::Sender<()>,
 }
 
-struct Tunnel {
-    agent: Arc<Agent>,
-    listeners: usize,
-    /// When cancelled, the tunnel's task tells the agent to drain.
-    leave: CancellationToken,
+/// One record per tunnel, and two indexes.
+#[derive(Default)]
+struct Table {
+    records: HashMap<BundleName, Arc<Tunnel>>,
+    by_ticket: HashMap<[u8; 16], Arc<Tunnel>>,
+    by_instance: BTreeSet<([u8; 16], BundleName)>,
 }
 
-/// A tunnel's registration, removed on drop.
+/// Keeps a tunnel in the table. Dropping it closes any remaining lanes.
 pub(super) struct Entry<'a> {
     tunnels: &'a Tunnels,
-    id: TargetId,
-    /// Cancelled when this tunnel should be drained.
-    pub(super) leave: CancellationToken,
+    pub(super) tunnel: Arc<Tunnel>,
+}
+
+/// Keeps a connection in its tunnel's record, and its ticket valid.
+pub(super) struct Attached<'a> {
+    tunnels: &'a Tunnels,
+    tunnel: &'a Tunnel,
+    pub(super) connection: Arc<Connection>,
 }
 
 impl Tunnels {
-    pub(super) fn enter(&self, id: TargetId, agent: &Arc<Agent>) -> Entry<'_> {
-        let leave = CancellationToken::new();
-        self.open.lock().insert(id, Tunnel { agent: agent.clone(), listeners: 0, leave: leave.clone() });
-        Entry { tunnels: self, id, leave }
+    pub(super) fn enter(&self, agent: &Arc<Agent>, target: Arc<Target>) -> Entry<'_> {
+        let (tunnel, mut table) = (Arc::new(Tunnel::new(agent.clone(), target)), self.table.lock());
+        table.records.insert(agent.bundle, tunnel.clone());
+        table.by_instance.extend(agent.instance.map(|instance| (instance, agent.bundle)));
+        Entry { tunnels: self, tunnel }
+    }
+
+    pub(super) fn attach<'a>(
+        &'a self,
+        tunnel: &'a Arc<Tunnel>,
+        windows: &Arc<Windows>,
+        from: SocketAddr,
+        resumption: Option<Resumption>,
+    ) -> Attached<'a> {
+        self.table.lock().by_ticket.extend(resumption.as_ref().map(|(secret, _)| (*secret, tunnel.clone())));
+        let connection = Arc::new(Connection { line: windows.line().clone(), from: from.ip(), resumption });
+        tunnel.connections.lock().push(connection.clone());
+        tunnel.agent.traffic.add(windows);
+        Attached { tunnels: self, tunnel, connection }
+    }
+
+    pub(super) fn get(&self, name: BundleName) -> Option<Arc<Tunnel>> {
+        self.table.lock().records.get(&name).cloned()
+    }
+
+    /// The connection that a ticket's secret resumes, and its tunnel.
+    pub(super) fn by_ticket(&self, secret: [u8; 16]) -> Option<(Arc<Tunnel>, Arc<Connection>)> {
+        let tunnel = self.table.lock().by_ticket.get(&secret)?.clone();
+        let has_ticket =
+            |connection: &&Arc<Connection>| connection.resumption.as_ref().is_some_and(|own| own.0 == secret);
+        let connection = tunnel.connections.lock().iter().find(has_ticket)?.clone();
+        Some((tunnel, connection))
+    }
+
+    /// Reports the start of the agent with this key to the tunnels of the instance's other processes.
+    pub(super) fn instance_started(&self, instance: [u8; 16], key: u32) {
+        let table = self.table.lock();
+        let names = table
+            .by_instance
+            .range((instance, BundleName::MIN)..)
+            .take_while(|(other, _)| *other == instance);
+        for tunnel in names.take(MAX_PER_INSTANCE).filter_map(|(_, name)| table.records.get(name)) {
+            if tunnel.target.kind().agent_key() != Some(key) {
+                tunnel.line().send(Event::InstanceStarted);
+            }
+        }
+    }
+
+    /// The tunnels whose own connection has not ended.
+    fn open(&self) -> Vec<Arc<Tunnel>> {
+        let mut all = self.all();
+        all.retain(|tunnel| !tunnel.line().link().is_closed());
+        all
+    }
+
+    fn all(&self) -> Vec<Arc<Tunnel>> {
+        self.table.lock().records.values().cloned().collect()
     }
 
     /// Drains all tunnels with the given grace period and rejects new ones.
@@ -67,6 +128,12 @@ impl Tunnels {
         self.drain.subscribe()
     }
 
+    /// Waits until the node is draining.
+    pub(super) async fn until_draining(&self) {
+        // Cannot fail: `self` is the sender.
+        let _ = self.draining().wait_for(Option::is_some).await.map(drop);
+    }
+
     /// Marks a draining tunnel as still taking requests, until the guard is dropped.
     pub(super) fn keep_serving(&self) -> watch::Receiver<()> {
         self.serving.subscribe()
@@ -79,75 +146,79 @@ impl Tunnels {
 
     /// The number of open tunnels, including draining ones.
     pub(crate) fn count(&self) -> usize {
-        self.open.lock().len()
+        self.open().len()
     }
 
     /// The entries in all tables.
     #[cfg(feature = "simulation")]
     pub(crate) fn entries(&self) -> usize {
-        self.count() + self.tickets.lock().len()
+        let table = self.table.lock();
+        table.records.len() + table.by_ticket.len() + table.by_instance.len()
     }
 
     /// The ID, the agent and the number of listeners of each open tunnel.
     pub(crate) fn agents(&self) -> Vec<(TargetId, Arc<Agent>, usize)> {
-        self.open.lock().iter().map(|(id, tunnel)| (*id, tunnel.agent.clone(), tunnel.listeners)).collect()
+        self.open()
+            .iter()
+            .map(|tunnel| (tunnel.target.id(), tunnel.agent.clone(), tunnel.listeners()))
+            .collect()
     }
 
     /// The tunnels that the registry has no upstreams for, but that are suspended or still have streams.
     pub(crate) fn unrouted(&self) -> Vec<Arc<Target>> {
-        self.open.lock().values().filter_map(|tunnel| self.if_unrouted(tunnel)).collect()
+        self.all().iter().filter(|tunnel| tunnel.is_unrouted()).map(|tunnel| tunnel.target.clone()).collect()
     }
 
-    fn if_unrouted(&self, tunnel: &Tunnel) -> Option<Arc<Target>> {
-        let target = self.bundles.target(tunnel.agent.bundle)?;
-        (target.line().is_suspended() || tunnel.listeners == 0 && target.inflight() > 0).then_some(target)
-    }
-
-    /// The agent's tunnel, if it is suspended.
-    pub(crate) fn if_suspended(&self, agent: &Agent) -> Option<Arc<Target>> {
-        self.bundles.target(agent.bundle).filter(|target| target.line().is_suspended())
+    /// Whether the agent's tunnel is suspended.
+    pub(crate) fn is_suspended(&self, agent: &Agent) -> bool {
+        self.get(agent.bundle).is_some_and(|tunnel| tunnel.line().is_suspended())
     }
 
     /// Drains one tunnel, or closes it if it is suspended. Returns `false` if it does not exist.
     pub(crate) fn drain_one(&self, id: TargetId) -> bool {
-        let kick = |tunnel: &Tunnel| match self.if_suspended(&tunnel.agent) {
-            Some(_) => self.bundles.abort(tunnel.agent.bundle),
-            None => tunnel.leave.cancel(),
-        };
-        self.open.lock().get(&id).map(kick).is_some()
+        self.table
+            .lock()
+            .records
+            .values()
+            .find(|tunnel| tunnel.target.id() == id)
+            .map(|tunnel| tunnel.kick())
+            .is_some()
     }
 
     /// Drains tunnels with at most `upstreams` listeners in total. Returns the number of listeners drained.
     pub(super) fn shed(&self, upstreams: usize) -> usize {
-        let tunnels = self.open.lock();
+        let (mut tunnels, mut going) = (self.open(), 0);
         // Shuffle, so that the same tunnels are not always picked.
-        let mut ids: Vec<_> = tunnels.keys().copied().collect();
-        ids.shuffle(&mut rand::rng());
-        let mut going = 0;
-        for id in ids {
-            let fits = |tunnel: &&Tunnel| {
-                !tunnel.leave.is_cancelled() && tunnel.listeners > 0 && going + tunnel.listeners <= upstreams
-            };
-            if let Some(tunnel) = tunnels.get(&id).filter(fits) {
-                going += tunnel.listeners;
-                tunnel.leave.cancel();
+        tunnels.shuffle(&mut rand::rng());
+        for tunnel in tunnels {
+            let listeners = tunnel.listeners();
+            if tunnel.line().role() < Role::Leaving && listeners > 0 && going + listeners <= upstreams {
+                going += listeners;
+                tunnel.line().advance(Role::Leaving);
             }
         }
         going
     }
 }
 
-impl Entry<'_> {
-    pub(super) fn set_listeners(&self, listeners: usize) {
-        if let Some(tunnel) = self.tunnels.open.lock().get_mut(&self.id) {
-            tunnel.listeners = listeners;
+impl Drop for Entry<'_> {
+    fn drop(&mut self) {
+        self.tunnel.abort(CloseReason::Ended);
+        let (Agent { bundle, instance, .. }, mut table) = (&*self.tunnel.agent, self.tunnels.table.lock());
+        table.records.remove(bundle);
+        if let Some(instance) = instance {
+            table.by_instance.remove(&(*instance, *bundle));
         }
     }
 }
 
-impl Drop for Entry<'_> {
+impl Drop for Attached<'_> {
     fn drop(&mut self) {
-        self.tunnels.open.lock().remove(&self.id);
+        if let Some((secret, _)) = &self.connection.resumption {
+            self.tunnels.table.lock().by_ticket.remove(secret);
+        }
+        self.tunnel.connections.lock().retain(|other| !Arc::ptr_eq(other, &self.connection));
+        self.tunnel.line().notify();
     }
 }
 
@@ -157,20 +228,27 @@ mod tests {
     use piko_auth::AdmittedRequest;
 
     use super::*;
+    use crate::route::target::Targets;
+    use crate::route::target::tests::tunnel;
     use crate::upstream::grant::Grant;
 
-    #[test]
-    fn shedding_skips_tunnels_with_too_many_listeners() {
-        let tunnels = Tunnels::default();
-        let grant = Grant::new(AdmittedRequest::anonymous(None), &HeaderMap::new(), &Default::default());
-        let agent = Arc::new(Agent::new(([127, 0, 0, 1], 1).into(), grant));
-        let [small, large] = [1, 2].map(|id| tunnels.enter(TargetId::test(id), &agent));
-        small.set_listeners(2);
-        large.set_listeners(10);
+    #[tokio::test]
+    async fn shedding_skips_tunnels_with_too_many_listeners() {
+        let (tunnels, targets) = (Tunnels::default(), Targets::new(1));
+        let enter = async |listeners| {
+            let grant = Grant::new(AdmittedRequest::anonymous(None), &HeaderMap::new(), &Default::default());
+            let (agent, (opener, driver)) =
+                (Arc::new(Agent::new(([127, 0, 0, 1], 1).into(), grant)), tunnel().await);
+            let entry = tunnels.enter(&agent, targets.add(agent.kind(), opener));
+            entry.tunnel.set_listeners(listeners);
+            (entry, driver)
+        };
+        let is_leaving = |entry: &Entry<'_>| entry.tunnel.line().role() == Role::Leaving;
+        let ((small, _small), (large, _large)) = (enter(2).await, enter(10).await);
         assert_eq!(tunnels.shed(5), 2);
-        assert!(small.leave.is_cancelled() && !large.leave.is_cancelled());
+        assert!(is_leaving(&small) && !is_leaving(&large));
         assert_eq!(tunnels.shed(5), 0, "a tunnel is drained only once");
-        assert!(tunnels.drain_one(TargetId::test(2)) && large.leave.is_cancelled());
+        assert!(tunnels.drain_one(TargetId::test(2)) && is_leaving(&large));
         assert_eq!((tunnels.shed(100), tunnels.count()), (0, 2), "both are draining");
         drop(large);
         assert!(!tunnels.drain_one(TargetId::test(2)));

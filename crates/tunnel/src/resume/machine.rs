@@ -107,6 +107,7 @@ impl Machine {
         self.attempt
     }
 
+    #[cfg(any(test, fuzzing))]
     pub(super) fn unacknowledged(&self) -> usize {
         self.replay.len()
     }

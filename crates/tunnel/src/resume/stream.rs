@@ -79,11 +79,6 @@ impl ResumeHandle {
         self.with(|state| state.machine.received()).unwrap_or_default()
     }
 
-    /// The bytes in the replay buffer.
-    pub fn unacknowledged(&self) -> u64 {
-        self.with(|state| state.machine.unacknowledged() as u64).unwrap_or_default()
-    }
-
     /// Whether [`ResumeHandle::resume`] would succeed now.
     pub fn check(&self, offsets: Offsets) -> std::result::Result<(), ResumeError> {
         self.with(|state| state.machine.check(offsets)).unwrap_or(Err(ResumeError::Closed))
@@ -110,6 +105,13 @@ impl ResumeHandle {
     /// Closes the connection that was attached with these offsets, if it is still in use.
     pub fn disconnect(&self, offsets: Offsets) {
         self.with(|state| (state.machine.attempt() == offsets.attempt).then(|| state.disconnect()));
+    }
+
+    /// Closes a silent connection. The session stays suspended, with the same deadline.
+    pub fn release(&self) {
+        self.with(|state| {
+            state.connection.take_if(|_| state.line.as_ref().is_some_and(|(line, _)| line.link().is_down()))
+        });
     }
 
     /// Ends the stream, so that its session resets every open stream.

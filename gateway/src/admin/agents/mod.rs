@@ -117,7 +117,7 @@ fn local_rows(query: &AgentQuery, state: &State) -> Rows {
             let usage = tunnel.usage();
             let (connected_at, bytes_in, bytes_out) =
                 (usage.connected_at.clone(), usage.bytes_in, usage.bytes_out);
-            let suspended = state.tunnels.if_suspended(&tunnel).is_some();
+            let suspended = state.tunnels.is_suspended(&tunnel);
             let tunnels = vec![TunnelRow { node: node.clone(), id: id.into(), listeners, suspended, usage }];
             let row = AgentRow {
                 agent,

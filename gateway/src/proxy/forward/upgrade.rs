@@ -208,6 +208,7 @@ async fn splice(
             failed => Some(failed),
         },
     };
+    attempt.transport.line().mark_undelivered();
     if !matches!(ended, Some(Ok(()))) {
         // Let the last forwarded bytes flush before the stream is reset.
         sleep(FLUSH_DELAY).await;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, Guard};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
+use piko_tunnel::liveness::state::{Link, Role};
 use piko_wire::{RouteId, TenantId};
 use prometheus::IntCounterVec;
 use tokio::sync::{Notify, watch};
@@ -319,7 +320,10 @@ impl Registration {
 
     /// Removes the upstream from routing, on all nodes. A tunnel's other listeners on the endpoint stay.
     pub(crate) fn withdraw(&self) {
-        if self.upstream.target.line().is_disconnected() && !self.upstream.target.is_leaving() {
+        let line = self.upstream.target.line();
+        if matches!(line.link(), Link::Disconnected { .. } | Link::Unproven { .. })
+            && line.role() < Role::Retired
+        {
             self.registry.disconnected.touch(self.route());
         }
         self.registry.change(self.route(), |all| all.retain(|other| !Arc::ptr_eq(other, &self.upstream)));

@@ -14,7 +14,6 @@ use super::owner::{Permitted, ResumeAttempt, rejection};
 use super::relay::TunnelRelay;
 use crate::upstream::handshake::{Rejection, raw, refuse_if_draining, verify};
 use crate::upstream::shared::Shared;
-use crate::upstream::tunnel::draining;
 
 enum Owner {
     Local(Permitted),
@@ -59,12 +58,11 @@ pub(in crate::upstream) async fn accept(
                 }
             }
             Owner::Remote(relay) => {
-                let mut drain = shared.options.tunnels.draining();
                 tokio::select! {
                     () = relay.run(io) => {}
                     () = revoked => {}
                     // The agent resumes through another node.
-                    _ = draining(&mut drain) => {}
+                    () = shared.options.tunnels.until_draining() => {}
                 }
             }
         }

@@ -6,5 +6,5 @@ mod owner;
 mod relay;
 
 pub(super) use accept::accept;
-pub(super) use owner::{forget, greet};
+pub(super) use owner::greet;
 pub(crate) use relay::serve_relayed;

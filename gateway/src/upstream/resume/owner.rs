@@ -6,36 +6,34 @@ use std::sync::Arc;
 use http::StatusCode;
 use piko_plugin_host::Hook;
 use piko_tunnel::io::BoxIo;
+use piko_tunnel::liveness::line::Line;
+use piko_tunnel::liveness::state::Role;
 use piko_tunnel::resume::handshake::{Greeting, ResumeRequest, Ticket, UNKNOWN_TUNNEL};
 use piko_tunnel::resume::{Offsets, ResumeError, ResumeHandle};
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use crate::route::Target;
 use crate::snapshot::Current;
 use crate::upstream::agent::Agent;
 use crate::upstream::handshake::Rejection;
+use crate::upstream::record::Resumption;
 use crate::upstream::shared::Shared;
 use crate::upstream::tunnels::Tunnels;
 
-/// Issues a ticket for a new tunnel or lane, if both ends support resumption. It is valid until [`forget`].
-pub(in crate::upstream) async fn greet(mut io: BoxIo, agent: &Arc<Agent>, shared: &Shared) -> Option<BoxIo> {
+/// Issues a ticket for a new tunnel or lane, if both ends support resumption.
+pub(in crate::upstream) async fn greet(
+    mut io: BoxIo,
+    agent: &Agent,
+    shared: &Shared,
+) -> Option<(BoxIo, Option<Resumption>)> {
     if !agent.can_resume || !shared.options.tunnel.resume {
-        return Some(io);
+        return Some((io, None));
     }
     let ticket = Ticket::random(&shared.options.node_id);
     let secret = ticket.secret;
     Greeting::Ticket(ticket).send(&mut io).await.ok()?;
     let (io, handle) = ResumeHandle::wrap(io, &shared.options.tunnel);
-    agent.resumption.get_or_init(|| (secret, handle));
-    shared.options.tunnels.tickets.lock().insert(secret, Arc::downgrade(agent));
-    Some(io)
-}
-
-pub(in crate::upstream) fn forget(agent: &Agent, tunnels: &Tunnels) {
-    if let Some((secret, _)) = agent.resumption.get() {
-        tunnels.tickets.lock().remove(secret);
-    }
+    Some((io, Some((secret, handle))))
 }
 
 /// An authenticated request to resume.
@@ -53,7 +51,7 @@ pub(super) struct Permitted {
     offsets: Offsets,
     greeting: Greeting,
     /// Set if the tunnel may only finish its open streams.
-    unadmitted: Option<Arc<Target>>,
+    unadmitted: Option<Arc<Line>>,
 }
 
 pub(super) fn rejection(error: ResumeError) -> Rejection {
@@ -68,22 +66,22 @@ pub(super) fn rejection(error: ResumeError) -> Rejection {
 impl ResumeAttempt {
     /// Somebody else's tunnel counts as closed, so that a response does not confirm a secret.
     pub(super) fn check(&self, tunnels: &Tunnels, snapshot: &Current) -> Result<Permitted, ResumeError> {
-        let agent = tunnels.tickets.lock().get(&self.request.ticket.secret).and_then(|agent| agent.upgrade());
-        let agent =
-            agent.filter(|agent| agent.admitted.principal() == self.principal).ok_or(ResumeError::Closed)?;
-        let handle = agent.resume_handle().ok_or(ResumeError::Closed)?.clone();
+        let found = tunnels.by_ticket(self.request.ticket.secret);
+        let (_, connection) = found
+            .filter(|(tunnel, _)| tunnel.agent.admitted.principal() == self.principal)
+            .ok_or(ResumeError::Closed)?;
+        let handle = connection.handle().ok_or(ResumeError::Closed)?.clone();
         let received = handle.received();
         let offsets = Offsets::new(self.request.attempt, self.request.received, received);
         handle.check(offsets)?;
-        tunnels.bundles.mark_resumed(agent.bundle);
-        let has_moved = agent.addr.ip().to_canonical() != self.from.to_canonical();
+        let has_moved = connection.from.to_canonical() != self.from.to_canonical();
         // A plugin may have admitted the listeners by the previous address.
         let has_hook = snapshot.load().plugins.current().is_some_and(|chain| chain.has(Hook::Listen));
         Ok(Permitted {
             handle,
             offsets,
             greeting: Greeting::Resumed { received, replace: has_moved || self.is_relayed },
-            unadmitted: tunnels.bundles.target(agent.bundle).filter(|_| has_moved && has_hook),
+            unadmitted: (has_moved && has_hook).then(|| connection.line.clone()),
         })
     }
 }
@@ -92,7 +90,7 @@ impl Permitted {
     /// Moves the tunnel to `io`, unless another attempt has won. The receiver completes when `io` is closed.
     pub(super) async fn attach(&mut self, mut io: BoxIo) -> Option<oneshot::Receiver<()>> {
         self.greeting.send(&mut io).await.ok()?;
-        self.unadmitted.take().inspect(|target| target.set_leaving());
+        self.unadmitted.take().inspect(|line| line.advance(Role::Retired));
         self.handle.resume(io, self.offsets).inspect_err(|error| debug!(%error, "failed to resume")).ok()
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::StatusCode;
 use piko_plugin_host::{Hook, ListenOutcome};
 use piko_tunnel::liveness::rtt::RoundTrip;
+use piko_tunnel::liveness::state::Role;
 use piko_wire::{EndpointKey, Protocol};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -94,7 +95,10 @@ impl Listener {
 
     /// Stops routing to the listener for good. Requests in flight continue.
     pub(super) fn close(&mut self) {
-        self.target.set_leaving();
+        // The tunnel of an agent that has left by itself can still be drained.
+        if self.target.line().role() == Role::Leaving {
+            self.target.line().advance(Role::Retired);
+        }
         (self.tcp, self.http) = (None, None);
     }
 

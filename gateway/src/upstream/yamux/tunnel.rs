@@ -5,12 +5,13 @@ use std::future::pending;
 use std::sync::Arc;
 
 use piko_tunnel::control::ControlStream;
+use piko_tunnel::liveness::line::Line;
+use piko_tunnel::liveness::state::Role;
 use piko_tunnel::session::node::Driver;
 use piko_yamux::InFlight;
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::drain::serve_until_idle;
@@ -18,7 +19,6 @@ use super::listener::{self, Listener};
 use crate::upstream::agent::Agent;
 use crate::upstream::shared::Shared;
 use crate::upstream::timer::sleep;
-use crate::upstream::tunnel::draining;
 
 /// The node's end of the in-memory session, and the task at its other end.
 pub(super) struct Tunnel {
@@ -35,8 +35,8 @@ impl Tunnel {
     pub(super) async fn run(self, shared: Arc<Shared>) {
         let Tunnel { agent, mut listener, mut reloads, driver, control, bridge, in_flight } = self;
         let _open = shared.metrics.upstream.tunnel_opened();
-        let entry = shared.options.tunnels.enter(listener.target.id(), &agent);
-        entry.set_listeners(1);
+        let entry = shared.options.tunnels.enter(&agent, listener.target.clone());
+        entry.tunnel.set_listeners(1);
         shared.events.publish(agent.connected());
         log_connected(&listener, &agent, &shared);
         let (mut sender, mut receiver) = control.split();
@@ -44,7 +44,7 @@ impl Tunnel {
             let route = async {
                 tokio::select! {
                     () = listener.follow(&mut reloads, &agent, &shared) => {}
-                    () = must_leave(&entry.leave, &shared) => {}
+                    () = must_leave(entry.tunnel.line(), &shared) => {}
                 }
                 Box::pin(serve_until_idle(&mut listener, &mut reloads, &in_flight, &agent, &shared)).await;
             };
@@ -54,18 +54,17 @@ impl Tunnel {
                 _ = receiver.recv() => {}
             }
             listener.close();
-            entry.set_listeners(0);
+            entry.tunnel.set_listeners(0);
             sender.finish();
             pending::<Infallible>().await
         };
         // A Go agent connects again only after this tunnel has closed, so a WebSocket must not hold it forever.
         let grace_end = async {
-            must_leave(&entry.leave, &shared).await;
+            must_leave(entry.tunnel.line(), &shared).await;
             sleep(shared.options.grace_period).await;
         };
         // A Go agent cannot renew its token, so it is not asked to leave before the token expires.
-        let token_end =
-            agent.admitted.ended(&shared.snapshot, &shared.options.revocations, CancellationToken::new());
+        let token_end = agent.admitted.ended(&shared.snapshot, &shared.options.revocations, None);
         let reason = tokio::select! {
             _ = driver.run() => None,
             never = serve => match never {},
@@ -87,10 +86,11 @@ impl Tunnel {
 }
 
 /// Waits until the node drains this tunnel, or all of them. Once it has, it returns at once.
-async fn must_leave(leave: &CancellationToken, shared: &Shared) {
-    let mut drain = shared.options.tunnels.draining();
-    leave.run_until_cancelled(draining(&mut drain)).await;
-    leave.cancel();
+async fn must_leave(line: &Line, shared: &Shared) {
+    tokio::select! {
+        () = line.until_role(Role::Leaving) => {}
+        () = shared.options.tunnels.until_draining() => line.advance(Role::Leaving),
+    }
 }
 
 fn log_connected(listener: &Listener, agent: &Agent, shared: &Shared) {

@@ -14,29 +14,29 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How far an agent's shutdown has come.
 #[derive(Default)]
-pub(super) enum Leaving {
+pub(super) enum Handover {
     #[default]
     No,
     Unreplaced(Pin<Box<Sleep>>),
     Replaced,
 }
 
-impl Leaving {
+impl Handover {
     /// Makes the listeners a last resort. Only the first call counts, which bounds the work that an agent can cause.
     pub(super) fn start(&mut self, listeners: &mut HashMap<u64, Registration>) {
-        if matches!(self, Leaving::No) {
+        if matches!(self, Handover::No) {
             listeners.values_mut().for_each(Registration::demote);
-            *self = Leaving::Unreplaced(Box::pin(sleep(CHECK_INTERVAL)));
+            *self = Handover::Unreplaced(Box::pin(sleep(CHECK_INTERVAL)));
         }
     }
 
     /// Completes once, when every listener has a replacement. Cancel safe.
     pub(super) async fn replaced(&mut self, listeners: &HashMap<u64, Registration>) {
-        while let Leaving::Unreplaced(timer) = self {
+        while let Handover::Unreplaced(timer) = self {
             timer.as_mut().await;
             timer.set(sleep(CHECK_INTERVAL));
             if !listeners.is_empty() && listeners.values().all(Registration::has_replacement) {
-                *self = Leaving::Replaced;
+                *self = Handover::Replaced;
                 return;
             }
         }
