@@ -53,6 +53,8 @@ pub(super) async fn pump(
 ) -> Result<(), Stop> {
     body.take_if(|body| body.is_end_stream());
     let connect = parts.method == Method::CONNECT;
+    let is_flow =
+        connect && parts.headers.get(headers::UPGRADE).is_some_and(|framing| framing == headers::UDP_FRAMING);
     // A node of an earlier release would take reports of progress for an endless series of informational responses.
     let reports_progress = body.is_some()
         && windows.can_move()
@@ -82,7 +84,10 @@ pub(super) async fn pump(
     };
     let down = send_down(response, transfer, respond, windows, connect, attempt, &responded);
     tokio::pin!(up, down);
+    let stranded =
+        async { Box::pin(attempt.transport.strands_flow(|| attempt.router.can_serve(attempt.route))).await };
     tokio::select! {
+        () = stranded, if is_flow => Err(Reason::CANCEL.into()),
         done = &mut down => match done? {
             Remainder::Nothing => Ok(()),
             Remainder::RestOfUpload => {

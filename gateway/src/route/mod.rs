@@ -299,6 +299,12 @@ impl Router {
         }
     }
 
+    /// Whether a new request would find an upstream that is not suspect.
+    pub(crate) fn can_serve(&self, route: &RouteId) -> bool {
+        let alternatives = self.alternatives(route, &[]);
+        alternatives.local || alternatives.remote
+    }
+
     /// The number of healthy upstreams on the node that `selected` leads to. 0 if it is an agent of this node.
     pub(crate) fn remote_upstreams(&self, route: &RouteId, selected: &InFlight) -> u32 {
         let Kind::Node { id } = selected.target().kind() else { return 0 };

@@ -186,7 +186,12 @@ async fn splice(
     };
     tokio::pin!(up, down);
     let idle_timeout = Some(if is_websocket { LINGER } else { HALF_CLOSED_TIMEOUT });
+    let stranded = async {
+        Box::pin(attempt.transport.strands_flow(|| attempt.gateway.router.can_serve(&attempt.admitted.route)))
+            .await
+    };
     let ended = tokio::select! {
+        () = stranded, if attempt.ctx.head.is_udp_flow() => None,
         ended = &mut up => match ended {
             Ok(()) => {
                 activity.touch();
@@ -213,7 +218,7 @@ async fn splice(
         // Let the last forwarded bytes flush before the stream is reset.
         sleep(FLUSH_DELAY).await;
     }
-    // The idle timeout is not a request failure, but the client must not see it as a clean close.
+    // A timeout or a stranded flow is not a request failure, but the client must not see it as a clean close.
     ended.unwrap_or_else(|| {
         client.cancel();
         Ok(())

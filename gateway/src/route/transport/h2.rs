@@ -129,6 +129,19 @@ impl Transport {
         }
     }
 
+    /// Completes when a UDP flow should end, so that its client's next datagram opens one on another upstream. A flow has
+    /// no data worth waiting for, but a new one gets another source port, so it outlasts a quick resumption.
+    pub(crate) async fn strands_flow(&self, has_alternative: impl Fn() -> bool) {
+        let line = self.line();
+        loop {
+            line.until_suspended(true).await;
+            tokio::time::sleep(RESUME_WAIT + 4 * line.min_rtt()).await;
+            if line.is_suspended() && has_alternative() {
+                return;
+            }
+        }
+    }
+
     /// The last measured round-trip time.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.0.round_trip()
