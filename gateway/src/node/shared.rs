@@ -177,6 +177,7 @@ impl Shared {
         options: UpstreamOptions,
     ) -> std::io::Result<UpstreamPort> {
         let parts = UpstreamParts {
+            router: self.routing.router.clone(),
             registry: self.routing.registry.clone(),
             table: self.routing.table.clone(),
             links: self.routing.links.clone(),

@@ -103,6 +103,10 @@ impl Router {
         self.has_joined.store(true, Relaxed);
     }
 
+    pub(crate) fn has_joined(&self) -> bool {
+        self.has_joined.load(Relaxed)
+    }
+
     /// Whether the name has a listener of any protocol.
     fn listener_liveness(&self, key: &EndpointKey) -> Liveness {
         let routes = RouteId::all(key);
@@ -142,10 +146,9 @@ impl Router {
     /// Waits up to the grace period if the endpoint had an upstream recently, so that a reconnecting agent loses no
     /// requests, or if this node has not joined the cluster yet.
     pub(crate) async fn select(&self, route: &RouteId, criteria: Criteria<'_>) -> Option<InFlight> {
-        let has_joined = self.has_joined.load(Relaxed);
         self.pick_or_wait(
             route,
-            !has_joined,
+            !self.has_joined(),
             || self.pick(route, criteria),
             || self.is_full(route, criteria.excluded),
         )

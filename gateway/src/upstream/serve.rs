@@ -34,9 +34,9 @@ use super::{cluster_size, resume, tunnel, yamux};
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
-use crate::route::Links;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
+use crate::route::{Links, Router};
 use crate::runtime::tls::Acceptor;
 use crate::snapshot::Current;
 
@@ -69,6 +69,7 @@ pub(crate) struct UpstreamPort {
 /// The node components that the upstream port uses.
 pub(crate) struct UpstreamParts {
     pub(crate) registry: Arc<Registry>,
+    pub(crate) router: Arc<Router>,
     pub(crate) table: Arc<Table>,
     pub(crate) links: Arc<Links>,
     pub(crate) targets: Arc<Targets>,
@@ -85,10 +86,11 @@ impl UpstreamPort {
         options: UpstreamOptions,
         parts: UpstreamParts,
     ) -> std::io::Result<UpstreamPort> {
-        let UpstreamParts { registry, table, links, targets, snapshot, events, metrics } = parts;
+        let UpstreamParts { registry, router, table, links, targets, snapshot, events, metrics } = parts;
         let shared = Arc::new(Shared {
             options,
             registry,
+            router,
             targets,
             snapshot,
             events,

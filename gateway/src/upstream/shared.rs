@@ -17,9 +17,9 @@ use crate::events::Events;
 use crate::metrics::Metrics;
 use crate::replicated::reservations::{Refusal, Reservations};
 use crate::replicated::revocation::Revocations;
-use crate::route::Links;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
+use crate::route::{Links, Router};
 use crate::runtime::tls::Acceptor;
 use crate::runtime::workers::Workers;
 use crate::snapshot::Current;
@@ -56,6 +56,7 @@ pub(crate) struct UpstreamOptions {
 pub(super) struct Shared {
     pub(super) options: UpstreamOptions,
     pub(super) registry: Arc<Registry>,
+    pub(super) router: Arc<Router>,
     pub(super) links: Arc<Links>,
     pub(super) targets: Arc<Targets>,
     pub(super) snapshot: Current,

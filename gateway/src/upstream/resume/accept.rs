@@ -35,7 +35,7 @@ pub(in crate::upstream) async fn accept(
         ResumeAttempt { request: resume, principal: grant.principal(), from: addr.ip(), is_relayed };
     let owner = if is_relayed {
         refuse_if_draining(&shared)?;
-        Owner::Remote(TunnelRelay::open(&attempt, &shared.links).await?)
+        Owner::Remote(TunnelRelay::open(&attempt, &shared).await?)
     } else {
         Owner::Local(attempt.check(&shared.options.tunnels, &shared.snapshot).map_err(rejection)?)
     };

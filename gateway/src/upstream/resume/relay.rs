@@ -16,9 +16,10 @@ use tokio::time::{sleep, timeout};
 
 use super::owner::{ResumeAttempt, rejection};
 use crate::peer::query::{PREFIX, RESUME_PATH};
-use crate::route::{InFlight, Links};
+use crate::route::InFlight;
 use crate::snapshot::Current;
 use crate::upstream::handshake::Rejection;
+use crate::upstream::shared::Shared;
 use crate::upstream::tunnels::Tunnels;
 
 /// What the relaying node has established: `PRINCIPAL ADDRESS`. The token does not cross the link.
@@ -32,8 +33,16 @@ pub(super) struct TunnelRelay {
 
 impl TunnelRelay {
     /// Passes the attempt to the owner, and returns its decision.
-    pub(super) async fn open(attempt: &ResumeAttempt, links: &Links) -> Result<TunnelRelay, Rejection> {
+    pub(super) async fn open(attempt: &ResumeAttempt, shared: &Shared) -> Result<TunnelRelay, Rejection> {
+        let links = &shared.links;
         let Some(owner) = attempt.request.ticket.owner.parse().ok().filter(|id| links.is_member(id)) else {
+            if !shared.router.has_joined() {
+                return Err(Rejection::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "node_unreachable",
+                    "this node has not joined its cluster yet",
+                ));
+            }
             return Err(Rejection::new(
                 StatusCode::GONE,
                 UNKNOWN_OWNER,
