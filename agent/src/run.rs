@@ -98,9 +98,8 @@ impl Agent {
             first = self.first(&threads, &on_event) => first?,
             () = shutdown.cancelled() => return Ok(()),
         };
-        let (serving, drain_tokens) =
-            supervisor::run(&self, threads, first, unhealthy, &on_event, shutdown).await;
-        self.drain(serving, drain_tokens.into_values()).await;
+        let serving = supervisor::run(&self, threads, first, unhealthy, &on_event, shutdown).await;
+        self.drain(serving).await;
         Ok(())
     }
 
@@ -172,13 +171,8 @@ impl Agent {
         Err(AgentError::ConnectTimeout { within: self.first_connect, last })
     }
 
-    async fn drain(
-        &self,
-        mut tunnels: JoinSet<SessionError>,
-        drain_tokens: impl Iterator<Item = CancellationToken>,
-    ) {
+    async fn drain(&self, mut tunnels: JoinSet<SessionError>) {
         info!("shutting down: draining requests");
-        drain_tokens.for_each(|drain| drain.cancel());
         self.streams.end_flows.cancel();
         self.streams.tasks.close();
         let done = async {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use piko_tunnel::SessionError;
 use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::rtt::RoundTrip;
+use piko_tunnel::liveness::state::{CloseReason, Link, Role};
 use piko_wire::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{self, JoinSet};
@@ -19,10 +20,12 @@ use crate::dial::network::{NetworkWatch, probe};
 use crate::error::AgentError;
 use crate::serve::health::UnhealthyEndpoints;
 use crate::threads::{ThreadSlot, Threads};
+use crate::tunnel::control::SupervisorChannels;
 use crate::tunnel::lanes::Lanes;
+use crate::tunnel::notice::{Granted, Notice};
 use crate::tunnel::plan::{Next, Plan};
 use crate::tunnel::renewal::Renewal;
-use crate::tunnel::session::{DialResult, Granted, Notice, SupervisorChannels, Tunnel};
+use crate::tunnel::session::{DialResult, Tunnel};
 
 /// Capacity of the channel for the tunnels' notices.
 const MAX_NOTICES: usize = 16;
@@ -32,11 +35,9 @@ const MAX_GRANTS: usize = 16;
 
 /// The tasks of the tunnels and of their lanes.
 type Serving = JoinSet<SessionError>;
-/// By tunnel ID. Canceling a token closes that tunnel gracefully.
-type DrainTokens = HashMap<u64, CancellationToken>;
 
-/// Maintains the wanted number of tunnels, starting from an open one, until `shutdown`. Returns the tunnels that remain
-/// to be drained.
+/// Maintains the wanted number of tunnels, starting from an open one, until `shutdown`. Returns their tasks, which are
+/// then finishing.
 pub(crate) async fn run(
     agent: &Agent,
     threads: Arc<Threads>,
@@ -44,7 +45,7 @@ pub(crate) async fn run(
     unhealthy: watch::Receiver<UnhealthyEndpoints>,
     on_event: &impl Fn(Event),
     shutdown: CancellationToken,
-) -> (Serving, DrainTokens) {
+) -> Serving {
     let (notices, noticed) = mpsc::channel(MAX_NOTICES);
     let (grants, granted) = mpsc::channel(MAX_GRANTS);
     let mut running = Supervisor {
@@ -54,7 +55,6 @@ pub(crate) async fn run(
         network: NetworkWatch::new(),
         serving: JoinSet::new(),
         tunnels: HashMap::new(),
-        drain_tokens: HashMap::new(),
         notices,
         grants,
         unhealthy,
@@ -62,7 +62,8 @@ pub(crate) async fn run(
     };
     running.opened(first, slot);
     running.until(shutdown, noticed, granted).await;
-    (running.serving, running.drain_tokens)
+    running.tunnels.values().for_each(|tunnel| tunnel.line.advance(Role::Finishing));
+    running.serving
 }
 
 /// A tunnel whose task has not ended.
@@ -73,7 +74,6 @@ struct Running {
     line: Arc<Line>,
     is_resumable: bool,
     round_trip: RoundTrip,
-    retire: CancellationToken,
     bulk_lanes: watch::Sender<usize>,
 }
 
@@ -85,7 +85,6 @@ struct Supervisor<'a, T> {
     serving: Serving,
     /// By tunnel ID.
     tunnels: HashMap<u64, Running>,
-    drain_tokens: DrainTokens,
     notices: mpsc::Sender<(u64, Notice)>,
     grants: mpsc::Sender<Granted>,
     unhealthy: watch::Receiver<UnhealthyEndpoints>,
@@ -109,9 +108,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     continue;
                 }
                 Next::Close(id) => {
-                    if let Some(drain) = self.drain_tokens.remove(&id) {
-                        drain.cancel();
-                    }
+                    self.tunnels.get(&id).inspect(|tunnel| tunnel.line.advance(Role::Finishing));
                     // It still finishes its streams, but no longer counts for readiness.
                     agent.metrics.closed(id);
                     if !self.plan.is_serving() {
@@ -120,7 +117,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     continue;
                 }
                 Next::Retire(id) => {
-                    self.tunnels.get(&id).inspect(|tunnel| tunnel.retire.cancel());
+                    self.tunnels.get(&id).inspect(|tunnel| tunnel.line.advance(Role::Retired));
                     agent.metrics.closed(id);
                     continue;
                 }
@@ -171,7 +168,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     if *is_resumable {
                         self.plan.resuming(id, now);
                     }
-                    let reason = if line.is_disconnected() {
+                    let reason = if !matches!(line.link(), Link::Suspended { .. }) {
                         warn!(node.id = %node_id, reason = "connection lost; keeping its streams", "disconnected");
                         "connection lost"
                     } else {
@@ -223,20 +220,18 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         }
         let listeners = public.values().filter(|public| public.refused.is_none()).count();
         info!(node.id = %node_id, listeners, "connected");
-        let (line, round_trip, retire) = (tunnel.line(), tunnel.round_trip(), CancellationToken::new());
+        let (line, round_trip) = (tunnel.line(), tunnel.round_trip());
         agent.metrics.connects.inc();
         agent.metrics.opened(id, &node_id, round_trip.clone());
-        let (drain, services) = (CancellationToken::new(), tunnel.registrations.services.clone());
-        self.drain_tokens.insert(id, drain.clone());
         let (bulk_lanes, wanted) = watch::channel(0);
         if let Some(bundle) = tunnel.bundle.clone() {
             let lanes = Lanes {
                 cluster: agent.cluster.clone(),
                 settings: agent.settings.clone(),
-                services: services.clone(),
-                streams: agent.streams.clone(),
+                services: tunnel.registrations.services.clone(),
+                streams: tunnel.streams.clone(),
                 threads: self.threads.clone(),
-                drain: drain.clone(),
+                tunnel: line.clone(),
             };
             self.serving.spawn(lanes.run(bundle, wanted));
         }
@@ -244,52 +239,39 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let channels = SupervisorChannels {
             id,
             notices: self.notices.clone(),
-            retire: retire.clone(),
             grants: self.grants.clone(),
             unhealthy: self.unhealthy.clone(),
             renewal,
         };
         let (bundle, is_resumable) = (tunnel.bundle.clone(), tunnel.is_resumable());
-        let serving = tunnel.serve(services, Some(channels), drain);
+        let serving = tunnel.serve(channels);
         let task = slot.spawn(&mut self.serving, serving).id();
         self.tunnels.insert(
             id,
-            Running {
-                task,
-                node_id: node_id.clone(),
-                bundle,
-                line,
-                is_resumable,
-                round_trip,
-                retire,
-                bulk_lanes,
-            },
+            Running { task, node_id: node_id.clone(), bundle, line, is_resumable, round_trip, bulk_lanes },
         );
         self.count();
         (self.on_event)(Event::Connected { node_id, public });
     }
 
     fn ended(&mut self, ended: Result<(task::Id, SessionError), task::JoinError>) {
-        let (task, reason) = match ended {
-            Ok((task, reason)) => (task, reason.to_string()),
-            Err(e) => (e.id(), e.to_string()),
-        };
+        let task = ended.as_ref().map_or_else(task::JoinError::id, |(task, _)| *task);
         // Lane tasks have no entry.
-        let ended = self.tunnels.extract_if(|_, tunnel| tunnel.task == task).next();
-        let Some((id, Running { node_id, bundle, retire, .. })) = ended else { return };
+        let running = self.tunnels.extract_if(|_, tunnel| tunnel.task == task).next();
+        let Some((id, Running { node_id, bundle, line, .. })) = running else { return };
+        let reason = ended.map_or_else(|error| error.to_string(), |(_, error)| line.reason(&error));
         let alone = self.plan.ended(id, Instant::now());
         self.agent.metrics.closed(id);
-        if let Some(drain) = self.drain_tokens.remove(&id) {
-            // Close its lanes too.
-            drain.cancel();
-            if let Some(bundle) = &bundle {
-                self.agent.cluster.lost.add(&node_id, bundle);
-            }
-            match retire.is_cancelled() {
-                true => info!(node.id = %node_id, reason, "replaced tunnel closed"),
-                false => warn!(node.id = %node_id, reason, "disconnected"),
-            }
+        let has_finished = line.link() == Link::Closed(CloseReason::Finished);
+        if let Some(bundle) = bundle.filter(|_| !has_finished) {
+            self.agent.cluster.lost.add(&node_id, &bundle);
         }
+        match line.role() >= Role::Retired {
+            true => info!(node.id = %node_id, reason, "replaced tunnel closed"),
+            false => warn!(node.id = %node_id, reason, "disconnected"),
+        }
+        // For its lanes.
+        line.advance(Role::Finishing);
         self.count();
         if alone {
             (self.on_event)(Event::Disconnected { reason });

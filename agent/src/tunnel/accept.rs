@@ -41,6 +41,8 @@ const MAX_FUTURE: usize = 8 << 10;
 pub(crate) struct Streams {
     /// One task per active stream.
     pub(crate) tasks: TaskTracker,
+    /// Has a token for each stream of one tunnel and its lanes. It is closed, so that it can be awaited.
+    pub(super) open: TaskTracker,
     /// Notified when the load justifies another lane.
     pub(crate) busy: Arc<Notify>,
     /// Canceled when the tunnel drains or the agent shuts down. A UDP flow has no end to wait for.
@@ -59,6 +61,7 @@ impl Streams {
         let rate = Arc::new(RateDetector::new(Instant::now()));
         Streams {
             tasks: TaskTracker::new(),
+            open: TaskTracker::new(),
             busy: Arc::default(),
             end_flows: CancellationToken::new(),
             shutdown: Arc::default(),
@@ -71,11 +74,18 @@ impl Streams {
 
     /// Returns the handle for one tunnel.
     pub(crate) fn of_tunnel(self, traced_by_nodes: bool) -> Streams {
-        Streams { traced_by_nodes, end_flows: self.end_flows.child_token(), ..self }
+        let open = TaskTracker::new();
+        open.close();
+        Streams { traced_by_nodes, open, ..self.of_lane() }
+    }
+
+    /// Returns the handle for a lane of this tunnel.
+    pub(super) fn of_lane(self) -> Streams {
+        Streams { end_flows: self.end_flows.child_token(), ..self }
     }
 
     fn spawn(&self, serving: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(serving);
+        self.tasks.spawn(self.open.track_future(serving));
         // Check the rate too: a few sequential clients have little in flight, but each request waits for another node
         // thread.
         if self.rate.count(Instant::now) || self.tasks.len() > BUSY {

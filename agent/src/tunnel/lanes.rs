@@ -9,12 +9,13 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use piko_tunnel::limits::MAX_BULK_LANES;
+use piko_tunnel::liveness::line::Line;
+use piko_tunnel::liveness::state::Role;
 use piko_tunnel::{SessionError, Settings};
 use piko_units::Backoff;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::accept::Streams;
@@ -39,8 +40,7 @@ pub(crate) struct Lanes {
     pub(crate) services: Services,
     pub(crate) streams: Streams,
     pub(crate) threads: Arc<Threads>,
-    /// Canceled when the tunnel closes.
-    pub(crate) drain: CancellationToken,
+    pub(crate) tunnel: Arc<Line>,
 }
 
 impl Lanes {
@@ -53,23 +53,23 @@ impl Lanes {
     async fn for_workers(&self, bundle: &Bundle) {
         let mut open = JoinSet::new();
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
-        while !self.drain.is_cancelled() {
+        while self.tunnel.role() < Role::Finishing {
             tokio::select! {
                 // The tunnel itself counts as a lane.
                 () = self.streams.busy.notified(), if open.len() + 1 < bundle.lanes => {
-                    match self.drain.run_until_cancelled(self.dial(bundle, LaneKind::Worker, MAX_ATTEMPTS)).await {
+                    match self.while_serving(self.dial(bundle, LaneKind::Worker, MAX_ATTEMPTS)).await {
                         Some(Some((lane, slot))) => {
                             slot.spawn(&mut open, self.serve(lane));
                             backoff.reset();
                         }
                         Some(None) => {
-                            self.drain.run_until_cancelled(sleep(backoff.pause())).await;
+                            self.while_serving(sleep(backoff.pause())).await;
                         }
                         None => {}
                     }
                 }
                 Some(ended) = open.join_next() => debug!(?ended, "lane closed"),
-                () = self.drain.cancelled() => {}
+                () = self.tunnel.until_role(Role::Finishing) => {}
             }
         }
         // Wait for the lanes to drain. The agent's grace period bounds this.
@@ -80,22 +80,22 @@ impl Lanes {
     async fn for_transfers(&self, bundle: &Bundle, mut wanted: watch::Receiver<usize>) {
         let lane = || async move {
             let dial = self.dial(bundle, LaneKind::Bulk, MAX_BULK_ATTEMPTS);
-            match self.drain.run_until_cancelled(dial).await.flatten() {
+            match self.while_serving(dial).await.flatten() {
                 Some((lane, slot)) => {
                     let mut task = JoinSet::new();
                     slot.spawn(&mut task, self.serve(lane));
                     task.join_next().await;
                 }
                 // It counts as a lane meanwhile, which limits the attempts.
-                None => drop(self.drain.run_until_cancelled(sleep(MAX_BACKOFF)).await),
+                None => drop(self.while_serving(sleep(MAX_BACKOFF)).await),
             }
         };
         let mut lanes = FuturesUnordered::new();
-        while !self.drain.is_cancelled() {
+        while self.tunnel.role() < Role::Finishing {
             tokio::select! {
                 Ok(()) = wanted.changed() => lanes.extend((lanes.len()..MAX_BULK_LANES.min(*wanted.borrow())).map(|_| lane())),
                 Some(()) = lanes.next() => {}
-                () = self.drain.cancelled() => {}
+                () = self.tunnel.until_role(Role::Finishing) => {}
             }
         }
         lanes.count().await;
@@ -106,7 +106,13 @@ impl Lanes {
         let slot = if kind == LaneKind::Bulk { self.threads.first() } else { self.threads.next() };
         for _ in 0..attempts {
             let (settings, streams) = (self.settings.clone(), self.streams.clone());
-            let lane = Tunnel::lane(self.cluster.clone(), settings, streams, bundle.clone(), kind);
+            let lane = Tunnel::lane(
+                self.cluster.clone(),
+                settings,
+                streams,
+                (bundle.clone(), self.tunnel.clone()),
+                kind,
+            );
             match slot.run(lane).await {
                 Ok(lane) => return Some((lane, slot)),
                 Err(error) => debug!(%error, "failed to open a lane"),
@@ -116,7 +122,14 @@ impl Lanes {
     }
 
     fn serve(&self, lane: Tunnel) -> impl Future<Output = SessionError> + Send + use<> {
-        // Nodes send drain requests on the tunnel, never on a lane.
-        lane.serve(self.services.clone(), None, self.drain.child_token())
+        lane.serve_lane(self.services.clone(), self.tunnel.clone())
+    }
+
+    /// Runs `work` unless the tunnel is finishing first.
+    async fn while_serving<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            done = work => Some(done),
+            () = self.tunnel.until_role(Role::Finishing) => None,
+        }
     }
 }

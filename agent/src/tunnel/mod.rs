@@ -2,8 +2,10 @@
 
 pub(crate) mod accept;
 mod announce;
+pub(crate) mod control;
 pub(crate) mod dry_run;
 pub(crate) mod lanes;
+pub(crate) mod notice;
 pub(crate) mod plan;
 mod rate;
 mod register;

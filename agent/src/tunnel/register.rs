@@ -79,14 +79,18 @@ pub(super) async fn read_ahead(
     std::future::pending().await
 }
 
-/// The next message, starting with those that [`read_ahead`] has queued. Cancel safe.
+/// The next message, starting with those that [`read_ahead`] has queued. It never completes after the end of the
+/// stream. Cancel safe.
 pub(super) async fn next_message(
     receiver: &mut ControlReceiver,
     queue: &mut VecDeque<Message>,
-) -> Result<Option<Message>, SessionError> {
+) -> Result<Message, SessionError> {
     match queue.pop_front() {
-        Some(message) => Ok(Some(message)),
-        None => receiver.recv().await,
+        Some(message) => Ok(message),
+        None => match receiver.recv().await? {
+            Some(message) => Ok(message),
+            None => std::future::pending().await,
+        },
     }
 }
 

@@ -29,7 +29,7 @@ const LATE_STREAMS: Duration = Duration::from_secs(1);
 
 /// The listeners of one tunnel.
 pub(crate) struct Registrations {
-    node_id: NodeId,
+    pub(super) node_id: NodeId,
     pub(super) listeners: Follower,
     /// The listeners that may receive streams.
     pub(crate) services: Services,

@@ -9,15 +9,17 @@ use std::time::Duration;
 use http::StatusCode;
 use piko_tunnel::liveness::lifecycle::{Event, PINGS_WITH_STREAMS, RESUME_TIMEOUT};
 use piko_tunnel::liveness::line::Line;
+use piko_tunnel::liveness::state::{CloseReason, Role};
 use piko_tunnel::resume::handshake::{Greeting, ResumeRequest, Ticket, UNKNOWN_OWNER, UNKNOWN_TUNNEL};
 use piko_tunnel::resume::{Offsets, ResumeHandle};
 use piko_tunnel::{SessionError, Settings};
 use piko_units::Backoff;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info};
 
+use super::notice::Notice;
 use crate::dial::Purpose;
 use crate::dial::cluster::Cluster;
 use crate::dial::network::probe;
@@ -45,9 +47,9 @@ pub(super) struct Resumer {
     pub(super) addr: SocketAddr,
     /// See `AgentSession::watch_streams`.
     pub(super) bytes_read: Box<dyn Fn() -> Option<u64> + Send + Sync>,
-    pub(super) is_lane: bool,
-    /// Canceled when the node asks for a replacement: see [`Greeting::Resumed`].
-    pub(super) replace: CancellationToken,
+    /// For a lane, the line of its tunnel.
+    pub(super) tunnel: Option<Arc<Line>>,
+    pub(super) notices: mpsc::Sender<Notice>,
     pub(super) attempts: u64,
 }
 
@@ -71,7 +73,7 @@ impl Resumer {
                     }
                 }
                 // The supervisor probes the tunnels.
-                _ = changes.changed(), if self.is_lane => probe(&line),
+                _ = changes.changed(), if self.tunnel.is_some() => probe(&line),
             }
             if !line.link().is_down() {
                 continue;
@@ -83,17 +85,17 @@ impl Resumer {
                 outcome = Box::pin(self.resume(ping_interval + RESUME_TIMEOUT)) => outcome,
             };
             match outcome {
-                Ok(()) if self.is_lane => debug!(node.id = self.ticket.owner, "lane resumed"),
+                Ok(()) if self.tunnel.is_some() => debug!(node.id = self.ticket.owner, "lane resumed"),
                 Ok(()) => {
                     info!(node.id = self.ticket.owner, "tunnel resumed");
                     // Idle lanes have probably lost their connections too.
                     self.cluster.path_changes.send_replace(());
                 }
                 Err(error) => {
-                    if !self.is_lane {
+                    if self.tunnel.is_none() {
                         info!(node.id = self.ticket.owner, %error, "tunnel cannot be resumed");
                     }
-                    return self.handle.abort();
+                    return self.line.close(CloseReason::Gone);
                 }
             }
             changes.mark_unchanged();
@@ -154,7 +156,10 @@ impl Resumer {
             return Err(SessionError::Closed.into());
         };
         if replace {
-            self.replace.cancel();
+            match self.tunnel {
+                Some(_) => self.line.advance(Role::Finishing),
+                None => drop(self.notices.send(Notice::Replace).await),
+            }
         }
         let resumed =
             self.handle.resume(connection.io, Offsets::new(request.attempt, received, request.received));

@@ -86,6 +86,8 @@ pub enum CloseReason {
     /// The session's own error has the cause.
     #[error("tunnel ended")]
     Ended,
+    #[error("its streams have finished")]
+    Finished,
     #[error("no response within the session timeout")]
     Timeout,
     #[error("connection lost, and not resumed")]

@@ -113,14 +113,6 @@ impl ResumeHandle {
             state.connection.take_if(|_| state.line.as_ref().is_some_and(|(line, _)| line.link().is_down()))
         });
     }
-
-    /// Ends the stream, so that its session resets every open stream.
-    pub fn abort(&self) {
-        self.with(|state| {
-            state.machine.abort();
-            state.disconnect();
-        });
-    }
 }
 
 impl State {

@@ -1,0 +1,24 @@
+//! What a tunnel reports to the supervisor.
+
+use std::collections::BTreeMap;
+
+use piko_wire::NodeId;
+
+use crate::public_url::Public;
+
+/// A node, and where it makes each endpoint reachable.
+pub(crate) type Granted = (NodeId, BTreeMap<String, Public>);
+
+pub(crate) enum Notice {
+    /// Its node asks it to close.
+    Drain,
+    /// Its node wants this many bulk lanes.
+    BulkLanes(usize),
+    /// The cluster now has this many nodes.
+    Cluster(usize),
+    Suspended,
+    /// It was resumed through another node, or from a new address.
+    Replace,
+    /// It responds again, with these endpoints.
+    Recovered(BTreeMap<String, Public>),
+}
