@@ -162,6 +162,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             Notice::Drain => self.plan.drain(id, now),
             Notice::BulkLanes(count) => drop(bulk_lanes.send_replace(count)),
             Notice::Cluster(nodes) => self.plan.set_cluster_size(nodes, now),
+            Notice::Reached { is_resumed } => self.plan.reached(id, is_resumed, now),
             Notice::Replace => self.plan.moved(id, now),
             Notice::Suspended => {
                 if self.plan.set_suspended(id, true, now) {

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::describe::describe;
 use super::instance::Instance;
 use super::proxy_env;
+use super::retries::Retries;
 use super::token::{Source, Tokens};
 use super::{DialOptions, LostTunnels, NodeConnection, Purpose};
 use crate::config::ConnectConfig;
@@ -28,6 +29,7 @@ pub(crate) struct Cluster {
     tls: Option<LiveClientTls>,
     pub(crate) lost: LostTunnels,
     pub(crate) suspended: LostTunnels,
+    pub(crate) retries: Retries,
     info: AgentInfo,
     instance: Instance,
     /// Marked when the network has changed, or a tunnel has connected after an outage.
@@ -77,6 +79,7 @@ impl Cluster {
             tls,
             lost: LostTunnels::default(),
             suspended: LostTunnels::default(),
+            retries: Retries::new(),
             info: describe(connect),
             instance: Instance::default(),
             path_changes: watch::Sender::new(()),
@@ -162,7 +165,7 @@ impl Cluster {
         client: &Credentials,
         headers: HeaderMap,
     ) -> Result<NodeConnection, AgentError> {
-        let mut options = self.options.clone();
+        let (mut options, is_resumption) = (self.options.clone(), matches!(purpose, Purpose::Resume(_)));
         options.headers.extend(headers);
         options.tenant_id = client.tenant.as_ref().map(TenantId::to_string).or(options.tenant_id);
         options.token = match &client.token {
@@ -171,6 +174,8 @@ impl Cluster {
                 options.headers.remove(piko_wire::headers::AUTHORIZATION);
                 Some(token.clone())
             }
+            // The node does not wait for a slow provider.
+            None if is_resumption && let Some(last) = self.tokens.last_valid() => Some(last),
             None => self.tokens.fetch().await?,
         };
         if let Some(tls) = &self.tls {
@@ -187,6 +192,12 @@ impl Cluster {
         // A node acts on the report before it refuses a second tunnel.
         if matches!(dialed, Ok(_) | Err(DialError::Refused { status: http::StatusCode::CONFLICT, .. })) {
             reports.iter().flatten().for_each(|(list, entries)| list.reported(entries));
+        }
+        if is_resumption
+            && matches!(dialed, Err(DialError::Refused { status: http::StatusCode::UNAUTHORIZED, .. }))
+        {
+            // For the next attempt.
+            self.tokens.fetch().await?;
         }
         Ok(dialed?)
     }

@@ -9,6 +9,7 @@ pub(crate) mod network;
 pub(crate) mod proxy;
 pub(crate) mod proxy_env;
 mod purpose;
+mod retries;
 pub(crate) mod token;
 mod token_command;
 

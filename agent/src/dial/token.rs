@@ -110,7 +110,8 @@ impl Tokens {
         })
     }
 
-    fn last_valid(&self) -> Option<String> {
+    /// A provider's last token, unless it has expired.
+    pub(super) fn last_valid(&self) -> Option<String> {
         let Source::Provider(_, last) = self.source.borrow().clone() else { return None };
         last.filter(|token| expiry(token).is_none_or(|at| UNIX_EPOCH.elapsed().is_ok_and(|now| now < at)))
     }

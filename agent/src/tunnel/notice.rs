@@ -17,6 +17,10 @@ pub(crate) enum Notice {
     /// The cluster now has this many nodes.
     Cluster(usize),
     Suspended,
+    /// A node has responded to an attempt to resume it, so the network works.
+    Reached {
+        is_resumed: bool,
+    },
     /// It was resumed through another node, or from a new address.
     Replace,
     /// It responds again, with these endpoints.

@@ -260,6 +260,13 @@ impl Plan {
         }
     }
 
+    /// Records that a node has responded to a suspended tunnel, so that its replacement need not wait for a backoff.
+    pub(crate) fn reached(&mut self, id: u64, is_resumed: bool, now: Instant) {
+        if self.tunnels.iter().any(|tunnel| tunnel.id == id && tunnel.state == State::Suspended) {
+            self.dial_at = self.dial_at.min(if is_resumed { now + RESUME_HEAD_START } else { now });
+        }
+    }
+
     /// Records that a resumed tunnel needs a replacement.
     pub(crate) fn moved(&mut self, id: u64, now: Instant) {
         let Some(tunnel) = self.tunnels.iter_mut().find(|tunnel| tunnel.id == id) else { return };

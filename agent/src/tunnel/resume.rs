@@ -9,13 +9,12 @@ use std::time::Duration;
 use http::StatusCode;
 use piko_tunnel::liveness::lifecycle::{Event, PINGS_WITH_STREAMS, RESUME_TIMEOUT};
 use piko_tunnel::liveness::line::Line;
-use piko_tunnel::liveness::state::{CloseReason, Role};
-use piko_tunnel::resume::handshake::{Greeting, ResumeRequest, Ticket, UNKNOWN_OWNER, UNKNOWN_TUNNEL};
+use piko_tunnel::liveness::state::{CloseReason, Link, Role};
+use piko_tunnel::resume::handshake::{Greeting, RESUME_REFUSED, ResumeRequest, Ticket, UNKNOWN_TUNNEL};
 use piko_tunnel::resume::{Offsets, ResumeHandle};
 use piko_tunnel::{SessionError, Settings};
-use piko_units::Backoff;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info};
 
@@ -25,12 +24,11 @@ use crate::dial::cluster::Cluster;
 use crate::dial::network::probe;
 use crate::error::{AgentError, DialError};
 
-/// Delays between attempts while a node that has seen a reset still waits.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
-/// Later delays, which another tunnel's success or a change of the network cuts short.
-const LATE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
-/// Timeouts of successive attempts in seconds, beyond their round trips. Four start while a node waits after a reset.
-const TIMEOUTS: [u64; 6] = [2, 4, 2, 4, 8, 16];
+/// An attempt has as long as a new tunnel's. After each of these many seconds beyond its round trips, a second attempt
+/// starts beside it, in case it has lost its first packets.
+const HEDGE_DELAYS: [u64; 3] = [2, 4, 2];
+/// The delay instead after a change of the network.
+const HEDGE_AFTER_CHANGE: Duration = Duration::from_millis(500);
 /// DNS, TCP, a proxy, TLS and the upgrade, for both transports.
 const ROUND_TRIPS: u32 = 10;
 /// Limits the handshakes if a load balancer closes every connection at once.
@@ -50,7 +48,6 @@ pub(super) struct Resumer {
     /// For a lane, the line of its tunnel.
     pub(super) tunnel: Option<Arc<Line>>,
     pub(super) notices: mpsc::Sender<Notice>,
-    pub(super) attempts: u64,
 }
 
 impl Resumer {
@@ -58,141 +55,193 @@ impl Resumer {
         AbortOnDropHandle::new(tokio::spawn(self.run(settings.ping_interval / PINGS_WITH_STREAMS)))
     }
 
-    async fn run(mut self, ping_interval: Duration) {
-        let (line, mut changes) = (self.line.clone(), self.cluster.path_changes.subscribe());
+    async fn run(self, ping_interval: Duration) {
+        let (mut attempt, node_id) = (0, &self.ticket.owner);
+        loop {
+            tokio::select! {
+                () = self.line.until(|line| line.link().is_down()) => {}
+                () = self.ping(ping_interval) => {}
+            }
+            let outcome = tokio::select! {
+                biased;
+                () = self.line.until(|line| !line.link().is_down()) => continue,
+                // Boxed to keep an idle tunnel small.
+                outcome = Box::pin(self.resume(&mut attempt, ping_interval + RESUME_TIMEOUT)) => outcome,
+            };
+            match (&outcome, &self.tunnel) {
+                (Ok(()), None) => {
+                    info!(node.id = node_id, "tunnel resumed");
+                    // Idle lanes have probably lost their connections too.
+                    self.cluster.path_changes.send_replace(());
+                }
+                (Err(error), None) => info!(node.id = node_id, %error, "tunnel cannot be resumed"),
+                (Ok(()), Some(_)) => debug!(node.id = node_id, "lane resumed"),
+                (Err(error), Some(_)) => debug!(node.id = node_id, %error, "lane cannot be resumed"),
+            }
+            if outcome.is_err() {
+                return self.line.close(CloseReason::Gone);
+            }
+            sleep(MIN_INTERVAL).await;
+        }
+    }
+
+    /// Pings while streams are open. Never returns.
+    async fn ping(&self, interval: Duration) {
+        let mut changes = self.cluster.path_changes.subscribe();
         let (mut bytes_read, mut read_at) = (0, Instant::now());
         loop {
             tokio::select! {
-                () = line.until(|line| line.link().is_down()) => {}
-                () = sleep(if read_at.elapsed() < INTERACTIVE { ping_interval / 2 } else { ping_interval }) => {
+                () = sleep(if read_at.elapsed() < INTERACTIVE { interval / 2 } else { interval }) => {
                     if let Some(bytes) = (self.bytes_read)() {
-                        line.send(Event::Ping);
+                        self.line.send(Event::Ping);
                         if std::mem::replace(&mut bytes_read, bytes) != bytes {
                             read_at = Instant::now();
                         }
                     }
                 }
                 // The supervisor probes the tunnels.
-                _ = changes.changed(), if self.tunnel.is_some() => probe(&line),
+                _ = changes.changed(), if self.tunnel.is_some() => if self.line.link().is_up() { probe(&self.line) },
             }
-            if !line.link().is_down() {
-                continue;
-            }
-            let outcome = tokio::select! {
-                biased;
-                () = line.until(|line| !line.link().is_down()) => continue,
-                // Boxed to keep an idle tunnel small.
-                outcome = Box::pin(self.resume(ping_interval + RESUME_TIMEOUT)) => outcome,
-            };
-            match outcome {
-                Ok(()) if self.tunnel.is_some() => debug!(node.id = self.ticket.owner, "lane resumed"),
-                Ok(()) => {
-                    info!(node.id = self.ticket.owner, "tunnel resumed");
-                    // Idle lanes have probably lost their connections too.
-                    self.cluster.path_changes.send_replace(());
-                }
-                Err(error) => {
-                    if self.tunnel.is_none() {
-                        info!(node.id = self.ticket.owner, %error, "tunnel cannot be resumed");
-                    }
-                    return self.line.close(CloseReason::Gone);
-                }
-            }
-            changes.mark_unchanged();
-            sleep(MIN_INTERVAL).await;
         }
     }
 
-    /// Retries until the tunnel is resumed or certainly gone. A node waits for `patience` after a reset.
-    async fn resume(&mut self, patience: Duration) -> Result<(), AgentError> {
-        let (mut backoff, mut late_backoff, mut timeouts) = (BACKOFF, LATE_BACKOFF, 0);
-        let (mut since, mut refused_since) = (Instant::now(), None);
-        let mut changes = self.cluster.path_changes.subscribe();
+    /// Retries until the session is resumed or certainly gone. A node waits for `node_timeout` after a reset.
+    async fn resume(&self, attempt: &mut u64, node_timeout: Duration) -> Result<(), AgentError> {
+        self.cluster.retries.reset();
+        *attempt += 1;
+        if (self.bytes_read)().is_none() {
+            self.after_tunnel().await;
+        }
+        let mut refused_since = None;
         loop {
-            let handshake = ROUND_TRIPS * self.line.min_rtt();
-            let limit = Duration::from_secs(TIMEOUTS[timeouts % TIMEOUTS.len()]);
-            // An attempt that is overdue after a change has probably lost its first packets.
-            let overdue = async {
-                let earliest = sleep(handshake + Duration::from_millis(500));
-                let _ = changes.changed().await;
-                earliest.await;
-            };
-            let error = tokio::select! {
-                attempt = timeout(handshake + limit, self.attempt()) => match attempt {
-                    Ok(Ok(())) => return Ok(()),
-                    Ok(Err(error)) => error,
-                    Err(_) => {
-                        (timeouts, refused_since) = (timeouts + 1, None);
-                        continue;
-                    }
-                },
-                () = overdue => {
-                    since = Instant::now();
-                    continue;
-                }
-            };
+            let mut changes = self.cluster.path_changes.subscribe();
+            let Err(error) = self.hedged(*attempt).await else { return Ok(()) };
             debug!(node.id = self.ticket.owner, %error, "failed to resume");
-            let verdict = Verdict::of(&error, self.line.is_disconnected());
-            refused_since = (verdict == Verdict::Refused).then(|| refused_since.unwrap_or_else(Instant::now));
-            if verdict == Verdict::Gone || refused_since.is_some_and(|since| since.elapsed() > patience) {
-                return Err(error);
+            match Verdict::of(&error) {
+                Verdict::Gone => return Err(error),
+                Verdict::Superseded => *attempt += 1,
+                Verdict::Refused => {
+                    if refused_since.is_none() {
+                        let _ = self.notices.try_send(Notice::Reached { is_resumed: false });
+                    }
+                    let is_late = refused_since.get_or_insert_with(Instant::now).elapsed() > node_timeout;
+                    let is_orphan = self
+                        .tunnel
+                        .as_ref()
+                        .is_some_and(|tunnel| tunnel.link() == Link::Closed(CloseReason::Gone));
+                    // Only the owner knows that a silent connection will not recover.
+                    if is_orphan || is_late && self.line.is_disconnected() {
+                        return Err(error);
+                    }
+                }
+                // The silent connection may be what fills the limit.
+                Verdict::Limited => self.handle.release(),
+                Verdict::Unknown => {}
             }
-            let is_early = refused_since.unwrap_or(since).elapsed() <= patience;
-            if timeout(if is_early { backoff.pause() } else { late_backoff.pause() }, changes.changed())
-                .await
-                .is_ok()
-            {
-                since = Instant::now();
+            if !self.after_tunnel().await {
+                tokio::select! {
+                    () = self.cluster.retries.wait() => {}
+                    _ = changes.changed() => {}
+                }
             }
         }
     }
 
-    async fn attempt(&mut self) -> Result<(), AgentError> {
-        self.attempts += 1;
-        let request = ResumeRequest::new(self.ticket.clone(), self.attempts, self.handle.received());
+    /// Holds a lane back while its tunnel is down too, whose attempts serve both. Returns whether that is back now.
+    async fn after_tunnel(&self) -> bool {
+        let Some(tunnel) = self.tunnel.as_ref().filter(|tunnel| tunnel.link().is_down()) else {
+            return false;
+        };
+        tunnel.until(|tunnel| !tunnel.link().is_down()).await;
+        !tunnel.link().is_closed()
+    }
+
+    /// Makes an attempt, and while that is overdue, others beside it.
+    async fn hedged(&self, attempt: u64) -> Result<(), AgentError> {
+        let hedges = async {
+            let mut delays = HEDGE_DELAYS.into_iter().cycle().map(Duration::from_secs);
+            let mut overdue = || Box::pin(self.overdue(delays.next().unwrap_or_default()));
+            overdue().await;
+            loop {
+                self.after_tunnel().await;
+                let mut next = overdue();
+                tokio::select! {
+                    result = self.attempt(attempt) => match result {
+                        // It may only have found the first attempt in its way.
+                        Err(error) if matches!(Verdict::of(&error), Verdict::Limited | Verdict::Unknown) => next.await,
+                        result => return result,
+                    },
+                    () = &mut next => {}
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            result = self.attempt(attempt) => result,
+            result = hedges => result,
+        }
+    }
+
+    async fn overdue(&self, delay: Duration) {
+        let (handshake, mut changes) =
+            (ROUND_TRIPS * self.line.min_rtt(), self.cluster.path_changes.subscribe());
+        tokio::select! {
+            () = sleep(handshake + delay) => {}
+            _ = async { tokio::join!(changes.changed(), sleep(handshake + HEDGE_AFTER_CHANGE)) } => {}
+        }
+    }
+
+    async fn attempt(&self, attempt: u64) -> Result<(), AgentError> {
+        let request = ResumeRequest::new(self.ticket.clone(), attempt, self.handle.received());
         let (connection, greeting) =
             self.cluster.dial_resumable(&Purpose::Resume(self.addr), request.headers()).await?;
         let Some(Greeting::Resumed { received, replace }) = greeting else {
             return Err(SessionError::Closed.into());
         };
-        if replace {
-            match self.tunnel {
-                Some(_) => self.line.advance(Role::Finishing),
-                None => drop(self.notices.send(Notice::Replace).await),
-            }
+        match &self.tunnel {
+            Some(_) if replace => self.line.advance(Role::Finishing),
+            None if replace => drop(self.notices.send(Notice::Replace).await),
+            _ => {}
         }
-        let resumed =
-            self.handle.resume(connection.io, Offsets::new(request.attempt, received, request.received));
+        let _ = self.notices.try_send(Notice::Reached { is_resumed: true });
+        let resumed = self.handle.resume(connection.io, Offsets::new(attempt, received, request.received));
         resumed.map(drop).map_err(|_| SessionError::Closed.into())
     }
 }
 
-/// What a failed attempt says about the tunnel.
+/// What a failed attempt says about the session.
 #[derive(PartialEq)]
-enum Verdict {
+pub(crate) enum Verdict {
     Gone,
-    /// The network works, so the node has seen the connection end, or is dead.
+    /// An attempt with this number has won, but its response was lost.
+    Superseded,
+    /// A node refuses the token, or cannot find the owner.
     Refused,
+    /// Something on the way refuses further connections, as at a connection limit.
+    Limited,
+    /// Also a refused connection: a firewall may refuse on the agent's side, while the node sees only silence.
     Unknown,
 }
 
 impl Verdict {
-    fn of(error: &AgentError, is_disconnected: bool) -> Verdict {
+    pub(crate) fn of(error: &AgentError) -> Verdict {
         let AgentError::Dial(error) = error else { return Verdict::Unknown };
         match error {
-            // Only the owner knows that a silent connection will not recover.
-            _ if !is_disconnected && error.code() != UNKNOWN_TUNNEL => Verdict::Unknown,
-            _ if [UNKNOWN_TUNNEL, UNKNOWN_OWNER].contains(&error.code()) => Verdict::Gone,
-            DialError::Refused { status: StatusCode::UNAUTHORIZED, by_node: true, .. } => Verdict::Gone,
-            DialError::Refused { status, by_node, .. }
-                if *by_node || matches!(status.as_u16(), 502..=504) =>
-            {
-                Verdict::Refused
+            _ if error.code() == UNKNOWN_TUNNEL => Verdict::Gone,
+            _ if error.code() == RESUME_REFUSED => Verdict::Superseded,
+            _ if error.code().starts_with("too_many_connections") => Verdict::Limited,
+            // A node that is starting or draining.
+            DialError::Refused { by_node: true, status: StatusCode::SERVICE_UNAVAILABLE, .. } => {
+                Verdict::Unknown
             }
-            DialError::Http(..) => Verdict::Refused,
+            DialError::Refused { by_node: true, .. } => Verdict::Refused,
+            DialError::Refused { status, .. } if matches!(status.as_u16(), 403 | 429 | 503) => {
+                Verdict::Limited
+            }
+            DialError::Http(..) => Verdict::Limited,
             DialError::Connect(_, error) => match error.kind() {
-                ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => {
-                    Verdict::Refused
+                ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof | ErrorKind::QuotaExceeded => {
+                    Verdict::Limited
                 }
                 _ => Verdict::Unknown,
             },

@@ -140,8 +140,7 @@ impl Tunnel {
             session.resumable(&handle, settings);
             let (cluster, line, bytes_read) =
                 (cluster.clone(), session.line().clone(), session.watch_streams());
-            Resumer { cluster, ticket, handle, line, addr, bytes_read, tunnel, notices, attempts: 0 }
-                .spawn(settings)
+            Resumer { cluster, ticket, handle, line, addr, bytes_read, tunnel, notices }.spawn(settings)
         });
         let (sender, receiver) = control.split();
         let registrations = Registrations::new(node_id.clone(), listeners);

@@ -84,7 +84,9 @@ fn refused(status: StatusCode, target: &str, sent_credentials: bool) -> Error {
         _ => "",
     };
     let reason = status.canonical_reason().map(|reason| format!(" {reason}")).unwrap_or_default();
-    Error::other(format!("CONNECT {target} was refused with {}{reason}{hint}", status.as_u16()))
+    // Squid responds 403 at `maxconn`.
+    let kind = if matches!(status.as_u16(), 403 | 429) { ErrorKind::QuotaExceeded } else { ErrorKind::Other };
+    Error::new(kind, format!("CONNECT {target} was refused with {}{reason}{hint}", status.as_u16()))
 }
 
 #[cfg(test)]

@@ -26,6 +26,8 @@ pub const INSTANCE: HeaderName = HeaderName::from_static("x-piko-instance");
 pub const STARTED: HeaderName = HeaderName::from_static("x-piko-started");
 /// The owner's error code for a tunnel that it does not have, or that is somebody else's.
 pub const UNKNOWN_TUNNEL: &str = "unknown_tunnel";
+/// The owner's error code if an attempt with this number has already won, or its byte count is impossible.
+pub const RESUME_REFUSED: &str = "resume_refused";
 /// Another node's error code if the owner is not in its cluster.
 pub const UNKNOWN_OWNER: &str = "unknown_owner";
 /// The first byte of a greeting. HTTP/2's preface starts with `P`.
@@ -53,7 +55,7 @@ impl Ticket {
 pub struct ResumeRequest {
     /// From the first connection's greeting.
     pub ticket: Ticket,
-    /// Increases with each attempt.
+    /// Increases with each resumption. Concurrent attempts share a number, so that only one wins.
     pub attempt: u64,
     /// The bytes that the agent has received.
     pub received: u64,

@@ -8,7 +8,7 @@ use piko_plugin_host::Hook;
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::state::Role;
-use piko_tunnel::resume::handshake::{Greeting, ResumeRequest, Ticket, UNKNOWN_TUNNEL};
+use piko_tunnel::resume::handshake::{Greeting, RESUME_REFUSED, ResumeRequest, Ticket, UNKNOWN_TUNNEL};
 use piko_tunnel::resume::{Offsets, ResumeError, ResumeHandle};
 use tokio::sync::oneshot;
 use tracing::debug;
@@ -59,7 +59,7 @@ pub(super) fn rejection(error: ResumeError) -> Rejection {
         ResumeError::Closed => {
             Rejection::new(StatusCode::GONE, UNKNOWN_TUNNEL, "this agent has no such tunnel")
         }
-        other => Rejection::new(StatusCode::CONFLICT, "resume_refused", other.to_string()),
+        other => Rejection::new(StatusCode::CONFLICT, RESUME_REFUSED, other.to_string()),
     }
 }
 
