@@ -175,7 +175,7 @@ impl Agent {
                 ..Settings::from(&config.tunnel)
             },
             first_connect: config.connect.timeout.into(),
-            tunnels: config.connect.tunnels,
+            tunnels: config.connect.wanted_tunnels(),
             threads,
             grace: config.grace_period.into(),
             streams: Streams::new(ring.clone().filter(|_| config.inspect.nodes)),

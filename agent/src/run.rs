@@ -157,8 +157,8 @@ impl Agent {
                 }
                 Ok(Err(e)) if e.is_retryable() => last = Some(e),
                 Ok(Err(e)) => return Err(e),
-                // `Known` cannot occur, since no node is excluded yet. `Err` is the deadline.
-                Ok(Ok((DialResult::Known, _))) | Err(_) => {}
+                // No node is excluded yet, and no permit taken. `Err` is the deadline.
+                Ok(Ok((DialResult::Known | DialResult::AtLimit, _))) | Err(_) => {}
             }
             let left = deadline.saturating_duration_since(Instant::now());
             let Some(pause) = next_pause(&mut backoff, left) else { break };

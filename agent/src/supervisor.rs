@@ -16,6 +16,7 @@ use tracing::{info, warn};
 
 use crate::agent::{Agent, Event, report_dial_failure};
 use crate::dial::Bundle;
+use crate::dial::connections::Session;
 use crate::dial::network::{NetworkWatch, probe};
 use crate::error::AgentError;
 use crate::serve::health::UnhealthyEndpoints;
@@ -25,6 +26,7 @@ use crate::tunnel::lanes::Lanes;
 use crate::tunnel::notice::{Granted, Notice};
 use crate::tunnel::plan::{Next, Plan};
 use crate::tunnel::renewal::Renewal;
+use crate::tunnel::resume::Verdict;
 use crate::tunnel::session::{DialResult, Tunnel};
 
 /// Capacity of the channel for the tunnels' notices.
@@ -121,6 +123,12 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     agent.metrics.closed(id);
                     continue;
                 }
+                Next::Abort(id) => {
+                    self.tunnels.get(&id).inspect(|tunnel| {
+                        agent.cluster.connections.abort(&tunnel.line, CloseReason::TooManyReplaced)
+                    });
+                    continue;
+                }
                 Next::ReportDegraded => {
                     let (open, wanted) = (self.plan.open(), agent.tunnels);
                     info!(open, wanted, "fewer tunnels than wanted: no other node found; will keep trying");
@@ -159,11 +167,12 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         };
         let (Agent { cluster, metrics, .. }, now) = (self.agent, Instant::now());
         match notice {
+            Notice::Drain if line.role() == Role::Retired => line.advance(Role::Finishing),
             Notice::Drain => self.plan.drain(id, now),
             Notice::BulkLanes(count) => drop(bulk_lanes.send_replace(count)),
             Notice::Cluster(nodes) => self.plan.set_cluster_size(nodes, now),
             Notice::Reached { is_resumed } => self.plan.reached(id, is_resumed, now),
-            Notice::Replace => self.plan.moved(id, now),
+            Notice::Moved { may_serve } => self.plan.moved(id, may_serve, now),
             Notice::Suspended => {
                 if self.plan.set_suspended(id, true, now) {
                     if *is_resumable {
@@ -196,12 +205,23 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
     }
 
     fn dialed(&mut self, opened: Result<(DialResult, ThreadSlot), AgentError>) {
+        let connections = &self.agent.cluster.connections;
         match opened {
             Ok((DialResult::Tunnel(tunnel), slot)) => self.opened(*tunnel, slot),
             Ok((DialResult::Known, _)) => drop(self.plan.dial_failed(Instant::now())),
+            Ok((DialResult::AtLimit, _)) => {
+                if self.plan.at_limit(connections.any(|session| session.line.link().is_up()), Instant::now())
+                {
+                    connections.evict(|_| true);
+                }
+            }
             Err(e) => {
                 let (attempts, pause) = self.plan.dial_failed(Instant::now());
                 report_dial_failure(&e, attempts, pause, self.on_event);
+                let is_limited = Verdict::of(&e) == Verdict::Limited && connections.any(Session::is_leftover);
+                if self.plan.limited(is_limited, Instant::now()) {
+                    connections.evict(Session::is_leftover);
+                }
             }
         }
     }

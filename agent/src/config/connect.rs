@@ -44,6 +44,9 @@ pub struct ConnectConfig {
     /// Number of tunnels, from 1 to 8, each to a different node, so that clients do not notice the loss of one. A
     /// smaller cluster gets one per node.
     pub tunnels: usize,
+    /// Maximum connections to the nodes, counting tunnels, lanes and attempts, for a proxy or load balancer that limits
+    /// them. If a new tunnel needs one, a lane is closed, or else a replaced tunnel with its sessions. Default: no limit.
+    pub max_connections: Option<usize>,
     /// Extra headers for the handshake request, as `NAME: VALUE`, for example for a gateway in front of the nodes.
     pub headers: ExtraHeaders,
     /// `auto`, `upgrade` or `websocket`.
@@ -81,6 +84,7 @@ impl Default for ConnectConfig {
             tenant_id: String::new(),
             timeout: HumanDuration::secs(30),
             tunnels: 2,
+            max_connections: None,
             headers: ExtraHeaders::default(),
             transport: Transport::Auto,
             proxy_url: Secret::default(),
@@ -106,6 +110,11 @@ impl ConnectConfig {
         };
         let url: ServerUrl = url.parse().map_err(|_| invalid())?;
         if matches!(url.scheme(), "http" | "https") { Ok(url) } else { Err(invalid()) }
+    }
+
+    /// The number of tunnels that `max_connections` leaves room for.
+    pub(crate) fn wanted_tunnels(&self) -> usize {
+        self.tunnels.min(self.max_connections.unwrap_or(usize::MAX))
     }
 
     /// The URL with credentials redacted, for logs.
@@ -164,6 +173,12 @@ impl ConnectConfig {
         }
         if self.tunnels == 0 {
             return Err(invalid_tunnels());
+        }
+        if self.max_connections == Some(0) {
+            return Err(Invalid::new(
+                "connect.max_connections",
+                "must be at least 1; remove it for no limit",
+            ));
         }
         if !self.token_command.is_empty() && (!self.token.is_empty() || self.token_file.is_some()) {
             let message = "cannot be set together with connect.token or connect.token_file";

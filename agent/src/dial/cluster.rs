@@ -12,6 +12,7 @@ use piko_tunnel::resume::handshake::{Greeting, RESUMABLE};
 use piko_wire::TenantId;
 use tokio::sync::watch;
 
+use super::connections::Connections;
 use super::describe::describe;
 use super::instance::Instance;
 use super::proxy_env;
@@ -29,6 +30,7 @@ pub(crate) struct Cluster {
     tls: Option<LiveClientTls>,
     pub(crate) lost: LostTunnels,
     pub(crate) suspended: LostTunnels,
+    pub(crate) connections: Connections,
     pub(crate) retries: Retries,
     info: AgentInfo,
     instance: Instance,
@@ -79,6 +81,7 @@ impl Cluster {
             tls,
             lost: LostTunnels::default(),
             suspended: LostTunnels::default(),
+            connections: Connections::new(connect.max_connections),
             retries: Retries::new(),
             info: describe(connect),
             instance: Instance::default(),

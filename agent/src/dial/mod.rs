@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 mod connect;
+pub(crate) mod connections;
 mod describe;
 mod instance;
 mod lost;

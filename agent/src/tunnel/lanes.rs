@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use super::accept::Streams;
+use super::resume::Verdict;
 use super::services::Services;
 use super::session::Tunnel;
 use crate::dial::cluster::Cluster;
@@ -105,6 +106,8 @@ impl Lanes {
         // A transfer's task stays on its thread, which is usually the first.
         let slot = if kind == LaneKind::Bulk { self.threads.first() } else { self.threads.next() };
         for _ in 0..attempts {
+            self.tunnel.until_suspended(false).await;
+            let permit = self.cluster.connections.for_lane()?;
             let (settings, streams) = (self.settings.clone(), self.streams.clone());
             let lane = Tunnel::lane(
                 self.cluster.clone(),
@@ -112,9 +115,14 @@ impl Lanes {
                 streams,
                 (bundle.clone(), self.tunnel.clone()),
                 kind,
+                permit,
             );
             match slot.run(lane).await {
                 Ok(lane) => return Some((lane, slot)),
+                Err(error) if Verdict::of(&error) == Verdict::Limited => {
+                    debug!(%error, "no connection for a lane");
+                    break;
+                }
                 Err(error) => debug!(%error, "failed to open a lane"),
             }
         }

@@ -11,6 +11,6 @@ mod rate;
 mod register;
 pub(crate) mod registrations;
 pub(crate) mod renewal;
-mod resume;
+pub(crate) mod resume;
 pub(crate) mod services;
 pub(crate) mod session;

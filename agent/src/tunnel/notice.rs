@@ -21,8 +21,10 @@ pub(crate) enum Notice {
     Reached {
         is_resumed: bool,
     },
-    /// It was resumed through another node, or from a new address.
-    Replace,
+    /// It was resumed through another node, or from a new address. See `Greeting::Resumed`.
+    Moved {
+        may_serve: bool,
+    },
     /// It responds again, with these endpoints.
     Recovered(BTreeMap<String, Public>),
 }

@@ -44,6 +44,17 @@ const MIN_STABLE_LIFETIME: Duration = Duration::from_secs(5);
 /// How long the only node's tunnel has to be resumed before a replacement is dialed too.
 pub(super) const RESUME_HEAD_START: Duration = Duration::from_secs(1);
 
+/// With this many replaced tunnels still open, one that recovers is kept instead, even if it is relayed.
+const MANY_REPLACED: usize = 8;
+/// The head start of a resumption then.
+const LONG_HEAD_START: Duration = Duration::from_secs(3);
+/// Beyond this many, the oldest is closed with its sessions.
+const MAX_REPLACED: usize = 16;
+/// How long a connection limit may keep the agent from serving before an old connection gives way.
+const EVICT_AFTER: Duration = Duration::from_secs(2);
+/// The longest delay between attempts meanwhile.
+const LIMITED_RETRY: Duration = Duration::from_millis(500);
+
 /// The tunnels of one agent.
 #[derive(Debug)]
 pub(crate) struct Plan {
@@ -67,6 +78,8 @@ pub(crate) struct Plan {
     degraded: bool,
     /// The degraded state has been logged. Cleared once all tunnels are open again.
     reported: bool,
+    /// Since when only a connection limit has kept the agent from serving.
+    limited_since: Option<Instant>,
     next_id: u64,
 }
 
@@ -80,6 +93,16 @@ struct OpenTunnel {
     /// It has been suspended since the last dial began, so the result of that dial takes its place.
     is_replaceable: bool,
     has_moved: bool,
+    /// False if its node may have stopped routing to it when it moved.
+    may_serve: bool,
+    /// A node has responded to an attempt to resume it, and it has not recovered since.
+    is_reached: bool,
+}
+
+impl OpenTunnel {
+    fn is_serving(&self) -> bool {
+        matches!(self.state, State::Open | State::Moved | State::Draining(_))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,6 +128,8 @@ pub(crate) enum Next {
     Close(u64),
     /// Unregister this tunnel's listeners, and close it after its last stream.
     Retire(u64),
+    /// Close this replaced tunnel and its lanes at once.
+    Abort(u64),
     /// Log that there are too few nodes for the wanted number of tunnels.
     ReportDegraded,
     /// Wait until this time, or with `None` until the next event.
@@ -127,6 +152,7 @@ impl Plan {
             attempts: 0,
             degraded: false,
             reported: false,
+            limited_since: None,
             next_id: 0,
         }
     }
@@ -138,9 +164,7 @@ impl Plan {
 
     /// Whether any tunnel accepts new streams.
     pub(crate) fn is_serving(&self) -> bool {
-        self.tunnels
-            .iter()
-            .any(|tunnel| matches!(tunnel.state, State::Open | State::Moved | State::Draining(_)))
+        self.tunnels.iter().any(OpenTunnel::is_serving)
     }
 
     /// The nodes that a new tunnel must not go to.
@@ -173,7 +197,7 @@ impl Plan {
         self.backoff.reset();
         // Keep any backoff from a tunnel that ended during the dial.
         (self.attempts, self.degraded, self.dial_at) = (0, false, self.dial_at.max(now));
-        self.next_id += 1;
+        (self.next_id, self.limited_since) = (self.next_id + 1, None);
         self.tunnels.push(OpenTunnel {
             id: self.next_id,
             node: node.clone(),
@@ -181,6 +205,8 @@ impl Plan {
             state: State::Open,
             is_replaceable: false,
             has_moved: false,
+            may_serve: true,
+            is_reached: false,
         });
         self.max_open = self.max_open.max(self.open());
         if self.open() >= self.wanted {
@@ -221,11 +247,9 @@ impl Plan {
 
     /// Records that a node asked for a tunnel to close.
     pub(crate) fn drain(&mut self, id: u64, now: Instant) {
-        if let Some(tunnel) = self
-            .tunnels
-            .iter_mut()
-            .find(|tunnel| tunnel.id == id && matches!(tunnel.state, State::Open | State::Suspended))
-        {
+        if let Some(tunnel) = self.tunnels.iter_mut().find(|tunnel| {
+            tunnel.id == id && matches!(tunnel.state, State::Open | State::Suspended | State::Moved)
+        }) {
             tunnel.state = State::Draining(now);
             self.redial_soon(now);
         }
@@ -241,6 +265,9 @@ impl Plan {
             _ => return false,
         };
         tunnel.is_replaceable = true;
+        if !suspended {
+            (tunnel.is_reached, self.limited_since) = (false, None);
+        }
         if suspended {
             self.redial_soon(now);
         }
@@ -251,7 +278,9 @@ impl Plan {
     /// case its node is dead.
     pub(crate) fn resuming(&mut self, id: u64, now: Instant) {
         let is_new = |tunnel: &OpenTunnel| tunnel.id == id && now < tunnel.since + RESUME_HEAD_START;
-        if self.cluster_size == Some(1) {
+        if self.closing().count() >= MANY_REPLACED {
+            self.dial_at = now + LONG_HEAD_START;
+        } else if self.cluster_size == Some(1) {
             self.dial_at = now + RESUME_HEAD_START;
         } else if self.tunnels.iter().any(is_new) {
             self.dial_at = self.dial_at.max(now + self.flap_backoff.pause());
@@ -262,19 +291,59 @@ impl Plan {
 
     /// Records that a node has responded to a suspended tunnel, so that its replacement need not wait for a backoff.
     pub(crate) fn reached(&mut self, id: u64, is_resumed: bool, now: Instant) {
-        if self.tunnels.iter().any(|tunnel| tunnel.id == id && tunnel.state == State::Suspended) {
+        if let Some(tunnel) =
+            self.tunnels.iter_mut().find(|tunnel| tunnel.id == id && tunnel.state == State::Suspended)
+        {
+            tunnel.is_reached = true;
             self.dial_at = self.dial_at.min(if is_resumed { now + RESUME_HEAD_START } else { now });
         }
     }
 
-    /// Records that a resumed tunnel needs a replacement.
-    pub(crate) fn moved(&mut self, id: u64, now: Instant) {
+    /// Records that a resumed tunnel is relayed or has a new address.
+    pub(crate) fn moved(&mut self, id: u64, may_serve: bool, now: Instant) {
+        if may_serve && self.closing().count() >= MANY_REPLACED {
+            return;
+        }
         let Some(tunnel) = self.tunnels.iter_mut().find(|tunnel| tunnel.id == id) else { return };
-        tunnel.has_moved = true;
+        (tunnel.has_moved, tunnel.may_serve) = (true, may_serve);
         if tunnel.state == State::Open {
             tunnel.state = State::Moved;
         }
         self.redial_soon(now);
+    }
+
+    /// The IDs of the tunnels that only finish their streams.
+    fn closing(&self) -> impl Iterator<Item = u64> {
+        self.tunnels.iter().filter(|tunnel| tunnel.state == State::Closing).map(|tunnel| tunnel.id)
+    }
+
+    /// Records a dial that got no permit. Returns whether an old connection must give way, which it does not in an
+    /// outage. `is_connected`: some tunnel or lane works.
+    pub(crate) fn at_limit(&mut self, is_connected: bool, now: Instant) -> bool {
+        (self.dialing, self.dial_at) = (false, now);
+        if self.open() == 0 && self.tunnels.iter().any(|tunnel| matches!(tunnel.state, State::Draining(_))) {
+            // There is no room to make before break.
+            self.attempts = MAX_ATTEMPTS + 1;
+        }
+        let is_reached =
+            self.tunnels.iter().any(|tunnel| tunnel.state == State::Suspended && tunnel.is_reached);
+        let may_recover = self.tunnels.iter().any(|tunnel| tunnel.state == State::Suspended);
+        self.limited(is_connected || is_reached || !may_recover, now)
+    }
+
+    /// Records whether a failed dial could have succeeded with one connection less. Returns whether one must give way.
+    pub(crate) fn limited(&mut self, is_limited: bool, now: Instant) -> bool {
+        if !is_limited || self.tunnels.iter().any(|tunnel| tunnel.is_serving() && tunnel.may_serve) {
+            self.limited_since = None;
+            return false;
+        }
+        self.dial_at = self.dial_at.min(now + LIMITED_RETRY);
+        let is_due = now >= *self.limited_since.get_or_insert(now) + EVICT_AFTER;
+        if is_due {
+            (self.limited_since, self.dial_at) = (None, now + LIMITED_RETRY);
+            self.backoff.reset();
+        }
+        is_due
     }
 
     /// The position of a tunnel that another has replaced.
@@ -325,6 +394,10 @@ impl Plan {
 
     /// Returns the next action. Call repeatedly until it returns `Wait`.
     pub(crate) fn next(&mut self, now: Instant) -> Next {
+        if let Some(oldest) = self.closing().min().filter(|_| self.closing().count() > MAX_REPLACED) {
+            self.tunnels.retain(|tunnel| tunnel.id != oldest);
+            return Next::Abort(oldest);
+        }
         if let Some(at) = self.replaced() {
             self.tunnels[at].state = State::Closing;
             return Next::Retire(self.tunnels[at].id);
@@ -391,7 +464,7 @@ mod tests {
         assert!(agent.run(500, &["a"]).is_empty());
         agent.plan.set_suspended(1, false, agent.now);
         assert!(agent.run(9_000, &["a"]).is_empty());
-        agent.plan.moved(1, agent.now);
+        agent.plan.moved(1, true, agent.now);
         assert!(agent.run(100, &[]).is_empty() && agent.plan.is_serving());
         assert_eq!(agent.run(9_000, &["a"]), ["+a", "-1"]);
     }
@@ -422,7 +495,7 @@ mod tests {
                         Some(_) => {}
                         None => drop(self.plan.dial_failed(self.now)),
                     },
-                    Next::Close(id) | Next::Retire(id) => {
+                    Next::Close(id) | Next::Retire(id) | Next::Abort(id) => {
                         done.push(format!("-{id}"));
                         self.plan.ended(id, self.now);
                     }
@@ -578,7 +651,7 @@ mod tests {
                         assert!(plan.open() > 0 || gave_up, "seed {seed}: closed without a replacement");
                     }
                     Next::Retire(_) => assert!(plan.open() > 0, "seed {seed}: retired without a replacement"),
-                    Next::ReportDegraded => {}
+                    Next::ReportDegraded | Next::Abort(_) => {}
                     Next::Wait(until) => {
                         let pause = Duration::from_millis(rng.random_range(0..2000));
                         now = if calm {

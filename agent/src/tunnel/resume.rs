@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use http::StatusCode;
 use piko_tunnel::liveness::lifecycle::{Event, PINGS_WITH_STREAMS, RESUME_TIMEOUT};
-use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::state::{CloseReason, Link, Role};
 use piko_tunnel::resume::handshake::{Greeting, RESUME_REFUSED, ResumeRequest, Ticket, UNKNOWN_TUNNEL};
 use piko_tunnel::resume::{Offsets, ResumeHandle};
@@ -21,6 +20,7 @@ use tracing::{debug, info};
 use super::notice::Notice;
 use crate::dial::Purpose;
 use crate::dial::cluster::Cluster;
+use crate::dial::connections::Session;
 use crate::dial::network::probe;
 use crate::error::{AgentError, DialError};
 
@@ -40,13 +40,9 @@ pub(super) struct Resumer {
     pub(super) cluster: Arc<Cluster>,
     pub(super) ticket: Ticket,
     pub(super) handle: ResumeHandle,
-    pub(super) line: Arc<Line>,
+    pub(super) session: Arc<Session>,
     /// The address of the node, or of the load balancer in front of it.
     pub(super) addr: SocketAddr,
-    /// See `AgentSession::watch_streams`.
-    pub(super) bytes_read: Box<dyn Fn() -> Option<u64> + Send + Sync>,
-    /// For a lane, the line of its tunnel.
-    pub(super) tunnel: Option<Arc<Line>>,
     pub(super) notices: mpsc::Sender<Notice>,
 }
 
@@ -59,16 +55,16 @@ impl Resumer {
         let (mut attempt, node_id) = (0, &self.ticket.owner);
         loop {
             tokio::select! {
-                () = self.line.until(|line| line.link().is_down()) => {}
+                () = self.session.line.until(|line| line.link().is_down()) => {}
                 () = self.ping(ping_interval) => {}
             }
             let outcome = tokio::select! {
                 biased;
-                () = self.line.until(|line| !line.link().is_down()) => continue,
+                () = self.session.line.until(|line| !line.link().is_down()) => continue,
                 // Boxed to keep an idle tunnel small.
                 outcome = Box::pin(self.resume(&mut attempt, ping_interval + RESUME_TIMEOUT)) => outcome,
             };
-            match (&outcome, &self.tunnel) {
+            match (&outcome, &self.session.tunnel) {
                 (Ok(()), None) => {
                     info!(node.id = node_id, "tunnel resumed");
                     // Idle lanes have probably lost their connections too.
@@ -79,7 +75,7 @@ impl Resumer {
                 (Err(error), Some(_)) => debug!(node.id = node_id, %error, "lane cannot be resumed"),
             }
             if outcome.is_err() {
-                return self.line.close(CloseReason::Gone);
+                return self.session.line.close(CloseReason::Gone);
             }
             sleep(MIN_INTERVAL).await;
         }
@@ -92,15 +88,15 @@ impl Resumer {
         loop {
             tokio::select! {
                 () = sleep(if read_at.elapsed() < INTERACTIVE { interval / 2 } else { interval }) => {
-                    if let Some(bytes) = (self.bytes_read)() {
-                        self.line.send(Event::Ping);
+                    if let Some(bytes) = (self.session.bytes_read)() {
+                        self.session.line.send(Event::Ping);
                         if std::mem::replace(&mut bytes_read, bytes) != bytes {
                             read_at = Instant::now();
                         }
                     }
                 }
                 // The supervisor probes the tunnels.
-                _ = changes.changed(), if self.tunnel.is_some() => if self.line.link().is_up() { probe(&self.line) },
+                _ = changes.changed(), if self.session.tunnel.is_some() => if self.session.line.link().is_up() { probe(&self.session.line) },
             }
         }
     }
@@ -109,7 +105,7 @@ impl Resumer {
     async fn resume(&self, attempt: &mut u64, node_timeout: Duration) -> Result<(), AgentError> {
         self.cluster.retries.reset();
         *attempt += 1;
-        if (self.bytes_read)().is_none() {
+        if !self.session.has_streams() {
             self.after_tunnel().await;
         }
         let mut refused_since = None;
@@ -126,11 +122,12 @@ impl Resumer {
                     }
                     let is_late = refused_since.get_or_insert_with(Instant::now).elapsed() > node_timeout;
                     let is_orphan = self
+                        .session
                         .tunnel
                         .as_ref()
                         .is_some_and(|tunnel| tunnel.link() == Link::Closed(CloseReason::Gone));
                     // Only the owner knows that a silent connection will not recover.
-                    if is_orphan || is_late && self.line.is_disconnected() {
+                    if is_orphan || is_late && self.session.line.is_disconnected() {
                         return Err(error);
                     }
                 }
@@ -149,7 +146,7 @@ impl Resumer {
 
     /// Holds a lane back while its tunnel is down too, whose attempts serve both. Returns whether that is back now.
     async fn after_tunnel(&self) -> bool {
-        let Some(tunnel) = self.tunnel.as_ref().filter(|tunnel| tunnel.link().is_down()) else {
+        let Some(tunnel) = self.session.tunnel.as_ref().filter(|tunnel| tunnel.link().is_down()) else {
             return false;
         };
         tunnel.until(|tunnel| !tunnel.link().is_down()).await;
@@ -158,6 +155,11 @@ impl Resumer {
 
     /// Makes an attempt, and while that is overdue, others beside it.
     async fn hedged(&self, attempt: u64) -> Result<(), AgentError> {
+        // A silent connection has the session's permit.
+        let spare = self.handle.is_connected().then(|| self.cluster.connections.spare()).flatten();
+        if spare.is_none() {
+            self.handle.release();
+        }
         let hedges = async {
             let mut delays = HEDGE_DELAYS.into_iter().cycle().map(Duration::from_secs);
             let mut overdue = || Box::pin(self.overdue(delays.next().unwrap_or_default()));
@@ -165,6 +167,10 @@ impl Resumer {
             loop {
                 self.after_tunnel().await;
                 let mut next = overdue();
+                let Some(_permit) = self.cluster.connections.spare() else {
+                    next.await;
+                    continue;
+                };
                 tokio::select! {
                     result = self.attempt(attempt) => match result {
                         // It may only have found the first attempt in its way.
@@ -184,7 +190,7 @@ impl Resumer {
 
     async fn overdue(&self, delay: Duration) {
         let (handshake, mut changes) =
-            (ROUND_TRIPS * self.line.min_rtt(), self.cluster.path_changes.subscribe());
+            (ROUND_TRIPS * self.session.line.min_rtt(), self.cluster.path_changes.subscribe());
         tokio::select! {
             () = sleep(handshake + delay) => {}
             _ = async { tokio::join!(changes.changed(), sleep(handshake + HEDGE_AFTER_CHANGE)) } => {}
@@ -195,12 +201,12 @@ impl Resumer {
         let request = ResumeRequest::new(self.ticket.clone(), attempt, self.handle.received());
         let (connection, greeting) =
             self.cluster.dial_resumable(&Purpose::Resume(self.addr), request.headers()).await?;
-        let Some(Greeting::Resumed { received, replace }) = greeting else {
+        let Some(Greeting::Resumed { received, replace, may_serve }) = greeting else {
             return Err(SessionError::Closed.into());
         };
-        match &self.tunnel {
-            Some(_) if replace => self.line.advance(Role::Finishing),
-            None if replace => drop(self.notices.send(Notice::Replace).await),
+        match &self.session.tunnel {
+            Some(_) if replace => self.session.line.advance(Role::Finishing),
+            None if replace => drop(self.notices.send(Notice::Moved { may_serve }).await),
             _ => {}
         }
         let _ = self.notices.try_send(Notice::Reached { is_resumed: true });

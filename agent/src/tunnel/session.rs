@@ -31,6 +31,7 @@ use super::registrations::Registrations;
 use super::resume::Resumer;
 use super::services::Services;
 use crate::dial::cluster::Cluster;
+use crate::dial::connections::{Permit, Session};
 use crate::dial::{Bundle, LaneKind, NodeConnection, Purpose};
 use crate::error::{AgentError, DialError};
 use crate::registry::{Follower, Registry};
@@ -39,11 +40,16 @@ use crate::serve::health::UnhealthyEndpoints;
 /// Capacity of the channel for a resumer's notices.
 const MAX_NOTICES: usize = 8;
 
+/// How long a dial waits for a permit before the supervisor decides whether to free one.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The result of a dial.
 pub(crate) enum DialResult {
     Tunnel(Box<Tunnel>),
     /// The agent already has a tunnel to that node.
     Known,
+    /// `connect.max_connections` allows no further connection.
+    AtLimit,
 }
 
 /// A tunnel with all listeners registered, or an extra lane of one.
@@ -63,6 +69,8 @@ pub(crate) struct Tunnel {
     /// `None` if an end does not support resumption.
     resumer: Option<AbortOnDropHandle<()>>,
     resumer_notices: mpsc::Receiver<Notice>,
+    /// Last, so that its permit outlives the connection.
+    entry: Arc<Session>,
 }
 
 impl Tunnel {
@@ -74,6 +82,9 @@ impl Tunnel {
         streams: Streams,
         known: Vec<NodeId>,
     ) -> Result<DialResult, AgentError> {
+        let Ok(permit) = timeout(PERMIT_TIMEOUT, cluster.connections.acquire()).await else {
+            return Ok(DialResult::AtLimit);
+        };
         // Listeners added during the dial are registered later, since they may need a newer token than the handshake's.
         listeners.update();
         let purpose = Purpose::Tunnel { known };
@@ -90,7 +101,7 @@ impl Tunnel {
             return Ok(DialResult::Known);
         }
         let (streams, round_trip) = (streams.of_tunnel(dialed.0.traces), dialed.0.round_trip);
-        let mut tunnel = Tunnel::begin(&cluster, dialed, &settings, streams, listeners, None).await?;
+        let mut tunnel = Tunnel::begin(&cluster, dialed, &settings, streams, listeners, None, permit).await?;
         tunnel.registrations.dialed_host = cluster.plain_host();
         tunnel.register(round_trip).await?;
         Ok(DialResult::Tunnel(Box::new(tunnel)))
@@ -103,6 +114,7 @@ impl Tunnel {
         streams: Streams,
         (bundle, tunnel): (Bundle, Arc<Line>),
         kind: LaneKind,
+        permit: Permit,
     ) -> Result<Tunnel, AgentError> {
         let dialed = cluster.dial_resumable(&Purpose::Lane(bundle, kind), HeaderMap::new()).await?;
         Tunnel::begin(
@@ -112,6 +124,7 @@ impl Tunnel {
             streams.of_lane(),
             Registry::default().follow(),
             Some(tunnel),
+            permit,
         )
         .await
     }
@@ -124,6 +137,7 @@ impl Tunnel {
         streams: Streams,
         listeners: Follower,
         tunnel: Option<Arc<Line>>,
+        permit: Permit,
     ) -> Result<Tunnel, AgentError> {
         let NodeConnection { io, node_id, addr, bundle, nodes, .. } = connection;
         let (io, resumption) = match greeting {
@@ -135,12 +149,17 @@ impl Tunnel {
         };
         let (mut session, control) = AgentSession::handshake(io, settings).await?;
         session.join(&streams.siblings);
+        let entry = cluster.connections.add(Session {
+            line: session.line().clone(),
+            tunnel,
+            bytes_read: session.watch_streams(),
+            _permit: permit,
+        });
         let (notices, resumer_notices) = mpsc::channel(MAX_NOTICES);
         let resumer = resumption.map(|(ticket, handle)| {
             session.resumable(&handle, settings);
-            let (cluster, line, bytes_read) =
-                (cluster.clone(), session.line().clone(), session.watch_streams());
-            Resumer { cluster, ticket, handle, line, addr, bytes_read, tunnel, notices }.spawn(settings)
+            Resumer { cluster: cluster.clone(), session: entry.clone(), ticket, handle, addr, notices }
+                .spawn(settings)
         });
         let (sender, receiver) = control.split();
         let registrations = Registrations::new(node_id.clone(), listeners);
@@ -156,6 +175,7 @@ impl Tunnel {
             registrations,
             resumer,
             resumer_notices,
+            entry,
         })
     }
 
@@ -169,7 +189,7 @@ impl Tunnel {
     }
 
     pub(crate) fn line(&self) -> Arc<Line> {
-        self.session.line().clone()
+        self.entry.line.clone()
     }
 
     async fn register(&mut self, round_trip: Duration) -> Result<(), AgentError> {
@@ -344,6 +364,12 @@ mod tests {
                     nodes: None,
                     resumer: None,
                     resumer_notices: mpsc::channel(1).1,
+                    entry: Arc::new(Session {
+                        line: session.line().clone(),
+                        tunnel: None,
+                        bytes_read: session.watch_streams(),
+                        _permit: Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap(),
+                    }),
                     session,
                     sender,
                     receiver,

@@ -97,7 +97,7 @@ async fn only_its_own_agent_resumes_a_tunnel() {
         works().await;
         let sent_from = handle.received();
         let resumed = handshake(node, &token("second"), request(&ticket, attempt, sent_from)).await;
-        let Ok((Greeting::Resumed { received, replace }, io)) = resumed else { panic!("not resumed") };
+        let Ok((Greeting::Resumed { received, replace, .. }, io)) = resumed else { panic!("not resumed") };
         assert_eq!(replace, attempt == 1);
         drop(handle.resume(io, Offsets::new(attempt, received, sent_from)).unwrap());
     }

@@ -122,7 +122,7 @@ pub(crate) struct Lifecycle {
     /// [`PING_AFTER`] doubles with each PING for the same requests, since a service may hold those for minutes.
     doublings: u8,
     stalled_resumptions: u8,
-    resumed_at: Option<Instant>,
+    pub(super) resumed_at: Option<Instant>,
     /// See [`Event::InstanceStarted`]. Cleared when the agent has responded since.
     restarted_at: Option<Instant>,
     pub(super) min_rtt: Option<Duration>,

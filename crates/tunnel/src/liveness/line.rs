@@ -90,6 +90,11 @@ impl Line {
         matches!(self.link(), Link::Disconnected { .. })
     }
 
+    /// Whether the session has outlived a connection.
+    pub fn has_resumed(&self) -> bool {
+        self.lifecycle.lock().resumed_at.is_some()
+    }
+
     /// Applies an event, and wakes the driver.
     pub fn send(&self, event: Event) {
         self.update(|lifecycle| lifecycle.handle_event(event, Instant::now()));

@@ -102,6 +102,9 @@ pub enum Greeting {
         received: u64,
         /// The connection is relayed or comes from a new address, so the agent should open another for new streams.
         replace: bool,
+        /// The node routes new streams to it until then. Nodes of 0.5.0 do not report that.
+        #[serde(default)]
+        may_serve: bool,
     },
 }
 

@@ -107,6 +107,11 @@ impl ResumeHandle {
         self.with(|state| (state.machine.attempt() == offsets.attempt).then(|| state.disconnect()));
     }
 
+    /// Whether there is a connection, which may be silent.
+    pub fn is_connected(&self) -> bool {
+        self.with(|state| state.connection.is_some()).unwrap_or_default()
+    }
+
     /// Closes a silent connection. The session stays suspended, with the same deadline.
     pub fn release(&self) {
         self.with(|state| {

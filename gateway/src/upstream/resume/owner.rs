@@ -77,11 +77,12 @@ impl ResumeAttempt {
         let has_moved = connection.from.to_canonical() != self.from.to_canonical();
         // A plugin may have admitted the listeners by the previous address.
         let has_hook = snapshot.load().plugins.current().is_some_and(|chain| chain.has(Hook::Listen));
+        let may_serve = !(has_moved && has_hook) && connection.line.role() < Role::Retired;
         Ok(Permitted {
             handle,
             offsets,
-            greeting: Greeting::Resumed { received, replace: has_moved || self.is_relayed },
-            unadmitted: (has_moved && has_hook).then(|| connection.line.clone()),
+            greeting: Greeting::Resumed { received, replace: has_moved || self.is_relayed, may_serve },
+            unadmitted: (!may_serve).then(|| connection.line.clone()),
         })
     }
 }

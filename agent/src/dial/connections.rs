@@ -1,0 +1,108 @@
+//! The agent's connections to nodes: their limit, and which one gives way when a new tunnel needs its place.
+
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use piko_tunnel::liveness::line::Line;
+use piko_tunnel::liveness::state::{CloseReason, Role};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Counts one connection against `connect.max_connections`. A session keeps its permit while it has no connection.
+pub(crate) type Permit = OwnedSemaphorePermit;
+
+pub(crate) struct Connections {
+    permits: Arc<Semaphore>,
+    /// Oldest first.
+    sessions: Mutex<Vec<Weak<Session>>>,
+}
+
+/// A tunnel or lane, for as long as it is open.
+pub(crate) struct Session {
+    pub(crate) line: Arc<Line>,
+    /// For a lane, the line of its tunnel.
+    pub(crate) tunnel: Option<Arc<Line>>,
+    /// See `AgentSession::watch_streams`.
+    pub(crate) bytes_read: Box<dyn Fn() -> Option<u64> + Send + Sync>,
+    pub(crate) _permit: Permit,
+}
+
+impl Session {
+    pub(crate) fn has_streams(&self) -> bool {
+        (self.bytes_read)().is_some()
+    }
+
+    /// Whether it has a working connection, which it keeps only for the sessions from before an outage.
+    pub(crate) fn is_leftover(&self) -> bool {
+        let tunnel = self.tunnel.as_ref().unwrap_or(&self.line);
+        self.line.link().is_up()
+            && (tunnel.role() == Role::Retired
+                || tunnel.link().is_down()
+                || tunnel.link().is_closed() && self.line.has_resumed())
+    }
+}
+
+impl Connections {
+    pub(super) fn new(max: Option<usize>) -> Connections {
+        let max = max.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+        Connections { permits: Arc::new(Semaphore::new(max)), sessions: Mutex::default() }
+    }
+
+    /// Waits for a tunnel's permit. Meanwhile nothing else gets one.
+    pub(crate) async fn acquire(&self) -> Permit {
+        self.permits.clone().acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// A permit for a connection that is soon closed again.
+    pub(crate) fn spare(&self) -> Option<Permit> {
+        self.permits.clone().try_acquire_owned().ok()
+    }
+
+    /// A lane never takes the last permit, which the next tunnel needs.
+    pub(crate) fn for_lane(&self) -> Option<Permit> {
+        self.permits.clone().try_acquire_many_owned(2).ok()?.split(1)
+    }
+
+    pub(crate) fn add(&self, session: Session) -> Arc<Session> {
+        let (session, mut sessions) = (Arc::new(session), self.sessions.lock());
+        sessions.retain(|other| other.strong_count() > 0);
+        sessions.push(Arc::downgrade(&session));
+        session
+    }
+
+    fn open(&self) -> Vec<Arc<Session>> {
+        self.sessions
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|session| !session.line.link().is_closed())
+            .collect()
+    }
+
+    pub(crate) fn any(&self, is_wanted: impl Fn(&Session) -> bool) -> bool {
+        self.open().iter().any(|session| is_wanted(session))
+    }
+
+    /// Closes one of the candidates: a lane before a tunnel, an idle one before a busy one, and otherwise the oldest.
+    pub(crate) fn evict(&self, is_candidate: impl Fn(&Session) -> bool) {
+        let candidates = self.open().into_iter().filter(|session| is_candidate(session));
+        if let Some(session) =
+            candidates.min_by_key(|session| (session.tunnel.is_none(), session.has_streams()))
+        {
+            let kind = if session.tunnel.is_some() { "lane" } else { "tunnel" };
+            tracing::warn!(
+                has_streams = session.has_streams(),
+                "connection limit reached: closing an old {kind} for a new tunnel"
+            );
+            session.line.close(CloseReason::ConnectionLimit);
+        }
+    }
+
+    /// Closes a tunnel together with its lanes.
+    pub(crate) fn abort(&self, tunnel: &Arc<Line>, reason: CloseReason) {
+        let bundle = self
+            .open()
+            .into_iter()
+            .filter(|session| Arc::ptr_eq(session.tunnel.as_ref().unwrap_or(&session.line), tunnel));
+        bundle.for_each(|session| session.line.close(reason));
+    }
+}
