@@ -27,7 +27,7 @@ use crate::registry::Registry;
 use crate::service_factory::{InProcess, ServiceFactory};
 use crate::threads::ThreadSlot;
 use crate::tunnel::accept::Streams;
-use crate::tunnel::session::{DialResult, Tunnel};
+use crate::tunnel::session::{DialResult, Search, Tunnel};
 
 /// An event that an agent reports to the embedding program.
 #[derive(Debug, Clone)]
@@ -201,14 +201,14 @@ impl Agent {
         &self.listeners
     }
 
-    /// Opens a tunnel, on the thread of `slot`, to a node that is not in `known`.
+    /// Opens a tunnel, on the thread of `slot`.
     pub(crate) async fn open(
         &self,
         slot: ThreadSlot,
-        known: Vec<NodeId>,
+        search: Search,
     ) -> Result<(DialResult, ThreadSlot), AgentError> {
         let (listeners, streams) = (self.registry.follow(), self.streams.clone());
-        let opening = Tunnel::open(self.cluster.clone(), self.settings.clone(), listeners, streams, known);
+        let opening = Tunnel::open(self.cluster.clone(), self.settings.clone(), listeners, streams, search);
         Ok((slot.run(opening).await?, slot))
     }
 }

@@ -21,6 +21,7 @@ use crate::dial::{NodeConnection, Purpose};
 use crate::error::AgentError;
 #[doc(hidden)] // For `piko doctor`; not part of the stable API.
 pub use crate::tunnel::dry_run::dry_run;
+use crate::tunnel::plan::MAX_ATTEMPTS;
 
 /// A node that accepted the handshake.
 #[derive(Debug)]
@@ -106,6 +107,32 @@ pub async fn line(config: &AgentConfig) -> Result<Line, AgentError> {
     let NodeConnection { round_trip, congestion_control, .. } =
         cluster.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
     Ok(Line { round_trip, congestion_control })
+}
+
+/// Looks for a second node as an agent does. Returns `None` if the agent wants one tunnel, or the cluster has one node.
+/// For `piko doctor`; not part of the stable API.
+///
+/// # Errors
+/// If a handshake fails.
+#[doc(hidden)]
+pub async fn second_node(connect: &ConnectConfig) -> Result<Option<(NodeId, Option<NodeId>)>, AgentError> {
+    let cluster = Cluster::new(connect)?;
+    let Some(_permits) =
+        cluster.connections.spare().zip(cluster.connections.spare()).filter(|_| connect.tunnels > 1)
+    else {
+        return Ok(None);
+    };
+    let first = cluster.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
+    if first.nodes.is_none_or(|nodes| nodes < 2) {
+        return Ok(None);
+    }
+    let other = Purpose::Tunnel { known: vec![first.node_id.clone()] };
+    for attempt in 0..MAX_ATTEMPTS {
+        if let Some((second, _)) = cluster.search(&other, attempt == 0, &[]).await? {
+            return Ok(Some((first.node_id, Some(second.node_id))));
+        }
+    }
+    Ok(Some((first.node_id, None)))
 }
 
 /// Performs a TLS handshake to inspect a server. The certificate is not verified.

@@ -27,7 +27,7 @@ use crate::tunnel::notice::{Granted, Notice};
 use crate::tunnel::plan::{Next, Plan};
 use crate::tunnel::renewal::Renewal;
 use crate::tunnel::resume::Verdict;
-use crate::tunnel::session::{DialResult, Tunnel};
+use crate::tunnel::session::{DialResult, Search, Tunnel};
 
 /// Capacity of the channel for the tunnels' notices.
 const MAX_NOTICES: usize = 16;
@@ -106,7 +106,15 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         loop {
             let until = match self.plan.next(Instant::now()) {
                 Next::Dial => {
-                    dial = Some(Box::pin(agent.open(self.threads.first(), self.plan.nodes(Instant::now()))));
+                    let known = self.plan.nodes(Instant::now());
+                    let tunnels = self
+                        .tunnels
+                        .values()
+                        .map(|tunnel| tunnel.line.clone())
+                        .filter(|line| line.accepts())
+                        .collect();
+                    let search = Search { parks: self.plan.parks(&known), known, tunnels };
+                    dial = Some(Box::pin(agent.open(self.threads.first(), search)));
                     continue;
                 }
                 Next::Close(id) => {
@@ -131,7 +139,14 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 }
                 Next::ReportDegraded => {
                     let (open, wanted) = (self.plan.open(), agent.tunnels);
-                    info!(open, wanted, "fewer tunnels than wanted: no other node found; will keep trying");
+                    let hint = self
+                        .plan
+                        .has_other_node(open)
+                        .then_some("the cluster has more nodes; run `piko doctor agent`");
+                    info!(
+                        open,
+                        wanted, hint, "fewer tunnels than wanted: no other node found; will keep trying"
+                    );
                     continue;
                 }
                 Next::Wait(until) => until,

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue};
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::Settings;
 use piko_tunnel::agent_info::AgentInfo;
-use piko_tunnel::handshake::{LOST_TUNNELS, SUSPENDED_TUNNELS};
+use piko_tunnel::handshake::{LOST_TUNNELS, PARK, SUSPENDED_TUNNELS};
 use piko_tunnel::resume::handshake::{Greeting, RESUMABLE};
 use piko_wire::TenantId;
 use tokio::sync::watch;
@@ -140,11 +140,12 @@ impl Cluster {
         purpose: &Purpose,
         mut headers: HeaderMap,
     ) -> Result<(NodeConnection, Option<Greeting>), AgentError> {
-        if !self.options.tunnel.as_ref().is_some_and(|tunnel| tunnel.resume) {
+        if self.options.tunnel.as_ref().is_some_and(|tunnel| tunnel.resume) {
+            headers.insert(RESUMABLE, HeaderValue::from(1));
+            self.instance.write(&mut headers);
+        } else if !headers.contains_key(PARK) {
             return Ok((self.dial(purpose).await?, None));
         }
-        headers.insert(RESUMABLE, HeaderValue::from(1));
-        self.instance.write(&mut headers);
         let connection = self.dial_with(purpose, &Credentials::default(), headers).await?;
         self.instance.announced();
         let failed = |error| DialError::Connect(self.options.url.to_string(), error);

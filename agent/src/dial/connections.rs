@@ -7,11 +7,15 @@ use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::state::{CloseReason, Role};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// The most connections that an agent parks at once, and so the imbalance between nodes that a search overcomes.
+const MAX_PARKED: usize = 16;
+
 /// Counts one connection against `connect.max_connections`. A session keeps its permit while it has no connection.
 pub(crate) type Permit = OwnedSemaphorePermit;
 
 pub(crate) struct Connections {
     permits: Arc<Semaphore>,
+    parked: Arc<Semaphore>,
     /// Oldest first.
     sessions: Mutex<Vec<Weak<Session>>>,
 }
@@ -44,7 +48,11 @@ impl Session {
 impl Connections {
     pub(super) fn new(max: Option<usize>) -> Connections {
         let max = max.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        Connections { permits: Arc::new(Semaphore::new(max)), sessions: Mutex::default() }
+        Connections {
+            permits: Arc::new(Semaphore::new(max)),
+            parked: Arc::new(Semaphore::new(MAX_PARKED)),
+            sessions: Mutex::default(),
+        }
     }
 
     /// Waits for a tunnel's permit. Meanwhile nothing else gets one.
@@ -55,6 +63,10 @@ impl Connections {
     /// A permit for a connection that is soon closed again.
     pub(crate) fn spare(&self) -> Option<Permit> {
         self.permits.clone().try_acquire_owned().ok()
+    }
+
+    pub(super) fn for_parking(&self) -> Option<[Permit; 2]> {
+        Some([self.parked.clone().try_acquire_owned().ok()?, self.spare()?])
     }
 
     /// A lane never takes the last permit, which the next tunnel needs.

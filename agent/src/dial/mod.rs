@@ -11,6 +11,7 @@ pub(crate) mod proxy;
 pub(crate) mod proxy_env;
 mod purpose;
 mod retries;
+mod search;
 pub(crate) mod token;
 mod token_command;
 

@@ -30,6 +30,8 @@ use crate::threads::{ThreadSlot, Threads};
 const MAX_ATTEMPTS: usize = 4;
 /// The same for a bulk lane, for which streams are waiting.
 const MAX_BULK_ATTEMPTS: usize = 12;
+/// The first attempts, which park connections. Concurrent lanes compete for those.
+const SEARCHES: usize = 3;
 /// Backoff range after all attempts have failed.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -105,7 +107,7 @@ impl Lanes {
     async fn dial(&self, bundle: &Bundle, kind: LaneKind, attempts: usize) -> Option<(Tunnel, ThreadSlot)> {
         // A transfer's task stays on its thread, which is usually the first.
         let slot = if kind == LaneKind::Bulk { self.threads.first() } else { self.threads.next() };
-        for _ in 0..attempts {
+        for attempt in 0..attempts {
             self.tunnel.until_suspended(false).await;
             let permit = self.cluster.connections.for_lane()?;
             let (settings, streams) = (self.settings.clone(), self.streams.clone());
@@ -116,9 +118,11 @@ impl Lanes {
                 (bundle.clone(), self.tunnel.clone()),
                 kind,
                 permit,
+                attempt < SEARCHES,
             );
             match slot.run(lane).await {
-                Ok(lane) => return Some((lane, slot)),
+                Ok(Some(lane)) => return Some((lane, slot)),
+                Ok(None) => debug!("a lane has reached another node or worker"),
                 Err(error) if Verdict::of(&error) == Verdict::Limited => {
                     debug!(%error, "no connection for a lane");
                     break;

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 pub(crate) const RECONNECT_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(100), Duration::from_secs(15));
 /// Consecutive attempts that reach no new node before the agent settles for the tunnels it has. About three seconds.
-const MAX_ATTEMPTS: u32 = 5;
+pub(crate) const MAX_ATTEMPTS: u32 = 5;
 /// Time before an agent with too few tunnels first looks for another node again.
 const DEGRADED_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Later searches. Each costs about 15 kB, and the agent's URL may never lead to another node.
@@ -179,6 +179,16 @@ impl Plan {
         let avoiding = self.open() > 0 && self.attempts < AVOID_ATTEMPTS;
         let avoided = self.avoided.iter().filter(|(_, until)| avoiding && now < *until);
         tunnels.chain(avoided.map(|(node, _)| node)).cloned().collect()
+    }
+
+    /// Whether the next dial parks the connections that reach these nodes. One attempt of each search does.
+    pub(crate) fn parks(&self, known: &[NodeId]) -> bool {
+        self.attempts == 1 && !known.is_empty() && self.has_other_node(known.len())
+    }
+
+    /// Whether the cluster has more than this many nodes.
+    pub(crate) fn has_other_node(&self, known: usize) -> bool {
+        self.cluster_size.is_some_and(|nodes| nodes > known)
     }
 
     /// Whether the search for another node has failed, so that the draining node may be dialed again.

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderMap, StatusCode};
 use piko_tunnel::control::{ControlReceiver, ControlSender};
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::liveness::lifecycle::RESUME_TIMEOUT;
@@ -33,7 +32,7 @@ use super::services::Services;
 use crate::dial::cluster::Cluster;
 use crate::dial::connections::{Permit, Session};
 use crate::dial::{Bundle, LaneKind, NodeConnection, Purpose};
-use crate::error::{AgentError, DialError};
+use crate::error::AgentError;
 use crate::registry::{Follower, Registry};
 use crate::serve::health::UnhealthyEndpoints;
 
@@ -42,6 +41,14 @@ const MAX_NOTICES: usize = 8;
 
 /// How long a dial waits for a permit before the supervisor decides whether to free one.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Where a new tunnel may go. See [`Cluster::search`].
+#[derive(Default)]
+pub(crate) struct Search {
+    pub(crate) known: Vec<NodeId>,
+    pub(crate) parks: bool,
+    pub(crate) tunnels: Vec<Arc<Line>>,
+}
 
 /// The result of a dial.
 pub(crate) enum DialResult {
@@ -80,7 +87,7 @@ impl Tunnel {
         settings: Settings,
         mut listeners: Follower,
         streams: Streams,
-        known: Vec<NodeId>,
+        Search { known, parks, tunnels }: Search,
     ) -> Result<DialResult, AgentError> {
         let Ok(permit) = timeout(PERMIT_TIMEOUT, cluster.connections.acquire()).await else {
             return Ok(DialResult::AtLimit);
@@ -88,13 +95,8 @@ impl Tunnel {
         // Listeners added during the dial are registered later, since they may need a newer token than the handshake's.
         listeners.update();
         let purpose = Purpose::Tunnel { known };
-        let dialed = match cluster.dial_resumable(&purpose, HeaderMap::new()).await {
-            Err(AgentError::Dial(DialError::Refused {
-                status: StatusCode::CONFLICT, by_node: true, ..
-            })) => {
-                return Ok(DialResult::Known);
-            }
-            dialed => dialed?,
+        let Some(dialed) = cluster.search(&purpose, parks, &tunnels).await? else {
+            return Ok(DialResult::Known);
         };
         // Older nodes ignore the list of known nodes.
         if matches!(&purpose, Purpose::Tunnel { known } if known.contains(&dialed.0.node_id)) {
@@ -107,7 +109,7 @@ impl Tunnel {
         Ok(DialResult::Tunnel(Box::new(tunnel)))
     }
 
-    /// Opens an extra lane of a bundle. A lane registers no listeners.
+    /// Opens an extra lane of a bundle. A lane registers no listeners. Returns `None` at the wrong node or worker.
     pub(crate) async fn lane(
         cluster: Arc<Cluster>,
         settings: Settings,
@@ -115,18 +117,17 @@ impl Tunnel {
         (bundle, tunnel): (Bundle, Arc<Line>),
         kind: LaneKind,
         permit: Permit,
-    ) -> Result<Tunnel, AgentError> {
-        let dialed = cluster.dial_resumable(&Purpose::Lane(bundle, kind), HeaderMap::new()).await?;
-        Tunnel::begin(
-            &cluster,
-            dialed,
-            &settings,
-            streams.of_lane(),
-            Registry::default().follow(),
-            Some(tunnel),
-            permit,
-        )
-        .await
+        parks: bool,
+    ) -> Result<Option<Tunnel>, AgentError> {
+        let Some(dialed) =
+            cluster.search(&Purpose::Lane(bundle, kind), parks, std::slice::from_ref(&tunnel)).await?
+        else {
+            return Ok(None);
+        };
+        let listeners = Registry::default().follow();
+        Tunnel::begin(&cluster, dialed, &settings, streams.of_lane(), listeners, Some(tunnel), permit)
+            .await
+            .map(Some)
     }
 
     /// Performs the HTTP/2 handshake. A lane has the line of its `tunnel`.

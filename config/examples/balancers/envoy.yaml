@@ -73,7 +73,7 @@ static_resources:
               - endpoint: {address: {socket_address: {address: piko-3, port_value: 8000}}}
     - name: upstream
       type: STRICT_DNS
-      lb_policy: LEAST_REQUEST
+      lb_policy: ROUND_ROBIN
       # Envoy's defaults are 1,024 each. The nodes enforce their own limits.
       circuit_breakers: {thresholds: [{max_connections: 65536, max_pending_requests: 65536, max_requests: 65536}]}
       load_assignment:

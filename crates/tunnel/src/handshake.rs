@@ -36,6 +36,8 @@ pub const AGENT_VERSION: HeaderName = HeaderName::from_static("x-piko-agent-vers
 
 /// In the request: IDs of the nodes that the agent already has tunnels to. A listed node responds with 409.
 pub const KNOWN_NODES: HeaderName = HeaderName::from_static("x-piko-known-nodes");
+/// In the request for a tunnel or lane: a node that is not the one wanted keeps the connection instead of responding 409.
+pub const PARK: HeaderName = HeaderName::from_static("x-piko-park");
 /// In the request: tunnels that the agent has lost, each as `BUNDLE@NODE`. Their nodes may not have noticed yet.
 pub const LOST_TUNNELS: HeaderName = HeaderName::from_static("x-piko-lost-tunnels");
 /// In the request: tunnels that the agent has suspended, in the same format.

@@ -98,3 +98,5 @@ pub const MAX_SHARED_REPLAY: usize = 16 << 20;
 pub const ACK_AFTER: u64 = 1 << 20;
 /// Received bytes that are acknowledged along with other data. An idle tunnel's replay buffer stays near this size.
 pub const ACK_WITH_DATA_AFTER: u64 = 64;
+/// How long a node keeps a parked connection. It stays below [`HANDSHAKE_TIMEOUT`], which still applies.
+pub const PARK_TIMEOUT: Duration = Duration::from_secs(8);

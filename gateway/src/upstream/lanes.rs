@@ -32,6 +32,8 @@ pub(super) struct Lane {
 pub(super) enum LaneRejection {
     /// No such bundle on this node: a load balancer picked another node, or the tunnel is gone.
     Unknown,
+    /// The tunnel is suspended, or gets no new streams.
+    Unavailable,
     /// The worker that accepted the connection already has a lane.
     Taken,
 }
@@ -39,7 +41,7 @@ pub(super) enum LaneRejection {
 impl LaneRejection {
     pub(super) fn code(self) -> &'static str {
         match self {
-            LaneRejection::Unknown => "unknown_bundle",
+            LaneRejection::Unknown | LaneRejection::Unavailable => "unknown_bundle",
             LaneRejection::Taken => "lane_taken",
         }
     }
@@ -49,8 +51,9 @@ impl Lane {
     /// Looks up the bundle named in a handshake. Returns `None` if the handshake is for a new tunnel instead of a lane.
     pub(super) fn requested(headers: &HeaderMap, tunnels: &Tunnels) -> Option<Result<Lane, LaneRejection>> {
         let tunnel = BundleName::parse(headers.get(BUNDLE)?).and_then(|name| tunnels.get(name));
-        let (tunnel, is_bulk) = (tunnel.filter(|tunnel| tunnel.target.accepts()), headers.contains_key(BULK));
+        let is_bulk = headers.contains_key(BULK);
         Some(match tunnel.zip(workers::current()) {
+            Some((tunnel, _)) if !tunnel.target.accepts() => Err(LaneRejection::Unavailable),
             Some((tunnel, worker)) if is_bulk || !tunnel.target.has_lane(worker) => {
                 Ok(Lane { tunnel, is_bulk })
             }

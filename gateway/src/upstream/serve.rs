@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::limiter::{ConnState, StateHandle};
 use piko_net::{AcceptedConnection, ConnLimits, Port};
 use piko_tunnel::agent_info::AgentInfo;
-use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, TRACES, YAMUX_PATH};
+use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, PARK, TRACES, YAMUX_PATH};
 use piko_tunnel::io::Io;
 use piko_tunnel::limits;
 use piko_tunnel::resume::handshake::{RESUMABLE, RESUME, STARTED};
@@ -26,11 +26,11 @@ use tracing::debug;
 
 use super::agent::Agent;
 use super::handshake::{Rejection, authenticate, raw};
-use super::lanes::Lane;
+use super::lanes::{Lane, LaneRejection};
 use super::rebalance;
 use super::replaced::Reporter;
 use super::shared::{Shared, UpstreamOptions};
-use super::{cluster_size, resume, tunnel, yamux};
+use super::{cluster_size, park, resume, tunnel, yamux};
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
@@ -286,10 +286,16 @@ async fn handle_handshake(
     // Checked after authentication, so that unauthenticated peers cannot probe for node IDs.
     if handshake::is_known(request.headers(), shared.options.node_id.as_str()) {
         shared.metrics.upstream.handshake_refused("already_connected");
+        if request.headers().contains_key(PARK) {
+            return switch_protocols(park::accept(request, kind, &watch, &shared));
+        }
         return refuse(StatusCode::CONFLICT, "already_connected", "this agent has a tunnel to this node");
     }
     let lane = match Lane::requested(request.headers(), &shared.options.tunnels).transpose() {
         Ok(lane) => lane,
+        Err(LaneRejection::Unknown) if request.headers().contains_key(PARK) => {
+            return switch_protocols(park::accept(request, kind, &watch, &shared));
+        }
         Err(rejection) => {
             let message = "no lane for this worker; the tunnel continues without it";
             return refuse(StatusCode::CONFLICT, rejection.code(), message);

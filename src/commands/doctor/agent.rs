@@ -34,6 +34,9 @@ pub(super) async fn check(config: &AgentConfig, has_file: bool) -> Report {
         Err(e) => report.problem("proxy", e.to_string(), "correct connect.proxy_url"),
     }
     let is_connected = tunnel(&mut report, config).await;
+    if is_connected {
+        second_tunnel(&mut report, &config.connect).await;
+    }
     services(&mut report, config, has_file).await;
     let mut all = config.resolve_all().unwrap_or_default();
     all.extend(discovery::check(&mut report, config).await);
@@ -129,6 +132,24 @@ async fn tunnel(report: &mut Report, config: &AgentConfig) -> bool {
         Err(e) => report.skip("line", format!("not measured: {e}")),
     }
     measured.is_ok()
+}
+
+/// Checks that the URL leads to more than one node of a cluster.
+async fn second_tunnel(report: &mut Report, connect: &ConnectConfig) {
+    const NAME: &str = "second tunnel";
+    match checkup::second_node(connect).await {
+        Ok(None) => {}
+        Ok(Some((first, Some(second)))) => report.good(NAME, format!("reached nodes {first} and {second}")),
+        Ok(Some((first, None))) => report.warn(
+            NAME,
+            format!(
+                "every connection reaches node {first}, although the cluster has others: connect.url names that node, or the load \
+                 balancer uses source hashing, sticky sessions, or leastconn with a much emptier node"
+            ),
+            "balance the upstream port by round robin, or set connect.tunnels to 1",
+        ),
+        Err(e) => report.warn(NAME, e.to_string(), "if something on the way limits connections, set connect.max_connections"),
+    }
 }
 
 fn line(report: &mut Report, line: &checkup::Line, setting: &str, is_loopback: bool) {

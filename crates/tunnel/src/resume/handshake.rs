@@ -96,6 +96,8 @@ impl ResumeRequest {
 pub enum Greeting {
     /// On the first connection.
     Ticket(Ticket),
+    /// On a connection that carries nothing: see [`PARK`](crate::handshake::PARK).
+    Parked,
     /// On each later one.
     Resumed {
         /// The bytes that the node has received.
