@@ -2,6 +2,7 @@
 
 use piko_tunnel::control::{INVALID_POLICY, Message, NOT_PERMITTED};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::{factory, services};
 use crate::config::{AgentConfig, ListenerConfig, Protocol};
@@ -36,14 +37,17 @@ async fn each_node_must_confirm_the_policy_before_its_streams_are_served() {
     let (id, status) = add(&registry);
     for tunnel in [&mut new, &mut old] {
         assert!(matches!(tunnel.updates().await[..], [Message::Listen { .. }]));
-        assert!(tunnel.services.get("e", || None).is_none());
+        assert!(tunnel.services.get("e", || None, Instant::now).is_none());
     }
     assert!(old.on_message(listening(id, false)).unwrap().is_none());
     assert_eq!(old.updates().await, [Message::Unlisten { id }]);
     assert_eq!(refusal(&status), INVALID_POLICY);
 
     assert!(new.on_message(listening(id, true)).unwrap().is_some());
-    assert!(new.services.get("e", || None).is_some() && old.services.get("e", || None).is_none());
+    assert!(
+        new.services.get("e", || None, Instant::now).is_some()
+            && old.services.get("e", || None, Instant::now).is_none()
+    );
 }
 
 #[tokio::test]
@@ -58,12 +62,14 @@ async fn a_confirmation_does_not_carry_over_to_the_next_listener_on_the_endpoint
     assert!(matches!(updates[..], [Message::Unlisten { id }, Message::Listen { .. }] if id == first));
 
     assert!(tunnel.on_message(listening(first, true)).unwrap().is_none());
-    assert!(tunnel.services.get("e", || None).is_none() && status.borrow().first_response.is_none());
+    assert!(
+        tunnel.services.get("e", || None, Instant::now).is_none() && status.borrow().first_response.is_none()
+    );
     tunnel.on_message(listening(second, true)).unwrap();
-    assert!(tunnel.services.get("e", || None).is_some());
+    assert!(tunnel.services.get("e", || None, Instant::now).is_some());
     // Takes effect before the tunnel has seen the change.
     registry.remove(second);
-    assert!(tunnel.services.get("e", || None).is_none());
+    assert!(tunnel.services.get("e", || None, Instant::now).is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -97,8 +103,9 @@ async fn a_stream_reaches_the_listener_whose_policy_it_has_passed() {
         let listeners = vec![ListenerConfig { allow_ips, ..ListenerConfig::new("e", port, Protocol::Tcp) }];
         reconciler.reload(&AgentConfig { listeners, ..AgentConfig::default() }).unwrap()
     };
-    let services = tunnel.services.clone();
-    let reached = |tag| services.get("e", || tag).map(|service| service.addr.replace("tcp://localhost:", ""));
+    let (services, start) = (tunnel.services.clone(), Instant::now());
+    let reached =
+        |tag| services.get("e", || tag, || start).map(|service| service.addr.replace("tcp://localhost:", ""));
     reload("1", &[]);
     tunnel.updates().await;
     tunnel.on_message(listening(0, false)).unwrap();
@@ -109,6 +116,8 @@ async fn a_stream_reaches_the_listener_whose_policy_it_has_passed() {
         [Message::Listen { id: 1, .. }, Message::Unlisten { id: 0 }]
     ));
     assert_eq!([None, Some(1)].map(reached), [Some("1".into()), Some("2".into())]);
+    let after_outage = || start + std::time::Duration::from_secs(2);
+    assert!(services.get("e", || None, after_outage).is_none());
     reload("3", &["192.0.2.0/24"]);
     tunnel.updates().await;
     tunnel.on_message(listening(2, true)).unwrap();

@@ -97,9 +97,9 @@ impl Streams {
 /// Serves one stream in a task tracked by `streams`.
 pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) {
     let endpoint = incoming.request.headers().get(headers::LISTENER).and_then(|value| value.to_str().ok());
-    if let Some(service) = endpoint
-        .and_then(|endpoint| services.get(endpoint, || headers::tagged_listener(incoming.request.headers())))
-    {
+    let tag = || headers::tagged_listener(incoming.request.headers());
+    let silence_end = || incoming.request.body().windows().line().silence_end();
+    if let Some(service) = endpoint.and_then(|endpoint| services.get(endpoint, tag, silence_end)) {
         return spawn_for(incoming, service, streams);
     }
     match (&streams.recordings, query::parse_query(&incoming.request)) {

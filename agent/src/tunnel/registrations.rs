@@ -49,6 +49,8 @@ pub(crate) struct Registrations {
     first_refusal: Option<(String, String)>,
     /// See [`Message::Features`].
     pub(super) dialed_host: Option<String>,
+    /// The node names the listener whose policy a stream has passed, as all do since 0.4.0.
+    pub(super) are_streams_tagged: bool,
     /// Those of the listener that the node responds to next.
     details: Option<Box<ListenerDetails>>,
     /// Where each endpoint is reachable, or why it is not.
@@ -70,6 +72,7 @@ impl Registrations {
             backoff: Backoff::new(MIN_RETRY_DELAY, Duration::from_secs(15)),
             first_refusal: None,
             dialed_host: None,
+            are_streams_tagged: false,
             details: None,
             public: BTreeMap::new(),
         }
@@ -186,7 +189,9 @@ impl Registrations {
                     self.report(&entry, Public::default(), INVALID_POLICY, &message);
                     return Ok(None);
                 }
-                self.services.confirm(entry.service.endpoint.as_str(), id);
+                if !self.are_streams_tagged {
+                    self.services.confirm(entry.service.endpoint.as_str(), id);
+                }
                 if self.pending.is_empty() {
                     self.overlap_until =
                         self.overlap_until.map(|until| until.min(Instant::now() + LATE_STREAMS));

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use piko_tunnel::liveness::lifecycle::SILENCE;
+use tokio::time::Instant;
 
 use crate::service::Service;
 
@@ -16,21 +18,31 @@ pub(crate) struct Services(Arc<RwLock<HashMap<String, Vec<Version>>>>);
 struct Version {
     id: u64,
     service: Arc<Service>,
-    /// The node has confirmed that it enforces the policy.
+    /// A node that tags no streams has confirmed that it enforces the policy.
     is_confirmed: bool,
 }
 
 impl Services {
     /// `tag` returns the ID of the listener whose policy the stream has passed. It is `None` if that listener has no
-    /// policy, or if the node is of release 0.3.0.
-    pub(crate) fn get(&self, endpoint: &str, tag: impl FnOnce() -> Option<u64>) -> Option<Arc<Service>> {
+    /// policy, or if the node is of release 0.3.0. `silence_end` is that of the stream's connection: an outage does not
+    /// extend the life of a replaced listener, although the node still routes by it.
+    pub(crate) fn get(
+        &self,
+        endpoint: &str,
+        tag: impl FnOnce() -> Option<u64>,
+        silence_end: impl Fn() -> Instant,
+    ) -> Option<Arc<Service>> {
+        let is_live = |version: &&Version| {
+            !version.service.is_gone()
+                && version.service.replaced_at.get().is_none_or(|at| silence_end() < *at + SILENCE)
+        };
         let all = self.0.read();
         let versions = all.get(endpoint)?;
-        let newest = versions.last().filter(|newest| !newest.service.is_gone())?;
+        let newest = versions.last().filter(is_live)?;
         if newest.service.policy.is_none() {
             return Some(newest.service.current());
         }
-        let mut live = versions.iter().rev().filter(|version| !version.service.is_gone());
+        let mut live = versions.iter().rev().filter(is_live);
         let found = match tag() {
             Some(id) => {
                 let passed = versions.iter().find(|version| version.id == id)?;

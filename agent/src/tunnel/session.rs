@@ -140,7 +140,7 @@ impl Tunnel {
         tunnel: Option<Arc<Line>>,
         permit: Permit,
     ) -> Result<Tunnel, AgentError> {
-        let NodeConnection { io, node_id, addr, bundle, nodes, .. } = connection;
+        let NodeConnection { io, node_id, addr, bundle, nodes, node_version, .. } = connection;
         let (io, resumption) = match greeting {
             Some(Greeting::Ticket(ticket)) => {
                 let (io, handle) = ResumeHandle::wrap(io, settings);
@@ -163,7 +163,9 @@ impl Tunnel {
                 .spawn(settings)
         });
         let (sender, receiver) = control.split();
-        let registrations = Registrations::new(node_id.clone(), listeners);
+        let mut registrations = Registrations::new(node_id.clone(), listeners);
+        registrations.are_streams_tagged = node_version
+            .is_some_and(|version| !["0.1.", "0.2.", "0.3."].iter().any(|old| version.starts_with(old)));
         Ok(Tunnel {
             node_id,
             addr,
