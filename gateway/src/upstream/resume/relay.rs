@@ -6,7 +6,7 @@ use bytes::Bytes;
 use h2::Reason;
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
 use piko_tunnel::io::BoxIo;
-use piko_tunnel::limits::HANDSHAKE_TIMEOUT;
+use piko_tunnel::limits::{FLUSH_DELAY, HANDSHAKE_TIMEOUT};
 use piko_tunnel::resume::ResumeError;
 use piko_tunnel::resume::handshake::{ResumeRequest, UNKNOWN_OWNER};
 use piko_tunnel::session::agent::Incoming;
@@ -77,6 +77,12 @@ impl TunnelRelay {
 
     /// Copies both ways until the owner has closed the stream, which it also does for a silent agent.
     pub(super) async fn run(mut self, agent: BoxIo) {
+        let reset = self.stream.reset();
+        // A write to a silent agent blocks, so the copy alone would miss it.
+        let closed = async {
+            reset.await;
+            sleep(FLUSH_DELAY).await;
+        };
         let ((mut from_agent, mut to_agent), (mut from_owner, mut to_owner)) =
             (split(agent), split(&mut self.stream));
         let inbound = async {
@@ -87,6 +93,7 @@ impl TunnelRelay {
         };
         tokio::select! {
             () = inbound => {}
+            () = closed => {}
             _ = copy(&mut from_owner, &mut to_agent) => {}
         }
     }
