@@ -132,7 +132,11 @@ impl UpstreamPort {
     /// Serves a connection that has no socket.
     #[cfg(feature = "simulation")]
     pub(crate) fn adopt(&self, io: impl Io, from: SocketAddr, watch: StateHandle) {
-        let connection = serve_http(io, from, watch, self.shared.clone());
+        // In place of the timeouts of `Conn`.
+        let connection = tokio::time::timeout(
+            LIMITS.first_byte.unwrap_or_default(),
+            serve_http(io, from, watch, self.shared.clone()),
+        );
         self.port.tasks().spawn(self.shared.abort.clone().run_until_cancelled_owned(connection));
     }
 
