@@ -54,6 +54,7 @@ pub(crate) async fn run(
         agent,
         threads,
         plan: Plan::new(agent.tunnels, Instant::now()),
+        node_stops_at: Instant::now(),
         network: NetworkWatch::new(),
         serving: JoinSet::new(),
         tunnels: HashMap::new(),
@@ -83,6 +84,8 @@ struct Supervisor<'a, T> {
     agent: &'a Agent,
     threads: Arc<Threads>,
     plan: Plan,
+    /// Until then, refusals may come from a load balancer without nodes, and the open streams must finish.
+    node_stops_at: Instant,
     network: NetworkWatch,
     serving: Serving,
     /// By tunnel ID.
@@ -182,8 +185,10 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         };
         let (Agent { cluster, metrics, .. }, now) = (self.agent, Instant::now());
         match notice {
-            Notice::Drain if line.role() == Role::Retired => line.advance(Role::Finishing),
-            Notice::Drain => self.plan.drain(id, now),
+            Notice::Drain(grace) => {
+                self.node_stops_at = self.node_stops_at.max(now.checked_add(grace).unwrap_or(now));
+                self.plan.drain(id, now);
+            }
             Notice::BulkLanes(count) => drop(bulk_lanes.send_replace(count)),
             Notice::Cluster(nodes) => self.plan.set_cluster_size(nodes, now),
             Notice::Reached { is_resumed } => self.plan.reached(id, is_resumed, now),
@@ -233,7 +238,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             Err(e) => {
                 let (attempts, pause) = self.plan.dial_failed(Instant::now());
                 report_dial_failure(&e, attempts, pause, self.on_event);
-                let is_limited = Verdict::of(&e) == Verdict::Limited && connections.any(Session::is_leftover);
+                let is_limited = Verdict::of(&e) == Verdict::Limited
+                    && Instant::now() >= self.node_stops_at
+                    && connections.any(Session::is_leftover);
                 if self.plan.limited(is_limited, Instant::now()) {
                     connections.evict(Session::is_leftover);
                 }

@@ -38,10 +38,8 @@ impl Session {
     /// Whether it has a working connection, which it keeps only for the sessions from before an outage.
     pub(crate) fn is_leftover(&self) -> bool {
         let tunnel = self.tunnel.as_ref().unwrap_or(&self.line);
-        self.line.link().is_up()
-            && (tunnel.role() == Role::Retired
-                || tunnel.link().is_down()
-                || tunnel.link().is_closed() && self.line.has_resumed())
+        let is_kept = tunnel.role() == Role::Retired || tunnel.link().is_down() || self.line.has_resumed();
+        is_kept && self.line.link().is_up()
     }
 }
 

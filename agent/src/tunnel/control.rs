@@ -1,6 +1,7 @@
 //! The agent's loop on a tunnel's control stream.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use piko_tunnel::SessionError;
 use piko_tunnel::control::{ControlReceiver, ControlSender, Message};
@@ -105,7 +106,9 @@ impl Control<'_> {
 
     async fn on_message(&mut self, message: Message) -> Vec<Message> {
         match message {
-            Message::Drain { .. } => return self.notify(Notice::Drain).await,
+            Message::Drain { grace_ms } => {
+                return self.notify(Notice::Drain(Duration::from_millis(grace_ms))).await;
+            }
             Message::BulkLanes { count } => return self.notify(Notice::BulkLanes(count)).await,
             Message::Cluster { nodes } => return self.notify(Notice::Cluster(nodes)).await,
             Message::Replaced => self.streams.shutdown.replaced.cancel(),

@@ -1,6 +1,7 @@
 //! What a tunnel reports to the supervisor.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use piko_wire::NodeId;
 
@@ -10,8 +11,8 @@ use crate::public_url::Public;
 pub(crate) type Granted = (NodeId, BTreeMap<String, Public>);
 
 pub(crate) enum Notice {
-    /// Its node asks it to close.
-    Drain,
+    /// Its node asks it to close, and stops after this time. Zero means that it keeps running.
+    Drain(Duration),
     /// Its node wants this many bulk lanes.
     BulkLanes(usize),
     /// The cluster now has this many nodes.

@@ -44,6 +44,10 @@ const MIN_STABLE_LIFETIME: Duration = Duration::from_secs(5);
 /// How long the only node's tunnel has to be resumed before a replacement is dialed too.
 pub(super) const RESUME_HEAD_START: Duration = Duration::from_secs(1);
 
+/// An agent that keeps sessions notices an outage sooner, so its backoff would be longer when the outage ends. For this
+/// long after a suspension, delays are therefore capped.
+const AFTER_SUSPENSION: Duration = Duration::from_secs(30);
+const MAX_DELAY_AFTER_SUSPENSION: Duration = Duration::from_secs(2);
 /// With this many replaced tunnels still open, one that recovers is kept instead, even if it is relayed.
 const MANY_REPLACED: usize = 8;
 /// The head start of a resumption then.
@@ -80,6 +84,7 @@ pub(crate) struct Plan {
     reported: bool,
     /// Since when only a connection limit has kept the agent from serving.
     limited_since: Option<Instant>,
+    suspended_at: Option<Instant>,
     next_id: u64,
 }
 
@@ -153,6 +158,7 @@ impl Plan {
             degraded: false,
             reported: false,
             limited_since: None,
+            suspended_at: None,
             next_id: 0,
         }
     }
@@ -233,6 +239,9 @@ impl Plan {
         self.attempts += 1;
         let attempts = self.attempts;
         self.dial_at = now + self.backoff.pause();
+        if self.suspended_at.is_some_and(|at| now < at + AFTER_SUSPENSION) {
+            self.dial_at = self.dial_at.min(now + MAX_DELAY_AFTER_SUSPENSION);
+        }
         if self.attempts >= MAX_ATTEMPTS && self.open() > 0 {
             (self.attempts, self.degraded) = (0, true);
             self.backoff.reset();
@@ -267,6 +276,9 @@ impl Plan {
 
     /// Records that a tunnel has stopped or resumed responding. Returns false if it is on its way out anyway.
     pub(crate) fn set_suspended(&mut self, id: u64, suspended: bool, now: Instant) -> bool {
+        if suspended {
+            self.suspended_at = Some(now);
+        }
         let Some(tunnel) = self.tunnels.iter_mut().find(|tunnel| tunnel.id == id) else { return false };
         tunnel.state = match (tunnel.state, suspended) {
             (State::Open | State::Moved, true) => State::Suspended,
@@ -371,8 +383,8 @@ impl Plan {
     pub(crate) fn ended(&mut self, id: u64, now: Instant) -> bool {
         let Some(at) = self.tunnels.iter().position(|tunnel| tunnel.id == id) else { return false };
         let ended = self.tunnels.swap_remove(at);
-        if ended.state == State::Suspended && now >= ended.since + RESUME_HEAD_START {
-            // Usually a node has just said that it is gone.
+        if (ended.state == State::Suspended || !self.is_serving()) && now >= ended.since + RESUME_HEAD_START {
+            // Usually a node has just reported that it is gone, or its connection was the one too many.
             self.dial_at = self.dial_at.min(now);
         }
         if matches!(ended.state, State::Closing | State::Suspended) {

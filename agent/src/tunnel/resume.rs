@@ -13,7 +13,7 @@ use piko_tunnel::resume::handshake::{Greeting, RESUME_REFUSED, ResumeRequest, Ti
 use piko_tunnel::resume::{Offsets, ResumeHandle};
 use piko_tunnel::{SessionError, Settings};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info};
 
@@ -134,6 +134,10 @@ impl Resumer {
                 // The silent connection may be what fills the limit.
                 Verdict::Limited => self.handle.release(),
                 Verdict::Unknown => {}
+            }
+            if Verdict::of(&error) == Verdict::Limited && self.session.line.has_unproven_resumption() {
+                // The next free connection goes to a new tunnel, since this session may break it again.
+                let _ = timeout(node_timeout, changes.changed()).await;
             }
             if !self.after_tunnel().await {
                 tokio::select! {

@@ -95,6 +95,12 @@ impl Line {
         self.lifecycle.lock().resumed_at.is_some()
     }
 
+    /// Whether it was resumed, and no later PING has been acknowledged.
+    pub fn has_unproven_resumption(&self) -> bool {
+        let lifecycle = self.lifecycle.lock();
+        lifecycle.resumed_at > lifecycle.acknowledged
+    }
+
     /// Applies an event, and wakes the driver.
     pub fn send(&self, event: Event) {
         self.update(|lifecycle| lifecycle.handle_event(event, Instant::now()));
