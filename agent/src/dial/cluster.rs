@@ -4,6 +4,7 @@ use std::hash::Hash;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue};
+use parking_lot::Mutex;
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::Settings;
 use piko_tunnel::agent_info::AgentInfo;
@@ -11,6 +12,7 @@ use piko_tunnel::handshake::{LOST_TUNNELS, PARK, SUSPENDED_TUNNELS};
 use piko_tunnel::resume::handshake::{Greeting, RESUMABLE};
 use piko_wire::TenantId;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::connections::Connections;
 use super::describe::describe;
@@ -32,6 +34,8 @@ pub(crate) struct Cluster {
     pub(crate) suspended: LostTunnels,
     pub(crate) connections: Connections,
     pub(crate) retries: Retries,
+    /// When parking last failed for a tunnel, and for a lane.
+    pub(super) failed_searches: [Mutex<Option<Instant>>; 2],
     info: AgentInfo,
     instance: Instance,
     /// Marked when the network has changed, or a tunnel has connected after an outage.
@@ -83,6 +87,7 @@ impl Cluster {
             suspended: LostTunnels::default(),
             connections: Connections::new(connect.max_connections),
             retries: Retries::new(),
+            failed_searches: Default::default(),
             info: describe(connect),
             instance: Instance::default(),
             path_changes: watch::Sender::new(()),

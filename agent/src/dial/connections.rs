@@ -8,7 +8,7 @@ use piko_tunnel::liveness::state::{CloseReason, Role};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The most connections that an agent parks at once, and so the imbalance between nodes that a search overcomes.
-const MAX_PARKED: usize = 16;
+pub(super) const MAX_PARKED: usize = 16;
 
 /// Counts one connection against `connect.max_connections`. A session keeps its permit while it has no connection.
 pub(crate) type Permit = OwnedSemaphorePermit;

@@ -4,6 +4,7 @@
 //! parks enough connections there.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, StatusCode};
 use piko_tunnel::handshake::PARK;
@@ -13,8 +14,12 @@ use piko_tunnel::resume::handshake::Greeting;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
+use super::connections::MAX_PARKED;
 use super::{NodeConnection, Purpose};
 use crate::error::{AgentError, DialError};
+
+/// No connection is parked for this long after many were in vain.
+const PAUSE: Duration = Duration::from_secs(30);
 
 impl Cluster {
     /// Dials until a node accepts `purpose`, and returns `None` if none does. Without `parks`, it dials once. It stops
@@ -26,29 +31,33 @@ impl Cluster {
         tunnels: &[Arc<Line>],
     ) -> Result<Option<(NodeConnection, Option<Greeting>)>, AgentError> {
         let (mut parked, deadline) = (Vec::new(), Instant::now() + PARK_TIMEOUT);
-        // Each iteration takes one of a few permits.
-        loop {
+        let failed_at = &self.failed_searches[usize::from(matches!(purpose, Purpose::Lane(..)))];
+        let parks = parks && failed_at.lock().is_none_or(|at| at.elapsed() >= PAUSE);
+        for _ in 0..=MAX_PARKED {
             let permits = parks.then(|| self.connections.for_parking()).flatten();
             let headers = HeaderMap::from_iter(permits.as_ref().map(|_| (PARK, HeaderValue::from(1))));
             match self.dial_resumable(purpose, headers).await {
-                Ok((connection, Some(Greeting::Parked))) => {
-                    if permits.is_none()
-                        || Instant::now() >= deadline
-                        || tunnels.iter().any(|line| !line.link().is_up())
-                    {
-                        return Ok(None);
-                    }
-                    parked.push((connection, permits));
+                Ok((connection, Some(Greeting::Parked))) if permits.is_some() => {
+                    parked.push((connection, permits))
                 }
+                // The right node, but the wrong worker.
+                Err(error) if error.code() == "lane_taken" && !parked.is_empty() => {}
                 Err(AgentError::Dial(DialError::Refused {
                     status: StatusCode::CONFLICT,
                     by_node: true,
                     ..
-                })) => return Ok(None),
+                })) => break,
                 // The parked connections may have filled a limit.
-                Err(_) if !parked.is_empty() => return Ok(None),
+                Err(_) if !parked.is_empty() => break,
                 dialed => return dialed.map(Some),
             }
+            if Instant::now() >= deadline || tunnels.iter().any(|line| !line.link().is_up()) {
+                break;
+            }
         }
+        if parked.len() > MAX_PARKED / 2 {
+            *failed_at.lock() = Some(Instant::now());
+        }
+        Ok(None)
     }
 }

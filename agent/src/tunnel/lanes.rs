@@ -59,7 +59,7 @@ impl Lanes {
         while self.tunnel.role() < Role::Finishing {
             tokio::select! {
                 // The tunnel itself counts as a lane.
-                () = self.streams.busy.notified(), if open.len() + 1 < bundle.lanes => {
+                () = self.streams.busy.notified(), if open.len() + 1 < bundle.lanes && self.tunnel.role() < Role::Retired => {
                     match self.while_serving(self.dial(bundle, LaneKind::Worker, MAX_ATTEMPTS)).await {
                         Some(Some((lane, slot))) => {
                             slot.spawn(&mut open, self.serve(lane));
