@@ -85,9 +85,9 @@ impl Lane {
         };
         // Another connection may have been first.
         let Some(lane) = lane else { return };
-        let _open = shared.metrics.upstream.lane_opened();
+        let (_open, abort) = (shared.metrics.upstream.lane_opened(), shared.abort.child_token());
         tokio::select! {
-            () = lane::serve(lane, driver.resumable(attached.connection.handle()).run(), control, &shared.abort) => {}
+            () = lane::serve(lane, driver.resumable(attached.connection.handle()).run(), control, &abort) => {}
             never = outage::release_when_silent(&attached.connection, &tunnel.agent) => match never {},
         }
     }

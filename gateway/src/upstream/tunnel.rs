@@ -47,7 +47,8 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, resumption: Option<Resump
         end = token_end() => end.as_str().to_owned(),
         never = tunnel.target.relieve() => match never {},
         never = outage::watch(tunnel, &attached.connection, shared) => match never {},
-        () = shared.abort.cancelled() => CloseReason::NodeStopped.to_string(),
+        // A token of its own, since every poll takes its lock.
+        () = shared.abort.child_token().cancelled_owned() => CloseReason::NodeStopped.to_string(),
     };
     shared.events.publish(agent.disconnected(reason.clone()));
     info!(agent.addr = %agent.addr, agent.id, reason, "agent disconnected");
