@@ -158,7 +158,7 @@ async fn handshake(
         None => connect::connect(&options.url, options.tls()?, proxy, purpose).await?,
         Some(connect) => {
             let io = tokio::time::timeout(limit, connect()).await.map_err(timed_out)?;
-            (io.map_err(|e| DialError::Connect(options.url.to_string(), e))?, ([127, 0, 0, 1], 0).into())
+            (io.map_err(|e| DialError::Connect(options.url.to_string(), e))?, ([0; 4], 0).into())
         }
     };
     let (name, start) = (options.url.to_string(), Instant::now());

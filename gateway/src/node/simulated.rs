@@ -214,6 +214,16 @@ impl SimulatedNode {
         self.tunnels.count()
     }
 
+    /// The number of tunnels that have a lane for every worker.
+    pub fn lanes(&self) -> usize {
+        self.routing
+            .registry
+            .tunnels()
+            .iter()
+            .filter(|target| (0..WORKERS).all(|worker| target.has_lane(worker)))
+            .count()
+    }
+
     /// The entries in the tables of tunnels and upstreams.
     pub fn entries(&self) -> usize {
         self.tunnels.entries() + self.routing.registry.counts().upstreams
