@@ -108,36 +108,40 @@ impl Resumer {
         if !self.session.has_streams() {
             self.after_tunnel().await;
         }
-        let mut refused_since = None;
+        let (mut refused_since, mut reached) = (None, Some(Notice::Reached { is_resumed: false }));
         loop {
             let mut changes = self.cluster.path_changes.subscribe();
             let Err(error) = self.hedged(*attempt).await else { return Ok(()) };
             debug!(node.id = self.ticket.owner, %error, "failed to resume");
-            match Verdict::of(&error) {
+            let (verdict, Session { line, tunnel, .. }) = (Verdict::of(&error), &*self.session);
+            let is_refused = match verdict {
                 Verdict::Gone => return Err(error),
+                Verdict::Refused => true,
+                // A firewall may refuse on the agent's side, while the node sees only silence and waits much longer.
+                Verdict::NotListening => self.handle.was_closed() || self.addr.ip().is_loopback(),
+                Verdict::Limited => self.handle.was_closed(),
+                Verdict::Superseded | Verdict::Unknown => false,
+            };
+            let is_late =
+                is_refused && refused_since.get_or_insert_with(Instant::now).elapsed() > node_timeout;
+            let is_orphan = is_refused
+                && tunnel.as_ref().is_some_and(|tunnel| tunnel.link() == Link::Closed(CloseReason::Gone));
+            // Only the owner knows that a silent connection will not recover.
+            if is_orphan || is_late && line.is_disconnected() {
+                return Err(error);
+            }
+            match verdict {
                 Verdict::Superseded => *attempt += 1,
-                Verdict::Refused => {
-                    if refused_since.is_none() {
-                        let _ = self.notices.try_send(Notice::Reached { is_resumed: false });
-                    }
-                    let is_late = refused_since.get_or_insert_with(Instant::now).elapsed() > node_timeout;
-                    let is_orphan = self
-                        .session
-                        .tunnel
-                        .as_ref()
-                        .is_some_and(|tunnel| tunnel.link() == Link::Closed(CloseReason::Gone));
-                    // Only the owner knows that a silent connection will not recover.
-                    if is_orphan || is_late && self.session.line.is_disconnected() {
-                        return Err(error);
+                Verdict::Refused => drop(reached.take().map(|notice| self.notices.try_send(notice))),
+                Verdict::Limited => {
+                    // The silent connection may be what fills the limit.
+                    self.handle.release();
+                    if line.has_unproven_resumption() {
+                        // The next free connection goes to a new tunnel, since this session may break it again.
+                        let _ = timeout(node_timeout, changes.changed()).await;
                     }
                 }
-                // The silent connection may be what fills the limit.
-                Verdict::Limited => self.handle.release(),
-                Verdict::Unknown => {}
-            }
-            if Verdict::of(&error) == Verdict::Limited && self.session.line.has_unproven_resumption() {
-                // The next free connection goes to a new tunnel, since this session may break it again.
-                let _ = timeout(node_timeout, changes.changed()).await;
+                _ => {}
             }
             if !self.after_tunnel().await {
                 tokio::select! {
@@ -178,7 +182,7 @@ impl Resumer {
                 tokio::select! {
                     result = self.attempt(attempt) => match result {
                         // It may only have found the first attempt in its way.
-                        Err(error) if matches!(Verdict::of(&error), Verdict::Limited | Verdict::Unknown) => next.await,
+                        Err(error) if matches!(Verdict::of(&error), Verdict::Limited | Verdict::NotListening | Verdict::Unknown) => next.await,
                         result => return result,
                     },
                     () = &mut next => {}
@@ -220,7 +224,7 @@ impl Resumer {
 }
 
 /// What a failed attempt says about the session.
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Verdict {
     Gone,
     /// An attempt with this number has won, but its response was lost.
@@ -229,7 +233,8 @@ pub(crate) enum Verdict {
     Refused,
     /// Something on the way refuses further connections, as at a connection limit.
     Limited,
-    /// Also a refused connection: a firewall may refuse on the agent's side, while the node sees only silence.
+    /// The port is closed, or a load balancer finds it so.
+    NotListening,
     Unknown,
 }
 
@@ -248,8 +253,12 @@ impl Verdict {
             DialError::Refused { status, .. } if matches!(status.as_u16(), 403 | 429 | 503) => {
                 Verdict::Limited
             }
+            DialError::Refused { status, .. } if matches!(status.as_u16(), 502 | 504) => {
+                Verdict::NotListening
+            }
             DialError::Http(..) => Verdict::Limited,
             DialError::Connect(_, error) => match error.kind() {
+                ErrorKind::ConnectionRefused => Verdict::NotListening,
                 ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof | ErrorKind::QuotaExceeded => {
                     Verdict::Limited
                 }

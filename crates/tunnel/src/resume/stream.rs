@@ -35,6 +35,8 @@ struct State {
     waker: Waker,
     /// A write waits for an acknowledgment.
     is_full: bool,
+    /// See [`ResumeHandle::was_closed`].
+    was_closed: bool,
 }
 
 struct Connection {
@@ -56,6 +58,7 @@ impl ResumeHandle {
             line: None,
             waker: Waker::noop().clone(),
             is_full: false,
+            was_closed: false,
         }));
         let handle = ResumeHandle(Arc::downgrade(&state));
         (Box::new(ResumableStream(state)), handle)
@@ -93,6 +96,7 @@ impl ResumeHandle {
         let resumed = self.with(|state| {
             let has_progressed = state.machine.has_progressed(offsets);
             state.machine.resume(offsets)?;
+            state.was_closed = false;
             let (in_use, closed) = oneshot::channel();
             state.connection = Some(Connection { io, has_write_failed: false, _in_use: Some(in_use) });
             state.line.iter().for_each(|(line, _)| line.send(Event::Resumed { has_progressed }));
@@ -110,6 +114,12 @@ impl ResumeHandle {
     /// Whether there is a connection, which may be silent.
     pub fn is_connected(&self) -> bool {
         self.with(|state| state.connection.is_some()).unwrap_or_default()
+    }
+
+    /// Whether a working connection has ended with an end of file. Unlike a reset, that comes from the peer's process or
+    /// from a proxy, and not from a firewall.
+    pub fn was_closed(&self) -> bool {
+        self.with(|state| state.was_closed).unwrap_or_default()
     }
 
     /// Closes a silent connection. The session stays suspended, with the same deadline.
@@ -153,7 +163,10 @@ impl State {
                         cx.waker().wake_by_ref();
                     }
                 }
-                Poll::Ready(_) => {
+                Poll::Ready(end) => {
+                    let is_eof = end.err().is_none_or(|error| error.kind() == ErrorKind::UnexpectedEof);
+                    self.was_closed =
+                        is_eof && self.line.as_ref().is_some_and(|(line, _)| line.link().is_up());
                     out.set_filled(start);
                     self.disconnect();
                 }
