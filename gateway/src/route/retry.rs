@@ -29,7 +29,7 @@ pub(crate) enum FailurePoint {
     NotReached,
     /// The request was a half-open probe, and it failed.
     ProbeFailed,
-    /// Neither the tunnel nor the service responds: see `piko_tunnel::liveness::suspicion`.
+    /// Neither the tunnel nor the service responds: see `piko_tunnel::liveness::lifecycle`.
     Suspect,
     /// The tunnel failed before the response. The service may have received the request.
     TunnelLost,

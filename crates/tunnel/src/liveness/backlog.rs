@@ -4,7 +4,10 @@
 //! An idle receiver cannot tell an outage from a pause. Requests therefore carry the time at which they were sent.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
@@ -80,7 +83,6 @@ impl<T> Backlog<T> {
             _ if line.is_suspended() => true,
             Some(due_at) if now < due_at + SILENCE => false,
             Some(due_at) => {
-                observe();
                 // Without a silence, the line is only slow.
                 let is_delayed = due_at < line.silence_end();
                 if is_delayed && self.held.is_empty() {
@@ -117,5 +119,41 @@ impl<T> Backlog<T> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.held.is_empty()
+    }
+}
+
+/// Holds the rest of a request body whose start arrived before an outage. With it, the service could complete a write
+/// that the node has retried meanwhile.
+pub(crate) struct BodyHold {
+    since: Instant,
+    proof: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+}
+
+impl BodyHold {
+    pub(crate) fn new(now: Instant) -> BodyHold {
+        BodyHold { since: now, proof: None }
+    }
+
+    /// Ready unless a reset may be on its way. Returns false if the tunnel has closed in an outage.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, line: &Arc<Line>) -> Poll<bool> {
+        if self.proof.is_none() && !line.is_suspended() && line.silence_end() < self.since + SILENCE {
+            return Poll::Ready(true);
+        }
+        ready!(self.proof.get_or_insert_with(|| Box::pin(prove(line.clone()))).as_mut().poll(cx));
+        *self = BodyHold::new(Instant::now());
+        Poll::Ready(!line.link().is_closed())
+    }
+}
+
+async fn prove(line: Arc<Line>) {
+    for _ in 0..MAX_ROUND_TRIPS {
+        line.queueing_delay().await;
+        line.until_suspended(false).await;
+    }
+}
+
+impl std::fmt::Debug for BodyHold {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BodyHold").finish_non_exhaustive()
     }
 }

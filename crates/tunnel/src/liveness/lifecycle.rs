@@ -112,7 +112,7 @@ pub(crate) struct Lifecycle {
     next_ping: Instant,
     probe: Option<Instant>,
     received: u64,
-    received_at: Instant,
+    pub(super) received_at: Instant,
     received_at_pong: u64,
     /// The last two round trips, in milliseconds. One long one may have been an outage.
     rtts: [u16; 2],

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::lifecycle::{Event, Lifecycle};
+use super::lifecycle::{Event, Lifecycle, SILENCE};
 use super::state::{CloseReason, Link, Role};
 use crate::{SessionError, Settings};
 
@@ -132,9 +132,11 @@ impl Line {
         self.lifecycle.lock().min_rtt.unwrap_or_default()
     }
 
-    /// When the session began, was resumed, or last received data after a silence.
+    /// When the session began, was resumed, or last received data after a silence. During one, it is now: the driver may
+    /// not have reported the data that the caller has.
     pub fn silence_end(&self) -> Instant {
-        self.lifecycle.lock().silence_end
+        let (lifecycle, now) = (self.lifecycle.lock(), Instant::now());
+        if now >= lifecycle.received_at + SILENCE { now } else { lifecycle.silence_end }
     }
 
     /// Records that a stream has ended whose last bytes no response confirms. The next PING does.

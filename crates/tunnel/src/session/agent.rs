@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use h2::server::{Connection, SendResponse};
 use h2::{Reason, RecvStream};
+use http::header::CONTENT_LENGTH;
 use http::{Method, Request, Response};
 use piko_wire::LISTENER;
 use piko_wire::headers::SENT;
@@ -149,7 +150,12 @@ impl<I: Io> AgentSession<I> {
         // Any other stream is a query of the node, which has no timestamp.
         let is_delayed = head.headers.contains_key(LISTENER)
             && self.backlog.is_delayed(&mut head.headers, self.windows.line(), now, observe);
-        let body = self.windows.receive_message(&mut head.headers, body);
+        // A body that is too large for a retry has its length in another header.
+        let may_be_retried = head.method.is_idempotent() && head.headers.contains_key(CONTENT_LENGTH);
+        let mut body = self.windows.receive_message(&mut head.headers, body);
+        if may_be_retried {
+            body.hold_after_outage(now);
+        }
         let incoming = Incoming { request: Request::from_parts(head, body), respond };
         if !is_delayed {
             return Some(incoming);

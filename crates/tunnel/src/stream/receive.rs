@@ -18,6 +18,7 @@ use crate::flow::recv_buffer::RecvBuffer;
 use crate::flow::transfer::{Carrier, Listed, Transfer};
 use crate::flow::windows::{Registered, Slot, Windows};
 use crate::limits::TRANSFER;
+use crate::liveness::backlog::BodyHold;
 use crate::shutdown::activity::{self, Half};
 
 /// The receiving half of a stream, created by [`Windows::receive`]. A node gets the tunnel's `Windows` from its
@@ -48,6 +49,7 @@ pub struct Receiver {
     /// Bytes read before it became a transfer.
     read: u32,
     bulk: Option<Box<Bulk>>,
+    hold: Option<Box<BodyHold>>,
 }
 
 #[derive(Debug)]
@@ -120,6 +122,7 @@ impl Windows {
             length: Length::Pinned,
             read: 0,
             bulk: None,
+            hold: None,
         };
         if stream.is_end_stream() {
             return receiver(Source::Complete(stream), None);
@@ -145,6 +148,11 @@ impl Receiver {
 
     /// [`Receiver::data`] for callers that poll.
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReceiveError>>> {
+        if let Some(hold) = &mut self.hold
+            && !ready!(hold.poll(cx, self.windows.line()))
+        {
+            return Poll::Ready(Some(Err(h2::Error::from(Reason::CANCEL).into())));
+        }
         let mut chunk = ready!(self.poll_source(cx)).transpose()?;
         if chunk.is_none() && ready!(self.poll_move(cx))? {
             chunk = ready!(self.poll_source(cx)).transpose()?;
@@ -153,6 +161,11 @@ impl Receiver {
             return Poll::Ready(Some(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into())));
         }
         Poll::Ready(chunk.map(Ok))
+    }
+
+    /// See [`BodyHold`].
+    pub(crate) fn hold_after_outage(&mut self, now: tokio::time::Instant) {
+        self.hold = matches!(self.source, Source::Streaming(_)).then(|| Box::new(BodyHold::new(now)));
     }
 
     /// The transfer, once enough has been read for one.
