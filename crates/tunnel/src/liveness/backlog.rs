@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, HeaderValue};
 use piko_wire::headers::SENT;
@@ -22,6 +22,9 @@ use crate::limits::{MAX_STREAMS, SMALL_FRAME};
 const RESOLUTION: u64 = 100;
 /// An acknowledgment overtakes the resets that h2 has not written yet. While data flows, a request waits for this many.
 const MAX_ROUND_TRIPS: u8 = 3;
+
+/// The wall clock gains this much on the monotonic one only if the machine has slept, or its clock was set.
+const SLEEP: Duration = Duration::from_secs(2);
 
 /// The sender's side: when the next request needs a timestamp.
 #[derive(Debug, Default)]
@@ -46,6 +49,8 @@ pub(crate) struct Backlog<T> {
     origin: Instant,
     /// When the last request with a timestamp would have arrived without delay. Nodes up to 0.5.0 send none.
     due_at: Option<Instant>,
+    /// Both clocks at the last request. After a sleep, they stay until a request is released.
+    clocks: (Instant, SystemTime),
     held: VecDeque<Held<T>>,
 }
 
@@ -58,7 +63,7 @@ struct Held<T> {
 
 impl<T> Backlog<T> {
     pub(crate) fn new(now: Instant) -> Backlog<T> {
-        Backlog { origin: now, due_at: None, held: VecDeque::new() }
+        Backlog { origin: now, due_at: None, clocks: (now, SystemTime::now()), held: VecDeque::new() }
     }
 
     /// Removes a request's timestamp, and returns whether the request must be held. `observe` updates the line with the
@@ -79,6 +84,11 @@ impl<T> Backlog<T> {
             self.origin = self.origin.min(origin);
             self.due_at = Some(self.origin + sent);
         }
+        let wall_clock = SystemTime::now();
+        if wall_clock >= self.clocks.1 + (now - self.clocks.0 + SLEEP) {
+            return true;
+        }
+        self.clocks = (now, wall_clock);
         match self.due_at {
             _ if line.is_suspended() => true,
             Some(due_at) if now < due_at + SILENCE => false,
@@ -114,7 +124,9 @@ impl<T> Backlog<T> {
 
     /// The oldest request, if its reset would have arrived by now.
     pub(crate) fn release(&mut self) -> Option<T> {
-        self.held.pop_front_if(|held| held.round_trips >= MAX_ROUND_TRIPS).map(|held| held.request)
+        let held = self.held.pop_front_if(|held| held.round_trips >= MAX_ROUND_TRIPS)?;
+        self.clocks = (Instant::now(), SystemTime::now());
+        Some(held.request)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -155,5 +167,26 @@ async fn prove(line: Arc<Line>) {
 impl std::fmt::Debug for BodyHold {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("BodyHold").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Settings, TunnelConfig};
+
+    #[test]
+    fn requests_after_a_sleep_wait_for_a_ping() {
+        let line = Line::new(&Settings::from(&TunnelConfig::default()));
+        let is_delayed = |backlog: &mut Backlog<()>| {
+            backlog.is_delayed(&mut HeaderMap::new(), &line, Instant::now(), || None)
+        };
+        let backlog = &mut Backlog::new(Instant::now());
+        assert!(!is_delayed(backlog));
+        backlog.clocks.1 -= Duration::from_secs(60);
+        assert!(is_delayed(backlog) && is_delayed(backlog));
+        assert_eq!((backlog.hold((), 10), backlog.release()), (None, None));
+        backlog.acknowledged(SentPing { at: Instant::now(), received: 10, is_stale: false }, 27);
+        assert_eq!((backlog.release(), is_delayed(backlog)), (Some(()), false));
     }
 }
