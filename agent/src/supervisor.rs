@@ -240,6 +240,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 report_dial_failure(&e, attempts, pause, self.on_event);
                 let is_limited = Verdict::of(&e) == Verdict::Limited
                     && Instant::now() >= self.node_stops_at
+                    && connections.is_at_peak()
                     && connections.any(Session::is_leftover);
                 if self.plan.limited(is_limited, Instant::now()) {
                     connections.evict(Session::is_leftover);

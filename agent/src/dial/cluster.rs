@@ -198,6 +198,12 @@ impl Cluster {
         let reports =
             is_tunnel.then(|| lists.map(|(list, name)| (list, list.write(name, &mut options.headers))));
         let dialed = super::dial(&options, purpose).await;
+        if matches!(
+            dialed,
+            Ok(_) | Err(DialError::Refused { by_node: true, status: http::StatusCode::CONFLICT, .. })
+        ) {
+            self.connections.reached();
+        }
         // A node acts on the report before it refuses a second tunnel.
         if matches!(dialed, Ok(_) | Err(DialError::Refused { status: http::StatusCode::CONFLICT, .. })) {
             reports.iter().flatten().for_each(|(list, entries)| list.reported(entries));

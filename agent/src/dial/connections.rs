@@ -1,5 +1,6 @@
 //! The agent's connections to nodes: their limit, and which one gives way when a new tunnel needs its place.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -16,6 +17,8 @@ pub(crate) type Permit = OwnedSemaphorePermit;
 pub(crate) struct Connections {
     permits: Arc<Semaphore>,
     parked: Arc<Semaphore>,
+    /// The most connections that were known to work at once.
+    peak: AtomicUsize,
     /// Oldest first.
     sessions: Mutex<Vec<Weak<Session>>>,
 }
@@ -49,6 +52,7 @@ impl Connections {
         Connections {
             permits: Arc::new(Semaphore::new(max)),
             parked: Arc::new(Semaphore::new(MAX_PARKED)),
+            peak: AtomicUsize::new(0),
             sessions: Mutex::default(),
         }
     }
@@ -86,6 +90,20 @@ impl Connections {
             .filter_map(Weak::upgrade)
             .filter(|session| !session.line.link().is_closed())
             .collect()
+    }
+
+    fn working(&self) -> usize {
+        self.open().iter().filter(|session| session.line.link().is_up()).count()
+    }
+
+    /// Records that a further connection has reached a node.
+    pub(super) fn reached(&self) {
+        self.peak.fetch_max(self.working() + 1, Relaxed);
+    }
+
+    /// Whether the agent has never had more connections than now. Otherwise a refusal is not for their number.
+    pub(crate) fn is_at_peak(&self) -> bool {
+        self.working() >= self.peak.load(Relaxed)
     }
 
     pub(crate) fn any(&self, is_wanted: impl Fn(&Session) -> bool) -> bool {
