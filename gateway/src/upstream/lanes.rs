@@ -88,7 +88,7 @@ impl Lane {
         let (_open, abort) = (shared.metrics.upstream.lane_opened(), shared.abort.child_token());
         tokio::select! {
             () = lane::serve(lane, driver.resumable(attached.connection.handle()).run(), control, &abort) => {}
-            never = outage::release_when_silent(&attached.connection, &tunnel.agent) => match never {},
+            never = outage::release_when_silent(&attached.connection, &tunnel.agent, shared) => match never {},
         }
     }
 }

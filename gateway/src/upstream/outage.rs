@@ -45,24 +45,33 @@ async fn suspension(tunnel: &Tunnel, connection: &Connection, shared: &Shared) {
         () = not_resumed => tunnel.abort(CloseReason::NotResumed),
         () = drained => tunnel.abort(CloseReason::Draining),
         never = charge(tunnel, tunnels), if !tunnel.is_idle() => match never {},
-        never = release_when_silent(connection, agent) => match never {},
+        never = release_when_silent(connection, agent, shared) => match never {},
     }
 }
 
 /// Closes the socket of a silent connection, whose session stays. See [`RELEASE_AFTER`].
-pub(super) async fn release_when_silent(connection: &Connection, agent: &Agent) -> Infallible {
+pub(super) async fn release_when_silent(
+    connection: &Connection,
+    agent: &Agent,
+    shared: &Shared,
+) -> Infallible {
     let is_silent = || matches!(connection.line.link(), Link::Suspended { .. });
     let until = |silent| connection.line.until(move |_| is_silent() == silent);
     loop {
         until(true).await;
-        // A tunnel may be allowed to outlive its token, with which the agent could not resume it.
-        if Box::pin(timeout(RELEASE_AFTER, until(false))).await.is_err()
-            && agent.token_expires_at().is_none_or(|at| at > unix_time().as_secs())
+        if Box::pin(timeout(RELEASE_AFTER, until(false))).await.is_err() && !may_outlive_token(agent, shared)
         {
             connection.handle().inspect(|handle| handle.release());
         }
         until(false).await;
     }
+}
+
+/// Whether the session may last beyond the expiry of its token, with which the agent could not resume it.
+fn may_outlive_token(agent: &Agent, shared: &Shared) -> bool {
+    let end = (unix_time() + shared.options.tunnel.session_timeout).as_secs();
+    agent.admitted.claims().is_some_and(|claims| claims.remaining().is_none())
+        && agent.token_expires_at().is_some_and(|at| at <= end)
 }
 
 /// Counts the tunnel's buffers against the budget of all that are suspended.
