@@ -13,7 +13,7 @@ use piko_tunnel::resume::handshake::{Greeting, RESUME_REFUSED, ResumeRequest, Ti
 use piko_tunnel::resume::{Offsets, ResumeHandle};
 use piko_tunnel::{SessionError, Settings};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info};
 
@@ -29,6 +29,8 @@ use crate::error::{AgentError, DialError};
 const HEDGE_DELAYS: [u64; 3] = [2, 4, 2];
 /// The delay instead after a change of the network.
 const HEDGE_AFTER_CHANGE: Duration = Duration::from_millis(500);
+/// If `connect.max_connections` allows no second attempt, the first is replaced after this long, while the node still waits.
+const REPLACE_AFTER: Duration = Duration::from_secs(6);
 /// DNS, TCP, a proxy, TLS and the upgrade, for both transports.
 const ROUND_TRIPS: u32 = 10;
 /// Limits the handshakes if a load balancer closes every connection at once.
@@ -109,9 +111,19 @@ impl Resumer {
             self.after_tunnel().await;
         }
         let (mut refused_since, mut reached) = (None, Some(Notice::Reached { is_resumed: false }));
+        let mut replace_at = Some(Instant::now() + REPLACE_AFTER);
         loop {
             let mut changes = self.cluster.path_changes.subscribe();
-            let Err(error) = self.hedged(*attempt).await else { return Ok(()) };
+            let error = tokio::select! {
+                result = self.hedged(*attempt) => match result {
+                    Ok(()) => return Ok(()),
+                    Err(error) => error,
+                },
+                () = self.stuck_at_limit(&mut replace_at) => {
+                    *attempt += 1;
+                    continue;
+                }
+            };
             debug!(node.id = self.ticket.owner, %error, "failed to resume");
             let (verdict, Session { line, tunnel, .. }) = (Verdict::of(&error), &*self.session);
             let is_refused = match verdict {
@@ -148,6 +160,23 @@ impl Resumer {
                     () = self.cluster.retries.wait() => {}
                     _ = changes.changed() => {}
                 }
+            }
+        }
+    }
+
+    /// Completes when an attempt is overdue and no other may start beside it: once at `deadline`, and after each change
+    /// of the network.
+    async fn stuck_at_limit(&self, deadline: &mut Option<Instant>) {
+        let mut changes = self.cluster.path_changes.subscribe();
+        let handshake = ROUND_TRIPS * self.session.line.min_rtt() + HEDGE_AFTER_CHANGE;
+        let earliest = Instant::now() + handshake;
+        loop {
+            tokio::select! {
+                () = sleep_until(deadline.map_or(earliest, |at| at.max(earliest))), if deadline.is_some() => *deadline = None,
+                _ = changes.changed() => sleep(handshake).await,
+            }
+            if self.cluster.connections.spare().is_none() {
+                return;
             }
         }
     }

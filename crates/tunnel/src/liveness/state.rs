@@ -96,7 +96,7 @@ pub enum CloseReason {
         "no progress after several resumptions: the path blocks some of the data; check firewalls and the MTU"
     )]
     NoProgress,
-    #[error("the node no longer has the tunnel")]
+    #[error("no node resumes the tunnel")]
     Gone,
     #[error("the agent has restarted")]
     Restarted,
