@@ -84,6 +84,8 @@ pub(crate) struct Plan {
     reported: bool,
     /// Since when only a connection limit has kept the agent from serving.
     limited_since: Option<Instant>,
+    /// No dial starts before this while a tunnel is suspended. See [`MANY_REPLACED`].
+    head_start: Instant,
     suspended_at: Option<Instant>,
     next_id: u64,
 }
@@ -158,6 +160,7 @@ impl Plan {
             degraded: false,
             reported: false,
             limited_since: None,
+            head_start: now,
             suspended_at: None,
             next_id: 0,
         }
@@ -301,7 +304,7 @@ impl Plan {
     pub(crate) fn resuming(&mut self, id: u64, now: Instant) {
         let is_new = |tunnel: &OpenTunnel| tunnel.id == id && now < tunnel.since + RESUME_HEAD_START;
         if self.closing().count() >= MANY_REPLACED {
-            self.dial_at = now + LONG_HEAD_START;
+            self.head_start = now + LONG_HEAD_START;
         } else if self.cluster_size == Some(1) {
             self.dial_at = now + RESUME_HEAD_START;
         } else if self.tunnels.iter().any(is_new) {
@@ -448,6 +451,9 @@ impl Plan {
         if self.degraded && open < wanted && !self.reported {
             self.reported = true;
             return Next::ReportDegraded;
+        }
+        if self.tunnels.iter().any(|tunnel| tunnel.state == State::Suspended) {
+            self.dial_at = self.dial_at.max(self.head_start);
         }
         if !self.dialing && open < wanted && now >= self.dial_at {
             self.dialing = true;
