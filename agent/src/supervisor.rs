@@ -140,6 +140,14 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     });
                     continue;
                 }
+                Next::ReportDegraded if agent.cluster.connections.spare().is_none() => {
+                    warn!(
+                        open = self.plan.open(),
+                        wanted = agent.tunnels,
+                        "fewer tunnels than wanted: connect.max_connections is reached"
+                    );
+                    continue;
+                }
                 Next::ReportDegraded => {
                     let (open, wanted) = (self.plan.open(), agent.tunnels);
                     let hint = self

@@ -345,7 +345,7 @@ impl Plan {
     /// Records a dial that got no permit. Returns whether an old connection must give way, which it does not in an
     /// outage. `is_connected`: some tunnel or lane works.
     pub(crate) fn at_limit(&mut self, is_connected: bool, now: Instant) -> bool {
-        (self.dialing, self.dial_at) = (false, now);
+        (self.dialing, self.dial_at, self.degraded) = (false, now, self.open() > 0);
         if self.open() == 0 && self.tunnels.iter().any(|tunnel| matches!(tunnel.state, State::Draining(_))) {
             // There is no room to make before break.
             self.attempts = MAX_ATTEMPTS + 1;

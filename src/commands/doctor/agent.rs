@@ -137,6 +137,10 @@ async fn tunnel(report: &mut Report, config: &AgentConfig) -> bool {
 /// Checks that the URL leads to more than one node of a cluster.
 async fn second_tunnel(report: &mut Report, connect: &ConnectConfig) {
     const NAME: &str = "second tunnel";
+    if let Some(max) = connect.max_connections.filter(|max| *max < connect.tunnels) {
+        let message = format!("connect.max_connections allows only {max} of {} tunnels", connect.tunnels);
+        return report.warn(NAME, message, "raise it, or lower connect.tunnels");
+    }
     match checkup::second_node(connect).await {
         Ok(None) => {}
         Ok(Some((first, Some(second)))) => report.good(NAME, format!("reached nodes {first} and {second}")),
