@@ -4,6 +4,7 @@
 //! It knows nothing about HTTP sessions, so it dispatches byte streams as well as requests.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::in_flight::{Exclusion, InFlight};
 use super::retry::{FailurePoint, RetryFacts, may_retry};
@@ -47,6 +48,8 @@ pub(crate) struct Attempts {
     pub(crate) excluded: Vec<Exclusion>,
     /// The target of the latest attempt.
     pub(crate) last: Option<Arc<Target>>,
+    /// Its `registrations` when that attempt began.
+    registrations: u32,
 }
 
 pub(crate) async fn dispatch<D: Dispatch>(request: &mut D) -> Result<(), D::Error> {
@@ -69,6 +72,7 @@ impl Attempts {
     fn begin(&mut self, upstream: &InFlight) {
         self.count += 1;
         self.excluded.push(upstream.exclusion());
+        self.registrations = upstream.target().registrations.load(Relaxed);
         self.last = Some(upstream.target().clone());
     }
 
@@ -89,7 +93,11 @@ impl Attempts {
 
     /// Readmits the last target if the failure hit only a part of it.
     fn narrow_exclusion(&mut self, point: FailurePoint, on_primary_lane: bool) {
+        let has_new_listener =
+            |target: &Arc<Target>| target.registrations.load(Relaxed) != self.registrations;
         match point {
+            // An agent refuses what was routed by a listener that it has replaced.
+            FailurePoint::Refused if self.last.as_ref().is_some_and(has_new_listener) => self.readmit_last(),
             _ if self.last.as_ref().is_some_and(|target| target.is_suspect()) => {}
             // The upstream may have lost only this lane.
             FailurePoint::TunnelLost if !on_primary_lane => self.readmit_last(),

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -114,6 +114,8 @@ pub(crate) struct Target {
     pub(crate) bulk: BulkLanes,
     inflight: AtomicUsize,
     max_inflight: u32,
+    /// Counts the listeners that were ever registered on it.
+    pub(super) registrations: AtomicU32,
 }
 
 /// Creates targets and assigns their IDs, which exclusions refer to.
@@ -146,6 +148,7 @@ impl Targets {
             bulk: BulkLanes::default(),
             inflight: AtomicUsize::new(0),
             max_inflight,
+            registrations: AtomicU32::new(0),
         })
     }
 }

@@ -81,6 +81,7 @@ impl Registry {
         target: Arc<Target>,
         options: ListenerOptions,
     ) -> Registration {
+        target.registrations.fetch_add(1, Relaxed);
         let upstream = Upstream::new(target, route.into(), options);
         self.change(&upstream.route, |all| all.push(upstream.clone()));
         Registration { registry: self.clone(), upstream }
