@@ -1,0 +1,211 @@
+//! One run: the start, the faults under load, the recovery, and the shutdown.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use piko_gateway::node::simulated::SimulatedNode;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::{Builder, Handle};
+use tokio::task::JoinSet;
+use tracing::info;
+
+use crate::clients::PROBE_TIMEOUT;
+use crate::scenario::{Balancer, Scenario};
+use crate::service::pattern;
+use crate::trace::{self, check, now, sleep};
+use crate::world::{Site, World};
+
+/// The seconds without a failed probe after which the service counts as recovered.
+const STABLE: f64 = 10.0;
+/// The seconds within which everything ends: a PING's interval and timeout, and `session_timeout`, with a margin.
+const LONGEST_TIMEOUT: f64 = 150.0;
+/// Rule 5: the agents' current tunnels, and the most replaced ones.
+const MAX_TUNNELS: usize = 24;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    pub(crate) violation: Option<String>,
+    /// The seconds from the end of the last fault until requests, and UDP flows, no longer fail.
+    pub(crate) recovery: [f64; 2],
+    pub(crate) trace: String,
+}
+
+pub(crate) fn run(scenario: Scenario, keeps_sessions: bool) -> Outcome {
+    // A task that never yields, or never stops waking itself, also stops the simulated clock.
+    let cpu_seconds = rustix::process::Rlimit { current: Some(30), maximum: Some(30) };
+    rustix::process::setrlimit(rustix::process::Resource::Cpu, cpu_seconds).unwrap();
+    Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(async {
+        trace::start();
+        tokio::spawn(advance_wall_clock());
+        tokio::task::yield_now().await;
+        let world = World::new(scenario, keeps_sessions);
+        for node in 0..world.scenario.nodes {
+            world.start_node(node, 0.0).await;
+        }
+        sleep(1.5).await;
+        let tasks = Handle::current().metrics().num_alive_tasks();
+        connect(&world).await;
+        let recovery = suffer(&world).await;
+        if keeps_sessions {
+            finish(&world, tasks).await;
+        }
+        let (violation, trace) = trace::finish();
+        Outcome { violation, recovery, trace }
+    })
+}
+
+async fn advance_wall_clock() {
+    let clock = File::open(std::env::var("SIMULATED_CLOCK").unwrap()).unwrap();
+    loop {
+        clock.set_modified(UNIX_EPOCH + Duration::from_secs(1_800_000_000 + now() as u64)).unwrap();
+        sleep(1.0).await;
+    }
+}
+
+async fn within(seconds: f64, condition: impl Fn() -> bool) -> bool {
+    let deadline = now() + seconds;
+    while !condition() && now() < deadline {
+        sleep(0.5).await;
+    }
+    condition()
+}
+
+fn total(world: &World, count: fn(&SimulatedNode) -> usize) -> usize {
+    world.nodes.lock().iter().flatten().map(count).sum()
+}
+
+/// Starts the agents and the sessions. Unless the balancer prevents it, the tunnels and a lane must reach their nodes.
+async fn connect(world: &Arc<World>) {
+    let Scenario { nodes, tunnels, balancer, limit, max_connections, has_standby, is_busy, .. } =
+        world.scenario;
+    world.start_agent(Site::Main);
+    let is_free = limit.or(max_connections).is_none();
+    let expected = if is_free && balancer != Balancer::SourceHash { tunnels.min(nodes) } else { 1 };
+    let has_all = within(10.0, || total(world, SimulatedNode::tunnels) >= expected).await;
+    check(4, has_all, format_args!("the agent lacks a tunnel"));
+    sleep(0.5).await;
+    if has_standby {
+        world.start_agent(Site::Standby);
+    }
+    let mut crowd = JoinSet::new();
+    for number in 0..if is_busy { 14 } else { world.scenario.faults.len() - 1 } {
+        let session =
+            world.clients.track_future(world.clone().session(10, if number == 0 { 3.0 } else { 20.0 }));
+        if world.scenario.is_quiet && is_busy && number < 13 {
+            crowd.spawn(session);
+        } else {
+            tokio::spawn(session);
+        }
+        sleep(if number < 10 { 0.0 } else { 0.7 }).await;
+    }
+    if is_free && is_busy {
+        let has_lane = within(15.0, || total(world, SimulatedNode::lanes) > 0).await;
+        check(4, has_lane, format_args!("a busy agent has no lane"));
+    }
+}
+
+/// Injects the faults, and measures the recovery.
+async fn suffer(world: &Arc<World>) -> [f64; 2] {
+    let (failed_at, mut probes, mut faults) =
+        (Arc::new(Mutex::new([0.0; 2])), JoinSet::new(), JoinSet::new());
+    let mut ended_at = 0.0;
+    let mut start_probes = || {
+        probes.spawn(world.clone().flow());
+        probes.spawn(probe(world.clone(), failed_at.clone()));
+    };
+    let is_quiet = world.scenario.is_quiet;
+    if !is_quiet {
+        start_probes();
+    }
+    for (number, (fault, pause)) in world.scenario.faults.iter().copied().enumerate() {
+        if world.scenario.has_transfers {
+            world.clients.spawn(world.clone().session(400_000, 20.0));
+        }
+        let lead = if number == 0 || world.scenario.is_survivable { 2.5 } else { 0.0 };
+        world.clients.spawn(world.clone().tail(lead + 0.1));
+        if !is_quiet && lead > 0.0 {
+            // On a slow line, the fault splits its body.
+            let request = world.clone().request("PUT", "write", pattern(0, 60_000), 30.0);
+            world.clients.spawn(sleep(lead - 0.25).then(|()| request));
+        }
+        sleep(lead).await;
+        info!("FAULT {fault:?}");
+        let (world, is_survivable) = (world.clone(), world.scenario.is_survivable);
+        if !is_quiet {
+            write(&world);
+        }
+        faults.spawn(async move {
+            world.inject(fault, (pause * 1e3) as usize).await;
+            now()
+        });
+        if is_survivable {
+            ended_at = faults.join_next().await.unwrap().unwrap();
+        }
+        sleep(pause).await;
+    }
+    ended_at = faults.join_all().await.into_iter().fold(ended_at, f64::max);
+    if is_quiet {
+        start_probes();
+        ended_at = now();
+    }
+    let recovery = || failed_at.lock().map(|at| ((at - ended_at).max(0.0) * 10.0).round() / 10.0);
+    let is_served =
+        within(LONGEST_TIMEOUT, || recovery().iter().all(|took| now() > ended_at + took + STABLE)).await;
+    // At a limit, the sessions of a drained tunnel can keep the next one out. The baseline has to show the same.
+    check(4, is_served || world.scenario.limit.is_some(), format_args!("new work is never served"));
+    recovery()
+}
+
+/// Writes that a node retries, and writes whose clients leave.
+fn write(world: &Arc<World>) {
+    let writes = [
+        ("PUT", 10, 30.0),
+        ("PUT", 30_000, 30.0),
+        ("DELETE", 0, 30.0),
+        ("POST", 10, 0.5),
+        ("POST", 10, 30.0),
+    ];
+    for (number, (method, length, seconds)) in writes.into_iter().enumerate() {
+        let request = world.clone().request(method, "write", pattern(0, length), seconds);
+        world.clients.spawn(sleep(0.05 * number as f64).then(|()| request));
+    }
+}
+
+/// Records when the last failed request began, and when a datagram was last missing.
+async fn probe(world: Arc<World>, failed_at: Arc<Mutex<[f64; 2]>>) {
+    loop {
+        sleep(1.5).await;
+        if !world.has_datagram() {
+            failed_at.lock()[1] = now();
+        }
+        let tunnels = total(&world, SimulatedNode::tunnels);
+        check(5, tunnels <= MAX_TUNNELS, format_args!("{tunnels} tunnels"));
+        let (request, failed_at, began) =
+            (world.clone().request("GET", "probe", Bytes::new(), PROBE_TIMEOUT), failed_at.clone(), now());
+        world.clients.spawn(async move {
+            if !request.await {
+                let last = &mut failed_at.lock()[0];
+                *last = last.max(began);
+            }
+        });
+    }
+}
+
+/// Ends the sessions and then the agents, after which the nodes must be as they were with these `tasks`.
+async fn finish(world: &World, tasks: usize) {
+    info!("CALM");
+    world.calm.cancel();
+    world.clients.close();
+    world.clients.wait().await;
+    world.stop_agents();
+    let left = || {
+        let more_tasks = Handle::current().metrics().num_alive_tasks().saturating_sub(tasks);
+        (total(world, SimulatedNode::entries), world.network.state.lock().open(), more_tasks)
+    };
+    let is_empty = within(LONGEST_TIMEOUT, || left() == (0, [0; 2], 0)).await;
+    check(5, is_empty, format_args!("entries, connections and tasks are left: {:?}", left()));
+}
