@@ -34,6 +34,9 @@ connect:
   # Number of tunnels, from 1 to 8, each to a different node, so that clients do not notice the loss of one. A
   # smaller cluster gets one per node.
   tunnels: 2
+  # Maximum connections to the nodes, counting tunnels, lanes and attempts, for a proxy or load balancer that limits
+  # them. If a new tunnel needs one, a lane is closed, or else a replaced tunnel with its sessions. Default: no limit.
+  max_connections: null
   # Extra headers for the handshake request, as `NAME: VALUE`, for example for a gateway in front of the nodes.
   headers: []
   # `auto`, `upgrade` or `websocket`.

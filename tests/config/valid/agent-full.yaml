@@ -43,6 +43,7 @@ connect:
   tenant_id: tenant-1
   timeout: 10s
   tunnels: 3
+  max_connections: 8
   headers: {x-api-key: my-key}
   transport: websocket
   proxy_url: http://user:password@proxy.example.com:3128
