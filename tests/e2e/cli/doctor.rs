@@ -40,6 +40,33 @@ fn failed_checks(checks: &[Value]) -> Vec<String> {
     bad.map(|check| format!("{}: {}", check["name"], check["state"])).collect()
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_balancer_that_allows_no_second_tunnel_is_reported() {
+    let nodes = cluster(piko(), 2, &[]).await;
+    let (balancer, upstreams) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), [nodes[0].upstream, nodes[1].upstream]);
+    let round_robin = balancer.local_addr().unwrap();
+    let _balancer = AbortOnDropHandle::new(tokio::spawn(async move {
+        for node in upstreams.into_iter().cycle() {
+            let mut agent = balancer.accept().await.unwrap().0;
+            tokio::spawn(async move {
+                copy_bidirectional(&mut agent, &mut TcpStream::connect(node).await?).await
+            });
+        }
+    }));
+    for (addr, state, text) in
+        [(round_robin, "good", "reached nodes"), (upstreams[0], "warning", "source hashing")]
+    {
+        let checks = eventually("the node reports the size of its cluster", || async {
+            let (checks, _) = doctor(&["agent", &format!("--connect.url=http://{addr}")]);
+            checks.iter().any(|check| check["name"] == "second tunnel").then_some(checks)
+        })
+        .await;
+        let found = check(&checks, "second tunnel");
+        assert!(found.0 == state && found.1.contains(text), "{found:?}");
+    }
+}
+
 #[tokio::test]
 async fn healthy_agent_passes() {
     let node = &cluster(piko(), 1, &[]).await[0];

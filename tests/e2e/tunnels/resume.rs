@@ -125,6 +125,10 @@ async fn a_killed_agents_download_fails() {
     };
     let (download, ()) = tokio::join!(get(site.nodes[0].proxy, "/bytes/100000000", &APP), kill);
     assert!(!download.is_ok_and(|response| response.status == 200));
+    eventually("the node names its own reason", || async {
+        site.nodes[0].program.log().contains("connection lost, and not resumed").then_some(())
+    })
+    .await;
     gauge(&site.nodes[0], "piko_upstream_tunnels", 0.0).await;
 }
 
