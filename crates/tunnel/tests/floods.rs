@@ -48,16 +48,28 @@ async fn flooded(streams: usize) -> (AgentSession<DuplexStream>, WriteHalf<Duple
     (session, write)
 }
 
+#[tokio::test]
+async fn streams_that_were_reset_are_not_accepted() {
+    let (mut session, mut write) = flooded(10).await;
+    write.write_all(&frame(HEADERS, END_HEADERS, 23, &head("GET", "/open"))).await.unwrap();
+    assert_eq!(session.accept().await.unwrap().unwrap().request.uri().path(), "/open");
+}
+
 /// Single-threaded, so a loop that never yields starves the other tasks and fails the test.
 #[tokio::test]
 async fn tasks_of_streams_that_were_reset_do_not_pile_up() {
     let streams = limits::MAX_PENDING_RESETS - 1;
-    let (mut session, _open) = flooded(streams).await;
+    let (mut session, mut write) = flooded(streams).await;
+    let last = 3 + 2 * u32::try_from(streams).unwrap();
+    write.write_all(&frame(HEADERS, END_HEADERS, last, &head("GET", "/last"))).await.unwrap();
     let max = Arc::new(AtomicUsize::new(0));
     let (running, seen) = (Arc::new(AtomicUsize::new(0)), max.clone());
-    let accepting = tokio::spawn(async move {
-        for _ in 0..streams {
+    let mut accepting = Box::pin(async move {
+        loop {
             let mut incoming = session.accept().await.unwrap().unwrap();
+            if incoming.request.uri().path() == "/last" {
+                break;
+            }
             let running = running.clone();
             seen.fetch_max(running.fetch_add(1, SeqCst) + 1, SeqCst);
             tokio::spawn(async move {
@@ -66,7 +78,13 @@ async fn tasks_of_streams_that_were_reset_do_not_pile_up() {
             });
         }
     });
-    accepting.await.unwrap();
+    let mut polls = 0;
+    let counted = poll_fn(move |cx| {
+        polls += 1;
+        accepting.poll_unpin(cx).map(|()| polls)
+    });
+    let polls = tokio::spawn(counted).await.unwrap();
+    assert!(polls > streams / 1_000, "{streams} streams in {polls} polls");
     let max = max.load(SeqCst);
     assert!(max <= 1_000, "{max} tasks at once");
 }
@@ -104,7 +122,10 @@ async fn a_ping_flood_does_not_starve_other_tasks() {
 /// Yielding after each stream would cost two polls of the session task per request.
 #[tokio::test(start_paused = true)]
 async fn a_batch_of_streams_is_accepted_without_yielding() {
-    let (mut session, _open) = flooded(10).await;
+    let (mut session, mut write) = flooded(0).await;
+    for n in 0..10 {
+        write.write_all(&frame(HEADERS, END_HEADERS, 3 + 2 * n, &head("GET", "/"))).await.unwrap();
+    }
     session.accept().await.unwrap().unwrap();
     for _ in 1..10 {
         assert!(matches!(session.accept().now_or_never(), Some(Some(Ok(_)))));
