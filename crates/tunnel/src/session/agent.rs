@@ -39,11 +39,15 @@ pub struct AgentSession<I: Io> {
     io: BufferedIo<MeteredIo<I>>,
     maintenance: Box<Maintenance>,
     coalescer: Coalescer,
-    backlog: Backlog<Incoming>,
+    acceptor: Box<Acceptor>,
     windows: Arc<Windows>,
     /// The session's own references to `windows`. Every stream holds another.
     own_references: usize,
-    round_trip: RoundTrip,
+}
+
+/// Where the streams go that [`AgentSession::accept`] does not return at once.
+struct Acceptor {
+    backlog: Backlog<Incoming>,
     siblings: Option<Siblings>,
 }
 
@@ -80,26 +84,16 @@ impl<I: Io> AgentSession<I> {
         let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), load: load.clone() });
         let mut connection = Box::new(settings.server().handshake::<_, Bytes>(io.clone()).await?);
         let pings = connection.ping_pong().expect("ping_pong is called only once");
-        let round_trip = load.round_trip.clone();
+        let acceptor = Box::new(Acceptor { backlog: Backlog::new(Instant::now()), siblings: None });
         let maintenance = Box::new(Maintenance::new(windows.clone(), load, pings, settings));
         let coalescer = Coalescer::new(Instant::now());
         let own_references = Arc::strong_count(&windows);
-        Ok(AgentSession {
-            connection,
-            io,
-            maintenance,
-            coalescer,
-            windows,
-            own_references,
-            round_trip,
-            siblings: None,
-            backlog: Backlog::new(Instant::now()),
-        })
+        Ok(AgentSession { connection, io, maintenance, coalescer, windows, own_references, acceptor })
     }
 
     /// Lets transfers move between this connection and the others that have joined `siblings`.
     pub fn join(&mut self, siblings: &Siblings) {
-        self.siblings.insert(siblings.clone()).add(&self.windows);
+        self.acceptor.siblings.insert(siblings.clone()).add(&self.windows);
     }
 
     /// Takes the handle of the stream below. The session then outlives its connection for `session_timeout`: the error
@@ -142,14 +136,14 @@ impl<I: Io> AgentSession<I> {
         now: Instant,
     ) -> Option<Incoming> {
         if carrier::is_requested(&request) {
-            carrier::accept(request, respond, &self.windows, self.siblings.as_ref());
+            carrier::accept(request, respond, &self.windows, self.acceptor.siblings.as_ref());
             return None;
         }
         let (mut head, body) = request.into_parts();
         let observe = || self.maintenance.observe(now, |lifecycle| lifecycle.pending());
         // Any other stream is a query of the node, which has no timestamp.
         let is_delayed = head.headers.contains_key(LISTENER)
-            && self.backlog.is_delayed(&mut head.headers, self.windows.line(), now, observe);
+            && self.acceptor.backlog.is_delayed(&mut head.headers, self.windows.line(), now, observe);
         // A body that is too large for a retry has its length in another header.
         let may_be_retried = head.method.is_idempotent() && head.headers.contains_key(CONTENT_LENGTH);
         let mut body = self.windows.receive_message(&mut head.headers, body);
@@ -161,17 +155,22 @@ impl<I: Io> AgentSession<I> {
             return Some(incoming);
         }
         self.line().send(Event::Ping);
-        self.backlog.hold(incoming, self.windows.received())?.respond.send_reset(Reason::REFUSED_STREAM);
+        self.acceptor
+            .backlog
+            .hold(incoming, self.windows.received())?
+            .respond
+            .send_reset(Reason::REFUSED_STREAM);
         None
     }
 
     /// Returns a stream of the backlog that has waited long enough.
     fn release(&mut self) -> Option<Incoming> {
-        if let Some(ping) = self.maintenance.acknowledged.take().filter(|_| !self.backlog.is_empty()) {
-            self.backlog.acknowledged(ping, self.windows.received());
+        if let Some(ping) = self.maintenance.acknowledged.take().filter(|_| !self.acceptor.backlog.is_empty())
+        {
+            self.acceptor.backlog.acknowledged(ping, self.windows.received());
             self.line().send(Event::Ping);
         }
-        self.backlog.release()
+        self.acceptor.backlog.release()
     }
 
     fn poll_next(
@@ -200,7 +199,7 @@ impl<I: Io> AgentSession<I> {
 
     /// Returns a handle to the tunnel's latest round-trip time.
     pub fn round_trip(&self) -> RoundTrip {
-        self.round_trip.clone()
+        self.maintenance.load.round_trip.clone()
     }
 
     /// The state of the connection.

@@ -58,7 +58,7 @@ pub(crate) struct Maintenance {
     pings: PingPong,
     budget: u32,
     stall: Option<Duration>,
-    load: Arc<Load>,
+    pub(super) load: Arc<Load>,
     /// Whether a PING is outstanding in h2.
     is_pinging: bool,
     /// The last PING that was acknowledged, until the session takes it.
