@@ -15,11 +15,12 @@ HOME = pathlib.Path()
 def start(work, port):
     global HOME
     HOME = work
+    unlocked = []
     if os.geteuid() == 0:
         pathlib.Path("/run/sshd").mkdir(exist_ok=True)
-        # sshd refuses a locked account, as root's often is. Only this run's mount namespace sees the file.
+        # sshd refuses a locked account, as root's often is. Only sshd's mount namespace sees the file.
         (work / "shadow").write_text("root:*:::::::\n")
-        sh(["mount", "--bind", str(work / "shadow"), "/etc/shadow"])
+        unlocked = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/shadow && exec "$@"', work / "shadow"]
     for name in ("host", "user"):
         sh(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(work / name)])
     (work / "authorized").write_text((work / "user.pub").read_text())
@@ -27,7 +28,7 @@ def start(work, port):
     (work / "config").write_text(
         f"Port {port}\nListenAddress 127.0.0.1\nHostKey {work}/host\nAuthorizedKeysFile {work}/authorized\nStrictModes no\nUsePAM no\n"
         f"PidFile {work}/pid\nPermitRootLogin prohibit-password\nSubsystem sftp internal-sftp\nPasswordAuthentication no\n")
-    yield ["/usr/sbin/sshd", "-D", "-e", "-f", work / "config"]
+    yield [*unlocked, "/usr/sbin/sshd", "-D", "-e", "-f", work / "config"]
 
 
 def options(way, port="-p"):
