@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, HeaderValue};
-use piko_wire::headers::SENT;
+use piko_wire::headers::{LISTENER, SENT};
 use tokio::time::Instant;
 
 use super::lifecycle::{SILENCE, SentPing};
@@ -75,23 +75,28 @@ impl<T> Backlog<T> {
         now: Instant,
         observe: impl FnOnce() -> Option<SentPing>,
     ) -> bool {
-        if let Some(sent) = headers
-            .remove(SENT)
-            .and_then(|millis| millis.to_str().ok()?.parse().ok())
-            .map(Duration::from_millis)
+        // Few requests have one, and comparing some names costs less than hashing one.
+        if headers.keys().any(|name| name == SENT)
+            && let Some(sent) = headers
+                .remove(SENT)
+                .and_then(|millis| millis.to_str().ok()?.parse().ok())
+                .map(Duration::from_millis)
             && let Some(origin) = now.checked_sub(sent)
         {
             self.origin = self.origin.min(origin);
             self.due_at = Some(self.origin + sent);
         }
+        // Any other stream is a query of the node, which has no timestamp.
+        let is_request = || headers.contains_key(LISTENER);
         let wall_clock = SystemTime::now();
         if wall_clock >= self.clocks.1 + (now - self.clocks.0 + SLEEP) {
-            return true;
+            return is_request();
         }
         self.clocks = (now, wall_clock);
         match self.due_at {
-            _ if line.is_suspended() => true,
+            _ if line.is_suspended() => is_request(),
             Some(due_at) if now < due_at + SILENCE => false,
+            _ if !is_request() => false,
             Some(due_at) => {
                 // Without a silence, the line is only slow.
                 let is_delayed = due_at < line.silence_end();
@@ -179,7 +184,12 @@ mod tests {
     fn requests_after_a_sleep_wait_for_a_ping() {
         let line = Line::new(&Settings::from(&TunnelConfig::default()));
         let is_delayed = |backlog: &mut Backlog<()>| {
-            backlog.is_delayed(&mut HeaderMap::new(), &line, Instant::now(), || None)
+            backlog.is_delayed(
+                &mut HeaderMap::from_iter([(LISTENER, HeaderValue::from_static("app"))]),
+                &line,
+                Instant::now(),
+                || None,
+            )
         };
         let backlog = &mut Backlog::new(Instant::now());
         assert!(!is_delayed(backlog));

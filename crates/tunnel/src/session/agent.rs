@@ -8,9 +8,7 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use h2::server::{Connection, SendResponse};
 use h2::{Reason, RecvStream};
-use http::header::CONTENT_LENGTH;
 use http::{Method, Request, Response};
-use piko_wire::LISTENER;
 use piko_wire::headers::SENT;
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout};
@@ -108,69 +106,64 @@ impl<I: Io> AgentSession<I> {
         // `poll_next` yields when its poll budget is used up.
         poll_fn(|cx| {
             loop {
-                let now = Instant::now();
-                let incoming = match self.release() {
-                    Some(incoming) => Some(incoming),
-                    None => match self.poll_next(cx, now)? {
-                        Poll::Ready(Some((request, respond))) => self.admit(request, respond, now),
-                        Poll::Ready(None) => return Poll::Ready(None),
-                        Poll::Pending if self.maintenance.acknowledged.is_some() => None,
-                        Poll::Pending => return Poll::Pending,
-                    },
-                };
-                if let Some(mut incoming) = incoming
-                    && incoming.respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_pending()
+                if !self.acceptor.backlog.is_empty()
+                    && let Some(incoming) = self.release()
                 {
                     return Poll::Ready(Some(Ok(incoming)));
                 }
+                self.maintenance.acknowledged = None;
+                let now = Instant::now();
+                let (request, mut respond) = match self.poll_next(cx, now) {
+                    Poll::Ready(Some(Ok(accepted))) => accepted,
+                    Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
+                    Poll::Ready(None) => return Poll::Ready(None),
+                    Poll::Pending if self.maintenance.acknowledged.is_some() => continue,
+                    Poll::Pending => return Poll::Pending,
+                };
+                if carrier::is_requested(&request) {
+                    carrier::accept(request, respond, &self.windows, self.acceptor.siblings.as_ref());
+                    continue;
+                }
+                let (mut head, body) = request.into_parts();
+                let observe = || self.maintenance.observe(now, |lifecycle| lifecycle.pending());
+                let is_delayed =
+                    self.acceptor.backlog.is_delayed(&mut head.headers, self.windows.line(), now, observe);
+                if !is_delayed && is_reset(&mut respond) {
+                    continue;
+                }
+                let body = self.windows.receive_request(&mut head, body, now);
+                let incoming = Incoming { request: Request::from_parts(head, body), respond };
+                if !is_delayed {
+                    return Poll::Ready(Some(Ok(incoming)));
+                }
+                self.hold(incoming);
             }
         })
         .await
     }
 
-    /// Returns a new stream, unless it is a carrier or belongs to the backlog.
-    fn admit(
-        &mut self,
-        request: Request<RecvStream>,
-        respond: SendResponse<Bytes>,
-        now: Instant,
-    ) -> Option<Incoming> {
-        if carrier::is_requested(&request) {
-            carrier::accept(request, respond, &self.windows, self.acceptor.siblings.as_ref());
-            return None;
-        }
-        let (mut head, body) = request.into_parts();
-        let observe = || self.maintenance.observe(now, |lifecycle| lifecycle.pending());
-        // Any other stream is a query of the node, which has no timestamp.
-        let is_delayed = head.headers.contains_key(LISTENER)
-            && self.acceptor.backlog.is_delayed(&mut head.headers, self.windows.line(), now, observe);
-        // A body that is too large for a retry has its length in another header.
-        let may_be_retried = head.method.is_idempotent() && head.headers.contains_key(CONTENT_LENGTH);
-        let mut body = self.windows.receive_message(&mut head.headers, body);
-        if may_be_retried {
-            body.hold_after_outage(now);
-        }
-        let incoming = Incoming { request: Request::from_parts(head, body), respond };
-        if !is_delayed {
-            return Some(incoming);
-        }
+    /// Adds a stream to the backlog.
+    #[cold]
+    fn hold(&mut self, incoming: Incoming) {
         self.line().send(Event::Ping);
-        self.acceptor
-            .backlog
-            .hold(incoming, self.windows.received())?
-            .respond
-            .send_reset(Reason::REFUSED_STREAM);
-        None
+        if let Some(mut excess) = self.acceptor.backlog.hold(incoming, self.windows.received()) {
+            excess.respond.send_reset(Reason::REFUSED_STREAM);
+        }
     }
 
-    /// Returns a stream of the backlog that has waited long enough.
+    /// Returns a stream of the backlog that has waited long enough, and was not reset.
+    #[cold]
     fn release(&mut self) -> Option<Incoming> {
-        if let Some(ping) = self.maintenance.acknowledged.take().filter(|_| !self.acceptor.backlog.is_empty())
-        {
+        if let Some(ping) = self.maintenance.acknowledged.take() {
             self.acceptor.backlog.acknowledged(ping, self.windows.received());
             self.line().send(Event::Ping);
         }
-        self.acceptor.backlog.release()
+        loop {
+            let mut incoming = self.acceptor.backlog.release()?;
+            if !is_reset(&mut incoming.respond) {
+                return Some(incoming);
+            }
+        }
     }
 
     fn poll_next(
@@ -222,6 +215,10 @@ impl<I: Io> AgentSession<I> {
     pub fn graceful_shutdown(&mut self) {
         self.connection.graceful_shutdown();
     }
+}
+
+fn is_reset(respond: &mut SendResponse<Bytes>) -> bool {
+    respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready()
 }
 
 fn accept_control(

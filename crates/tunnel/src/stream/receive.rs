@@ -10,6 +10,8 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use h2::{Reason, RecvStream};
 use http::HeaderMap;
+use http::header::CONTENT_LENGTH;
+use http::request::Parts;
 use piko_wire::headers::MOVED;
 use tokio::sync::oneshot;
 
@@ -106,15 +108,36 @@ impl ReceiveError {
 impl Windows {
     /// Like [`Windows::receive`], for a body that may move to a bulk lane.
     pub fn receive_message(self: &Arc<Self>, headers: &mut HeaderMap, stream: RecvStream) -> Receiver {
-        let length = if stream.is_end_stream() { Length::Pinned } else { Length::take(headers, self) };
+        if stream.is_end_stream() {
+            return self.receiver(Source::Complete(stream), None);
+        }
+        let length = Length::take(headers, self);
         let mut receiver = self.receive(stream);
         receiver.length = length;
         receiver
     }
 
-    /// Wraps a stream of this tunnel and starts tracking its unread data.
-    pub fn receive(self: &Arc<Self>, mut stream: RecvStream) -> Receiver {
-        let receiver = |source, first| Receiver {
+    /// Like [`Windows::receive_message`], with a [`BodyHold`] if the node may retry the request.
+    pub(crate) fn receive_request(
+        self: &Arc<Self>,
+        head: &mut Parts,
+        stream: RecvStream,
+        now: tokio::time::Instant,
+    ) -> Receiver {
+        if stream.is_end_stream() {
+            return self.receiver(Source::Complete(stream), None);
+        }
+        // A body that is too large for a retry has its length in another header.
+        let may_be_retried = head.method.is_idempotent() && head.headers.contains_key(CONTENT_LENGTH);
+        let mut receiver = self.receive_message(&mut head.headers, stream);
+        if may_be_retried && matches!(receiver.source, Source::Streaming(_)) {
+            receiver.hold = Some(Box::new(BodyHold::new(now)));
+        }
+        receiver
+    }
+
+    fn receiver(self: &Arc<Self>, source: Source, first: Option<Bytes>) -> Receiver {
+        Receiver {
             source,
             windows: self.clone(),
             first,
@@ -123,9 +146,13 @@ impl Windows {
             read: 0,
             bulk: None,
             hold: None,
-        };
+        }
+    }
+
+    /// Wraps a stream of this tunnel and starts tracking its unread data.
+    pub fn receive(self: &Arc<Self>, mut stream: RecvStream) -> Receiver {
         if stream.is_end_stream() {
-            return receiver(Source::Complete(stream), None);
+            return self.receiver(Source::Complete(stream), None);
         }
         // Small responses arrive complete with their head and need no slot.
         let first = match stream.poll_data(&mut Context::from_waker(Waker::noop())) {
@@ -134,9 +161,9 @@ impl Windows {
             Poll::Ready(Some(Err(_)) | None) | Poll::Pending => None,
         };
         if stream.is_end_stream() {
-            return receiver(Source::Complete(stream), first);
+            return self.receiver(Source::Complete(stream), first);
         }
-        receiver(Source::Streaming(self.register(stream, first.as_ref().map_or(0, Bytes::len))), first)
+        self.receiver(Source::Streaming(self.register(stream, first.as_ref().map_or(0, Bytes::len))), first)
     }
 }
 
@@ -161,11 +188,6 @@ impl Receiver {
             return Poll::Ready(Some(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into())));
         }
         Poll::Ready(chunk.map(Ok))
-    }
-
-    /// See [`BodyHold`].
-    pub(crate) fn hold_after_outage(&mut self, now: tokio::time::Instant) {
-        self.hold = matches!(self.source, Source::Streaming(_)).then(|| Box::new(BodyHold::new(now)));
     }
 
     /// The transfer, once enough has been read for one.
