@@ -9,6 +9,7 @@ use piko_gateway::node::simulated::{Client, Received, WORKERS};
 use tokio::time::timeout;
 use tracing::debug;
 
+use crate::scenario::{Ends, Fault};
 use crate::service::{Record, pattern};
 use crate::trace::{check, now, sleep};
 use crate::world::World;
@@ -54,6 +55,12 @@ impl World {
         let head = timeout(Duration::from_secs_f64(seconds), client.receive.recv()).await;
         debug!(id, method, action, ?head, "request ended");
         self.service.requests.lock()[id].ended_at = Some(now());
+        if (method, action) == ("GET", "forbidden")
+            && matches!(self.scenario.faults[..], [(Fault::Reload(Ends::Neither), _)])
+        {
+            let is_denied = head == Ok(Some(Received::Head(StatusCode::FORBIDDEN)));
+            check(4, is_denied, format_args!("request {id} did not reach the new listener: {head:?}"));
+        }
         head == Ok(Some(Received::Head(StatusCode::OK)))
     }
 

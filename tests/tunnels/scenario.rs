@@ -5,7 +5,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 /// The seeds of [`Scenario::rare`].
-const RARE: std::ops::Range<u64> = 100..105;
+const RARE: std::ops::Range<u64> = 100..106;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Balancer {
@@ -142,6 +142,8 @@ impl Scenario {
             1 => plain(Fault::Reload(Ends::Both)),
             2 => Scenario { is_busy: true, ..plain(Fault::Clone) },
             3 => Scenario { nodes: 3, tunnels: 2, ..plain(Fault::Flap(40)) },
+            // Half of the requests that the replaced listener refuses are relayed.
+            4 => Scenario { nodes: 2, ..plain(Fault::Reload(Ends::Neither)) },
             _ => Scenario {
                 is_busy: true,
                 is_quiet: false,

@@ -247,9 +247,9 @@ impl World {
                         .agent
                         .iter()
                         .for_each(|(_, agent)| drop(agent.reload(&config).unwrap()));
-                    for _ in 0..12 {
+                    for method in ["POST", "POST", "GET", "GET"].repeat(3) {
                         sleep(0.4).await;
-                        self.clients.spawn(self.clone().request("POST", "forbidden", Bytes::new(), 20.0));
+                        self.clients.spawn(self.clone().request(method, "forbidden", Bytes::new(), 20.0));
                     }
                 };
                 tokio::join!(self.silence(3.0), reload);

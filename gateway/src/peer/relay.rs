@@ -203,10 +203,13 @@ impl Dispatch for Relay<'_> {
             return Ok(());
         };
         self.head = copy.filter(|_| attempt.can_retry_locally());
-        // Refusing would make the other node exclude this one, although a replacement has connected here meanwhile.
+        // Refusing would make the other node exclude this one, although it has a new tunnel or listener by now.
         let is_replaced = self.head.is_none() && attempt.transport.line().is_suspended();
         let (point, error) = match stop {
             Stop::Elsewhere if is_replaced => (FailurePoint::TunnelLost, Some(tunnel_lost_reason())),
+            Stop::Reset(Reason::REFUSED_STREAM) if attempt.may_retry && attempts.has_new_listener() => {
+                (FailurePoint::Refused, Some(tunnel_lost_reason()))
+            }
             Stop::Elsewhere => (FailurePoint::NotReached, Some(Reason::REFUSED_STREAM)),
             Stop::Reset(reason) if reason == tunnel_lost_reason() => (FailurePoint::TunnelLost, Some(reason)),
             Stop::Reset(reason) => (FailurePoint::Reset, Some(reason)),

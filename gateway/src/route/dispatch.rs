@@ -86,6 +86,12 @@ impl Attempts {
         has_other_agent
     }
 
+    /// Whether the last target has registered a listener since its attempt began. An agent refuses what was routed by a
+    /// listener that it has replaced.
+    pub(crate) fn has_new_listener(&self) -> bool {
+        self.last.as_ref().is_some_and(|target| target.registrations.load(Relaxed) != self.registrations)
+    }
+
     /// Lets the next attempt select the last target again.
     fn readmit_last(&mut self) {
         self.excluded.pop();
@@ -93,11 +99,8 @@ impl Attempts {
 
     /// Readmits the last target if the failure hit only a part of it.
     fn narrow_exclusion(&mut self, point: FailurePoint, on_primary_lane: bool) {
-        let has_new_listener =
-            |target: &Arc<Target>| target.registrations.load(Relaxed) != self.registrations;
         match point {
-            // An agent refuses what was routed by a listener that it has replaced.
-            FailurePoint::Refused if self.last.as_ref().is_some_and(has_new_listener) => self.readmit_last(),
+            FailurePoint::Refused if self.has_new_listener() => self.readmit_last(),
             _ if self.last.as_ref().is_some_and(|target| target.is_suspect()) => {}
             // The upstream may have lost only this lane.
             FailurePoint::TunnelLost if !on_primary_lane => self.readmit_last(),
