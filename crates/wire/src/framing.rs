@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use http::HeaderMap;
 use http::header::{self, HeaderValue};
+use http::{HeaderMap, Method, request};
 
-use crate::headers::{TCP_UPGRADE_TOKEN, UPGRADE_BODY, has_token};
+use crate::headers::{TCP_UPGRADE_TOKEN, UPGRADE, UPGRADE_BODY, has_token};
 
 /// Maximum body size of an upgrade request, in bytes. Node and agent each buffer the whole body before acting on it.
 /// `docker exec` sends a few hundred bytes of options; this leaves room for an environment or a long command line.
@@ -131,6 +131,11 @@ pub fn upgrades(headers: &HeaderMap) -> Option<HeaderValue> {
         .filter(|protocol| !carries_requests(protocol))
         .collect();
     HeaderValue::from_str(&passed.join(", ")).ok().filter(|value| !value.is_empty())
+}
+
+/// Whether a request in a tunnel is a TCP connection or an upgrade, whose data follows the response head.
+pub fn wants_byte_stream(request: &request::Parts) -> bool {
+    request.method == Method::CONNECT || request.headers.contains_key(UPGRADE)
 }
 
 #[cfg(test)]

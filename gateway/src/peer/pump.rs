@@ -23,6 +23,7 @@ use piko_tunnel::stream::body::RecvBody;
 use piko_tunnel::stream::classify::timeout_reason;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
 use piko_tunnel::stream::send::{SendBodyError, Sender};
+use piko_wire::framing::wants_byte_stream;
 use piko_wire::{grpc, headers};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -36,11 +37,6 @@ use crate::route::transport::{PendingResponse, RequestSender, ResponseHead};
 const UPLOAD_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the progress of an upload is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Whether the request is a TCP connection or an upgrade, whose data follows the response head.
-pub(super) fn wants_byte_stream(request: &request::Parts) -> bool {
-    request.method == Method::CONNECT || request.headers.contains_key(headers::UPGRADE)
-}
 
 /// Copies the request and the response until the response is complete or either fails. Dropping an unfinished stream
 /// resets it, so the agent sees CANCEL if the client disconnects.

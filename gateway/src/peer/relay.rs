@@ -17,13 +17,14 @@ use piko_tunnel::Windows;
 use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::classify::{overload_reason, tunnel_lost_reason};
 use piko_tunnel::stream::receive::Receiver;
+use piko_wire::framing::wants_byte_stream;
 use piko_wire::{DestinationAddr, EndpointKey, NodeId, Protocol, RouteId, headers};
 use smol_str::ToSmolStr as _;
 use tracing::debug;
 
 use super::attempt::{MAX_ATTEMPTS, RelayAttempt, Stop};
 use super::last_hop::{self, LastHop};
-use super::pump::{pump, wants_byte_stream};
+use super::pump::pump;
 use crate::route::affinity::Key;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use crate::route::retry::{FailurePoint, RetryFacts};
