@@ -128,8 +128,10 @@ async fn suffer(world: &Arc<World>) -> [f64; 2] {
         let lead = if number == 0 || world.scenario.is_survivable { 2.5 } else { 0.0 };
         world.clients.spawn(world.clone().tail(lead + 0.1));
         if !is_quiet && lead > 0.0 {
-            // On a slow line, the fault splits its body.
-            let request = world.clone().request("PUT", "write", pattern(0, 60_000), 30.0);
+            // On a slow line, the fault splits its body. The node retries the first, and the clients of the others leave.
+            let writes = [("PUT", 60_000, 30.0), ("POST", 60_000, 1.0), ("PUT", 80_000, 1.0)];
+            let (method, length, seconds) = writes[(pause * 1e3) as usize % writes.len()];
+            let request = world.clone().request(method, "write", pattern(0, length), seconds);
             world.clients.spawn(sleep(lead - 0.25).then(|()| request));
         }
         sleep(lead).await;

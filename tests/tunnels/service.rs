@@ -67,9 +67,7 @@ impl Service {
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
             let mut body = vec![0; length.unwrap_or_default()];
             io.read_exact(&mut body).await?;
-            if method == "PUT" {
-                self.check_on_time(id, format_args!("the body of PUT {id}"));
-            }
+            self.check_on_time(id, format_args!("the body of {method} {id}"));
             check(
                 1,
                 action != "write" || body == pattern(0, body.len()),

@@ -4,10 +4,7 @@
 //! An idle receiver cannot tell an outage from a pause. Requests therefore carry the time at which they were sent.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, HeaderValue};
@@ -121,7 +118,7 @@ impl<T> Backlog<T> {
 
     /// Counts a round trip for the requests that had arrived when `ping` was sent.
     pub(crate) fn acknowledged(&mut self, ping: SentPing, received: u64) {
-        let weight = if received - ping.received < SMALL_FRAME as u64 { MAX_ROUND_TRIPS } else { 1 };
+        let weight = weight(received - ping.received);
         for held in self.held.iter_mut().take_while(|held| held.received <= ping.received) {
             held.round_trips = if ping.is_stale { 0 } else { held.round_trips.saturating_add(weight) };
         }
@@ -139,40 +136,21 @@ impl<T> Backlog<T> {
     }
 }
 
-/// Holds the rest of a request body whose start arrived before an outage. With it, the service could complete a write
-/// that the node has retried meanwhile.
-pub(crate) struct BodyHold {
-    since: Instant,
-    proof: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+/// How many of [`MAX_ROUND_TRIPS`] one counts for, during which these bytes arrived.
+fn weight(received: u64) -> u8 {
+    if received < SMALL_FRAME as u64 { MAX_ROUND_TRIPS } else { 1 }
 }
 
-impl BodyHold {
-    pub(crate) fn new(now: Instant) -> BodyHold {
-        BodyHold { since: now, proof: None }
-    }
-
-    /// Ready unless a reset may be on its way. Returns false if the tunnel has closed in an outage.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, line: &Arc<Line>) -> Poll<bool> {
-        if self.proof.is_none() && !line.is_suspended() && line.silence_end() < self.since + SILENCE {
-            return Poll::Ready(true);
-        }
-        ready!(self.proof.get_or_insert_with(|| Box::pin(prove(line.clone()))).as_mut().poll(cx));
-        *self = BodyHold::new(Instant::now());
-        Poll::Ready(!line.link().is_closed())
-    }
-}
-
-async fn prove(line: Arc<Line>) {
-    for _ in 0..MAX_ROUND_TRIPS {
-        line.queueing_delay().await;
+/// Waits until the resets that the peer has sent so far have arrived. `received` returns the connection's total.
+pub(crate) async fn until_crossed(line: &Line, received: impl Fn() -> u64) {
+    let mut round_trips = 0;
+    while round_trips < MAX_ROUND_TRIPS {
         line.until_suspended(false).await;
+        let before = received();
+        // A slow acknowledgment may itself have waited in an outage.
+        round_trips += if line.queueing_delay().await < SILENCE { weight(received() - before) } else { 1 };
     }
-}
-
-impl std::fmt::Debug for BodyHold {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BodyHold").finish_non_exhaustive()
-    }
+    line.until_suspended(false).await;
 }
 
 #[cfg(test)]

@@ -10,17 +10,17 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use h2::{Reason, RecvStream};
 use http::HeaderMap;
-use http::header::CONTENT_LENGTH;
 use http::request::Parts;
+use piko_wire::framing::{content_length, wants_byte_stream};
 use piko_wire::headers::MOVED;
 use tokio::sync::oneshot;
 
+use super::body_hold::BodyHold;
 use super::length::Length;
 use crate::flow::recv_buffer::RecvBuffer;
 use crate::flow::transfer::{Carrier, Listed, Transfer};
 use crate::flow::windows::{Registered, Slot, Windows};
 use crate::limits::TRANSFER;
-use crate::liveness::backlog::BodyHold;
 use crate::shutdown::activity::{self, Half};
 
 /// The receiving half of a stream, created by [`Windows::receive`]. A node gets the tunnel's `Windows` from its
@@ -117,7 +117,7 @@ impl Windows {
         receiver
     }
 
-    /// Like [`Windows::receive_message`], with a [`BodyHold`] if the node may retry the request.
+    /// Like [`Windows::receive_message`], with a [`BodyHold`] for a body that is still arriving.
     pub(crate) fn receive_request(
         self: &Arc<Self>,
         head: &mut Parts,
@@ -127,11 +127,9 @@ impl Windows {
         if stream.is_end_stream() {
             return self.receiver(Source::Complete(stream), None);
         }
-        // A body that is too large for a retry has its length in another header.
-        let may_be_retried = head.method.is_idempotent() && head.headers.contains_key(CONTENT_LENGTH);
         let mut receiver = self.receive_message(&mut head.headers, stream);
-        if may_be_retried && matches!(receiver.source, Source::Streaming(_)) {
-            receiver.hold = Some(Box::new(BodyHold::new(now)));
+        if matches!(receiver.source, Source::Streaming(_)) && !wants_byte_stream(head) {
+            receiver.hold = Some(Box::new(BodyHold::new(content_length(&head.headers).ok().flatten(), now)));
         }
         receiver
     }
@@ -176,9 +174,14 @@ impl Receiver {
     /// [`Receiver::data`] for callers that poll.
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReceiveError>>> {
         if let Some(hold) = &mut self.hold
-            && !ready!(hold.poll(cx, self.windows.line()))
+            && let Some(end) = ready!(hold.poll_release(cx))
         {
-            return Poll::Ready(Some(Err(h2::Error::from(Reason::CANCEL).into())));
+            self.hold = None;
+            if end.is_err() {
+                // A later read must not find a complete body.
+                self.length = Length::Violated;
+            }
+            return Poll::Ready(end?.map(Ok));
         }
         let mut chunk = ready!(self.poll_source(cx)).transpose()?;
         if chunk.is_none() && ready!(self.poll_move(cx))? {
@@ -186,6 +189,14 @@ impl Receiver {
         }
         if !self.length.admits(chunk.as_ref().map(Bytes::len)) {
             return Poll::Ready(Some(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into())));
+        }
+        if let (Some(mut hold), Source::Streaming(source)) = (self.hold.take(), &self.source) {
+            if chunk.as_ref().is_some_and(|chunk| !hold.is_last(chunk, || self.is_end_stream())) {
+                self.hold = Some(hold);
+            } else if hold.has_met_outage(source.windows.line()) {
+                self.hold.insert(hold).hold(chunk, self.windows.clone());
+                return self.poll_data(cx);
+            }
         }
         Poll::Ready(chunk.map(Ok))
     }
@@ -305,6 +316,7 @@ impl Receiver {
     /// Whether everything has been read, including trailers. False for a truncated stream: the next read fails.
     pub fn is_end_stream(&self) -> bool {
         self.first.is_none()
+            && self.hold.is_none()
             && { self.length }.admits(None)
             && self.bulk.as_ref().is_none_or(|bulk| bulk.moving.is_none() && bulk.trailers.is_none())
             && match &self.source {
