@@ -15,7 +15,6 @@ mod service;
 mod trace;
 mod world;
 
-use std::ops::Range;
 use std::process::Command;
 use std::sync::Mutex;
 
@@ -23,6 +22,8 @@ use run::Outcome;
 use scenario::Scenario;
 
 const SEEDS: u64 = 200;
+/// Later seeds that have found a fault.
+const REGRESSIONS: &[u64] = &[1042];
 /// By how many seconds keeping sessions may delay new work.
 const MAX_DELAY: f64 = 5.0;
 /// The seconds in which a node closes a silent connection that has requests. Behind a connection limit, a session may
@@ -85,13 +86,13 @@ impl Runner {
     }
 }
 
-fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("TUNNEL_SEEDS") else { return 0..SEEDS };
+fn seeds() -> impl Iterator<Item = u64> {
+    let Ok(text) = std::env::var("TUNNEL_SEEDS") else { return (0..SEEDS).chain(REGRESSIONS.to_vec()) };
     let (start, end) = text.split_once("..").unwrap_or(("0", &text));
     let [start, end] =
         [start, end].map(|number| number.parse().expect("TUNNEL_SEEDS is a number or FIRST..END"));
     assert!(start < end, "TUNNEL_SEEDS selects no seed");
-    start..end
+    (start..end).chain(Vec::new())
 }
 
 #[test]

@@ -103,7 +103,7 @@ impl Attempts {
             FailurePoint::Refused if self.has_new_listener() => self.readmit_last(),
             _ if self.last.as_ref().is_some_and(|target| target.is_suspect()) => {}
             // The upstream may have lost only this lane.
-            FailurePoint::TunnelLost if !on_primary_lane => self.readmit_last(),
+            FailurePoint::TunnelLost | FailurePoint::Suspect if !on_primary_lane => self.readmit_last(),
             // The other node may have lost only one of its agents.
             FailurePoint::RemoteTunnelLost => {
                 let exclusion = self.excluded.pop();

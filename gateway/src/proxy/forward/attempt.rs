@@ -155,7 +155,15 @@ impl Attempt<'_> {
         let (request, repeatable) = (self.session.req_header(), self.ctx.repeatable);
         let may_retry = repeatable || request.method.is_idempotent() && fits_retry_buffer(&request.headers);
         let can_move = || may_retry && !self.has_sent_early_data() && self.has_alternative();
-        self.transport.unresponsive(repeatable, can_move).await;
+        tokio::select! {
+            () = self.transport.unresponsive(repeatable, can_move) => {}
+            () = self.stranded(), if self.ctx.head.is_udp_flow() => {}
+        }
+    }
+
+    /// Completes when a UDP flow should leave its connection.
+    pub(super) async fn stranded(&self) {
+        boxed(|| self.transport.strands_flow(|| self.gateway.router.can_serve(&self.admitted.route))).await;
     }
 
     fn timed_out(&self) -> AttemptError {

@@ -186,12 +186,8 @@ async fn splice(
     };
     tokio::pin!(up, down);
     let idle_timeout = Some(if is_websocket { LINGER } else { HALF_CLOSED_TIMEOUT });
-    let stranded = async {
-        Box::pin(attempt.transport.strands_flow(|| attempt.gateway.router.can_serve(&attempt.admitted.route)))
-            .await
-    };
     let ended = tokio::select! {
-        () = stranded, if attempt.ctx.head.is_udp_flow() => None,
+        () = attempt.stranded(), if attempt.ctx.head.is_udp_flow() => None,
         ended = &mut up => match ended {
             Ok(()) => {
                 activity.touch();
