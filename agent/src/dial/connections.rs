@@ -110,12 +110,13 @@ impl Connections {
         self.open().iter().any(|session| is_wanted(session))
     }
 
-    /// Closes one of the candidates: a lane before a tunnel, an idle one before a busy one, and otherwise the oldest.
+    /// Closes one of the candidates: a lane before a tunnel, an idle one before a busy one, one that is down
+    /// before one that works, and otherwise the oldest.
     pub(crate) fn evict(&self, is_candidate: impl Fn(&Session) -> bool) {
         let candidates = self.open().into_iter().filter(|session| is_candidate(session));
-        if let Some(session) =
-            candidates.min_by_key(|session| (session.tunnel.is_none(), session.has_streams()))
-        {
+        if let Some(session) = candidates.min_by_key(|session| {
+            (session.tunnel.is_none(), session.has_streams(), session.line.link().is_up())
+        }) {
             let kind = if session.tunnel.is_some() { "lane" } else { "tunnel" };
             tracing::warn!(
                 has_streams = session.has_streams(),
@@ -132,5 +133,42 @@ impl Connections {
             .into_iter()
             .filter(|session| Arc::ptr_eq(session.tunnel.as_ref().unwrap_or(&session.line), tunnel));
         bundle.for_each(|session| session.line.close(reason));
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use std::time::Duration;
+
+    use piko_tunnel::liveness::lifecycle::Event;
+    use piko_tunnel::session::agent::AgentSession;
+    use piko_tunnel::session::node;
+    use piko_tunnel::{Settings, TunnelConfig};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_tunnel_that_is_down_is_evicted_before_an_older_one() {
+        let (connections, settings) = (Connections::new(Some(2)), Settings::from(&TunnelConfig::default()));
+        let open = async || {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let agent = async {
+                let (mut session, control) = AgentSession::handshake(near, &settings).await.unwrap();
+                let line = session.line().clone();
+                tokio::spawn(async move { (session.accept().await.is_some(), control) });
+                line
+            };
+            let (line, node) = tokio::join!(agent, node::handshake(far, &settings));
+            let _permit = connections.acquire().await;
+            (
+                connections.add(Session { line, tunnel: None, bytes_read: Box::new(|| Some(0)), _permit }),
+                node.unwrap(),
+            )
+        };
+        let tunnels = [open().await, open().await];
+        tunnels[1].0.line.send(Event::ConnectionLost(Duration::from_secs(60)));
+        connections.evict(|_| true);
+        assert_eq!(tunnels.each_ref().map(|(session, _)| session.line.link().is_closed()), [false, true]);
     }
 }
