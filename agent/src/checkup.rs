@@ -8,6 +8,8 @@ use std::time::Duration;
 use piko_net::tls::{ClientTls, ClientTlsConfig, LiveClientTls};
 use piko_service::client::connect;
 use piko_service::client::error::AgentFailure;
+#[doc(hidden)] // For `piko doctor`; not part of the stable API.
+pub use piko_tunnel::handshake::DRAINING;
 use piko_wire::NodeId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -93,7 +95,7 @@ pub async fn token(connect: &ConnectConfig) -> Option<String> {
 /// If the handshake fails. The message includes a hint where one is known.
 pub async fn reach(connect: &ConnectConfig, transport: Transport) -> Result<ReachedNode, AgentError> {
     let connect = ConnectConfig { transport, ..connect.clone() };
-    let dialed = Cluster::new(&connect)?.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
+    let dialed = Cluster::new(&connect)?.dial_serving().await?;
     let NodeConnection { node_id, node_version, addr, .. } = dialed;
     Ok(ReachedNode { node_id, node_version, addr })
 }
@@ -104,8 +106,7 @@ pub async fn reach(connect: &ConnectConfig, transport: Transport) -> Result<Reac
 /// If the handshake fails.
 pub async fn line(config: &AgentConfig) -> Result<Line, AgentError> {
     let cluster = Cluster::new(&config.connect)?.for_tunnels((&config.tunnel).into());
-    let NodeConnection { round_trip, congestion_control, .. } =
-        cluster.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
+    let NodeConnection { round_trip, congestion_control, .. } = cluster.dial_serving().await?;
     Ok(Line { round_trip, congestion_control })
 }
 
@@ -122,17 +123,21 @@ pub async fn second_node(connect: &ConnectConfig) -> Result<Option<(NodeId, Opti
     else {
         return Ok(None);
     };
-    let first = cluster.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
+    let first = cluster.dial_serving().await?;
     if first.nodes.is_none_or(|nodes| nodes < 2) {
         return Ok(None);
     }
     let other = Purpose::Tunnel { known: vec![first.node_id.clone()] };
+    let mut drained = None;
     for attempt in 0..MAX_ATTEMPTS {
-        if let Some((second, _)) = cluster.search(&other, attempt == 0, &[]).await? {
-            return Ok(Some((first.node_id, Some(second.node_id))));
+        match cluster.search(&other, attempt == 0, &[]).await {
+            Ok(Some((second, _))) => return Ok(Some((first.node_id, Some(second.node_id)))),
+            Err(error) if error.code() != DRAINING => return Err(error),
+            Err(error) => drained = Some(error),
+            Ok(None) => {}
         }
     }
-    Ok(Some((first.node_id, None)))
+    drained.map_or(Ok(Some((first.node_id, None))), Err)
 }
 
 /// Performs a TLS handshake to inspect a server. The certificate is not verified.

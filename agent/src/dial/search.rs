@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, StatusCode};
-use piko_tunnel::handshake::PARK;
+use piko_tunnel::handshake::{DRAINING, PARK};
 use piko_tunnel::limits::PARK_TIMEOUT;
 use piko_tunnel::liveness::line::Line;
 use piko_tunnel::resume::handshake::Greeting;
@@ -21,7 +21,22 @@ use crate::error::{AgentError, DialError};
 /// No connection is parked for this long after many were in vain.
 const PAUSE: Duration = Duration::from_secs(30);
 
+/// The dials of a check that may reach a drained node.
+const MAX_DRAINED: usize = 4;
+
 impl Cluster {
+    /// Dials a node that is not drained, for a check of `piko doctor`.
+    pub(crate) async fn dial_serving(&self) -> Result<NodeConnection, AgentError> {
+        let purpose = Purpose::Tunnel { known: Vec::new() };
+        for _ in 0..MAX_DRAINED {
+            match self.dial(&purpose).await {
+                Err(error) if error.code() == DRAINING => {}
+                dialed => return dialed,
+            }
+        }
+        self.dial(&purpose).await
+    }
+
     /// Dials until a node accepts `purpose`, and returns `None` if none does. Without `parks`, it dials once. It stops
     /// early when one of the `tunnels` goes down, whose replacement is more urgent.
     pub(crate) async fn search(

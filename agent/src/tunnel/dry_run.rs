@@ -10,7 +10,6 @@ use super::register::hold_streams;
 use super::registrations::Registrations;
 use crate::agent::Agent;
 use crate::config::ResolvedListener;
-use crate::dial::Purpose;
 use crate::error::AgentError;
 use crate::registry::Registry;
 
@@ -25,7 +24,7 @@ pub async fn dry_run(agent: &Agent, listeners: &[ResolvedListener]) -> Result<Op
     let registry = Registry::new(agent.factory.all(listeners)?);
     let mut follower = registry.follow();
     follower.update();
-    let connection = agent.cluster.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
+    let connection = agent.cluster.dial_serving().await?;
     // Nodes report the cluster's size since the release that added the dry run.
     if connection.nodes.is_none() {
         return Ok(None);

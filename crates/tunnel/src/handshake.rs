@@ -19,6 +19,8 @@ pub const UPGRADE_TOKEN: &str = "piko-tunnel";
 /// The path prefix on the proxy port where clients request a TCP connection. The endpoint follows, and then
 /// `/HOST:PORT` if the client names a destination.
 pub const TCP_PATH: &str = "/_piko/v1/tcp/";
+/// The error code of a node that is drained or shutting down.
+pub const DRAINING: &str = "draining";
 /// The `Sec-WebSocket-Protocol` of a tunnel over WebSocket.
 pub const WS_PROTOCOL: &str = "piko-tunnel.v1";
 /// The `Sec-WebSocket-Protocol` of a TCP connection with half-close. Piko's clients send none and cannot half-close.

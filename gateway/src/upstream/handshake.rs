@@ -6,6 +6,7 @@ use hyper_util::rt::TokioIo;
 use piko_auth::Denied;
 use piko_net::Conn;
 use piko_tunnel::Settings;
+use piko_tunnel::handshake::DRAINING;
 use piko_tunnel::handshake::Upgrade;
 use piko_tunnel::io::{BoxIo, rewind, websocket};
 use piko_wire::TENANT_ID;
@@ -35,7 +36,7 @@ pub(super) async fn authenticate(headers: &HeaderMap, shared: &Shared) -> Result
 pub(super) fn refuse_if_draining(shared: &Shared) -> Result<(), Rejection> {
     if shared.options.tunnels.draining().borrow().is_some() {
         let message = "this node is shutting down or drained";
-        return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message));
+        return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, DRAINING, message));
     }
     Ok(())
 }

@@ -90,6 +90,8 @@ async fn connectivity(report: &mut Report, connect: &ConnectConfig) {
     }
 }
 
+const DRAINED_HINT: &str = "undo the drain, or have the load balancer check `GET /ready` on the admin port";
+
 /// Checks that a node accepts a tunnel over each transport. Returns whether the configured one works.
 async fn tunnel(report: &mut Report, config: &AgentConfig) -> bool {
     let connect = &config.connect;
@@ -111,6 +113,7 @@ async fn tunnel(report: &mut Report, config: &AgentConfig) -> bool {
         (Err(e), Err(_)) if refused(e) => {
             report.problem("tunnel", e.to_string(), "inspect the token with `piko token show FILE`");
         }
+        (Err(e), Err(_)) if e.code() == checkup::DRAINING => report.problem("tunnel by upgrade", e.to_string(), DRAINED_HINT),
         (Err(e), Err(_)) => report.problem("tunnel by upgrade", e.to_string(), ""),
     }
     match (&websocket, &upgrade) {
@@ -150,8 +153,12 @@ async fn second_tunnel(report: &mut Report, connect: &ConnectConfig) {
                 "every connection reaches node {first}, although the cluster has others: connect.url names that node, or the load \
                  balancer uses source hashing, sticky sessions, or leastconn with a much emptier node"
             ),
-            "balance the upstream port by round robin, or set connect.tunnels to 1",
+            match connect.max_connections {
+                Some(_) => "balance the upstream port by round robin; behind leastconn, a higher connect.max_connections may help",
+                None => "balance the upstream port by round robin, or set connect.tunnels to 1",
+            },
         ),
+        Err(e) if e.code() == checkup::DRAINING => report.warn(NAME, e.to_string(), DRAINED_HINT),
         Err(e) => report.warn(NAME, e.to_string(), "if something on the way limits connections, set connect.max_connections"),
     }
 }

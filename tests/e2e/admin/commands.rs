@@ -13,6 +13,7 @@ use piko_test_support::{eventually, free_addr, require};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::cli::doctor::{check, doctor, round_robin};
 use crate::cli::walkthrough::shipped;
 use crate::limits::load::Load;
 use crate::piko;
@@ -258,6 +259,20 @@ async fn last_serving_node_cannot_be_drained() {
     let (code, output) = operator.cli(&nodes[1], &["drain"]).await;
     assert!(code == Some(1) && output.contains("no other node"), "{code:?} {output}");
     assert_eq!(operator.get(&nodes[1], "/ready").await.unwrap().status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_passes_over_a_drained_node() {
+    let operator = Operator::new();
+    let nodes = operator.cluster(2, &[SECRET]).await;
+    assert_eq!(operator.cli(&nodes[0], &["drain"]).await.0, Some(0));
+    let (balanced, _balancer) = round_robin(&nodes).await;
+    let [balanced, drained] = [balanced, nodes[0].upstream]
+        .map(|addr| doctor(&["agent", &format!("--connect.url=http://{addr}")]).0);
+    for name in ["tunnel by upgrade", "tunnel by WebSocket", "line"] {
+        assert_eq!(check(&balanced, name).0, "good", "{balanced:#?}");
+    }
+    assert!(check(&drained, "tunnel by upgrade").1.contains("GET /ready"), "{drained:#?}");
 }
 
 /// If each node saw the other as serving, both could drain and leave none.

@@ -40,13 +40,12 @@ fn failed_checks(checks: &[Value]) -> Vec<String> {
     bad.map(|check| format!("{}: {}", check["name"], check["state"])).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_balancer_that_allows_no_second_tunnel_is_reported() {
-    let nodes = cluster(piko(), 2, &[]).await;
-    let (balancer, upstreams) =
-        (TcpListener::bind("127.0.0.1:0").await.unwrap(), [nodes[0].upstream, nodes[1].upstream]);
-    let round_robin = balancer.local_addr().unwrap();
-    let _balancer = AbortOnDropHandle::new(tokio::spawn(async move {
+/// Starts a load balancer for the nodes' upstream ports.
+pub(crate) async fn round_robin(nodes: &[Node]) -> (SocketAddr, AbortOnDropHandle<()>) {
+    let balancer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (addr, upstreams) =
+        (balancer.local_addr().unwrap(), Vec::from_iter(nodes.iter().map(|node| node.upstream)));
+    let task = AbortOnDropHandle::new(tokio::spawn(async move {
         for node in upstreams.into_iter().cycle() {
             let mut agent = balancer.accept().await.unwrap().0;
             tokio::spawn(async move {
@@ -54,8 +53,15 @@ async fn a_balancer_that_allows_no_second_tunnel_is_reported() {
             });
         }
     }));
+    (addr, task)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_balancer_that_allows_no_second_tunnel_is_reported() {
+    let nodes = cluster(piko(), 2, &[]).await;
+    let (round_robin, _balancer) = round_robin(&nodes).await;
     for (addr, state, text) in
-        [(round_robin, "good", "reached nodes"), (upstreams[0], "warning", "source hashing")]
+        [(round_robin, "good", "reached nodes"), (nodes[0].upstream, "warning", "source hashing")]
     {
         let checks = eventually("the node reports the size of its cluster", || async {
             let (checks, _) = doctor(&["agent", &format!("--connect.url=http://{addr}")]);
