@@ -126,6 +126,7 @@ async def start_services(cleanup, link):
             return not subprocess.call(["pg_isready", "-q", "-U", "me", "-h", "127.0.0.1", f"-p{PORTS['tcp-psql']}"])
 
     await lab.until("PostgreSQL is ready", ready)
+    assert not (work / "shadow").samefile("/etc/shadow"), "sshd's mount has left its namespace"
 
 
 def documented_config(path, nodes):
