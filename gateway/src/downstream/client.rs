@@ -84,7 +84,7 @@ impl Client {
         self.flush(limit).await
     }
 
-    /// Waits for the client to disconnect. Call only after the body has been read. Pipelined bytes are preserved.
+    /// Waits for the client to disconnect. Do not read meanwhile. Unread and pipelined bytes are preserved.
     pub(crate) async fn disconnected(&self) -> Box<Error> {
         poll_fn(|cx| self.exchange.poll_disconnect(cx)).await.into_down()
     }

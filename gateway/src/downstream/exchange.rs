@@ -84,7 +84,7 @@ pub(crate) trait ClientExchange: Send + Sync + 'static {
     /// Reads the next request body chunk. Keeps returning [`BodyChunk::End`] after the end.
     fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>>;
 
-    /// Ready once the client has disconnected. Poll only after the request has been read completely.
+    /// Ready once the client has disconnected. It may read ahead, so no read may be pending.
     fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>>;
 
     /// Copies the bytes from `offset` on that a TCP client has sent before the response. Reads still return them. Fails

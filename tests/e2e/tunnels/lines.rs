@@ -1,6 +1,7 @@
 //! Agents on slow and interrupted lines.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{SinkExt as _, StreamExt as _, TryStreamExt as _};
 use piko_test_support::client::{get, send};
@@ -9,7 +10,9 @@ use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::{Service, pattern};
 use piko_test_support::{eventually, within};
 use sha2::{Digest as _, Sha256};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::{WebSocketStream, client_async};
@@ -59,6 +62,25 @@ async fn sessions_outlive_an_outage_in_which_nothing_is_routed() {
         assert!(echoes(session).await);
     }
     nodes[1].routes("app", 200).await;
+}
+
+#[tokio::test]
+async fn a_stalled_upload_is_canceled_when_its_client_leaves() {
+    let line = Line::new(1 << 20);
+    let (nodes, _agent, _service) = site(&line, &["--tunnel.ping-timeout=50s"], &[]).await;
+    line.interrupt();
+    for node in &nodes {
+        let mut client = TcpStream::connect(node.proxy).await.unwrap();
+        let head =
+            "POST /upload HTTP/1.1\r\nhost: a\r\nx-piko-endpoint: app\r\ncontent-length: 1000000000\r\n\r\n";
+        client.write_all(head.as_bytes()).await.unwrap();
+        while let Ok(written) = timeout(Duration::from_millis(300), client.write_all(&[0; 1 << 14])).await {
+            written.unwrap();
+        }
+        client.set_zero_linger().unwrap();
+        drop(client);
+        gauge(node, "piko_proxy_errors_total{code=\"client_closed\"}", 1.0).await;
+    }
 }
 
 #[tokio::test]

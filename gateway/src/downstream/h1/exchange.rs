@@ -152,6 +152,8 @@ impl State {
     }
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
+        // The watch starts anew once a stalled upload moves.
+        self.half_closed.take_if(|_| !self.body.is_done());
         loop {
             match body::take(&mut self.body, &mut self.io.read) {
                 Ok(Some(chunk)) => return Poll::Ready(Ok(chunk)),
@@ -176,17 +178,21 @@ impl State {
     }
 
     fn poll_disconnect(&mut self, cx: &mut Context<'_>, sent: usize) -> Poll<Box<Error>> {
+        // A client with pipelined requests is still waiting for their responses.
+        let wants_keep_alive = |state: &Self| {
+            state.client_keep_alive
+                && (state.io.read.is_empty() || !matches!(state.body, Decoder::Raw) && !state.body.is_done())
+        };
         // Bounded by `MAX_READ_AHEAD`.
         while self.half_closed.is_none() {
             if self.io.read.len() >= MAX_READ_AHEAD {
-                self.half_closed = Some(Box::new(HalfClosedWatch::with_unread_input(sent)));
+                self.half_closed =
+                    Some(Box::new(HalfClosedWatch::with_unread_input(wants_keep_alive(self), sent)));
                 break;
             }
             match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
                 Ok(0) => {
-                    // A client with pipelined requests is still waiting for their responses.
-                    let wants_keep_alive = self.client_keep_alive && self.io.read.is_empty();
-                    self.half_closed = Some(Box::new(HalfClosedWatch::new(wants_keep_alive, sent)));
+                    self.half_closed = Some(Box::new(HalfClosedWatch::new(wants_keep_alive(self), sent)))
                 }
                 Ok(_) => {}
                 Err(error) => return Poll::Ready(disconnect_error(&error)),

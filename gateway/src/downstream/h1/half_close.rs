@@ -48,8 +48,8 @@ impl HalfClosedWatch {
     }
 
     /// Starts watching a client whose EOF would be behind unread input. Socket readiness still reports it.
-    pub(crate) fn with_unread_input(sent: usize) -> HalfClosedWatch {
-        HalfClosedWatch { ended: false, ..HalfClosedWatch::new(false, sent) }
+    pub(crate) fn with_unread_input(wants_keep_alive: bool, sent: usize) -> HalfClosedWatch {
+        HalfClosedWatch { ended: false, ..HalfClosedWatch::new(wants_keep_alive, sent) }
     }
 
     /// Ready when the client has reset the connection, or the response has made no progress for too long.

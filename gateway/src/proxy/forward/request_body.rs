@@ -13,6 +13,7 @@ use piko_tunnel::stream::send::Sender;
 use piko_wire::framing::{Framing, MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
 use piko_wire::headers;
 use tokio::task::yield_now;
+use tokio::time::sleep;
 
 use super::error::AttemptError;
 use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
@@ -25,6 +26,9 @@ use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
 use piko_policy::Failure;
 use piko_policy::remove_identity;
+
+/// How long a chunk waits for the upstream before its client is watched, which costs a read-ahead buffer.
+const STALLED_AFTER: Duration = Duration::from_millis(500);
 
 /// A request body and its replay buffer.
 pub(crate) struct RequestBody {
@@ -188,14 +192,14 @@ impl RequestBody {
         idle_timeout: Option<Duration>,
     ) -> Result<(), AttemptError> {
         for chunk in self.buffered.clone() {
-            if !send_filtered(&mut self.filters, stream, progress, chunk, false).await? {
+            if !self.send_chunk(client, stream, progress, chunk, false).await? {
                 return Ok(());
             }
         }
         while self.ended.is_none() && self.transformed.is_some() {
             let data = Box::pin(self.read_transformed(client, idle_timeout)).await?;
             progress.touch();
-            if !data.is_empty() && !send_filtered(&mut self.filters, stream, progress, data, false).await? {
+            if !data.is_empty() && !self.send_chunk(client, stream, progress, data, false).await? {
                 return Ok(());
             }
         }
@@ -211,7 +215,7 @@ impl RequestBody {
             if end {
                 self.ended = Some(None);
             }
-            if !send_filtered(&mut self.filters, stream, progress, data, end).await? {
+            if !self.send_chunk(client, stream, progress, data, end).await? {
                 return Ok(());
             }
             progress.touch();
@@ -230,6 +234,27 @@ impl RequestBody {
             None => stream.finish(),
         };
         Ok(())
+    }
+
+    /// Like [`send_filtered`], but fails if the client disconnects while the chunk is stalled. The rest of its body may
+    /// be in the socket's buffer, and would otherwise reach the service after an outage.
+    async fn send_chunk(
+        &mut self,
+        client: &Client,
+        stream: &mut Sender,
+        progress: &Progress,
+        data: Bytes,
+        end: bool,
+    ) -> Result<bool, AttemptError> {
+        let disconnected = async {
+            Box::pin(sleep(STALLED_AFTER)).await;
+            client.disconnected().await
+        };
+        tokio::select! {
+            biased;
+            sent = send_filtered(&mut self.filters, stream, progress, data, end) => sent,
+            error = disconnected => Err(AttemptError::Client(error)),
+        }
     }
 
     /// Makes one step with a transformed body. Returns its output, which may be empty. Cancel safe.
