@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_tunnel::liveness::line::Line;
@@ -10,6 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The most connections that an agent parks at once, and so the imbalance between nodes that a search overcomes.
 pub(super) const MAX_PARKED: usize = 16;
+
+/// How long the backlog of a resumed tunnel may put off an eviction.
+const MAX_CATCH_UP: Duration = Duration::from_secs(3);
 
 /// Counts one connection against `connect.max_connections`. A session keeps its permit while it has no connection.
 pub(crate) type Permit = OwnedSemaphorePermit;
@@ -36,6 +40,13 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn has_streams(&self) -> bool {
         (self.bytes_read)().is_some()
+    }
+
+    /// Whether it is a tunnel that serves again as soon as its backlog has passed, which makes a new one needless.
+    fn is_about_to_serve(&self) -> bool {
+        self.tunnel.is_none()
+            && self.line.role() < Role::Retired
+            && self.line.catching_up_for().is_some_and(|time| time < MAX_CATCH_UP)
     }
 
     /// Whether it has a working connection, which it keeps only for the sessions from before an outage.
@@ -113,6 +124,9 @@ impl Connections {
     /// Closes one of the candidates: a lane before a tunnel, an idle one before a busy one, one that is down
     /// before one that works, and otherwise the oldest.
     pub(crate) fn evict(&self, is_candidate: impl Fn(&Session) -> bool) {
+        if self.any(Session::is_about_to_serve) {
+            return;
+        }
         let candidates = self.open().into_iter().filter(|session| is_candidate(session));
         if let Some(session) = candidates.min_by_key(|session| {
             (session.tunnel.is_none(), session.has_streams(), session.line.link().is_up())
@@ -139,8 +153,6 @@ impl Connections {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
-    use std::time::Duration;
-
     use piko_tunnel::liveness::lifecycle::Event;
     use piko_tunnel::session::agent::AgentSession;
     use piko_tunnel::session::node;

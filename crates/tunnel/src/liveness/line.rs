@@ -101,6 +101,13 @@ impl Line {
         lifecycle.resumed_at > lifecycle.acknowledged
     }
 
+    /// For how long an unproven link has been delivering its backlog. `None` once it is silent again.
+    pub fn catching_up_for(&self) -> Option<Duration> {
+        let lifecycle = self.lifecycle.lock();
+        let Link::Unproven { since } = lifecycle.link() else { return None };
+        (lifecycle.received_at.elapsed() < SILENCE).then(|| since.elapsed())
+    }
+
     /// Applies an event, and wakes the driver.
     pub fn send(&self, event: Event) {
         self.update(|lifecycle| lifecycle.handle_event(event, Instant::now()));
