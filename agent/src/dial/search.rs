@@ -20,7 +20,8 @@ use crate::error::{AgentError, DialError};
 
 /// No connection is parked for this long after many were in vain.
 const PAUSE: Duration = Duration::from_secs(30);
-
+/// The retries of a search that has reached the right node, but a worker with a lane. All of them may have one.
+const MAX_TAKEN: usize = 3;
 /// The dials of a check that may reach a drained node.
 const MAX_DRAINED: usize = 4;
 
@@ -48,6 +49,7 @@ impl Cluster {
         let (mut parked, deadline) = (Vec::new(), Instant::now() + PARK_TIMEOUT);
         let failed_at = &self.failed_searches[usize::from(matches!(purpose, Purpose::Lane(..)))];
         let parks = parks && failed_at.lock().is_none_or(|at| at.elapsed() >= PAUSE);
+        let mut taken = 0;
         for _ in 0..=MAX_PARKED {
             let permits = parks.then(|| self.connections.for_parking()).flatten();
             let headers = HeaderMap::from_iter(permits.as_ref().map(|_| (PARK, HeaderValue::from(1))));
@@ -55,8 +57,9 @@ impl Cluster {
                 Ok((connection, Some(Greeting::Parked))) if permits.is_some() => {
                     parked.push((connection, permits))
                 }
-                // The right node, but the wrong worker.
-                Err(error) if error.code() == "lane_taken" && !parked.is_empty() => {}
+                Err(error) if error.code() == "lane_taken" && !parked.is_empty() && taken < MAX_TAKEN => {
+                    taken += 1
+                }
                 Err(AgentError::Dial(DialError::Refused {
                     status: StatusCode::CONFLICT,
                     by_node: true,
