@@ -204,6 +204,9 @@ async fn finish(world: &World, tasks: usize) {
     world.clients.close();
     world.clients.wait().await;
     world.stop_agents();
+    // The nodes' timeouts start with the agent's last connection, which it may still resume while it shuts down.
+    let has_stopped = within(LONGEST_TIMEOUT, || world.network.state.lock().open()[0] == 0).await;
+    check(5, has_stopped, format_args!("the agent keeps a connection"));
     let left = || {
         let more_tasks = Handle::current().metrics().num_alive_tasks().saturating_sub(tasks);
         (total(world, SimulatedNode::entries), world.network.state.lock().open(), more_tasks)
