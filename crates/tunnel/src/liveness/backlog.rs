@@ -92,7 +92,8 @@ impl<T> Backlog<T> {
         self.clocks = (now, wall_clock);
         match self.due_at {
             _ if line.is_suspended() => is_request(),
-            Some(due_at) if now < due_at + SILENCE => false,
+            // A request of a known backlog waits with it, however short its own delay.
+            Some(due_at) if now < due_at + SILENCE && self.held.is_empty() => false,
             _ if !is_request() => false,
             Some(due_at) => {
                 // Without a silence, the line is only slow.
