@@ -223,6 +223,7 @@ impl Network {
                 drop(silences.wait_for(|count| *count == 0).await);
                 free_at = Instant::now();
                 if let Some(ends) = self.filter(&segment).or(segment.is_empty().then_some(Ends::Both)) {
+                    let _ = to.write_all(response_head(&segment)).await;
                     return ends;
                 }
                 // If the receiver has closed, the other direction reports that.
@@ -288,4 +289,10 @@ impl AsyncWrite for Socket {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.io().poll_shutdown(cx)
     }
+}
+
+/// The 101 at the start of a segment. A node writes it to an idle socket, so it travels in a packet of its own.
+fn response_head(segment: &[u8]) -> &[u8] {
+    let end = segment.windows(4).position(|bytes| bytes == b"\r\n\r\n");
+    end.filter(|_| segment.starts_with(b"HTTP/1.1 101")).map_or(&[], |end| &segment[..end + 4])
 }

@@ -140,10 +140,12 @@ impl Cluster {
     }
 
     /// Like [`Cluster::dial`], but offers resumption if it is enabled, and returns the node's greeting.
+    /// `on_upgrade` runs before that arrives.
     pub(crate) async fn dial_resumable(
         &self,
         purpose: &Purpose,
         mut headers: HeaderMap,
+        on_upgrade: impl FnOnce(),
     ) -> Result<(NodeConnection, Option<Greeting>), AgentError> {
         if self.options.tunnel.as_ref().is_some_and(|tunnel| tunnel.resume) {
             headers.insert(RESUMABLE, HeaderValue::from(1));
@@ -153,6 +155,7 @@ impl Cluster {
         }
         let connection = self.dial_with(purpose, &Credentials::default(), headers).await?;
         self.instance.announced();
+        on_upgrade();
         let failed = |error| DialError::Connect(self.options.url.to_string(), error);
         let (greeting, io) = Greeting::receive(connection.io).await.map_err(failed)?;
         Ok((NodeConnection { io, ..connection }, greeting))

@@ -53,7 +53,7 @@ impl Cluster {
         for _ in 0..=MAX_PARKED {
             let permits = parks.then(|| self.connections.for_parking()).flatten();
             let headers = HeaderMap::from_iter(permits.as_ref().map(|_| (PARK, HeaderValue::from(1))));
-            match self.dial_resumable(purpose, headers).await {
+            match self.dial_resumable(purpose, headers, || ()).await {
                 Ok((connection, Some(Greeting::Parked))) if permits.is_some() => {
                     parked.push((connection, permits))
                 }

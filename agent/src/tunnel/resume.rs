@@ -236,8 +236,10 @@ impl Resumer {
 
     async fn attempt(&self, attempt: u64) -> Result<(), AgentError> {
         let request = ResumeRequest::new(self.ticket.clone(), attempt, self.handle.received());
+        // The greeting may share a packet with bytes that the path blocks.
+        let reached = || drop(self.notices.try_send(Notice::Reached { is_resumed: true }));
         let (connection, greeting) =
-            self.cluster.dial_resumable(&Purpose::Resume(self.addr), request.headers()).await?;
+            self.cluster.dial_resumable(&Purpose::Resume(self.addr), request.headers(), reached).await?;
         let Some(Greeting::Resumed { received, replace, may_serve }) = greeting else {
             return Err(SessionError::Closed.into());
         };
@@ -246,7 +248,6 @@ impl Resumer {
             None if replace => drop(self.notices.send(Notice::Moved { may_serve }).await),
             _ => {}
         }
-        let _ = self.notices.try_send(Notice::Reached { is_resumed: true });
         let resumed = self.handle.resume(connection.io, Offsets::new(attempt, received, request.received));
         resumed.map(drop).map_err(|_| SessionError::Closed.into())
     }
