@@ -157,8 +157,7 @@ async fn suffer(world: &Arc<World>) -> [f64; 2] {
     let recovery = || failed_at.lock().map(|at| ((at - ended_at).max(0.0) * 10.0).round() / 10.0);
     let is_served =
         within(LONGEST_TIMEOUT, || recovery().iter().all(|took| now() > ended_at + took + STABLE)).await;
-    // At a limit, the sessions of a drained tunnel can keep the next one out. The baseline has to show the same.
-    check(4, is_served || world.scenario.limit.is_some(), format_args!("new work is never served"));
+    check(4, is_served, format_args!("new work is never served"));
     recovery()
 }
 

@@ -49,10 +49,10 @@ impl Session {
             && self.line.catching_up_for().is_some_and(|time| time < MAX_CATCH_UP)
     }
 
-    /// Whether it has a working connection, which it keeps only for the sessions from before an outage.
+    /// Whether it has a working connection, which it keeps only for the sessions from before an outage or a drain.
     pub(crate) fn is_leftover(&self) -> bool {
         let tunnel = self.tunnel.as_ref().unwrap_or(&self.line);
-        let is_kept = tunnel.role() == Role::Retired || tunnel.link().is_down() || self.line.has_resumed();
+        let is_kept = tunnel.role() >= Role::Retired || tunnel.link().is_down() || self.line.has_resumed();
         is_kept && self.line.link().is_up()
     }
 }
