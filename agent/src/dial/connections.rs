@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_tunnel::liveness::line::Line;
-use piko_tunnel::liveness::state::{CloseReason, Role};
+use piko_tunnel::liveness::state::{CloseReason, Link, Role};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The most connections that an agent parks at once, and so the imbalance between nodes that a search overcomes.
@@ -46,7 +46,8 @@ impl Session {
     fn is_about_to_serve(&self) -> bool {
         self.tunnel.is_none()
             && self.line.role() < Role::Retired
-            && self.line.catching_up_for().is_some_and(|time| time < MAX_CATCH_UP)
+            && matches!(self.line.link(), Link::Unproven { since } if since.elapsed() < MAX_CATCH_UP)
+            && !self.line.is_silent()
     }
 
     /// Whether it has a working connection, which it keeps only for the sessions from before an outage or a drain.
@@ -103,18 +104,18 @@ impl Connections {
             .collect()
     }
 
-    fn working(&self) -> usize {
-        self.open().iter().filter(|session| session.line.link().is_up()).count()
+    fn working(&self) -> impl Iterator<Item = Arc<Session>> {
+        self.open().into_iter().filter(|session| session.line.link().is_up())
     }
 
-    /// Records that a further connection has reached a node.
+    /// Records that a further connection has reached a node. It may have taken the place of a silent one.
     pub(super) fn reached(&self) {
-        self.peak.fetch_max(self.working() + 1, Relaxed);
+        self.peak.fetch_max(self.working().filter(|session| !session.line.is_silent()).count() + 1, Relaxed);
     }
 
     /// Whether the agent has never had more connections than now. Otherwise a refusal is not for their number.
     pub(crate) fn is_at_peak(&self) -> bool {
-        self.working() >= self.peak.load(Relaxed)
+        self.working().count() >= self.peak.load(Relaxed)
     }
 
     pub(crate) fn any(&self, is_wanted: impl Fn(&Session) -> bool) -> bool {

@@ -101,11 +101,9 @@ impl Line {
         lifecycle.resumed_at > lifecycle.acknowledged
     }
 
-    /// For how long an unproven link has been delivering its backlog. `None` once it is silent again.
-    pub fn catching_up_for(&self) -> Option<Duration> {
-        let lifecycle = self.lifecycle.lock();
-        let Link::Unproven { since } = lifecycle.link() else { return None };
-        (lifecycle.received_at.elapsed() < SILENCE).then(|| since.elapsed())
+    /// Whether nothing has arrived for [`SILENCE`], so that the connection may have failed unnoticed.
+    pub fn is_silent(&self) -> bool {
+        self.lifecycle.lock().received_at.elapsed() >= SILENCE
     }
 
     /// Applies an event, and wakes the driver.
