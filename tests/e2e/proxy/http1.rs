@@ -139,12 +139,16 @@ async fn half_closed_client_gets_its_responses() {
     let close = "GET /slow/300 HTTP/1.1\r\nHost: e.x\r\nConnection: close\r\n\r\n";
     let old = "GET /slow/300 HTTP/1.0\r\nHost: e.x\r\n\r\n";
     let two = format!("GET /slow/300 HTTP/1.1\r\nHost: e.x\r\n\r\n{close}");
-    for (raw_request, count) in [(close, 1), (old, 1), (two.as_str(), 2)] {
+    // Slow enough for some of the probes, and for all.
+    let writes =
+        [1200, 5500].map(|ms| format!("POST /slow/{ms} HTTP/1.0\r\nHost: e.x\r\nContent-Length: 1\r\n\r\nx"));
+    for (raw_request, count) in [(close, 1), (old, 1), (&two, 2), (&writes[0], 1), (&writes[1], 1)] {
         let mut stream = TcpStream::connect(node.proxy).await.unwrap();
         stream.write_all(raw_request.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
         let mut got = String::new();
         within("the responses", stream.read_to_string(&mut got)).await.unwrap();
+        assert!(got.starts_with("HTTP/1.1 200"), "{raw_request}: {got}");
         assert_eq!(got.matches("HTTP/1.1 200").count(), count, "{raw_request}: {got}");
     }
 }

@@ -41,6 +41,8 @@ struct State {
     response: ResponseWriter,
     /// The client requested keep-alive.
     client_keep_alive: bool,
+    /// The method has no side effects. This includes the `GET` that stands for a TCP connection, which has no status line.
+    is_safe: bool,
     /// The connection can still be reused.
     keep_alive: bool,
     /// Set once the client half-closes or the read-ahead limit is reached. Boxed because it is rarely needed.
@@ -56,6 +58,7 @@ impl Http1 {
             options: ResponseOptions::default(),
             response: ResponseWriter::default(),
             client_keep_alive: true,
+            is_safe: true,
             keep_alive: true,
             half_closed: None,
         };
@@ -89,6 +92,7 @@ impl Http1 {
         state.client_keep_alive = framing.is_some() && wants_keep_alive(head);
         state.keep_alive = state.client_keep_alive;
         state.body = Decoder::new(framing.unwrap_or_default());
+        state.is_safe = head.method.is_safe();
         state.options = ResponseOptions::of(head);
     }
 
@@ -198,8 +202,10 @@ impl State {
                 Err(error) => return Poll::Ready(disconnect_error(&error)),
             }
         }
-        let State { io, half_closed: Some(half_closed), .. } = self else { return Poll::Pending };
-        half_closed.poll_disconnect(&io.conn, cx, sent)
+        let State { io, response, is_safe, half_closed: Some(half_closed), .. } = self else {
+            return Poll::Pending;
+        };
+        half_closed.poll_disconnect(&mut io.conn, (!*is_safe).then_some(response), cx, sent)
     }
 }
 

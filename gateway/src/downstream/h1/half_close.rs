@@ -1,7 +1,8 @@
 //! Disconnect detection for a client that half-closes while waiting for its response.
 //!
 //! `nc -N` and some scripts half-close and still expect the response. They are indistinguishable from a disconnected
-//! client until a write triggers a reset.
+//! client until a write triggers a reset, so a client whose request has side effects is probed with the first bytes of
+//! its response.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -14,13 +15,15 @@ use pingora_error::{Error, ErrorType};
 use tokio::io::{Interest, Ready};
 use tokio::time::{Sleep, sleep};
 
+use super::response::ResponseWriter;
+
 /// Polling interval. No readiness event arrives after EOF has been read.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Checks without response progress before a client counts as disconnected. Generous, because a client that did not
 /// request keep-alive may half-close right away.
-const MAX_IDLE_CHECKS: u32 = 30;
+const MAX_IDLE_CHECKS: u32 = 60;
 /// The same for a keep-alive client, whose EOF almost always means a disconnect, as with browsers.
-const MAX_IDLE_CHECKS_KEEP_ALIVE: u32 = 1;
+const MAX_IDLE_CHECKS_KEEP_ALIVE: u32 = 2;
 
 /// Polls a half-closed connection for signs of a disconnect.
 pub(crate) struct HalfClosedWatch {
@@ -29,7 +32,7 @@ pub(crate) struct HalfClosedWatch {
     sent: usize,
     /// Consecutive checks without progress.
     idle_checks: u32,
-    max_idle_checks: u32,
+    wants_keep_alive: bool,
     /// EOF has been read.
     ended: bool,
 }
@@ -37,12 +40,11 @@ pub(crate) struct HalfClosedWatch {
 impl HalfClosedWatch {
     /// Starts watching after EOF. `sent` is the number of response bytes sent so far.
     pub(crate) fn new(wants_keep_alive: bool, sent: usize) -> HalfClosedWatch {
-        let max_idle_checks = if wants_keep_alive { MAX_IDLE_CHECKS_KEEP_ALIVE } else { MAX_IDLE_CHECKS };
         HalfClosedWatch {
             timer: Box::pin(sleep(CHECK_INTERVAL)),
             sent,
             idle_checks: 0,
-            max_idle_checks,
+            wants_keep_alive,
             ended: true,
         }
     }
@@ -52,10 +54,12 @@ impl HalfClosedWatch {
         HalfClosedWatch { ended: false, ..HalfClosedWatch::new(wants_keep_alive, sent) }
     }
 
-    /// Ready when the client has reset the connection, or the response has made no progress for too long.
+    /// Ready when the client has reset the connection, or the response has made no progress for too long. `probed` is the
+    /// response to probe with, if any.
     pub(crate) fn poll_disconnect(
         &mut self,
-        conn: &Conn,
+        conn: &mut Conn,
+        mut probed: Option<&mut ResponseWriter>,
         cx: &mut Context<'_>,
         sent: usize,
     ) -> Poll<Box<Error>> {
@@ -68,8 +72,15 @@ impl HalfClosedWatch {
             let ended = self.ended || has_ended(conn);
             self.idle_checks = if ended && sent == self.sent { self.idle_checks + 1 } else { 0 };
             self.sent = sent;
-            if self.idle_checks >= self.max_idle_checks {
+            let max_idle_checks =
+                if self.wants_keep_alive { MAX_IDLE_CHECKS_KEEP_ALIVE } else { MAX_IDLE_CHECKS };
+            if self.idle_checks >= max_idle_checks {
                 return Poll::Ready(disconnect_error(&"half-closed with no response progress"));
+            }
+            if let Some(response) = probed.as_mut().filter(|_| ended && !self.wants_keep_alive)
+                && let Poll::Ready(Err(error)) = response.poll_probe(conn, cx)
+            {
+                return Poll::Ready(disconnect_error(&error));
             }
             self.timer = Box::pin(sleep(CHECK_INTERVAL));
         }

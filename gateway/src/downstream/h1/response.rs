@@ -14,6 +14,8 @@ use tokio::io::AsyncWrite as _;
 
 /// Chunks up to this many bytes are copied next to their framing, which is cheaper than a vectored write.
 const MAX_COPY: usize = 4 << 10;
+/// The start of every status line.
+const VERSION: &str = "HTTP/1.1 ";
 /// A last chunk without trailers.
 const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 
@@ -54,6 +56,8 @@ pub(crate) struct ResponseWriter {
     back: Vec<u8>,
     /// Bytes written so far, across all three buffers.
     written: usize,
+    /// Bytes of the next status line that probes have written.
+    probed: u8,
     /// The final head or a 101 has been queued.
     pub(super) begun: bool,
     /// The end of the response has been queued.
@@ -131,12 +135,25 @@ impl ResponseWriter {
         self.begun && !self.ended && self.framing == Framing::Connection
     }
 
+    /// Writes one more byte of [`VERSION`] ahead of the next head. A closed socket answers it with a reset, and a
+    /// half-closed one receives the same response as without it. A TCP proxy may need a second byte to notice.
+    pub(super) fn poll_probe(&mut self, conn: &mut Conn, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let next = VERSION.as_bytes().get(usize::from(self.probed));
+        let Some(&byte) = next.filter(|_| !self.begun && self.is_flushed()) else {
+            return Poll::Ready(Ok(()));
+        };
+        let mut conn = Pin::new(conn);
+        self.probed += u8::from(ready!(conn.as_mut().poll_write(cx, &[byte]))? > 0);
+        conn.poll_flush(cx)
+    }
+
     /// Encodes a head. `last` is an extra hop-by-hop header line, or empty.
     fn head(&mut self, head: &ResponseHeader, last: &[u8]) {
         let reason = head.get_reason_phrase().unwrap_or_default();
+        self.written += usize::from(std::mem::take(&mut self.probed));
         // A typical head size, so that the buffer grows at most once.
         self.front.reserve(96 + 48 * head.headers.len());
-        for part in ["HTTP/1.1 ", head.status.as_str(), " ", reason, "\r\n"] {
+        for part in [VERSION, head.status.as_str(), " ", reason, "\r\n"] {
             self.front.extend_from_slice(part.as_bytes());
         }
         head.header_to_h1_wire(&mut self.front);
