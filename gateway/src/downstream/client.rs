@@ -1,7 +1,9 @@
 //! Handle to the client side of a request, with independent read and write directions.
 
 use std::future::{Future, poll_fn};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -87,6 +89,37 @@ impl Client {
     /// Waits for the client to disconnect. Do not read meanwhile. Unread and pipelined bytes are preserved.
     pub(crate) async fn disconnected(&self) -> Box<Error> {
         poll_fn(|cx| self.exchange.poll_disconnect(cx)).await.into_down()
+    }
+
+    /// Cancels `wait` if the client disconnects. It must not read from the client.
+    pub(crate) fn unless_disconnected<T>(
+        &self,
+        mut wait: Pin<&mut impl Future<Output = T>>,
+    ) -> impl Future<Output = Result<T, Failure>> {
+        poll_fn(move |cx| match wait.as_mut().poll(cx) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => self.exchange.poll_disconnect(cx).map(|_| Err(Failure::ClientClosed)),
+        })
+    }
+
+    /// Runs `work` to its end, and sets `has_left` if the client disconnects meanwhile. It may read from the client.
+    pub(crate) fn watch_during<T>(
+        &self,
+        mut work: Pin<&mut impl Future<Output = T>>,
+        has_left: &mut bool,
+    ) -> impl Future<Output = T> {
+        let mut is_waiting = false;
+        poll_fn(move |cx| {
+            // The watch reads ahead, so it must come before a poll of `work`, or that would miss the data.
+            if is_waiting && !*has_left {
+                *has_left = self.exchange.poll_disconnect(cx).is_ready();
+            }
+            let output = work.as_mut().poll(cx);
+            if output.is_pending() && !std::mem::replace(&mut is_waiting, true) {
+                cx.waker().wake_by_ref();
+            }
+            output
+        })
     }
 
     /// See [`ClientExchange::poll_peek`]. Cancel safe.

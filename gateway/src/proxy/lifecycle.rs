@@ -13,6 +13,8 @@
 //! Pingora's own upstream loop cannot drive a tunnel, so [`forward`] takes its place, selects the upstream and calls the
 //! middle phases. See docs/internals/request.md.
 
+use std::pin::pin;
+
 use async_trait::async_trait;
 use http::{StatusCode, header};
 use piko_policy::Stop;
@@ -104,9 +106,13 @@ impl ProxyHttp for Gateway {
     }
 
     async fn request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
+        let (client, mut has_left) = (Client::of(&session.downstream_session)?, false);
         // Tenant and endpoint, from the head and the token.
         let mut request = Admission::identify(self, session, ctx).await.map_err(Failure::into_error)?;
-        match admit(&mut request).await {
+        // Admission can wait out an outage of its auth service. It is not canceled, so that a failed login still counts.
+        let admitted = client.watch_during(pin!(admit(&mut request)), &mut has_left).await;
+        match admitted {
+            Ok(_) if has_left => return Err(Failure::ClientClosed.into_error()),
             Ok(admitted) => ctx.admitted = Some(admitted),
             Err(Stop::Fail(failure)) => return Err(failure.into_error()),
             Err(Stop::Respond(response)) => {

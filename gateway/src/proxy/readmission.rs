@@ -1,5 +1,7 @@
 //! The step from one endpoint to the next: a request returns to a checkpoint, and is admitted again from there.
 
+use std::pin::pin;
+
 use futures_util::future::BoxFuture;
 use http::{StatusCode, header};
 use piko_body::{BodyStream, metadata};
@@ -214,7 +216,7 @@ impl Forward<'_> {
     ) -> Result<Admitted, Stop> {
         let pending = Pending { client: reroutes(self.ctx)?.client.clone(), destination, body: Some(body) };
         let mut request = Admission::resume(self.gateway, self.session, self.ctx, pending);
-        let admitted = admit(&mut request).await;
+        let admitted = self.client.watch_during(pin!(admit(&mut request)), &mut self.has_client_left).await;
         // The next fallback needs it.
         if let Some(body) = request.into_body() {
             self.body = RequestBody::of(Some(body), self.ctx);

@@ -24,7 +24,7 @@ pub(super) const QUICK: [&str; 2] = ["--tunnel.ping-interval=200ms", "--tunnel.p
 pub(super) const SUSPENDED: &str = "piko_upstream_tunnels_suspended";
 
 /// The agent is on the first of two nodes.
-async fn site(line: &Arc<Line>, node: &[&str], flags: &[&str]) -> (Vec<Node>, Program, Service) {
+pub(super) async fn site(line: &Arc<Line>, node: &[&str], flags: &[&str]) -> (Vec<Node>, Program, Service) {
     let (nodes, service) = (cluster(piko(), 2, node).await, Service::start("one").await);
     let flags = [flags, &["--connect.tunnels=1"]].concat();
     let agent = agent(piko(), line.to(nodes[0].upstream).await, &format!("app/{}", service.addr), &flags);

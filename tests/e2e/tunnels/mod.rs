@@ -1,5 +1,6 @@
 //! Tunnels, and the TCP and UDP traffic in them.
 
+mod abandoned;
 mod early_data;
 mod go_access;
 pub(crate) mod go_tunnels;

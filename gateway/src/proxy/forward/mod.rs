@@ -57,6 +57,8 @@ pub(super) struct Forward<'a> {
     saw_overload: bool,
     /// A service may have received the request.
     maybe_processed: bool,
+    /// The client disconnected while a retry or a fallback was being admitted.
+    pub(super) has_client_left: bool,
     pub(super) held: Option<Box<Held>>,
 }
 
@@ -81,6 +83,7 @@ impl<'a> Forward<'a> {
             maybe_processed: false,
             idempotent: session.req_header().method.is_idempotent(),
             saw_overload: false,
+            has_client_left: false,
             held: None,
             session,
             ctx,
@@ -90,7 +93,12 @@ impl<'a> Forward<'a> {
 
     /// Tries the upstreams of the admitted endpoint. Succeeds when the whole response has been sent.
     pub(super) async fn send(&mut self) -> Result<()> {
-        acquire_permit(self.gateway, self.ctx, self.admitted).await.map_err(Failure::into_error)?;
+        if self.has_client_left {
+            return Err(Failure::ClientClosed.into_error());
+        }
+        acquire_permit(self.gateway, self.ctx, &self.client, self.admitted)
+            .await
+            .map_err(Failure::into_error)?;
         while let Err(error) = dispatch(self).await {
             if self.drop_range() {
                 continue;
@@ -126,9 +134,11 @@ impl Dispatch for Forward<'_> {
         if self.ctx.head.is_udp_flow() {
             self.admitted.route = self.gateway.router.flow_route(&self.admitted.route.endpoint);
         }
-        select_upstream(self.gateway, self.ctx, &self.admitted.route).await.map_err(|failure| match failure {
-            Failure::Unreachable if self.saw_overload => Failure::TunnelOverloaded.into_error(),
-            failure => failure.into_error(),
+        select_upstream(self.gateway, self.ctx, &self.client, &self.admitted.route).await.map_err(|failure| {
+            match failure {
+                Failure::Unreachable if self.saw_overload => Failure::TunnelOverloaded.into_error(),
+                failure => failure.into_error(),
+            }
         })
     }
 

@@ -1,7 +1,10 @@
-//! The waits of a client request for a permit and for an upstream, with their timing and metrics.
+//! The waits of a client request for a permit and for an upstream, with their timing and metrics. Both end
+//! when the client disconnects.
 
+use std::pin::pin;
 use std::time::Instant;
 
+use crate::downstream::client::Client;
 use crate::proxy::admitted::Admitted;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
@@ -13,6 +16,7 @@ use piko_wire::RouteId;
 pub(super) async fn acquire_permit(
     gateway: &Gateway,
     ctx: &mut RequestContext,
+    client: &Client,
     admitted: &Admitted,
 ) -> Result<(), Failure> {
     let (limiter, listener) = (&gateway.snapshot.limiter, &admitted.route.endpoint);
@@ -20,9 +24,11 @@ pub(super) async fn acquire_permit(
     ctx.permit = limiter.try_acquire(listener, admitted.in_flight);
     if ctx.permit.is_none() {
         let start = Instant::now();
-        let permit = Box::pin(limiter.acquire(listener, admitted.in_flight)).await;
+        let permit = client
+            .unless_disconnected(Box::pin(limiter.acquire(listener, admitted.in_flight)).as_mut())
+            .await;
         ctx.queued += start.elapsed();
-        ctx.permit = Some(permit?);
+        ctx.permit = Some(permit??);
     }
     Ok(())
 }
@@ -31,6 +37,7 @@ pub(super) async fn acquire_permit(
 pub(super) async fn select_upstream(
     gateway: &Gateway,
     ctx: &mut RequestContext,
+    client: &Client,
     route: &RouteId,
 ) -> Result<InFlight, Failure> {
     let start = Instant::now();
@@ -39,9 +46,9 @@ pub(super) async fn select_upstream(
     }
     let criteria =
         Criteria { excluded: &ctx.attempts.excluded, repeatable: ctx.repeatable, key: ctx.hash_key() };
-    let selected = gateway.router.select(route, criteria).await;
+    let selected = client.unless_disconnected(pin!(gateway.router.select(route, criteria))).await;
     ctx.queued += *ctx.attempt_started.insert(Instant::now()) - start;
-    let Some(upstream) = selected else {
+    let Some(upstream) = selected? else {
         let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.attempts.excluded);
         ctx.gone = gone;
         // A draining node has sent its agents to other nodes.
