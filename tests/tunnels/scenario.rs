@@ -69,6 +69,8 @@ pub(crate) struct Scenario {
     pub(crate) limit: Option<usize>,
     pub(crate) max_connections: Option<usize>,
     pub(crate) token_lifetime: u64,
+    /// `proxy.endpoint_grace`.
+    pub(crate) grace: u64,
     /// A second agent on a sound line serves the same endpoints, with a lower priority.
     pub(crate) has_standby: bool,
     /// Enough sessions for a worker's lane.
@@ -109,6 +111,8 @@ impl Scenario {
             limit: (!is_survivable && rng.random_bool(0.25)).then(|| rng.random_range(1..=5)),
             max_connections: rng.random_bool(0.2).then(|| rng.random_range(1..=4)),
             token_lifetime: pick(rng, &[if is_survivable { 3600 } else { 20 }, 3600]),
+            // Not drawn, so that the seeds of past faults keep their scenarios.
+            grace: if seed.is_multiple_of(5) { 20 } else { 1 },
             has_standby: rng.random_bool(0.3),
             is_busy: rng.random_bool(0.25),
             has_transfers: rng.random_bool(0.25),
@@ -128,6 +132,7 @@ impl Scenario {
             limit: None,
             max_connections: None,
             token_lifetime: 3600,
+            grace: 1,
             has_standby: false,
             is_busy: false,
             has_transfers: false,

@@ -93,7 +93,7 @@ impl World {
     pub(crate) async fn start_node(&self, number: usize, seconds: f64) {
         let config = json!({
             "cluster": {"node_id": format!("node{number}-{:.3}", now()).replace('.', "")},
-            "proxy": {"access_log": {"disable": true}},
+            "proxy": {"access_log": {"disable": true}, "endpoint_grace": format!("{}s", self.scenario.grace)},
             "upstream": {"auth": {"hmac_secret_key": KEY}},
             "tunnel": self.tunnel,
         });
