@@ -21,15 +21,15 @@ use crate::error::{AgentError, DialError};
 /// No connection is parked for this long after many were in vain.
 const PAUSE: Duration = Duration::from_secs(30);
 /// The retries of a search that has reached the right node, but a worker with a lane. All of them may have one.
-const MAX_TAKEN: usize = 3;
-/// The dials of a check that may reach a drained node.
-const MAX_DRAINED: usize = 4;
+const MAX_LANE_TAKEN_RETRIES: usize = 3;
+/// The retries of a check that has reached a drained node.
+const MAX_DRAINING_RETRIES: usize = 4;
 
 impl Cluster {
     /// Dials a node that is not drained, for a check of `piko doctor`.
     pub(crate) async fn dial_serving(&self) -> Result<NodeConnection, AgentError> {
         let purpose = Purpose::Tunnel { known: Vec::new() };
-        for _ in 0..MAX_DRAINED {
+        for _ in 0..MAX_DRAINING_RETRIES {
             match self.dial(&purpose).await {
                 Err(error) if error.code() == DRAINING => {}
                 dialed => return dialed,
@@ -57,7 +57,11 @@ impl Cluster {
                 Ok((connection, Some(Greeting::Parked))) if permits.is_some() => {
                     parked.push((connection, permits))
                 }
-                Err(error) if error.code() == "lane_taken" && !parked.is_empty() && taken < MAX_TAKEN => {
+                Err(error)
+                    if error.code() == "lane_taken"
+                        && !parked.is_empty()
+                        && taken < MAX_LANE_TAKEN_RETRIES =>
+                {
                     taken += 1
                 }
                 Err(AgentError::Dial(DialError::Refused {

@@ -119,9 +119,9 @@ impl<T> Backlog<T> {
 
     /// Counts a round trip for the requests that had arrived when `ping` was sent.
     pub(crate) fn acknowledged(&mut self, ping: SentPing, received: u64) {
-        let weight = weight(received - ping.received);
+        let credit = round_trips_credited(received - ping.received);
         for held in self.held.iter_mut().take_while(|held| held.received <= ping.received) {
-            held.round_trips = if ping.is_stale { 0 } else { held.round_trips.saturating_add(weight) };
+            held.round_trips = if ping.is_stale { 0 } else { held.round_trips.saturating_add(credit) };
         }
     }
 
@@ -137,8 +137,8 @@ impl<T> Backlog<T> {
     }
 }
 
-/// How many of [`MAX_ROUND_TRIPS`] one counts for, during which these bytes arrived.
-fn weight(received: u64) -> u8 {
+/// What a round trip counts for, given the bytes that arrived during it. On an idle line, one is enough.
+fn round_trips_credited(received: u64) -> u8 {
     if received < SMALL_FRAME as u64 { MAX_ROUND_TRIPS } else { 1 }
 }
 
@@ -149,7 +149,8 @@ pub(crate) async fn until_crossed(line: &Line, received: impl Fn() -> u64) {
         line.until_suspended(false).await;
         let before = received();
         // A slow acknowledgment may itself have waited in an outage.
-        round_trips += if line.queueing_delay().await < SILENCE { weight(received() - before) } else { 1 };
+        round_trips +=
+            if line.queueing_delay().await < SILENCE { round_trips_credited(received() - before) } else { 1 };
     }
     line.until_suspended(false).await;
 }
