@@ -6,8 +6,7 @@ use hyper_util::rt::TokioIo;
 use piko_auth::Denied;
 use piko_net::Conn;
 use piko_tunnel::Settings;
-use piko_tunnel::handshake::DRAINING;
-use piko_tunnel::handshake::Upgrade;
+use piko_tunnel::handshake::{DRAINING, Upgrade};
 use piko_tunnel::io::{BoxIo, rewind, websocket};
 use piko_wire::TENANT_ID;
 

@@ -112,7 +112,7 @@ pub(crate) struct Lifecycle {
     next_ping: Instant,
     probe: Option<Instant>,
     received: u64,
-    pub(super) received_at: Instant,
+    received_at: Instant,
     received_at_pong: u64,
     /// The last two round trips, in milliseconds. One long one may have been an outage.
     rtts: [u16; 2],
@@ -228,9 +228,14 @@ impl Lifecycle {
         }
     }
 
+    pub(super) fn is_silent(&self, now: Instant) -> bool {
+        now >= self.received_at + SILENCE
+    }
+
     fn handle_data(&mut self, now: Instant) {
+        let was_silent = self.is_silent(now);
         let previous = std::mem::replace(&mut self.received_at, now);
-        if now >= previous + SILENCE {
+        if was_silent {
             self.silence_end = now;
             let outage = SILENCE + self.usual_rtt();
             self.pending.iter_mut().for_each(|ping| ping.is_stale |= now - previous.max(ping.at) >= outage);

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::lifecycle::{Event, Lifecycle, SILENCE};
+use super::lifecycle::{Event, Lifecycle};
 use super::state::{CloseReason, Link, Role};
 use crate::{SessionError, Settings};
 
@@ -101,9 +101,9 @@ impl Line {
         lifecycle.resumed_at > lifecycle.acknowledged
     }
 
-    /// Whether nothing has arrived for [`SILENCE`], so that the connection may have failed unnoticed.
+    /// Whether nothing has arrived for a second, so that the connection may have failed unnoticed.
     pub fn is_silent(&self) -> bool {
-        self.lifecycle.lock().received_at.elapsed() >= SILENCE
+        self.lifecycle.lock().is_silent(Instant::now())
     }
 
     /// Applies an event, and wakes the driver.
@@ -141,7 +141,7 @@ impl Line {
     /// not have reported the data that the caller has.
     pub fn silence_end(&self) -> Instant {
         let (lifecycle, now) = (self.lifecycle.lock(), Instant::now());
-        if now >= lifecycle.received_at + SILENCE { now } else { lifecycle.silence_end }
+        if lifecycle.is_silent(now) { now } else { lifecycle.silence_end }
     }
 
     /// Records that a stream has ended whose last bytes no response confirms. The next PING does.

@@ -19,7 +19,7 @@ type End = Result<Option<Bytes>, h2::Error>;
 
 pub(super) struct BodyHold {
     since: Instant,
-    /// What is left of the `Content-Length`.
+    /// What is left of the `Content-Length`. The receiver counts only the bodies that h2 does not.
     remaining: Option<u64>,
     held: Option<Pin<Box<dyn Future<Output = End> + Send + Sync>>>,
 }

@@ -124,9 +124,6 @@ impl Windows {
         stream: RecvStream,
         now: tokio::time::Instant,
     ) -> Receiver {
-        if stream.is_end_stream() {
-            return self.receiver(Source::Complete(stream), None);
-        }
         let mut receiver = self.receive_message(&mut head.headers, stream);
         if matches!(receiver.source, Source::Streaming(_)) && !wants_byte_stream(head) {
             receiver.hold = Some(Box::new(BodyHold::new(content_length(&head.headers).ok().flatten(), now)));
