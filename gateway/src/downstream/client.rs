@@ -91,14 +91,24 @@ impl Client {
         poll_fn(|cx| self.exchange.poll_disconnect(cx)).await.into_down()
     }
 
+    /// See [`ClientExchange::poll_reset`].
+    pub(crate) async fn reset(&self) -> Box<Error> {
+        poll_fn(|cx| self.exchange.poll_reset(cx)).await.into_down()
+    }
+
     /// Cancels `wait` if the client disconnects. It must not read from the client.
     pub(crate) fn unless_disconnected<T>(
         &self,
         mut wait: Pin<&mut impl Future<Output = T>>,
     ) -> impl Future<Output = Result<T, Failure>> {
-        poll_fn(move |cx| match wait.as_mut().poll(cx) {
-            Poll::Ready(output) => Poll::Ready(Ok(output)),
-            Poll::Pending => self.exchange.poll_disconnect(cx).map(|_| Err(Failure::ClientClosed)),
+        let mut has_waited = false;
+        poll_fn(move |cx| {
+            let output = wait.as_mut().poll(cx);
+            has_waited |= output.is_pending();
+            if has_waited && self.exchange.poll_reset(cx).is_ready() {
+                return Poll::Ready(Err(Failure::ClientClosed));
+            }
+            output.map(Ok)
         })
     }
 
@@ -112,7 +122,7 @@ impl Client {
         poll_fn(move |cx| {
             // The watch reads ahead, so it must come before a poll of `work`, or that would miss the data.
             if is_waiting && !*has_left {
-                *has_left = self.exchange.poll_disconnect(cx).is_ready();
+                *has_left = self.exchange.poll_reset(cx).is_ready();
             }
             let output = work.as_mut().poll(cx);
             if output.is_pending() && !std::mem::replace(&mut is_waiting, true) {

@@ -87,6 +87,12 @@ pub(crate) trait ClientExchange: Send + Sync + 'static {
     /// Ready once the client has disconnected. It may read ahead, so no read may be pending.
     fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>>;
 
+    /// Like [`ClientExchange::poll_disconnect`], but a half-closed client never times out. For the time in which the node
+    /// itself holds a request up.
+    fn poll_reset(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
+        self.poll_disconnect(cx)
+    }
+
     /// Copies the bytes from `offset` on that a TCP client has sent before the response. Reads still return them. Fails
     /// once the client has disconnected. An HTTP client has none, since it must wait for the 101.
     fn poll_peek(&self, cx: &mut Context<'_>, _offset: usize) -> Poll<Result<Bytes>> {

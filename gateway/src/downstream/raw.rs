@@ -70,6 +70,10 @@ impl ClientExchange for RawTcp {
         self.inner.poll_disconnect(cx)
     }
 
+    fn poll_reset(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
+        self.inner.poll_reset(cx)
+    }
+
     fn poll_peek(&self, cx: &mut Context<'_>, offset: usize) -> Poll<Result<Bytes>> {
         // The watch for a disconnect reads ahead.
         if let Poll::Ready(error) = self.inner.poll_disconnect(cx) {

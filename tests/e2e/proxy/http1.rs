@@ -139,10 +139,9 @@ async fn half_closed_client_gets_its_responses() {
     let close = "GET /slow/300 HTTP/1.1\r\nHost: e.x\r\nConnection: close\r\n\r\n";
     let old = "GET /slow/300 HTTP/1.0\r\nHost: e.x\r\n\r\n";
     let two = format!("GET /slow/300 HTTP/1.1\r\nHost: e.x\r\n\r\n{close}");
-    // Slow enough for some of the probes, and for all.
-    let writes =
-        [1200, 5500].map(|ms| format!("POST /slow/{ms} HTTP/1.0\r\nHost: e.x\r\nContent-Length: 1\r\n\r\nx"));
-    for (raw_request, count) in [(close, 1), (old, 1), (&two, 2), (&writes[0], 1), (&writes[1], 1)] {
+    // Slow enough for two probes.
+    let write = "POST /slow/3000 HTTP/1.0\r\nHost: e.x\r\nContent-Length: 1\r\n\r\nx";
+    for (raw_request, count) in [(close, 1), (old, 1), (&two, 2), (write, 1)] {
         let mut stream = TcpStream::connect(node.proxy).await.unwrap();
         stream.write_all(raw_request.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();

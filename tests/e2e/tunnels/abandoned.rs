@@ -4,7 +4,8 @@ use piko_test_support::client::send;
 use piko_test_support::line::Line;
 use piko_test_support::program::{Node, agent};
 use piko_test_support::service::Service;
-use tokio::io::AsyncWriteExt as _;
+use piko_test_support::within;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::lines::{APP, QUICK, SUSPENDED, gauge, session, site};
@@ -88,6 +89,23 @@ async fn a_write_that_waits_for_its_auth_service_is_not_forwarded() {
     line.restore();
     gauge(node, IN_FLIGHT, 0.0).await;
     assert_eq!((service.served(), node.metric(CLOSED).await), (served, 3.0));
+}
+
+#[tokio::test]
+async fn a_half_closed_client_waits_for_an_upstream() {
+    let (nodes, first, service) = site(&Line::new(1 << 20), &["--proxy.endpoint-grace=5m"], &[]).await;
+    first.signal("TERM");
+    gauge(&nodes[0], "piko_upstream_tunnels", 0.0).await;
+    let mut client = post(&nodes[0], "app", "keep-alive").await;
+    client.write_all(b"GET / HTTP/1.0\r\nhost: app.x\r\n\r\n").await.unwrap();
+    client.shutdown().await.unwrap();
+    // These outlast the idle timeout of a keep-alive request.
+    let mut got = vec![0; 3];
+    within("the probes", client.read_exact(&mut got)).await.unwrap();
+    let _second = agent(piko(), nodes[0].upstream, &format!("app/{}", service.addr), &[]);
+    within("the responses", client.read_to_end(&mut got)).await.unwrap();
+    let got = String::from_utf8(got).unwrap();
+    assert!(got.starts_with("HTTP/1.1 200") && got.matches("HTTP/1.1 200").count() == 2, "{got}");
 }
 
 /// Python's urllib sends these, and so does NGINX without upstream keep-alive.

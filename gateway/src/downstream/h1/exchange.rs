@@ -16,9 +16,10 @@ use piko_wire::http1::body::Decoder;
 use pingora_error::{Error, ErrorType, OrErr as _, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 use tokio::io::AsyncWriteExt as _;
+use tokio::time::Instant;
 
 use super::body;
-use super::half_close::{HalfClosedWatch, disconnect_error};
+use super::half_close::{HalfClosedWatch, Watched, disconnect_error};
 use super::head::{Reader, RefusedHead};
 use super::read_buffer::{BufferedConn, STACK_BUFFER};
 use super::response::{ResponseOptions, ResponseWriter};
@@ -41,8 +42,10 @@ struct State {
     response: ResponseWriter,
     /// The client requested keep-alive.
     client_keep_alive: bool,
-    /// The method has no side effects. This includes the `GET` that stands for a TCP connection, which has no status line.
+    /// The method is safe (RFC 9110, section 9.2.1).
     is_safe: bool,
+    /// See [`Watched::write_since`].
+    write_since: Option<Instant>,
     /// The connection can still be reused.
     keep_alive: bool,
     /// Set once the client half-closes or the read-ahead limit is reached. Boxed because it is rarely needed.
@@ -59,6 +62,7 @@ impl Http1 {
             response: ResponseWriter::default(),
             client_keep_alive: true,
             is_safe: true,
+            write_since: None,
             keep_alive: true,
             half_closed: None,
         };
@@ -101,7 +105,7 @@ impl Http1 {
         self.stats = ExchangeStats::default();
         let state = self.state.get_mut();
         let response = std::mem::take(&mut state.response);
-        state.half_closed = None;
+        (state.half_closed, state.write_since) = (None, None);
         if state.io.read.is_empty() {
             // An idle connection holds no buffer.
             state.io.read = BytesMut::new();
@@ -157,7 +161,9 @@ impl State {
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
         // The watch starts anew once a stalled upload moves.
-        self.half_closed.take_if(|_| !self.body.is_done());
+        if !self.body.is_done() && !self.half_closed.as_ref().is_some_and(|watch| watch.has_seen_fin()) {
+            (self.half_closed, self.write_since) = (None, None);
+        }
         loop {
             match body::take(&mut self.body, &mut self.io.read) {
                 Ok(Some(chunk)) => return Poll::Ready(Ok(chunk)),
@@ -181,31 +187,30 @@ impl State {
         }
     }
 
-    fn poll_disconnect(&mut self, cx: &mut Context<'_>, sent: usize) -> Poll<Box<Error>> {
-        // A client with pipelined requests is still waiting for their responses.
-        let wants_keep_alive = |state: &Self| {
-            state.client_keep_alive
-                && (state.io.read.is_empty() || !matches!(state.body, Decoder::Raw) && !state.body.is_done())
-        };
-        // Bounded by `MAX_READ_AHEAD`.
-        while self.half_closed.is_none() {
-            if self.io.read.len() >= MAX_READ_AHEAD {
-                self.half_closed =
-                    Some(Box::new(HalfClosedWatch::with_unread_input(wants_keep_alive(self), sent)));
-                break;
-            }
-            match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
-                Ok(0) => {
-                    self.half_closed = Some(Box::new(HalfClosedWatch::new(wants_keep_alive(self), sent)))
-                }
-                Ok(_) => {}
-                Err(error) => return Poll::Ready(disconnect_error(&error)),
-            }
+    /// See [`Watched::sent`].
+    fn poll_disconnect(&mut self, cx: &mut Context<'_>, sent: Option<usize>) -> Poll<Box<Error>> {
+        if !self.is_safe {
+            self.write_since.get_or_insert_with(Instant::now);
         }
-        let State { io, response, is_safe, half_closed: Some(half_closed), .. } = self else {
-            return Poll::Pending;
+        // Bounded by `MAX_READ_AHEAD`.
+        let watch = loop {
+            if let Some(watch) = &mut self.half_closed {
+                break watch;
+            }
+            let has_room = self.io.read.len() < MAX_READ_AHEAD;
+            if has_room {
+                match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
+                    Ok(0) => {}
+                    Ok(_) => continue,
+                    Err(error) => return Poll::Ready(disconnect_error(&error)),
+                }
+            }
+            self.half_closed = Some(Box::new(HalfClosedWatch::new(&self.io.conn, has_room)));
         };
-        half_closed.poll_disconnect(&mut io.conn, (!*is_safe).then_some(response), cx, sent)
+        // A client with pipelined requests is still waiting for their responses.
+        let wants_keep_alive = self.client_keep_alive && (sent.is_none() || self.io.read.is_empty());
+        let request = Watched { wants_keep_alive, write_since: self.write_since, sent };
+        watch.poll_disconnect(&mut self.io.conn, &mut self.response, &request, cx)
     }
 }
 
@@ -227,7 +232,11 @@ impl ClientExchange for Http1 {
     }
 
     fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
-        self.state.lock().poll_disconnect(cx, self.bytes_sent())
+        self.state.lock().poll_disconnect(cx, Some(self.bytes_sent()))
+    }
+
+    fn poll_reset(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
+        self.state.lock().poll_disconnect(cx, None)
     }
 
     fn send_head(&self, mut head: ResponseHeader, end: bool) -> Result<()> {
