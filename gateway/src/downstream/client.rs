@@ -92,7 +92,7 @@ impl Client {
     }
 
     /// See [`ClientExchange::poll_reset`].
-    pub(crate) async fn reset(&self) -> Box<Error> {
+    pub(crate) async fn until_reset(&self) -> Box<Error> {
         poll_fn(|cx| self.exchange.poll_reset(cx)).await.into_down()
     }
 

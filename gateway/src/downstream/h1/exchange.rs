@@ -197,15 +197,13 @@ impl State {
             if let Some(watch) = &mut self.half_closed {
                 break watch;
             }
-            let has_room = self.io.read.len() < MAX_READ_AHEAD;
-            if has_room {
-                match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
-                    Ok(0) => {}
+            let has_read_eof = self.io.read.len() < MAX_READ_AHEAD
+                && match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
+                    Ok(0) => true,
                     Ok(_) => continue,
                     Err(error) => return Poll::Ready(disconnect_error(&error)),
-                }
-            }
-            self.half_closed = Some(Box::new(HalfClosedWatch::new(&self.io.conn, has_room)));
+                };
+            self.half_closed = Some(Box::new(HalfClosedWatch::new(&self.io.conn, has_read_eof)));
         };
         // A client with pipelined requests is still waiting for their responses.
         let wants_keep_alive = self.client_keep_alive && (sent.is_none() || self.io.read.is_empty());

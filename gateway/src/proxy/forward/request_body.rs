@@ -248,7 +248,7 @@ impl RequestBody {
     ) -> Result<bool, AttemptError> {
         let disconnected = async {
             Box::pin(sleep(STALLED_AFTER)).await;
-            client.reset().await
+            client.until_reset().await
         };
         tokio::select! {
             biased;
