@@ -174,7 +174,8 @@ impl Forward<'_> {
     async fn run_local_hooks(&mut self, failure: Failure) -> Result<()> {
         if self.ctx.allow_retries(&self.client, &self.gateway.phase) {
             let mut reply = self.gateway.reply_for(failure, self.session, self.ctx)?;
-            wasm::local::run(None, self.session, self.ctx, &mut reply).await;
+            let hooks = wasm::local::run(None, self.session, self.ctx, &mut reply);
+            self.client.watch_during(pin!(hooks), &mut self.has_client_left).await;
             reroutes(self.ctx).map_err(Failure::into_error)?.reply = Some(reply);
         }
         Ok(())

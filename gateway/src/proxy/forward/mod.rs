@@ -57,7 +57,7 @@ pub(super) struct Forward<'a> {
     saw_overload: bool,
     /// A service may have received the request.
     maybe_processed: bool,
-    /// The client disconnected while a retry or a fallback was being admitted.
+    /// The client disconnected while a retry or a fallback was being decided or admitted.
     pub(super) has_client_left: bool,
     pub(super) held: Option<Box<Held>>,
 }
