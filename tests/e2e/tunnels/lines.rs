@@ -43,7 +43,7 @@ pub(crate) async fn echoes(session: &mut WebSocketStream<TcpStream>) -> bool {
         && matches!(within("the echo", session.next()).await, Some(Ok(Message::Text(_))))
 }
 
-pub(super) async fn gauge(node: &Node, name: &str, value: f64) {
+pub(crate) async fn gauge(node: &Node, name: &str, value: f64) {
     eventually(&format!("{name} is {value}"), || async { (node.metric(name).await == value).then_some(()) })
         .await;
 }

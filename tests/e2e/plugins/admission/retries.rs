@@ -4,6 +4,7 @@ use std::sync::Mutex;
 
 use piko_test_support::client::{HttpResponse, get_h2};
 use piko_test_support::eventually;
+use piko_test_support::service::Service;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -11,6 +12,7 @@ use tokio::net::TcpStream;
 use super::site::{Event, PASSWORD, Party, SECRET, Site, secret_of};
 use crate::plugins::probe::read_until;
 use crate::tokens::{KEY, bearer};
+use crate::tunnels::lines::gauge;
 
 /// Makes `p0` retry at `b`.
 const RETRY: [(&str, &str); 2] = [("x-p0", "allow | set-endpoint b"), ("x-p0-retry", "with-body")];
@@ -410,4 +412,20 @@ async fn plugins_see_all_cookies_and_their_forwarding_headers_arrive() {
     assert_eq!(events[0].header("cookie"), "theme=dark; session=42");
     let arrived = ["x-real-ip", "x-forwarded-port", "forwarded"].map(|name| events[1].header(name));
     assert_eq!(arrived, ["192.0.2.7", "8443", "for=_hidden"]);
+}
+
+#[tokio::test]
+async fn a_retry_is_not_sent_if_its_client_leaves_during_admission() {
+    let auth = Service::start("auth").await;
+    let guard =
+        json!({ "forward_auth": { "url": format!("http://{}/slow/5000", auth.addr), "timeout": "1m" } });
+    let site = site(json!({ "b": { "access": { "any_of": [guard] } } }), &["*"]).await;
+    let headers = [RETRY[0], RETRY[1], A_FAILS].map(|(name, value)| format!("{name}: {value}\r\n")).concat();
+    let mut client = TcpStream::connect(site.nodes[0].proxy).await.unwrap();
+    client.write_all(format!("DELETE / HTTP/1.1\r\nhost: a.x\r\n{headers}\r\n").as_bytes()).await.unwrap();
+    eventually("the retry is being admitted", || async { (auth.served() == 1).then_some(()) }).await;
+    drop(client);
+    gauge(&site.nodes[0], "piko_proxy_requests_in_flight", 0.0).await;
+    let served = site.take_events().into_iter().filter(|event| event.party == Party::Service);
+    assert_eq!(Vec::from_iter(served.map(|event| event.endpoint)), ["a"]);
 }
