@@ -17,6 +17,7 @@ mod events;
 pub mod fuzz;
 mod ingress;
 mod metrics;
+mod names;
 #[doc(hidden)] // Public in release f304093.
 pub mod node;
 mod peer;

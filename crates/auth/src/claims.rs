@@ -151,6 +151,16 @@ impl Claims {
         named && self.allows_tenant(key.tenant.as_ref())
     }
 
+    /// Whether the token permits every endpoint of its tenant that has a single label, as `--endpoints '*'` does.
+    pub fn permits_every_label(&self) -> bool {
+        match &self.endpoints {
+            Endpoints::Listed { prefixes, .. } => {
+                prefixes.contains(&EndpointGrant::Prefix { prefix: String::new() })
+            }
+            Endpoints::All => true,
+        }
+    }
+
     /// The permitted endpoints, for a message to the token's holder.
     pub fn endpoint_summary(&self) -> String {
         let grants = EndpointGrant::all(&self.all);

@@ -1,12 +1,13 @@
 //! The owners of the domains, custom domains and public ports that a configuration names. Each has only one.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeSet;
 
 use piko_units::Invalid;
 use piko_wire::{EndpointKey, TenantId};
 
-use super::hosts::{parent_domains, parse_host};
+use super::hosts::parse_host;
 use super::proxy::ProxyConfig;
+use crate::names::{Conflict, Name, Owner, Owners, PublicPort, Resource, Source};
 use piko_policy::config::{EndpointConfig, TlsMode};
 use piko_policy::normal_domain;
 
@@ -16,51 +17,43 @@ type NodePorts = [(&'static str, u16, bool); 5];
 pub(crate) struct AddressClaims<'c> {
     proxy: &'c ProxyConfig,
     node_ports: NodePorts,
-    agent_host: String,
-    /// `None` owns `proxy.domains`.
-    domains: HashMap<String, Option<&'c str>>,
-    hosts: HashMap<String, &'c str>,
-    ports: HashMap<(u16, bool), &'c str>,
+    owners: Owners,
 }
 
 impl<'c> AddressClaims<'c> {
     pub(super) fn of(proxy: &'c ProxyConfig, node_ports: NodePorts) -> Result<AddressClaims<'c>, Invalid> {
-        let mut claims = AddressClaims {
-            proxy,
-            node_ports,
-            agent_host: normal_domain(&proxy.agent_host),
-            domains: proxy.domains.iter().map(|domain| (normal_domain(domain), None)).collect(),
-            hosts: HashMap::new(),
-            ports: HashMap::new(),
-        };
-        for (id, tenant) in &proxy.tenants {
-            let domains = claims.check_tenant(id, &tenant.domains)?;
-            claims.domains.extend(domains.into_iter().map(|domain| (domain, Some(id.as_str()))));
+        let mut claims =
+            AddressClaims { proxy, node_ports, owners: Owners::new(&proxy.domains, &proxy.agent_host) };
+        for (id, tenant) in proxy.tenants() {
+            for domain in claims.check_tenant(&id, &tenant.domains)? {
+                claims.owners.add_domain(&domain, Some(id.clone()));
+            }
         }
         for (name, endpoint) in &proxy.endpoints {
-            let hosts = claims.check_endpoint(name, endpoint)?;
-            claims.hosts.extend(hosts.into_iter().map(|host| (host, name.as_str())));
-            claims.ports.extend(endpoint.port.map(|port| ((port, endpoint.udp), name.as_str())));
+            let hosts =
+                claims.check_endpoint(name, endpoint)?.into_iter().map(|host| Resource::Host(host.into()));
+            let port = endpoint.port.map(|number| Resource::Port(PublicPort { number, udp: endpoint.udp }));
+            let Ok(key) = name.parse::<EndpointKey>() else { continue };
+            for resource in hosts.chain(port) {
+                claims.owners.assign(&resource, Owner::new(key.clone(), Source::File));
+            }
         }
         Ok(claims)
     }
 
-    /// The owner of a domain, if it is one. The inner `None` is the default tenant.
-    fn domain_owner(&self, domain: &str) -> Option<Option<&'c str>> {
-        self.domains.get(domain).copied()
-    }
-
     /// Checks one more tenant, and returns its normalized domains.
-    pub(crate) fn check_tenant(&self, id: &str, domains: &[String]) -> Result<Vec<String>, Invalid> {
-        let mut own = BTreeMap::new();
+    pub(crate) fn check_tenant(&self, id: &TenantId, domains: &[String]) -> Result<Vec<String>, Invalid> {
+        let mut own = BTreeSet::new();
         for domain in domains {
             let normal = normal_domain(domain);
-            if let Some(other) = self.domain_owner(&normal).or(own.insert(normal, Some(id))) {
-                let other = other.map_or_else(|| "proxy.domains".into(), domains_key);
-                return Err(Invalid::new(domains_key(id), format!("{domain:?} is also listed in {other}")));
-            }
+            let other = match self.owners.conflict(Name::Domain(&normal), Some(id), Source::File) {
+                Some(Conflict::InDomain(_, other)) => domains_key(other),
+                _ if own.insert(normal.clone()) => continue,
+                _ => domains_key(Some(id)),
+            };
+            return Err(Invalid::new(domains_key(Some(id)), format!("{domain:?} is also listed in {other}")));
         }
-        Ok(own.into_keys().collect())
+        Ok(own.into_iter().collect())
     }
 
     /// Checks one more entry, and returns its normalized hosts.
@@ -76,15 +69,14 @@ impl<'c> AddressClaims<'c> {
         let Some(exact) = exact else {
             return Err(invalid(first, "needs the name of one endpoint, not a pattern".into()));
         };
-        let mut own = BTreeMap::new();
+        let mut own = BTreeSet::new();
         for (i, host) in endpoint.hosts.iter().enumerate() {
             let invalid = |message| invalid(&format!("hosts[{i}]"), message);
             let host = parse_host(host).map_err(invalid)?;
             self.check_owner(&exact, &host).map_err(invalid)?;
-            if let Some(other) = self.hosts.get(&host).or(own.get(&host)) {
-                return Err(invalid(format!("{host} is already a host of proxy.endpoints.{other}")));
+            if let Some(host) = own.replace(host) {
+                return Err(invalid(format!("{host} is already a host of proxy.endpoints.{name}")));
             }
-            own.insert(host, name);
         }
         if endpoint.udp && endpoint.tls.is_some() {
             return Err(invalid("tls", "does not apply to UDP; remove tls or udp".into()));
@@ -96,12 +88,14 @@ impl<'c> AddressClaims<'c> {
         match endpoint.port {
             None if endpoint.udp => return Err(invalid("udp", "needs port".into())),
             None => {}
-            Some(port) => self.check_port(port, endpoint.udp).map_err(|message| invalid("port", message))?,
+            Some(port) => {
+                self.check_port(&exact, port, endpoint.udp).map_err(|message| invalid("port", message))?
+            }
         }
-        Ok(own.into_keys().collect())
+        Ok(own.into_iter().collect())
     }
 
-    fn check_port(&self, port: u16, udp: bool) -> Result<(), String> {
+    fn check_port(&self, key: &EndpointKey, port: u16, udp: bool) -> Result<(), String> {
         if port == 0 {
             return Err("must be from 1 to 65535".into());
         }
@@ -110,28 +104,31 @@ impl<'c> AddressClaims<'c> {
         if let Some((key, ..)) = own.filter(|_| self.proxy.ports.bind_ip.is_empty()) {
             return Err(format!("{port} is the port of {key}; choose another"));
         }
-        let other = self.ports.get(&(port, udp));
-        other.map_or(Ok(()), |other| Err(format!("{port} is already the port of proxy.endpoints.{other}")))
-    }
-
-    fn check_owner(&self, endpoint: &EndpointKey, host: &str) -> Result<(), String> {
-        if host == self.agent_host {
-            return Err(format!("{host} is proxy.agent_host; choose another name"));
-        }
-        match std::iter::once(host)
-            .chain(parent_domains(host))
-            .find_map(|domain| self.domain_owner(domain)?)
-        {
-            Some(id) if endpoint.tenant.as_ref().map(TenantId::as_str) != Some(id) => {
-                Err(format!("{host} belongs to {}; use an endpoint of that tenant", domains_key(id)))
+        let name = Name::Port(PublicPort { number: port, udp }, &key.endpoint);
+        match self.owners.conflict(name, key.tenant.as_ref(), Source::File) {
+            Some(Conflict::Taken(other)) => {
+                Err(format!("{port} is already the port of proxy.endpoints.{}", other.endpoint))
             }
             _ => Ok(()),
         }
     }
+
+    fn check_owner(&self, key: &EndpointKey, host: &str) -> Result<(), String> {
+        Err(match self.owners.conflict(Name::Host(host, &key.endpoint), key.tenant.as_ref(), Source::File) {
+            None => return Ok(()),
+            Some(Conflict::Taken(other)) => {
+                format!("{host} is already a host of proxy.endpoints.{}", other.endpoint)
+            }
+            Some(Conflict::InDomain(_, id)) => {
+                format!("{host} belongs to {}; use an endpoint of that tenant", domains_key(id))
+            }
+            Some(_) => format!("{host} is proxy.agent_host; choose another name"),
+        })
+    }
 }
 
-fn domains_key(tenant: &str) -> String {
-    format!("proxy.tenants.{tenant}.domains")
+fn domains_key(tenant: Option<&TenantId>) -> String {
+    tenant.map_or_else(|| "proxy.domains".into(), |id| format!("proxy.tenants.{id}.domains"))
 }
 
 fn first_key(endpoint: &EndpointConfig) -> Option<&'static str> {

@@ -36,11 +36,6 @@ pub fn parse_host(text: &str) -> Result<String, String> {
     ))
 }
 
-/// The domains above a name, longest first: `b.c` and `c` for both `a.b.c` and `*.b.c`.
-pub(crate) fn parent_domains(host: &str) -> impl Iterator<Item = &str> {
-    host.match_indices('.').map(move |(dot, _)| &host[dot + 1..])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

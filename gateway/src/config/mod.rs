@@ -45,7 +45,6 @@ pub use dynamic::DynamicConfig;
 pub(crate) use endpoint_addresses::AddressClaims;
 pub use events::{EventType, EventsConfig, WebhookConfig};
 pub use health::HealthConfig;
-pub(crate) use hosts::parent_domains;
 pub use hosts::parse_host;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;

@@ -9,9 +9,10 @@ use piko_auth::AuthConfig;
 use piko_plugin_host::PluginConfig;
 use tracing::warn;
 
-use super::hosts::{parent_domains, parse_host};
+use super::hosts::parse_host;
 use super::proxy::ProxyConfig;
 use super::{AccessConfig, ClaimValue, ClaimsConfig, EndpointConfig, RateLimitKey, normal_domain};
+use crate::names::parent_domains;
 
 const DEFAULT_TRUST: &str = "depends on the client's address, but with the default proxy.trusted_proxies any client on a \
                              private network can choose its address with X-Forwarded-For; list only your load \

@@ -25,7 +25,8 @@ use super::udp::UdpPort;
 use super::worker_balance::WorkerLoads;
 use crate::config::{ProxyConfig, PublicPortsConfig};
 use crate::metrics::Metrics;
-use crate::replicated::reservations::{PortBinder, PortErrors, PublicPort, ReservationTable, Reservations};
+use crate::names::PublicPort;
+use crate::replicated::reservations::{PortBinder, PortErrors, ReservationTable, Reservations};
 use crate::runtime::workers::{self, Workers};
 
 /// Delay before another attempt to bind a port that is in use.
@@ -171,7 +172,7 @@ impl PublicPorts {
         Err(io::Error::other(format!("its file descriptor limit allows {max} public ports")))
     }
 
-    /// Returns the error of a port that could not be opened.
+    /// Returns the error of a configured port that could not be opened.
     fn reconcile(&self) -> Option<io::Error> {
         let state = &mut *self.state.lock();
         if state.is_closed {
@@ -204,7 +205,9 @@ impl PublicPorts {
                     state.failed.insert(port, describe(port, &error));
                     let message =
                         format!("proxy.endpoints.{endpoint}.port: cannot listen on {addr}: {error}");
-                    last_error = Some(io::Error::new(error.kind(), message));
+                    if table.is_fixed(port) {
+                        last_error = Some(io::Error::new(error.kind(), message));
+                    }
                 }
             }
         }

@@ -18,7 +18,7 @@ use super::port_owner::PortOwner;
 use crate::downstream::conn::ConnInfo;
 use crate::downstream::datagrams::Datagrams;
 use crate::downstream::{raw, session};
-use crate::replicated::reservations::PublicPort;
+use crate::names::PublicPort;
 
 /// Time for the upstream to end the stream of a flow that has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -37,7 +37,7 @@ use crate::metrics::{ConfigMetrics, Metrics};
 use crate::peer::{self, refresh::SessionOwners};
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::replicated::certificates::{CertificateParts, CertificateSource, Certificates};
-use crate::replicated::reservations::Reservations;
+use crate::replicated::reservations::{Reservations, SavedClaims};
 use crate::replicated::{LinkedPeers, Replicator};
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::phase::Lifecycle;
@@ -142,6 +142,11 @@ impl Node {
         let reservations = Replicator::new(shared.reservations.clone(), peers.clone(), true);
         background.spawn(reservations.clone().run(background.stop.clone()));
         background.spawn(reservations.clone().announce_changes(background.stop.clone()));
+        if let Some(data_dir) = &data_dir {
+            background.spawn(
+                SavedClaims::restore(data_dir, shared.reservations.clone()).run(background.stop.clone()),
+            );
+        }
         if let Some(listener) = &sockets.redirect {
             let addr = listener.local_addr()?;
             info!(redirect.addr = %addr, "redirecting to HTTPS");

@@ -94,12 +94,7 @@ async fn a_write_that_contests_an_agents_claim_is_refused_until_an_entry_holds_i
     let (node, _agent) = (&cluster.nodes[1], cluster.claimant("*.eu.org.test", SHARED));
     host_gives(node, "www.eu.org.test", "200").await;
     let tenant = format!("tenants: {{acme: {{domains: [org.test], auth: {{hmac_secret_key: {CLIENTS}}}}}}}");
-    for entries in [
-        tenant.as_str(),
-        "tenants: {acme: {domains: [www.eu.org.test]}}",
-        "endpoints: {acme/a: {hosts: ['*.eu.org.test']}}",
-        "endpoints: {acme/a: {hosts: [www.eu.org.test]}}",
-    ] {
+    for entries in [tenant.as_str(), "endpoints: {acme/a: {hosts: ['*.eu.org.test']}}"] {
         let refused = call_with(node, "PUT /config", &[], &format!("proxy: {{{entries}}}")).await;
         assert!(
             refused.status == 422 && refused.text().contains("entry endpoints/shop"),

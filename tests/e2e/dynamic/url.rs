@@ -238,7 +238,7 @@ async fn a_host_that_an_entry_and_another_tenants_agent_claim_is_closed() {
 }
 
 #[tokio::test]
-async fn an_entry_takes_nothing_from_the_wildcard_of_another_tenants_agent() {
+async fn an_entry_wins_over_the_wildcard_of_another_tenants_agent() {
     require!("nginx");
     const KEY: &str = "the-shared-secret-of-32-bytes-0000";
     let host = "proxy: {tenants: {acme: {}}, endpoints: {acme/a: {hosts: [a.b.org.test, a.net.test]}}}";
@@ -249,18 +249,14 @@ async fn an_entry_takes_nothing_from_the_wildcard_of_another_tenants_agent() {
     config["upstream"] = json!({ "auth": { "hmac_secret_key": KEY } });
     let cluster = Cluster::start(1, config).await;
     let (node, _agent) = (&cluster.nodes[0], cluster.claimant("*.org.test", KEY));
-    for contest in [domain, host] {
-        for (document, expected) in [("{}", "200"), (contest, "policy_unavailable")] {
-            origin.write("piko.yaml", document);
-            host_gives(node, "a.b.org.test", expected).await;
-            host_gives(node, "www.org.test", "200").await;
-        }
+    host_gives(node, "a.b.org.test", "200").await;
+    for entry in [domain, host] {
+        origin.write("piko.yaml", entry);
+        host_gives(node, "a.b.org.test", "endpoint_unknown").await;
+        host_gives(node, "www.org.test", "200").await;
     }
 
-    let late = cluster.claimant("*.net.test", KEY);
-    eventually("a wildcard above an entry is refused", || async {
-        late.log().contains("covers a host of another tenant").then_some(())
-    })
-    .await;
+    let _late = cluster.claimant("*.net.test", KEY);
+    host_gives(node, "www.net.test", "200").await;
     host_gives(node, "a.net.test", "endpoint_unknown").await;
 }

@@ -9,7 +9,7 @@ use super::claims::{Address, CLOSED, CLOSED_TENANT, Claim};
 use super::state::{EntryError, Overlay};
 use crate::config::{Config, EndpointConfig, normal_domain};
 use crate::dynamic::document::EntryKey;
-use crate::replicated::reservations::{ReservationTable, Resource};
+use crate::names::{Conflict, Owners, Resource, Source};
 
 /// Maximum public ports of all entries. Each holds a file descriptor on every node.
 const MAX_PORTS: usize = 1000;
@@ -19,11 +19,11 @@ impl Overlay {
     pub(super) fn assign(&mut self, mut claims: Vec<&Claim>, config: &mut Config) {
         claims.sort_by_cached_key(|&claim| (claim.address.depth(), &claim.address));
         let mut table = Arc::unwrap_or_clone(std::mem::take(&mut self.hosts));
-        table.set_file(self.scope.hosts.clone(), (!config.dynamic.store).then(|| CLOSED.clone()));
+        table.set_file(self.scope.hosts.clone(), CLOSED.clone());
         let mut free_ports = MAX_PORTS.saturating_sub(table.ports().count());
         for same in claims.chunk_by(|a, b| a.address == b.address) {
             let (first, last) = (same[0], same[same.len() - 1]);
-            let holder = self.holder(first, &table);
+            let holder = holder(first, &table);
             let is_contested = holder.is_some() || first.entry != last.entry;
             for claim in same.iter().filter(|_| is_contested) {
                 let rival = if claim.entry == first.entry { &last.entry } else { &first.entry };
@@ -49,7 +49,8 @@ impl Overlay {
                 }
                 Address::Domain(domain) => {
                     let named = table.named(domain, None).map(|name| EntryKey::endpoint(&name));
-                    let is_foreign = table.foreign_parent(domain, owner.tenant.as_ref()).is_some();
+                    let is_foreign =
+                        table.domain(domain).is_some_and(|(_, outer)| outer != owner.tenant.as_ref());
                     if let Some(named) =
                         named.filter(|named| is_foreign && self.endpoints.contains_key(named))
                     {
@@ -64,25 +65,6 @@ impl Overlay {
             }
         }
         self.hosts = Arc::new(table);
-    }
-
-    /// The entry of another tenant whose domain or wildcard contains the address.
-    fn holder(&self, claim: &Claim, table: &ReservationTable) -> Option<EntryKey> {
-        let (Address::Domain(name) | Address::Host(name)) = &claim.address else { return None };
-        if matches!(&claim.address, Address::Host(host) if table.owner(&Resource::Host(host.clone())).is_some())
-        {
-            return Some(EntryKey::tenant(CLOSED_TENANT));
-        }
-        let own = claim.owner.tenant.as_ref();
-        let (parent, tenant) = table.foreign_parent(name, own)?;
-        // The file's own names have been checked: it lets tenants have domains under those of the default tenant.
-        if self.scope.hosts.foreign_parent(name, own) == Some((parent, tenant)) {
-            return None;
-        }
-        match table.wildcard(name) {
-            Some((_, above)) => Some(EntryKey::endpoint(&above.endpoint.to_string())),
-            None => tenant.map(|id| EntryKey::tenant(id.as_str())),
-        }
     }
 
     /// Reports a contested address for both entries.
@@ -108,6 +90,15 @@ impl Overlay {
     fn report(&mut self, key: &EntryKey, invalid: &Invalid) {
         self.errors.entry(key.clone()).or_insert_with(|| EntryError::invalid(invalid));
     }
+}
+
+/// The entry that keeps a claim from its address. Conflicts with the file have been refused before.
+fn holder(claim: &Claim, owners: &Owners) -> Option<EntryKey> {
+    Some(match owners.conflict(claim.name(), claim.owner.tenant.as_ref(), Source::Document)? {
+        Conflict::UnderWildcard(_, above) => EntryKey::endpoint(&above.endpoint.to_string()),
+        Conflict::InDomain(_, Some(id)) => EntryKey::tenant(id.as_str()),
+        _ => EntryKey::tenant(CLOSED_TENANT),
+    })
 }
 
 fn close_domain(domain: &str, claims: &[&Claim], config: &mut Config) {

@@ -85,11 +85,12 @@ fn compile(
         overlay.add_endpoint(key, checked, &config, &mut claims);
     }
     overlay.close_loops(&endpoints);
+    let may_be_contested = !claims.is_empty();
     overlay.assign(claims, &mut config);
     let served = endpoints.iter().filter(|(key, _)| !overlay.closed.contains_key(key.name()));
     overlay.policies =
         served.filter_map(|(_, checked)| Some(checked.result.as_ref().ok()?.compiled.clone())).collect();
-    if !overlay.errors.is_empty() || !config.dynamic.store {
+    if !overlay.errors.is_empty() || may_be_contested {
         overlay
             .closed
             .insert(format!("{CLOSED_TENANT}/*"), "the address is contested, or its entry is invalid".into());

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use piko_wire::EndpointKey;
 
 use crate::dynamic::document::EntryKey;
-use crate::replicated::reservations::PublicPort;
+use crate::names::{Name, PublicPort};
 
 /// The tenant that holds closed addresses, so that they fall neither to a wildcard nor to an agent. It serves nothing.
 pub(super) const CLOSED_TENANT: &str = "~closed";
@@ -24,6 +24,16 @@ pub(super) struct Claim {
     pub(super) entry: EntryKey,
     /// Of a domain's owner, only the tenant counts.
     pub(super) owner: EndpointKey,
+}
+
+impl Claim {
+    pub(super) fn name(&self) -> Name<'_> {
+        match &self.address {
+            Address::Domain(domain) => Name::Domain(domain),
+            Address::Host(host) => Name::Host(host, &self.owner.endpoint),
+            Address::Port(port) => Name::Port(*port, &self.owner.endpoint),
+        }
+    }
 }
 
 impl Address {

@@ -13,7 +13,7 @@ use super::scope::Scope;
 use crate::config::{AddressClaims, EndpointConfig, ProxyTenantConfig, TenantConfig};
 use crate::dynamic::document::EntryKey;
 use crate::dynamic::format::{ENDPOINT, TENANT, TenantEntry};
-use crate::replicated::reservations::PublicPort;
+use crate::names::PublicPort;
 
 /// Maximum size of one entry as JSON. A fixed response has up to half of it.
 pub(crate) const MAX_ENTRY_BYTES: usize = 128 << 10;
@@ -87,7 +87,7 @@ pub(super) fn check_tenant(
         let Some(id) = owner.tenant.as_ref().filter(|id| !scope.has_tenant("proxy", id.as_str())) else {
             return Ok(Vec::new());
         };
-        let normal = file.check_tenant(id.as_str(), &domains)?;
+        let normal = file.check_tenant(id, &domains)?;
         ProxyTenantConfig { domains, ..ProxyTenantConfig::default() }.validate(id.as_str())?;
         normal.iter().try_for_each(|domain| scope.check_domain(id, domain))?;
         Ok(normal)

@@ -11,7 +11,8 @@ use piko_wire::TenantId;
 
 use super::claims::{Address, Claim};
 use super::digest::FileDigest;
-use crate::config::{Config, EndpointConfig, EndpointProtocol, parent_domains};
+use crate::config::{Config, EndpointConfig, EndpointProtocol};
+use crate::names::{Conflict, Name, Source, parent_domains};
 use crate::replicated::reservations::ReservationTable;
 
 pub(super) struct Scope {
@@ -123,16 +124,20 @@ impl Scope {
         };
         let own = std::iter::once(&**host).chain(parent_domains(host)).find(is_own);
         let applies = |parent: &str| own.is_none_or(|own| parent.len() >= own.len());
-        let wildcard = self.hosts.wildcard(host).filter(|(parent, _)| applies(parent));
-        let by_name = || self.entry_named(self.hosts.named(host, own.map(|own| (own, tenant)))?);
-        if let Some(owner) = wildcard.map(|(_, above)| above.endpoint.to_string()).or_else(by_name) {
-            return refuse(&format!("would take requests from proxy.endpoints.{owner} in the file"));
-        }
-        match self.hosts.foreign_parent(host, tenant).filter(|(parent, _)| applies(parent)) {
-            Some((parent, _)) => refuse(&format!(
+        let takes_from =
+            |owner: String| refuse(&format!("would take requests from proxy.endpoints.{owner} in the file"));
+        let by_name =
+            self.hosts.named(host, own.map(|own| (own, tenant))).and_then(|name| self.entry_named(name));
+        match (self.hosts.conflict(claim.name(), tenant, Source::Document), by_name) {
+            (Some(Conflict::UnderWildcard(parent, above)), _) if applies(parent) => {
+                takes_from(above.endpoint.to_string())
+            }
+            (_, Some(owner)) => takes_from(owner),
+            (Some(Conflict::InDomain(parent, _)), _) if applies(parent) => refuse(&format!(
                 "is under {parent}, a domain of another tenant; use one of this tenant's domains"
             )),
-            None => Ok(()),
+            // Entries have passed the checks of the file, which find the other conflicts.
+            _ => Ok(()),
         }
     }
 
@@ -148,23 +153,22 @@ impl Scope {
     pub(super) fn check_domain(&self, id: &TenantId, domain: &str) -> Result<(), Invalid> {
         let refuse =
             |message: String| Err(Invalid::new(format!("proxy.tenants.{}.domains", id.as_str()), message));
-        if let Some((parent, Some(other))) = self.hosts.foreign_parent(domain, Some(id)) {
-            return refuse(format!(
-                "{domain} is under {parent}, which the file gives to tenant {}",
-                other.as_str()
-            ));
-        }
         if let Some(owner) = self.hosts.named(domain, None).and_then(|name| self.entry_named(name)) {
             return refuse(format!("{domain} would take requests from proxy.endpoints.{owner} in the file"));
         }
-        let hosts = self.hosts.hosts().map(|(host, owner)| (host, &owner.endpoint));
-        let taken = hosts.filter(|(host, owner)| {
-            owner.tenant.as_ref() != Some(id)
-                && (*host == domain || parent_domains(host).any(|above| above == domain))
-        });
-        taken.min().map_or(Ok(()), |(host, name)| {
-            refuse(format!("contains {host}, which is a host of proxy.endpoints.{name} in the file"))
-        })
+        let (parent, other) = match self.hosts.conflict(Name::Domain(domain), Some(id), Source::Document) {
+            Some(Conflict::InDomain(parent, other)) => (parent, other),
+            Some(Conflict::UnderWildcard(parent, above)) => (parent, above.endpoint.tenant.as_ref()),
+            Some(Conflict::Covers(host, owner)) => {
+                let name = &owner.endpoint;
+                return refuse(format!(
+                    "contains {host}, which is a host of proxy.endpoints.{name} in the file"
+                ));
+            }
+            _ => return Ok(()),
+        };
+        let other = other.map_or("", TenantId::as_str);
+        refuse(format!("{domain} is under {parent}, which the file gives to tenant {other}"))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::claim::PublicPort;
+use crate::names::PublicPort;
 
 /// Why each claimed port that is not open on this node could not be opened.
 pub(crate) type PortErrors = BTreeMap<PublicPort, String>;

@@ -1,28 +1,12 @@
 //! One agent's claim, as nodes exchange it.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::Arc;
 
 use piko_wire::EndpointKey;
 use serde::{Deserialize, Serialize};
 
 use crate::config::parse_host;
-
-/// A TCP or UDP port that every node opens for an endpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct PublicPort {
-    pub(crate) number: u16,
-    pub(crate) udp: bool,
-}
-
-/// What an endpoint can claim.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Resource {
-    /// Lowercase ASCII. A wildcard is `*.name`.
-    Host(Arc<str>),
-    Port(PublicPort),
-}
+use crate::names::{PublicPort, Resource};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Claim {
@@ -32,10 +16,13 @@ pub(super) struct Claim {
     pub(super) since: u64,
     /// Whether a listener holds the claim. Otherwise it is a reservation for a reconnecting agent.
     pub(super) active: bool,
+    /// It gives way to another tenant's entry rather than contest it: the operator has taken it over, or it was read from
+    /// disk and may be stale.
+    pub(super) yields: bool,
 }
 
 /// The JSON form of a claim, between nodes and in `/status/claims`.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,6 +35,9 @@ pub(crate) struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
     since_ms: Option<u64>,
     state: ReservationState,
+    /// Only between nodes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    yields: bool,
     /// Why the port is not open on this node. Only in status.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -70,6 +60,10 @@ impl Claim {
         let state = if self.active { ReservationState::Active } else { ReservationState::Reserved };
         Record::new(&self.resource, &self.endpoint, Some(self.since), state)
     }
+
+    pub(super) fn export(&self) -> Record {
+        Record { yields: self.yields, ..self.record() }
+    }
 }
 
 impl Record {
@@ -83,7 +77,16 @@ impl Record {
             Resource::Host(host) => (Some(host.to_string()), None, false),
             Resource::Port(port) => (None, Some(port.number), port.udp),
         };
-        Record { host, port, udp, endpoint: endpoint.to_string(), since_ms, state, error: None }
+        Record {
+            host,
+            port,
+            udp,
+            endpoint: endpoint.to_string(),
+            since_ms,
+            state,
+            yields: false,
+            error: None,
+        }
     }
 
     pub(super) fn set_error(&mut self, errors: &BTreeMap<PublicPort, String>) {
@@ -102,25 +105,12 @@ impl Record {
             None => Resource::Port(PublicPort { number: self.port?, udp: self.udp }),
         };
         let active = self.state == ReservationState::Active;
-        Some(Claim { resource, endpoint: self.endpoint.parse().ok()?, since: self.since_ms?, active })
-    }
-}
-
-impl Resource {
-    /// The domain of a host that is `*.domain`.
-    pub(super) fn wildcard(&self) -> Option<&str> {
-        let Resource::Host(host) = self else { return None };
-        host.strip_prefix("*.")
-    }
-}
-
-impl fmt::Display for Resource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Resource::Host(host) => f.write_str(host),
-            Resource::Port(port) => {
-                write!(f, "{} port {}", if port.udp { "UDP" } else { "TCP" }, port.number)
-            }
-        }
+        Some(Claim {
+            resource,
+            endpoint: self.endpoint.parse().ok()?,
+            since: self.since_ms?,
+            active,
+            yields: self.yields,
+        })
     }
 }

@@ -4,13 +4,15 @@ mod binder;
 mod claim;
 mod replicate;
 mod request;
+mod saved;
 mod store;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use binder::{PortBinder, PortErrors};
-pub(crate) use claim::{PublicPort, Record, Resource};
+pub(crate) use claim::Record;
 pub(crate) use request::{Permissions, Refusal, ReservationRequest};
+pub(crate) use saved::SavedClaims;
 pub(crate) use store::{Lease, PlannedClaims, Reservations};
 pub(crate) use table::ReservationTable;

@@ -1,12 +1,12 @@
 //! A listener's request for hosts and a port: authorization, and the choice of an automatic port.
 
 use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
-use piko_wire::{EndpointKey, Protocol};
+use piko_wire::{EndpointKey, Protocol, TenantId};
 use sha2::{Digest as _, Sha256};
 
-use super::claim::{PublicPort, Resource};
 use super::table::ReservationTable;
-use crate::config::{parent_domains, parse_host};
+use crate::config::parse_host;
+use crate::names::{PublicPort, Resource, parent_domains};
 
 /// Maximum hosts of one listener. They must fit in one control message.
 const MAX_HOSTS: usize = 100;
@@ -37,6 +37,27 @@ pub(crate) struct Permissions<'a> {
     pub(crate) token: Option<&'a piko_auth::Claims>,
     /// Whether an `on-listen` plugin has allowed the listener.
     pub(crate) plugin_allowed: bool,
+}
+
+impl Permissions<'_> {
+    /// The hosts that the token grants, normalized.
+    fn hosts(self) -> Vec<String> {
+        self.token.iter().flat_map(|token| token.hosts()).filter_map(|host| parse_host(host).ok()).collect()
+    }
+
+    /// Whether the agent may take `host` from the endpoint `name` of its tenant, which that host would select.
+    fn may_take(self, host: &str, name: &str, tenant: &TenantId) -> bool {
+        let permits = |token: &piko_auth::Claims| match name.parse() {
+            _ if token.permits_every_label() => true,
+            Ok(endpoint) => token.permits(&EndpointKey { tenant: Some(tenant.clone()), endpoint }),
+            Err(_) => false,
+        };
+        let grants = |grant: &String| match grant.starts_with('*') {
+            true => covers(grant, host) && self.token.is_some_and(permits),
+            false => grant == host,
+        };
+        self.plugin_allowed || self.hosts().iter().any(grants)
+    }
 }
 
 impl ReservationRequest {
@@ -74,9 +95,15 @@ impl ReservationRequest {
         port: Option<u16>,
         permissions: Permissions<'_>,
     ) -> Result<(), Refusal> {
+        if let Some((host, name)) = self.needed_endpoint(table, endpoint, permissions) {
+            let domains = if endpoint.tenant.is_some() { "a domain of the tenant" } else { "proxy.domains" };
+            return Err((
+                HOST_UNAVAILABLE,
+                format!("{host} is under {domains}, so it needs the endpoint {name}"),
+            ));
+        }
         if !permissions.plugin_allowed && !self.hosts.is_empty() {
-            let granted = permissions.token.map(piko_auth::Claims::hosts).unwrap_or_default();
-            let granted: Vec<_> = granted.iter().filter_map(|host| parse_host(host).ok()).collect();
+            let granted = permissions.hosts();
             let denied = self.hosts.iter().find(|host| {
                 !granted.iter().any(|grant| covers(grant, host))
                     && !table.is_configured(&Resource::Host(host.as_str().into()), endpoint)
@@ -132,19 +159,24 @@ impl ReservationRequest {
         Ok(())
     }
 
-    /// The first host under `proxy.domains` that selects another endpoint, and that endpoint.
+    /// The first host under the tenant's domains that selects another endpoint and may not be taken from it, and that
+    /// endpoint.
     pub(crate) fn needed_endpoint(
         &self,
         table: &ReservationTable,
         endpoint: &EndpointKey,
+        permissions: Permissions<'_>,
     ) -> Option<(String, String)> {
-        if endpoint.tenant.is_some() || self.needs_tls_mode {
-            return None;
-        }
+        let tenant = endpoint.tenant.as_ref();
         self.hosts.iter().find_map(|host| {
-            let name = table.name_under_domains(host).filter(|name| *name != endpoint.endpoint.as_str())?;
+            let name = table.labels(host, tenant).filter(|name| *name != endpoint.endpoint.as_str())?;
+            let is_needed = match tenant {
+                Some(tenant) => !permissions.may_take(host, name, tenant),
+                // No endpoint could claim the others.
+                None => !self.needs_tls_mode && !name.starts_with('*'),
+            };
             let is_configured = table.is_configured(&Resource::Host(host.as_str().into()), endpoint);
-            (!is_configured).then(|| (host.clone(), name.to_owned()))
+            (is_needed && !is_configured).then(|| (host.clone(), name.to_owned()))
         })
     }
 
@@ -159,19 +191,12 @@ impl ReservationRequest {
         let is_claim = |host: &&String| {
             self.needs_tls_mode || !table.is_configured(&Resource::Host(host.as_str().into()), endpoint)
         };
-        if let Some((host, name)) = self.needed_endpoint(table, endpoint) {
-            let message = format!("{host} is under proxy.domains, so it needs the endpoint {name}");
-            return Err((HOST_UNAVAILABLE, message));
-        }
         // Before the owners, so that an agent learns nothing about names that it may not claim.
         self.authorize(table, endpoint, self.port.filter(|port| *port != 0), permissions)?;
         self.check_tls_mode(table, endpoint)?;
         for host in self.hosts.iter().filter(is_claim) {
             let host = Resource::Host(host.as_str().into());
-            table
-                .check(&host, endpoint)
-                .and_then(|()| table.check_new_wildcard(&host, endpoint))
-                .map_err(|message| (HOST_UNAVAILABLE, message))?;
+            table.check(&host, endpoint).map_err(|message| (HOST_UNAVAILABLE, message))?;
         }
         let port = self.port.map(|port| match port {
             0 => self.choose(table, endpoint, permissions, probe),

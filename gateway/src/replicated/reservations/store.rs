@@ -13,10 +13,11 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::binder::{PortBinder, PortErrors};
-use super::claim::{Claim, PublicPort, Record, ReservationState, Resource};
+use super::claim::{Claim, Record, ReservationState};
 use super::request::{Permissions, Refusal, ReservationRequest};
 use super::table::ReservationTable;
 use crate::config::ProxyConfig;
+use crate::names::{FormerOwners, PublicPort, Resource};
 
 /// How long a claim outlives its listener or its node, so that an agent gets it back after a reconnect or a restart.
 pub(super) const RESERVATION: Duration = Duration::from_secs(300);
@@ -35,6 +36,8 @@ pub(crate) struct Reservations {
     binder: OnceLock<Weak<dyn PortBinder>>,
     /// Signals that this node's own claims have changed.
     pub(crate) changed: Notify,
+    /// The same signal for the file in `data_dir`.
+    pub(super) unsaved: Notify,
 }
 
 #[derive(Default)]
@@ -46,6 +49,8 @@ struct State {
     /// Identifies the contents of `local`. Random, so that it also differs after a restart; 0 before the first claim.
     version: u64,
     remote: HashMap<NodeId, Remote>,
+    /// What each recent reload has removed, and when that expires.
+    removed: Vec<(Instant, FormerOwners)>,
     /// Whether the table must be rebuilt. Deferred, because a closing tunnel may release thousands of claims.
     stale: bool,
 }
@@ -53,7 +58,8 @@ struct State {
 struct Local {
     claim: Claim,
     listeners: usize,
-    released: Option<Instant>,
+    /// Set for a reservation.
+    expires: Option<Instant>,
     /// Whether another claim has won, which is logged once.
     lost: bool,
 }
@@ -95,6 +101,7 @@ impl Reservations {
             losses: watch::Sender::new(()),
             binder: OnceLock::new(),
             changed: Notify::new(),
+            unsaved: Notify::new(),
         })
     }
 
@@ -131,6 +138,8 @@ impl Reservations {
     /// Replaces the configured claims, which displace those of agents.
     pub(crate) fn reload(&self, configured: Arc<ReservationTable>) {
         let mut state = self.state.lock();
+        let removed = Some(state.configured.removed_in(&configured)).filter(|removed| !removed.is_empty());
+        state.removed.extend(removed.map(|removed| (Instant::now() + RESERVATION, removed)));
         (state.configured, state.live) = (configured, Arc::default());
         self.rebuild(&mut state);
         self.losses.send_replace(());
@@ -177,7 +186,13 @@ impl Reservations {
         state
             .check_capacity(endpoint, &new, planned.0.len())
             .map_err(|message| (request.refusal_code(), message))?;
-        let claim = |resource| Claim { resource, endpoint: endpoint.clone(), since: u64::MAX, active: true };
+        let claim = |resource| Claim {
+            resource,
+            endpoint: endpoint.clone(),
+            since: u64::MAX,
+            active: true,
+            yields: false,
+        };
         planned.0.extend(new.into_iter().map(claim));
         Ok(())
     }
@@ -199,19 +214,25 @@ impl Reservations {
             request.resources(port).partition(|resource| table.is_configured(resource, endpoint));
         state.check_capacity(endpoint, &resources, 0).map_err(|message| (request.refusal_code(), message))?;
 
-        let now = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        let now = unix_millis();
         let mut updated: Option<ReservationTable> = None;
         for resource in &resources {
             let held = table.claim(resource);
             // A claim keeps its age when it moves to another node.
             let since = held.map_or(now, |held| held.since);
-            let claim = Claim { resource: resource.clone(), endpoint: endpoint.clone(), since, active: true };
+            let claim = Claim {
+                resource: resource.clone(),
+                endpoint: endpoint.clone(),
+                since,
+                active: true,
+                yields: false,
+            };
             if held != Some(&claim) {
                 updated.get_or_insert_with(|| ReservationTable::clone(&table)).insert(claim.clone());
             }
             let key = (endpoint.clone(), resource.clone());
             let listeners = state.local.get(&key).map_or(0, |local| local.listeners) + 1;
-            state.local.insert(key, Local { claim, listeners, released: None, lost: false });
+            state.local.insert(key, Local { claim, listeners, expires: None, lost: false });
         }
         if let Some(table) = updated {
             self.publish(&state, table);
@@ -237,7 +258,28 @@ impl Reservations {
     pub(crate) fn export(&self, known: Option<u64>) -> Option<(u64, Vec<Record>)> {
         let state = self.state.lock();
         (known != Some(state.version))
-            .then(|| (state.version, state.local.values().map(|local| local.claim.record()).collect()))
+            .then(|| (state.version, state.local.values().map(|local| local.claim.export()).collect()))
+    }
+
+    /// This node's own claims, each with the time for which it would stay reserved.
+    pub(super) fn remaining(&self) -> Vec<(Record, Duration)> {
+        let (state, now) = (self.state.lock(), Instant::now());
+        let held = state.local.values().filter(|local| !local.lost);
+        held.map(|local| (local.claim.record(), local.expires.map_or(RESERVATION, |at| at - now))).collect()
+    }
+
+    /// Reserves what an earlier process held. The claims count as new, so they lose to any that were made meanwhile.
+    pub(super) fn reserve(&self, saved: impl Iterator<Item = (Record, Duration)>) {
+        let (state, since) = (&mut *self.state.lock(), unix_millis());
+        for (record, remaining) in saved.take(MAX_CLAIMS).filter(|(_, remaining)| !remaining.is_zero()) {
+            let Some(claim) = record.parse() else { continue };
+            let key = (claim.endpoint.clone(), claim.resource.clone());
+            let claim = Claim { since, active: false, yields: true, ..claim };
+            let expires = Some(Instant::now() + remaining.min(RESERVATION));
+            state.local.insert(key, Local { claim, listeners: 0, expires, lost: false });
+        }
+        self.rebuild(state);
+        self.announce(state);
     }
 
     /// The version of a node's claims that this node has.
@@ -256,12 +298,13 @@ impl Reservations {
     /// Turns the claims of nodes that have left into reservations, and removes expired reservations. Returns the
     /// `members` that had left, whose claims must be fetched again.
     pub(crate) fn expire(&self, members: &[NodeId], now: Instant) -> Vec<NodeId> {
-        let is_live = |since: Option<Instant>| since.is_none_or(|since| now < since + RESERVATION);
         let mut state = self.state.lock();
-        let before = (state.local.len(), state.remote.len());
-        state.local.retain(|_, local| is_live(local.released));
-        state.remote.retain(|_, remote| is_live(remote.left));
-        let mut stale = before != (state.local.len(), state.remote.len());
+        let sizes = |state: &State| (state.local.len(), state.remote.len(), state.removed.len());
+        let before = sizes(&state);
+        state.local.retain(|_, local| local.expires.is_none_or(|at| now < at));
+        state.remote.retain(|_, remote| remote.left.is_none_or(|at| now < at + RESERVATION));
+        state.removed.retain(|(expires, _)| now < *expires);
+        let mut stale = before != sizes(&state);
         let mut returned = Vec::new();
         for (id, remote) in &mut state.remote {
             match (members.contains(id), remote.left) {
@@ -305,9 +348,13 @@ impl Reservations {
     }
 
     fn rebuild(&self, state: &mut State) {
+        let former = state.removed.iter().flat_map(|(_, removed)| removed.clone()).collect();
         let local = state.local.values().map(|local| &local.claim);
         let remote = state.remote.values().flat_map(|remote| &remote.claims);
-        let table = state.configured.resolve(local.chain(remote).collect());
+        let table = state.configured.resolve(local.chain(remote).collect(), Arc::new(former));
+        if state.update_yields(&table) {
+            self.announce(state);
+        }
         let mut has_new_loss = false;
         for ((endpoint, resource), local) in &mut state.local {
             let lost = local.claim.active && table.owner(resource) != Some(endpoint);
@@ -335,10 +382,36 @@ impl Reservations {
     fn announce(&self, state: &mut State) {
         state.version = rand::random();
         self.changed.notify_one();
+        self.unsaved.notify_one();
     }
 }
 
+fn unix_millis() -> u64 {
+    u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}
+
 impl State {
+    /// Updates [`Claim::yields`] for a new table. Returns whether one of this node's claims has changed.
+    fn update_yields(&mut self, table: &ReservationTable) -> bool {
+        let update = |claim: &mut Claim| {
+            let before = claim.yields;
+            if self
+                .configured
+                .owner(&claim.resource)
+                .is_some_and(|owner| owner.tenant == claim.endpoint.tenant)
+            {
+                claim.yields = true;
+            } else if claim.active && table.owner(&claim.resource) == Some(&claim.endpoint) {
+                claim.yields = false;
+            }
+            claim.yields != before
+        };
+        for claim in self.remote.values_mut().flat_map(|remote| &mut remote.claims) {
+            update(claim);
+        }
+        self.local.values_mut().fold(false, |changed, local| update(&mut local.claim) | changed)
+    }
+
     fn check_capacity(
         &self,
         endpoint: &EndpointKey,
@@ -383,7 +456,7 @@ impl Drop for Lease {
             let Some(local) = state.local.get_mut(&(self.endpoint.clone(), resource)) else { continue };
             local.listeners -= 1;
             if local.listeners == 0 {
-                (local.claim.active, local.released) = (false, Some(Instant::now()));
+                (local.claim.active, local.expires) = (false, Some(Instant::now() + RESERVATION));
                 state.stale = true;
                 self.claims.announce(&mut state);
             }

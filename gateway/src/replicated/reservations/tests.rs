@@ -9,11 +9,12 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::binder::{PortBinder, PortErrors};
-use super::claim::{Claim, PublicPort, Resource};
+use super::claim::Claim;
 use super::request::{Permissions, ReservationRequest};
 use super::store::{Lease, RESERVATION, Reservations};
 use super::table::ReservationTable;
 use crate::config::ProxyConfig;
+use crate::names::{PublicPort, Resource};
 
 fn config(proxy: Value) -> ProxyConfig {
     serde_json::from_value(proxy).unwrap()
@@ -74,6 +75,7 @@ fn conflicts_resolve_alike_in_any_order() {
         endpoint: endpoint.parse().unwrap(),
         since,
         active,
+        yields: false,
     };
     let mut reservations = [
         claim("old.test", "z/web", 1, false),
@@ -84,12 +86,15 @@ fn conflicts_resolve_alike_in_any_order() {
         claim("moved.test", "b", 4, true),
         claim("*.wild.test", "z/web", 5, true),
         claim("x.wild.test", "a/web", 6, true),
+        claim("x.late.test", "z/web", 7, false),
+        claim("*.late.test", "a/web", 8, true),
     ];
     for _ in 0..reservations.len() {
         reservations.rotate_left(1);
-        let table = ReservationTable::default().resolve(reservations.iter().collect());
-        let owners = ["old.test", "tie.test", "moved.test", "x.wild.test"].map(|name| owner(&table, name));
-        assert_eq!(owners, ["z/web", "a", "b", "z/web"]);
+        let table = ReservationTable::default().resolve(reservations.iter().collect(), Arc::default());
+        let owners = ["old.test", "tie.test", "moved.test", "x.wild.test", "y.late.test"]
+            .map(|name| owner(&table, name));
+        assert_eq!(owners, ["z/web", "a", "b", "z/web", ""]);
     }
 }
 
@@ -105,6 +110,7 @@ fn agents_cannot_claim_what_belongs_to_others() {
     for (request, reason) in [
         (host("a.example.com"), "proxy.domains"),
         (host("agents.test"), "reserved"),
+        (host("*.com"), "top-level"),
         (host("a.acme.example.com"), "another tenant"),
         (host("www.acme.example.com"), "another tenant"),
         (host("shop.test"), "configured"),
@@ -238,4 +244,34 @@ fn the_default_tenant_may_claim_a_bare_domain() {
     }
     let _lease = acquire(&reservations, "web", host("a.test")).unwrap();
     assert_eq!(owner(&reservations.table(), "a.test"), "web");
+}
+
+#[test]
+fn a_wildcard_does_not_serve_what_another_tenant_has_just_held() {
+    let reservations = Reservations::new(&config(json!({
+        "tenants": { "globex": { "domains": ["eu.apps.test"] } },
+        "endpoints": { "globex/shop": { "hosts": ["shop.apps.test"] } },
+    })));
+    let _held = acquire(&reservations, "acme/all", host("*.apps.test")).unwrap();
+    let owners =
+        || ["shop", "a.eu", "other"].map(|name| owner(&reservations.table(), &format!("{name}.apps.test")));
+    assert_eq!(owners(), ["globex/shop", "", "acme/all"]);
+    reservations.reload(Arc::default());
+    assert_eq!(owners(), ["", "", "acme/all"]);
+    reservations.expire(&[], Instant::now() + RESERVATION);
+    reservations.refresh();
+    assert_eq!(owners(), ["acme/all"; 3]);
+}
+
+#[test]
+fn a_saved_claim_loses_to_one_that_was_made_meanwhile() {
+    let reservations = Reservations::new(&ProxyConfig::default());
+    let record = |endpoint: &str, since: u64| {
+        serde_json::from_value(json!({ "host": "a.test", "endpoint": endpoint, "since_ms": since })).unwrap()
+    };
+    reservations.reserve([(record("acme/web", 1), RESERVATION)].into_iter());
+    assert_eq!(owner(&reservations.table(), "a.test"), "acme/web");
+    reservations.import("other".parse().unwrap(), 1, vec![record("globex/web", 2)]);
+    reservations.refresh();
+    assert_eq!(owner(&reservations.table(), "a.test"), "globex/web");
 }

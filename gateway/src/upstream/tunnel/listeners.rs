@@ -246,8 +246,12 @@ impl<'a> Listeners<'a> {
             (route.endpoint.clone(), route.protocol, policy.as_deref(), options.priority);
         let lease = self.claim(&endpoint, &request, plugin_allowed).inspect_err(|_| {
             let mut details = Box::<ListenerDetails>::default();
+            let token = self.tunnel.agent.admitted.claims();
+            let permissions = Permissions { token: token.as_deref(), plugin_allowed };
+            let needed =
+                request.needed_endpoint(&self.shared.options.reservations.table(), &endpoint, permissions);
             details.needs_endpoint =
-                request.needed_endpoint(&self.shared.options.reservations.table(), &endpoint);
+                needed.filter(|(_, name)| !request.needs_tls_mode && !name.starts_with('*'));
             self.details = (self.reads_details && details.needs_endpoint.is_some()).then_some(details);
         })?;
         let (hosts, port) = (request.hosts.clone(), lease.as_ref().and_then(|lease| lease.port));

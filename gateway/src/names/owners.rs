@@ -1,0 +1,175 @@
+//! The owner of each domain, host and port, and the lookup of a host.
+
+use std::collections::{BTreeMap, HashMap};
+use std::iter::once;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
+
+use piko_policy::config::TlsMode;
+use piko_policy::normal_domain;
+use piko_wire::{EndpointKey, TenantId};
+
+use super::resource::{PublicPort, Resource, parent_domains};
+
+/// Where a claim comes from, in order of precedence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Source {
+    File,
+    Document,
+    Agent,
+}
+
+/// The endpoint that a host or port selects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Owner {
+    pub(crate) endpoint: EndpointKey,
+    pub(crate) source: Source,
+    pub(crate) tls: Option<TlsMode>,
+    /// No listener holds it at present.
+    pub(crate) is_reserved: bool,
+}
+
+/// The tenants of names that have just left the configuration. Each stands for the names below it too.
+pub(crate) type FormerOwners = HashMap<String, Option<TenantId>>;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Owners {
+    /// `proxy.domains`, which have no tenant, and the tenants' domains.
+    domains: Arc<HashMap<String, Option<TenantId>>>,
+    pub(super) agent_host: Arc<str>,
+    pub(super) hosts: HashMap<Arc<str>, Owner>,
+    /// The wildcards of `hosts` without their `*.`, so that a lookup need not allocate.
+    wildcards: HashMap<Arc<str>, Owner>,
+    /// The hosts of the file and of agents by their reversed bytes, which puts those of one domain side by side.
+    by_suffix: BTreeMap<Arc<[u8]>, Arc<str>>,
+    pub(super) ports: BTreeMap<PublicPort, Owner>,
+    pub(crate) former: Arc<FormerOwners>,
+}
+
+impl Owner {
+    pub(crate) fn new(endpoint: EndpointKey, source: Source) -> Owner {
+        Owner { endpoint, source, tls: None, is_reserved: false }
+    }
+}
+
+impl Owners {
+    /// Takes `proxy.domains` and `proxy.agent_host`.
+    pub(crate) fn new(domains: &[String], agent_host: &str) -> Owners {
+        Owners {
+            domains: Arc::new(domains.iter().map(|domain| (normal_domain(domain), None)).collect()),
+            agent_host: normal_domain(agent_host).into(),
+            ..Owners::default()
+        }
+    }
+
+    pub(crate) fn add_domain(&mut self, domain: &str, tenant: Option<TenantId>) {
+        Arc::make_mut(&mut self.domains).insert(normal_domain(domain), tenant);
+    }
+
+    pub(crate) fn assign(&mut self, resource: &Resource, owner: Owner) {
+        match resource {
+            Resource::Host(host) => {
+                if let Some(domain) = host.strip_prefix("*.") {
+                    self.wildcards.insert(domain.into(), owner.clone());
+                }
+                if owner.source != Source::Document {
+                    self.by_suffix.insert(host.bytes().rev().collect(), host.clone());
+                }
+                self.hosts.insert(host.clone(), owner)
+            }
+            Resource::Port(port) => self.ports.insert(*port, owner),
+        };
+    }
+
+    /// Looks up a host, which may have any case, a port and a trailing dot. An exact name wins over wildcards, and a
+    /// longer wildcard over a shorter one.
+    pub(crate) fn host(&self, host: &str) -> Option<&Owner> {
+        if self.hosts.is_empty() {
+            return None;
+        }
+        let host = host.split_once(':').map_or(host, |(name, _)| name);
+        let host = host.strip_suffix('.').unwrap_or(host);
+        if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            return self.lookup(&host.to_ascii_lowercase());
+        }
+        self.lookup(host)
+    }
+
+    fn lookup(&self, host: &str) -> Option<&Owner> {
+        self.hosts.get(host).or_else(|| self.wildcard(host).map(|(_, owner)| owner))
+    }
+
+    /// The wildcard that covers a host. Wildcards do not reach into the node's or a tenant's domains from above, and an
+    /// agent's does not reach what another tenant has just held.
+    pub(crate) fn wildcard<'a>(&self, host: &'a str) -> Option<(&'a str, &Owner)> {
+        if self.wildcards.is_empty() || *host == *self.agent_host || self.domains.contains_key(host) {
+            return None;
+        }
+        let domain = parent_domains(host)
+            .find(|name| self.wildcards.contains_key(*name) || self.domains.contains_key(*name))?;
+        let owner = self.wildcards.get(domain)?;
+        let mut below = once(host).chain(parent_domains(host)).take_while(|name| *name != domain);
+        let was_foreign = |name| self.former.get(name).is_some_and(|tenant| *tenant != owner.endpoint.tenant);
+        let is_excluded = owner.source == Source::Agent && !self.former.is_empty() && below.any(was_foreign);
+        (!is_excluded).then_some((domain, owner))
+    }
+
+    /// The longest domain that is or contains the name, and its tenant.
+    pub(crate) fn domain<'a>(&self, name: &'a str) -> Option<(&'a str, Option<&TenantId>)> {
+        once(name)
+            .chain(parent_domains(name))
+            .find_map(|domain| Some((domain, self.domains.get(domain)?.as_ref())))
+    }
+
+    /// The hosts of the file and of agents below a domain.
+    pub(super) fn below(&self, domain: &str) -> impl Iterator<Item = (&str, &Owner)> + use<'_> {
+        let suffix: Vec<u8> = domain.bytes().rev().chain(once(b'.')).collect();
+        let from = self.by_suffix.range::<[u8], _>((Included(&suffix[..]), Unbounded));
+        from.take_while(move |(reversed, _)| reversed.starts_with(&suffix))
+            .filter_map(|(_, host)| Some((&**host, self.hosts.get(host)?)))
+    }
+
+    /// The endpoint that a host names by its labels before a domain, or before `other` if that domain is longer.
+    pub(crate) fn named(&self, host: &str, other: Option<(&str, Option<&TenantId>)>) -> Option<String> {
+        let (domain, tenant) =
+            [self.domain(host), other].into_iter().flatten().max_by_key(|(domain, _)| domain.len())?;
+        let name = host.strip_suffix(domain)?.strip_suffix('.')?;
+        Some(tenant.map_or_else(|| name.to_owned(), |id| format!("{}/{name}", id.as_str())))
+    }
+
+    /// The labels of a host before one of this tenant's domains.
+    pub(crate) fn labels<'a>(&self, host: &'a str, tenant: Option<&TenantId>) -> Option<&'a str> {
+        let (domain, _) =
+            self.domain(host).filter(|(_, owner)| *owner == tenant && *host != *self.agent_host)?;
+        host.strip_suffix(domain)?.strip_suffix('.')
+    }
+
+    /// All hosts, in lowercase ASCII. Wildcards are `*.name`.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = (&str, &Owner)> {
+        self.hosts.iter().map(|(host, owner)| (&**host, owner))
+    }
+
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (PublicPort, &EndpointKey)> {
+        self.ports.iter().map(|(port, owner)| (*port, &owner.endpoint))
+    }
+
+    /// The endpoint that a port is open for.
+    pub(crate) fn port(&self, port: PublicPort) -> Option<&EndpointKey> {
+        self.ports.get(&port).map(|owner| &owner.endpoint)
+    }
+
+    pub(crate) fn owner(&self, resource: &Resource) -> Option<&EndpointKey> {
+        match resource {
+            Resource::Host(host) => self.hosts.get(host).map(|owner| &owner.endpoint),
+            Resource::Port(port) => self.port(*port),
+        }
+    }
+
+    /// The hosts and domains that `next` lacks.
+    pub(crate) fn removed_in(&self, next: &Owners) -> FormerOwners {
+        let hosts = self.hosts().filter(|(host, _)| !next.hosts.contains_key(*host));
+        let hosts = hosts.map(|(host, owner)| (normal_domain(host), owner.endpoint.tenant.clone()));
+        let domains = self.domains.iter().filter(|(domain, _)| !next.domains.contains_key(*domain));
+        hosts.chain(domains.map(|(domain, tenant)| (domain.clone(), tenant.clone()))).collect()
+    }
+}
