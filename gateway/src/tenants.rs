@@ -3,9 +3,10 @@
 //! A node may miss a deletion, and see only the next tenant with that ID. So a connection also ends when its tenant no
 //! longer has the key that admitted it.
 
+mod deletion;
 mod withdrawal;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use piko_auth::AuthConfig;
@@ -25,6 +26,7 @@ pub(crate) struct Tenants {
 
 struct Tenant {
     version: TenantVersion,
+    is_in_file: bool,
     /// Its own keys, indexed by [`Holder`].
     keys: [Option<Arc<AuthConfig>>; 2],
 }
@@ -42,9 +44,7 @@ impl Tenants {
     /// The tenants of the next snapshot.
     pub(crate) fn next(&self, overlay: &Overlay) -> Tenants {
         let entries = overlay.document.iter().flat_map(|document| document.entries());
-        let ids = entries
-            .filter(|(key, _)| key.is_tenant())
-            .filter_map(|(key, _)| key.name().parse::<TenantId>().ok());
+        let ids = entries.filter_map(|(key, _)| key.tenant_id());
         let mut all: HashMap<TenantId, [Option<&AuthConfig>; 2]> = ids.map(|id| (id, [None; 2])).collect();
         let dynamic = overlay.agent_tenants.iter().map(|(id, auth)| (id.clone(), auth));
         for (id, auth) in overlay.config.upstream.tenants().chain(dynamic) {
@@ -53,6 +53,9 @@ impl Tenants {
         for (id, tenant) in overlay.config.proxy.tenants() {
             all.entry(id).or_default()[Holder::Client as usize] = Some(&tenant.auth);
         }
+        let file = overlay.file();
+        let in_file: HashSet<_> =
+            file.upstream.tenants().map(|(id, _)| id).chain(file.proxy.tenants().map(|(id, _)| id)).collect();
         let by_id = all.into_iter().map(|(id, configs)| {
             let mut keys = self.by_id.get(&id).map(|known| known.keys.clone()).unwrap_or_default();
             let mut version = self.version(Some(&id));
@@ -64,7 +67,8 @@ impl Tenants {
                     (keys[holder], version.keys[holder]) = (auth.cloned().map(Arc::new), rand::random());
                 }
             }
-            (id, Tenant { version, keys })
+            let is_in_file = in_file.contains(&id);
+            (id, Tenant { version, is_in_file, keys })
         });
         Tenants { by_id: by_id.collect(), changes: self.changes.clone() }
     }

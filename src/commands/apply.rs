@@ -20,7 +20,7 @@ const ENTRY_DEPTH: usize = 3;
 /// Write policies and tenants to a cluster that has dynamic.store.
 #[derive(clap::Args)]
 #[command(after_help = "Example: PIKO_STATUS_TOKEN=… piko apply -f policies.yaml --dry-run\n\
-                  All entries apply, or none. See docs/guides/configuration-api.md.\n\
+                  All entries apply, or none; an export applies all that it can. See docs/guides/configuration-api.md.\n\
                   Exit codes: 69 node unreachable, 77 token missing or rejected, 1 refused or not confirmed by every node")]
 pub(crate) struct Args {
     /// YAML or JSON with proxy.endpoints, proxy.tenants and upstream.tenants, or - for standard input. Repeatable.
@@ -37,16 +37,30 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let document = match &args.file[..] {
-        [file] => read(file)?,
-        files => read_all(files)?,
+    let (document, entries) = match &args.file[..] {
+        [file] => (mark_export(read(file)?), None),
+        files => {
+            let mut document = read_all(files)?;
+            let text = document.to_string();
+            let revocations = document.as_object_mut().and_then(|root| root.remove("revocations"));
+            (text, revocations.map(|_| document.to_string()))
+        }
     };
     let admin = Admin::new(args.admin)?;
     let method = if args.prune { Method::PUT } else { Method::PATCH };
-    let query = [("dry_run", if args.dry_run { "true" } else { "false" })];
-    let response =
-        process::block_on_current_thread(admin.send_body(method, "/config", &query, document.into()))?;
+    let send = async |body: String, dry_run: bool| {
+        let query = [("dry_run", if dry_run { "true" } else { "false" })];
+        admin.send_body(method.clone(), "/config", &query, body.into()).await
+    };
+    let response = process::block_on_current_thread(async {
+        // A restore stores invalid entries too, which must not extend to the files beside an export.
+        if let Some(entries) = entries {
+            send(entries, true).await?;
+        }
+        send(document, args.dry_run).await
+    })?;
     let response = response.with_context(|| format!("failed to apply {}", escape(&args.file.join(", "))))?;
+
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (changes, nodes) = (list(&response["changes"]), list(&response["nodes"]));
@@ -93,8 +107,22 @@ fn read(file: &str) -> anyhow::Result<String> {
         .with_context(|| format!("read {}", escape(file)))
 }
 
+/// Adds the key that marks an export, which 0.5.0 omits if nothing is revoked. Its exports are known by their exact bytes.
+fn mark_export(text: String) -> String {
+    let Ok(read) = serde_json::from_str::<Value>(&text) else { return text };
+    let mut export = serde_json::json!({
+        "proxy": { "endpoints": read["proxy"]["endpoints"], "tenants": read["proxy"]["tenants"] },
+        "upstream": { "tenants": read["upstream"]["tenants"] },
+    });
+    if format!("{export}\n") != text {
+        return text;
+    }
+    export["revocations"] = Value::Array(Vec::new());
+    export.to_string()
+}
+
 /// Joins the files into one document, so that they apply as one write.
-fn read_all(files: &[String]) -> anyhow::Result<String> {
+fn read_all(files: &[String]) -> anyhow::Result<Value> {
     let (fragment, mut document) = (Fragment::<Config>::default(), Value::Null);
     for file in files {
         let part = fragment.parse(read(file)?.as_bytes());
@@ -102,7 +130,7 @@ fn read_all(files: &[String]) -> anyhow::Result<String> {
             bail!("{}: {}", escape(file), escape(&message));
         }
     }
-    Ok(document.to_string())
+    Ok(document)
 }
 
 /// `into` is null where no earlier file has the key. The node finds duplicates in a list.

@@ -1,6 +1,7 @@
 //! The `piko export` command.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
+use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -25,7 +26,10 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let admin = Admin::new(args.admin)?;
-    let document = process::block_on_current_thread(admin.get("/config/export"))?.map_err(|error| {
+    let (document, status) = process::block_on_current_thread(async {
+        (admin.get("/config/export").await, admin.get("/status/config").await.unwrap_or_default())
+    })?;
+    let document = document.map_err(|error| {
         let is_missing = matches!(
             error.downcast_ref::<ClientError>(),
             Some(ClientError::Status { status: StatusCode::NOT_FOUND, .. })
@@ -55,6 +59,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             );
             process::print(line.as_bytes())?;
         }
+    }
+    let nodes = status["nodes"].as_array().into_iter().flatten();
+    let errors = nodes.filter_map(|node| node["errors"].as_array()).flatten();
+    for error in errors.filter_map(|entry| entry["error"].as_str()).collect::<BTreeSet<_>>() {
+        let error = piko_config::escape(error);
+        let _ =
+            writeln!(std::io::stderr(), "warning: the export has an entry that is not in effect: {error}");
     }
     Ok(ExitCode::SUCCESS)
 }

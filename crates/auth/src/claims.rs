@@ -18,7 +18,7 @@ pub struct Claims {
     /// The token's tenant. `None` is the default tenant.
     tenant: Option<TenantId>,
     /// Additional tenants that its requests may select.
-    tenants: Vec<TenantId>,
+    pub(super) tenants: Vec<TenantId>,
     hosts: Vec<String>,
     ports: Vec<PortGrant>,
     expires: Option<SystemTime>,
@@ -27,6 +27,8 @@ pub struct Claims {
     pub(super) fingerprint: Option<Box<str>>,
     /// Identifies the key that verified the token.
     pub(super) key_hash: u64,
+    /// That key is the tenant's own.
+    pub(super) has_own_key: bool,
 }
 
 /// The endpoints that a token permits. A wildcard (`*.s3`) covers every endpoint below it.
@@ -126,7 +128,18 @@ impl Payload {
             _ => Endpoints::default(),
         };
         let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds.saturating_add(leeway)));
-        Claims { endpoints, tenant, tenants, hosts, ports, expires, all, fingerprint: None, key_hash: 0 }
+        Claims {
+            endpoints,
+            tenant,
+            tenants,
+            hosts,
+            ports,
+            expires,
+            all,
+            fingerprint: None,
+            key_hash: 0,
+            has_own_key: false,
+        }
     }
 }
 
@@ -214,6 +227,7 @@ impl Claims {
         }
         self.tenant = Some(tenant.clone());
         self.tenants.clear();
+        self.has_own_key = true;
         Some(self)
     }
 

@@ -147,13 +147,16 @@ impl Guard {
         let mut claims = verifier.verify(token).await?;
         // Always, because the connection that the token opens is checked against later revocations.
         claims.fingerprint = claims.id().is_none().then(|| fingerprint(token).into());
-        let admitted = self.scope.admit(selection, claims)?;
-        if admitted
-            .claims
-            .as_ref()
-            .is_some_and(|claims| self.revocations.load().revokes(claims, admitted.tenant.as_ref()))
-        {
-            return Err(Denied::Revoked);
+        let mut admitted = self.scope.admit(selection, claims)?;
+        if let Some(claims) = &mut admitted.claims {
+            let revocations = self.revocations.load();
+            if revocations.revokes(claims, admitted.tenant.as_ref()) {
+                return Err(Denied::Revoked);
+            }
+            // A route or a plugin may lead the request to another of its tenants.
+            let mut others = std::mem::take(&mut claims.tenants);
+            others.retain(|tenant| !revocations.revokes(claims, Some(tenant)));
+            claims.tenants = others;
         }
         // `x-piko-authorization` is never forwarded, regardless of this setting.
         Ok(AdmittedRequest { consumed_header: (!verifier.forwards_token()).then_some(header), ..admitted })

@@ -6,6 +6,7 @@
 
 mod claims;
 mod config;
+mod deletion;
 mod denied;
 mod endpoints;
 #[cfg(any(test, fuzzing))]

@@ -79,6 +79,17 @@ impl Revocation {
             && self.tenant.as_ref().is_some_and(|id| id.as_str() == self.value)
     }
 
+    /// The tenant, if it was made by [`Revocation::of_deletion`] or [`Revocation::of_removal`].
+    pub fn deleted_tenant(&self) -> Option<&TenantId> {
+        let (id, _) = self.value.split_once('/').filter(|_| self.kind == RevocationKind::Fingerprint)?;
+        self.tenant.as_ref().filter(|tenant| tenant.as_str() == id)
+    }
+
+    /// Whether it is a deletion that no longer has any effect.
+    pub fn is_undone(&self) -> bool {
+        self.lifted_at > self.blocked_at.max(Some(self.revoked_at)) && self.deleted_tenant().is_some()
+    }
+
     /// Whether it names a holder of tokens, who may get new ones.
     pub fn names_holder(&self) -> bool {
         self.kind == RevocationKind::Subject || self.is_whole_tenant()
@@ -86,7 +97,7 @@ impl Revocation {
 
     /// Whether it also refuses new tokens. A block wins a tie.
     pub fn is_blocked(&self) -> bool {
-        self.blocked_at.is_some() && self.blocked_at >= self.lifted_at
+        self.blocked_at.is_some() && self.blocked_at >= self.lifted_at && self.deleted_tenant().is_none()
     }
 
     /// Whether `value` is short enough to store and safe to print.
@@ -99,13 +110,19 @@ impl Revocation {
         self.expires_at.is_some_and(|at| at.max(self.revoked_at).saturating_add(RETENTION) <= now)
     }
 
+    /// What the list finds it by.
+    fn index(&self) -> &str {
+        self.deleted_tenant().map_or(&self.value, TenantId::as_str)
+    }
+
     fn has_key_of(&self, other: &Revocation) -> bool {
         self.kind == other.kind && self.value == other.value && self.tenant == other.tenant
     }
 
-    /// Whether it applies to a token that has its `value`.
-    fn applies_to(&self, claims: &Claims) -> bool {
-        let same_tenant = self.tenant.as_ref() == claims.tenant();
+    /// Whether it applies to a token that has its `value`, and acts for `tenant`.
+    fn applies_to(&self, claims: &Claims, tenant: Option<&TenantId>) -> bool {
+        let same_tenant =
+            self.tenant.as_ref() == claims.tenant() || tenant.is_some() && self.tenant.as_ref() == tenant;
         if self.kind != RevocationKind::Subject {
             return same_tenant || self.tenant.is_none();
         }
@@ -145,7 +162,7 @@ pub struct RevocationList {
 impl RevocationList {
     /// Adds an entry, or widens the one for the same tokens.
     pub fn insert(&mut self, entry: Revocation) {
-        let entries = self.by_value.entry(entry.value.clone()).or_insert_with(|| Vec::with_capacity(1));
+        let entries = self.by_value.entry(entry.index().to_owned()).or_insert_with(|| Vec::with_capacity(1));
         if let Some(known) = entries.iter_mut().find(|known| known.has_key_of(&entry)) {
             self.digest ^= known.digest();
             known.revoked_at = known.revoked_at.max(entry.revoked_at);
@@ -162,7 +179,7 @@ impl RevocationList {
 
     /// The entry for the same tokens as `entry`.
     pub fn get(&self, entry: &Revocation) -> Option<&Revocation> {
-        self.by_value.get(&entry.value)?.iter().find(|known| known.has_key_of(entry))
+        self.by_value.get(entry.index())?.iter().find(|known| known.has_key_of(entry))
     }
 
     /// All entries, in no particular order.
@@ -180,15 +197,43 @@ impl RevocationList {
         self.digest
     }
 
+    fn of_tenant<'a>(&'a self, tenant: &TenantId) -> impl Iterator<Item = &'a Revocation> + use<'a> {
+        self.by_value.get(tenant.as_str()).into_iter().flatten()
+    }
+
+    /// Whether all of a tenant's tokens are refused, even new ones.
+    pub fn blocks(&self, tenant: &TenantId) -> bool {
+        self.of_tenant(tenant).any(|entry| entry.is_whole_tenant() && entry.is_blocked())
+    }
+
+    /// The deletions of tenants with this ID that are in effect.
+    pub fn deletions<'a>(&'a self, tenant: &TenantId) -> impl Iterator<Item = &'a Revocation> + use<'a> {
+        self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some() && !entry.is_undone())
+    }
+
+    /// The time of the last of those.
+    pub fn deleted_at(&self, tenant: &TenantId) -> Option<u64> {
+        self.deletions(tenant).map(|entry| entry.revoked_at).max()
+    }
+
+    /// Whether the token is that of an earlier tenant with this ID.
+    pub fn predates_deletion(&self, claims: &Claims, tenant: &TenantId) -> bool {
+        self.deletions(tenant).any(|entry| {
+            // Without `iat`, only its key shows whose a token is.
+            let key_decides = entry.value.ends_with("/removed") || !claims.json().contains_key("iat");
+            !(claims.has_own_key && key_decides) && entry.covers_issue_time(claims)
+        })
+    }
+
     /// Whether the token is revoked. It acts for `tenant`, which need not be its own.
     pub fn revokes(&self, claims: &Claims, tenant: Option<&TenantId>) -> bool {
         let has_tenant = |tenant: &TenantId| {
-            let mut entries = self.by_value.get(tenant.as_str()).into_iter().flatten();
-            entries.any(|entry| entry.is_whole_tenant() && entry.covers_issue_time(claims))
+            self.of_tenant(tenant).any(|entry| entry.is_whole_tenant() && entry.covers_issue_time(claims))
+                || self.predates_deletion(claims, tenant)
         };
         let has = |kind: RevocationKind, value: Option<&str>| {
             let entries = value.and_then(|value| self.by_value.get(value));
-            entries.into_iter().flatten().any(|entry| entry.kind == kind && entry.applies_to(claims))
+            entries.into_iter().flatten().any(|entry| entry.kind == kind && entry.applies_to(claims, tenant))
         };
         self.count > 0
             && (has(RevocationKind::Id, claims.id())
@@ -240,6 +285,22 @@ mod tests {
         let token = json!({ "jti": "a", "iat": 200, "piko": { "tenant": "acme" } });
         assert!(revokes(entry(Id, 100, None), token.clone()));
         assert!(!revokes(Revocation { tenant: "other".parse().ok(), ..entry(Id, 100, None) }, token));
+    }
+
+    #[test]
+    fn an_entry_matches_the_tenant_that_a_token_acts_for() {
+        let token = json!({ "sub": "a", "jti": "a", "piko": { "tenants": ["acme", "globex"] } });
+        let claims = serde_json::from_value::<Payload>(token).unwrap().claims(false, Duration::ZERO);
+        for kind in [Subject, Id] {
+            let list = RevocationList::from_iter([Revocation {
+                tenant: "acme".parse().ok(),
+                ..entry(kind, 1, None)
+            }]);
+            assert_eq!(
+                ["acme", "globex", ""].map(|id| list.revokes(&claims, id.parse().ok().as_ref())),
+                [true, false, false]
+            );
+        }
     }
 
     #[test]

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use piko_auth::RevocationList;
 use piko_login::{ClaimFilter, Logins, RefreshOwners};
 use piko_store::StoreHandle;
 use piko_telemetry::metrics::counters;
@@ -22,6 +24,7 @@ pub struct PolicyLoader {
     session_key: [u8; 32],
     refresh_owners: Option<Arc<dyn RefreshOwners>>,
     store: Arc<StoreHandle>,
+    revocations: Arc<ArcSwap<RevocationList>>,
     decisions: IntCounterVec,
     /// The auth services that dynamic entries share.
     dynamic_methods: Mutex<Loaded>,
@@ -39,6 +42,7 @@ impl PolicyLoader {
         PolicyLoader {
             session_key,
             refresh_owners: None,
+            revocations: Arc::default(),
             store,
             decisions,
             dynamic_methods: Mutex::default(),
@@ -49,6 +53,12 @@ impl PolicyLoader {
     #[must_use]
     pub fn with_refresh_owners(self, owners: Arc<dyn RefreshOwners>) -> PolicyLoader {
         PolicyLoader { refresh_owners: Some(owners), ..self }
+    }
+
+    /// Has rate limits start anew for a tenant that takes the ID of a deleted one.
+    #[must_use]
+    pub fn with_revocations(self, revocations: Arc<ArcSwap<RevocationList>>) -> PolicyLoader {
+        PolicyLoader { revocations, ..self }
     }
 
     /// A loader for checks outside a node.
@@ -92,7 +102,13 @@ impl PolicyLoader {
     /// If a value is invalid.
     pub fn dynamic_entry(&self, pattern: &str, config: &EndpointConfig) -> Result<DynamicEntry, Invalid> {
         let loaded = &mut *self.dynamic_methods.lock();
-        let entry = Entry::new(&mut Source { pattern, config, store: &self.store, loaded: Some(loaded) })?;
+        let entry = Entry::new(&mut Source {
+            pattern,
+            config,
+            store: &self.store,
+            revocations: &self.revocations,
+            loaded: Some(loaded),
+        })?;
         Ok(DynamicEntry::new(entry))
     }
 
@@ -114,7 +130,13 @@ impl PolicyLoader {
     fn build(&self, settings: &Settings<'_>, mut loaded: Option<&mut Loaded>) -> Result<PolicySet, Invalid> {
         let mut entries = Vec::new();
         for (pattern, config) in settings.endpoints {
-            let mut source = Source { pattern, config, store: &self.store, loaded: loaded.as_deref_mut() };
+            let mut source = Source {
+                pattern,
+                config,
+                store: &self.store,
+                revocations: &self.revocations,
+                loaded: loaded.as_deref_mut(),
+            };
             entries.push(Arc::new(Entry::new(&mut source)?));
         }
         Ok(PolicySet::new(entries, settings, self.decisions.clone()))

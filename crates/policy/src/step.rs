@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use piko_auth::RevocationList;
 use piko_body::BodyStream;
 use piko_login::Logins;
 use piko_store::StoreHandle;
@@ -95,6 +97,7 @@ pub(crate) struct Source<'a> {
     pub(crate) pattern: &'a str,
     pub(crate) config: &'a EndpointConfig,
     pub(crate) store: &'a Arc<StoreHandle>,
+    pub(crate) revocations: &'a Arc<ArcSwap<RevocationList>>,
     /// `None` if no file may be opened, for a simulation.
     pub(crate) loaded: Option<&'a mut Loaded>,
 }

@@ -17,10 +17,11 @@ use tracing::info;
 
 use super::authorize::EXPORT_PATH;
 use super::response::{AdminResponse, error, json};
+use super::restore::Export;
 use super::state::State;
 use super::{authorize, commands};
 use crate::dynamic::{self, Document, Edits, EntryError, EntryKey, MAX_DOCUMENT_BYTES, MAX_ENTRY_BYTES};
-use crate::dynamic::{Change, WriteError, Written};
+use crate::dynamic::{Change, WriteError, WriteOptions, Written};
 use crate::events::Event;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -113,12 +114,12 @@ async fn read(resource: &Resource, state: &State) -> AdminResponse {
             let revoked = matches!(resource, Resource::Export).then(|| state.revocations.local.current());
             let render = move |document: &Document| {
                 let Some(revoked) = &revoked else { return dynamic::render(document) };
-                let (mut export, mut list) =
-                    (dynamic::export(document), revoked.entries().collect::<Vec<_>>());
+                let (mut export, mut list) = (
+                    dynamic::export(document),
+                    revoked.entries().filter(|entry| !entry.is_undone()).collect::<Vec<_>>(),
+                );
                 list.sort_unstable_by_key(|&entry| (&entry.value, entry.kind, &entry.tenant));
-                if !list.is_empty() {
-                    export["revocations"] = serde_json::json!(list);
-                }
+                export["revocations"] = serde_json::json!(list);
                 export
             };
             let (_guard, document) = (state.query_lock.lock().await, document.clone());
@@ -149,7 +150,7 @@ async fn write(
         .map_err(|message| error(StatusCode::BAD_REQUEST, "bad_query", &message))?;
     let (head, body) = request.into_parts();
     let (edits, revocations) = match (&resource, &head.method) {
-        (Resource::Entry(key), &Method::DELETE) => (Edits::from([(key.clone(), None)]), Vec::new()),
+        (Resource::Entry(key), &Method::DELETE) => (Edits::from([(key.clone(), None)]), None),
         _ => read_edits(resource.clone(), body).await.map_err(refusal)?,
     };
     let edit = |document: &Document| {
@@ -168,16 +169,15 @@ async fn write(
         }
         Ok(edits)
     };
-    let (count, mut warnings) = (revocations.len(), Vec::new());
-    if count > 0 && !dry_run {
-        // Revocations cannot be undone, so check the entries first. They take effect before the keys do.
-        dynamic.write(edit, true).await.map_err(refusal)?;
-        info!(count, "revocations restored by admin command");
-        warnings = state.revocations.restore(revocations).await.map_err(|e| refusal(WriteError::Store(e)))?;
-    }
-    let mut written = dynamic.write(edit, dry_run).await.map_err(refusal)?;
-    written.warnings.extend(warnings);
-    written.revocations = (count > 0).then_some(count);
+    let written = match revocations {
+        Some(revocations) => {
+            let export =
+                Export { tenants: edits.keys().filter_map(EntryKey::tenant_id).collect(), revocations };
+            export.restore(dynamic, &state.revocations, edit, dry_run).await
+        }
+        None => dynamic.write(edit, WriteOptions { dry_run, is_restore: false }).await,
+    };
+    let written = written.map_err(refusal)?;
     if !dry_run && !written.changes.is_empty() {
         announce(&written, &head.headers, &state).await;
     }
@@ -198,7 +198,10 @@ fn is_dry_run(query: Option<&str>) -> Result<bool, String> {
     Ok(dry_run)
 }
 
-async fn read_edits(resource: Resource, body: Incoming) -> Result<(Edits, Vec<Revocation>), WriteError> {
+async fn read_edits(
+    resource: Resource,
+    body: Incoming,
+) -> Result<(Edits, Option<Vec<Revocation>>), WriteError> {
     let invalid = |message| WriteError::Invalid(vec![EntryError::new(message)]);
     let limit = if matches!(resource, Resource::Document) { MAX_DOCUMENT_BYTES } else { MAX_ENTRY_BYTES };
     let too_large =
@@ -213,7 +216,7 @@ async fn read_edits(resource: Resource, body: Incoming) -> Result<(Edits, Vec<Re
     };
     let parsed = spawn_blocking(move || match resource {
         Resource::Document | Resource::Export => dynamic::parse_export(&body),
-        Resource::Entry(key) => dynamic::parse_entry(&key, &body).map(|edits| (edits, Vec::new())),
+        Resource::Entry(key) => dynamic::parse_entry(&key, &body).map(|edits| (edits, None)),
     });
     parsed.await.map_err(|e| invalid(e.to_string()))?.map_err(invalid)
 }

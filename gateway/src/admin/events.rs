@@ -14,7 +14,7 @@ use super::query::value;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
 use crate::config::EventType;
-use crate::events::{CAPACITY, CONFIG_CHANGED, Cursor, LOCAL_PATH, Page, Record, Selection};
+use crate::events::{BLOCK_LIFTED, CAPACITY, CONFIG_CHANGED, Cursor, LOCAL_PATH, Page, Record, Selection};
 use crate::peer::query;
 
 /// Timeout for other nodes, kept short because a slow one delays the events of all.
@@ -39,7 +39,7 @@ pub(super) fn parse_selection(query: Option<&str>) -> Result<Selection, String> 
     let limit = value(query, "limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse::<usize>().ok());
     let limit = limit.filter(|limit| *limit <= CAPACITY);
     let limit = limit.ok_or_else(|| format!("limit must be a number from 0 to {CAPACITY}"))?;
-    let known = [&EventType::ALL.map(EventType::as_str)[..], &[CONFIG_CHANGED]].concat();
+    let known = [&EventType::ALL.map(EventType::as_str)[..], &[CONFIG_CHANGED, BLOCK_LIFTED]].concat();
     let mut types = Vec::new();
     let pairs = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes());
     for (_, name) in pairs.filter(|(key, _)| key == "type") {

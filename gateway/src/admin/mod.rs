@@ -23,6 +23,7 @@ mod rates;
 mod reload;
 mod requests;
 mod response;
+mod restore;
 mod revocations;
 mod routes;
 mod scrape;

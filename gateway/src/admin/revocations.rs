@@ -33,12 +33,18 @@ pub(super) async fn revoke(query: Option<&str>, state: &State) -> AdminResponse 
     let kind = if entry.is_whole_tenant() { "Tenant".to_owned() } else { format!("{:?}", entry.kind) };
     info!(%kind, value = entry.value, tenant, blocked = entry.is_blocked(), "{action} by admin command");
     let nodes = state.revocations.revoke(&entry).await;
-    if !is_lift {
-        let value_if = |matches: bool| matches.then(|| entry.value.clone());
-        let (id, subject) =
-            (value_if(!entry.names_holder()), value_if(entry.kind == RevocationKind::Subject));
-        state.events.publish(Event::TokenRevoked { id, subject, tenant: tenant.map(str::to_owned) });
-    }
+    let value_if = |matches: bool| matches.then(|| entry.value.clone());
+    let (subject, tenant) = (value_if(entry.kind == RevocationKind::Subject), tenant.map(str::to_owned));
+    state.events.publish(match is_lift {
+        true => Event::BlockLifted { subject, tenant },
+        false => Event::TokenRevoked {
+            id: value_if(!entry.names_holder()),
+            subject,
+            tenant,
+            blocked: entry.is_blocked(),
+        },
+    });
+    state.reservations.local.refresh();
     if entry.names_holder() {
         // `iat` has whole seconds. A token that the caller issues next must not count as revoked.
         sleep_until(next_second).await;
@@ -50,7 +56,7 @@ pub(super) async fn revoke(query: Option<&str>, state: &State) -> AdminResponse 
 /// Lists this node's revocations, newest first.
 pub(super) fn list(state: &State) -> AdminResponse {
     let list = state.revocations.local.current();
-    let mut entries: Vec<_> = list.entries().collect();
+    let mut entries: Vec<_> = list.entries().filter(|entry| !entry.is_undone()).collect();
     entries.sort_unstable_by(|a, b| (b.revoked_at, &a.value).cmp(&(a.revoked_at, &b.value)));
     json(&entries.into_iter().map(view).collect::<Vec<_>>())
 }
@@ -60,6 +66,9 @@ fn view(entry: &Revocation) -> Value {
     if entry.is_whole_tenant() {
         view["kind"] = "tenant".into();
     }
+    if let Some(id) = entry.deleted_tenant() {
+        (view["kind"], view["value"], view["deleted"]) = ("tenant".into(), id.as_str().into(), true.into());
+    }
     if entry.is_blocked() {
         view["blocked"] = true.into();
     }
@@ -67,12 +76,17 @@ fn view(entry: &Revocation) -> Value {
 }
 
 /// Orders a block or a lift after the last one, whose node may have a faster clock. A lift revokes nothing more.
+/// For a tenant without a block, it undoes the last deletion.
 fn order(entry: Revocation, list: &RevocationList) -> Result<Revocation, String> {
     let known = list.get(&entry);
     let Some(now) = entry.lifted_at else {
         let lifted_at = known.and_then(|known| known.lifted_at).unwrap_or_default();
         return Ok(Revocation { blocked_at: entry.blocked_at.map(|now| now.max(lifted_at)), ..entry });
     };
+    let unblocked = entry.tenant.iter().filter(|id| entry.is_whole_tenant() && !list.blocks(id));
+    if let Some(deletion) = unblocked.flat_map(|id| list.deletions(id)).max_by_key(|entry| entry.revoked_at) {
+        return Ok(deletion.undone());
+    }
     let known = known.filter(|known| known.blocked_at.is_some() || known.is_whole_tenant());
     let known = known.ok_or("no block has this subject and tenant; see `piko token revocations`")?;
     let last = known.revoked_at.max(known.blocked_at.unwrap_or_default());
@@ -120,6 +134,9 @@ fn parse(query: &str, revoked_at: u64) -> Result<Revocation, String> {
         lifted_at: lift.then_some(revoked_at),
         ..entry
     };
+    if entry.deleted_tenant().is_some() {
+        return Err("a fingerprint has no slash".into());
+    }
     if !entry.is_valid() {
         let max = Revocation::MAX_VALUE_LEN;
         return Err(format!("an ID or subject must have 1 to {max} bytes and no control characters"));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use piko_config::limits::MAX_VALUES;
+use piko_wire::TenantId;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of a document in bytes, as text and as the sum of its entries.
@@ -68,6 +69,11 @@ impl EntryKey {
         self.0.starts_with(TENANTS)
     }
 
+    /// The ID, if it is a tenant with a valid one.
+    pub(crate) fn tenant_id(&self) -> Option<TenantId> {
+        self.0.strip_prefix(TENANTS)?.parse().ok()
+    }
+
     /// Where the file would have this entry.
     pub(super) fn config_key(&self) -> String {
         format!("proxy.{}", self.0.replacen('/', ".", 1))
@@ -100,6 +106,13 @@ impl Document {
         self.records
             .range(EntryKey(FORMER_DOMAINS.into())..)
             .map_while(|(key, _)| key.0.strip_prefix(FORMER_DOMAINS))
+    }
+
+    /// The tenants that are deleted, with the revisions that deleted them.
+    pub(crate) fn deleted_tenants(&self) -> impl Iterator<Item = (TenantId, u64)> {
+        let tombstones =
+            self.records.range(EntryKey(TENANTS.into())..).filter(|(_, record)| record.json.is_none());
+        tombstones.filter_map(|(key, record)| Some((key.tenant_id()?, record.revision)))
     }
 
     /// Adds to the latest write.

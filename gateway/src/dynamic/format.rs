@@ -43,14 +43,16 @@ pub(crate) fn parse_document(text: &[u8]) -> Result<Edits, String> {
     split(DOCUMENT.parse(text)?, text)
 }
 
-/// Like [`parse_document`], for one that may have the `revocations` of an export.
-pub(crate) fn parse_export(text: &[u8]) -> Result<(Edits, Vec<Revocation>), String> {
+/// Like [`parse_document`], for one that may be an export. Only that has the key `revocations`.
+pub(crate) fn parse_export(text: &[u8]) -> Result<(Edits, Option<Vec<Revocation>>), String> {
     let mut root = DOCUMENT.parse(text)?;
-    let list = root.as_object_mut().and_then(|root| root.remove("revocations")).unwrap_or(json!([]));
+    let Some(list) = root.as_object_mut().and_then(|root| root.remove("revocations")) else {
+        return Ok((split(root, text)?, None));
+    };
     let list = serde_json::from_value::<Vec<Revocation>>(list)
         .ok()
         .filter(|list| list.iter().all(Revocation::is_valid));
-    Ok((split(root, text)?, list.ok_or("revocations: expected the list that `piko export` wrote")?))
+    Ok((split(root, text)?, Some(list.ok_or("revocations: expected the list that `piko export` wrote")?)))
 }
 
 fn split(root: Value, text: &[u8]) -> Result<Edits, String> {
@@ -121,9 +123,11 @@ pub(crate) fn render(document: &Document) -> Value {
     render_with(document, redacted)
 }
 
-/// Like [`render`], with the secrets.
+/// Like [`render`], with the secrets, and an empty list of revocations.
 pub(crate) fn export(document: &Document) -> Value {
-    render_with(document, |json| serde_json::from_str(json).unwrap_or_default())
+    let mut export = render_with(document, |json| serde_json::from_str(json).unwrap_or_default());
+    export["revocations"] = json!([]);
+    export
 }
 
 fn render_with(document: &Document, read: fn(&str) -> Value) -> Value {

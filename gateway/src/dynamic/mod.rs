@@ -14,6 +14,7 @@ mod polls;
 mod redaction;
 mod service;
 mod store;
+mod succession;
 mod url;
 mod write;
 
@@ -24,4 +25,4 @@ pub(crate) use format::{export, keep_other_sections, parse_document, parse_entry
 pub use offline::CompiledDocument;
 pub(crate) use redaction::{KeyChange, diff, redacted, restore_secrets};
 pub(crate) use service::{Dynamic, DynamicParts, Publisher};
-pub(crate) use write::{Change, WriteError, Written};
+pub(crate) use write::{Change, WriteError, WriteOptions, Written};

@@ -25,6 +25,9 @@ pub(crate) struct Synced {
     /// False for 0.4.0, where tunnels outlive their tenant.
     #[serde(default)]
     pub(super) closes_tunnels: bool,
+    /// False for 0.5.0, where the tokens of a shared key outlive their tenant.
+    #[serde(default)]
+    pub(super) revokes_deleted: bool,
     #[serde(default)]
     pub(super) port_errors: BTreeMap<EntryKey, String>,
 }
@@ -56,11 +59,11 @@ impl NodeResult {
 impl Reply {
     /// `keys` are the entries that the write names.
     pub(super) fn confirm(self, revision: u64, keys: &[EntryKey], changes_tenant: bool) -> NodeResult {
-        let keeps_tunnels =
-            self.result.as_ref().is_ok_and(|synced| synced.error.is_none() && !synced.closes_tunnels);
-        let warning = (changes_tenant && keeps_tunnels).then_some(
-            "its version keeps the tunnels of a deleted tenant or key open; upgrade or restart it",
-        );
+        let synced = self.result.as_ref().ok().filter(|synced| changes_tenant && synced.error.is_none());
+        let warning = synced.filter(|synced| !synced.revokes_deleted).map(|synced| match synced.closes_tunnels {
+true => "its version accepts the earlier tokens of a deleted tenant; upgrade it, or revoke the tenant",
+false => "its version keeps the tunnels of a deleted tenant or key open; upgrade or restart it",
+});
         let error = match self.result {
             Ok(synced) if synced.revision >= revision => {
                 synced.error.or(first_error(&synced.port_errors, keys))

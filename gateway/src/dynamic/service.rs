@@ -18,6 +18,7 @@ use super::polls::Polls;
 use crate::dynamic::{Document, Overlay};
 use crate::replicated::LinkedPeers;
 use crate::replicated::reservations::Reservations;
+use crate::replicated::revocation::Revocations;
 use crate::snapshot::Current;
 
 /// Maximum interval between polls while the node is not ready.
@@ -37,6 +38,7 @@ pub(crate) struct DynamicParts {
     pub(crate) store: Arc<StoreHandle>,
     pub(crate) peers: Arc<LinkedPeers>,
     pub(crate) reservations: Arc<Reservations>,
+    pub(crate) revocations: Arc<Revocations>,
 }
 
 pub(crate) struct Dynamic {

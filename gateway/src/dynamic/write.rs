@@ -6,19 +6,32 @@ use std::time::Duration;
 
 use http::Method;
 use piko_policy::normal_domain;
+use piko_wire::EndpointKey;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::copy::Source;
 use super::peers::{self, NodeResult, Synced};
 use super::service::Dynamic;
+use super::succession::{self, Successors};
 use crate::config::weakened::WeakenedGuard;
 use crate::dynamic::{Document, Edits, EntryError, EntryKey, KeyChange, Overlay, diff, restore_secrets};
+use crate::names::Resource;
 
 /// Attempts of one write while other nodes write too.
 const MAX_ATTEMPTS: u64 = 20;
 /// Maximum side effects listed in one response.
 const MAX_SIDE_EFFECTS: usize = 100;
+
+/// Hosts and ports, with the endpoints whose agents hold them.
+type Contested = BTreeMap<Resource, EndpointKey>;
+
+#[derive(Clone, Copy)]
+pub(crate) struct WriteOptions {
+    pub(crate) dry_run: bool,
+    /// The entries are those of an export. One that is invalid or contested is stored all the same, and stays closed.
+    pub(crate) is_restore: bool,
+}
 
 #[derive(Debug)]
 pub(crate) enum WriteError {
@@ -61,20 +74,20 @@ pub(crate) struct Change {
 }
 
 impl Dynamic {
-    /// Stores what `edit` returns for the latest document. It is refused as a whole if it makes any entry invalid. Do not
-    /// cancel it.
+    /// Stores what `edit` returns for the latest document. Except for a restore, it is refused as a whole if it makes any
+    /// entry invalid. Do not cancel it.
     pub(crate) async fn write(
         &self,
         edit: impl Fn(&Document) -> Result<Edits, WriteError>,
-        dry_run: bool,
+        options: WriteOptions,
     ) -> Result<Written, WriteError> {
         for attempt in 1..=MAX_ATTEMPTS {
-            let Some(mut written) = self.try_write(&edit, dry_run).await? else {
+            let Some(mut written) = self.try_write(&edit, options).await? else {
                 sleep(Duration::from_millis(rand::random_range(0..10 * attempt))).await;
                 continue;
             };
             // Also without a change, so that a client can repeat a write until every node confirms it.
-            if !dry_run {
+            if !options.dry_run {
                 let replies = peers::sync_all(&self.parts.peers).await.into_iter();
                 let changes_tenant = written
                     .changes
@@ -95,7 +108,7 @@ impl Dynamic {
     async fn try_write(
         &self,
         edit: &impl Fn(&Document) -> Result<Edits, WriteError>,
-        dry_run: bool,
+        WriteOptions { dry_run, is_restore }: WriteOptions,
     ) -> Result<Option<Written>, WriteError> {
         let copy = &mut *self.copy.lock().await;
         if !copy.is_current {
@@ -107,7 +120,11 @@ impl Dynamic {
         let mut edits = edit(&current)?;
         restore_secrets(&mut edits, &current)
             .map_err(|message| WriteError::Invalid(vec![EntryError::new(message)]))?;
-        check_no_inheritance(&current, &edits)?;
+        let revocations = self.parts.revocations.current();
+        let successors = Successors::of(&current, &edits, &revocations);
+        if !is_restore {
+            successors.check_no_inheritance(&current, &edits).map_err(WriteError::Invalid)?;
+        }
         let (mut changes, mut weakened_guards, mut document) = (Vec::new(), Vec::new(), current.clone());
         let keys: Vec<_> = edits.keys().cloned().collect();
         let mut warnings = None;
@@ -116,11 +133,23 @@ impl Dynamic {
             let next = Arc::new(next.with_former_domains(former));
             let overlay = self.compile(next.clone()).await.map_err(WriteError::Store)?;
             changes = describe(&current, &next);
-            check_no_new_errors(&running, &overlay, &changes)?;
-            self.check_no_contested_claims(&overlay, &changes)?;
+            let contested = self.contested_claims(&overlay, &changes);
+            if !is_restore {
+                check_no_new_errors(&running, &overlay, &changes)?;
+                check_uncontested(&contested, &changes)?;
+            }
             weakened_guards = overlay.weakened_since(&running);
-            warnings = Some([overlay.warnings(keys.iter()), self.side_effects(&running, &overlay)].concat());
+            let mut effects = self.side_effects(&running, &overlay, &contested);
+            effects.extend(successors.warnings().filter(|_| !is_restore));
+            effects.extend(succession::deletion_warnings(&next, running.file()));
+            if effects.len() > MAX_SIDE_EFFECTS {
+                let more = effects.split_off(MAX_SIDE_EFFECTS).len();
+                effects
+                    .push(format!("and {more} more; see `piko status config` and `piko token revocations`"));
+            }
+            warnings = Some([overlay.warnings(keys.iter()), effects].concat());
             if !dry_run {
+                successors.wait_for_new_tokens().await;
                 let (Source::Store(source), Some(store)) = (&mut copy.source, self.parts.store.current())
                 else {
                     return Err(WriteError::Starting);
@@ -149,39 +178,45 @@ impl Dynamic {
         }))
     }
 
-    /// An entry takes nothing from another tenant's agent, unless the write deletes that tenant.
-    fn check_no_contested_claims(&self, next: &Overlay, changes: &[Change]) -> Result<(), WriteError> {
+    /// What the entries would take from the agents of other tenants, unless those are blocked or the write deletes them.
+    fn contested_claims(&self, next: &Overlay, changes: &[Change]) -> Contested {
+        let revocations = self.parts.revocations.current();
         let deleted: BTreeSet<_> =
             changes.iter().filter(|change| change.action == "deleted").map(|change| &change.entry).collect();
         let mut contested = self.parts.reservations.table().contested_by(&next.hosts);
         contested.retain(|_, owner| {
-            owner.tenant.as_ref().is_none_or(|id| !deleted.contains(&EntryKey::tenant(id.as_str())))
+            owner
+                .tenant
+                .as_ref()
+                .is_none_or(|id| !revocations.blocks(id) && !deleted.contains(&EntryKey::tenant(id.as_str())))
         });
-        if contested.is_empty() || deleted.len() == changes.len() {
-            return Ok(());
-        }
-        let errors = contested.into_iter().map(|(resource, owner)| {
-            EntryError::new(format!(
-                "{resource} is claimed by an agent of {owner}; to take it, first add it to the entry \
-                 endpoints/{owner}, and remove it there in this write; or revoke the agent's token and wait 5 minutes"
-            ))
-        });
-        Err(WriteError::Invalid(errors.collect()))
+        contested
     }
 
-    /// The entries that a deletion closes, copied keys, and the addresses that agents lose.
-    fn side_effects(&self, running: &Overlay, next: &Overlay) -> Vec<String> {
+    /// The entries and addresses that a deletion or a restore closes, copied keys, and the addresses that agents lose.
+    fn side_effects(&self, running: &Overlay, next: &Overlay, contested: &Contested) -> Vec<String> {
         let shared = next.changed_keys(running).filter(|key| key.is_tenant()).take(MAX_SIDE_EFFECTS).filter_map(|key| {
             let (id, auth) = next.agent_tenants.iter().find(|(id, _)| id.as_str() == key.name())?;
             let (other, _) = next.agent_tenants.iter().find(|(other, same)| other != id && same == auth)?;
             Some(format!("{key} has the same upstream.auth as {other}, so a token without a tenant claim serves both"))
         });
         let closed = next.errors.iter().filter(|(key, _)| !running.errors.contains_key(*key));
-        let closed = closed.map(|(key, error)| format!("{key} is now closed: {}", error.message));
+        let closed = closed.map(|(key, error)| {
+            format!(
+                "{key} is {}: {}",
+                if error.closed { "now closed" } else { "not in effect" },
+                error.message
+            )
+        });
+        let contested = contested.iter().map(|(resource, agent)| {
+let entry = next.hosts.owner(resource).map_or("a tenant's domain or wildcard".into(), |owner| format!("endpoints/{owner}"));
+format!("{resource} is now closed: {entry} and an agent of {agent} both claim it; change the entry, or stop that \
+                 agent and wait 5 minutes")
+});
         closed
+            .chain(contested)
             .chain(shared)
             .chain(self.parts.reservations.table().displaced_by(&next.hosts))
-            .take(MAX_SIDE_EFFECTS)
             .collect()
     }
 
@@ -213,6 +248,7 @@ impl Dynamic {
                 revision: copy.document.as_ref().map_or(0, |document| document.revision),
                 error,
                 closes_tunnels: true,
+                revokes_deleted: true,
                 port_errors: this.port_errors(),
             }
         });
@@ -243,28 +279,18 @@ fn describe(current: &Document, next: &Document) -> Vec<Change> {
     changes.collect()
 }
 
-/// A tenant that takes a deleted one's ID must not get its hosts and secrets, unless the write names their entries.
-fn check_no_inheritance(current: &Document, edits: &Edits) -> Result<(), WriteError> {
-    let written = edits.iter().filter(|(key, json)| key.is_tenant() && json.is_some());
-    let deleted_at: BTreeMap<_, _> = written
-        .filter_map(|(key, _)| {
-            Some((key.name(), current.records.get(key).filter(|old| old.json.is_none())?.revision))
-        })
-        .collect();
-    let left = current.records.iter().take_while(|_| !deleted_at.is_empty()).filter_map(|(key, record)| {
-        let id = key.name().split_once('/')?.0;
-        let is_left = record.revision < *deleted_at.get(id)?
-            && record.json.as_deref()? != "{}"
-            && !edits.contains_key(key);
-        is_left.then(|| {
-            EntryError::new(format!(
-                "{key} is left from the deleted tenant {id}; delete it first, or apply it together with \
-                 the tenant"
-            ))
-        })
-    });
-    let left: Vec<_> = left.collect();
-    if left.is_empty() { Ok(()) } else { Err(WriteError::Invalid(left)) }
+/// Nothing blocks a deletion.
+fn check_uncontested(contested: &Contested, changes: &[Change]) -> Result<(), WriteError> {
+    if contested.is_empty() || changes.iter().all(|change| change.action == "deleted") {
+        return Ok(());
+    }
+    let errors = contested.iter().map(|(resource, owner)| {
+EntryError::new(format!(
+"{resource} is claimed by an agent of {owner}; to take it, first add it to the entry \
+             endpoints/{owner}, and remove it there in this write; or revoke the agent's token and wait 5 minutes"
+))
+});
+    Err(WriteError::Invalid(errors.collect()))
 }
 
 /// An entry that a reload has made invalid does not block writes to others, and nothing blocks a deletion. `changes` is sorted.

@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn slow_reader_learns_how_many_events_it_missed() {
-        let event = Event::TokenRevoked { id: None, subject: None, tenant: None };
+        let event = Event::TokenRevoked { id: None, subject: None, tenant: None, blocked: false };
         let record = Arc::new(Record::of_event(event, &"node".parse().unwrap()));
         let mut log = Log::new();
         (0..CAPACITY + 5).for_each(|_| log.append(record.clone()));

@@ -22,6 +22,6 @@ pub(crate) use endpoints::EndpointWatcher;
 pub(crate) use handover::Handover;
 pub(crate) use log::{CAPACITY, LOCAL_PATH, Page, Selection};
 pub(crate) use publisher::Events;
-pub(crate) use record::{CONFIG_CHANGED, Event, Record};
+pub(crate) use record::{BLOCK_LIFTED, CONFIG_CHANGED, Event, Record};
 pub(crate) use spool::Spool;
 pub(crate) use webhooks::PreparedWebhooks;

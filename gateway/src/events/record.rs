@@ -20,6 +20,11 @@ pub(crate) enum Event {
         id: Option<String>,
         subject: Option<String>,
         tenant: Option<String>,
+        blocked: bool,
+    },
+    BlockLifted {
+        subject: Option<String>,
+        tenant: Option<String>,
     },
     CertificateIssued {
         name: String,
@@ -41,6 +46,7 @@ pub(crate) enum Event {
 
 /// Not an [`EventType`], which is released and exhaustive.
 pub(crate) const CONFIG_CHANGED: &str = "config.changed";
+pub(crate) const BLOCK_LIFTED: &str = "block.lifted";
 
 /// An event as webhooks and the admin API present it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -79,9 +85,13 @@ impl Record {
         let (kind, data) = match event {
             Event::AgentConnected(data) => (EventType::AgentConnected, json!(data)),
             Event::AgentDisconnected(data) => (EventType::AgentDisconnected, json!(data)),
-            Event::TokenRevoked { id, subject, tenant } => {
-                (EventType::TokenRevoked, json!({ "token_id": id, "subject": subject, "tenant": tenant }))
+            Event::BlockLifted { subject, tenant } => {
+                return Record::new(&id, BLOCK_LIFTED, node, json!({ "subject": subject, "tenant": tenant }));
             }
+            Event::TokenRevoked { id, subject, tenant, blocked } => (
+                EventType::TokenRevoked,
+                json!({ "token_id": id, "subject": subject, "tenant": tenant, "blocked": blocked }),
+            ),
             Event::CertificateIssued { name, expires_at } => {
                 (EventType::CertificateIssued, json!({ "name": name, "expires_at": expires_at }))
             }

@@ -89,10 +89,12 @@ impl Node {
         store.replace(store.load(&config.store).map_err(error::setting)?);
         let plugins = Arc::new(Plugins::new(directory.clone(), metrics.registry(), cache, store.clone()));
         let reservations = Reservations::new(&config.proxy);
+        reservations.set_revocations(revocations.shared());
         // Without a cluster key, login sessions are valid only on this node and until it restarts.
         let session_key = key.as_ref().map_or_else(rand::random, |key| key.key("login sessions", &[]));
         let session_owners = Arc::new(SessionOwners::default());
-        let loader = PolicyLoader::new(session_key, store.clone(), &metrics.registry());
+        let loader = PolicyLoader::new(session_key, store.clone(), &metrics.registry())
+            .with_revocations(revocations.shared());
         let compiler = Compiler {
             policies: Arc::new(loader.with_refresh_owners(session_owners.clone())),
             plugins: plugins.clone(),
@@ -174,6 +176,7 @@ impl Node {
                     store: store.clone(),
                     peers,
                     reservations: compiler.reservations.clone(),
+                    revocations: revocations.clone(),
                 },
             )
         });

@@ -206,7 +206,7 @@ impl SimulatedNode {
 
     /// Revokes the tokens with this ID.
     pub fn revoke(&self, id: String) {
-        self.revocations.insert(Revocation::new(RevocationKind::Id, id, 1));
+        self.revocations.insert([Revocation::new(RevocationKind::Id, id, 1)]);
     }
 
     /// The number of open tunnels.

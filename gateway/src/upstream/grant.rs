@@ -179,14 +179,17 @@ impl Grant {
             }
             let token = tokens.borrow_and_update().clone();
             let end = tokio::select! {
-                biased;
-                Ok(()) = tokens.changed() => continue,
-                () = token.tenant_version.withdrawn(snapshot, &token.claims, tenant, Holder::Agent) => {
-                    TokenEnd::TenantGone
-                }
-                () = revocations.revoked(&token.claims, tenant, Some(Holder::Agent)) => TokenEnd::Revoked,
-                () = expiry(&token, line) => TokenEnd::Expired,
-            };
+                            biased;
+                            Ok(()) = tokens.changed() => continue,
+                            () = token.tenant_version.withdrawn(snapshot, &token.claims, tenant, Holder::Agent) => {
+                                TokenEnd::TenantGone
+                            }
+                            () = revocations.revoked(&token.claims, tenant, Some(Holder::Agent)) => {
+            let is_deleted = tenant.is_some_and(|id| revocations.current().predates_deletion(&token.claims, id));
+            if is_deleted { TokenEnd::TenantGone } else { TokenEnd::Revoked }
+            }
+                            () = expiry(&token, line) => TokenEnd::Expired,
+                        };
             self.end.get_or_init(|| end);
         }
     }

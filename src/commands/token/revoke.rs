@@ -43,7 +43,8 @@ pub(crate) struct Args {
     /// Also refuse new tokens of the subject or tenant, until --lift.
     #[arg(long, conflicts_with_all = ["file", "id", "expires"])]
     block: bool,
-    /// Lift a block. Tokens issued before it stay revoked.
+    /// Lift a block. Tokens issued before it stay revoked. For a tenant without a block, accept the tokens from before
+    /// its last deletion again.
     #[arg(long, conflicts_with_all = ["file", "id", "expires", "block"])]
     lift: bool,
     /// Print JSON.
@@ -121,6 +122,9 @@ fn summary(entry: &Value, nodes: &[Value], is_lift: bool) -> String {
     };
     let confirmed = nodes.iter().filter(|node| node["storage"].is_string()).count();
     let target = format!("{kind} {value}{scope} on {confirmed} of {} nodes", nodes.len());
+    if is_lift && entry["deleted"] == true {
+        return format!("undid the last deletion of {target}\nits earlier tokens are valid again\n");
+    }
     if is_lift {
         return format!("lifted the block of {target}\ntokens issued before the block stay revoked\n");
     }

@@ -1,6 +1,10 @@
 //! `rate_limit`.
 
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
 use http::{HeaderValue, header};
+use piko_auth::RevocationList;
 use piko_units::Invalid;
 use piko_wire::EndpointKey;
 
@@ -17,6 +21,7 @@ pub(super) const BY_ADDRESS: bool = true;
 pub(super) struct RateLimit<const IS_BY_ADDRESS: bool> {
     rule: Rule,
     limiter: RateLimiter,
+    revocations: Arc<ArcSwap<RevocationList>>,
     enforce: bool,
 }
 
@@ -36,7 +41,12 @@ impl<const IS_BY_ADDRESS: bool> Compile for RateLimit<IS_BY_ADDRESS> {
         let rule =
             source.rule("rate_limit", format!("{} requests per {}, by {by}", config.requests, config.per));
         let limiter = RateLimiter::new(&rule.name, config, source.store.clone());
-        Ok(Some(RateLimit { rule, limiter, enforce: config.enforce }))
+        Ok(Some(RateLimit {
+            rule,
+            limiter,
+            revocations: source.revocations.clone(),
+            enforce: config.enforce,
+        }))
     }
 }
 
@@ -71,8 +81,11 @@ impl<const IS_BY_ADDRESS: bool> RateLimit<IS_BY_ADDRESS> {
         let user = cx.effects.user().or_else(|| request.token.claims()?.get("sub")?.as_str());
         let restored = cx.effects.credentials.restore(request.head, None);
         let headers = &restored.as_deref().unwrap_or(request.head).headers;
-        let decision =
-            self.limiter.check(RateSubject { endpoint, client: request.client, user, headers }).await;
+        let generation = endpoint.tenant.as_ref().and_then(|id| self.revocations.load().deleted_at(id));
+        let decision = self
+            .limiter
+            .check(RateSubject { endpoint, generation, client: request.client, user, headers })
+            .await;
         // A request that is denied here must be denied in a later attempt too.
         if matches!(decision, RateDecision::Allowed) || !self.enforce {
             cx.effects.counted.push((self.rule.name.clone(), endpoint.clone()));

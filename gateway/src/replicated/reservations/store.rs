@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
+use piko_auth::RevocationList;
 use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
 use piko_wire::{EndpointKey, NodeId, TenantId};
 use tokio::sync::{Notify, watch};
@@ -51,6 +52,9 @@ struct State {
     remote: HashMap<NodeId, Remote>,
     /// What each recent reload has removed, and when that expires.
     removed: Vec<(Instant, FormerOwners)>,
+    revocations: Arc<ArcSwap<RevocationList>>,
+    /// Their digest at the last rebuild.
+    revocations_digest: u128,
     /// Whether the table must be rebuilt. Deferred, because a closing tunnel may release thousands of claims.
     stale: bool,
 }
@@ -124,6 +128,11 @@ impl Reservations {
 
     pub(crate) fn set_port_binder(&self, binder: Weak<dyn PortBinder>) {
         self.binder.get_or_init(|| binder);
+    }
+
+    /// Frees the claims of the tenants that `revocations` blocks, now or later.
+    pub(crate) fn set_revocations(&self, revocations: Arc<ArcSwap<RevocationList>>) {
+        self.state.lock().revocations = revocations;
     }
 
     fn binder(&self) -> Option<Arc<dyn PortBinder>> {
@@ -204,7 +213,7 @@ impl Reservations {
         permissions: Permissions<'_>,
     ) -> Result<Lease, Refusal> {
         let mut state = self.state.lock();
-        if state.stale {
+        if state.is_stale() {
             self.rebuild(&mut state);
         }
         let table = self.table.load_full();
@@ -325,15 +334,8 @@ impl Reservations {
 
     /// Ends the reservations of some tenants, or a successor would get the traffic to their hosts and ports.
     pub(crate) fn release(&self, is_gone: impl Fn(&TenantId) -> bool) {
-        let stays = |claim: &Claim| claim.active || !claim.endpoint.tenant.as_ref().is_some_and(&is_gone);
-        let count = |state: &State| {
-            state.local.len() + state.remote.values().map(|remote| remote.claims.len()).sum::<usize>()
-        };
         let state = &mut *self.state.lock();
-        let before = count(state);
-        state.local.retain(|_, local| stays(&local.claim));
-        state.remote.values_mut().for_each(|remote| remote.claims.retain(stays));
-        if count(state) != before {
+        if state.release(is_gone) {
             state.stale = true;
             self.announce(state);
         }
@@ -342,17 +344,20 @@ impl Reservations {
     /// Applies deferred changes to the table.
     pub(crate) fn refresh(&self) {
         let mut state = self.state.lock();
-        if state.stale {
+        if state.is_stale() {
             self.rebuild(&mut state);
         }
     }
 
     fn rebuild(&self, state: &mut State) {
+        let (revocations, held) = (state.revocations.load_full(), state.local.len());
+        state.revocations_digest = revocations.digest();
+        state.release(|id| revocations.blocks(id));
         let former = state.removed.iter().flat_map(|(_, removed)| removed.clone()).collect();
         let local = state.local.values().map(|local| &local.claim);
         let remote = state.remote.values().flat_map(|remote| &remote.claims);
         let table = state.configured.resolve(local.chain(remote).collect(), Arc::new(former));
-        if state.update_yields(&table) {
+        if state.update_yields(&table) || state.local.len() != held {
             self.announce(state);
         }
         let mut has_new_loss = false;
@@ -391,6 +396,23 @@ fn unix_millis() -> u64 {
 }
 
 impl State {
+    fn is_stale(&self) -> bool {
+        self.stale || self.revocations.load().digest() != self.revocations_digest
+    }
+
+    /// Removes the reservations of some tenants, and returns whether there were any.
+    fn release(&mut self, is_gone: impl Fn(&TenantId) -> bool) -> bool {
+        let mut found = false;
+        let mut stays = |claim: &Claim| {
+            let goes = !claim.active && claim.endpoint.tenant.as_ref().is_some_and(&is_gone);
+            found |= goes;
+            !goes
+        };
+        self.local.retain(|_, local| stays(&local.claim));
+        self.remote.values_mut().for_each(|remote| remote.claims.retain(&mut stays));
+        found
+    }
+
     /// Updates [`Claim::yields`] for a new table. Returns whether one of this node's claims has changed.
     fn update_yields(&mut self, table: &ReservationTable) -> bool {
         let update = |claim: &mut Claim| {

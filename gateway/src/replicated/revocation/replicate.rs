@@ -124,13 +124,8 @@ impl Replicator<Revocations> {
         results
     }
 
-    /// Adds the entries of a backup here and on every active node, and lifts nothing. Returns warnings about the nodes
-    /// that cannot confirm it.
-    pub(crate) async fn restore(&self, mut entries: Vec<Revocation>) -> Result<Vec<String>, String> {
-        let known = self.local.current();
-        for entry in entries.iter_mut().filter(|entry| !entry.is_blocked() && known.get(entry).is_some()) {
-            (entry.blocked_at, entry.lifted_at) = (None, None);
-        }
+    /// Adds the entries of a backup here and on every active node. Returns warnings about the nodes that cannot confirm it.
+    pub(crate) async fn restore(&self, entries: Vec<Revocation>) -> Result<Vec<String>, String> {
         let is_complete = Revocations::merge(&self.local, entries).is_complete;
         if !is_complete || self.local.save().await == Storage::Failed {
             return Err("this node could not store the revocations; see its log".into());
@@ -146,9 +141,7 @@ impl Replicator<Revocations> {
                     warnings.push(format!("node {id} lacks the revocations: {error}"))
                 }
                 _ => {
-                    return Err(format!(
-                        "node {id} did not confirm the revocations, so no entry was written"
-                    ));
+                    return Err(format!("node {id} did not confirm the revocations"));
                 }
             }
         }

@@ -118,10 +118,9 @@ impl Revocations {
         Merged { is_complete: dropped == 0, replaced }
     }
 
-    /// Enforces an entry on this node alone.
-    #[cfg(feature = "simulation")]
-    pub(crate) fn insert(&self, entry: Revocation) {
-        self.merge(vec![entry]);
+    /// Enforces entries on this node. The others fetch them within seconds.
+    pub(crate) fn insert(&self, entries: impl IntoIterator<Item = Revocation>) {
+        self.merge(entries.into_iter().collect());
     }
 
     pub(super) fn remove_expired(&self) {
@@ -134,7 +133,7 @@ impl Revocations {
     }
 
     /// Writes the list if it differs from the file.
-    pub(super) async fn save(&self) -> Storage {
+    pub(crate) async fn save(&self) -> Storage {
         let Some(file) = self.file.clone() else { return Storage::Memory };
         // Avoids starting a thread when there is nothing to write.
         if file.try_lock().is_some_and(|file| file.digest == self.current().digest()) {

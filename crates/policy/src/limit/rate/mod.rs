@@ -41,6 +41,8 @@ pub(crate) struct RateLimiter {
 #[derive(Clone, Copy)]
 pub(crate) struct RateSubject<'a> {
     pub(crate) endpoint: &'a EndpointKey,
+    /// Tells a tenant from deleted ones that had its ID.
+    pub(crate) generation: Option<u64>,
     pub(crate) client: Option<IpAddr>,
     pub(crate) user: Option<&'a str>,
     pub(crate) headers: &'a HeaderMap,
@@ -80,12 +82,12 @@ impl RateLimiter {
         let counter = self.counter(subject);
         if let Some(store) = self.store.current() {
             // Boxed, so that requests without a store do not carry the client's large future.
-            let decision = Box::pin(self.check_store(&store, subject.endpoint, &counter)).await;
+            let decision = Box::pin(self.check_store(&store, subject, &counter)).await;
             if decision != RateDecision::StoreUnavailable || !store.fails_open() {
                 return decision;
             }
         }
-        let key = LOCAL.hasher.hash_one((self.id, subject.endpoint, &counter));
+        let key = LOCAL.hasher.hash_one((self.id, subject.endpoint, subject.generation, &counter));
         match LOCAL.table.acquire(key, self.quota, || nanos(LOCAL.epoch.elapsed())) {
             Ok(()) => RateDecision::Allowed,
             Err(wait) => RateDecision::Limited { retry_after: Duration::from_nanos(wait) },
@@ -95,12 +97,12 @@ impl RateLimiter {
     async fn check_store(
         &self,
         store: &Store,
-        endpoint: &EndpointKey,
+        subject: RateSubject<'_>,
         counter: &Counter<'_>,
     ) -> RateDecision {
         let interval = Duration::from_nanos(self.quota.interval);
         let burst = self.quota.refill_time / self.quota.interval;
-        match store.rate_limit(&self.store_key(endpoint, counter), interval, burst).await {
+        match store.rate_limit(&self.store_key(subject, counter), interval, burst).await {
             Ok(None) => RateDecision::Allowed,
             Ok(Some(retry_after)) => RateDecision::Limited { retry_after },
             Err(_) => RateDecision::StoreUnavailable,
@@ -108,7 +110,7 @@ impl RateLimiter {
     }
 
     /// A key that is the same on all nodes and versions. The digest bounds its length and hides API keys.
-    fn store_key(&self, endpoint: &EndpointKey, counter: &Counter<'_>) -> String {
+    fn store_key(&self, subject: RateSubject<'_>, counter: &Counter<'_>) -> String {
         let (kind, value): (&str, &[u8]) = match counter {
             Counter::Shared => ("shared", &[]),
             Counter::V4(address) => ("v4", address),
@@ -118,7 +120,8 @@ impl RateLimiter {
         let Quota { interval, refill_time } = self.quota;
         let rule = format!("{}\n{interval}\n{refill_time}\n{kind}\n", self.name);
         let digest = Sha256::new().chain_update(rule).chain_update(value).finalize();
-        format!("rate:{endpoint}:{}", hex::encode(&digest[..16]))
+        let generation = subject.generation.map(|at| format!(":{at}")).unwrap_or_default();
+        format!("rate:{}:{}{generation}", subject.endpoint, hex::encode(&digest[..16]))
     }
 
     fn counter<'a>(&self, subject: RateSubject<'a>) -> Counter<'a> {
@@ -171,8 +174,13 @@ mod tests {
         }
         let endpoint: EndpointKey = endpoint.parse().unwrap();
         let user = values.first().copied();
-        let subject =
-            RateSubject { endpoint: &endpoint, client: client.parse().ok(), user, headers: &headers };
+        let subject = RateSubject {
+            endpoint: &endpoint,
+            generation: None,
+            client: client.parse().ok(),
+            user,
+            headers: &headers,
+        };
         limiter.check(subject).now_or_never().unwrap() == RateDecision::Allowed
     }
 

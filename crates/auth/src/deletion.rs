@@ -1,0 +1,40 @@
+//! The revocation that the deletion of a tenant leaves behind.
+//!
+//! It is encoded as a fingerprint that no token has, `ID/deleted/REVISION` or `ID/removed`, which 0.5.0 stores and passes
+//! on. Unlike other revocations it can be undone, by a `lifted_at` after its `revoked_at` and `blocked_at`.
+
+use piko_wire::TenantId;
+
+use super::revocation::{Revocation, RevocationKind};
+
+impl Revocation {
+    /// An entry for the earlier tokens of a tenant that was deleted from the store. `revision` is in Unix milliseconds.
+    /// Each deletion has its own, so that undoing one leaves those before it in effect.
+    pub fn of_deletion(tenant: TenantId, revision: u64) -> Revocation {
+        let value = format!("{tenant}/deleted/{revision}");
+        Revocation {
+            tenant: Some(tenant),
+            ..Revocation::new(RevocationKind::Fingerprint, value, revision / 1000)
+        }
+    }
+
+    /// Like [`Revocation::of_deletion`], for a tenant that has left a file or a polled document. These are restored by
+    /// putting the tenant back, so the entry spares the tokens of a key that comes back with it.
+    pub fn of_removal(tenant: TenantId, revoked_at: u64) -> Revocation {
+        let value = format!("{tenant}/removed");
+        Revocation { tenant: Some(tenant), ..Revocation::new(RevocationKind::Fingerprint, value, revoked_at) }
+    }
+
+    /// The entry that undoes this deletion.
+    #[must_use]
+    pub fn undone(&self) -> Revocation {
+        let last = self.revoked_at.max(self.blocked_at.unwrap_or_default());
+        Revocation { lifted_at: Some(last.saturating_add(1)), ..self.clone() }
+    }
+
+    /// The entry that puts an undone deletion into effect again, for the same tokens.
+    #[must_use]
+    pub fn redone(&self) -> Revocation {
+        Revocation { blocked_at: self.lifted_at, ..self.clone() }
+    }
+}

@@ -1,0 +1,90 @@
+//! Writes that delete a tenant, or give the ID of a deleted one to a successor, who must inherit nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use piko_auth::RevocationList;
+use piko_wire::TenantId;
+
+use super::compile::EntryError;
+use super::document::{Document, Edits};
+use crate::config::Config;
+use crate::replicated::revocation::unix_time;
+
+/// The tenants that a write creates with the ID of a deleted one.
+pub(super) struct Successors(BTreeMap<TenantId, Predecessor>);
+
+struct Predecessor {
+    /// `None` if the document was restored from an export, which has no tombstones.
+    tombstone: Option<u64>,
+    /// In Unix seconds. `None` if its tokens are valid again.
+    revoked_at: Option<u64>,
+}
+
+impl Successors {
+    pub(super) fn of(current: &Document, edits: &Edits, revocations: &RevocationList) -> Successors {
+        let created = edits.iter().filter(|(key, json)| json.is_some() && current.get(key).is_none());
+        let successors = created.filter_map(|(key, _)| {
+            let id = key.tenant_id()?;
+            let tombstone = current.records.get(key).map(|record| record.revision);
+            let revoked_at = revocations.deleted_at(&id);
+            tombstone.or(revoked_at).map(|_| (id, Predecessor { tombstone, revoked_at }))
+        });
+        Successors(successors.collect())
+    }
+
+    /// They must not get their predecessors' hosts and secrets, unless the write names those entries.
+    pub(super) fn check_no_inheritance(
+        &self,
+        current: &Document,
+        edits: &Edits,
+    ) -> Result<(), Vec<EntryError>> {
+        let left = current.records.iter().take_while(|_| !self.0.is_empty()).filter_map(|(key, record)| {
+            let id = key.name().split_once('/')?.0.parse().ok()?;
+            let is_left = self.0.get(&id)?.tombstone.is_none_or(|deleted| record.revision <= deleted)
+                && record.json.as_deref()? != "{}"
+                && !edits.contains_key(key);
+            is_left.then(|| {
+                EntryError::new(format!(
+                    "{key} is left from the deleted tenant {id}; delete it first, or apply it together with \
+                     the tenant"
+                ))
+            })
+        });
+        let left: Vec<_> = left.collect();
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    }
+
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.0.iter().filter(|(_, predecessor)| predecessor.revoked_at.is_some()).map(|(id, _)| {
+            format!(
+                "tenants/{id} was deleted before, so its earlier tokens stay refused; if this is the same tenant, \
+                 run `piko token revoke --tenant {id} --lift`"
+            )
+        })
+    }
+
+    /// Waits for the end of the second of a deletion. `iat` has whole seconds, and the next token must be valid.
+    pub(super) async fn wait_for_new_tokens(&self) {
+        let now = unix_time();
+        if self.0.values().any(|predecessor| predecessor.revoked_at == Some(now.as_secs())) {
+            tokio::time::sleep(Duration::from_secs(now.as_secs() + 1).saturating_sub(now)).await;
+        }
+    }
+}
+
+/// What the latest write of a document withdraws. A tenant that the file has is not deleted.
+pub(super) fn deletion_warnings(document: &Document, file: &Config) -> impl Iterator<Item = String> {
+    let is_in_file = |id: &str| {
+        file.proxy.tenants.contains_key(id) || file.upstream.tenants.iter().any(|tenant| tenant.id == id)
+    };
+    let deleted = document
+        .deleted_tenants()
+        .filter(move |(id, revision)| *revision == document.revision && !is_in_file(id.as_str()));
+    deleted.map(|(id, _)| {
+        format!(
+            "deleting tenants/{id} closes its tunnels, frees its claims and refuses its earlier tokens; an \
+             earlier export undoes that"
+        )
+    })
+}
