@@ -83,6 +83,10 @@ impl Tenants {
             || self.by_id.iter().any(|(id, tenant)| tenant.version != other.version(Some(id)))
     }
 
+    pub(crate) fn is_deleted_since(&self, id: &TenantId, previous: &Tenants) -> bool {
+        previous.version(Some(id)).is_deleted_in(self.version(Some(id)))
+    }
+
     /// Whether the ID may belong to someone else than in `previous`.
     pub(crate) fn may_have_new_owner(&self, id: &TenantId, previous: &Tenants) -> bool {
         let (before, now) = (previous.version(Some(id)), self.version(Some(id)));

@@ -29,6 +29,7 @@ mod resolve;
 mod route;
 mod rule;
 mod set;
+pub mod share;
 mod simulate;
 mod state;
 mod step;

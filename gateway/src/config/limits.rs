@@ -19,8 +19,8 @@ pub struct LimitsConfig {
     /// upstream is chosen; if there is none, requests receive 503 immediately. At most 9,000, because a tunnel carries
     /// 10,000 HTTP/2 streams. 0 means 9,000.
     pub per_tunnel: u32,
-    /// Maximum requests queued at each of `in_flight` and `per_endpoint`, in FIFO order. Further requests receive 503
-    /// immediately. 0: no queue.
+    /// Maximum requests queued at each of `in_flight` and `per_endpoint`, in FIFO order for each tenant. Further
+    /// requests receive 503 immediately. 0: no queue.
     pub queue: u32,
     /// How long a request may queue before it receives 503.
     pub queue_timeout: HumanDuration,

@@ -37,6 +37,7 @@ pub(crate) fn of_entries(
         let key = format!("proxy.endpoints.{pattern}");
         let naming = own_host(pattern, endpoint).or_else(|| subdomain(pattern, &domains));
         warnings.extend(naming.map(|message| format!("{key}: {message}")));
+        warnings.extend(matched_tenants(pattern, proxy.tenants.keys().map(String::as_str)));
         if endpoint.max_body.is_some_and(|size| size.0 == 0) {
             warnings
                 .push(format!("{key}.max_body: 0 refuses every request body; remove the key for no limit"));
@@ -118,6 +119,22 @@ impl ListenerTrustWarning {
             warn!("a listener's allow_ips {DEFAULT_TRUST}");
         }
     }
+}
+
+/// In a token, `dev-*` names endpoints of one tenant. In a policy, its `*` also matches the slash of `dev-co/web`.
+pub(crate) fn matched_tenants<'t>(pattern: &str, tenants: impl Iterator<Item = &'t str>) -> Option<String> {
+    let (prefix, _) =
+        pattern.split_once('*').filter(|(prefix, _)| !prefix.is_empty() && !pattern.contains('/'))?;
+    let mut matched = tenants.filter(|id| id.starts_with(prefix));
+    let first = matched.next()?;
+    let others = match matched.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!(
+        "proxy.endpoints.{pattern}: also matches endpoints of the tenant {first}{others}, since * matches a \
+         slash; choose a prefix that no tenant's ID has"
+    ))
 }
 
 fn without_tenant(pattern: &str) -> &str {

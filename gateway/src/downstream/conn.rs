@@ -19,17 +19,24 @@ use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
+use super::share::ConnectionShare;
 use super::tls_info;
 
 /// The metadata of a connection, which its requests share.
 pub(crate) struct ConnInfo {
     pub(super) digest: Arc<Digest>,
     pub(super) tls: Option<Arc<TlsInfo>>,
+    /// Only on the proxy port.
+    pub(crate) share: Option<Arc<ConnectionShare>>,
 }
 
 impl ConnInfo {
     pub(crate) fn of(conn: &Conn) -> ConnInfo {
-        ConnInfo { digest: digest(conn), tls: tls_info::of(conn).map(Arc::new) }
+        ConnInfo {
+            digest: digest(conn),
+            tls: tls_info::of(conn).map(Arc::new),
+            share: Some(Arc::new(ConnectionShare::new(conn.watch()))),
+        }
     }
 
     /// The metadata of a UDP flow.
@@ -42,6 +49,7 @@ impl ConnInfo {
         ConnInfo {
             digest: Arc::new(Digest { socket_digest: Some(Arc::new(socket)), ..Digest::default() }),
             tls: None,
+            share: None,
         }
     }
 }

@@ -13,6 +13,8 @@ use piko_plugin_host::TlsInfo;
 use pingora_error::{Error, ErrorType, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 
+use super::share::ConnectionShare;
+
 /// Maximum unread body of an HTTP/1 request, in bytes, that is discarded after the response.
 pub(super) const MAX_DRAIN: u64 = 16 << 20;
 
@@ -137,11 +139,17 @@ pub(crate) trait ClientExchange: Send + Sync + 'static {
 pub(super) struct Attached {
     pub(super) exchange: Arc<dyn ClientExchange>,
     pub(super) tls: Option<Arc<TlsInfo>>,
+    pub(super) share: Option<Arc<ConnectionShare>>,
 }
 
 /// The exchange of a request.
 pub(crate) fn of(head: &RequestHeader) -> Option<Arc<dyn ClientExchange>> {
     Some(head.extensions.get::<Attached>()?.exchange.clone())
+}
+
+/// The share of a request's connection, if that is to the proxy port.
+pub(crate) fn share_of(head: &RequestHeader) -> Option<&ConnectionShare> {
+    head.extensions.get::<Attached>()?.share.as_deref()
 }
 
 /// The TLS handshake of a request's connection.

@@ -11,6 +11,7 @@ mod page_text;
 pub(crate) mod pages;
 pub(crate) mod raw;
 pub(crate) mod session;
+mod share;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulated;
 mod tls_info;

@@ -48,7 +48,11 @@ pub(crate) fn new(
     conn: &ConnInfo,
 ) -> ServerSession {
     let extensions = head.extensions_mut();
-    extensions.insert(Attached { exchange: exchange.clone(), tls: conn.tls.clone() });
+    extensions.insert(Attached {
+        exchange: exchange.clone(),
+        tls: conn.tls.clone(),
+        share: conn.share.clone(),
+    });
     if let Some(failure) = refused {
         extensions.insert(HeadFailure(failure));
     }

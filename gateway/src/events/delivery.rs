@@ -9,12 +9,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
+use parking_lot::Mutex;
 use piko_net::http_client::{HttpClient, HttpError, Limits, retry_after};
 use piko_net::tls::LiveClientTls;
+use piko_policy::share::{FairQueue, Tenant};
 use piko_units::Backoff;
 use ring::hmac;
 use sha2::{Digest as _, Sha256};
-use tokio::sync::mpsc;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -50,6 +52,36 @@ pub(super) struct Queued {
     pub(super) record: Arc<Record>,
     pub(super) since: Instant,
     pub(super) _guard: GaugeGuard,
+}
+
+/// The events of one worker.
+pub(super) struct Queue {
+    events: Mutex<FairQueue<Queued>>,
+    pushed: Notify,
+}
+
+impl Queue {
+    pub(super) fn new(capacity: usize) -> Queue {
+        Queue { events: Mutex::new(FairQueue::new(capacity)), pushed: Notify::new() }
+    }
+
+    /// Returns the event that a full queue drops.
+    pub(super) fn push(&self, tenant: &Tenant, event: Queued) -> Option<Queued> {
+        let dropped = self.events.lock().push(tenant, event);
+        self.pushed.notify_one();
+        dropped
+    }
+
+    async fn next(&self) -> Queued {
+        // A disabled webhook drops its events without waiting.
+        tokio::task::coop::consume_budget().await;
+        loop {
+            if let Some(event) = self.events.lock().pop() {
+                return event;
+            }
+            self.pushed.notified().await;
+        }
+    }
 }
 
 /// A failed attempt.
@@ -151,15 +183,11 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Runs until the queue is closed and empty, or until `stop`. Returns the undelivered events in order.
-    pub(super) async fn run(
-        self,
-        mut queue: mpsc::Receiver<Queued>,
-        stop: CancellationToken,
-    ) -> Vec<Arc<Record>> {
+    /// Runs until `stop`. Returns the undelivered events in order.
+    pub(super) async fn run(self, queue: Arc<Queue>, stop: CancellationToken) -> Vec<Arc<Record>> {
         let host = self.destination.load().host.clone();
         let mut undelivered = Vec::new();
-        while let Some(queued) = stop.run_until_cancelled(queue.recv()).await.flatten() {
+        while let Some(queued) = stop.run_until_cancelled(queue.next()).await {
             let result = match stop.run_until_cancelled(self.deliver(&queued, &host)).await {
                 Some(Ok(())) => "delivered",
                 Some(Err(DeliveryError::Gone)) => "dropped",
@@ -174,7 +202,7 @@ impl Worker {
             };
             self.metrics.deliveries.with_label_values(&[host.as_str(), result]).inc();
         }
-        undelivered.extend(std::iter::from_fn(|| queue.try_recv().ok()).map(|queued| queued.record));
+        undelivered.extend(std::iter::from_fn(|| queue.events.lock().pop()).map(|queued| queued.record));
         undelivered
     }
 

@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use piko_cluster::Transition;
+use piko_policy::share::Tenant;
 use piko_wire::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -129,11 +130,12 @@ impl Record {
         }
     }
 
-    /// The endpoint, agent or certificate that the event is about. Events with the same key are delivered in order.
-    pub(super) fn ordering_key(&self) -> String {
+    /// The tenant of the event, and the endpoint, agent or certificate that it is about. Events with the same key are
+    /// delivered in order.
+    pub(super) fn ordering_key(&self) -> (Tenant, String) {
         let data = Value::from(self.data.clone());
         let key = ["endpoint", "agent_id", "name"].into_iter().find_map(|field| data[field].as_str());
-        key.unwrap_or_default().to_owned()
+        (data["tenant"].as_str().and_then(|id| id.parse().ok()), key.unwrap_or_default().to_owned())
     }
 }
 

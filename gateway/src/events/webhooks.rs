@@ -8,13 +8,12 @@ use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::warn;
 
-use super::delivery::{Queued, WebhookTarget, Worker};
+use super::delivery::{Queue, Queued, WebhookTarget, Worker};
 use super::record::Record;
 use crate::config::{EventType, EventsConfig};
 use crate::metrics::EventMetrics;
@@ -50,7 +49,7 @@ pub(super) struct Webhooks {
 
 struct Webhook {
     destination: Arc<ArcSwap<WebhookTarget>>,
-    shards: Vec<mpsc::Sender<Queued>>,
+    shards: Vec<Arc<Queue>>,
     /// Whether the last event was dropped, so that a run of drops is logged once.
     is_overflowing: bool,
     workers: Vec<JoinHandle<Vec<Arc<Record>>>>,
@@ -91,10 +90,10 @@ impl Webhooks {
         let stop = CancellationToken::new();
         let (mut shards, mut workers) = (Vec::new(), Vec::new());
         for _ in 0..SHARDS {
-            let (sender, queue) = mpsc::channel(SHARD_CAPACITY);
+            let queue = Arc::new(Queue::new(SHARD_CAPACITY));
             let worker = Worker { destination: destination.clone(), metrics: self.metrics.clone() };
-            workers.push(tokio::spawn(worker.run(queue, stop.clone())));
-            shards.push(sender);
+            workers.push(tokio::spawn(worker.run(queue.clone(), stop.clone())));
+            shards.push(queue);
         }
         Webhook { destination, shards, is_overflowing: false, workers, stop: stop.drop_guard() }
     }
@@ -111,17 +110,18 @@ impl Webhooks {
         same.map(|webhook| undelivered.records.iter().for_each(|record| self.push(webhook, record))).is_some()
     }
 
-    /// A full queue drops the event.
+    /// A full queue drops the newest event of the tenant with most.
     fn push(&self, webhook: &mut Webhook, record: &Arc<Record>) {
         let destination = webhook.destination.load();
-        let index = self.hasher.hash_one(record.ordering_key()) as usize % SHARDS;
+        let (tenant, subject) = record.ordering_key();
+        let index = self.hasher.hash_one((&tenant, subject)) as usize % SHARDS;
         let Some(shard) = webhook.shards.get(index) else { return };
         if !EventType::selects(&destination.types, &record.kind) {
             return;
         }
         let guard = self.metrics.event_queued();
         let queued = Queued { record: record.clone(), since: Instant::now(), _guard: guard };
-        let dropped = shard.try_send(queued).is_err();
+        let dropped = shard.push(&tenant, queued).is_some();
         if dropped {
             self.metrics.deliveries.with_label_values(&[destination.host.as_str(), "dropped"]).inc();
         }

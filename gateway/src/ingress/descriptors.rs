@@ -39,6 +39,11 @@ impl ClientDescriptors {
         self.shares.ports
     }
 
+    /// The limit on the connections of all public TCP ports.
+    pub(super) fn max_connections(&self) -> usize {
+        self.shares.connections
+    }
+
     /// The limiter of one public TCP port.
     pub(super) fn limiter(&self, limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
         // The limit per address is a fraction of this.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use piko_net::limiter::ConnState;
 use piko_net::udp::FlowTable;
-use piko_net::{AcceptedConnection, LimiterConfig, Port, Rejections};
+use piko_net::{AcceptedConnection, LimiterConfig, Port, Reason, Rejections};
 use piko_units::BindAddr;
 use piko_wire::EndpointKey;
 use tokio::runtime::Handle;
@@ -226,7 +226,7 @@ impl PublicPorts {
         let limiter = self.descriptors.limiter(limits, self.metrics.ports.tcp.clone());
         let tcp = open.tcp.insert(Port::with_limiter(limiter, Rejections::default()));
         let (loads, apps, owner) = (self.loads.clone(), self.apps.clone(), open.owner.subscribe());
-        let grace = self.endpoint_grace;
+        let (grace, max) = (self.endpoint_grace, self.descriptors.max_connections());
         let serve = move |accepted: AcceptedConnection| {
             accepted.permit.set(ConnState::Busy);
             let (apps, owner) = (apps.clone(), owner.clone());
@@ -234,6 +234,16 @@ impl PublicPorts {
                 if let Some(endpoint) = port_owner::endpoint(owner, grace).await
                     && let Some(app) = workers::current().and_then(|worker| apps.get(worker))
                 {
+                    let tenancy = app.worker.tenancy();
+                    let share = tenancy
+                        .share_of(&endpoint.tenant)
+                        .map(|tenant| tenancy.public_ports.try_acquire(tenant, max));
+                    if let Some(None) = share {
+                        return accepted
+                            .permit
+                            .counts()
+                            .record(Reason::Full, &"a tenant has used up its share of the public ports");
+                    }
                     app.serve_tcp(accepted, port, &endpoint).await;
                 }
             }
@@ -286,6 +296,10 @@ impl PortBinder for PublicPorts {
         let bind =
             || if port.udp { UdpSocket::bind(addr).map(drop) } else { TcpListener::bind(addr).map(drop) };
         self.check_capacity(&state).and_then(|()| bind()).map_err(|error| describe(port, &error))
+    }
+
+    fn max_ports(&self) -> usize {
+        self.descriptors.max_ports()
     }
 
     fn sync(&self) -> PortErrors {

@@ -32,7 +32,9 @@ pub(super) async fn serve(
     let Ok(head) = raw::request(endpoint, host, TCP_UPGRADE_TOKEN) else { return };
     // The server may speak first, so no read timeout applies.
     conn.permit().set(ConnState::Busy);
-    let info = ConnInfo::of(&conn);
+    let mut info = ConnInfo::of(&conn);
+    // A public port has counted it already.
+    info.share.take_if(|_| host.is_empty());
     let exchange = Arc::new(RawTcp::new(conn, &head));
     serving.proxy.process_new_http(session::new(head, None, exchange.clone(), &info), shutdown).await;
     if let Some(exchange) = Arc::into_inner(exchange) {

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
+use piko_policy::share::{Holdings, Tenant};
 use piko_telemetry::metrics::{counters, gauges, latencies};
-use piko_wire::EndpointKey;
+use piko_wire::{EndpointKey, TenantId};
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
 use super::gauge_guard::GaugeGuard;
@@ -37,6 +38,9 @@ pub(crate) struct EndpointMetrics {
 struct Slots {
     max: usize,
     tracked: HashMap<EndpointKey, Arc<Series>>,
+    holdings: Holdings,
+    /// The slots of the tenant that holds most. Kept, because every request to an untracked endpoint reads it.
+    largest: usize,
     last_scan: Option<Instant>,
 }
 
@@ -94,7 +98,13 @@ impl EndpointMetrics {
         );
         let in_flight = gauges(r, "piko_endpoint_requests_in_flight", "Requests in flight", &["endpoint"]);
         let other = Arc::new(Series::new(&requests, &latency, &bytes, &in_flight, OTHER));
-        let slots = RwLock::new(Slots { max, tracked: HashMap::new(), last_scan: None });
+        let slots = RwLock::new(Slots {
+            max,
+            tracked: HashMap::new(),
+            holdings: Holdings::default(),
+            largest: 0,
+            last_scan: None,
+        });
         EndpointMetrics { requests, latency, bytes, in_flight, slots, other, started: Instant::now() }
     }
 
@@ -149,7 +159,10 @@ impl EndpointMetrics {
         if let Some(series) = slots.tracked.get(listener) {
             return series.clone();
         }
-        if slots.tracked.len() >= slots.max && !self.evict_idle(&mut slots, now) {
+        if slots.tracked.len() >= slots.max
+            && !self.evict_idle(&mut slots, now)
+            && !self.evict_for(&mut slots, &listener.tenant)
+        {
             return self.other.clone();
         }
         let label = listener.to_string();
@@ -157,6 +170,8 @@ impl EndpointMetrics {
         let series = Arc::new(series);
         series.last_request.store(self.age(now), Relaxed);
         slots.tracked.insert(listener.clone(), series.clone());
+        slots.holdings.add(&listener.tenant, 1);
+        slots.largest = slots.largest.max(slots.holdings.of(&listener.tenant));
         series
     }
 
@@ -173,9 +188,39 @@ impl EndpointMetrics {
         let Some(longest) = long.max_by_key(|(_, series)| idle(series)).map(|(name, _)| name.clone()) else {
             return false;
         };
-        slots.tracked.remove(&longest);
         slots.last_scan = None;
-        let label = longest.to_string();
+        self.remove(slots, &longest);
+        true
+    }
+
+    /// Evicts the endpoint that has been idle longest of the tenant that holds most, if that still leaves it as many as
+    /// `tenant` will have. Returns whether it did.
+    fn evict_for(&self, slots: &mut Slots, tenant: &Tenant) -> bool {
+        if slots.largest <= slots.holdings.of(tenant) + 1 {
+            return false;
+        }
+        let of_largest =
+            slots.tracked.iter().filter(|(name, _)| slots.holdings.of(&name.tenant) == slots.largest);
+        let longest = of_largest.min_by_key(|(_, series)| series.last_request.load(Relaxed));
+        let Some(name) = longest.map(|(name, _)| name.clone()) else { return false };
+        self.remove(slots, &name);
+        true
+    }
+
+    /// Frees the slots of some tenants.
+    pub(crate) fn forget(&self, is_gone: impl Fn(&TenantId) -> bool) {
+        let slots = &mut *self.slots.write();
+        let gone = slots.tracked.keys().filter(|name| name.tenant.as_ref().is_some_and(&is_gone));
+        for name in gone.cloned().collect::<Vec<_>>() {
+            self.remove(slots, &name);
+        }
+    }
+
+    fn remove(&self, slots: &mut Slots, name: &EndpointKey) {
+        slots.tracked.remove(name);
+        slots.holdings.remove(&name.tenant, 1);
+        slots.largest = slots.holdings.largest().map_or(0, |(_, held)| held);
+        let label = name.to_string();
         for class in CLASSES {
             // A missing series is not an error.
             let _ = self.requests.remove_label_values(&[&label, class]);
@@ -185,7 +230,6 @@ impl EndpointMetrics {
             let _ = self.bytes.remove_label_values(&[&label, direction]);
         }
         let _ = self.in_flight.remove_label_values(&[&label]);
-        true
     }
 }
 
@@ -270,6 +314,18 @@ mod tests {
         assert_eq!(successes(&registry, "three"), None);
         assert_eq!(successes(&registry, OTHER), Some(2.0));
         assert!(metrics.enter_known(&key("five")).is_none() && metrics.enter_known(&key("one")).is_some());
+    }
+
+    #[test]
+    fn tenants_share_the_slots_and_a_deleted_one_frees_its_own() {
+        let (_, metrics) = metrics(4);
+        for name in ["a/1", "a/2", "a/3", "a/4", "b/1", "b/2", "b/3", "a/5"] {
+            metrics.enter(&key(name));
+        }
+        let tenants = || metrics.totals().keys().map(|name| &name[..1]).collect::<String>();
+        assert_eq!(tenants(), "aabb");
+        metrics.forget(|id| id.as_str() == "a");
+        assert_eq!(tenants(), "bb");
     }
 
     #[test]

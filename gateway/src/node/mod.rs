@@ -233,6 +233,7 @@ impl Node {
             reservations: shared.reservations.clone(),
             rebalance: config.upstream.rebalance.clone(),
             workers: shared.workers.clone(),
+            max_endpoints: config.cluster.max_endpoints_per_node,
             per_tenant: config.cluster.max_endpoints_per_tenant(),
             traces: shared.traces.is_on(),
             grace_period: config.grace_period.into(),

@@ -83,6 +83,8 @@ impl Reloader {
         let snapshot = Arc::new(snapshot);
         self.admin.snapshot.store(snapshot.clone());
         if tenants.differs_from(before) {
+            self.router.tenancy.enable();
+            self.admin.metrics.endpoints.forget(|id| tenants.is_deleted_since(id, before));
             tenants.notify();
             self.admin.reservations.local.release(|id| tenants.may_have_new_owner(id, before));
         }

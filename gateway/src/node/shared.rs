@@ -49,6 +49,9 @@ impl Routing {
         let links = Links::new(table.clone());
         let grace = config.proxy.endpoint_grace.into();
         let router = Arc::new(Router::new(registry.clone(), table.clone(), links.clone(), grace));
+        if !config.proxy.tenants.is_empty() || !config.upstream.tenants.is_empty() {
+            router.tenancy.enable();
+        }
         Routing { table, targets, registry, links, router }
     }
 }

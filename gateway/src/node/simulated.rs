@@ -136,6 +136,7 @@ impl SimulatedNode {
             reservations: shared.reservations.clone(),
             rebalance: config.upstream.rebalance.clone(),
             workers: shared.workers.clone(),
+            max_endpoints: config.cluster.max_endpoints_per_node,
             per_tenant: config.cluster.max_endpoints_per_tenant(),
             traces: false,
             grace_period: config.grace_period.into(),

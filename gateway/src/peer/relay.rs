@@ -260,7 +260,7 @@ async fn detour(
     respond: &mut SendResponse<Bytes>,
     windows: &Arc<Windows>,
 ) -> Result<(), Reason> {
-    let upstream = router.link(node).ok_or(Reason::REFUSED_STREAM)?;
+    let upstream = router.link(node, &route.endpoint.tenant).ok_or(Reason::REFUSED_STREAM)?;
     let (lane, sender) = upstream.target().open().await;
     let sender = sender.map_err(|_| Reason::REFUSED_STREAM)?;
     let (attempts, transport) = (&Attempts::default(), lane.transport);

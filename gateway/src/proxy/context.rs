@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderValue};
 use piko_body::BodyStream;
 use piko_plugin_host::Exchange;
 use piko_policy::config::CompressSettings;
+use piko_policy::share::Share;
 use piko_policy::{Body, PolicyState};
 use piko_telemetry::traces::Recording;
 use piko_wire::{EndpointKey, Protocol};
@@ -66,6 +67,8 @@ pub(crate) struct RequestContext {
     /// The `Set-Cookie` value for a client that had no affinity cookie.
     pub(super) affinity_cookie: Option<HeaderValue>,
     pub(super) permit: Option<Permit>,
+    /// Counts its connection against its tenant's share of the port.
+    pub(super) port_share: Option<Arc<Share>>,
 
     /// The request is idempotent and has no body, so it may leave an upstream that could already have it.
     pub(super) repeatable: bool,
@@ -111,6 +114,7 @@ impl RequestContext {
             affinity_key: None,
             affinity_cookie: None,
             permit: None,
+            port_share: None,
             repeatable: false,
             attempts: Attempts::default(),
             attempt_started: None,

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::gateway::{Gateway, Timeouts};
 use crate::metrics::Metrics;
 use crate::replicated::revocation::Revocations;
-use crate::route::Router;
+use crate::route::{Router, Tenancy};
 use crate::runtime::phase::Phase;
 use crate::snapshot::{Current, Snapshot};
 
@@ -69,6 +69,10 @@ impl WorkerProxy {
         let serving = Arc::new(Serving::new(&self.parts));
         self.derived.store(serving.clone());
         Guard::from_inner(serving)
+    }
+
+    pub(crate) fn tenancy(&self) -> &Tenancy {
+        &self.parts.router.tenancy
     }
 
     /// Whether the current policies let this client open a flow to an endpoint's public port. Consumes no quota.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use piko_cluster::Load;
+use piko_policy::share::{Share, Tenant};
 use piko_wire::NodeId;
 
 use super::outlier::Outcome;
@@ -23,6 +24,8 @@ pub(crate) struct InFlight {
     through: Option<Arc<RemoteNode>>,
     /// Set for a local agent. Other nodes track the health of their own agents.
     local: Option<Local>,
+    /// Its part of its tenant's share of a link.
+    share: Option<Share>,
 }
 
 /// A path that a request must not take again: a target and, for a detour, the final node. An intermediate node that
@@ -82,7 +85,13 @@ impl InFlight {
     fn enter(target: Arc<Target>, load: Load, local: Option<Local>) -> InFlight {
         target.enter();
         load.fetch_add(1, Relaxed);
-        InFlight { target, load, counts_as_load: AtomicBool::new(true), through: None, local }
+        InFlight { target, load, counts_as_load: AtomicBool::new(true), through: None, local, share: None }
+    }
+
+    /// Counts it against a tenant's share, if it is on a link.
+    pub(super) fn charged_to(mut self, tenant: Option<&Tenant>) -> InFlight {
+        self.share = tenant.zip(self.target.shares.as_ref()).map(|(tenant, shares)| shares.acquire(tenant));
+        self
     }
 
     /// The tunnel or link that the request is on.

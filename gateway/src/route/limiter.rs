@@ -3,14 +3,13 @@
 //! An overloaded service loses throughput, so it is better to reject a request quickly than to serve it too late.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use hashbrown::HashMap;
 use parking_lot::RwLock;
+use piko_policy::share::{self, ConcurrencyLimit, Tenant};
 use piko_wire::EndpointKey;
 use serde::Serialize;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::config::LimitsConfig;
@@ -20,12 +19,13 @@ use piko_policy::Failure;
 /// Listener limits retained before unused ones are evicted. A bound is needed because clients choose the names.
 const MAX_RETAINED: usize = 1_024;
 
-/// The limits of one node. Its methods take `own`, the `in_flight` of the listener's policy.
+/// The limits of one node. Its methods take `own`, the `in_flight` of the listener's policy, and the `tenant`
+/// whose share of the node's limit applies.
 pub(crate) struct Limiter {
-    node: Option<Arc<Limit>>,
+    node: Option<Arc<ConcurrencyLimit>>,
     per_endpoint: u32,
     /// Limits of active and recently used listeners.
-    listeners: RwLock<HashMap<EndpointKey, Arc<Limit>>>,
+    listeners: RwLock<HashMap<EndpointKey, Arc<ConcurrencyLimit>>>,
     queue: Queue,
     metrics: Arc<Metrics>,
 }
@@ -35,14 +35,6 @@ pub(crate) struct Limiter {
 struct Queue {
     length: usize,
     time: Duration,
-}
-
-/// One concurrency limit. The queue is FIFO: all waiters have the same timeout, so the oldest request is still as worth
-/// serving as the newest.
-struct Limit {
-    permits: Semaphore,
-    max: usize,
-    waiting: AtomicUsize,
 }
 
 /// Current utilization of a limit.
@@ -58,6 +50,11 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
+    fn of(limit: &ConcurrencyLimit, at: &'static str) -> Usage {
+        let (in_flight, waiting) = limit.usage();
+        Usage { at, max: limit.capacity(), in_flight, waiting }
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.in_flight >= self.max
     }
@@ -73,135 +70,101 @@ enum Full {
 }
 
 /// A request's listener and node permits, released on drop.
-pub(crate) struct Permit {
-    at: [Option<Arc<Limit>>; 2],
-    held: AtomicBool,
-}
+pub(crate) struct Permit([Option<share::Permit>; 2]);
 
 impl Limiter {
     pub(crate) fn new(config: LimitsConfig, metrics: Arc<Metrics>) -> Limiter {
         let queue = Queue { length: config.queue as usize, time: config.queue_timeout.into() };
         let (per_endpoint, listeners) = (config.per_endpoint, RwLock::default());
-        Limiter { node: Limit::new(config.in_flight), per_endpoint, listeners, queue, metrics }
+        Limiter { node: queue.limit(config.in_flight), per_endpoint, listeners, queue, metrics }
     }
 
     /// Acquires the listener permit, then the node permit. In this order, requests queued for a slow service hold no
     /// node permits that other services need.
-    pub(crate) async fn acquire(&self, listener: &EndpointKey, own: Option<u32>) -> Result<Permit, Failure> {
-        let mut permit = Permit { at: [None, None], held: AtomicBool::new(true) };
-        if let Some(limit) = self.limit_for(listener, own) {
-            if let Err(full) = limit.acquire(self.queue).await {
-                self.metrics.proxy.shed(full.at_endpoint());
-                return Err(Failure::EndpointOverloaded);
-            }
-            permit.at[0] = Some(limit);
-        }
-        if let Some(limit) = &self.node {
-            if let Err(full) = limit.acquire(self.queue).await {
-                self.metrics.proxy.shed(full.at_node());
-                return Err(Failure::Overloaded);
-            }
-            permit.at[1] = Some(limit.clone());
-        }
-        Ok(permit)
+    pub(crate) async fn acquire(
+        &self,
+        listener: &EndpointKey,
+        own: Option<u32>,
+        tenant: Option<&Tenant>,
+    ) -> Result<Permit, Failure> {
+        let at_listener = self.queue.wait(self.limit_for(listener, own), None).await.map_err(|full| {
+            self.metrics.proxy.shed(full.at_endpoint());
+            Failure::EndpointOverloaded
+        })?;
+        let at_node = self.queue.wait(self.node.clone(), tenant).await.map_err(|full| {
+            self.metrics.proxy.shed(full.at_node());
+            Failure::Overloaded
+        })?;
+        Ok(Permit([at_listener, at_node]))
     }
 
     /// Acquires both permits if that needs no waiting.
-    pub(crate) fn try_acquire(&self, listener: &EndpointKey, own: Option<u32>) -> Option<Permit> {
-        let mut permit = Permit { at: [None, None], held: AtomicBool::new(true) };
-        for (slot, limit) in [self.limit_for(listener, own), self.node.clone()].into_iter().enumerate() {
-            let Some(limit) = limit else { continue };
-            limit.permits.try_acquire().ok()?.forget();
-            permit.at[slot] = Some(limit);
-        }
-        Some(permit)
+    pub(crate) fn try_acquire(
+        &self,
+        listener: &EndpointKey,
+        own: Option<u32>,
+        tenant: Option<&Tenant>,
+    ) -> Option<Permit> {
+        let at = |limit: Option<Arc<ConcurrencyLimit>>, tenant| {
+            limit.map_or(Some(None), |limit| limit.try_acquire(tenant).map(Some))
+        };
+        Some(Permit([at(self.limit_for(listener, own), None)?, at(self.node.clone(), tenant)?]))
     }
 
     /// The utilization of the limits that apply to a listener. Creates no state for an unknown name.
     pub(crate) fn usage(&self, listener: &EndpointKey, own: Option<u32>) -> Vec<Usage> {
         let max = own.unwrap_or(self.per_endpoint) as usize;
         let idle = Usage { at: "endpoint", max, in_flight: 0, waiting: 0 };
-        let known = self.listeners.read().get(listener).map(|limit| limit.usage("endpoint"));
+        let known = self.listeners.read().get(listener).map(|limit| Usage::of(limit, "endpoint"));
         known
             .filter(|usage| usage.max == max)
             .or_else(|| (max > 0).then_some(idle))
             .into_iter()
-            .chain(self.node.as_ref().map(|limit| limit.usage("node")))
+            .chain(self.node.as_ref().map(|limit| Usage::of(limit, "node")))
             .collect()
     }
 
     /// The listener's limit, which starts anew when its size changes. Returns `None` if it has none.
-    fn limit_for(&self, listener: &EndpointKey, own: Option<u32>) -> Option<Arc<Limit>> {
+    fn limit_for(&self, listener: &EndpointKey, own: Option<u32>) -> Option<Arc<ConcurrencyLimit>> {
         let max = own.unwrap_or(self.per_endpoint);
-        if let Some(limit) = self.listeners.read().get(listener).filter(|limit| limit.max == max as usize) {
+        if let Some(limit) =
+            self.listeners.read().get(listener).filter(|limit| limit.capacity() == max as usize)
+        {
             return Some(limit.clone());
         }
-        let limit = Limit::new(max)?;
+        let limit = self.queue.limit(max)?;
         let mut listeners = self.listeners.write();
         if listeners.len() >= MAX_RETAINED && listeners.len() == listeners.capacity() {
             // Evict instead of growing the map. An unreferenced limit is equivalent to a new one.
             listeners.retain(|_, limit| Arc::strong_count(limit) > 1);
         }
         let current = listeners.entry(listener.clone()).or_insert_with(|| limit.clone());
-        if current.max != limit.max {
+        if current.capacity() != limit.capacity() {
             *current = limit;
         }
         Some(current.clone())
     }
 }
 
-impl Limit {
-    fn new(max: u32) -> Option<Arc<Limit>> {
-        let max = (max as usize).min(Semaphore::MAX_PERMITS);
-        let (permits, waiting) = (Semaphore::new(max), AtomicUsize::new(0));
-        (max > 0).then(|| Arc::new(Limit { permits, max, waiting }))
+impl Queue {
+    /// A limit with this queue. 0 is none.
+    fn limit(self, max: u32) -> Option<Arc<ConcurrencyLimit>> {
+        (max > 0).then(|| ConcurrencyLimit::new(max as usize, self.length))
     }
 
-    /// Acquires a permit, which must be returned with [`Limit::release`].
-    async fn acquire(&self, queue: Queue) -> Result<(), Full> {
-        // The semaphore is fair, so this cannot overtake queued requests.
-        if let Ok(permit) = self.permits.try_acquire() {
-            permit.forget();
-            return Ok(());
-        }
-        let waiting = Waiting::at(self, queue.length).ok_or(Full::Queue)?;
-        // Boxed to keep the future small on the fast path.
-        let permit = Box::pin(timeout(queue.time, self.permits.acquire())).await;
-        drop(waiting);
-        match permit {
-            Ok(Ok(permit)) => {
-                permit.forget();
-                Ok(())
-            }
-            // The semaphore is never closed, so this is always the timeout.
-            Ok(Err(_)) | Err(_) => Err(Full::Timeout),
-        }
-    }
-
-    fn usage(&self, at: &'static str) -> Usage {
-        let in_flight = self.max.saturating_sub(self.permits.available_permits());
-        Usage { at, max: self.max, in_flight, waiting: self.waiting.load(Relaxed) }
-    }
-
-    fn release(&self) {
-        self.permits.add_permits(1);
-    }
-}
-
-/// Counts a queued request until dropped, including on cancellation.
-struct Waiting<'l>(&'l AtomicUsize);
-
-impl Waiting<'_> {
-    fn at(limit: &Limit, max: usize) -> Option<Waiting<'_>> {
-        let waiting = Waiting(&limit.waiting);
-        // Increment before comparing, so that two requests cannot both take the last slot. Drop undoes it.
-        (limit.waiting.fetch_add(1, Relaxed) < max).then_some(waiting)
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Relaxed);
+    /// A tenant's requests wait in FIFO order: all have the same timeout, so the oldest is still as worth serving as the
+    /// newest.
+    async fn wait(
+        self,
+        limit: Option<Arc<ConcurrencyLimit>>,
+        tenant: Option<&Tenant>,
+    ) -> Result<Option<share::Permit>, Full> {
+        let Some(limit) = limit else { return Ok(None) };
+        timeout(self.time, limit.acquire(tenant))
+            .await
+            .map_err(|_| Full::Timeout)?
+            .map(Some)
+            .map_err(|_| Full::Queue)
     }
 }
 
@@ -224,15 +187,7 @@ impl Full {
 impl Permit {
     /// Releases the permits early for a long-lived stream. An idle WebSocket would otherwise hold them for days.
     pub(crate) fn release(&self) {
-        if self.held.swap(false, Relaxed) {
-            self.at.iter().flatten().for_each(|limit| limit.release());
-        }
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.release();
+        self.0.iter().flatten().for_each(share::Permit::release);
     }
 }
 
@@ -262,43 +217,43 @@ mod tests {
     async fn queue_is_fifo_and_sheds_when_full() {
         let limits = limits(config(0, 2, 2));
         let (a, b) = (key("a"), key("b"));
-        let first = limits.acquire(&a, None).await.unwrap();
-        let _second = limits.acquire(&a, None).await.unwrap();
+        let first = limits.acquire(&a, None, None).await.unwrap();
+        let _second = limits.acquire(&a, None, None).await.unwrap();
         let (mut third, mut fourth) =
-            (Box::pin(limits.acquire(&a, None)), Box::pin(limits.acquire(&a, None)));
+            (Box::pin(limits.acquire(&a, None, None)), Box::pin(limits.acquire(&a, None, None)));
         assert!(third.as_mut().now_or_never().is_none() && fourth.as_mut().now_or_never().is_none());
-        assert_eq!(limits.acquire(&a, None).await.err(), Some(Failure::EndpointOverloaded));
-        limits.acquire(&b, None).await.unwrap();
+        assert_eq!(limits.acquire(&a, None, None).await.err(), Some(Failure::EndpointOverloaded));
+        limits.acquire(&b, None, None).await.unwrap();
         drop(first);
         assert!(fourth.as_mut().now_or_never().is_none(), "the queue is FIFO");
         let third = third.now_or_never().unwrap().unwrap();
-        assert!(limits.acquire(&a, None).now_or_never().is_none(), "queued without a permit");
+        assert!(limits.acquire(&a, None, None).now_or_never().is_none(), "queued without a permit");
         drop(fourth);
         drop(third);
-        limits.acquire(&a, None).now_or_never().unwrap().unwrap();
+        limits.acquire(&a, None, None).now_or_never().unwrap().unwrap();
     }
 
     #[test]
     fn try_acquire_takes_both_permits_or_neither() {
         let limits = limits(config(1, 0, 8));
-        let node = limits.try_acquire(&key("a"), None).unwrap();
-        assert!(limits.try_acquire(&key("one"), Some(1)).is_none(), "the node is full");
+        let node = limits.try_acquire(&key("a"), None, None).unwrap();
+        assert!(limits.try_acquire(&key("one"), Some(1), None).is_none(), "the node is full");
         drop(node);
-        assert!(limits.try_acquire(&key("one"), Some(1)).is_some(), "the endpoint permit was returned");
+        assert!(limits.try_acquire(&key("one"), Some(1), None).is_some(), "the endpoint permit was returned");
     }
 
     #[tokio::test]
     async fn queued_request_times_out() {
         let limits = limits(LimitsConfig { queue_timeout: HumanDuration::millis(5), ..config(1, 0, 8) });
-        let permit = limits.acquire(&key("a"), None).await.unwrap();
-        assert_eq!(limits.acquire(&key("b"), None).await.err(), Some(Failure::Overloaded));
+        let permit = limits.acquire(&key("a"), None, None).await.unwrap();
+        assert_eq!(limits.acquire(&key("b"), None, None).await.err(), Some(Failure::Overloaded));
         // The timed-out request must not leak a permit or queue slot.
         permit.release();
-        limits.acquire(&key("b"), None).now_or_never().unwrap().unwrap();
+        limits.acquire(&key("b"), None, None).now_or_never().unwrap().unwrap();
         drop(permit);
-        let one = limits.acquire(&key("b"), None).await.unwrap();
+        let one = limits.acquire(&key("b"), None, None).await.unwrap();
         assert_eq!(
-            limits.acquire(&key("b"), None).await.err(),
+            limits.acquire(&key("b"), None, None).await.err(),
             Some(Failure::Overloaded),
             "a permit is released only once"
         );
@@ -310,34 +265,34 @@ mod tests {
     #[tokio::test]
     async fn endpoint_overrides_default_limit() {
         let limits = limits(config(0, 2, 0));
-        let _one = limits.acquire(&key("one"), Some(1)).await.unwrap();
-        assert_eq!(limits.acquire(&key("one"), Some(1)).await.err(), Some(Failure::EndpointOverloaded));
+        let _one = limits.acquire(&key("one"), Some(1), None).await.unwrap();
+        assert_eq!(limits.acquire(&key("one"), Some(1), None).await.err(), Some(Failure::EndpointOverloaded));
         let mut permits = Vec::new();
         for _ in 0..10 {
-            permits.push(limits.acquire(&key("any"), Some(0)).await.unwrap());
+            permits.push(limits.acquire(&key("any"), Some(0), None).await.unwrap());
         }
     }
 
     #[tokio::test]
     async fn node_rejection_releases_endpoint_permit() {
         let limits = limits(config(1, 1, 0));
-        let permit = limits.acquire(&key("a"), None).await.unwrap();
-        assert_eq!(limits.acquire(&key("b"), None).await.err(), Some(Failure::Overloaded));
+        let permit = limits.acquire(&key("a"), None, None).await.unwrap();
+        assert_eq!(limits.acquire(&key("b"), None, None).await.err(), Some(Failure::Overloaded));
         drop(permit);
-        limits.acquire(&key("b"), None).await.unwrap();
+        limits.acquire(&key("b"), None, None).await.unwrap();
     }
 
     /// Clients choose the names, so the map must stay bounded.
     #[tokio::test]
     async fn unused_listener_limits_are_evicted() {
         let limits = limits(config(0, 2, 0));
-        let held = limits.acquire(&key("held"), None).await.unwrap();
-        let _other = limits.acquire(&key("held"), None).await.unwrap();
+        let held = limits.acquire(&key("held"), None, None).await.unwrap();
+        let _other = limits.acquire(&key("held"), None, None).await.unwrap();
         for n in 0..20 * MAX_RETAINED {
-            limits.acquire(&key(&format!("name-{n}")), None).await.unwrap();
+            limits.acquire(&key(&format!("name-{n}")), None, None).await.unwrap();
         }
         assert!(limits.listeners.read().len() <= 4 * MAX_RETAINED);
-        assert_eq!(limits.acquire(&key("held"), None).await.err(), Some(Failure::EndpointOverloaded));
+        assert_eq!(limits.acquire(&key("held"), None, None).await.err(), Some(Failure::EndpointOverloaded));
         drop(held);
     }
 }

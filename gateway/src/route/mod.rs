@@ -18,6 +18,7 @@ pub(crate) mod retry;
 pub(crate) mod state;
 pub(crate) mod subrequest;
 pub(crate) mod target;
+mod tenancy;
 pub(crate) mod transport;
 pub(crate) mod upstream;
 mod weight;
@@ -28,6 +29,7 @@ use std::time::Duration;
 
 use piko_cluster::Load;
 use piko_policy::Liveness;
+use piko_policy::share::Tenant;
 use piko_wire::{EndpointKey, NodeId, Protocol, RouteId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -44,6 +46,7 @@ pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;
 pub(crate) use remote_retry::{MAX_RETRY_BUFFER, RemoteRetry, fits_retry_buffer};
 pub(crate) use target::{Kind, Target};
+pub(crate) use tenancy::Tenancy;
 
 /// Selects upstreams. One per node, shared by the proxy port and the peer port.
 pub(crate) struct Router {
@@ -56,6 +59,7 @@ pub(crate) struct Router {
     /// Set once the other nodes' tables have arrived or the wait for them has ended. From then on, an endpoint missing
     /// from the table does not exist.
     has_joined: AtomicBool,
+    pub(crate) tenancy: Tenancy,
 }
 
 /// The properties of a request that affect selection, besides its route.
@@ -95,7 +99,7 @@ impl Router {
         grace: Duration,
     ) -> Self {
         let (recent, rings, has_joined) = (Recent::default(), Rings::default(), AtomicBool::new(false));
-        Router { registry, table, links, recent, rings, grace, has_joined }
+        Router { registry, table, links, recent, rings, grace, has_joined, tenancy: Tenancy::default() }
     }
 
     /// Records that the node has joined the cluster, so its table of endpoints is complete.
@@ -228,7 +232,8 @@ impl Router {
         let has_other =
             || RouteId::all(&route.endpoint).iter().any(|other| other != route && self.exists(other));
         let failure = match route.protocol {
-            _ if self.is_full(route, excluded) => Failure::TunnelOverloaded,
+            _ if self.has_full_tunnel(route, excluded) => Failure::TunnelOverloaded,
+            _ if self.has_full_link(route, excluded) => Failure::LinkOverloaded,
             _ if !excluded.is_empty() => Failure::Unreachable,
             _ if self.table.remote(route).is_some() || self.table.is_unreachable(route) => {
                 Failure::NodeUnreachable
@@ -259,13 +264,24 @@ impl Router {
     /// Whether an otherwise eligible tunnel or link is at its request limit. Requests do not wait for one to free up,
     /// because the concurrency limits in front of it ([`crate::config::LimitsConfig`]) already have a queue.
     fn is_full(&self, route: &RouteId, excluded: &[Exclusion]) -> bool {
-        let full = |target: &Target| target.is_full() && is_eligible(excluded, target, None);
-        let local = self.registry.lookup(route);
-        let mut local = local.iter().flat_map(|all| all.iter());
-        let remote = self.table.remote(route);
-        let mut remote = remote.iter().flat_map(|routes| routes.iter());
-        local.any(|upstream| full(&upstream.target))
-            || remote.any(|peer| self.links.target(&peer.node).is_some_and(|link| full(&link)))
+        self.has_full_tunnel(route, excluded) || self.has_full_link(route, excluded)
+    }
+
+    fn has_full_tunnel(&self, route: &RouteId, excluded: &[Exclusion]) -> bool {
+        let is_full = |target: &Target| target.is_full() && is_eligible(excluded, target, None);
+        self.registry.lookup(route).is_some_and(|all| all.iter().any(|upstream| is_full(&upstream.target)))
+    }
+
+    fn has_full_link(&self, route: &RouteId, excluded: &[Exclusion]) -> bool {
+        let Some(remote) = self.table.remote(route) else { return false };
+        let tenant = self.tenancy.share_of(&route.endpoint.tenant);
+        remote.iter().any(|peer| match self.path_to(&peer.node, excluded) {
+            Some(path) => !path.target.has_share(tenant),
+            None => self
+                .links
+                .target(&peer.node)
+                .is_some_and(|link| link.is_full() && is_eligible(excluded, &link, None)),
+        })
     }
 
     /// Time since the last listener of the endpoint, or of a wildcard covering it, disconnected. Returns `None` if this
@@ -298,7 +314,11 @@ impl Router {
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
         Alternatives {
             local: local.any(|upstream| available(&upstream.target)),
-            remote: remote.any(|peer| self.path_to(&peer.node, excluded).is_some_and(|path| path.good)),
+            remote: remote.any(|peer| {
+                self.path_to(&peer.node, excluded).is_some_and(|path| {
+                    path.good && path.target.has_share(self.tenancy.share_of(&route.endpoint.tenant))
+                })
+            }),
         }
     }
 
@@ -343,11 +363,12 @@ impl Router {
         healthy.min_by_key(|peer| peer.listed.priority).map(|peer| peer.node.id.clone())
     }
 
-    /// The direct link to a node, for forwarding a stream on a detour.
-    pub(crate) fn link(&self, node: &NodeId) -> Option<InFlight> {
+    /// The direct link to a node, for a stream on a detour or a resumed tunnel.
+    pub(crate) fn link(&self, node: &NodeId, tenant: &Tenant) -> Option<InFlight> {
+        let tenant = self.tenancy.share_of(tenant);
         let (target, _) =
             self.links.by_id(node).filter(|(target, good)| *good && is_available(&[], target, None))?;
-        Some(InFlight::remote(target, Load::default(), None))
+        target.has_share(tenant).then(|| InFlight::remote(target, Load::default(), None).charged_to(tenant))
     }
 }
 

@@ -99,6 +99,7 @@ impl Router {
         for candidate in &mut choices.good {
             candidate.weight = weight::local(candidate.target.kind().agent_key(), &local_agents);
         }
+        let tenant = self.tenancy.share_of(&route.endpoint.tenant);
         for peer in remote.iter().filter(|peer| peer.listed.priority <= priority) {
             let (list, NodePath { target, through, .. }, weight) =
                 match self.remote_agents(peer, remote, &local_agents, criteria.excluded) {
@@ -106,6 +107,9 @@ impl Router {
                     RemoteAgents::Good(path, weight) => (&mut choices.good, path, weight),
                     RemoteAgents::Ejected(path, weight) => (&mut choices.fallback, path, weight),
                 };
+            if !target.has_share(tenant) {
+                continue;
+            }
             list.push(Candidate {
                 target,
                 weight,
@@ -117,6 +121,7 @@ impl Router {
         let local_member = criteria.key.and(local.as_deref()).and_then(|local| self.local_ring_member(local));
         self.choose_healthy(&mut choices, criteria, local_member)
             .or_else(|| self.choose_fallback(choices, criteria, local_member))
+            .map(|chosen| chosen.charged_to(tenant))
     }
 
     /// Classifies another node's agents as candidates for a request.

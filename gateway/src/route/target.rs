@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed, Or
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use piko_policy::share::{Shares, Tenant, has_room};
 use piko_tunnel::ByteCounters;
 use piko_tunnel::limits::MAX_REQUESTS;
 use piko_tunnel::liveness::line::Line;
@@ -114,6 +115,8 @@ pub(crate) struct Target {
     pub(crate) bulk: BulkLanes,
     inflight: AtomicUsize,
     max_inflight: u32,
+    /// Only for a link, since a tunnel has one tenant.
+    pub(super) shares: Option<Shares>,
     /// Counts the listeners that were ever registered on it.
     pub(super) registrations: AtomicU32,
 }
@@ -141,6 +144,7 @@ impl Targets {
         };
         Arc::new(Target {
             id,
+            shares: matches!(kind, Kind::Node { .. }).then(Shares::default),
             kind,
             primary: transport.into(),
             primary_worker,
@@ -234,6 +238,12 @@ impl Target {
     /// for.
     pub(crate) fn is_full(&self) -> bool {
         self.inflight() >= self.max_inflight as usize
+    }
+
+    /// Whether a tenant's share of the request limit has room for one more.
+    pub(super) fn has_share(&self, tenant: Option<&Tenant>) -> bool {
+        let held = tenant.zip(self.shares.as_ref()).map(|(tenant, shares)| shares.of(tenant));
+        held.is_none_or(|held| has_room(held, self.inflight(), self.max_inflight as usize))
     }
 
     /// Whether the target accepts new requests, capacity aside.
@@ -371,6 +381,21 @@ pub(crate) mod tests {
         assert_eq!(open().await, (false, true));
         drop(lane_driver);
         assert_eq!(open().await, (true, true));
+    }
+
+    #[tokio::test]
+    async fn a_tenant_leaves_room_on_a_link() {
+        let link = Targets::new(2).add(Kind::Node { id: "far".parse().unwrap() }, opener().await);
+        let [busy, quiet]: [Tenant; 2] = ["busy", "quiet"].map(|id| id.parse().ok());
+        let mut held = Vec::new();
+        while link.has_share(Some(&busy)) {
+            held.push(
+                crate::route::InFlight::remote(link.clone(), Arc::default(), None).charged_to(Some(&busy)),
+            );
+        }
+        assert!(held.len() == 8000 && link.has_share(Some(&quiet)));
+        held.pop();
+        assert!(link.has_share(Some(&busy)));
     }
 
     #[tokio::test]

@@ -5,6 +5,7 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use piko_auth::Denied;
 use piko_net::Conn;
+use piko_net::limiter::{ConnState, StateHandle};
 use piko_tunnel::Settings;
 use piko_tunnel::handshake::{DRAINING, Upgrade};
 use piko_tunnel::io::{BoxIo, rewind, websocket};
@@ -65,6 +66,22 @@ pub(super) async fn verify(headers: &HeaderMap, shared: &Shared) -> Result<Grant
         Ok(admitted) => Ok(Grant::new(admitted, headers, &snapshot.guards.tenants)),
         Err(denied) => Err(Rejection::new(denied.status(), denied.code(), denied.message())),
     }
+}
+
+/// Counts a connection against its tenant's share of the port. A full port no longer evicts it.
+pub(super) fn occupy(connection: &StateHandle, grant: &Grant, shared: &Shared) -> Result<(), Rejection> {
+    let tenancy = &shared.router.tenancy;
+    let share = match tenancy.share_of(&grant.tenant) {
+        Some(tenant) => tenancy.upstream_port.try_acquire(tenant, connection.max_connections()),
+        // The tunnel may still be open when the first tenant is added.
+        None => Some(tenancy.upstream_port.acquire(&None)),
+    };
+    connection.hold(share.ok_or_else(|| {
+        let message = "this tenant has used up its share of upstream.connections.max";
+        Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message)
+    })?);
+    connection.set(ConnState::Busy);
+    Ok(())
 }
 
 /// Unwraps the upgraded connection into the tunnel's byte stream.

@@ -16,8 +16,8 @@ use crate::replicated::revocation::unix_time;
 
 /// How often a suspended tunnel's memory is measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// An estimate in bytes of a stream's own buffers, and of what it may queue before that is counted.
-const PER_STREAM: u64 = 128 << 10;
+/// The memory in bytes of an idle stream and its client's connection.
+const PER_STREAM: u64 = 40 << 10;
 
 /// Reports each suspension, and closes the tunnel if it has nothing to wait for. `connection` is its own.
 pub(super) async fn watch(tunnel: &Tunnel, connection: &Connection, shared: &Shared) -> Infallible {
@@ -76,11 +76,18 @@ fn may_outlive_token(agent: &Agent, shared: &Shared) -> bool {
 
 /// Counts the tunnel's buffers against the budget of all that are suspended.
 async fn charge(tunnel: &Tunnel, tunnels: &Tunnels) -> Infallible {
-    let share = tunnels.suspended.enter(tunnel.agent.bundle);
+    let share = tunnels.suspended.enter(tunnel.agent.bundle, &tunnel.agent.admitted.tenant);
+    let traffic = &tunnel.agent.traffic;
+    let sent = traffic.short_stream_bytes();
     loop {
         sleep(SAMPLE_INTERVAL).await;
-        let bytes = tunnel.agent.traffic.buffered() + tunnel.target.inflight() as u64 * PER_STREAM;
-        for evicted in share.set(bytes).into_iter().filter_map(|name| tunnels.get(name)) {
+        let queued = traffic.buffered() + traffic.short_stream_bytes().saturating_sub(sent);
+        let bytes = queued + tunnel.target.inflight() as u64 * PER_STREAM;
+        for evicted in share
+            .set(usize::try_from(bytes).unwrap_or(usize::MAX))
+            .into_iter()
+            .filter_map(|name| tunnels.get(name))
+        {
             warn!(
                 agent.id = evicted.agent.id,
                 "closing the oldest suspended tunnel: together they exceed their memory budget"

@@ -10,7 +10,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use piko_net::limiter::{ConnState, StateHandle};
+use piko_net::limiter::StateHandle;
 use piko_net::{AcceptedConnection, ConnLimits, Port};
 use piko_tunnel::agent_info::AgentInfo;
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, PARK, TRACES, YAMUX_PATH};
@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use super::agent::Agent;
-use super::handshake::{Rejection, authenticate, raw};
+use super::handshake::{Rejection, authenticate, occupy, raw};
 use super::lanes::{Lane, LaneRejection};
 use super::rebalance;
 use super::replaced::Reporter;
@@ -305,8 +305,9 @@ async fn handle_handshake(
             return refuse(StatusCode::CONFLICT, rejection.code(), message);
         }
     };
-    // An admitted connection must not be evicted.
-    watch.set(ConnState::Busy);
+    if let Err(rejection) = occupy(&watch, &admitted, &shared) {
+        return reject(rejection);
+    }
     let agent_header = |name| agent_header(request.headers(), name);
     let agent = Arc::new(Agent {
         id: agent_header(AGENT_ID).unwrap_or_else(|| addr.to_string()),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_policy::share::has_room;
 use piko_tunnel::Settings;
 use piko_wire::{EndpointKey, NodeId};
 use tokio_util::sync::CancellationToken;
@@ -46,6 +47,8 @@ pub(crate) struct UpstreamOptions {
     pub workers: Arc<Workers>,
     /// Maximum endpoints per tenant on this node, so that one tenant cannot fill other nodes' tables.
     pub per_tenant: usize,
+    /// `cluster.max_endpoints_per_node`.
+    pub max_endpoints: usize,
     /// Whether this node makes the trace sampling decision.
     pub traces: bool,
     /// How long the requests on a drained Go agent's tunnel may take to finish.
@@ -82,13 +85,16 @@ impl Shared {
         endpoint: &EndpointKey,
         planned: usize,
     ) -> Result<(), Refusal> {
-        let max = self.options.per_tenant;
-        if endpoint
-            .tenant
-            .as_ref()
-            .is_some_and(|tenant| self.registry.tenant_endpoints(tenant) + planned >= max)
-        {
+        let Some(tenant) = self.router.tenancy.share_of(&endpoint.tenant) else { return Ok(()) };
+        let (max, (held, used)) = (self.options.per_tenant, self.registry.tenant_endpoints(tenant));
+        if tenant.is_some() && held + planned >= max {
             return Err(("too_many_listeners", format!("a tenant has at most {max} endpoints on a node")));
+        }
+        if !has_room(held + planned, used + planned, self.options.max_endpoints) {
+            return Err((
+                "too_many_listeners",
+                "this tenant has used up its share of cluster.max_endpoints_per_node".into(),
+            ));
         }
         Ok(())
     }

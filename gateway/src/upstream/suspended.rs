@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use piko_policy::share::{Holdings, Tenant};
 
 use super::bundle::BundleName;
 
-/// In bytes. It holds about 4,000 tunnels with one idle session each.
-const BUDGET: u64 = 512 << 20;
+/// In bytes. It holds about 13,000 tunnels with one idle session each.
+const BUDGET: usize = 512 << 20;
 
 /// The suspended tunnels that have open streams.
 #[derive(Default)]
@@ -16,8 +17,8 @@ pub(super) struct Suspended(Mutex<Ledger>);
 #[derive(Default)]
 struct Ledger {
     /// In order of suspension.
-    tunnels: BTreeMap<u64, (BundleName, u64)>,
-    total: u64,
+    tunnels: BTreeMap<u64, (BundleName, Tenant, usize)>,
+    holdings: Holdings,
     last: u64,
 }
 
@@ -28,25 +29,27 @@ pub(super) struct Share<'a> {
 }
 
 impl Suspended {
-    pub(super) fn enter(&self, name: BundleName) -> Share<'_> {
+    pub(super) fn enter(&self, name: BundleName, tenant: &Tenant) -> Share<'_> {
         let ledger = &mut *self.0.lock();
         ledger.last += 1;
-        ledger.tunnels.insert(ledger.last, (name, 0));
+        ledger.tunnels.insert(ledger.last, (name, tenant.clone(), 0));
         Share { all: self, key: ledger.last }
     }
 }
 
 impl Share<'_> {
-    /// Records the tunnel's memory, and returns the tunnels that must close to meet the budget, oldest first.
-    pub(super) fn set(&self, bytes: u64) -> Vec<BundleName> {
+    /// Records the tunnel's memory, and returns the tunnels that must close to meet the budget: the oldest of the
+    /// tenant that holds most.
+    pub(super) fn set(&self, bytes: usize) -> Vec<BundleName> {
         let (ledger, mut evicted) = (&mut *self.all.0.lock(), Vec::new());
-        if let Some((_, held)) = ledger.tunnels.get_mut(&self.key) {
-            ledger.total = ledger.total + bytes - std::mem::replace(held, bytes);
+        if let Some((_, tenant, held)) = ledger.tunnels.get_mut(&self.key) {
+            // Capped, so that the sum fits in 32 bits.
+            ledger.holdings.remove(tenant, std::mem::replace(held, bytes.min(BUDGET + 1)));
+            ledger.holdings.add(tenant, *held);
         }
-        while ledger.total > BUDGET
-            && let Some((_, (name, held))) = ledger.tunnels.pop_first()
+        while ledger.holdings.total() > BUDGET
+            && let Some(name) = ledger.evict()
         {
-            ledger.total -= held;
             evicted.push(name);
         }
         evicted
@@ -55,8 +58,21 @@ impl Share<'_> {
 
 impl Drop for Share<'_> {
     fn drop(&mut self) {
-        let ledger = &mut *self.all.0.lock();
-        ledger.total -= ledger.tunnels.remove(&self.key).map_or(0, |(_, held)| held);
+        self.all.0.lock().remove(self.key);
+    }
+}
+
+impl Ledger {
+    fn evict(&mut self) -> Option<BundleName> {
+        let (largest, _) = self.holdings.largest()?;
+        let (key, _) = self.tunnels.iter().find(|(_, (_, tenant, _))| tenant == largest)?;
+        self.remove(*key)
+    }
+
+    fn remove(&mut self, key: u64) -> Option<BundleName> {
+        let (name, tenant, held) = self.tunnels.remove(&key)?;
+        self.holdings.remove(&tenant, held);
+        Some(name)
     }
 }
 
@@ -65,9 +81,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_tenant_that_holds_most_goes_first() {
+        let (all, [old, busy]) = (Suspended::default(), [(); 2].map(|()| BundleName::random()));
+        let quiet = all.enter(old, &"quiet".parse().ok());
+        assert!(quiet.set(1).is_empty());
+        assert!(all.enter(busy, &"busy".parse().ok()).set(BUDGET) == [busy]);
+    }
+
+    #[test]
     fn the_oldest_tunnels_go_first() {
         let (all, names) = (Suspended::default(), [(); 3].map(|()| BundleName::random()));
-        let [first, second, third] = names.map(|name| all.enter(name));
+        let [first, second, third] = names.map(|name| all.enter(name, &None));
         assert!(second.set(BUDGET / 2).is_empty() && first.set(BUDGET / 2).is_empty());
         assert!(third.set(1) == [names[0]]);
         assert!(first.set(BUDGET).is_empty(), "it is already closing");

@@ -30,6 +30,11 @@ impl Traffic {
         self.0.lock().open.iter().map(|windows| windows.held() + windows.queued()).sum()
     }
 
+    /// See [`Windows::short_stream_bytes`].
+    pub(super) fn short_stream_bytes(&self) -> u64 {
+        self.0.lock().open.iter().map(|windows| windows.short_stream_bytes()).sum()
+    }
+
     /// The bytes received and sent so far.
     pub(super) fn bytes(&self) -> [u64; 2] {
         let connections = self.0.lock();

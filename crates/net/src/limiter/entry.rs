@@ -28,12 +28,19 @@ pub(super) struct Entry {
     state: AtomicU64,
     /// Aborts the task that serves the connection. The handle keeps the task's memory alive even after it ends.
     task: Mutex<Option<AbortHandle>>,
+    /// Dropped with the permit.
+    pub(super) guard: Mutex<Option<Box<dyn Send>>>,
 }
 
 impl Entry {
     /// A connection accepted at `now`, in milliseconds since the limiter started.
     pub(super) fn new(id: u64, now: u64) -> Entry {
-        Entry { id, state: AtomicU64::new(pack(ConnState::New, now)), task: Mutex::new(None) }
+        Entry {
+            id,
+            state: AtomicU64::new(pack(ConnState::New, now)),
+            task: Mutex::new(None),
+            guard: Mutex::new(None),
+        }
     }
 
     /// Returns the state and the time it was set.

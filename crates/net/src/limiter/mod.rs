@@ -296,6 +296,7 @@ impl Drop for Permit {
         let Permit { limiter, entry, address, .. } = self;
         limiter.entries[shard(entry.id)].lock().remove(&entry.id);
         limiter.per_address.release(*address);
+        entry.guard.lock().take();
         limiter.open.fetch_sub(1, Relaxed);
         limiter.budget.iter().for_each(|budget| budget.add_permits(1));
         // Mark it, so that a concurrent abort does not leave `closing` incremented forever.
@@ -315,6 +316,16 @@ pub struct StateHandle {
 }
 
 impl StateHandle {
+    /// The port's connection limit.
+    pub fn max_connections(&self) -> usize {
+        self.limiter.max()
+    }
+
+    /// Keeps `guard` until the connection closes, whichever task serves it then.
+    pub fn hold(&self, guard: impl Send + 'static) {
+        *self.entry.guard.lock() = Some(Box::new(guard));
+    }
+
     /// Sets the connection's state, unless it has been aborted.
     pub fn set(&self, state: ConnState) {
         self.entry.set(state, self.limiter.now());

@@ -16,6 +16,14 @@ impl Failure {
     /// Classifies a Pingora error.
     pub fn of(error: &Error) -> Failure {
         if let ErrorType::CustomCode(code, _) = error.etype() {
+            // It has the released code of `TunnelOverloaded`.
+            if error
+                .context
+                .as_ref()
+                .is_some_and(|text| text.as_str() == Failure::LinkOverloaded.reply().message)
+            {
+                return Failure::LinkOverloaded;
+            }
             return Failure::of_code(code).unwrap_or(Failure::Internal);
         }
         match error.esource() {

@@ -95,6 +95,10 @@ pub enum Failure {
     EndpointOverloaded,
     /// Every candidate tunnel is at its limit of requests in flight.
     TunnelOverloaded,
+    /// The link to the endpoint's node is at its limit of requests in flight, or at the tenant's share of it.
+    LinkOverloaded,
+    /// The tenant has used up its share of the port's connections.
+    TooManyConnections,
     /// The node is draining: the endpoint's agents have left it, or the request outlasted the grace period.
     Draining,
     /// A fail-closed plugin failed.
@@ -186,6 +190,8 @@ impl Failure {
         Failure::Overloaded,
         Failure::EndpointOverloaded,
         Failure::TunnelOverloaded,
+        Failure::LinkOverloaded,
+        Failure::TooManyConnections,
         Failure::Draining,
         Failure::Plugin,
         Failure::PluginBackend,
@@ -324,6 +330,16 @@ impl Failure {
                 "tunnel_overloaded",
                 "the endpoint's tunnels have too many requests in flight",
             ),
+            Failure::LinkOverloaded => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "tunnel_overloaded",
+                "the peer link to the endpoint's node has too many requests in flight",
+            ),
+            Failure::TooManyConnections => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "too_many_connections",
+                "this tenant has used up its share of proxy.connections.max",
+            ),
             Failure::Draining => (StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is draining"),
             Failure::Plugin => (StatusCode::SERVICE_UNAVAILABLE, "plugin_failed", "a plugin failed"),
             Failure::PluginBackend => (
@@ -364,6 +380,7 @@ impl Failure {
                 | Failure::InvalidHost
                 | Failure::UpgradeWithBody
                 | Failure::TransferCoding
+                | Failure::TooManyConnections
                 | Failure::HeadersTooLarge
                 | Failure::Internal
                 | Failure::RequestTimeout
@@ -373,7 +390,10 @@ impl Failure {
     /// Whether the endpoint's upstream is missing, has failed or is overloaded, so that another endpoint might do better.
     pub fn is_upstream_failure(self) -> bool {
         matches!(self.reply().status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT)
-            || matches!(self, Failure::EndpointOverloaded | Failure::TunnelOverloaded)
+            || matches!(
+                self,
+                Failure::EndpointOverloaded | Failure::TunnelOverloaded | Failure::LinkOverloaded
+            )
     }
 
     /// Whether the client is gone, so that no response can be sent.

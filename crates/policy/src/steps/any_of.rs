@@ -151,7 +151,9 @@ async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthR
             Box::pin(login::check(cx.logins?, name, rules, &auth, stripped)).await
         }
         (Method::Basic(basic), None) => Box::pin(basic.check(&auth)).await,
-        (Method::Forward(forward), None) => Box::pin(forward.check(&auth, stripped, request.endpoints)).await,
+        (Method::Forward(forward), None) => {
+            Box::pin(forward.check(&auth, stripped, &cx.destination.endpoint.tenant, request.endpoints)).await
+        }
         (Method::ClientCert(certificates), None) => certificates.check(&auth),
         (Method::Unloaded(_), None) => return None,
     })

@@ -52,6 +52,8 @@ pub struct Windows {
     pub(crate) transferring: Notify,
     /// Body bytes that were read or discarded.
     consumed: AtomicU64,
+    /// See [`Windows::short_stream_bytes`].
+    short_stream_bytes: AtomicU64,
     /// Streams evicted on this tunnel.
     stalled: AtomicU64,
     /// Streams evicted on all tunnels that share these settings.
@@ -127,6 +129,7 @@ impl Windows {
             can_move: AtomicBool::new(false),
             transferring: Notify::new(),
             consumed: AtomicU64::new(0),
+            short_stream_bytes: AtomicU64::new(0),
             stalled: AtomicU64::new(0),
             all_stalled: settings.stalled.clone(),
             streams: Mutex::default(),
@@ -169,6 +172,15 @@ impl Windows {
     /// Unread bytes in all streams that are still arriving. Visits every stream.
     pub fn held(&self) -> u64 {
         locked(&self.streams).values().map(|slot| slot.used() as u64).sum()
+    }
+
+    /// The bytes that streams have ever queued for sending before they became transfers, which count their own.
+    pub fn short_stream_bytes(&self) -> u64 {
+        self.short_stream_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn count_short_stream(&self, bytes: usize) {
+        self.short_stream_bytes.fetch_add(bytes as u64, Relaxed);
     }
 
     /// The number of streams that are still arriving.

@@ -221,6 +221,7 @@ impl Sender {
             (_, None) => data.len(),
             (None, Some(windows)) => {
                 self.sent += data.len() as u32;
+                windows.count_short_stream(data.len());
                 windows.frame_size().of(data.len())
             }
             (Some(bulk), Some(windows)) => {

@@ -128,8 +128,15 @@ impl Overlay {
 
     /// The warnings that these entries would get in the file.
     pub(crate) fn warnings<'k>(&self, keys: impl Iterator<Item = &'k EntryKey>) -> Vec<String> {
-        let entries: Vec<_> = keys.filter_map(|key| Some((key.name(), self.entry(key)?))).collect();
-        let all = warnings::of_entries(&self.config.proxy, &entries, &[]);
+        let (tenants, keys): (Vec<_>, Vec<_>) = keys.partition(|key| key.is_tenant());
+        let entries: Vec<_> =
+            keys.into_iter().filter_map(|key| Some((key.name(), self.entry(key)?))).collect();
+        let mut all = warnings::of_entries(&self.config.proxy, &entries, &[]);
+        // A new tenant may fall under an earlier pattern.
+        for (pattern, _) in self.entries().take_while(|_| !tenants.is_empty()) {
+            let warning = warnings::matched_tenants(pattern, tenants.iter().map(|key| key.name()));
+            all.extend(warning.filter(|warning| !all.contains(warning)));
+        }
         let more =
             (all.len() > MAX_WARNINGS).then(|| format!("and {} more warnings", all.len() - MAX_WARNINGS));
         all.iter().take(MAX_WARNINGS).map(|warning| format!("{warning:.MAX_MESSAGE$}")).chain(more).collect()

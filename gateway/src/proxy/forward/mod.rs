@@ -33,6 +33,7 @@ use super::context::RequestContext;
 use super::gateway::Gateway;
 use super::trace;
 use crate::downstream::client::Client;
+use crate::downstream::exchange;
 use crate::metrics::ShedReason;
 use crate::route::InFlight;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
@@ -96,6 +97,13 @@ impl<'a> Forward<'a> {
         if self.has_client_left {
             return Err(Failure::ClientClosed.into_error());
         }
+        let tenancy = &self.gateway.router.tenancy;
+        if let Some(tenant) = tenancy.share_of(&self.admitted.route.endpoint.tenant)
+            && let Some(connection) = exchange::share_of(self.session.req_header())
+        {
+            let share = connection.acquire(&tenancy.proxy_port, tenant);
+            self.ctx.port_share = Some(share.ok_or_else(|| Failure::TooManyConnections.into_error())?);
+        }
         acquire_permit(self.gateway, self.ctx, &self.client, self.admitted)
             .await
             .map_err(Failure::into_error)?;
@@ -103,7 +111,7 @@ impl<'a> Forward<'a> {
             if self.drop_range() {
                 continue;
             }
-            if Failure::of(&error) == Failure::TunnelOverloaded {
+            if matches!(Failure::of(&error), Failure::TunnelOverloaded | Failure::LinkOverloaded) {
                 self.gateway.metrics.proxy.shed(ShedReason::TunnelsFull);
             }
             return Err(error);

@@ -20,12 +20,13 @@ pub(super) async fn acquire_permit(
     admitted: &Admitted,
 ) -> Result<(), Failure> {
     let (limiter, listener) = (&gateway.snapshot.limiter, &admitted.route.endpoint);
+    let tenant = gateway.router.tenancy.share_of(&listener.tenant);
     // Fast path without clock reads: a permit is usually free.
-    ctx.permit = limiter.try_acquire(listener, admitted.in_flight);
+    ctx.permit = limiter.try_acquire(listener, admitted.in_flight, tenant);
     if ctx.permit.is_none() {
         let start = Instant::now();
         let permit = client
-            .unless_disconnected(Box::pin(limiter.acquire(listener, admitted.in_flight)).as_mut())
+            .unless_disconnected(Box::pin(limiter.acquire(listener, admitted.in_flight, tenant)).as_mut())
             .await;
         ctx.queued += start.elapsed();
         ctx.permit = Some(permit??);

@@ -24,6 +24,7 @@ mod source;
 mod status;
 mod store;
 mod transport;
+mod turns;
 
 pub use authority::check_acme_directory;
 pub(crate) use service::{CertificateParts, Certificates};

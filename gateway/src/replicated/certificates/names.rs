@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use piko_net::tls::ServerTls;
+use piko_policy::share::Tenant;
 use piko_wire::{EndpointKey, Protocol, RouteId};
 use url::Url;
 
@@ -62,6 +63,18 @@ impl Names {
             snapshot: snapshot.clone(),
             tls,
         }
+    }
+
+    /// The tenant that a name is for.
+    pub(super) fn tenant(&self, name: &str) -> Tenant {
+        let owners = self.reservations.table();
+        owners
+            .host(name)
+            .map_or_else(|| owners.domain(name)?.1.cloned(), |owner| owner.endpoint.tenant.clone())
+    }
+
+    pub(super) fn has_tenants(&self) -> bool {
+        self.reservations.table().has_tenants()
     }
 
     pub(super) fn current(&self) -> Selection {

@@ -16,6 +16,16 @@ pub(super) struct Pace {
 }
 
 impl Pace {
+    /// The tokens of this node's share of `max_orders` that are used, and their number.
+    pub(super) fn budget(&self, max_orders: u32, nodes: usize, now_seconds: i64) -> (usize, usize) {
+        if max_orders == 0 {
+            return (0, usize::MAX);
+        }
+        let cost = (PERIOD * i64::try_from(nodes).unwrap_or(1) / i64::from(max_orders)).clamp(1, PERIOD);
+        let free = (PERIOD - (self.sustained - now_seconds * 1000).clamp(0, PERIOD)) / cost;
+        ((PERIOD / cost - free) as usize, (PERIOD / cost) as usize)
+    }
+
     /// Takes a token if there is one. Each of the cluster's `nodes` has an equal share of `max_orders`.
     pub(super) fn try_acquire(&mut self, max_orders: u32, nodes: usize, now_seconds: i64) -> bool {
         if max_orders == 0 {

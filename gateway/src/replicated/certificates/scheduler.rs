@@ -3,7 +3,7 @@
 //! Rendezvous hashing ranks the live nodes for each name. The first orders at once. Each further node waits longer, and
 //! so takes over from one that is alive but does not order, for example because its configuration differs.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
@@ -26,6 +26,7 @@ use super::record::{now, rfc3339};
 use super::renewal::RenewalInfo;
 use super::replicate::AcmeState;
 use super::transport::Transient;
+use super::turns::Turns;
 use crate::config::AcmeChallenge;
 use crate::events::{Event, Events};
 use crate::peer::rendezvous::weight;
@@ -46,6 +47,8 @@ pub(super) struct Scheduler {
     pub(super) names: ArcSwap<Names>,
     /// The last result of [`Names::current`].
     pub(super) selection: ArcSwap<Selection>,
+    /// The names that wait for `proxy.acme.max_orders`.
+    pub(super) over_budget: ArcSwap<HashSet<String>>,
     pub(super) cluster: Arc<Replicator<AcmeState>>,
     pub(super) renewal_info: RenewalInfo,
     /// Until the node has joined, it cannot know what the cluster already has.
@@ -95,13 +98,13 @@ impl Scheduler {
 
     /// Has this node renew a certificate as soon as the authority allows. Returns `false` for a name that needs none.
     pub(super) async fn renew(&self, name: &str) -> bool {
-        let AcmeState { store, orders, .. } = &*self.cluster.local;
+        let orders = &self.cluster.local.orders;
         if !self.selection.load().wanted.contains(name) {
             return false;
         }
-        let current = store.get(name);
+        let revision = self.revision(name);
         orders.update(|saved| {
-            saved.requested.extend(current.map(|record| (name.to_owned(), record.revision())));
+            saved.requested.insert(name.to_owned(), revision);
             saved.failures.get_mut(name).into_iter().for_each(|failure| failure.skip_backoff(now()));
             true
         });
@@ -126,7 +129,20 @@ impl Scheduler {
 
     fn is_requested(&self, name: &str) -> bool {
         let requested = self.cluster.local.orders.read(|saved| saved.requested.get(name).copied());
-        requested.is_some() && requested == self.cluster.local.store.get(name).map(|record| record.revision())
+        requested.is_some_and(|requested| requested == self.revision(name))
+    }
+
+    /// The default stands for no certificate.
+    fn revision(&self, name: &str) -> (i64, i64) {
+        self.cluster.local.store.get(name).map(|record| record.revision()).unwrap_or_default()
+    }
+
+    /// Why a name that is due is not being ordered here.
+    pub(super) fn waiting(&self, name: &str, paused: &PausedDomains) -> Option<&'static str> {
+        self.is_due(name, paused).then(|| match self.over_budget.load().contains(name) {
+            true => "proxy.acme.max_orders, or its tenant's share of that, is used up for now",
+            false => "other names are ahead of it, or another node orders it",
+        })
     }
 
     fn is_due(&self, name: &str, paused: &PausedDomains) -> bool {
@@ -164,7 +180,7 @@ impl Scheduler {
     }
 
     async fn schedule(self: &Arc<Self>, running: &mut JoinSet<()>) {
-        let mut due_since = HashMap::<String, Instant>::new();
+        let (mut due_since, mut turns) = (HashMap::<String, Instant>::new(), Turns::default());
         let (local, AcmeState { store, orders, .. }) = (self.cluster.peers.local_id(), &*self.cluster.local);
         loop {
             if running.is_empty() {
@@ -173,35 +189,52 @@ impl Scheduler {
                 let _ = timeout(TICK, running.join_next()).await;
             }
             let (selection, paused) = (self.select_names(), self.paused_domains());
-            let mut due: Vec<&String> =
+            let due: Vec<&String> =
                 selection.wanted.iter().filter(|name| self.is_due(name, &paused)).collect();
             due_since.retain(|name, _| due.binary_search(&name).is_ok());
             if due.is_empty() || running.len() >= MAX_ORDERS || !self.joined.load(Relaxed) {
                 continue;
             }
             // Neither new names nor failing ones may hold up a renewal.
-            due.sort_by_cached_key(|name| {
-                (!self.is_requested(name), store.get(name).is_none(), self.attempts(name))
-            });
+            let class =
+                |name: &str| (!self.is_requested(name), store.get(name).is_none(), self.attempts(name));
+            let names = self.names.load_full();
+            let mut due: Vec<_> =
+                due.into_iter().map(|name| (class(name), names.tenant(name), name)).collect();
+            turns.sort(&mut due);
             let survey = self.cluster.survey().await;
             let (max_orders, paused) = (self.authority.load().config.max_orders, self.paused_domains());
-            for name in due {
+            let (nodes, has_tenants, mut over_budget) =
+                (survey.nodes.len() + 1, names.has_tenants(), HashSet::new());
+            for ((is_automatic, is_new, _), tenant, name) in due {
                 if survey.taken.contains(name) || !self.is_due(name, &paused) {
                     due_since.remove(name);
                     continue;
                 }
                 let waited = due_since.entry(name.clone()).or_insert_with(Instant::now).elapsed();
+                let budget @ (used, max) = orders.read(|saved| saved.pace.budget(max_orders, nodes, now()));
+                // A full budget is left to the pace, which also corrects for a clock that was set back.
+                let is_over_share =
+                    used < max && has_tenants && is_automatic && is_new && !turns.has_share(&tenant, budget);
                 if running.len() < MAX_ORDERS
-                    && (self.is_requested(name)
-                        || waited >= TAKEOVER_DELAY * rank(name, &local, &survey.nodes))
+                    && (!is_automatic || waited >= TAKEOVER_DELAY * rank(name, &local, &survey.nodes))
                     && (orders.pending(name, store.version(name)).is_some()
-                        || orders.update(|saved| {
-                            saved.pace.try_acquire(max_orders, survey.nodes.len() + 1, now())
-                        }))
+                        || !is_over_share
+                            && orders.update(|saved| saved.pace.try_acquire(max_orders, nodes, now())))
                 {
+                    turns.record(tenant);
                     orders.in_flight.lock().insert(name.clone(), None);
                     running.spawn(self.clone().order(name.clone()));
+                } else if is_over_share || used >= max {
+                    over_budget.insert(name.clone());
                 }
+            }
+            let names = over_budget.len();
+            if self.over_budget.swap(Arc::new(over_budget)).is_empty() && names > 0 {
+                warn!(
+                    names,
+                    max_orders, "certificates wait for proxy.acme.max_orders; raise it, or use a wildcard"
+                );
             }
         }
     }

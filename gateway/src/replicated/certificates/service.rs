@@ -156,6 +156,7 @@ impl Certificates {
             authority: ArcSwap::from_pointee(authority),
             names: ArcSwap::from_pointee(names),
             selection: ArcSwap::default(),
+            over_budget: ArcSwap::default(),
             cluster: Replicator::new(Arc::new(state), peers, is_shared),
             renewal_info: RenewalInfo::default(),
             joined: self.joined.clone(),

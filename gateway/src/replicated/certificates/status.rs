@@ -41,6 +41,9 @@ pub(crate) struct CertificateStatus {
     failures: usize,
     /// Also set for a valid certificate that could not be renewed or stored.
     error: Option<String>,
+    /// Why an order that is due has not started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting: Option<&'static str>,
     /// The validity period in Unix seconds, unless the certificate is no longer needed and is left to expire.
     #[serde(skip)]
     pub(super) needed: Option<Range<i64>>,
@@ -49,7 +52,18 @@ pub(crate) struct CertificateStatus {
 impl CertificateStatus {
     fn new(name: String, source: Source, state: State, error: Option<String>) -> CertificateStatus {
         let (expires_at, issued_at, renew_at, needed) = (None, None, None, None);
-        CertificateStatus { name, source, state, expires_at, issued_at, renew_at, failures: 0, error, needed }
+        CertificateStatus {
+            name,
+            source,
+            state,
+            expires_at,
+            issued_at,
+            renew_at,
+            failures: 0,
+            error,
+            waiting: None,
+            needed,
+        }
     }
 
     pub(super) fn due_at(self, time: i64) -> CertificateStatus {
@@ -117,6 +131,7 @@ pub(super) fn of_acme(scheduler: &Scheduler) -> Vec<CertificateStatus> {
             expires_at: expires,
             issued_at: record.as_ref().map(|record| record.issued.max(record.not_before)),
             failures,
+            waiting: scheduler.waiting(name, &paused).filter(|_| is_wanted),
             needed: record.filter(|_| is_wanted).map(|record| record.not_before..record.version),
             ..CertificateStatus::new(name.clone(), Source::Acme, state, error)
         };

@@ -12,6 +12,11 @@ pub(crate) trait PortBinder: Send + Sync {
     /// Whether a port that nobody has claimed could be opened.
     fn probe(&self, port: PublicPort) -> Result<(), String>;
 
+    /// The number of open ports at which agents get no more.
+    fn max_ports(&self) -> usize {
+        usize::MAX
+    }
+
     /// Opens and closes ports now, to match the current table.
     fn sync(&self) -> PortErrors;
 }

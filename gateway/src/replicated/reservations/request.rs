@@ -1,9 +1,11 @@
 //! A listener's request for hosts and a port: authorization, and the choice of an automatic port.
 
+use piko_policy::share::has_room;
 use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
 use piko_wire::{EndpointKey, Protocol, TenantId};
 use sha2::{Digest as _, Sha256};
 
+use super::binder::PortBinder;
 use super::table::ReservationTable;
 use crate::config::parse_host;
 use crate::names::{PublicPort, Resource, parent_domains};
@@ -15,7 +17,8 @@ const MAX_PROBES: usize = 64;
 
 /// The code and message of a refusal.
 pub(crate) type Refusal = (&'static str, String);
-pub(super) type Probe<'a> = &'a dyn Fn(PublicPort) -> Result<(), String>;
+/// `None` until the node has started its ports.
+type Binder<'a> = Option<&'a dyn PortBinder>;
 
 /// What a listener asks for.
 #[derive(Debug, Clone, Default)]
@@ -186,7 +189,7 @@ impl ReservationRequest {
         table: &ReservationTable,
         endpoint: &EndpointKey,
         permissions: Permissions<'_>,
-        probe: Probe<'_>,
+        binder: Binder<'_>,
     ) -> Result<Option<u16>, Refusal> {
         let is_claim = |host: &&String| {
             self.needs_tls_mode || !table.is_configured(&Resource::Host(host.as_str().into()), endpoint)
@@ -199,18 +202,48 @@ impl ReservationRequest {
             table.check(&host, endpoint).map_err(|message| (HOST_UNAVAILABLE, message))?;
         }
         let port = self.port.map(|port| match port {
-            0 => self.choose(table, endpoint, permissions, probe),
+            0 => self.choose(table, endpoint, permissions, binder),
             number => {
                 let resource = self.resource(number);
                 table.check(&resource, endpoint)?;
                 // A port in the table is open already, so probing it would fail.
                 if table.owner(&resource).is_none() {
-                    probe(PublicPort { number, udp: self.udp })?;
+                    self.check_share(table, endpoint, binder)?;
+                    self.probe(number, binder)?;
                 }
                 Ok(number)
             }
         });
         port.transpose().map_err(|message| (PORT_UNAVAILABLE, message))
+    }
+
+    fn probe(&self, number: u16, binder: Binder<'_>) -> Result<(), String> {
+        binder.map_or(Ok(()), |binder| binder.probe(PublicPort { number, udp: self.udp }))
+    }
+
+    /// Whether the tenant may have one more port of the range, and a file descriptor for it.
+    fn check_share(
+        &self,
+        table: &ReservationTable,
+        endpoint: &EndpointKey,
+        binder: Binder<'_>,
+    ) -> Result<(), String> {
+        let Some(range) = table.range().filter(|_| endpoint.tenant.is_some() || table.has_tenants()) else {
+            return Ok(());
+        };
+        let check = |counts: &dyn Fn(PublicPort) -> bool, max: usize, limit: &str| {
+            let used = || table.ports().filter(|(port, _)| counts(*port));
+            let held =
+                used().filter(|(port, owner)| owner.tenant == endpoint.tenant && !table.is_fixed(*port));
+            match used().count() {
+                used if used >= max => Err(format!("no port is free in {limit}")),
+                used if has_room(held.count(), used, max) => Ok(()),
+                _ => Err(format!("this tenant has used up its share of {limit}")),
+            }
+        };
+        let shown = format!("proxy.ports.range ({}-{})", range.start(), range.end());
+        check(&|port| port.udp == self.udp && range.contains(&port.number), range.len(), &shown)?;
+        check(&|_| true, binder.map_or(usize::MAX, PortBinder::max_ports), "the node's file descriptor limit")
     }
 
     /// Prefers a port that the endpoint has, then the agent's previous one. Otherwise the search starts at a hash of the
@@ -220,7 +253,7 @@ impl ReservationRequest {
         table: &ReservationTable,
         endpoint: &EndpointKey,
         permissions: Permissions<'_>,
-        probe: Probe<'_>,
+        binder: Binder<'_>,
     ) -> Result<u16, String> {
         let held = table.ports().filter(|(port, owner)| port.udp == self.udp && *owner == endpoint);
         let held = held.map(|(port, _)| port.number).filter(|number| {
@@ -238,6 +271,15 @@ impl ReservationRequest {
         let hash = Sha256::digest(endpoint.to_string().as_bytes());
         let start = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) as usize % candidates.len();
         candidates.rotate_left(start);
+        if let Err(message) = self.check_share(table, endpoint, binder) {
+            // Agents with generated names leave a reservation at each restart.
+            let claims =
+                candidates.iter().filter_map(|number| Some((table.claim(&self.resource(*number))?, *number)));
+            let own = claims.filter(|(claim, number)| {
+                !claim.active && table.check(&self.resource(*number), endpoint).is_ok()
+            });
+            return own.min_by_key(|(claim, _)| claim.since).map(|(_, number)| number).ok_or(message);
+        }
         let previous = self.previous_port.filter(|number| candidates.contains(number));
         let free = previous
             .into_iter()
@@ -245,7 +287,7 @@ impl ReservationRequest {
             .filter(|number| table.owner(&self.resource(*number)).is_none());
         let mut reason = String::new();
         for number in free.take(MAX_PROBES) {
-            match probe(PublicPort { number, udp: self.udp }) {
+            match self.probe(number, binder) {
                 Ok(()) => return Ok(number),
                 Err(error) => reason = format!(": {error}"),
             }

@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use piko_auth::RevocationList;
+use piko_policy::share::has_room;
 use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
 use piko_wire::{EndpointKey, NodeId, TenantId};
 use tokio::sync::{Notify, watch};
@@ -184,8 +185,7 @@ impl Reservations {
         }
         // Held while a port is probed, or a listener that probes it too would be refused.
         let state = self.state.lock();
-        let probe = |port: PublicPort| self.binder().map_or(Ok(()), |binder| binder.probe(port));
-        let port = request.decide(&table, endpoint, permissions, &probe)?;
+        let port = request.decide(&table, endpoint, permissions, self.binder().as_deref())?;
         let new: Vec<_> = request
             .resources(port)
             .filter(|resource| {
@@ -217,8 +217,7 @@ impl Reservations {
             self.rebuild(&mut state);
         }
         let table = self.table.load_full();
-        let probe = |port: PublicPort| self.binder().map_or(Ok(()), |binder| binder.probe(port));
-        let port = request.decide(&table, endpoint, permissions, &probe)?;
+        let port = request.decide(&table, endpoint, permissions, self.binder().as_deref())?;
         let (configured, resources): (Vec<_>, Vec<_>) =
             request.resources(port).partition(|resource| table.is_configured(resource, endpoint));
         state.check_capacity(endpoint, &resources, 0).map_err(|message| (request.refusal_code(), message))?;
@@ -238,6 +237,9 @@ impl Reservations {
             };
             if held != Some(&claim) {
                 updated.get_or_insert_with(|| ReservationTable::clone(&table)).insert(claim.clone());
+            }
+            if let Some(moved) = held.filter(|held| !held.active && held.endpoint != *endpoint) {
+                state.local.remove(&(moved.endpoint.clone(), resource.clone()));
             }
             let key = (endpoint.clone(), resource.clone());
             let listeners = state.local.get(&key).map_or(0, |local| local.listeners) + 1;
@@ -449,6 +451,13 @@ impl State {
         let of_tenant = || self.local.keys().filter(|(owner, _)| owner.tenant == endpoint.tenant).count();
         if new > 0 && endpoint.tenant.is_some() && of_tenant() + new > MAX_TENANT_CLAIMS {
             return Err(format!("a tenant has at most {MAX_TENANT_CLAIMS} hosts and ports on a node"));
+        }
+        let is_shared = || endpoint.tenant.is_some() || self.live.load().has_tenants();
+        if new > 0 && !has_room(of_tenant() + new - 1, self.local.len() + new - 1, MAX_CLAIMS) && is_shared()
+        {
+            return Err(format!(
+                "this tenant has used up its share of a node's {MAX_CLAIMS} hosts and ports"
+            ));
         }
         Ok(())
     }

@@ -275,3 +275,17 @@ fn a_saved_claim_loses_to_one_that_was_made_meanwhile() {
     reservations.refresh();
     assert_eq!(owner(&reservations.table(), "a.test"), "globex/web");
 }
+
+#[test]
+fn a_tenant_reuses_its_reservations_and_leaves_ports_for_others() {
+    let reservations = Reservations::new(&config(json!({ "ports": { "range": "15000-15011" } })));
+    let start = |n: usize| acquire(&reservations, &format!("acme/dev-{n}"), port(0));
+    (0..30).for_each(|n| drop(start(n).unwrap()));
+    let held: Vec<_> = (30..50).map_while(|n| start(n).ok()).collect();
+    assert_eq!(held.len(), 10);
+    for number in 15000..=15011 {
+        assert!(acquire(&reservations, "acme/more", port(number)).is_err());
+    }
+    assert!(start(50).err().unwrap().contains("its share of proxy.ports.range"));
+    assert!(acquire(&reservations, "globex/db", port(0)).is_ok());
+}

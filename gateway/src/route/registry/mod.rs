@@ -10,8 +10,9 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, Guard};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
+use piko_policy::share::{Holdings, Tenant};
 use piko_tunnel::liveness::state::{Link, Role};
-use piko_wire::{RouteId, TenantId};
+use piko_wire::RouteId;
 use prometheus::IntCounterVec;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -36,7 +37,7 @@ pub(super) type Upstreams = Arc<[Arc<Upstream>]>;
 pub(crate) struct Registry {
     endpoints: RwLock<HashMap<RouteId, Upstreams>>,
     /// The number of endpoints per tenant.
-    tenant_counts: Mutex<HashMap<TenantId, usize>>,
+    tenant_counts: Mutex<Holdings>,
     table: Arc<Table>,
     changes: watch::Sender<u64>,
     rules: ArcSwap<OutlierConfig>,
@@ -93,9 +94,10 @@ impl Registry {
         all.iter().flat_map(|all| all.iter()).filter(|upstream| Arc::ptr_eq(&upstream.target, target)).count()
     }
 
-    /// The number of the tenant's endpoints on this node.
-    pub(crate) fn tenant_endpoints(&self, tenant: &TenantId) -> usize {
-        self.tenant_counts.lock().get(tenant).copied().unwrap_or_default()
+    /// The number of the tenant's endpoints on this node, and that of all tenants'.
+    pub(crate) fn tenant_endpoints(&self, tenant: &Tenant) -> (usize, usize) {
+        let all = self.tenant_counts.lock();
+        (all.of(tenant), all.total())
     }
 
     /// Whether the route has an upstream on this node.
@@ -248,13 +250,8 @@ impl Registry {
 
     /// Updates the tenant's count for an added or removed endpoint.
     fn update_tenant_count(&self, route: &RouteId, added: bool) {
-        let Some(tenant) = &route.endpoint.tenant else { return };
-        let mut all = self.tenant_counts.lock();
-        let count = all.entry(tenant.clone()).or_default();
-        *count = if added { *count + 1 } else { count.saturating_sub(1) };
-        if *count == 0 {
-            all.remove(tenant);
-        }
+        let (all, tenant) = (&mut *self.tenant_counts.lock(), &route.endpoint.tenant);
+        if added { all.add(tenant, 1) } else { all.remove(tenant, 1) }
     }
 
     fn change(&self, route: &RouteId, edit: impl FnOnce(&mut Vec<Arc<Upstream>>)) {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Request};
 use hyper::body::Incoming;
-use piko_net::limiter::{ConnState, StateHandle};
+use piko_net::limiter::StateHandle;
 use piko_tunnel::handshake::{self, Upgrade};
 use piko_tunnel::resume::ResumeError;
 use piko_tunnel::resume::handshake::ResumeRequest;
 
 use super::owner::{Permitted, ResumeAttempt, rejection};
 use super::relay::TunnelRelay;
-use crate::upstream::handshake::{Rejection, raw, refuse_if_draining, verify};
+use crate::upstream::handshake::{Rejection, occupy, raw, refuse_if_draining, verify};
 use crate::upstream::shared::Shared;
 
 enum Owner {
@@ -30,17 +30,17 @@ pub(in crate::upstream) async fn accept(
 ) -> Result<HeaderMap, Rejection> {
     let grant = verify(request.headers(), &shared).await?;
     let resume = ResumeRequest::read(request.headers()).ok_or_else(|| rejection(ResumeError::Closed))?;
+    occupy(&watch, &grant, &shared)?;
     let is_relayed = resume.ticket.owner != shared.options.node_id.as_str();
     let attempt =
         ResumeAttempt { request: resume, principal: grant.principal(), from: addr.ip(), is_relayed };
     let owner = if is_relayed {
         refuse_if_draining(&shared)?;
-        Owner::Remote(TunnelRelay::open(&attempt, &shared).await?)
+        Owner::Remote(TunnelRelay::open(&attempt, &grant.tenant, &shared).await?)
     } else {
         Owner::Local(attempt.check(&shared.options.tunnels, &shared.snapshot).map_err(rejection)?)
     };
     shared.metrics.upstream.handshake_resumed(is_relayed);
-    watch.set(ConnState::Busy);
     let headers = handshake::accepted(kind, request.headers(), shared.options.node_id.as_str());
     let (upgrade, tasks, abort) =
         (hyper::upgrade::on(&mut request), shared.tunnels.clone(), shared.abort.clone());

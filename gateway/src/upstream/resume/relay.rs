@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use h2::Reason;
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
+use piko_policy::share::Tenant;
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::limits::{FLUSH_DELAY, HANDSHAKE_TIMEOUT};
 use piko_tunnel::resume::ResumeError;
@@ -33,7 +34,11 @@ pub(super) struct TunnelRelay {
 
 impl TunnelRelay {
     /// Passes the attempt to the owner, and returns its decision.
-    pub(super) async fn open(attempt: &ResumeAttempt, shared: &Shared) -> Result<TunnelRelay, Rejection> {
+    pub(super) async fn open(
+        attempt: &ResumeAttempt,
+        tenant: &Tenant,
+        shared: &Shared,
+    ) -> Result<TunnelRelay, Rejection> {
         let links = &shared.links;
         let Some(owner) = attempt.request.ticket.owner.parse().ok().filter(|id| links.is_member(id)) else {
             if !shared.router.has_joined() {
@@ -50,8 +55,7 @@ impl TunnelRelay {
             ));
         };
         let open = async {
-            let (target, _) = links.by_id(&owner).filter(|(target, good)| *good && !target.is_full())?;
-            let link = InFlight::remote(target, Default::default(), None);
+            let link = shared.router.link(&owner, tenant)?;
             let (lane, _) = link.target().open().await;
             let request = Request::post(format!("http://piko{PREFIX}{RESUME_PATH}"));
             let mut request =

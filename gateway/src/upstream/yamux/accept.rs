@@ -9,7 +9,7 @@ use std::sync::Arc;
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
-use piko_net::limiter::{ConnState, StateHandle};
+use piko_net::limiter::StateHandle;
 use piko_tunnel::control::NOT_PERMITTED;
 use piko_tunnel::handshake::{Refusal, Upgrade, YAMUX_PATH, accepted, lists};
 use piko_tunnel::session::node;
@@ -20,7 +20,7 @@ use super::listener::{self, Listener};
 use super::tunnel::Tunnel;
 use crate::downstream::head::origin::is_cross_origin;
 use crate::upstream::agent::Agent;
-use crate::upstream::handshake::{Rejection, authenticate, raw};
+use crate::upstream::handshake::{Rejection, authenticate, occupy, raw};
 use crate::upstream::shared::Shared;
 
 /// Registers the listener, starts its tunnel and returns the headers of the 101.
@@ -37,8 +37,7 @@ pub(in crate::upstream) async fn accept(
         // The status that Piko's server responds with.
         return Err(Rejection::new(StatusCode::UNAUTHORIZED, NOT_PERMITTED, "endpoint not permitted"));
     }
-    // An admitted connection must not be evicted.
-    watch.set(ConnState::Busy);
+    occupy(&watch, &admitted, &shared)?;
     let agent = Arc::new(Agent::new(addr, admitted));
     // Subscribe first, so that no reload during the handshake is missed.
     let reloads = shared.reloads.subscribe();

@@ -2,6 +2,7 @@
 
 mod message;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,13 +11,13 @@ use parking_lot::Mutex;
 use piko_net::http_client::{HttpClient, Limits};
 use piko_net::tls::LiveClientTls;
 use piko_wire::EndpointKey;
-use tokio::sync::Semaphore;
 use tracing::warn;
 
 use crate::auth::request::{AuthRequest, AuthResult};
 use crate::config::{ForwardAuthConfig, ForwardAuthSettings};
 use crate::failure::Failure;
 use crate::resolve::destination::Endpoints;
+use crate::share::{ConcurrencyLimit, Tenant};
 
 /// Maximum concurrent requests to one auth service, each of which may hold a connection. Others wait, up to the
 /// timeout.
@@ -31,7 +32,7 @@ pub(crate) struct ForwardAuth {
     settings: ForwardAuthSettings,
     target: Target,
     timeout: Duration,
-    permits: Semaphore,
+    permits: Arc<ConcurrencyLimit>,
     last_logged: Mutex<Option<Instant>>,
 }
 
@@ -52,7 +53,7 @@ impl ForwardAuth {
                 Target::Url(Box::new(client.without_redirects()))
             }
         };
-        let permits = Semaphore::new(MAX_IN_FLIGHT);
+        let permits = ConcurrencyLimit::new(MAX_IN_FLIGHT, usize::MAX);
         Ok(ForwardAuth { settings, target, timeout, permits, last_logged: Mutex::default() })
     }
 
@@ -65,18 +66,21 @@ impl ForwardAuth {
         &self,
         request: &AuthRequest<'_>,
         stripped: &str,
+        tenant: &Tenant,
         endpoints: &dyn Endpoints,
     ) -> AuthResult {
         let Some(request) = message::request(request, stripped, &self.settings) else {
             return AuthResult::Forbidden;
         };
         // Boxed to keep the future small for requests that use other methods.
-        let response = match tokio::time::timeout(self.timeout, Box::pin(self.send(request, endpoints))).await
-        {
-            Ok(Ok(response)) => response,
-            Ok(Err(error)) => return self.unavailable(&error),
-            Err(_) => return self.unavailable(&format!("no complete response within {:?}", self.timeout)),
-        };
+        let response =
+            match tokio::time::timeout(self.timeout, Box::pin(self.send(request, tenant, endpoints))).await {
+                Ok(Ok(response)) => response,
+                Ok(Err(error)) => return self.unavailable(&error),
+                Err(_) => {
+                    return self.unavailable(&format!("no complete response within {:?}", self.timeout));
+                }
+            };
         match response.status().as_u16() {
             200..=299 => AuthResult::Allowed(message::identity(response.headers(), self.copied_headers())),
             300..=499 => AuthResult::Respond(Box::new(message::denial(response))),
@@ -87,9 +91,12 @@ impl ForwardAuth {
     async fn send(
         &self,
         request: Request<Bytes>,
+        tenant: &Tenant,
         endpoints: &dyn Endpoints,
     ) -> Result<Response<Bytes>, String> {
-        let _permit = self.permits.acquire().await.map_err(|error| error.to_string())?;
+        // The default tenant may be the only one, so it has no share. The queue still takes it in turn.
+        let permit = self.permits.clone().acquire(tenant.is_some().then_some(tenant));
+        let _permit = permit.await.map_err(|_| "too many requests are waiting")?;
         match &self.target {
             Target::Url(client) => client.send(request).await.map_err(|error| error.to_string()),
             Target::Endpoint(endpoint) => endpoints.send(endpoint, request, MAX_BODY).await,

@@ -7,8 +7,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         code: "overloaded",
         statuses: &[503],
         owner: Owner::Cluster,
-        meaning: "The node is at its limit of requests in flight, and no slot became free in time. The response has \
-            `Retry-After: 1`.",
+        meaning: "The node is at its limit of requests in flight, or the tenant at its share of that, and no slot \
+            became free in time. The response has `Retry-After: 1`.",
         hint: "Check `piko_proxy_shed_total` and whether services have slowed down. See \
             `docs/operate/overload.md`.",
     },
@@ -26,7 +26,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         statuses: &[503],
         owner: Owner::Service,
         meaning: "Every tunnel to the endpoint is at its limit of requests in flight (`proxy.limits.per_tunnel`). \
-            The response has `Retry-After: 1`.",
+            Or the peer link to its node is, or the tenant has used up its share of that link. The response has `Retry-After: 1`.",
         hint: "Add an agent. Check `piko_proxy_shed_total` and whether the service has slowed down. See \
             `docs/operate/overload.md`.",
     },
@@ -34,7 +34,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         code: "too_many_connections",
         statuses: &[503],
         owner: Owner::Cluster,
-        meaning: "The port is at its connection limit.",
+        meaning: "The port is at its connection limit, or the tenant has used up its share of it.",
         hint: "Check `piko_port_cut_total`. See `docs/operate/overload.md`.",
     },
     Entry {
