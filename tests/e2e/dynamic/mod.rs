@@ -2,12 +2,15 @@
 
 mod api;
 mod checks;
+mod deletion;
 mod drift;
 mod failover;
 mod properties;
+mod shares;
 mod tenants;
 mod undo;
 mod url;
+mod vendor;
 mod withdrawal;
 
 use std::path::PathBuf;

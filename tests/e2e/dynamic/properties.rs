@@ -1,5 +1,7 @@
 //! Properties of the compiled document, over seeded sequences of writes, deletions, invalid entries and restarts.
 
+mod tenants;
+
 use piko_test_support::require;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

@@ -157,3 +157,46 @@ async fn an_entry_makes_a_node_call_only_allowed_urls() {
     assert_eq!(outcome_with(node, &[("host", "blog.acme.example")]).await, "policy_unavailable");
     call(node, "PUT /config/endpoints/blog", "{}").await;
 }
+
+#[tokio::test]
+async fn a_name_under_a_tenants_domain_needs_its_endpoint() {
+    let mut config = vendor::config();
+    config["proxy"]["tenants"] = json!({ "acme": { "domains": ["acme.test"] } });
+    let cluster = Cluster::start(1, config).await;
+    for (grant, label, is_granted) in [
+        ("other", "shop", true),
+        ("*", "prod", false),
+        ("*", "*", false),
+        ("*", "shop2", true),
+        ("www", "www", true),
+    ] {
+        let token = vendor::token("acme", json!({ "hosts": [format!("{grant}.acme.test")] }));
+        match vendor::listen(&cluster, "acme", &token, &format!("http shop --host={label}.acme.test")).await {
+            Ok(_) => assert!(is_granted, "{label}"),
+            Err(log) => assert!(!is_granted && log.contains("needs the endpoint"), "{log}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_prefix_that_matches_a_tenant_is_reported_in_either_order() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    let pattern = async || call(&cluster.nodes[0], "PUT /config/endpoints/dev-*", "{}").await;
+    assert_eq!(pattern().await["warnings"], json!([]));
+    for written in [vendor::create(&cluster.nodes[0], "dev-co").await, pattern().await] {
+        assert!(written["warnings"].to_string().contains("of the tenant dev-co"), "{written}");
+    }
+}
+
+#[tokio::test]
+async fn a_block_and_its_lift_have_their_own_events() {
+    let cluster = Cluster::start(1, vendor::config()).await;
+    let node = &cluster.nodes[0];
+    for action in ["block", "lift"] {
+        call(node, &format!("POST /revocations?tenant=acme&{action}=true"), "").await;
+    }
+    let events = call(node, "GET /status/events", "").await.to_string();
+    assert!(events.contains(r#""blocked":true"#) && events.contains("block.lifted"), "{events}");
+}

@@ -18,14 +18,14 @@ fn agents(id: &str) -> String {
     format!("upstream: {{tenants: [{{id: {id}, auth: {{hmac_secret_key: {KEY}-{id}}}}}]}}\n")
 }
 
-fn write_file(cluster: &Cluster, name: &str, contents: impl AsRef<[u8]>) -> String {
+pub(super) fn write_file(cluster: &Cluster, name: &str, contents: impl AsRef<[u8]>) -> String {
     let path = cluster.dir.path().join(name);
     std::fs::write(&path, contents).unwrap();
     path.display().to_string()
 }
 
 /// Runs a command against the first node. Returns its output, or its error.
-fn cli(cluster: &Cluster, args: &[&str]) -> Result<String, String> {
+pub(super) fn cli(cluster: &Cluster, args: &[&str]) -> Result<String, String> {
     let url = format!("--server.url=http://{}", cluster.nodes[0].admin);
     let token = write_file(cluster, "token", admin_token("write"));
     let output = run(piko(), &[args, &[url.as_str(), "--token-file", token.as_str()]].concat());

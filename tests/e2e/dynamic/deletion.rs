@@ -1,0 +1,100 @@
+//! The tokens, limits and entries of a deleted tenant, and the ways to bring it back.
+
+use piko_test_support::{free_addr, require};
+
+use super::undo::{cli, write_file};
+use super::url::Origin;
+use super::vendor::{accepts, create, listen, token};
+use super::*;
+
+async fn all_accept(cluster: &Cluster, token: &str, expected: bool) {
+    for node in &cluster.nodes {
+        assert_eq!(accepts(node, "acme", token).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn an_export_of_0_5_or_a_lift_undoes_a_deletion_and_a_plain_write_does_not() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let mut cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    create(&cluster.nodes[0], "acme").await;
+    let (token, export) = (token("acme", json!({})), cli(&cluster, &["export", "-"]).unwrap());
+    let export = write_file(&cluster, "export", export.replace(r#","revocations":[]"#, ""));
+
+    call(&cluster.nodes[0], "PUT /config", "{}").await;
+    assert!(create(&cluster.nodes[0], "acme").await["warnings"].to_string().contains("--lift"));
+    cluster.add().ready().await;
+    all_accept(&cluster, &token, false).await;
+    assert!(cli(&cluster, &["apply", "-f", &export, "--dry-run"]).unwrap().contains("undoes the deletion"));
+    all_accept(&cluster, &token, false).await;
+    let later = write_file(&cluster, "later", cli(&cluster, &["export", "-"]).unwrap());
+    for (file, expected) in [(&later, false), (&export, true), (&later, false)] {
+        cli(&cluster, &["apply", "-f", file]).unwrap();
+        all_accept(&cluster, &token, expected).await;
+    }
+    assert!(cli(&cluster, &["token", "revoke", "--tenant=acme", "--lift"]).unwrap().contains("undid"));
+    all_accept(&cluster, &token, true).await;
+}
+
+#[tokio::test]
+async fn leaving_the_file_or_a_polled_document_ends_the_tokens_of_the_shared_key() {
+    require!("nginx");
+    let mut origin = Origin::new("proxy: {tenants: {zenith: {}}}");
+    origin.start().await;
+    let mut config = vendor::config();
+    (config["dynamic"], config["proxy"]["tenants"]) =
+        (origin.config()["dynamic"].take(), json!({ "acme": {} }));
+    let cluster = Cluster::start(1, config).await;
+    let (node, [acme, zenith]) = (&cluster.nodes[0], ["acme", "zenith"].map(|id| token(id, json!({}))));
+    assert!(accepts(node, "acme", &acme).await);
+    assert_eq!(cluster.reload(0, |file| file["proxy"]["tenants"] = json!({})).await.status, 200);
+    assert!(!accepts(node, "acme", &acme).await && accepts(node, "zenith", &zenith).await);
+    origin.write("piko.yaml", "{}");
+    eventually("the token is refused", || async { (!accepts(node, "zenith", &zenith).await).then_some(()) })
+        .await;
+}
+
+#[tokio::test]
+async fn a_successor_inherits_no_rate_limit_and_no_restored_entry() {
+    require!("redis-server");
+    let (redis, other) = (Redis::start().await, Redis::start().await);
+    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    let node = &cluster.nodes[0];
+    call(node, "PUT /config/endpoints/*/shop", "{rate_limit: {requests: 1, per: 1h, by: endpoint}}").await;
+    for _ in 0..2 {
+        create(node, "acme").await;
+        for expected in ["endpoint_unknown", "rate_limited"] {
+            assert_eq!(outcome_with(node, &[("host", "shop.acme.example.com")]).await, expected);
+        }
+        call(node, "DELETE /config/tenants/acme", "").await;
+    }
+    call(node, "PUT /config/endpoints/acme/blog", PRIVATE).await;
+    let new = Cluster::with_store(1, &other, vendor::config()).await;
+    call(&new.nodes[0], "PUT /config", &cli(&cluster, &["export", "-"]).unwrap()).await;
+    let refused = call_with(&new.nodes[0], "PUT /config/tenants/acme", &[], "{}").await;
+    assert!(refused.text().contains("acme/blog is left"), "{}", refused.text());
+}
+
+#[tokio::test]
+async fn a_restore_closes_and_names_what_an_agent_has_taken_since() {
+    require!("redis-server");
+    let (redis, port, mut config) = (Redis::start().await, free_addr(), vendor::config());
+    config["proxy"]["ports"] = json!({ "bind_ip": port.ip(), "range": format!("{0}-{0}", port.port()) });
+    let cluster = Cluster::with_store(1, &redis, config).await;
+    let node = &cluster.nodes[0];
+    create(node, "zenith").await;
+    call(node, "PUT /config/endpoints/db", &format!("{{port: {}}}", port.port())).await;
+    let export = cli(&cluster, &["export", "-"]).unwrap();
+    call(node, "DELETE /config/endpoints/db", "").await;
+    let token = token("zenith", json!({ "ports": ["auto"] }));
+    let _agent = listen(&cluster, "zenith", &token, "tcp shop --remote-port=auto").await.unwrap();
+
+    let warnings = call(node, "PUT /config", &export).await["warnings"].to_string();
+    assert!(warnings.contains("is now closed: endpoints/db and an agent of zenith/shop"), "{warnings}");
+    let owner = async || call(node, "GET /status/claims", "").await[0]["endpoint"].take();
+    assert_eq!(owner().await, "~closed/address");
+    call(node, "PUT /config/endpoints/other", "{}").await;
+    call(node, "POST /revocations?tenant=zenith&block=true", "").await;
+    eventually("the block frees the port", || async { (owner().await == "db").then_some(()) }).await;
+}

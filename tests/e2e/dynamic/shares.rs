@@ -1,0 +1,72 @@
+//! A quiet tenant beside one that fills a shared limit.
+
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+
+use super::vendor::{listen, token};
+use super::*;
+use crate::plugins::probe::read_until;
+
+/// What one tenant gets of a limit of 20.
+const SHARE: usize = 17;
+
+async fn start(section: &str, key: &str, limit: Value) -> Cluster {
+    let mut config = vendor::config();
+    config["proxy"]["tenants"] =
+        json!({ "busy": { "domains": ["busy.test"] }, "quiet": { "domains": ["quiet.test"] } });
+    config[section][key] = limit;
+    Cluster::start(1, config).await
+}
+
+async fn connect(cluster: &Cluster, tenant: &str) -> Program {
+    listen(cluster, tenant, &token(tenant, json!({})), "http shop").await.unwrap()
+}
+
+#[tokio::test]
+async fn requests_and_connections_leave_room_for_another_tenant() {
+    for (key, limit, code) in [
+        ("limits", json!({ "in_flight": 20, "queue": 0 }), "overloaded"),
+        ("connections", json!({ "max": 20 }), "too_many_connections"),
+    ] {
+        let cluster = start("proxy", key, limit).await;
+        let (node, _agents) =
+            (&cluster.nodes[0], [connect(&cluster, "busy").await, connect(&cluster, "quiet").await]);
+        let mut held = Vec::new();
+        for _ in 0..SHARE {
+            let (mut stream, before) =
+                (TcpStream::connect(node.proxy).await.unwrap(), cluster.service.served());
+            stream.write_all(b"GET /hold HTTP/1.1\r\nhost: shop.busy.test\r\n\r\n").await.unwrap();
+            eventually("the request arrives", || async { (cluster.service.served() > before).then_some(()) })
+                .await;
+            held.push(stream);
+        }
+        assert_eq!(outcome_with(node, &[("host", "shop.busy.test")]).await, code);
+        assert_eq!(outcome_with(node, &[("host", "shop.quiet.test")]).await, "200");
+        drop(held);
+        host_gives(node, "shop.busy.test", "200").await;
+    }
+}
+
+#[tokio::test]
+async fn tunnels_leave_room_for_another_tenant() {
+    let cluster = start("upstream", "connections", json!({ "max": 20 })).await;
+    let handshake = format!(
+        "GET /piko/v1/upstream/shop HTTP/1.1\r\nhost: node\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+         sec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\nauthorization: Bearer {}\r\n\r\n",
+        token("busy", json!({}))
+    );
+    let dial = async || {
+        let mut stream = TcpStream::connect(cluster.nodes[0].upstream).await.unwrap();
+        stream.write_all(handshake.as_bytes()).await.unwrap();
+        let head = read_until(&mut stream, "\r\n\r\n").await;
+        if head.starts_with("HTTP/1.1 101") { Ok(stream) } else { Err(head) }
+    };
+    let mut held = Vec::new();
+    for _ in 0..SHARE {
+        held.push(dial().await.unwrap());
+    }
+    assert!(dial().await.unwrap_err().contains("too_many_connections"));
+    let _quiet = connect(&cluster, "quiet").await;
+    drop(held);
+    eventually("the share is released", || async { dial().await.ok() }).await;
+}
