@@ -3,10 +3,10 @@
 //! A node may miss a deletion, and see only the next tenant with that ID. So a connection also ends when its tenant no
 //! longer has the key that admitted it.
 
-mod deletion;
+pub(crate) mod deletion;
 mod withdrawal;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use piko_auth::AuthConfig;
@@ -26,7 +26,6 @@ pub(crate) struct Tenants {
 
 struct Tenant {
     version: TenantVersion,
-    is_in_file: bool,
     /// Its own keys, indexed by [`Holder`].
     keys: [Option<Arc<AuthConfig>>; 2],
 }
@@ -53,9 +52,6 @@ impl Tenants {
         for (id, tenant) in overlay.config.proxy.tenants() {
             all.entry(id).or_default()[Holder::Client as usize] = Some(&tenant.auth);
         }
-        let file = overlay.file();
-        let in_file: HashSet<_> =
-            file.upstream.tenants().map(|(id, _)| id).chain(file.proxy.tenants().map(|(id, _)| id)).collect();
         let by_id = all.into_iter().map(|(id, configs)| {
             let mut keys = self.by_id.get(&id).map(|known| known.keys.clone()).unwrap_or_default();
             let mut version = self.version(Some(&id));
@@ -67,8 +63,8 @@ impl Tenants {
                     (keys[holder], version.keys[holder]) = (auth.cloned().map(Arc::new), rand::random());
                 }
             }
-            let is_in_file = in_file.contains(&id);
-            (id, Tenant { version, is_in_file, keys })
+
+            (id, Tenant { version, keys })
         });
         Tenants { by_id: by_id.collect(), changes: self.changes.clone() }
     }

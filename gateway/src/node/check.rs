@@ -17,6 +17,7 @@ use crate::replicated::revocation::Revocations;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::tls::NodeTls;
 use crate::snapshot::Guards;
+use crate::tenants::deletion::Deletions;
 
 /// What a node reads before it builds its components.
 pub(super) struct Loaded {
@@ -53,6 +54,7 @@ pub async fn check_startup(config: &Config) -> Result<(), StartError> {
     let data_dir = config.data_dir().map(DataDir::inspect).transpose()?;
     let loaded = Loaded::new(&Arc::new(config.clone()), data_dir.as_ref()).await?;
     loaded.tls.between_nodes()?;
+    Deletions::load(data_dir.as_ref(), loaded.revocations)?;
     for keys in loaded.guards.key_sets() {
         keys.check_file().await?;
     }

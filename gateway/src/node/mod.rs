@@ -43,6 +43,7 @@ use crate::runtime::data_dir::DataDir;
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::tls::Acceptor;
 use crate::runtime::workers::Workers;
+use crate::tenants::deletion::Deletions;
 use crate::upstream::{Tunnels, UpstreamOptions};
 use piko_policy::PolicyLoader;
 use ports::Ports;
@@ -82,6 +83,7 @@ impl Node {
         let keys = [key.as_ref(), previous_key.as_ref()];
         let source = CertificateSource::new(&config.proxy, tls.proxy.clone(), data_dir.clone(), keys);
         let certificates = source.load(&config.proxy).map_err(StartError::Setting)?;
+        let deletions = Deletions::load(data_dir.as_ref(), revocations.clone())?;
         let metrics = Arc::new(Metrics::new(config.metrics.max_endpoints as usize));
         let directory = Arc::new(ClusterDirectory::default());
         let cache = config.plugin_cache_dir.clone();
@@ -144,11 +146,15 @@ impl Node {
         let reservations = Replicator::new(shared.reservations.clone(), peers.clone(), true);
         background.spawn(reservations.clone().run(background.stop.clone()));
         background.spawn(reservations.clone().announce_changes(background.stop.clone()));
+        let first = shared.snapshot.load_full();
+        let deleted = deletions.record(&first.guards.tenants, &first.overlay);
+        deletions.save().await;
         if let Some(data_dir) = &data_dir {
             background.spawn(
                 SavedClaims::restore(data_dir, shared.reservations.clone()).run(background.stop.clone()),
             );
         }
+        shared.reservations.release(|id| deleted.contains(id));
         if let Some(listener) = &sockets.redirect {
             let addr = listener.local_addr()?;
             info!(redirect.addr = %addr, "redirecting to HTTPS");
@@ -245,6 +251,7 @@ impl Node {
         shared.events.resume();
         let reloader = Arc::new(Reloader {
             compiler: Mutex::new(compiler),
+            deletions,
             admin: state.clone(),
             router: shared.routing.router.clone(),
             store,

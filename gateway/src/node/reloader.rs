@@ -1,10 +1,8 @@
 //! The replacement of a running node's snapshot, after a reload of the file or a change of the dynamic document.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use piko_auth::Revocation;
 use piko_net::tls::ServerTls;
 use piko_plugin_host::ReloadCounts;
 use piko_store::StoreHandle;
@@ -22,6 +20,7 @@ use crate::events::PreparedWebhooks;
 use crate::route::Router;
 use crate::runtime::tasks::Tasks;
 use crate::snapshot::{Guards, Snapshot};
+use crate::tenants::deletion::Deletions;
 
 /// Invalid entries that are logged for one change. `/status/config` counts all.
 const MAX_LOGGED_ERRORS: usize = 20;
@@ -31,6 +30,7 @@ pub(super) struct Reloader {
     pub(super) compiler: Mutex<Compiler>,
     pub(super) admin: Arc<admin::State>,
     pub(super) router: Arc<Router>,
+    pub(super) deletions: Deletions,
     pub(super) store: Arc<StoreHandle>,
     pub(super) proxy_tls: Option<ServerTls>,
     pub(super) background: Tasks,
@@ -65,7 +65,7 @@ impl Reloader {
         self.admin.proxy_certificates.apply(&snapshot.config.proxy, certificates, &self.background);
         weakened_guards(before, &config).iter().for_each(|guard| guard.log("reload"));
         self.admin.events.reload(webhooks);
-        self.admin.revocations.local.save().await;
+        self.deletions.save().await;
         Ok(counts)
     }
 
@@ -73,12 +73,8 @@ impl Reloader {
     pub(super) fn switch(&self, mut snapshot: Snapshot, previous: &Snapshot) -> Arc<Snapshot> {
         let before = &previous.guards.tenants;
         let tenants = Arc::new(before.next(&snapshot.overlay));
-        // Before their guards go.
-        self.forget_deleted(tenants.deletions(
-            before,
-            &snapshot.overlay,
-            &self.admin.revocations.local.current(),
-        ));
+        let deleted = self.deletions.record(&tenants, &snapshot.overlay);
+        self.admin.reservations.local.release(|id| deleted.contains(id));
         snapshot.guards.tenants = tenants.clone();
         let snapshot = Arc::new(snapshot);
         self.admin.snapshot.store(snapshot.clone());
@@ -97,19 +93,6 @@ impl Reloader {
             warn!(%entry, error = error.message, closed = error.closed, "dynamic: an entry is not in effect");
         }
         snapshot
-    }
-
-    /// Refuses the earlier tokens of deleted tenants, and frees what they held.
-    fn forget_deleted(&self, deletions: Vec<Revocation>) {
-        let ids: HashSet<_> = deletions.iter().filter_map(|entry| entry.tenant.clone()).collect();
-        if ids.is_empty() {
-            return;
-        }
-        self.admin.revocations.local.insert(deletions);
-        self.admin.reservations.local.release(|id| ids.contains(id));
-        for tenant in ids {
-            info!(%tenant, "refusing the earlier tokens of a deleted tenant");
-        }
     }
 
     async fn apply_overlay(&self, mut overlay: Arc<Overlay>) -> Result<(), String> {
@@ -132,7 +115,7 @@ impl Reloader {
         }
         self.switch(compiler.update(overlay.clone(), guards, &running), &running);
         overlay.weakened_since(&running.overlay).iter().for_each(|guard| guard.log("a dynamic entry"));
-        self.admin.revocations.local.save().await;
+        self.deletions.save().await;
         let entries = overlay.document.as_ref().map(|document| document.entries().count());
         info!(
             revision = overlay.revision(),

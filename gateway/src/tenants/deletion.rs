@@ -1,38 +1,92 @@
 //! The revocations that deleted tenants leave. Every node derives them from its own snapshots.
 
-use piko_auth::{Revocation, RevocationList};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use piko_auth::Revocation;
 use piko_wire::TenantId;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
 
 use super::Tenants;
 use crate::dynamic::Overlay;
-use crate::replicated::revocation::unix_time;
+use crate::replicated::revocation::{Revocations, Storage, unix_time};
+use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
-impl Tenants {
-    /// The deletions that `known` lacks. `self` has the tenants of `overlay`.
-    pub(crate) fn deletions(
-        &self,
-        previous: &Tenants,
-        overlay: &Overlay,
-        known: &RevocationList,
-    ) -> Vec<Revocation> {
-        let file = overlay.file();
+const FORMAT: u32 = 1;
+
+type Ids = BTreeSet<TenantId>;
+
+pub(crate) struct Deletions {
+    revocations: Arc<Revocations>,
+    /// The tenants of the last configuration file, which has no tombstones.
+    configured: Mutex<Ids>,
+    /// What `file` has of those.
+    saved: Mutex<Ids>,
+    file: Option<DataFile<Ids>>,
+}
+
+impl Deletions {
+    pub(crate) fn load(
+        data_dir: Option<&DataDir>,
+        revocations: Arc<Revocations>,
+    ) -> Result<Deletions, DataDirError> {
+        let file = data_dir.map(|dir| dir.file::<Ids>("tenants.json", FORMAT));
+        let saved = file.as_ref().map(DataFile::read).transpose()?.flatten().unwrap_or_default();
+        Ok(Deletions { revocations, configured: Mutex::new(saved.clone()), saved: Mutex::new(saved), file })
+    }
+
+    /// Revokes the earlier tokens of the tenants that are gone, and returns those. Call it before the snapshot takes
+    /// effect, since their guards go with it.
+    pub(crate) fn record(&self, tenants: &Tenants, overlay: &Overlay) -> Ids {
+        // A tenant may have moved from the file to the document.
+        let Some(document) = &overlay.document else { return Ids::new() };
+        let (file, known) = (overlay.file(), self.revocations.current());
         let has_shared_key = file.proxy.auth.is_enabled() || file.upstream.auth.is_enabled();
-        let is_gone = |id: &TenantId| !self.by_id.contains_key(id);
+        let removal = |id: TenantId, at: u64| has_shared_key.then(|| Revocation::of_removal(id, at));
+        let is_gone = |id: &TenantId| !tenants.by_id.contains_key(id);
+
+        let tombstones = document.deleted_tenants().filter(|(id, _)| is_gone(id));
+        let left_document = tombstones.filter_map(|(id, revision)| match file.dynamic.store {
+            true => Some(Revocation::of_deletion(id, revision)),
+            false => removal(id, revision / 1000),
+        });
+        let configured =
+            file.upstream.tenants().map(|(id, _)| id).chain(file.proxy.tenants().map(|(id, _)| id));
+        let before = std::mem::replace(&mut *self.configured.lock(), configured.collect());
+        let left_file =
+            before.into_iter().filter(is_gone).filter_map(|id| removal(id, unix_time().as_secs()));
+
         let is_new =
             |entry: &Revocation| known.get(entry).is_none_or(|known| known.revoked_at < entry.revoked_at);
-        let removal = |id: &TenantId, at: u64| has_shared_key.then(|| Revocation::of_removal(id.clone(), at));
-
-        // Tombstones also show what was deleted while this node was down.
-        let tombstones = overlay.document.iter().flat_map(|document| document.deleted_tenants());
-        let mut found = Vec::new();
-        for (id, revision) in tombstones.filter(|(id, _)| is_gone(id)) {
-            let entry = match file.dynamic.store {
-                true => Some(Revocation::of_deletion(id, revision)),
-                false => removal(&id, revision / 1000),
-            };
-            found.extend(entry.filter(is_new));
+        // A removal within the second of an undone one must still take effect.
+        let left_file = left_file.map(|entry| Revocation {
+            blocked_at: known.get(&entry).and_then(|known| known.lifted_at),
+            ..entry
+        });
+        let entries: Vec<_> = left_document.filter(is_new).chain(left_file).collect();
+        let ids: Ids = entries.iter().filter_map(|entry| entry.tenant.clone()).collect();
+        if !entries.is_empty() {
+            self.revocations.insert(entries);
         }
-        let left_file = previous.by_id.iter().filter(|(id, tenant)| tenant.is_in_file && is_gone(id));
-        found.into_iter().chain(left_file.filter_map(|(id, _)| removal(id, unix_time().as_secs()))).collect()
+        ids.iter().for_each(|tenant| info!(%tenant, "refusing the earlier tokens of a deleted tenant"));
+        ids
+    }
+
+    /// Writes the revocations, and only then forgets the tenants that they are for.
+    pub(crate) async fn save(&self) {
+        let (Storage::Disk, Some(file)) = (self.revocations.save().await, self.file.clone()) else { return };
+        let configured = self.configured.lock().clone();
+        if configured == *self.saved.lock() {
+            return;
+        }
+        let write = spawn_blocking(move || {
+            file.overwrite(&configured).map(|()| configured).map_err(|e| e.to_string())
+        });
+        match write.await.unwrap_or_else(|e| Err(e.to_string())) {
+            Ok(saved) => *self.saved.lock() = saved,
+            Err(error) => warn!(error, "cannot save the list of tenants"),
+        }
     }
 }

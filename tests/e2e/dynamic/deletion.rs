@@ -56,6 +56,23 @@ async fn leaving_the_file_or_a_polled_document_ends_the_tokens_of_the_shared_key
 }
 
 #[tokio::test]
+async fn a_restart_without_a_tenant_ends_its_tokens() {
+    let mut config = vendor::config();
+    config["proxy"]["tenants"] = json!({ "acme": {}, "zenith": {} });
+    let mut cluster = Cluster::start(1, config).await;
+    let [acme, zenith] = ["acme", "zenith"].map(|id| token(id, json!({})));
+    cluster.config["proxy"]["tenants"] = json!({ "zenith": {} });
+    std::fs::write(cluster.file(0), cluster.config.to_string()).unwrap();
+    let node = &mut cluster.nodes[0];
+    for _ in 0..2 {
+        node.program.kill();
+        node.restart();
+        node.ready().await;
+        assert!(!accepts(node, "acme", &acme).await && accepts(node, "zenith", &zenith).await);
+    }
+}
+
+#[tokio::test]
 async fn a_successor_inherits_no_rate_limit_and_no_restored_entry() {
     require!("redis-server");
     let (redis, other) = (Redis::start().await, Redis::start().await);

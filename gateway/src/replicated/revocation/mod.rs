@@ -5,4 +5,4 @@ mod replicate;
 mod store;
 
 pub(crate) use closed::Holder;
-pub(crate) use store::{MAX_REVOCATIONS, Revocations, unix_time};
+pub(crate) use store::{MAX_REVOCATIONS, Revocations, Storage, unix_time};
