@@ -5,6 +5,7 @@ mod claim;
 mod replicate;
 mod request;
 mod saved;
+mod state;
 mod store;
 mod table;
 #[cfg(test)]

@@ -1,13 +1,11 @@
 //! The claims of this node's agents and of other nodes, and the table that results from them.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use piko_auth::RevocationList;
-use piko_policy::share::has_room;
 use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
 use piko_wire::{EndpointKey, NodeId, TenantId};
 use tokio::sync::{Notify, watch};
@@ -17,17 +15,13 @@ use tracing::warn;
 use super::binder::{PortBinder, PortErrors};
 use super::claim::{Claim, Record, ReservationState};
 use super::request::{Permissions, Refusal, ReservationRequest};
+use super::state::{Local, MAX_CLAIMS, Remote, State};
 use super::table::ReservationTable;
 use crate::config::ProxyConfig;
-use crate::names::{FormerOwners, PublicPort, Resource};
+use crate::names::{PublicPort, Resource};
 
 /// How long a claim outlives its listener or its node, so that an agent gets it back after a reconnect or a restart.
 pub(super) const RESERVATION: Duration = Duration::from_secs(300);
-/// Maximum claims of one node's agents, including reservations. Every node stores them.
-const MAX_CLAIMS: usize = 10_000;
-/// Maximum of those for one named tenant, so that it cannot use them all.
-const MAX_TENANT_CLAIMS: usize = 1_000;
-
 /// All claims that this node knows.
 pub(crate) struct Reservations {
     state: Mutex<State>,
@@ -40,40 +34,6 @@ pub(crate) struct Reservations {
     pub(crate) changed: Notify,
     /// The same signal for the file in `data_dir`.
     pub(super) unsaved: Notify,
-}
-
-#[derive(Default)]
-struct State {
-    configured: Arc<ReservationTable>,
-    /// The table as requests see it. Each configuration has its own, so that the two change together.
-    live: Arc<ArcSwap<ReservationTable>>,
-    local: BTreeMap<(EndpointKey, Resource), Local>,
-    /// Identifies the contents of `local`. Random, so that it also differs after a restart; 0 before the first claim.
-    version: u64,
-    remote: HashMap<NodeId, Remote>,
-    /// What each recent reload has removed, and when that expires.
-    removed: Vec<(Instant, FormerOwners)>,
-    revocations: Arc<ArcSwap<RevocationList>>,
-    /// Their digest at the last rebuild.
-    revocations_digest: u128,
-    /// Whether the table must be rebuilt. Deferred, because a closing tunnel may release thousands of claims.
-    stale: bool,
-}
-
-struct Local {
-    claim: Claim,
-    listeners: usize,
-    /// Set for a reservation.
-    expires: Option<Instant>,
-    /// Whether another claim has won, which is logged once.
-    lost: bool,
-}
-
-struct Remote {
-    version: u64,
-    claims: Vec<Claim>,
-    /// When the node left the cluster.
-    left: Option<Instant>,
 }
 
 /// A listener's hold on its claims. Dropping it turns them into reservations.
@@ -395,72 +355,6 @@ impl Reservations {
 
 fn unix_millis() -> u64 {
     u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
-}
-
-impl State {
-    fn is_stale(&self) -> bool {
-        self.stale || self.revocations.load().digest() != self.revocations_digest
-    }
-
-    /// Removes the reservations of some tenants, and returns whether there were any.
-    fn release(&mut self, is_gone: impl Fn(&TenantId) -> bool) -> bool {
-        let mut found = false;
-        let mut stays = |claim: &Claim| {
-            let goes = !claim.active && claim.endpoint.tenant.as_ref().is_some_and(&is_gone);
-            found |= goes;
-            !goes
-        };
-        self.local.retain(|_, local| stays(&local.claim));
-        self.remote.values_mut().for_each(|remote| remote.claims.retain(&mut stays));
-        found
-    }
-
-    /// Updates [`Claim::yields`] for a new table. Returns whether one of this node's claims has changed.
-    fn update_yields(&mut self, table: &ReservationTable) -> bool {
-        let update = |claim: &mut Claim| {
-            let before = claim.yields;
-            if self
-                .configured
-                .owner(&claim.resource)
-                .is_some_and(|owner| owner.tenant == claim.endpoint.tenant)
-            {
-                claim.yields = true;
-            } else if claim.active && table.owner(&claim.resource) == Some(&claim.endpoint) {
-                claim.yields = false;
-            }
-            claim.yields != before
-        };
-        for claim in self.remote.values_mut().flat_map(|remote| &mut remote.claims) {
-            update(claim);
-        }
-        self.local.values_mut().fold(false, |changed, local| update(&mut local.claim) | changed)
-    }
-
-    fn check_capacity(
-        &self,
-        endpoint: &EndpointKey,
-        resources: &[Resource],
-        planned: usize,
-    ) -> Result<(), String> {
-        let is_new =
-            |resource: &&Resource| !self.local.contains_key(&(endpoint.clone(), (*resource).clone()));
-        let new = resources.iter().filter(is_new).count() + planned;
-        if self.local.len() + new > MAX_CLAIMS {
-            return Err(format!("the agents of a node have at most {MAX_CLAIMS} hosts and ports"));
-        }
-        let of_tenant = || self.local.keys().filter(|(owner, _)| owner.tenant == endpoint.tenant).count();
-        if new > 0 && endpoint.tenant.is_some() && of_tenant() + new > MAX_TENANT_CLAIMS {
-            return Err(format!("a tenant has at most {MAX_TENANT_CLAIMS} hosts and ports on a node"));
-        }
-        let is_shared = || endpoint.tenant.is_some() || self.live.load().has_tenants();
-        if new > 0 && !has_room(of_tenant() + new - 1, self.local.len() + new - 1, MAX_CLAIMS) && is_shared()
-        {
-            return Err(format!(
-                "this tenant has used up its share of a node's {MAX_CLAIMS} hosts and ports"
-            ));
-        }
-        Ok(())
-    }
 }
 
 impl Lease {

@@ -1,0 +1,119 @@
+//! The inputs of the table of claims, and their limits.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use piko_auth::RevocationList;
+use piko_policy::share::has_room;
+use piko_wire::{EndpointKey, NodeId, TenantId};
+use tokio::time::Instant;
+
+use super::claim::Claim;
+use super::table::ReservationTable;
+use crate::names::{FormerOwners, Resource};
+
+/// Maximum claims of one node's agents, including reservations. Every node stores them.
+pub(super) const MAX_CLAIMS: usize = 10_000;
+/// Maximum of those for one named tenant, so that it cannot use them all.
+const MAX_TENANT_CLAIMS: usize = 1_000;
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) configured: Arc<ReservationTable>,
+    /// The table as requests see it. Each configuration has its own, so that the two change together.
+    pub(super) live: Arc<ArcSwap<ReservationTable>>,
+    pub(super) local: BTreeMap<(EndpointKey, Resource), Local>,
+    /// Identifies the contents of `local`. Random, so that it also differs after a restart; 0 before the first claim.
+    pub(super) version: u64,
+    pub(super) remote: HashMap<NodeId, Remote>,
+    /// What each recent reload has removed, and when that expires.
+    pub(super) removed: Vec<(Instant, FormerOwners)>,
+    pub(super) revocations: Arc<ArcSwap<RevocationList>>,
+    /// Their digest at the last rebuild.
+    pub(super) revocations_digest: u128,
+    /// Whether the table must be rebuilt. Deferred, because a closing tunnel may release thousands of claims.
+    pub(super) stale: bool,
+}
+
+pub(super) struct Local {
+    pub(super) claim: Claim,
+    pub(super) listeners: usize,
+    /// Set for a reservation.
+    pub(super) expires: Option<Instant>,
+    /// Whether another claim has won, which is logged once.
+    pub(super) lost: bool,
+}
+
+pub(super) struct Remote {
+    pub(super) version: u64,
+    pub(super) claims: Vec<Claim>,
+    /// When the node left the cluster.
+    pub(super) left: Option<Instant>,
+}
+
+impl State {
+    pub(super) fn is_stale(&self) -> bool {
+        self.stale || self.revocations.load().digest() != self.revocations_digest
+    }
+
+    /// Removes the reservations of some tenants, and returns whether there were any.
+    pub(super) fn release(&mut self, is_gone: impl Fn(&TenantId) -> bool) -> bool {
+        let mut found = false;
+        let mut stays = |claim: &Claim| {
+            let goes = !claim.active && claim.endpoint.tenant.as_ref().is_some_and(&is_gone);
+            found |= goes;
+            !goes
+        };
+        self.local.retain(|_, local| stays(&local.claim));
+        self.remote.values_mut().for_each(|remote| remote.claims.retain(&mut stays));
+        found
+    }
+
+    /// Updates [`Claim::yields`] for a new table. Returns whether one of this node's claims has changed.
+    pub(super) fn update_yields(&mut self, table: &ReservationTable) -> bool {
+        let update = |claim: &mut Claim| {
+            let before = claim.yields;
+            if self
+                .configured
+                .owner(&claim.resource)
+                .is_some_and(|owner| owner.tenant == claim.endpoint.tenant)
+            {
+                claim.yields = true;
+            } else if claim.active && table.owner(&claim.resource) == Some(&claim.endpoint) {
+                claim.yields = false;
+            }
+            claim.yields != before
+        };
+        for claim in self.remote.values_mut().flat_map(|remote| &mut remote.claims) {
+            update(claim);
+        }
+        self.local.values_mut().fold(false, |changed, local| update(&mut local.claim) | changed)
+    }
+
+    pub(super) fn check_capacity(
+        &self,
+        endpoint: &EndpointKey,
+        resources: &[Resource],
+        planned: usize,
+    ) -> Result<(), String> {
+        let is_new =
+            |resource: &&Resource| !self.local.contains_key(&(endpoint.clone(), (*resource).clone()));
+        let new = resources.iter().filter(is_new).count() + planned;
+        if self.local.len() + new > MAX_CLAIMS {
+            return Err(format!("the agents of a node have at most {MAX_CLAIMS} hosts and ports"));
+        }
+        let of_tenant = || self.local.keys().filter(|(owner, _)| owner.tenant == endpoint.tenant).count();
+        if new > 0 && endpoint.tenant.is_some() && of_tenant() + new > MAX_TENANT_CLAIMS {
+            return Err(format!("a tenant has at most {MAX_TENANT_CLAIMS} hosts and ports on a node"));
+        }
+        let is_shared = || endpoint.tenant.is_some() || self.live.load().has_tenants();
+        if new > 0 && !has_room(of_tenant() + new - 1, self.local.len() + new - 1, MAX_CLAIMS) && is_shared()
+        {
+            return Err(format!(
+                "this tenant has used up its share of a node's {MAX_CLAIMS} hosts and ports"
+            ));
+        }
+        Ok(())
+    }
+}
