@@ -61,9 +61,10 @@ impl World {
         &self.cluster.nodes[0]
     }
 
-    fn random_step(&self, rng: &mut StdRng) -> Step {
+    /// Without agents, a sequence has room for longer chains of deletions and restores.
+    fn random_step(&self, rng: &mut StdRng, has_agents: bool) -> Step {
         let tenant = *TENANTS.choose(rng).unwrap();
-        match rng.random_range(0..20) {
+        match rng.random_range(if has_agents { 0..20 } else { 3..12 }) {
             0..2 => Step::Restart { reservations_expire: rng.random() },
             2..5 if self.export.is_some() => Step::Restore,
             2..6 => Step::Export,
@@ -255,8 +256,9 @@ async fn names_and_tokens_stay_with_their_tenant() {
         };
         let mut faults = Vec::new();
         for step in 0..STEPS {
-            let step =
-                TENANTS.get(step).map_or_else(|| world.random_step(&mut rng), |tenant| Step::Create(tenant));
+            let step = TENANTS
+                .get(step)
+                .map_or_else(|| world.random_step(&mut rng, seed % 3 != 2), |tenant| Step::Create(tenant));
             if let Err(fault) = world.run(step).await {
                 faults.push(fault);
                 break;
