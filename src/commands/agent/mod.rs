@@ -75,7 +75,7 @@ enum Command {
     /// Expose a TCP service.
     #[command(after_help = "Example: piko agent tcp my-database 5432")]
     Tcp {
-        #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required = true, help = TARGET_HELP)]
+        #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Append, required = true, help = TARGET_HELP)]
         what: Vec<String>,
         /// Send the client's address to the service with the PROXY protocol. The service must expect it.
         #[arg(long, value_name = "v1|v2")]
@@ -93,7 +93,7 @@ enum Command {
     #[command(after_help = "Example: piko agent udp my-dns 53 --remote-port auto")]
     Udp {
         /// Endpoint name (default: from the token, or random) and service address: 53 or host:port.
-        #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required = true)]
+        #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Append, required = true)]
         what: Vec<String>,
         #[arg(long, value_name = "PORT|auto", help = REMOTE_PORT_HELP)]
         remote_port: Option<String>,
@@ -123,7 +123,7 @@ struct ListenerArgs {
 #[command(after_help = "Examples: piko agent http 4000 --qr\n          \
                         piko agent http my-endpoint https://localhost:8443 --insecure-service")]
 struct HttpArgs {
-    #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required_unless_present = "serve", help = TARGET_HELP)]
+    #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Append, required_unless_present = "serve", help = TARGET_HELP)]
     what: Vec<String>,
     #[command(flatten)]
     flags: Flags<AgentConfig>,
@@ -232,7 +232,8 @@ fn endpoint_and_addr(
         ([endpoint], Some(path)) => (endpoint.clone(), format!("file://{path}")),
         ([], Some(path)) => (name::choose(connect)?, format!("file://{path}")),
         ([addr], None) => (name::choose(connect)?, addr.clone()),
-        ([endpoint, addr, ..], None) => (endpoint.clone(), addr.clone()),
+        ([endpoint, addr], None) => (endpoint.clone(), addr.clone()),
+        ([_, _, _, ..], None) => bail!("too many arguments: expected [ENDPOINT] ADDR"),
         ([], None) => unreachable!("clap requires one"),
     })
 }

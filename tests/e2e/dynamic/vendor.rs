@@ -53,9 +53,8 @@ pub(super) async fn listen(
     token: &str,
     listener: &str,
 ) -> Result<Program, String> {
-    let (listener, flag) = listener.split_at(listener.find(" --").unwrap_or(listener.len()));
     let args = format!(
-        "agent {listener} {}{flag} --connect.url=http://{} --connect.tenant-id={tenant} --connect.token={token}",
+        "agent {listener} {} --connect.url=http://{} --connect.tenant-id={tenant} --connect.token={token}",
         cluster.service.addr, cluster.nodes[0].upstream
     );
     let agent = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
