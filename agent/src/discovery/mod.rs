@@ -2,6 +2,8 @@
 //! the [`Reconciler`](crate::Reconciler).
 
 pub mod docker;
+#[doc(hidden)]
+pub mod foreign;
 mod labels;
 pub(crate) mod listing;
 mod names;

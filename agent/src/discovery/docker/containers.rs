@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 use tokio::time::Instant;
 
 use crate::dial::network::source;
+use crate::discovery::foreign::container::find_guard;
 use crate::discovery::labels::{Labels, Syntax, is_for_piko};
 use crate::discovery::listing::{Discovered, Problem, Severity};
 
@@ -217,21 +218,13 @@ impl Container {
         }
         let socket = SocketAddr::new(address.addr(), self.port(&labels)?);
         let config = labels.listener(endpoint, &labels.addr(socket)?)?;
-        if let Some(name) = self.foreign_guard().filter(|_| !labels.has_guard()) {
+        if let Some(name) = self.labels.as_ref().and_then(find_guard).filter(|_| !labels.has_guard()) {
             return Err(format!(
-                "{name}: has no effect here; set piko.allow_ips, piko.basic_auth or piko.logins, or \
-                 piko.allow_ips=0.0.0.0/0,::/0 for a public endpoint"
+                "{name}: has no effect here, and may be a guard; set piko.allow_ips, piko.basic_auth or \
+                 piko.logins, or piko.allow_ips=0.0.0.0/0,::/0 for a public endpoint"
             ));
         }
         Ok(Discovered { replicas: vec![socket], ..Discovered::new(origin.into(), config) })
-    }
-
-    /// A label with which Traefik or Caddy may restrict access. A middleware's name does not tell what it does.
-    fn foreign_guard(&self) -> Option<&String> {
-        self.labels.iter().flatten().map(|(name, _)| name).find(|name| {
-            (name.starts_with("traefik.") && name.ends_with(".middlewares"))
-                || (name.starts_with("caddy") && name.contains("auth"))
-        })
     }
 
     fn network_mode(&self) -> &str {

@@ -67,6 +67,7 @@ fn bad_label_is_named_and_fails_closed() {
         ("Piko.allow_ips", "10.0.0.1", "unknown key"),
         ("piko/allow_ips", "10.0.0.1", "unknown key"),
         ("piko_allow_ips", "10.0.0.1", "unknown key"),
+        ("caddy.import", "authelia", "caddy.import: has no effect here"),
         ("piko.addr", "10.0.0.9:22", "unknown key"),
         ("piko.destinations", "*:*", "unknown key"),
         ("piko.routes", "[]", "unknown key"),

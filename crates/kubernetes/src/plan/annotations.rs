@@ -1,7 +1,8 @@
 //! The annotations of other controllers. A guard among them is translated, or closes its object.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use piko_agent::discovery::foreign::{self, Scope, has_any, items};
 use piko_agent::discovery::{Labels, Syntax};
 
 use super::types::ObjectKind;
@@ -11,27 +12,6 @@ pub(super) const CLASS: &str = "kubernetes.io/ingress.class";
 /// The predecessor of `spec.loadBalancerSourceRanges`.
 pub(super) const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-/// Parts of the prefixes of Ingress controllers.
-const CONTROLLERS: &str = "ingress nginx traefik haproxy konghq contour apisix pomerium zalando ambassador ngrok \
-    higress citrix f5.com bunkerweb gke.io cloud.google.com openshift tailscale";
-/// Parts of names that mean a guard, whoever reads them.
-const GUARDS: &str = "auth whitelist white-list allowlist allow-list blacklist denylist deny-list blocklist \
-    source-range cidr allowed-ip ip-allow ip-restrict saml oidc jwt mtls snippet middleware";
-/// Parts of names that mean a guard, or a reference to something that may be one, to a controller.
-const CONTROLLER_GUARDS: &str = "allow deny block access acl waf security protect firewall polic plugin filter \
-    predicate condition limit-r limit-conn rate-limit ratelimit client-c client_c verify-client tls.options methods \
-    headers. backend-config config-backend modules internal csrf";
-/// Parts of names that contain one of those, and restrict nothing.
-const HARMLESS: &str = "cors allow-http access-log ssl-policy negotiation-policy";
-/// Parts of the names that a controller reads from an Ingress, and that are known to be no guard. Any other may be one.
-const TUNING: &str = "timeout size buffer keepalive keep-alive retr next-upstream max-fails affinity sticky \
-    session-cookie proxy-cookie hash-by balanc lb-method service-upstream upstream-vhost preserve- protocol \
-    http-version http2 grpc websocket ssl tls https hsts cert secure-backends termination regex rewrite strip-path \
-    app-root www-redirect proxy-redirect x-forwarded server-alias server-tokens gzip compress custom-http-errors \
-    default-backend priority health success-codes target- listen-ports group.name group.order tags ip-address-type \
-    static-ip url-map forwarding-rule backends frontendconfig opentracing opentelemetry";
-/// Values that select a controller's public listeners.
-const PUBLIC: [&str; 5] = ["web", "websecure", "http", "https", "internet-facing"];
 /// The names of lists of client addresses.
 const ADDRESS_LISTS: [&str; 6] = [
     "whitelist-source-range",
@@ -44,36 +24,23 @@ const ADDRESS_LISTS: [&str; 6] = [
 
 type Annotations = BTreeMap<String, String>;
 
-fn has_any(text: &str, parts: &str) -> bool {
-    let text = text.to_ascii_lowercase();
-    parts.split(' ').any(|part| text.contains(part))
-}
-
 fn split(name: &str) -> (&str, &str) {
     name.split_once('/').unwrap_or((name, name))
 }
 
 fn is_for_controller(name: &str) -> bool {
-    has_any(split(name).0, CONTROLLERS)
-}
-
-/// Whether ignoring a controller's annotation of an Ingress is known to expose nothing.
-fn is_tuning(key: &str, value: &str) -> bool {
-    // A rewrite to `/public` confines clients to that part of the backend.
-    let is_confining = key.contains("rewrite") && value.contains('/') && value.contains(char::is_alphabetic);
-    !is_confining && (has_any(key, TUNING) || items(value).iter().all(|item| PUBLIC.contains(item)))
+    foreign::is_controller(split(name).0)
 }
 
 fn is_guard(kind: ObjectKind, name: &str, value: &str) -> bool {
+    let scope = match is_for_controller(name) {
+        true if kind == ObjectKind::Ingress => Scope::Route,
+        true => Scope::Proxy,
+        false if has_any(name, "load-balancer loadbalancer service.beta") => Scope::Proxy,
+        false => Scope::Unknown,
+    };
     let (prefix, key) = split(name);
-    let is_read = is_for_controller(name) || has_any(name, "load-balancer loadbalancer service.beta");
-    let is_off = matches!(value.trim(), "" | "false" | "off") && !has_any(key, "allow public expose");
-    let is_unknown = kind == ObjectKind::Ingress && is_for_controller(name) && !is_tuning(key, value);
-    let is_metadata = matches!(prefix, "piko" | "checksum") || matches!(key, "author" | "authors");
-    !(is_off || is_metadata || has_any(key, HARMLESS))
-        && (is_unknown
-            || has_any(key, GUARDS)
-            || (is_read && (has_any(key, CONTROLLER_GUARDS) || value.eq_ignore_ascii_case("internal"))))
+    !matches!(prefix, "piko" | "checksum") && foreign::is_guard(scope, key, value)
 }
 
 /// Whether a plan may depend on the annotation.
@@ -82,10 +49,6 @@ pub(crate) fn is_relevant_annotation(name: &str, value: &str) -> bool {
         || has_any(name, "piko")
         || is_for_controller(name)
         || is_guard(ObjectKind::Ingress, name, value)
-}
-
-fn items(list: &str) -> BTreeSet<&str> {
-    list.split([',', ' ', '\n']).filter(|item| !item.is_empty()).collect()
 }
 
 fn is_ignored(labels: &Labels, name: &str) -> bool {

@@ -1,0 +1,34 @@
+//! The labels of caddy-docker-proxy, whose names are paths of Caddyfile directives.
+
+use super::{Scope, is_guard, items};
+
+/// `path` is a label's name after its prefix, in lowercase.
+pub(super) fn restricts(path: &[&str], value: &str) -> bool {
+    if path.is_empty() {
+        let hosts = items(value).into_iter().map(|site| site.rsplit("://").next().unwrap_or(site));
+        return hosts.filter_map(|site| site.get(site.find('/')?..)).any(is_path_matcher);
+    }
+    // Numbers only order directives and keep them apart, as in `1_import_2`.
+    let path = path.iter().map(|part| part.trim_matches(|c: char| c.is_ascii_digit() || c == '_'));
+    let path: Vec<_> = path.skip_while(|part| matches!(*part, "route" | "handle" | "handle_path")).collect();
+    // A directive is in effect whatever its arguments are, and also without any.
+    let is_guard_directive = |name: &str| is_guard(Scope::Route, name, "on");
+    match path[..] {
+        [] | ["reverse_proxy"] => is_path_matcher(value),
+        // These two are the long form of `forward_auth`.
+        ["reverse_proxy", option, ..] => matches!(option, "rewrite" | "handle_response"),
+        ["encode" | "header" | "request_header" | "request_body" | "log" | "handle_errors" | "email", ..] => {
+            false
+        }
+        ["rewrite"] => is_guard(Scope::Route, "rewrite", value),
+        ["tls", option, ..] => is_guard_directive(&format!("tls.{option}")),
+        [matcher] if matcher.starts_with('@') => !value.is_empty() && !value.starts_with("host "),
+        [matcher, kind, ..] if matcher.starts_with('@') => kind != "host",
+        [directive, ..] => is_guard_directive(directive),
+    }
+}
+
+/// Whether the first argument confines a directive to some paths.
+fn is_path_matcher(arguments: &str) -> bool {
+    arguments.split(' ').next().is_some_and(|first| first.starts_with('/') && first != "/*")
+}
