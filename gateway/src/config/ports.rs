@@ -45,7 +45,7 @@ pub struct RebalanceConfig {
     pub threshold: f64,
     /// Maximum agents moved per second, as a fraction of the cluster average.
     pub shed_rate: f64,
-    /// Do not rebalance while this node has fewer agents than this.
+    /// Do not rebalance while this node has fewer upstreams (listeners of agents) than this.
     pub min_conns: u32,
 }
 

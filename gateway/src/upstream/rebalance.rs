@@ -15,19 +15,26 @@ use crate::route::Registry;
 /// Interval between balance checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The number of upstreams to shed now, given `local` on this node and `total` across `nodes` active nodes.
-pub(super) fn excess(config: &RebalanceConfig, local: usize, total: u64, nodes: usize) -> usize {
+/// A node's load above its share, in upstreams.
+#[derive(Debug, PartialEq)]
+struct Excess {
+    /// Shedding more would only move the imbalance.
+    total: usize,
+    /// The part to shed in this interval.
+    step: usize,
+}
+
+/// The excess, given `local` upstreams on this node and `total` across `nodes` active nodes.
+fn excess(config: &RebalanceConfig, local: usize, total: u64, nodes: usize) -> Option<Excess> {
     if config.threshold <= 0.0 || nodes < 2 || local < config.min_conns as usize || total == 0 {
-        return 0;
+        return None;
     }
     let average = total as f64 / nodes as f64;
     let above = local as f64 - average;
     if above < average * config.threshold {
-        return 0;
+        return None;
     }
-    // Stop at the average. Shedding more would only move the imbalance.
-    let max_step = (average * config.shed_rate).ceil();
-    above.floor().min(max_step).max(0.0) as usize
+    Some(Excess { total: above as usize, step: (average * config.shed_rate).ceil() as usize })
 }
 
 /// Rebalances periodically until stopped.
@@ -41,10 +48,10 @@ pub(super) async fn run(
     while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         let local = registry.counts().upstreams;
         let Totals { nodes, upstreams: total } = table.totals();
-        let upstreams = excess(&config, local, total, nodes);
+        let Some(excess) = excess(&config, local, total, nodes) else { continue };
+        let upstreams = tunnels.shed(excess.step, excess.total);
         if upstreams > 0 {
-            let going = tunnels.shed(upstreams);
-            info!(upstreams = going, local, total, nodes, "rebalancing: sending agents to other nodes");
+            info!(upstreams, local, total, nodes, "rebalancing: sending agents to other nodes");
         }
     }
 }
@@ -56,6 +63,10 @@ mod tests {
     #[test]
     fn sheds_only_the_excess_at_a_limited_rate() {
         let config = RebalanceConfig { threshold: 0.2, shed_rate: 0.1, min_conns: 10 };
+        assert_eq!(excess(&config, 200, 300, 3), Some(Excess { total: 100, step: 10 }));
+        let excess = |config: &RebalanceConfig, local, total, nodes| {
+            excess(config, local, total, nodes).map_or(0, |excess| excess.step)
+        };
         assert_eq!(excess(&config, 200, 300, 3), 10, "a tenth of the average each second");
         assert_eq!(excess(&config, 120, 300, 3), 10, "at the threshold");
         assert_eq!(excess(&config, 119, 300, 3), 0, "below it");

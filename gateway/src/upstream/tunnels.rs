@@ -185,14 +185,19 @@ impl Tunnels {
             .is_some()
     }
 
-    /// Drains tunnels with at most `upstreams` listeners in total. Returns the number of listeners drained.
-    pub(super) fn shed(&self, upstreams: usize) -> usize {
-        let (mut tunnels, mut going) = (self.open(), 0);
+    /// Drains whole tunnels until they add up to `step` listeners, and returns their number of listeners. With the tunnels
+    /// that are leaving already, they never have more than `max`.
+    pub(super) fn shed(&self, step: usize, max: usize) -> usize {
+        let routed = self.open().into_iter().filter(|tunnel| !tunnel.line().is_suspended());
+        let (mut tunnels, leaving): (Vec<_>, Vec<_>) =
+            routed.partition(|tunnel| tunnel.line().role() < Role::Leaving);
+        let max = max.saturating_sub(leaving.iter().map(|tunnel| tunnel.listeners()).sum());
+        let mut going = 0;
         // Shuffle, so that the same tunnels are not always picked.
         tunnels.shuffle(&mut rand::rng());
         for tunnel in tunnels {
             let listeners = tunnel.listeners();
-            if tunnel.line().role() < Role::Leaving && listeners > 0 && going + listeners <= upstreams {
+            if going < step && listeners > 0 && going + listeners <= max {
                 going += listeners;
                 tunnel.line().advance(Role::Leaving);
             }
@@ -245,11 +250,12 @@ mod tests {
         };
         let is_leaving = |entry: &Entry<'_>| entry.tunnel.line().role() == Role::Leaving;
         let ((small, _small), (large, _large)) = (enter(2).await, enter(10).await);
-        assert_eq!(tunnels.shed(5), 2);
+        assert_eq!(tunnels.shed(1, 5), 2, "a step is at least one tunnel");
         assert!(is_leaving(&small) && !is_leaving(&large));
-        assert_eq!(tunnels.shed(5), 0, "a tunnel is drained only once");
+        assert_eq!(tunnels.shed(5, 5), 0, "a tunnel is drained only once");
+        assert_eq!(tunnels.shed(5, 11), 0, "the leaving tunnel counts");
         assert!(tunnels.drain_one(TargetId::test(2)) && is_leaving(&large));
-        assert_eq!((tunnels.shed(100), tunnels.count()), (0, 2), "both are draining");
+        assert_eq!((tunnels.shed(100, 100), tunnels.count()), (0, 2), "both are draining");
         drop(large);
         assert!(!tunnels.drain_one(TargetId::test(2)));
     }

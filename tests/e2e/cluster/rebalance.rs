@@ -6,6 +6,7 @@ use piko_test_support::program::{Node, agent, cluster};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, require};
 
+use crate::cli::doctor::round_robin;
 use crate::cli::walkthrough::shipped;
 use crate::piko;
 
@@ -55,4 +56,23 @@ async fn agents_on_one_node_are_rebalanced() {
     })
     .await;
     assert!(nodes[0].program.log().contains("rebalancing"), "{}", nodes[0].program.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agents_with_several_listeners_move_at_the_default_rate() {
+    let flags = ["--upstream.rebalance.threshold=0.2", "--upstream.rebalance.min-conns=2"];
+    let mut nodes = cluster(piko(), 2, &flags).await;
+    let (balancer, _task) = round_robin(&nodes).await;
+    nodes[1].program.signal("TERM");
+    nodes[1].program.ended("the node stops").await;
+    let service = Service::start("one").await;
+    let endpoints = ["a", "b", "c"].map(|name| format!("{name}/{}", service.addr)).join(",");
+    let mut agents = Vec::new();
+    for count in [3, 6] {
+        agents.push(agent(piko(), balancer, &endpoints, &["--connect.tunnels=1"]));
+        nodes[0].upstreams(count).await;
+    }
+    nodes[1].restart();
+    eventually("each node has one agent", || async { (upstreams(&nodes).await == [3, 3]).then_some(()) })
+        .await;
 }
