@@ -78,6 +78,16 @@ impl ProxyProtocol {
 }
 
 impl AcceptedConnection {
+    /// Discards a header if there is one, since a load balancer may send it to all ports. The peer address stays, so its
+    /// source need not be trusted. Returns `None` if it is invalid.
+    pub async fn skip_proxy_header(self) -> Option<AcceptedConnection> {
+        if timeout(HEADER_TIMEOUT, has_header(&self.stream)).await != Ok(true) {
+            return Some(self);
+        }
+        let from = self.from;
+        Some(AcceptedConnection { from, ..self.read_proxy_header().await? })
+    }
+
     /// Reads the load balancer's header and replaces the peer address with the client's. Without a valid header,
     /// records the rejection and returns `None`: the traffic would otherwise be attributed to the load balancer.
     pub async fn read_proxy_header(mut self) -> Option<AcceptedConnection> {
@@ -90,6 +100,12 @@ impl AcceptedConnection {
             }
         }
     }
+}
+
+/// Whether the first segment starts a header, which a sender writes at once (section 2).
+async fn has_header(stream: &TcpStream) -> bool {
+    let mut start = [0; 5];
+    stream.peek(&mut start).await.is_ok() && (start == *b"PROXY" || SIGNATURE.starts_with(&start))
 }
 
 /// A stream whose next bytes can be read without consuming them.

@@ -89,7 +89,9 @@ impl Admin {
         admin.port.accept(listener, &Handle::current(), Placement::here, move |accepted| {
             let (tls, state, stop) = (tls.clone(), state.clone(), stop.clone());
             async move {
-                if let Some(conn) = tls.open(accepted, LIMITS).await {
+                if let Some(accepted) = accepted.skip_proxy_header().await
+                    && let Some(conn) = tls.open(accepted, LIMITS).await
+                {
                     serve(conn, state, stop).await;
                 }
             }

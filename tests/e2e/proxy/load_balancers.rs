@@ -172,3 +172,15 @@ async fn proxy_protocol_provides_the_client_address() {
     assert!(get(node.proxy, "/", &[ENDPOINT]).await.is_err());
     assert_eq!(node.metric("piko_port_cut_total{port=\"proxy\",reason=\"no_proxy_header\"}").await, 1.0);
 }
+
+/// An AWS Network Load Balancer also sends the header with its health checks.
+#[tokio::test]
+async fn the_admin_port_skips_a_proxy_header() {
+    let node = Node::start(piko(), &[], &[]);
+    node.ready().await;
+    for header in ["\r\n\r\n\0\r\nQUIT\n\x20\0\0\0", "PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n", ""] {
+        let request = format!("{header}GET /ready HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+        let response = raw(node.admin, request.as_bytes()).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{header:?}: {response}");
+    }
+}

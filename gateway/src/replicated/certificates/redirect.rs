@@ -59,13 +59,7 @@ impl Redirect {
     }
 
     async fn serve(self: Arc<Self>, accepted: AcceptedConnection) {
-        // A load balancer may send a PROXY protocol header to all ports. Responses do not depend on the client's
-        // address, so the header is skipped regardless of its source.
-        let mut start = [0; 5];
-        let has_header =
-            accepted.stream.peek(&mut start).await.is_ok() && matches!(&start, b"PROXY" | b"\r\n\r\n\0");
-        let accepted = if has_header { accepted.read_proxy_header().await } else { Some(accepted) };
-        let Some(accepted) = accepted else { return };
+        let Some(accepted) = accepted.skip_proxy_header().await else { return };
         let Some(conn) = Conn::open(accepted, None, LIMITS).await else { return };
         let service = service_fn(move |request: Request<Incoming>| {
             std::future::ready(Ok::<_, Infallible>(self.respond(&request)))
