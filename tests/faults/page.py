@@ -13,6 +13,10 @@ SECTIONS = {
         *("posts_one_node", "posts_five_nodes"),
     },
     "Restarts and reloads": {"drain_with_streams", "rolling", "reloads"},
+    "Balancing": {
+        *("rebalance_behind_nginx", "rebalance_behind_haproxy"),
+        *("second_tunnel_behind_nginx", "second_tunnel_behind_haproxy"),
+    },
     "Clients and backends": set(),
 }
 COLUMNS = ["Fault", "Pass criterion", "Piko", "NGINX", "HAProxy"]
