@@ -90,6 +90,9 @@ impl Front {
                 json["meta"]["profiles"] = json!({"shortlived": "Six days"});
             } else if let Some(replaces) = payload.get("replaces") {
                 json["replaces"] = replaces.clone();
+            } else if let Some(Value::Array(challenges)) = json.get_mut("challenges") {
+                // Like ZeroSSL. Pebble could not reach this site's TLS port either.
+                challenges.retain(|challenge| challenge["type"] != "tls-alpn-01");
             }
             *response.body_mut() = json.to_string().into();
         }

@@ -282,3 +282,12 @@ async fn empty_files_cost_one_order() {
     assert_eq!([NEW_ACCOUNT, NEW_ORDER].map(|path| site.requests(path).len()), [1, 1]);
     assert!(files.iter().all(|file| file.with_extension("0.old").exists()));
 }
+
+#[tokio::test]
+async fn the_first_order_uses_a_challenge_that_is_offered() {
+    require!("curl", "pebble");
+    let mut site = plain_site().await;
+    site.config["proxy"]["acme"]["challenges"] = json!([]);
+    site.valid(&site.start().await, "one.test").await;
+    assert_eq!(site.requests(NEW_ORDER).len(), 1);
+}

@@ -29,6 +29,7 @@ const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::f
 const MAX_POLL_DELAY: Duration = Duration::from_mins(10);
 /// Immediate retries after `badNonce`, in addition to those of `instant-acme`.
 const NONCE_RETRIES: usize = 3;
+const OTHER_CHALLENGES: &str = "http-01 needs proxy.redirect_bind_addr, and dns-01 proxy.acme.dns_command";
 
 pub(super) struct Attempt<'a> {
     pub(super) name: &'a str,
@@ -151,9 +152,10 @@ impl Attempt<'_> {
     }
 
     /// Proves control of the name, and removes a DNS record even if it is stopped.
-    async fn validate(&self, order: &mut Order, challenge: AcmeChallenge) -> Result<(), BoxError> {
+    async fn validate(&self, order: &mut Order, preferred: AcmeChallenge) -> Result<(), BoxError> {
         let (mut txt_value, mut editing) = (None, None);
         let validation = async {
+            let challenge = self.choose(order, preferred).await?;
             if challenge == AcmeChallenge::Dns01 {
                 editing = Some(self.cluster.local.editing_dns.lock().await);
             }
@@ -171,6 +173,17 @@ impl Attempt<'_> {
         result.unwrap_or(Ok(()))
     }
 
+    /// The preferred challenge, or else the first configured one that the authority offers.
+    async fn choose(&self, order: &mut Order, preferred: AcmeChallenge) -> Result<AcmeChallenge, BoxError> {
+        let mut authorizations = order.authorizations();
+        let authorization = authorizations.next().await.ok_or("the order has no authorization")??;
+        let is_offered = |challenge: &AcmeChallenge| {
+            authorization.challenges.iter().any(|offered| offered.r#type == describe(*challenge).0)
+        };
+        let mut candidates = [preferred].into_iter().chain(self.authority.challenge_types.iter().copied());
+        Ok(candidates.find(is_offered).unwrap_or(preferred))
+    }
+
     /// Publishes the response to the challenge. Sets `txt_value` if a DNS record needs cleaning up.
     async fn respond(
         &self,
@@ -186,8 +199,8 @@ impl Attempt<'_> {
         }
         let (kind, label) = describe(challenge);
         let offered = authorization.challenge(kind);
-        let mut offered =
-            offered.ok_or_else(|| format!("the certificate authority does not offer {label}"))?;
+        let mut offered = offered
+            .ok_or_else(|| format!("the certificate authority does not offer {label}; {OTHER_CHALLENGES}"))?;
         let (key_authorization, local) = (offered.key_authorization(), &self.cluster.local);
         if challenge == AcmeChallenge::Dns01 {
             let value = txt_value.insert(key_authorization.dns_value());
