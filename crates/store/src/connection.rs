@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use crate::connector::Connector;
 use crate::server::Link;
+use crate::sharding;
 
 /// After a failure, operations fail at once for this long, so that an outage adds little latency.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
@@ -84,7 +85,7 @@ impl Connection {
                 return Ok(value);
             }
             Ok(Ok(Err(e))) if is_not_a_counter(&e) => return Err(StoreError::NotACounter),
-            Ok(Ok(Err(e))) => e.to_string(),
+            Ok(Ok(Err(e))) => sharding::explain(&e).map_or_else(|| e.to_string(), str::to_owned),
             Ok(Err(reason)) => reason,
             Err(_) => format!("no response within {:?}", self.timeout),
         };

@@ -7,6 +7,7 @@ mod connection;
 mod connector;
 mod handle;
 mod server;
+mod sharding;
 mod store;
 
 pub use config::{OnError, StoreConfig};
