@@ -38,9 +38,9 @@ pub(crate) fn for_connect(error: &io::Error) -> &'static str {
         )) => {
             " (the node has no certificate for this name yet: check the name, and `piko status certificates` on the node)"
         }
-        Some(rustls::Error::AlertReceived(_)) => {
-            " (TLS handshake rejected: if a client certificate is required, set connect.tls.cert and connect.tls.key)"
-        }
+        Some(rustls::Error::AlertReceived(_)) => for_client_certificate(error).unwrap_or(
+            " (TLS handshake rejected: if a client certificate is required, set connect.tls.cert and connect.tls.key)",
+        ),
         Some(_) => "",
         None => match error.kind() {
             io::ErrorKind::ConnectionRefused => " (check that the node is running and the port is correct)",
@@ -70,8 +70,30 @@ pub(crate) fn for_certificate(error: &io::Error) -> &'static str {
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         )) => " (renew it on the node, or correct this machine's clock)",
         _ if is_not_valid_yet(error) => " (check this machine's clock)",
-        _ => "",
+        _ => for_client_certificate(error).unwrap_or_default(),
     }
+}
+
+/// The hint for an alert with which a server refuses the certificate that it was sent (RFC 8446, section 6.2).
+fn for_client_certificate(error: &io::Error) -> Option<&'static str> {
+    let rustls::Error::AlertReceived(alert) = tls(error)? else { return None };
+    Some(match alert {
+        AlertDescription::UnsupportedCertificate => {
+            " (connect.tls.cert was refused: reissue it with the extended key usage clientAuth)"
+        }
+        AlertDescription::UnknownCA => {
+            " (connect.tls.cert was refused: its CA is not in the port's client_cas)"
+        }
+        AlertDescription::CertificateExpired => {
+            " (connect.tls.cert was refused: it has expired, or is not valid yet)"
+        }
+        AlertDescription::BadCertificate
+        | AlertDescription::CertificateUnknown
+        | AlertDescription::DecryptError => {
+            " (connect.tls.cert is missing or was refused: the node's log has the cause)"
+        }
+        _ => return None,
+    })
 }
 
 /// The hint for a missing or non-HTTP response on a plaintext connection.
@@ -88,7 +110,10 @@ pub(crate) fn for_http(error: &hyper::Error) -> &'static str {
 /// Like [`for_http`], over TLS. In TLS 1.3 a server that requires a client certificate closes only after the handshake
 /// (RFC 8446, section 4.4.2.4), and its alert may be lost with the connection.
 pub(crate) fn for_https(error: &hyper::Error) -> &'static str {
-    if error.is_parse() {
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    if let Some(hint) = causes.find_map(|cause| for_client_certificate(innermost(cause.downcast_ref()?))) {
+        hint
+    } else if error.is_parse() {
         " (the response is not HTTP: check the port)"
     } else {
         " (connection closed: if a client certificate is required, set connect.tls.cert and connect.tls.key)"
