@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use piko_net::tls::{
     ACME_TLS_ALPN, ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, ServerAcceptor, ServerTls,
-    ServerTlsConfig, TlsError,
+    ServerTlsConfig, TlsError, VerifiedClient,
 };
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Io};
 use piko_tunnel::io::BoxIo;
@@ -136,9 +136,16 @@ impl Acceptor {
             return None;
         }
         if self.0.as_ref().is_some_and(ServerAcceptor::verifies_clients) {
+            // The file may have changed during this handshake, or during the one that it resumes.
+            self.client(&conn).filter(VerifiedClient::is_trusted)?;
             conn.set_client_verified();
         }
         Some(conn)
+    }
+
+    /// The client of a connection that was just opened. `None` without `client_cas`.
+    pub(crate) fn client(&self, conn: &Conn) -> Option<VerifiedClient> {
+        self.0.as_ref()?.client(conn.io())
     }
 }
 

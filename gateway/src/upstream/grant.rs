@@ -4,8 +4,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use http::{HeaderMap, HeaderValue, header};
 use piko_auth::{AdmittedRequest, Claims, Denied, Guard};
+use piko_net::tls::VerifiedClient;
 use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::state::Role;
 use piko_tunnel::resume::handshake::INSTANCE;
@@ -33,6 +35,8 @@ pub(super) struct Grant {
     pub(super) tenant: Option<TenantId>,
     /// `None` on an open port.
     token: Option<watch::Sender<Token>>,
+    /// `None` on a port without `client_cas`.
+    certificate: Option<Arc<VerifiedClient>>,
     end: OnceLock<TokenEnd>,
 }
 
@@ -42,6 +46,7 @@ pub(super) enum TokenEnd {
     Expired,
     Revoked,
     TenantGone,
+    ClientCaRemoved,
 }
 
 impl TokenEnd {
@@ -50,6 +55,7 @@ impl TokenEnd {
             TokenEnd::Expired => "token expired",
             TokenEnd::Revoked => "token revoked",
             TokenEnd::TenantGone => "tenant deleted or its key removed",
+            TokenEnd::ClientCaRemoved => "client CA removed",
         }
     }
 }
@@ -77,7 +83,12 @@ impl Grant {
                 next_renewal: Instant::now(),
             })
         });
-        Grant { tenant: admitted.tenant, token, end: OnceLock::new() }
+        Grant { tenant: admitted.tenant, token, certificate: None, end: OnceLock::new() }
+    }
+
+    /// Makes it end with the trust in the handshake's client certificate, too.
+    pub(super) fn with_certificate_of<B>(self, handshake: &http::Request<B>) -> Grant {
+        Grant { certificate: handshake.extensions().get().cloned(), ..self }
     }
 
     /// The claims of the current token, or `None` on an open port.
@@ -151,6 +162,19 @@ impl Grant {
         revocations: &Revocations,
         line: Option<&Line>,
     ) -> TokenEnd {
+        if let Some(certificate) = &self.certificate {
+            return Box::pin(async move {
+                let token_end = self
+                    .token
+                    .as_ref()
+                    .map(|token| self.follow(token.subscribe(), snapshot, revocations, line));
+                tokio::select! {
+                    () = certificate.distrusted() => TokenEnd::ClientCaRemoved,
+                    Some(end) = OptionFuture::from(token_end) => end,
+                }
+            })
+            .await;
+        }
         match &self.token {
             // Boxed for the reason given in `timer.rs`.
             Some(token) => Box::pin(self.follow(token.subscribe(), snapshot, revocations, line)).await,

@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::limiter::StateHandle;
+use piko_net::tls::VerifiedClient;
 use piko_net::{AcceptedConnection, ConnLimits, Port};
 use piko_tunnel::agent_info::AgentInfo;
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, PARK, TRACES, YAMUX_PATH};
@@ -135,7 +136,7 @@ impl UpstreamPort {
         // In place of the timeouts of `Conn`.
         let connection = tokio::time::timeout(
             LIMITS.first_byte.unwrap_or_default(),
-            serve_http(io, from, watch, self.shared.clone()),
+            serve_http(io, from, None, watch, self.shared.clone()),
         );
         self.port.tasks().spawn(self.shared.abort.clone().run_until_cancelled_owned(connection));
     }
@@ -216,11 +217,21 @@ async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: A
     let limits = ConnLimits { write: Some(shared.options.tunnel.max_outage()), ..LIMITS };
     let Some(conn) = tls.open(accepted, limits).await else { return };
     let (addr, watch) = (conn.from(), conn.watch());
-    serve_http(conn, addr, watch, shared).await;
+    let client = tls.client(&conn).map(Arc::new);
+    serve_http(conn, addr, client, watch, shared).await;
 }
 
-async fn serve_http(conn: impl Io, addr: SocketAddr, watch: StateHandle, shared: Arc<Shared>) {
-    let service = service_fn(move |request| {
+async fn serve_http(
+    conn: impl Io,
+    addr: SocketAddr,
+    client: Option<Arc<VerifiedClient>>,
+    watch: StateHandle,
+    shared: Arc<Shared>,
+) {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        if let Some(client) = &client {
+            request.extensions_mut().insert(client.clone());
+        }
         let (shared, watch) = (shared.clone(), watch.clone());
         async move { Ok::<_, std::convert::Infallible>(handle_handshake(request, addr, watch, shared).await) }
     });
@@ -278,7 +289,7 @@ async fn handle_handshake(
         return accepted.map_or_else(reject, switch_protocols);
     }
     let admitted = match authenticate(request.headers(), &shared).await {
-        Ok(admitted) => admitted,
+        Ok(admitted) => admitted.with_certificate_of(&request),
         Err(rejection) => return reject(rejection),
     };
     shared.replaced.report(

@@ -9,6 +9,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::files::{TlsError, provider, trust_store};
@@ -22,6 +23,8 @@ pub(super) struct LiveClientVerifier {
     path: PathBuf,
     watcher: Mutex<FileWatcher>,
     first: Version,
+    /// The number of times that the file has changed.
+    pub(super) generation: watch::Sender<u64>,
 }
 
 /// One loaded version of the file. Old versions are never freed, because handshakes borrow the root names from them.
@@ -81,7 +84,12 @@ impl ClientCas {
 impl LiveClientVerifier {
     pub(super) fn load(path: PathBuf) -> Result<LiveClientVerifier, TlsError> {
         let watcher = Mutex::new(FileWatcher::new([&path]));
-        Ok(LiveClientVerifier { first: Version::read(&path)?, path, watcher })
+        Ok(LiveClientVerifier {
+            first: Version::read(&path)?,
+            path,
+            watcher,
+            generation: watch::Sender::new(0),
+        })
     }
 
     /// Reloads the file if it changed. An invalid file is logged and ignored.
@@ -92,12 +100,17 @@ impl LiveClientVerifier {
             Some(Ok(version)) => {
                 // Cannot fail: only the watcher task appends versions.
                 let _ = self.newest().next.set(Box::new(version));
+                self.generation.send_modify(|generation| *generation += 1);
                 info!(%path, "client CA certificates renewed");
             }
             Some(Err(error)) => {
                 warn!(%path, %error, "renewed client CA certificates are invalid; keeping the previous ones")
             }
         }
+    }
+
+    pub(super) fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.newest().pins.0
     }
 
     fn newest(&self) -> &Version {

@@ -6,6 +6,7 @@ mod cert_files;
 mod cert_store;
 mod client;
 mod client_auth;
+mod client_trust;
 mod files;
 mod hints;
 #[cfg(feature = "https")]
@@ -23,6 +24,7 @@ pub use cert_files::LoadedCertFiles;
 pub use cert_store::ACME_TLS_ALPN;
 pub use client::{ClientTls, ClientTlsConfig};
 pub use client_auth::ClientCas;
+pub use client_trust::VerifiedClient;
 pub use files::{TlsError, provider};
 pub use hints::describe;
 #[cfg(feature = "https")]

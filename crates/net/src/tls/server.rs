@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use piko_units::Invalid;
 use rustls::ServerConfig;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoClientAuth;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
@@ -16,9 +17,11 @@ use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
+use super::accept::Io;
 use super::cert_files::{CertFiles, LoadedCertFiles};
 use super::cert_store::{ACME_TLS_ALPN, CertStore};
 use super::client_auth::LiveClientVerifier;
+use super::client_trust::{SessionCache, VerifiedClient};
 use super::files::{TlsError, provider, reject_empty_paths};
 use super::optional_client_auth::ProofOfPossession;
 
@@ -76,6 +79,7 @@ pub struct ServerAcceptor {
     /// `None` if the port requires certificates. It has its own session cache: a resumed handshake requests no
     /// certificate, so a session from before the switch would leave its client without one.
     optional: Option<TlsAcceptor>,
+    clients: Option<Arc<LiveClientVerifier>>,
     requests_client_certs: Arc<AtomicBool>,
 }
 
@@ -91,6 +95,16 @@ impl ServerAcceptor {
     /// Whether handshakes verify client certificates against `client_cas`. If not, a certificate may be from anyone.
     pub fn verifies_clients(&self) -> bool {
         self.optional.is_none()
+    }
+
+    /// The client of a connection that was just accepted. `None` without `client_cas`.
+    pub fn client(&self, io: &Io) -> Option<VerifiedClient> {
+        let (verifier, Io::Tls(tls)) = (self.clients.clone()?, io) else { return None };
+        Some(VerifiedClient {
+            verifier,
+            chain: tls.get_ref().1.peer_certificates()?.to_vec(),
+            at: UnixTime::now(),
+        })
     }
 }
 
@@ -133,11 +147,12 @@ impl ServerTls {
     /// # Errors
     /// Never in practice: the protocol versions are rustls's defaults.
     pub fn config(&self) -> Result<Arc<ServerConfig>, TlsError> {
-        let verifier: Arc<dyn ClientCertVerifier> = match &self.clients {
-            Some(clients) => clients.clone(),
-            None => Arc::new(NoClientAuth),
+        let Some(verifier) = self.clients.clone() else {
+            return self.config_with(Arc::new(NoClientAuth)).map(Arc::new);
         };
-        self.config_with(verifier).map(Arc::new)
+        let mut config = self.config_with(verifier.clone())?;
+        config.session_storage = Arc::new(SessionCache { verifier, sessions: config.session_storage });
+        Ok(Arc::new(config))
     }
 
     fn config_with(&self, verifier: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, TlsError> {
@@ -165,6 +180,7 @@ impl ServerTls {
         Ok(ServerAcceptor {
             configured: acceptor(Arc::unwrap_or_clone(self.config()?)),
             optional,
+            clients: self.clients.clone(),
             requests_client_certs: self.requests_client_certs.clone(),
         })
     }
@@ -178,6 +194,11 @@ impl ServerTls {
     /// The current default certificate, with its chain. A port without certificate files has none.
     pub fn chain(&self) -> Option<Arc<CertifiedKey>> {
         self.store.select(None)
+    }
+
+    /// The current certificates of `client_cas`.
+    pub fn client_cas(&self) -> &[CertificateDer<'static>] {
+        self.clients.as_deref().map(LiveClientVerifier::certificates).unwrap_or_default()
     }
 
     /// The current certificates from files.

@@ -31,7 +31,7 @@ pub(in crate::upstream) async fn accept(
     shared: Arc<Shared>,
 ) -> Result<HeaderMap, Rejection> {
     let name = requested(&request)?;
-    let admitted = authenticate(request.headers(), &shared).await?;
+    let admitted = authenticate(request.headers(), &shared).await?.with_certificate_of(&request);
     let endpoint = EndpointKey { tenant: admitted.tenant.clone(), endpoint: name.clone() };
     if !admitted.permits(&endpoint) {
         // The status that Piko's server responds with.
