@@ -2,6 +2,7 @@
 
 mod agents;
 mod authorize;
+mod clocks;
 mod command;
 mod commands;
 mod config_api;

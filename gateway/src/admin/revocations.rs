@@ -45,12 +45,15 @@ pub(super) async fn revoke(query: Option<&str>, state: &State) -> AdminResponse 
         },
     });
     state.reservations.local.refresh();
+    let mut warnings = Vec::new();
     if entry.names_holder() {
+        warnings = super::clocks::warnings(state).await;
         // `iat` has whole seconds. A token that the caller issues next must not count as revoked.
         sleep_until(next_second).await;
     }
     let list = state.revocations.local.current();
-    json(&serde_json::json!({ "revocation": view(list.get(&entry).unwrap_or(&entry)), "nodes": nodes }))
+    let revocation = view(list.get(&entry).unwrap_or(&entry));
+    json(&serde_json::json!({ "revocation": revocation, "nodes": nodes, "warnings": warnings }))
 }
 
 /// Lists this node's revocations, newest first.

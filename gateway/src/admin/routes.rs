@@ -124,6 +124,9 @@ pub(crate) async fn handle_peer_request(
     {
         return json(&synced);
     }
+    if path == crate::peer::query::CLOCK_PATH {
+        return json(&super::clocks::now());
+    }
     match requests::parse(method, path, query) {
         Some(_) if !state.links_authenticated => commands::open_links(),
         Some(inspector_query) => requests::handle(inspector_query, state).await,

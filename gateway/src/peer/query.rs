@@ -34,6 +34,8 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 pub(crate) const PREFIX: &str = "/piko/v1/node";
 /// This stream is no query: it carries the connection of a resumed tunnel.
 pub(crate) const RESUME_PATH: &str = "/resume";
+/// The node's time. The admin port does not serve it, nor do nodes up to 0.5.0.
+pub(crate) const CLOCK_PATH: &str = "/clock";
 const PING_PATH: &str = "/health";
 
 /// Why a query failed.

@@ -72,7 +72,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         false => summary(&response["revocation"], nodes, args.lift),
     };
     process::print(output.as_bytes())?;
-    for warning in nodes.iter().filter_map(warning) {
+    let of_cluster = response["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    for warning in nodes.iter().filter_map(warning).chain(of_cluster.map(str::to_owned)) {
         let _ = writeln!(std::io::stderr(), "warning: {warning}");
     }
     let complete = nodes.iter().all(|node| node["storage"] == "disk" || node["storage"] == "memory");
