@@ -30,6 +30,9 @@ struct NodeConfig {
     /// `None` without a document.
     revision: Option<String>,
     digest: String,
+    /// Absent without key sets, and from nodes up to 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    jwks_digest: Option<String>,
     entries: usize,
     /// Why the last poll failed.
     source_error: Option<String>,
@@ -68,6 +71,7 @@ pub(super) fn local(state: &State) -> ConfigStatus {
         source: source.into(),
         revision: overlay.revision(),
         digest: digest(state),
+        jwks_digest: super::key_sets::digest(state).map(|digest| format!("{digest:012x}")),
         entries: overlay.document.as_ref().map_or(0, |document| document.entries().count()),
         source_error: state.dynamic.as_ref().and_then(|dynamic| dynamic.error()),
         errors: errors.collect(),
@@ -94,5 +98,7 @@ pub(super) async fn collect(state: &State) -> ConfigStatus {
         (&node.digest, errors, node.more_errors)
     });
     status.consistent = states.collect::<HashSet<_>>().len() == 1;
+    let key_sets: HashSet<_> = status.nodes.iter().filter_map(|node| node.jwks_digest.as_ref()).collect();
+    status.consistent &= key_sets.len() <= 1;
     status
 }

@@ -1,10 +1,12 @@
 //! JSON Web Key Set parsing (RFC 7517).
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, LazyLock};
 
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
+use sha2::{Digest as _, Sha256};
 
 /// Minimum RSA key size in bits (RFC 7518, sections 3.3 and 3.5).
 pub(crate) const MIN_RSA_BITS: usize = 2048;
@@ -25,6 +27,20 @@ pub(crate) struct Keys(pub(crate) Vec<Arc<JwksKey>>);
 impl Keys {
     pub(crate) fn len(&self) -> usize {
         self.0.len()
+    }
+
+    /// A digest of the keys and their names, whatever their order. Nodes of different versions compare it.
+    pub(crate) fn digest(&self) -> [u8; 32] {
+        let each = self.0.iter().map(|key| {
+            let hash = Sha256::new().chain_update(key.kid.as_deref().unwrap_or_default()).chain_update([0]);
+            match key.key.kind() {
+                DecodingKeyKind::RsaModulusExponent { n, e } => {
+                    hash.chain_update(n).chain_update(e).finalize()
+                }
+                DecodingKeyKind::SecretOrDer(bytes) => hash.chain_update(bytes).finalize(),
+            }
+        });
+        BTreeSet::from_iter(each).into_iter().fold(Sha256::new(), Sha256::chain_update).finalize().into()
     }
 
     /// The keys named `kid`, or else those without a name. A token without a `kid` may use any key.

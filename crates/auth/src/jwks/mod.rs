@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use piko_units::Backoff;
+use sha2::{Digest as _, Sha256};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -159,6 +160,12 @@ impl Jwks {
     /// Requests an early refresh, for example because a key may have been revoked.
     pub fn renew(&self) {
         self.wanted.notify_one();
+    }
+
+    /// A digest of the source and of the keys that are in effect.
+    pub fn digest(&self) -> [u8; 32] {
+        let keys = self.known().map(|known| known.keys.digest()).unwrap_or_default();
+        Sha256::new().chain_update(keys).chain_update(&self.name).finalize().into()
     }
 
     /// Waits until the first fetch has succeeded or failed.
