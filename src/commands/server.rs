@@ -106,6 +106,7 @@ async fn serve(
         // Compiling a plugin may take longer than the shutdown grace period.
         let reload = reload(&node, &traces, flags, &seen);
         let Some(result) = signals.first.run_until_cancelled(reload).await else { break };
+        node.record_reload(&result);
         match &result {
             Ok(ReloadReport { needs_restart, .. }) if needs_restart.is_empty() => {}
             Ok(ReloadReport { needs_restart, .. }) => {

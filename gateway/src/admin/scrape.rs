@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use super::key_sets;
 use super::state::State;
 use crate::cluster::Status;
+use crate::replicated::revocation::unix_time;
+use crate::runtime::phase::Phase;
 use crate::runtime::tls;
 
 /// Renders the metrics in Prometheus format. Callers hold [`State::query_lock`], because a concurrent scrape could see
@@ -13,14 +16,41 @@ pub(super) fn metrics(state: &State) -> prometheus::Result<Vec<u8>> {
     tunnels(state);
     links(state);
     config(state);
-    for (port, certificate) in &state.certificates {
-        // A port that has only ACME certificates has no default one.
-        if let Some(expires) = tls::expires(certificate) {
-            state.metrics.gauges.certificates.with_label_values(&[port]).set(expires);
-        }
-    }
-    state.proxy_certificates.update_metrics();
+    node(state);
+    certificates(state);
     state.metrics.render(state.workers.all())
+}
+
+fn node(state: &State) {
+    let (metrics, now) = (&state.metrics.node, state.lifecycle.now());
+    for (phase, label) in [
+        (Phase::Starting, "starting"),
+        (Phase::Serving, "serving"),
+        (Phase::Drained, "drained"),
+        (Phase::Leaving, "leaving"),
+    ] {
+        metrics.phase.with_label_values(&[label]).set((phase == now).into());
+    }
+    metrics.time.set(unix_time().as_secs() as i64);
+    metrics.revocations_unsaved.set(state.revocations.local.is_unsaved().into());
+}
+
+fn certificates(state: &State) {
+    let (metrics, of_proxy) = (&state.metrics.tls, state.proxy_certificates.update_metrics());
+    for (port, server) in &state.certificates {
+        // A port that has only ACME certificates has no default one.
+        let mut periods = server.chain().map(|chain| tls::validity(&chain.cert)).unwrap_or_default();
+        let client_cas = tls::validity(server.client_cas());
+        for (gauge, periods) in [(&metrics.expiry, &periods), (&metrics.client_ca_expiry, &client_cas)] {
+            if let Some(earliest) = periods.iter().map(|period| period.end).min() {
+                gauge.with_label_values(&[port]).set(earliest);
+            }
+        }
+        if *port == "proxy" {
+            periods.extend_from_slice(&of_proxy);
+        }
+        metrics.set_validity(port, &periods, unix_time().as_secs() as i64);
+    }
 }
 
 fn registered(state: &State) {
@@ -45,6 +75,10 @@ fn registered(state: &State) {
 fn config(state: &State) {
     let metrics = &state.config_metrics;
     metrics.digest.set(state.digest() as i64);
+    match key_sets::digest(state) {
+        Some(digest) => metrics.jwks_digest.with_label_values::<&str>(&[]).set(digest as i64),
+        None => metrics.jwks_digest.reset(),
+    }
     metrics.errors.set(state.snapshot.load().overlay.errors.len() as i64);
     if let Some(dynamic) = &state.dynamic {
         let is_up = dynamic.error().is_none() && !state.snapshot.load().overlay.is_waiting();

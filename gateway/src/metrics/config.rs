@@ -5,6 +5,8 @@ use prometheus::{IntGauge, IntGaugeVec, Registry};
 
 pub(crate) struct ConfigMetrics {
     pub(crate) digest: IntGauge,
+    /// A vector without labels, so that it is absent without a key set.
+    pub(crate) jwks_digest: IntGaugeVec,
     pub(crate) errors: IntGauge,
     /// A vector without labels, so that it is absent without a source.
     pub(crate) source_up: IntGaugeVec,
@@ -17,6 +19,12 @@ impl ConfigMetrics {
                 r,
                 "piko_config_digest",
                 "Digest of the policies and keys in effect; equal on nodes that agree",
+            ),
+            jwks_digest: gauges(
+                r,
+                "piko_config_jwks_digest",
+                "Digest of the keys fetched from the key sets of the proxy and upstream ports; equal on nodes that agree",
+                &[],
             ),
             errors: gauge(
                 r,

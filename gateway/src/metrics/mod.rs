@@ -8,6 +8,7 @@ mod endpoints;
 mod events;
 mod gauge_guard;
 mod gossip;
+mod node;
 mod ports;
 mod proxy;
 mod targets;
@@ -19,11 +20,13 @@ use prometheus::{Encoder as _, IntCounter, IntGauge, IntGaugeVec, Registry, Text
 use tokio::runtime::Handle;
 
 pub(crate) use certificates::CertificateMetrics;
+use certificates::TlsMetrics;
 pub(crate) use config::ConfigMetrics;
 pub(crate) use endpoints::{EndpointMetrics, EndpointRequest, Totals};
 pub(crate) use events::EventMetrics;
 pub(crate) use gauge_guard::GaugeGuard;
 pub(crate) use gossip::GossipMetrics;
+use node::NodeMetrics;
 pub(crate) use ports::PortCounts;
 pub(crate) use proxy::{ProxyMetrics, ShedReason};
 use targets::TargetMetrics;
@@ -40,6 +43,8 @@ pub(crate) struct Metrics {
     pub gossip: GossipMetrics,
     /// Connections, by port.
     pub ports: PortCounts,
+    pub node: NodeMetrics,
+    pub tls: TlsMetrics,
     pub gauges: Gauges,
     /// `piko_log_lines_lost_total`: process-wide, updated on each scrape.
     log_lost: IntCounter,
@@ -58,8 +63,6 @@ pub(crate) struct Gauges {
     pub nodes: IntGaugeVec,
     /// `piko_gossip_entries{node_id}`
     pub entries: IntGaugeVec,
-    /// `piko_tls_certificate_expiry_timestamp_seconds{port}`
-    pub certificates: IntGaugeVec,
 }
 
 impl Metrics {
@@ -92,12 +95,6 @@ impl Metrics {
                 "Gossip entries known for a node: its addresses and its endpoints",
                 &["node_id", "deleted", "internal"],
             ),
-            certificates: gauges(
-                r,
-                "piko_tls_certificate_expiry_timestamp_seconds",
-                "Earliest expiry time in a port's certificate chain, as a Unix timestamp",
-                &["port"],
-            ),
         };
         let endpoints = EndpointMetrics::new(r, max_endpoints);
         let build = gauges(r, "piko_build_info", "Always 1; the version is a label", &["version"]);
@@ -111,6 +108,8 @@ impl Metrics {
             "Log lines dropped because stderr was too slow or not writable",
         );
         Metrics {
+            node: NodeMetrics::new(r),
+            tls: TlsMetrics::new(r),
             registry,
             proxy,
             endpoints,

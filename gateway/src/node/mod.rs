@@ -39,6 +39,7 @@ use crate::plugins::{ClusterDirectory, Plugins};
 use crate::replicated::certificates::{CertificateParts, CertificateSource, Certificates};
 use crate::replicated::reservations::{Reservations, SavedClaims};
 use crate::replicated::{LinkedPeers, Replicator};
+use crate::runtime::address;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::tls::Acceptor;
@@ -248,6 +249,7 @@ impl Node {
         let proxy =
             shared.proxy(sockets.proxy, ports.proxy, revocations, &tls, &upstream, lifecycle.watch())?;
 
+        address::watch(cluster.gossip_addr().ip(), shared.metrics.node.address_lost.clone(), &background);
         shared.events.resume();
         let reloader = Arc::new(Reloader {
             compiler: Mutex::new(compiler),
@@ -345,6 +347,11 @@ impl Node {
             dynamic.polls.poll_now().await;
         }
         Ok(counts)
+    }
+
+    /// Records the result of a reload for the metrics. It may have failed before [`Node::reload`], in reading the file.
+    pub fn record_reload(&self, result: &admin::ReloadResult) {
+        self.admin.metrics.node.reload_failed.set(result.is_err().into());
     }
 
     /// Whether a changed key, given as a dotted path, has no effect yet after the last [`Node::reload`].

@@ -1,5 +1,6 @@
 //! What every port runs on: worker threads, background tasks, the node's phase, TLS and the data directory.
 
+pub(crate) mod address;
 pub(crate) mod data_dir;
 pub(crate) mod phase;
 pub(crate) mod tasks;

@@ -1,6 +1,7 @@
 //! TLS for the proxy, upstream, admin and peer ports, and for connections to other nodes.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use piko_net::tls::{
@@ -13,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ConnectionCommon};
 
 use crate::config::{Config, NodeTlsConfig};
@@ -104,14 +105,13 @@ impl NodeTls {
     }
 }
 
-/// The earliest expiry in the certificate chain, including intermediates, in Unix seconds.
-pub(crate) fn expires(tls: &ServerTls) -> Option<i64> {
-    let chain = tls.chain()?;
-    let not_after = |der: &[u8]| {
+/// The validity period of each certificate, in Unix seconds.
+pub(crate) fn validity(certificates: &[CertificateDer<'_>]) -> Vec<Range<i64>> {
+    let period = |der: &[u8]| {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-        Some(certificate.validity().not_after.timestamp())
+        Some(certificate.validity().not_before.timestamp()..certificate.validity().not_after.timestamp())
     };
-    chain.cert.iter().filter_map(|der| not_after(der)).min()
+    certificates.iter().filter_map(|der| period(der)).collect()
 }
 
 /// Accepts TLS or plaintext connections.

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use crate::piko;
 
 /// Certificate files: a CA (`ca`), a leaf that it signed (`cert`, `key`), and an unrelated CA (`stranger`).
+/// `server-only` is that leaf without the usage `clientAuth`.
 pub(crate) struct Files(TempDir);
 
 impl Files {
@@ -35,6 +36,8 @@ impl Files {
         let cert = params.signed_by(&key, &ca).unwrap();
         std::fs::write(dir.path().join("cert"), cert.pem()).unwrap();
         std::fs::write(dir.path().join("key"), key.serialize_pem()).unwrap();
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+        std::fs::write(dir.path().join("server-only"), params.signed_by(&key, &ca).unwrap().pem()).unwrap();
         Files(dir)
     }
 
@@ -356,4 +359,46 @@ fn unusable_certificates_are_reported_before_a_port_opens() {
     std::fs::write(files.path("other"), other).unwrap();
     let pair = stderr_for(&[cert, files.flag("upstream.tls.key", "other")]);
     assert!(pair.contains("upstream.tls: ") && pair.contains("certificate and key do not match"), "{pair}");
+}
+
+/// A node whose upstream port requires a certificate of the CAs in this file.
+async fn with_client_cas(files: &Files, file: &str) -> Node {
+    let node =
+        start(&[], &[files.on(&["upstream"]), vec![files.flag("upstream.tls.client-cas", file)]].concat());
+    node.ready().await;
+    node
+}
+
+#[tokio::test]
+async fn removing_a_client_ca_closes_its_tunnels_and_no_others() {
+    let (kept, removed, service) = (Files::make(), Files::make(), Service::start("one").await);
+    let cas = [&kept, &removed].map(|files| std::fs::read_to_string(files.path("ca")).unwrap());
+    std::fs::write(kept.path("clients"), cas.concat()).unwrap();
+    let node = with_client_cas(&kept, "clients").await;
+    let agents = [&kept, &removed].map(|files| {
+        let flags = [files.on(&["connect"]), vec![kept.flag("connect.tls.root-cas", "ca")]].concat();
+        agent(&node, &service, "https", &flags)
+    });
+    node.upstreams(2).await;
+    assert!(node.metric("piko_tls_client_ca_expiry_timestamp_seconds").await > 0.0);
+    std::fs::write(kept.path("clients"), &cas[0]).unwrap();
+    // Its TLS session does not let it back in.
+    eventually("the agent is refused", || async { agents[1].log().contains("was refused").then_some(()) })
+        .await;
+    node.upstreams(1).await;
+    assert_eq!(node.program.log().matches("client CA removed").count(), 1, "{}", node.program.log());
+}
+
+#[tokio::test]
+async fn a_certificate_without_client_auth_is_named() {
+    let (files, service) = (Files::make(), Service::start("one").await);
+    let node = with_client_cas(&files, "ca").await;
+    let flags = [("root-cas", "ca"), ("cert", "server-only"), ("key", "key")];
+    let agent = agent(
+        &node,
+        &service,
+        "https",
+        &flags.map(|(key, file)| files.flag(&format!("connect.tls.{key}"), file)),
+    );
+    eventually("the agent names it", || async { agent.log().contains("clientAuth").then_some(()) }).await;
 }

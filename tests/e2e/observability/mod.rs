@@ -2,6 +2,7 @@
 
 mod codes;
 mod errors;
+mod lasting_faults;
 mod logs;
 mod metrics;
 mod outbound;

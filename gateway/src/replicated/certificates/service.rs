@@ -208,10 +208,11 @@ impl Certificates {
         all
     }
 
-    /// Updates the metrics for a scrape.
-    pub(crate) fn update_metrics(&self) {
+    /// Updates the metrics for a scrape, and returns the validity periods of the certificates in use.
+    pub(crate) fn update_metrics(&self) -> Vec<std::ops::Range<i64>> {
         let needed: Vec<_> = self.status().into_iter().filter_map(|entry| entry.needed).collect();
         self.metrics.set_validity(&needed, now());
+        needed
     }
 
     /// Handles another node's query about certificates. Returns `None` for any other peer request.

@@ -132,6 +132,12 @@ impl Revocations {
         }
     }
 
+    /// Whether the file lacks a change, or is being written.
+    pub(crate) fn is_unsaved(&self) -> bool {
+        let digest = self.current().digest();
+        self.file.as_ref().is_some_and(|file| file.try_lock().is_none_or(|file| file.digest != digest))
+    }
+
     /// Writes the list if it differs from the file.
     pub(crate) async fn save(&self) -> Storage {
         let Some(file) = self.file.clone() else { return Storage::Memory };
