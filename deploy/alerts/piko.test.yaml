@@ -39,6 +39,7 @@ tests:
       - &silent {eval_time: 100m, alertname: PikoNodeDown, exp_alerts: []}
       - {<<: *silent, alertname: PikoNodeUnreachable}
       - {<<: *silent, alertname: PikoNodesDisagree}
+      - {<<: *silent, alertname: PikoClusterSplit}
       - {<<: *silent, alertname: PikoGossipRefused}
       - {<<: *silent, alertname: PikoPortFull}
       - {<<: *silent, alertname: PikoVersionsMixed}
@@ -180,6 +181,115 @@ tests:
             exp_annotations:
               summary: "a is dropping log lines because stderr is too slow"
               runbook: docs/operate/alerts.md#pikologlineslost
+
+  - name: faults that last, beside brief ones
+    interval: 1m
+    input_series:
+      - {series: 'piko_cluster_nodes{job="piko",instance="a",status="active"}', values: '1x120'}
+      - {series: 'piko_cluster_nodes{job="piko",instance="b",status="active"}', values: '1x120'}
+      - {series: 'piko_node_phase{job="piko",instance="a",phase="starting"}', values: '1x120'}
+      - {series: 'piko_node_phase{job="piko",instance="b",phase="starting"}', values: '0x98 1x1 0x20'}
+      - {series: 'piko_node_phase{job="piko",instance="a",phase="drained"}', values: '1x120'}
+      - {series: 'piko_node_phase{job="piko",instance="b",phase="drained"}', values: '0x98 1x1 0x20'}
+      - {series: 'piko_node_address_lost{job="piko",instance="a"}', values: '1x120'}
+      - {series: 'piko_node_address_lost{job="piko",instance="b"}', values: '0x98 1x1 0x20'}
+      - {series: 'piko_node_time_seconds{job="piko",instance="a"}', values: '-1200+60x120'}
+      - {series: 'piko_node_time_seconds{job="piko",instance="b"}', values: '2+60x120'}
+      - {series: 'piko_config_reload_failed{job="piko",instance="a"}', values: '1x120'}
+      - {series: 'piko_config_reload_failed{job="piko",instance="b"}', values: '0x98 1x1 0x20'}
+      - {series: 'piko_node_revocations_unsaved{job="piko",instance="a"}', values: '1x120'}
+      - {series: 'piko_node_revocations_unsaved{job="piko",instance="b"}', values: '0x98 1x1 0x20'}
+      - {series: 'piko_config_jwks_digest{job="piko",instance="a"}', values: '1x120'}
+      - {series: 'piko_config_jwks_digest{job="piko",instance="b"}', values: '2x120'}
+      - {series: 'piko_tls_client_ca_expiry_timestamp_seconds{job="piko",instance="a",port="upstream"}', values: '80000x120'}
+      - {series: 'piko_tls_client_ca_expiry_timestamp_seconds{job="piko",instance="b",port="upstream"}', values: '5000000x120'}
+    alert_rule_test:
+      - eval_time: 100m
+        alertname: PikoClusterSplit
+        exp_alerts:
+          - exp_labels: {severity: page, job: piko, instance: a, status: active}
+            exp_annotations:
+              summary: a has fewer nodes in its cluster than are running
+              runbook: docs/operate/alerts.md#pikoclustersplit
+          - exp_labels: {severity: page, job: piko, instance: b, status: active}
+            exp_annotations:
+              summary: b has fewer nodes in its cluster than are running
+              runbook: docs/operate/alerts.md#pikoclustersplit
+      - eval_time: 100m
+        alertname: PikoNodeNotReady
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: piko, instance: a, phase: starting}
+            exp_annotations:
+              summary: a has not become ready
+              runbook: docs/operate/alerts.md#pikonodenotready
+      - eval_time: 100m
+        alertname: PikoNodeDrained
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: piko, instance: a, phase: drained}
+            exp_annotations:
+              summary: a has been drained for an hour
+              runbook: docs/operate/alerts.md#pikonodedrained
+      - eval_time: 100m
+        alertname: PikoAddressLost
+        exp_alerts:
+          - exp_labels: {severity: page, job: piko, instance: a}
+            exp_annotations:
+              summary: a advertises an address that its machine no longer has
+              runbook: docs/operate/alerts.md#pikoaddresslost
+      - eval_time: 100m
+        alertname: PikoClockSkew
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: piko, instance: a}
+            exp_annotations:
+              summary: The clock of a differs from that of Prometheus by more than 30 s
+              runbook: docs/operate/alerts.md#pikoclockskew
+      - eval_time: 100m
+        alertname: PikoReloadFailed
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: piko, instance: a}
+            exp_annotations:
+              summary: a refused its last reload
+              runbook: docs/operate/alerts.md#pikoreloadfailed
+      - eval_time: 100m
+        alertname: PikoRevocationsUnsaved
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: piko, instance: a}
+            exp_annotations:
+              summary: a cannot save its revocations
+              runbook: docs/operate/alerts.md#pikorevocationsunsaved
+      - eval_time: 100m
+        alertname: PikoKeysDiffer
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: piko}
+            exp_annotations:
+              summary: Nodes verify tokens with different keys
+              runbook: docs/operate/alerts.md#pikokeysdiffer
+      - eval_time: 100m
+        alertname: PikoClientCaExpires
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: piko, instance: a, port: upstream}
+            exp_annotations:
+              summary: A client CA of a's upstream port expires within 14 days or has expired
+              runbook: docs/operate/alerts.md#pikoclientcaexpires
+
+  - name: certificates for a day, of which one is not renewed
+    interval: 1m
+    input_series:
+      - {series: 'piko_certificate_expiry_timestamp_seconds{job="piko",instance="a"}', values: '86400x120'}
+      - {series: 'piko_certificates_expiring{job="piko",instance="a"}', values: '0x120'}
+      - {series: 'piko_tls_certificate_expiry_timestamp_seconds{job="piko",instance="a",port="upstream"}', values: '86400x1400'}
+      - {series: 'piko_tls_certificate_expiring{job="piko",instance="a",port="upstream",level="warning"}', values: '0x1080 1x320'}
+      - {series: 'piko_tls_certificate_expiring{job="piko",instance="a",port="upstream",level="critical"}', values: '0x1260 1x140'}
+    alert_rule_test:
+      - {eval_time: 100m, alertname: PikoCertificateExpires, exp_alerts: []}
+      - {eval_time: 100m, alertname: PikoCertificateEnds, exp_alerts: []}
+      - eval_time: 22h
+        alertname: PikoCertificateEnds
+        exp_alerts:
+          - exp_labels: {severity: page, job: piko, instance: a, port: upstream}
+            exp_annotations:
+              summary: The certificate of a's upstream port expires within a day or has expired
+              runbook: docs/operate/alerts.md#pikocertificateends
 
   - name: requests that fail
     interval: 1m

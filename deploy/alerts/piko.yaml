@@ -72,12 +72,13 @@ groups:
           runbook: docs/operate/alerts.md#pikodynamicconfigfails
 
       # The first metric has the earliest of all the proxy port's certificates. 0 means that one could not be read.
+      # Short-lived certificates are exempt for most of their lifetime. Nodes up to 0.5.0 report that only for the proxy port.
       - alert: PikoCertificateExpires
         expr: >-
           (label_replace(piko_certificate_expiry_timestamp_seconds, "port", "proxy", "", "")
             or piko_tls_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
           unless label_replace(piko_certificates_expiring == 0, "port", "proxy", "", "")
-          unless label_replace(piko_certificates_expiring == 0, "port", "proxy", "", "")
+          unless ignoring (level) piko_tls_certificate_expiring{level="warning"} == 0
         for: 1h
         labels: {severity: ticket}
         annotations:
@@ -89,11 +90,86 @@ groups:
         expr: >-
           (label_replace(piko_certificate_expiry_timestamp_seconds, "port", "proxy", "", "")
             or piko_tls_certificate_expiry_timestamp_seconds > 0) - time() < 86400
+          unless label_replace(piko_certificates_expiring == 0, "port", "proxy", "", "")
+          unless ignoring (level) piko_tls_certificate_expiring{level="critical"} == 0
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "The certificate of {{ $labels.instance }}'s {{ $labels.port }} port expires within a day or has expired"
           runbook: docs/operate/alerts.md#pikocertificateends
+
+      - alert: PikoClusterSplit
+        expr: >-
+          piko_cluster_nodes{status="active"} < on (job) group_left count by (job) (piko_cluster_nodes{status="active"})
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has fewer nodes in its cluster than are running"
+          runbook: docs/operate/alerts.md#pikoclustersplit
+
+      - alert: PikoNodeNotReady
+        expr: piko_node_phase{phase="starting"} == 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has not become ready"
+          runbook: docs/operate/alerts.md#pikonodenotready
+
+      - alert: PikoNodeDrained
+        expr: piko_node_phase{phase="drained"} == 1
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has been drained for an hour"
+          runbook: docs/operate/alerts.md#pikonodedrained
+
+      - alert: PikoAddressLost
+        expr: piko_node_address_lost == 1
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} advertises an address that its machine no longer has"
+          runbook: docs/operate/alerts.md#pikoaddresslost
+
+      - alert: PikoClockSkew
+        expr: abs(piko_node_time_seconds - timestamp(piko_node_time_seconds)) > 30
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from that of Prometheus by more than 30 s"
+          runbook: docs/operate/alerts.md#pikoclockskew
+
+      - alert: PikoReloadFailed
+        expr: piko_config_reload_failed == 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} refused its last reload"
+          runbook: docs/operate/alerts.md#pikoreloadfailed
+
+      - alert: PikoRevocationsUnsaved
+        expr: piko_node_revocations_unsaved == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save its revocations"
+          runbook: docs/operate/alerts.md#pikorevocationsunsaved
+
+      - alert: PikoKeysDiffer
+        expr: count by (job) (count_values by (job) ("digest", piko_config_jwks_digest)) > 1
+        for: 90m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Nodes verify tokens with different keys"
+          runbook: docs/operate/alerts.md#pikokeysdiffer
+
+      - alert: PikoClientCaExpires
+        expr: piko_tls_client_ca_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A client CA of {{ $labels.instance }}'s {{ $labels.port }} port expires within 14 days or has expired"
+          runbook: docs/operate/alerts.md#pikoclientcaexpires
 
       - alert: PikoLinkDown
         expr: piko_cluster_links == 0
