@@ -10,13 +10,21 @@ mod net;
 mod report;
 
 #[cfg(feature = "server")]
+mod cluster;
+#[cfg(feature = "server")]
+mod gossip;
+#[cfg(feature = "server")]
 mod hosts;
 #[cfg(feature = "server")]
 mod idle;
 #[cfg(feature = "server")]
+mod join;
+#[cfg(feature = "server")]
 mod logins;
 #[cfg(feature = "server")]
 mod public;
+#[cfg(feature = "server")]
+mod scrape;
 #[cfg(feature = "server")]
 mod server;
 

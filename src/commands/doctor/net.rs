@@ -20,7 +20,7 @@ use crate::commands::client::transport;
 /// Timeout of each check.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum clock skew. Token times and HTTP dates only have a resolution of one second.
-const MAX_SKEW: Duration = Duration::from_secs(30);
+pub(super) const MAX_SKEW: Duration = Duration::from_secs(30);
 /// Certificates with fewer days left get a warning.
 const EXPIRY_WARNING_DAYS: i64 = 14;
 

@@ -4,6 +4,7 @@ mod commands;
 mod config;
 pub(crate) mod config_input;
 pub(crate) mod doctor;
+mod doctor_cluster;
 mod init_package;
 pub(crate) mod migrate;
 mod migrate_defaults;
