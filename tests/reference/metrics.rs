@@ -31,7 +31,7 @@ const SECTIONS: [(&str, &str, &[&str]); 11] = [
     ("Endpoints", ENDPOINTS, &["piko_endpoint_"]),
     ("Upstreams and tunnels", "", &["piko_upstream_", "piko_upstreams_"]),
     ("Ports", "", &["piko_port_", "piko_udp_", "piko_tls_", "piko_certificate", "piko_acme_"]),
-    ("Cluster", "", &["piko_cluster_"]),
+    ("Cluster", "", &["piko_cluster_", "piko_node_"]),
     ("Gossip", "Traffic counters cover table replication, not membership probes.", &["piko_gossip_"]),
     ("Plugins", "", &["piko_plugin_"]),
     ("Policies and store", "", &["piko_config_", "piko_policy_", "piko_store_"]),
