@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryFutureExt as _, stream};
 use piko_units::Backoff;
 use rand::Rng as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -41,9 +41,8 @@ pub(super) struct Joiner {
 
 /// One round over all addresses.
 struct Round {
+    /// The known members that were reached. Any other address may lead back to this node.
     joined: usize,
-    /// Addresses other than our own.
-    others: usize,
     failures: Vec<String>,
 }
 
@@ -89,9 +88,9 @@ impl Joiner {
 
     /// One attempt of the initial join. Returns the number of nodes joined, which is 0 only if there is no other node.
     async fn attempt(&self) -> Result<usize, Vec<String>> {
-        let (Round { joined, others, mut failures }, backends) = tokio::join!(self.round(), self.backends());
+        let (Round { joined, mut failures }, backends) = tokio::join!(self.round(), self.backends());
         let joined = joined.max(self.gossip.other_members().await);
-        let mut is_alone = others == 0 && failures.is_empty();
+        let mut is_alone = failures.is_empty();
         match backends {
             None => {}
             Some(Backends::Reached) => is_alone = true,
@@ -134,7 +133,7 @@ impl Joiner {
     }
 
     async fn round(&self) -> Round {
-        let mut round = Round { joined: 0, others: 0, failures: Vec::new() };
+        let mut round = Round { joined: 0, failures: Vec::new() };
         let mut missing = BTreeSet::new();
         let in_touch: BTreeSet<_> = self.table.healthy_members().into_iter().collect();
         for name in &self.addresses {
@@ -143,15 +142,16 @@ impl Joiner {
                 Err(e) => round.failures.push(format!("{name}: {e}")),
             }
         }
-        missing.extend(self.table.members_to_rejoin());
+        let lost = self.table.members_to_rejoin();
+        missing.extend(&lost);
         missing.remove(&self.gossip.addr());
-        round.others = missing.len();
         round.joined = missing.intersection(&in_touch).count();
-        let joins: Vec<_> = missing.difference(&in_touch).map(|addr| self.join(*addr)).collect();
+        let joins: Vec<_> =
+            missing.difference(&in_touch).map(|&addr| self.join(addr).map_ok(move |()| addr)).collect();
         let mut joins = stream::iter(joins).buffer_unordered(MAX_CONCURRENT_JOINS);
         while let Some(result) = joins.next().await {
             match result {
-                Ok(()) => round.joined += 1,
+                Ok(addr) => round.joined += usize::from(lost.contains(&addr)),
                 Err(failure) => round.failures.push(failure),
             }
         }
