@@ -1,6 +1,7 @@
 //! TCP socket options for accepted and dialed connections: keepalive, reset on close, and a short send queue.
 
-use std::io::Result;
+use std::io::{ErrorKind, Result};
+use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
@@ -13,6 +14,9 @@ pub const SILENCE: Duration = Duration::from_secs(60);
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 /// Unsent bytes allowed by [`limit_unsent`]: what Linux sends at a time. A lower limit slows fast uploads.
 pub(crate) const MAX_UNSENT: u32 = 64 << 10;
+/// Without `SO_REUSEADDR`, connections in TIME_WAIT would block a port after a restart. On Windows, the option would
+/// instead allow binding a port that is in use.
+const REUSE_ADDRESS: bool = cfg!(unix);
 
 /// Enables TCP keepalive, with probes starting after `idle`. Connections accepted from a listener inherit it.
 ///
@@ -51,16 +55,51 @@ pub(crate) fn set_max_unsent(socket: &TcpStream, bytes: u32) {
 ///
 /// # Errors
 /// Fails if the address is in use or not permitted.
-pub fn listen(addr: std::net::SocketAddr) -> std::io::Result<std::net::TcpListener> {
-    let socket = socket2::Socket::new(socket2::Domain::for_address(addr), socket2::Type::STREAM, None)?;
-    // Otherwise connections in TIME_WAIT would block the port after a restart. On Windows, the option would instead
-    // allow binding a port that is in use.
-    socket.set_reuse_address(cfg!(unix))?;
-    socket.set_nonblocking(true)?;
-    set_keepalive(&socket, SILENCE)?;
-    socket.bind(&addr.into())?;
-    socket.listen(4096)?;
-    Ok(socket.into())
+pub fn listen(addr: SocketAddr) -> Result<TcpListener> {
+    BoundSocket::new(addr, REUSE_ADDRESS)?.listen()
+}
+
+/// A TCP socket that holds its address, and refuses connections until it listens.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct BoundSocket(socket2::Socket);
+
+impl BoundSocket {
+    /// Binds the address.
+    ///
+    /// # Errors
+    /// Fails if the address is in use or not permitted.
+    pub fn bind(addr: SocketAddr) -> Result<BoundSocket> {
+        // With `SO_REUSEADDR`, Linux lets others bind the address as long as nobody listens on it.
+        BoundSocket::new(addr, false).or_else(|_| BoundSocket::new(addr, REUSE_ADDRESS))
+    }
+
+    fn new(addr: SocketAddr, reuse_address: bool) -> Result<BoundSocket> {
+        let socket = socket2::Socket::new(socket2::Domain::for_address(addr), socket2::Type::STREAM, None)?;
+        socket.set_reuse_address(reuse_address)?;
+        socket.set_nonblocking(true)?;
+        set_keepalive(&socket, SILENCE)?;
+        socket.bind(&addr.into())?;
+        Ok(BoundSocket(socket))
+    }
+
+    /// The address, with port 0 resolved.
+    ///
+    /// # Errors
+    /// Fails if the system does not report it.
+    pub fn local_addr(&self) -> Result<SocketAddr> {
+        self.0.local_addr()?.as_socket().ok_or_else(|| ErrorKind::AddrNotAvailable.into())
+    }
+
+    /// Turns it into a listener like that of [`listen`].
+    ///
+    /// # Errors
+    /// Fails if another socket has started to listen on the address.
+    pub fn listen(self) -> Result<TcpListener> {
+        self.0.set_reuse_address(REUSE_ADDRESS)?;
+        self.0.listen(4096)?;
+        Ok(self.0.into())
+    }
 }
 
 #[cfg(target_os = "linux")]
