@@ -49,12 +49,13 @@ pub(crate) struct Proxy {
     parts: Parts,
     /// One per worker.
     apps: Arc<[Arc<App>]>,
+    loads: Arc<WorkerLoads>,
+    workers: Arc<Workers>,
 }
 
 impl Proxy {
-    /// Serves on a listener that is already bound.
+    /// Starts everything but the listeners.
     pub(crate) fn start(
-        listener: TcpListener,
         descriptors: ClientDescriptors,
         parts: ProxyParts,
         workers: &Arc<Workers>,
@@ -86,9 +87,15 @@ impl Proxy {
             workers.clone(),
             parts.metrics.clone(),
         )?;
-        for (index, worker) in workers.all().enumerate() {
-            let (loads, apps) = (loads.clone(), apps.clone());
-            port.accept(
+        Ok(Proxy { port, public_ports, close_idle, stop, parts, apps, loads, workers: workers.clone() })
+    }
+
+    /// Accepts clients, also on the public ports.
+    pub(crate) fn listen(&self, listener: &TcpListener) -> std::io::Result<()> {
+        self.public_ports.listen();
+        for (index, worker) in self.workers.all().enumerate() {
+            let (loads, apps) = (self.loads.clone(), self.apps.clone());
+            self.port.accept(
                 listener.try_clone()?,
                 worker,
                 move |_| loads.assign(index),
@@ -103,7 +110,7 @@ impl Proxy {
                 },
             )?;
         }
-        Ok(Proxy { port, public_ports, close_idle, stop, parts, apps })
+        Ok(())
     }
 
     /// Returns the function that releases the previous snapshot, and updates the public ports. Requests use a new snapshot

@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_net::limiter::ConnState;
+use piko_net::socket::BoundSocket;
 use piko_net::udp::FlowTable;
 use piko_net::{AcceptedConnection, LimiterConfig, Port, Reason, Rejections};
 use piko_units::BindAddr;
@@ -77,6 +78,8 @@ struct State {
     open: HashMap<PublicPort, OpenPort>,
     /// Ports whose last bind failed, which has been logged.
     failed: PortErrors,
+    /// Until then, ports are only checked for being free.
+    is_listening: bool,
     is_closed: bool,
 }
 
@@ -93,7 +96,7 @@ pub(super) struct PublicPorts {
 }
 
 impl PublicPorts {
-    /// Opens the ports of the configuration file, and follows the claims until [`PublicPorts::close`].
+    /// Checks the ports of the configuration file, and follows the claims until [`PublicPorts::close`].
     pub(super) fn start(
         config: &ProxyConfig,
         reservations: &Reservations,
@@ -107,6 +110,7 @@ impl PublicPorts {
             settings: Settings::of(config),
             open: HashMap::new(),
             failed: PortErrors::new(),
+            is_listening: false,
             is_closed: false,
         };
         descriptors.divide(config);
@@ -140,6 +144,13 @@ impl PublicPorts {
             }
         });
         Ok(ports)
+    }
+
+    /// Opens the claimed ports, now and from now on.
+    pub(super) fn listen(&self) {
+        self.state.lock().is_listening = true;
+        self.reconcile();
+        self.changed.notify_one();
     }
 
     pub(super) fn reload(&self, config: &ProxyConfig) {
@@ -191,10 +202,13 @@ impl PublicPorts {
             }
             let (addr, protocol) = (state.settings.addr(port), if port.udp { "udp" } else { "tcp" });
             let capacity = if table.is_fixed(port) { Ok(()) } else { self.check_capacity(state) };
-            match capacity
-                .and_then(|()| self.open(port, PortOwner::new(endpoint, is_reserved), &state.settings))
-            {
-                Ok(open) => {
+            let opened = capacity.and_then(|()| match state.is_listening {
+                true => self.open(port, PortOwner::new(endpoint, is_reserved), &state.settings).map(Some),
+                false => check_free(port, addr).map(|()| None),
+            });
+            match opened {
+                Ok(None) => {}
+                Ok(Some(open)) => {
                     info!(%addr, protocol, %endpoint, "public port opened");
                     state.open.insert(port, open);
                 }
@@ -293,9 +307,9 @@ impl PortBinder for PublicPorts {
             return Ok(());
         }
         let addr = state.settings.addr(port);
-        let bind =
-            || if port.udp { UdpSocket::bind(addr).map(drop) } else { TcpListener::bind(addr).map(drop) };
-        self.check_capacity(&state).and_then(|()| bind()).map_err(|error| describe(port, &error))
+        self.check_capacity(&state)
+            .and_then(|()| check_free(port, addr))
+            .map_err(|error| describe(port, &error))
     }
 
     fn max_ports(&self) -> usize {
@@ -306,6 +320,10 @@ impl PortBinder for PublicPorts {
         self.reconcile();
         self.state.lock().failed.clone()
     }
+}
+
+fn check_free(port: PublicPort, addr: SocketAddr) -> io::Result<()> {
+    if port.udp { UdpSocket::bind(addr).map(drop) } else { BoundSocket::bind(addr).map(drop) }
 }
 
 fn describe(port: PublicPort, error: &io::Error) -> String {

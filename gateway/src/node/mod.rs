@@ -56,7 +56,7 @@ use compile::Compiler;
 pub use error::StartError;
 use shared::{Routing, Shared};
 pub use sockets::LocalAddrs;
-use sockets::Sockets;
+use sockets::{PendingSocket, Sockets, TrafficSockets};
 
 /// A running node. Dropping it aborts everything; use [`Node::shutdown`] to stop gracefully.
 pub struct Node {
@@ -68,6 +68,8 @@ pub struct Node {
     reloader: Arc<Reloader>,
     admin: Arc<admin::State>,
     commands: Mutex<mpsc::Receiver<admin::AdminCommand>>,
+    /// `None` once they listen.
+    sockets: parking_lot::Mutex<Option<TrafficSockets>>,
     parts: Parts,
 }
 
@@ -156,10 +158,6 @@ impl Node {
             );
         }
         shared.reservations.release(|id| deleted.contains(id));
-        if let Some(listener) = &sockets.redirect {
-            let addr = listener.local_addr()?;
-            info!(redirect.addr = %addr, "redirecting to HTTPS");
-        }
         let certificate_parts = CertificateParts {
             snapshot: shared.snapshot.clone(),
             reservations: shared.reservations.clone(),
@@ -169,8 +167,7 @@ impl Node {
             registry: shared.metrics.registry(),
             proxy_port: bound.proxy.port(),
         };
-        let proxy_certificates =
-            Certificates::start(source, certificate_parts, sockets.redirect, &background)?;
+        let proxy_certificates = Certificates::new(source, certificate_parts);
         proxy_certificates.apply(&config.proxy, certificates, &background);
 
         let (snapshot, loader) = (shared.snapshot.clone(), compiler.policies.clone());
@@ -245,9 +242,8 @@ impl Node {
             traces: shared.traces.is_on(),
             grace_period: config.grace_period.into(),
         };
-        let upstream = shared.upstream(sockets.upstream, ports.upstream, options)?;
-        let proxy =
-            shared.proxy(sockets.proxy, ports.proxy, revocations, &tls, &upstream, lifecycle.watch())?;
+        let upstream = shared.upstream(ports.upstream, options);
+        let proxy = shared.proxy(ports.proxy, revocations, &tls, &upstream, lifecycle.watch())?;
 
         address::watch(cluster.gossip_addr().ip(), shared.metrics.node.address_lost.clone(), &background);
         shared.events.resume();
@@ -273,6 +269,7 @@ impl Node {
             reloader,
             admin: state,
             commands: Mutex::new(commands),
+            sockets: Some(sockets.traffic).into(),
             parts: Parts {
                 proxy,
                 upstream,
@@ -286,6 +283,7 @@ impl Node {
             },
             cluster,
         };
+        node.listen()?;
         info!(
             node.id = %node.id,
             proxy.addr = %node.local.proxy,
@@ -296,6 +294,21 @@ impl Node {
             "node started"
         );
         Ok(node)
+    }
+
+    /// Opens the ports for clients and agents. Idempotent.
+    fn listen(&self) -> Result<(), StartError> {
+        let Some(TrafficSockets { proxy, upstream, redirect }) = self.sockets.lock().take() else {
+            return Ok(());
+        };
+        let (proxy, upstream) = (proxy.listen()?, upstream.listen()?);
+        if let Some(listener) = redirect.map(PendingSocket::listen).transpose()? {
+            let addr = listener.local_addr()?;
+            info!(redirect.addr = %addr, "redirecting to HTTPS");
+            self.admin.proxy_certificates.listen(listener, &self.parts.background)?;
+        }
+        self.parts.proxy.listen(&proxy)?;
+        Ok(self.parts.upstream.listen(upstream)?)
     }
 
     /// Joins the cluster. If other nodes exist, waits for the first routing table, so that requests do not fail for
@@ -310,6 +323,7 @@ impl Node {
             self.admin.reservations.catch_up(),
             self.admin.proxy_certificates.catch_up()
         );
+        self.admin.proxy_certificates.allow_orders();
         Ok(joined)
     }
 

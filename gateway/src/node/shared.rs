@@ -173,12 +173,7 @@ impl Shared {
         }
     }
 
-    pub(super) fn upstream(
-        &self,
-        listener: TcpListener,
-        port: Port,
-        options: UpstreamOptions,
-    ) -> std::io::Result<UpstreamPort> {
+    pub(super) fn upstream(&self, port: Port, options: UpstreamOptions) -> UpstreamPort {
         let parts = UpstreamParts {
             router: self.routing.router.clone(),
             registry: self.routing.registry.clone(),
@@ -189,12 +184,11 @@ impl Shared {
             events: self.events.clone(),
             metrics: self.metrics.clone(),
         };
-        UpstreamPort::start(listener, port, options, parts)
+        UpstreamPort::start(port, options, parts)
     }
 
     pub(super) fn proxy(
         &self,
-        listener: TcpListener,
         port: ClientDescriptors,
         revocations: Arc<Revocations>,
         tls: &NodeTls,
@@ -208,7 +202,7 @@ impl Shared {
             agents: upstream.handoff(),
             parts: self.worker_parts(revocations, phase),
         };
-        Proxy::start(listener, port, parts, &self.workers)
+        Proxy::start(port, parts, &self.workers)
     }
 
     pub(super) fn worker_parts(

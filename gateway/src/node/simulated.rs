@@ -152,7 +152,7 @@ impl SimulatedNode {
             .lock()
             .insert(addr.to_string(), PeerPort::start(listener()?, port(), parts, shared.workers.clone())?);
         Ok(SimulatedNode {
-            upstream: shared.upstream(listener()?, port(), options)?,
+            upstream: shared.upstream(port(), options),
             proxy: WorkerProxy::new(shared.worker_parts(revocations.clone(), Lifecycle::new().watch())),
             background: shared.spawn_background(&tls, dial),
             routing: shared.routing,

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use piko_net::socket::listen;
+use piko_net::socket::{BoundSocket, listen};
 use piko_units::BindAddr;
 
 use super::error::StartError;
@@ -25,22 +25,46 @@ pub struct LocalAddrs {
 
 /// The bound TCP sockets, not yet served.
 pub(super) struct Sockets {
-    pub(super) proxy: TcpListener,
-    pub(super) upstream: TcpListener,
+    pub(super) traffic: TrafficSockets,
     pub(super) admin: TcpListener,
     pub(super) peer: TcpListener,
-    pub(super) redirect: Option<TcpListener>,
+}
+
+/// The sockets for clients and agents. They refuse connections, so that a balancer tries another node.
+pub(super) struct TrafficSockets {
+    pub(super) proxy: PendingSocket,
+    pub(super) upstream: PendingSocket,
+    pub(super) redirect: Option<PendingSocket>,
+}
+
+/// A socket that does not listen yet, with its configuration key.
+pub(super) struct PendingSocket {
+    key: &'static str,
+    addr: BindAddr,
+    socket: BoundSocket,
+}
+
+impl PendingSocket {
+    fn bind(key: &'static str, addr: &BindAddr) -> Result<PendingSocket, StartError> {
+        let socket = BoundSocket::bind(addr.socket()).map_err(|source| failed(key, addr, source))?;
+        Ok(PendingSocket { key, addr: addr.clone(), socket })
+    }
+
+    pub(super) fn listen(self) -> Result<TcpListener, StartError> {
+        self.socket.listen().map_err(|source| failed(self.key, &self.addr, source))
+    }
 }
 
 impl Sockets {
     /// Binds every TCP port, or none.
     pub(super) fn bind(config: &Config) -> Result<Sockets, StartError> {
-        let proxy = bind("proxy.bind_addr", &config.proxy.bind_addr)?;
-        let upstream = bind("upstream.bind_addr", &config.upstream.bind_addr)?;
+        let proxy = PendingSocket::bind("proxy.bind_addr", &config.proxy.bind_addr)?;
+        let upstream = PendingSocket::bind("upstream.bind_addr", &config.upstream.bind_addr)?;
         let admin = bind("admin.bind_addr", &config.admin.bind_addr)?;
         let peer = bind("cluster.peer.bind_addr", &config.cluster.peer_bind())?;
         let redirect = config.proxy.redirect_bind_addr.as_ref();
-        let redirect = redirect.map(|addr| bind("proxy.redirect_bind_addr", addr)).transpose()?;
+        let redirect =
+            redirect.map(|addr| PendingSocket::bind("proxy.redirect_bind_addr", addr)).transpose()?;
         let gossip = &config.cluster.gossip_bind();
         // Gossip binds its own sockets later. Probe them here for a better error message.
         bind("cluster.gossip.bind_addr", gossip)?;
@@ -49,13 +73,13 @@ impl Sockets {
             addr: format!("{gossip} (UDP)"),
             source,
         })?;
-        Ok(Sockets { proxy, upstream, admin, peer, redirect })
+        Ok(Sockets { traffic: TrafficSockets { proxy, upstream, redirect }, admin, peer })
     }
 
     pub(super) fn addrs(&self, gossip: SocketAddr) -> std::io::Result<LocalAddrs> {
         Ok(LocalAddrs {
-            proxy: self.proxy.local_addr()?,
-            upstream: self.upstream.local_addr()?,
+            proxy: self.traffic.proxy.socket.local_addr()?,
+            upstream: self.traffic.upstream.socket.local_addr()?,
             admin: self.admin.local_addr()?,
             peer: self.peer.local_addr()?,
             gossip,
@@ -64,5 +88,9 @@ impl Sockets {
 }
 
 fn bind(key: &'static str, addr: &BindAddr) -> Result<TcpListener, StartError> {
-    listen(addr.socket()).map_err(|source| StartError::Bind { key, addr: addr.to_string(), source })
+    listen(addr.socket()).map_err(|source| failed(key, addr, source))
+}
+
+fn failed(key: &'static str, addr: &BindAddr, source: std::io::Error) -> StartError {
+    StartError::Bind { key, addr: addr.to_string(), source }
 }

@@ -80,13 +80,8 @@ pub(crate) struct UpstreamParts {
 }
 
 impl UpstreamPort {
-    /// Accepts agents on a bound listener.
-    pub(crate) fn start(
-        listener: TcpListener,
-        port: Port,
-        options: UpstreamOptions,
-        parts: UpstreamParts,
-    ) -> std::io::Result<UpstreamPort> {
+    /// Starts everything but the listener.
+    pub(crate) fn start(port: Port, options: UpstreamOptions, parts: UpstreamParts) -> UpstreamPort {
         let UpstreamParts { registry, router, table, links, targets, snapshot, events, metrics } = parts;
         let shared = Arc::new(Shared {
             options,
@@ -117,17 +112,21 @@ impl UpstreamPort {
             let (tunnels, registry) = (options.tunnels.clone(), registry.clone());
             upstream.background.spawn(rebalance::run(config, tunnels, registry, table, stop));
         }
+        upstream
+    }
+
+    /// Accepts agents.
+    pub(crate) fn listen(&self, listener: TcpListener) -> std::io::Result<()> {
         // Tunnels are few and long-lived, so assign them to workers round-robin.
-        let (workers, shared) = (options.workers.clone(), upstream.shared.clone());
+        let (workers, shared) = (self.shared.options.workers.clone(), self.shared.clone());
         let next_worker = move |_| workers.next().clone();
-        upstream.port.accept(listener, &Handle::current(), next_worker, move |accepted| {
+        self.port.accept(listener, &Handle::current(), next_worker, move |accepted| {
             let shared = shared.clone();
             async move {
                 let abort = shared.abort.clone();
                 abort.run_until_cancelled(serve_connection(accepted, shared)).await;
             }
-        })?;
-        Ok(upstream)
+        })
     }
 
     /// Serves a connection that has no socket.

@@ -61,21 +61,13 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Starts the redirect port, on the socket of `proxy.redirect_bind_addr`. Call [`Certificates::apply`] next.
-    pub(crate) fn start(
-        source: CertificateSource,
-        parts: CertificateParts,
-        listener: Option<TcpListener>,
-        tasks: &Tasks,
-    ) -> io::Result<Arc<Certificates>> {
+    /// Call [`Certificates::apply`] next.
+    pub(crate) fn new(source: CertificateSource, parts: CertificateParts) -> Arc<Certificates> {
         let redirect = Arc::new(Redirect {
             https_port: AtomicU16::new(parts.proxy_port),
             challenges: ArcSwapOption::empty(),
         });
-        if let Some(listener) = listener {
-            tasks.spawn(redirect.clone().start(listener, tasks.stop.clone())?);
-        }
-        Ok(Arc::new(Certificates {
+        Arc::new(Certificates {
             metrics: CertificateMetrics::new(&parts.registry),
             source,
             parts,
@@ -83,7 +75,13 @@ impl Certificates {
             redirect,
             joined: Arc::default(),
             needs_restart: AtomicBool::new(false),
-        }))
+        })
+    }
+
+    /// Serves the redirect port.
+    pub(crate) fn listen(&self, listener: TcpListener, tasks: &Tasks) -> io::Result<()> {
+        tasks.spawn(self.redirect.clone().start(listener, tasks.stop.clone())?);
+        Ok(())
     }
 
     /// Reads what a reload needs, and changes nothing.
@@ -91,7 +89,7 @@ impl Certificates {
         self.source.reload(config, self.acme.load().is_some())
     }
 
-    /// Applies a configuration. Nothing is ordered before [`Certificates::catch_up`].
+    /// Applies a configuration. Nothing is ordered before [`Certificates::allow_orders`].
     pub(crate) fn apply(&self, config: &ProxyConfig, prepared: PreparedCertificates, tasks: &Tasks) {
         self.redirect.https_port.store(https_port(config, self.parts.proxy_port), Relaxed);
         self.needs_restart.store(prepared.needs_restart, Relaxed);
@@ -174,7 +172,7 @@ impl Certificates {
         self.acme.store(Some(scheduler));
     }
 
-    /// Fetches what this node missed while it was down, and then allows orders. Call it after joining the cluster.
+    /// Fetches what this node missed while it was down. Call it after joining the cluster.
     pub(crate) async fn catch_up(&self) {
         if let Some(acme) = self.acme.load_full() {
             if !acme.cluster.is_enabled && !acme.cluster.peers.active().is_empty() {
@@ -184,6 +182,10 @@ impl Certificates {
             }
             acme.cluster.survey().await;
         }
+    }
+
+    /// Call it once the node has caught up, and its ports can serve challenges.
+    pub(crate) fn allow_orders(&self) {
         self.joined.store(true, Relaxed);
     }
 
