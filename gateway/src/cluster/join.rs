@@ -132,6 +132,11 @@ impl Joiner {
         }
     }
 
+    /// Runs one round, and returns whether it reached a known member.
+    pub(super) async fn reaches_member(&self) -> bool {
+        self.round().await.joined > 0
+    }
+
     async fn round(&self) -> Round {
         let mut round = Round { joined: 0, failures: Vec::new() };
         let mut missing = BTreeSet::new();

@@ -110,6 +110,11 @@ impl Cluster {
         Ok(joined)
     }
 
+    /// Tries once to join the members that were lost. Returns whether any of them is still running.
+    pub(crate) async fn rejoin(&self) -> bool {
+        !self.table.other_members().is_empty() && self.join.reaches_member().await
+    }
+
     /// The shared view of the cluster.
     pub(crate) fn table(&self) -> Arc<Table> {
         self.table.clone()

@@ -25,7 +25,7 @@ use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use piko_wire::{EndpointKey, NodeId};
 use tokio::sync::{Mutex, mpsc};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::admin::{self, Admin};
 use crate::cluster::Cluster;
@@ -57,6 +57,9 @@ pub use error::StartError;
 use shared::{Routing, Shared};
 pub use sockets::LocalAddrs;
 use sockets::{PendingSocket, Sockets, TrafficSockets};
+
+/// Time for rejoined nodes to become active.
+const REJOIN_DELAY: Duration = Duration::from_secs(2);
 
 /// A running node. Dropping it aborts everything; use [`Node::shutdown`] to stop gracefully.
 pub struct Node {
@@ -283,7 +286,9 @@ impl Node {
             },
             cluster,
         };
-        node.listen()?;
+        if config.cluster.join.is_empty() {
+            node.listen()?;
+        }
         info!(
             node.id = %node.id,
             proxy.addr = %node.local.proxy,
@@ -311,18 +316,19 @@ impl Node {
         Ok(self.parts.upstream.listen(upstream)?)
     }
 
-    /// Joins the cluster. If other nodes exist, waits for the first routing table, so that requests do not fail for
-    /// lack of routes. On failure, shut the node down.
+    /// Joins the cluster. If other nodes exist, waits for the first routing table and the revocations. A node with
+    /// `cluster.join` refuses clients and agents until this returns. On failure, shut the node down.
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
         self.reloader.router.joined();
         self.admin.dynamic.iter().for_each(|dynamic| dynamic.joined());
-        tokio::join!(
-            // A node without them would accept revoked tokens, and a rolling restart would lose them.
-            self.admin.revocations.synchronize(),
-            self.admin.reservations.catch_up(),
-            self.admin.proxy_certificates.catch_up()
-        );
+        // A node without them would accept revoked tokens, and a rolling restart would lose them.
+        while !self.admin.revocations.synchronize().await && self.cluster.rejoin().await {
+            warn!("not ready: the other nodes respond only on the gossip port; check the peer port");
+            tokio::time::sleep(REJOIN_DELAY).await;
+        }
+        tokio::join!(self.admin.reservations.catch_up(), self.admin.proxy_certificates.catch_up());
+        self.listen()?;
         self.admin.proxy_certificates.allow_orders();
         Ok(joined)
     }

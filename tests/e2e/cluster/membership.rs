@@ -376,26 +376,6 @@ async fn clients_cannot_set_the_relay_header() {
 }
 
 #[tokio::test]
-async fn joining_node_holds_requests_for_remote_endpoints() {
-    let gossip = piko_test_support::free_addr();
-    let starts = Node::start(piko(), &[gossip], &["--proxy.endpoint-grace=20s"]);
-    eventually("the node responds", || async { get(starts.admin, "/health", &[]).await.ok() }).await;
-    let waits = async { get(starts.proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap() };
-    let other = async {
-        let node = Node::start(piko(), &[], &[&format!("--cluster.gossip.bind-addr={gossip}")]);
-        let service = Service::start("one").await;
-        let agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
-        node.routes("my-endpoint", 200).await;
-        (node, agent, service)
-    };
-    let (response, _other) = tokio::join!(waits, other);
-    assert_eq!(response.status, 200, "{}", response.text());
-    // After the join, requests for unknown endpoints fail immediately.
-    starts.ready().await;
-    starts.routes("nobody", 502).await;
-}
-
-#[tokio::test]
 async fn unresponsive_join_addresses_are_dialed_concurrently() {
     let silent =
         [TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap()];

@@ -116,8 +116,8 @@ impl<R: Replica> Replicator<R> {
     }
 
     /// Like [`Replicator::catch_up`], but waits for the state of the oldest active peer. Any other may itself be
-    /// starting, with nothing to give.
-    pub(crate) async fn synchronize(&self) {
+    /// starting, with nothing to give. Returns `false` if no active peer is left to wait for.
+    pub(crate) async fn synchronize(&self) -> bool {
         self.catch_up().await;
         while self.is_enabled && !self.is_synchronized.load(Relaxed) && !self.peers.active().is_empty() {
             warn!(
@@ -127,6 +127,7 @@ impl<R: Replica> Replicator<R> {
             tokio::join!(self.catch_up(), sleep(SYNC_RETRY_INTERVAL));
         }
         self.local.commit().await;
+        !self.is_enabled || self.is_synchronized.load(Relaxed)
     }
 
     /// Pulls and expires until stopped.
