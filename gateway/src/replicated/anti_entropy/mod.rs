@@ -15,7 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use http::{Method, Response, StatusCode};
+use http::{HeaderName, Method, Response, StatusCode};
 use http_body_util::Full;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -41,6 +41,9 @@ pub(super) const FANOUT: usize = 3;
 pub(super) const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a starting node or an announcement waits for peers.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// In the response to a pull: the peer has the cluster's state.
+const SYNCHRONIZED: HeaderName = HeaderName::from_static("x-piko-synchronized");
 
 pub(super) type PeerResponse = Response<Full<Bytes>>;
 
@@ -89,7 +92,7 @@ pub(crate) struct Replicator<R> {
     /// The nodes to pull from in the next scheduled round.
     scheduled: Mutex<HashSet<NodeId>>,
     wake: Notify,
-    /// Whether a pull has succeeded from what was then the oldest peer.
+    /// Whether a pull has succeeded from a synchronized peer, or from what was then the oldest.
     is_synchronized: AtomicBool,
     rng: Mutex<StdRng>,
 }
@@ -115,15 +118,12 @@ impl<R: Replica> Replicator<R> {
         }
     }
 
-    /// Like [`Replicator::catch_up`], but waits for the state of the oldest active peer. Any other may itself be
-    /// starting, with nothing to give. Returns `false` if no active peer is left to wait for.
+    /// Like [`Replicator::catch_up`], but waits for the state of a synchronized peer, or of the oldest one. Any other
+    /// may itself be starting, with nothing to give. Returns `false` if no active peer is left to wait for.
     pub(crate) async fn synchronize(&self) -> bool {
         self.catch_up().await;
         while self.is_enabled && !self.is_synchronized.load(Relaxed) && !self.peers.active().is_empty() {
-            warn!(
-                store = R::PATH,
-                "not ready: waiting for the state of the oldest node; check the peer port"
-            );
+            warn!(store = R::PATH, "not ready: waiting for the state of a running node; check the peer port");
             tokio::join!(self.catch_up(), sleep(SYNC_RETRY_INTERVAL));
         }
         self.local.commit().await;
@@ -207,13 +207,14 @@ impl<R: Replica> Replicator<R> {
                 StatusCode::NO_CONTENT | StatusCode::NOT_FOUND => {}
                 status => return Err(QueryError::Failed(format!("responded with {status}"))),
             }
+            if !self.is_synchronized.load(Relaxed)
+                && (response.headers.contains_key(SYNCHRONIZED) || self.peers.active().first() == Some(node))
+            {
+                self.is_synchronized.store(true, Relaxed);
+            }
             Ok(response.status)
         };
         let result = within(R::PULL_TIMEOUT, exchange).await;
-        if result.is_ok() && !self.is_synchronized.load(Relaxed) && self.peers.active().first() == Some(node)
-        {
-            self.is_synchronized.store(true, Relaxed);
-        }
         if let Err(error) = &result {
             debug!(node.id = %node, store = R::PATH, %error, "failed to pull a node's state");
         }
@@ -243,9 +244,15 @@ impl<R: Replica> Replicator<R> {
 
     /// Responds to a peer's pull.
     pub(super) fn serve_pull(&self, digest: &str) -> PeerResponse {
-        self.local
-            .export(digest)
-            .map_or_else(|| status(StatusCode::NO_CONTENT), |export| Response::new(export.into()))
+        // Read first, so that it is true of the export.
+        let is_synchronized = self.is_synchronized.load(Relaxed);
+        let export = self.local.export(digest);
+        let mut response =
+            export.map_or_else(|| status(StatusCode::NO_CONTENT), |export| Response::new(export.into()));
+        if is_synchronized {
+            response.headers_mut().insert(SYNCHRONIZED, 1.into());
+        }
+        response
     }
 }
 
