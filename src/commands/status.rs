@@ -1,7 +1,7 @@
 //! The `piko status` command.
 
 use std::cell::Cell;
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -57,7 +57,8 @@ enum Subject {
     Plugins,
     /// List a node's certificates with their source, state and expiry.
     Certificates,
-    /// Show each node's revision, digest of policies and invalid entries. Exits with 1 if the nodes differ.
+    /// Show each node's revision, digest of policies and invalid entries. Exits with 1 if the nodes differ, or one
+    /// does not respond.
     Config,
     /// Inspect gossip membership.
     #[command(subcommand)]
@@ -162,9 +163,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Subject::Cluster(ClusterSubject::Nodes { status }) => status.as_deref(),
         _ => None,
     };
-    let has_drift = Cell::new(false);
+    let may_differ = Cell::new(false);
     let show = |mut response: Value| -> anyhow::Result<String> {
-        has_drift.set(matches!(args.subject, Subject::Config) && response["consistent"] == false);
+        if matches!(args.subject, Subject::Config) {
+            let unresponsive = response["unresponsive"].as_array().map_or(&[][..], Vec::as_slice);
+            for node in unresponsive {
+                let _ = writeln!(std::io::stderr(), "warning: node {node} did not respond, so it may differ");
+            }
+            may_differ.set(response["consistent"] == false || !unresponsive.is_empty());
+        }
         if let Some(status) = status
             && let Some(nodes) = response.as_array_mut()
         {
@@ -198,7 +205,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         Ok(())
     })??;
-    Ok(ExitCode::from(u8::from(has_drift.get() && watch.is_none())))
+    Ok(ExitCode::from(u8::from(may_differ.get() && watch.is_none())))
 }
 
 /// Formats the Unix times in a list of objects.

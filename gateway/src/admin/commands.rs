@@ -88,6 +88,8 @@ async fn execute(method: &Method, path: &str, query: Option<&str>, state: &State
         (&Method::DELETE, "/drain") => resume(state),
         (&Method::POST, "/tunnels/kick") => kick(query, state),
         (&Method::POST, "/certificates/renew") => renew(query, state).await,
+        // It would count itself as the whole cluster.
+        (&Method::POST, "/revocations") if state.is_joining() => starting(),
         (&Method::POST, "/revocations") => revocations::revoke(query, state).await,
         _ => error(
             StatusCode::BAD_REQUEST,

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-use futures_util::future::join_all;
 use piko_wire::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -82,16 +81,9 @@ pub(super) fn local(state: &State) -> ConfigStatus {
 }
 
 pub(super) async fn collect(state: &State) -> ConfigStatus {
-    let others = state.table.other_members();
-    let responses =
-        join_all(others.iter().map(|node| peers::fetch::<ConfigStatus>(state, node, PATH, None))).await;
-    let mut status = local(state);
-    for (node, response) in others.iter().zip(responses) {
-        match response {
-            Some(response) => status.nodes.extend(response.nodes),
-            None => status.unresponsive.push(node.identity.id.clone()),
-        }
-    }
+    let (responses, unresponsive) = peers::fetch_all::<ConfigStatus>(state, PATH, None).await;
+    let mut status = ConfigStatus { unresponsive, ..local(state) };
+    status.nodes.extend(responses.into_iter().flat_map(|response| response.nodes));
     status.nodes.sort_by(|a, b| a.id.cmp(&b.id));
     let states = status.nodes.iter().map(|node| {
         let errors: Vec<_> = node.errors.iter().map(|row| (&row.entry, row.closed)).collect();

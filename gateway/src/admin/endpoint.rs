@@ -40,7 +40,7 @@ struct Traffic {
     rate: Rate,
 }
 
-/// An active node. Requests count at the node that received them from the client.
+/// A node that should be there. Requests count at the node that received them from the client.
 #[derive(Serialize)]
 struct NodeRow {
     id: NodeId,
@@ -72,7 +72,9 @@ pub(super) async fn handle(state: &State, query: Option<&str>) -> AdminResponse 
     let search = url::form_urlencoded::Serializer::new(String::new()).append_pair("find", &name).finish();
     let mut nodes = state.table.nodes();
     let local = state.table.local_id();
-    nodes.retain(|node| node.status == Status::Active || node.identity.id == local);
+    nodes.retain(|node| node.status == Status::Active);
+    // Without their tables, since their upstreams get no requests from here.
+    nodes.extend(state.table.other_members().into_iter().filter(|node| node.status != Status::Active));
     let reports = join_all(nodes.iter().map(|node| fetch_stats(state, node, Some(search.as_str())))).await;
     let mut view = EndpointView {
         endpoint: name,

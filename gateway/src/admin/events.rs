@@ -2,23 +2,18 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use piko_wire::NodeId;
 use serde_json::json;
-use tokio::time::timeout;
 
+use super::peers;
 use super::query::value;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
 use crate::config::EventType;
 use crate::events::{BLOCK_LIFTED, CAPACITY, CONFIG_CHANGED, Cursor, LOCAL_PATH, Page, Record, Selection};
-use crate::peer::query;
 
-/// Timeout for other nodes, kept short because a slow one delays the events of all.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_LIMIT: usize = 100;
 
 /// The selected events of all nodes.
@@ -76,15 +71,13 @@ pub(super) async fn list(query: Option<&str>, state: &State) -> AdminResponse {
     json(&json!({ "events": latest, "cursor": cursor.to_string(), "unresponsive": unresponsive }))
 }
 
-/// Reads the logs of all active nodes. The cursor does not advance for a node that fails to respond.
+/// Reads the logs of all nodes. The cursor does not advance for a node that fails to respond.
 pub(super) async fn collect(selection: &Selection, state: &State) -> Batch {
     let mut cursor = selection.after.clone().unwrap_or_else(Cursor::now);
-    let (nodes, target) = (state.table.active_remotes(), local_target(selection));
-    let remote = join_all(nodes.iter().map(|node| fetch(&node.id, &target, state))).await;
-    let failed = nodes.iter().zip(&remote).filter(|(_, page)| page.is_none());
-    let unresponsive = failed.map(|(node, _)| node.id.clone()).collect();
+    let (remote, unresponsive) =
+        peers::fetch_all::<Page>(state, LOCAL_PATH, Some(&local_query(selection))).await;
     let (mut events, mut missed) = (Vec::new(), 0_u64);
-    for page in remote.into_iter().flatten().chain([state.events.read(selection)]) {
+    for page in remote.into_iter().chain([state.events.read(selection)]) {
         cursor.advance(page.log, page.position);
         missed = missed.saturating_add(page.missed);
         events.extend(page.events);
@@ -95,16 +88,9 @@ pub(super) async fn collect(selection: &Selection, state: &State) -> Batch {
     Batch { events, cursor, missed, unresponsive }
 }
 
-fn local_target(selection: &Selection) -> String {
+fn local_query(selection: &Selection) -> String {
     let mut parameters = vec![format!("limit={}", selection.limit)];
     parameters.extend(selection.after.iter().map(|cursor| format!("after={cursor}")));
     parameters.extend(selection.types.iter().map(|kind| format!("type={kind}")));
-    format!("{LOCAL_PATH}?{}", parameters.join("&"))
-}
-
-async fn fetch(node: &NodeId, target: &str, state: &State) -> Option<Page> {
-    let pending = query::query(&state.links, node, &Method::GET, target);
-    let response = timeout(QUERY_TIMEOUT, pending).await.ok()?.ok()?;
-    // Earlier versions do not have this route.
-    serde_json::from_slice(&response.body).ok().filter(|_| response.status.is_success())
+    parameters.join("&")
 }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use http::Method;
+use piko_wire::NodeId;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -13,6 +15,19 @@ use crate::peer::query;
 
 /// Kept short for interactive use.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The responses of all other nodes that should be there, and the IDs of those that gave none.
+pub(super) async fn fetch_all<T: DeserializeOwned>(
+    state: &State,
+    path: &str,
+    query: Option<&str>,
+) -> (Vec<T>, Vec<NodeId>) {
+    let nodes = state.table.other_members();
+    let responses = join_all(nodes.iter().map(|node| fetch(state, node, path, query))).await;
+    let failed = nodes.into_iter().zip(&responses).filter(|(_, response)| response.is_none());
+    let unresponsive = failed.map(|(node, _)| node.identity.id).collect();
+    (responses.into_iter().flatten().collect(), unresponsive)
+}
 
 /// The response of another node, or `None` if it does not respond or is too old to have the route.
 pub(super) async fn fetch<T: DeserializeOwned>(

@@ -97,6 +97,11 @@ impl State {
         self.snapshot.load().overlay.digest(self.digest_key.as_ref())
     }
 
+    /// Whether this node has yet to learn who the other nodes are.
+    pub(super) fn is_joining(&self) -> bool {
+        !self.explainer.router.has_joined() && !self.snapshot.load().config.cluster.join.is_empty()
+    }
+
     pub(super) fn auth(&self) -> AdminAuth {
         let snapshot = self.snapshot.load();
         AdminAuth { guard: snapshot.guards.operators.clone(), open_probes: snapshot.config.admin.open_probes }

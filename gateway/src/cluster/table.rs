@@ -150,10 +150,17 @@ impl Table {
         nodes
     }
 
-    /// Like [`Table::nodes`], without this node and those that have left.
+    /// The other nodes that should be there, without their tables. Whatever addresses the whole cluster counts these: an
+    /// unreachable node may still be serving clients.
     pub(crate) fn other_members(&self) -> Vec<NodeView> {
-        let (mut nodes, local) = (self.nodes(), self.local_id());
-        nodes.retain(|node| node.identity.id != local && node.status != piko_cluster::Status::Left);
+        let mut nodes = self.read(State::nodes_without_endpoints);
+        let active = self.active_remotes();
+        nodes.retain(|node| match node.status {
+            Status::Active => node.gossip_addr.is_some(),
+            // Unless it has returned at another address.
+            Status::Unreachable => active.iter().all(|other| other.id != node.identity.id),
+            Status::Left => false,
+        });
         nodes
     }
 

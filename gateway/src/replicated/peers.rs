@@ -20,6 +20,9 @@ pub(crate) trait Peers: Send + Sync {
     /// The other nodes that are active, oldest first.
     fn active(&self) -> Vec<NodeId>;
 
+    /// The other nodes that should be there, reachable or not.
+    fn members(&self) -> Vec<NodeId>;
+
     /// Whether a node is known, even if it is not active.
     fn knows(&self, node: &NodeId) -> bool;
 
@@ -45,6 +48,10 @@ impl Peers for LinkedPeers {
         let mut nodes = self.table.active_remotes();
         nodes.sort_by_key(|node| node.epoch);
         nodes.iter().map(|node| node.id.clone()).collect()
+    }
+
+    fn members(&self) -> Vec<NodeId> {
+        self.table.other_members().into_iter().map(|node| node.identity.id).collect()
     }
 
     fn knows(&self, node: &NodeId) -> bool {

@@ -7,7 +7,6 @@ mod query;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
 use http::StatusCode;
 use piko_wire::NodeId;
 use serde::{Deserialize, Serialize};
@@ -82,22 +81,14 @@ pub(super) async fn collect(query: Option<&str>, state: &State) -> AdminResponse
         Ok(parsed) => parsed,
         Err(message) => return error(StatusCode::BAD_REQUEST, "bad_query", &message),
     };
-    let others = state.table.other_members();
     let own = async {
         let _guard = state.query_lock.lock().await;
         local_rows(&parsed, state)
     };
-    let (pages, mut rows) =
-        tokio::join!(join_all(others.iter().map(|node| peers::fetch(state, node, PATH, query))), own);
-    let mut missing = Vec::new();
-    for (node, page) in others.into_iter().zip(pages) {
-        match page {
-            Some(Page { agents, next, .. }) => {
-                rows.has_more |= next.is_some();
-                agents.into_iter().for_each(|row| rows.add(query::key(&row.agent), row));
-            }
-            None => missing.push(node.identity.id.clone()),
-        }
+    let ((pages, missing), mut rows) = tokio::join!(peers::fetch_all(state, PATH, query), own);
+    for Page { agents, next, .. } in pages {
+        rows.has_more |= next.is_some();
+        agents.into_iter().for_each(|row| rows.add(query::key(&row.agent), row));
     }
     json(&rows.into_page(missing))
 }

@@ -225,21 +225,22 @@ impl<R: Replica> Replicator<R> {
         })
     }
 
-    /// Sends `POST path?argument` to every active node, and waits for their responses.
+    /// Sends `POST path?argument` to the cluster. Returns a result for every node that should be there.
     pub(super) async fn announce(
         &self,
         path: &str,
         argument: &str,
     ) -> Vec<(NodeId, Result<QueryResponse, String>)> {
-        let target = &target(path, argument);
+        let (target, active) = (&target(path, argument), &self.peers.active());
         let send = |node: NodeId| async move {
             let response = match self.is_enabled {
+                true if !active.contains(&node) => Err("the node is unreachable".to_owned()),
                 true => within(PEER_TIMEOUT, self.peers.query(&node, &Method::POST, target)).await,
                 false => Err("links are not authenticated; set cluster.secret".to_owned()),
             };
             (node, response)
         };
-        join_all(self.peers.active().into_iter().map(send)).await
+        join_all(self.peers.members().into_iter().map(send)).await
     }
 
     /// Responds to a peer's pull.

@@ -79,6 +79,10 @@ impl<const C: bool> Peers for View<C> {
         (0..self.1.sets.len()).filter(|index| *index != self.0).map(id).collect()
     }
 
+    fn members(&self) -> Vec<NodeId> {
+        self.active()
+    }
+
     fn knows(&self, _: &NodeId) -> bool {
         true
     }

@@ -103,7 +103,7 @@ impl Replica for Revocations {
 }
 
 impl Replicator<Revocations> {
-    /// Enforces a revocation here and on every active node. This node's result comes first.
+    /// Enforces a revocation here and on every other node. This node's result comes first.
     pub(crate) async fn revoke(&self, entry: &Revocation) -> Vec<NodeResult> {
         let merged = Revocations::merge(&self.local, vec![entry.clone()]);
         let json = serde_json::to_string(&Push { entry: entry.clone(), report: true }).unwrap_or_default();
@@ -137,7 +137,8 @@ impl Replicator<Revocations> {
                 Ok(StatusCode::BAD_REQUEST) => {
                     warnings.push(format!("node {id} learns revocations late, and no blocks; upgrade it"))
                 }
-                Err(error) if !self.is_enabled => {
+                // A node that has crashed must not block a restore until it is forgotten.
+                Err(error) if !self.is_enabled || !self.peers.active().contains(&id) => {
                     warnings.push(format!("node {id} lacks the revocations: {error}"))
                 }
                 _ => {

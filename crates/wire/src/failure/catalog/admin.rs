@@ -88,7 +88,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         statuses: &[409],
         owner: Owner::Nobody,
         meaning: "Returned to `piko drain` when the node has not joined its cluster yet, or has no keys to verify \
-            tokens with.",
+            tokens with. `piko token revoke` gets it only before the join.",
         hint: "Retry.",
     },
     Entry {
