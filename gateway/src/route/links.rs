@@ -67,6 +67,11 @@ impl Links {
         self.live.read().values().map(|link| link.node.id.clone()).collect()
     }
 
+    /// The cluster that the links belong to.
+    pub(crate) fn table(&self) -> &Table {
+        &self.table
+    }
+
     /// Whether the node belongs to the cluster, with or without a link.
     pub(crate) fn is_member(&self, id: &NodeId) -> bool {
         self.table.knows(id)
