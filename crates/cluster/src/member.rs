@@ -50,6 +50,8 @@ pub(crate) struct Member {
     pub(crate) member: bool,
     /// Whether a pull of its table has completed.
     pub(crate) synced: bool,
+    /// Heartbeats in a row that have led to a pull, without one completing.
+    pub(crate) pending_pulls: u32,
     /// Whether its table lacks entries that were dropped at the cap.
     pub(crate) capped: bool,
     pub(crate) version: u64,
@@ -88,6 +90,7 @@ impl Member {
             status: Status::Active,
             member: true,
             synced: false,
+            pending_pulls: 0,
             capped: false,
             version: 0,
             endpoints: Replica::default(),
@@ -137,6 +140,11 @@ impl Member {
     /// Whether its packets have stopped arriving.
     pub(crate) fn packets_are_lost(&self) -> bool {
         self.links_age >= POLL_AFTER
+    }
+
+    /// Whether its packets arrive, but pulls from it fail.
+    pub(crate) fn pulls_are_lost(&self) -> bool {
+        self.pending_pulls > POLL_AFTER
     }
 
     /// Advances the timers by one second. `linked`: this node has a healthy link to it.

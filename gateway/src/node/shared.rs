@@ -128,6 +128,9 @@ impl Shared {
             let (state, handover) = (state.clone(), handover.clone());
             Box::pin(async move {
                 let query = query.as_deref();
+                if let Some(response) = peer::detour::respond(&method, &path, query, &state.links).await {
+                    return response;
+                }
                 if let Some(response) = state.revocations.handle_peer_request(&method, &path, query).await {
                     return response;
                 }

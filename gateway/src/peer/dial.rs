@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use piko_tunnel::SessionError;
 use piko_tunnel::liveness::state::Role;
 use piko_units::Backoff;
@@ -71,10 +72,10 @@ impl Dialer {
             for (peer, node) in nodes {
                 dialing.entry(peer).or_insert_with(|| {
                     let cancel = stop.child_token();
-                    tasks.spawn_on(
-                        self.clone().keep_linked(node, lanes.clone(), cancel.clone()),
-                        self.workers.next(),
-                    );
+                    let (worker, polling) =
+                        (self.workers.next(), poll_updates(node.clone(), self.links.clone()));
+                    tasks.spawn_on(cancel.clone().run_until_cancelled_owned(polling).map(drop), worker);
+                    tasks.spawn_on(self.clone().keep_linked(node, lanes.clone(), cancel.clone()), worker);
                     cancel
                 });
             }
@@ -155,7 +156,6 @@ impl Dialer {
             () = gone.cancelled() => SessionError::Closed,
             ended = leaving => ended,
             never = watch_liveness(&node.id, &target, &entry) => match never {},
-            never = poll_updates(node, &target, &self.table) => match never {},
             never = lanes.keep(node, &target) => match never {},
             never = target.relieve() => match never {},
         };
@@ -189,9 +189,9 @@ async fn watch_liveness(node: &NodeId, target: &Target, entry: &Entry<'_>) -> In
     }
 }
 
-/// Fetches table updates that gossip failed to deliver. Separate from [`watch_liveness`] because a full table can take
-/// long to transfer.
-async fn poll_updates(node: &RemoteNode, target: &Target, table: &Table) -> Infallible {
+/// Fetches table updates that gossip failed to deliver, over the link or a detour.
+async fn poll_updates(node: Arc<RemoteNode>, links: Arc<Links>) -> Infallible {
+    let table = links.table();
     let (peer, mut idle_polls, mut syncs) = (node.as_link(), 0, 0);
     let mut pause = POLL_INTERVAL;
     loop {
@@ -204,7 +204,12 @@ async fn poll_updates(node: &RemoteNode, target: &Target, table: &Table) -> Infa
             }
             continue;
         };
-        let updates = match sync::fetch_updates(target, peer, have).await {
+        let fetched = tokio::select! {
+            fetched = sync::fetch_updates(&links, &node, have) => fetched,
+            // A query on a link that has just broken would wait for its timeout.
+            () = link_lost(&links, &node) => Err(query::QueryError::NoLink),
+        };
+        let updates = match fetched {
             Ok(updates) => updates,
             Err(error) => {
                 debug!(node.id = %node.id, %error, "failed to fetch table updates from peer");
@@ -223,4 +228,16 @@ async fn poll_updates(node: &RemoteNode, target: &Target, table: &Table) -> Infa
             debug!(node.id = %node.id, reason = ignored.as_str(), "ignored some table updates from peer");
         }
     }
+}
+
+/// Waits until the link to a node has failed and another path exists.
+async fn link_lost(links: &Links, node: &RemoteNode) {
+    let Some(link) = links.target(node) else { return std::future::pending().await };
+    let was_good = links.good(node).is_some();
+    let has_other_path = |_: &u64| match links.good(node) {
+        Some(current) => current.id() != link.id(),
+        None => was_good && !links.table().linked_to(node).is_empty(),
+    };
+    // Cannot fail: `links` holds the sender.
+    let _ = links.subscribe().wait_for(has_other_path).await;
 }

@@ -6,6 +6,7 @@
 
 mod attempt;
 mod connect;
+pub(crate) mod detour;
 mod dial;
 mod lanes;
 mod last_hop;

@@ -1,7 +1,7 @@
 //! Queries to another node about itself over the peer link, for `?forward=` on the admin port and for [`super::sync`].
 //!
 //! The first node authenticates the client, and no credentials cross the link. The other node responds from its own
-//! state, so a query makes exactly one hop.
+//! state, and passes a query on only for a [`detour`].
 
 use std::future::{poll_fn, ready};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::debug;
 
+use super::detour;
 use crate::route::transport::{RequestSender, ResponseHead, StreamError, StreamErrorKind, Transport};
 use crate::route::{Links, Target};
 
@@ -80,6 +81,14 @@ pub(crate) async fn query(
     method: &Method,
     path: &str,
 ) -> Result<QueryResponse, QueryError> {
+    if !links.by_id(node).is_some_and(|(_, is_good)| is_good)
+        && let Some(node) = links.table().active_remotes().into_iter().find(|remote| remote.id == *node)
+    {
+        match detour::query(links, &node, method, path).await {
+            Err(QueryError::NoLink) => {}
+            result => return result,
+        }
+    }
     let target = match timeout(LINK_WAIT, wait_for_link(links, node)).await {
         Ok(target) => target,
         Err(_) => return Err(QueryError::NoLink),

@@ -21,10 +21,10 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use super::last_hop::LastHop;
-use super::query;
 use super::query::QueryHandler;
 use super::relay::{relay, start_span};
 use super::worker_balance::WorkerBalancer;
+use super::{detour, query};
 use crate::cluster::trust::LinkAuth;
 use crate::route::Router;
 use crate::runtime::workers::Workers;
@@ -54,6 +54,8 @@ struct Shared {
     resume_handler: ResumeHandler,
     /// Limits concurrent queries to [`MAX_QUERIES`].
     query_permits: Arc<Semaphore>,
+    /// As many for detours, which wait for another node and must not hold up this one's responses.
+    detour_permits: Arc<Semaphore>,
     link_auth: LinkAuth,
     settings: Settings,
     /// All links, since the port cannot tell which belong together.
@@ -93,6 +95,7 @@ impl PeerPort {
             query_handler,
             resume_handler,
             query_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
+            detour_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
             link_auth,
             settings,
             siblings: Siblings::default(),
@@ -187,7 +190,10 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
             }
             Some(Ok(incoming)) if query::query_path(&incoming.request).is_some() => {
                 let (query_handler, abort) = (shared.query_handler.clone(), shared.abort.clone());
-                let permits = shared.query_permits.clone();
+                let permits = match query::query_path(&incoming.request) {
+                    Some(path) if path.starts_with(detour::PREFIX) => shared.detour_permits.clone(),
+                    _ => shared.query_permits.clone(),
+                };
                 shared.tasks.spawn(async move {
                     abort.run_until_cancelled(query::serve_query(incoming, &query_handler, &permits)).await;
                 });

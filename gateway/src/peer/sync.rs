@@ -14,9 +14,10 @@ use piko_cluster::{Message, encoding};
 use piko_tunnel::handshake;
 use piko_tunnel::session::node::Opener;
 
-use super::query::{QueryError, query_connection, query_over};
-use crate::cluster::{Link, RemoteNode, Table};
-use crate::route::Target;
+use super::detour;
+use super::query::{QueryError, query_connection};
+use crate::cluster::{RemoteNode, Table};
+use crate::route::Links;
 
 const UPDATES_PATH: &str = "/news";
 /// The ID of the responding node.
@@ -37,9 +38,17 @@ fn identifies(headers: &HeaderMap, node: &RemoteNode) -> bool {
 }
 
 /// Fetches the table messages newer than version `have`, which gossip failed to deliver.
-pub(super) async fn fetch_updates(link: &Target, peer: Link, have: u64) -> Result<Vec<Message>, QueryError> {
-    let path = format!("{UPDATES_PATH}?epoch={}&have={have}", peer.1);
-    let response = query_over(link, &Method::GET, &path).await?;
+pub(super) async fn fetch_updates(
+    links: &Links,
+    node: &RemoteNode,
+    have: u64,
+) -> Result<Vec<Message>, QueryError> {
+    let path = format!("{UPDATES_PATH}?epoch={}&have={have}", node.epoch);
+    let response = detour::query(links, node, &Method::GET, &path).await?;
+    // A detour ends at whichever process has the ID.
+    if !identifies(&response.headers, node) {
+        return Err(QueryError::Malformed);
+    }
     encoding::decode_all(&response.body).ok_or(QueryError::Malformed)
 }
 

@@ -30,7 +30,7 @@ use duplicate_id::DuplicateIds;
 pub(crate) const COALESCE: Duration = Duration::from_millis(20);
 /// Heartbeat interval, which bounds the time to notice a lost final change.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// How often the driver should call [`Replicator::needs_sync`] for each healthy link.
+/// How often the driver should call [`Replicator::needs_sync`] for each active node.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry delay after a failed poll. A node's reported links expire after five seconds and are two to three seconds old
 /// by then. With one second between attempts, two failures would lose the relay paths through that node.
@@ -129,11 +129,11 @@ impl Replicator {
         }
     }
 
-    /// If packets from the node behind this healthy link are being lost, returns the local version of its table. The
-    /// driver should then poll it for [`Replicator::news`].
+    /// If a node's packets or the pulls from it are being lost, returns the local version of its table. The driver should
+    /// then poll it for [`Replicator::news`], over a link or a detour.
     pub fn needs_sync(&self, far: Link) -> Option<u64> {
         let member = self.state.members.get(&far.0).filter(|member| member.as_link() == far)?;
-        member.packets_are_lost().then_some(member.version)
+        (member.packets_are_lost() || member.pulls_are_lost()).then_some(member.version)
     }
 
     /// Handles a membership event.
@@ -196,9 +196,9 @@ impl Replicator {
     /// Records that a pull from a member completed.
     pub fn pulled(&mut self, from: SocketAddr, epoch: u64) {
         let member = self.state.members.get_mut(&from);
-        if let Some(member) = member.filter(|member| member.identity.epoch == epoch && !member.synced) {
-            member.synced = true;
-            self.state.changes += 1;
+        if let Some(member) = member.filter(|member| member.identity.epoch == epoch) {
+            self.state.changes += u64::from(!member.synced);
+            (member.synced, member.pending_pulls) = (true, 0);
         }
     }
 

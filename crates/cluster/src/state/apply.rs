@@ -109,6 +109,7 @@ impl State {
         // would not reveal that.
         let behind = member.loading.is_none()
             && (member.version < version || !member.synced || member.needs_snapshot(cap));
+        member.pending_pulls = if behind { member.pending_pulls.saturating_add(1) } else { 0 };
         self.update_status(from);
         Ok(if self.is_active(from) && (restarted || behind) { FollowUp::Pull } else { FollowUp::Nothing })
     }
