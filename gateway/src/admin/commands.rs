@@ -12,25 +12,17 @@
 //! All but `/reload` can target another node with `?forward=`. Nodes accept forwarded commands only over links that are
 //! authenticated with the cluster secret.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use http::{Method, Request, StatusCode};
-use tokio::time::timeout;
 use tracing::info;
 
 use super::query::value;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
 use super::{reload, revocations, view};
-use crate::cluster::RemoteNode;
-use crate::peer::query;
+use crate::peer::readiness;
 use crate::runtime::phase::Phase;
-
-/// Timeout for other nodes' readiness responses.
-const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the request is an admin command.
 pub(super) fn is_command(method: &Method, path: &str) -> bool {
@@ -128,19 +120,8 @@ fn no_other_node() -> AdminResponse {
     error(StatusCode::CONFLICT, "no_other_node", message)
 }
 
-/// Whether another node is ready. Each one is queried, because a drained node is still an active member.
 async fn another_node_ready(state: &State) -> bool {
-    let is_ready = |node: Arc<RemoteNode>| async move {
-        let pending = query::query(&state.links, &node.id, &Method::GET, "/ready");
-        matches!(timeout(READY_TIMEOUT, pending).await, Ok(Ok(response)) if response.status.is_success())
-    };
-    let mut pending: FuturesUnordered<_> = state.table.active_remotes().into_iter().map(is_ready).collect();
-    while let Some(ready) = pending.next().await {
-        if ready {
-            return true;
-        }
-    }
-    false
+    readiness::any_ready(&state.links).await == Some(true)
 }
 
 fn resume(state: &State) -> AdminResponse {

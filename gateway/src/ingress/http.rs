@@ -129,10 +129,11 @@ impl Proxy {
         self.parts.streams.wait_while_serving(grace).await;
     }
 
-    /// Like [`Proxy::stop`], but closes long-lived streams as soon as only idle ones remain.
-    pub(crate) async fn stop_when_idle(self, grace: Duration) -> usize {
+    /// Like [`Proxy::stop`], but after `from` closes long-lived streams as soon as only idle ones remain.
+    pub(crate) async fn stop_when_idle(self, grace: Duration, from: impl Future<Output = ()>) -> usize {
         let Parts { streams, close_websockets, .. } = self.parts.clone();
         let close_idle = async {
+            from.await;
             streams.wait_until_idle().await;
             close_websockets.cancel();
             sleep(WEBSOCKET_CLOSE_GRACE).await;
@@ -150,7 +151,7 @@ impl Proxy {
     ///
     /// HTTP/2 clients get GOAWAY, idle HTTP/1 connections close after [`IDLE_GRACE`], and WebSockets get a close frame
     /// shortly before the deadline.
-    pub(crate) async fn stop(self, grace: Duration) -> usize {
+    async fn stop(self, grace: Duration) -> usize {
         let deadline = Instant::now() + grace;
         self.public_ports.close();
         self.port.close();

@@ -1,8 +1,8 @@
 //! Graceful shutdown sequence.
 //!
 //! 1. Report not ready: `/ready` returns 503, and responses ask clients to close their connections.
-//! 2. Wait `shutdown_delay` for load balancers to notice. The only node of a cluster then goes on serving while it
-//!    waits for its streams, and closes idle ones early in step 4: see [`piko_tunnel::shutdown`].
+//! 2. Wait `shutdown_delay` for load balancers to notice. If no other node is ready, go on serving while
+//!    waiting for the streams, and close idle ones early in step 4: see [`piko_tunnel::shutdown`].
 //! 3. Drain agents: each connects to another node before it disconnects. Wait at most `AGENT_MOVE_TIMEOUT`,
 //!    because an agent with a long-lived stream stays until that ends.
 //! 4. Stop accepting connections and requests: listeners close, HTTP/1 responses carry `Connection: close`, and
@@ -22,7 +22,7 @@ use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::events::Handover;
 use crate::ingress::Proxy;
-use crate::peer::PeerPort;
+use crate::peer::{PeerPort, readiness};
 use crate::plugins::Plugins;
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::tasks::Tasks;
@@ -34,6 +34,9 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long agents have to connect elsewhere before this node stops accepting requests. It is short because agents dial
 /// immediately, and requests accepted later have less of the grace period left.
 const AGENT_MOVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a node with open streams checks whether another node still serves.
+const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long plugins have to finish the work that requests left behind.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,10 +75,11 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
 
     let deadline = Instant::now() + grace;
     let remaining = || deadline.saturating_duration_since(Instant::now());
-    let is_alone = || cluster.table().active_remotes().is_empty();
-    if is_alone() {
+    let links = handover.links.clone();
+    let is_alone = || async { readiness::any_ready(&links).await == Some(false) };
+    if tokio::time::timeout(grace / 4, is_alone()).await == Ok(true) {
         info!("shutting down: no other node; serving until open streams finish");
-        proxy.wait_while_serving(grace).await;
+        proxy.wait_while_serving(remaining()).await;
     }
     info!("shutting down: draining agents");
     upstream.drain(remaining());
@@ -87,9 +91,12 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
         let _ = timeout_at(deadline, upstream.stopped_serving()).await;
         peer.stop(remaining()).await;
     };
-    let stop_proxy = async {
-        if is_alone() { proxy.stop_when_idle(remaining()).await } else { proxy.stop(remaining()).await }
-    };
+    // The others may begin to shut down after this one.
+    let stop_proxy = proxy.stop_when_idle(remaining(), async {
+        while !is_alone().await {
+            sleep(READINESS_INTERVAL).await;
+        }
+    });
     let (aborted, ()) = tokio::join!(stop_proxy, stop_peer);
     if aborted > 0 {
         warn!(connections = aborted, "requests did not finish within the grace period");

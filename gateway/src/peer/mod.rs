@@ -12,6 +12,7 @@ mod lanes;
 mod last_hop;
 mod pump;
 pub(crate) mod query;
+pub(crate) mod readiness;
 pub(crate) mod refresh;
 mod relay;
 pub(crate) mod rendezvous;
