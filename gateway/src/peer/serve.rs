@@ -12,10 +12,11 @@ use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::io::{BoxIo, socket};
+use piko_tunnel::liveness::lifecycle::Event;
 use piko_tunnel::session::agent::{AgentSession, Incoming, Siblings};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
@@ -33,6 +34,10 @@ use crate::runtime::workers::Workers;
 const MAX_QUERIES: usize = 16;
 /// Nodes send data immediately. Until a connection is authenticated, a full port may also evict it.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a draining link is checked for a dead peer.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A peer that is silent in this many checks in a row has missed more than a round trip.
+const MAX_SILENT_POLLS: u32 = 6;
 /// How long to wait for aborted tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -171,7 +176,7 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
     };
     session.join(&shared.siblings);
     let (mut control, _unread) = control.split();
-    let mut draining = false;
+    let (mut draining, mut silent_polls) = (false, 0);
     loop {
         let incoming = tokio::select! {
             incoming = session.accept() => incoming,
@@ -179,6 +184,16 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
                 draining = true;
                 control.finish();
                 session.graceful_shutdown();
+                continue;
+            }
+            // A peer that has vanished never acknowledges the GOAWAY.
+            () = async { sleep(DRAIN_POLL_INTERVAL).await }, if draining => {
+                // A live one responds to this, even while a slow client holds up the end of a response.
+                session.line().send(Event::Ping);
+                silent_polls = if session.line().is_silent() { silent_polls + 1 } else { 0 };
+                if silent_polls >= MAX_SILENT_POLLS && !session.has_streams() {
+                    return;
+                }
                 continue;
             }
         };
