@@ -227,6 +227,11 @@ impl Table {
         self.write(|replicator, now| replicator.handle_message(from, message, now))
     }
 
+    /// Applies a goodbye that arrived over a link.
+    pub(crate) fn handle_goodbye(&self, id: &NodeId, epoch: u64) {
+        self.write(|replicator, now| replicator.handle_goodbye(id, epoch, now));
+    }
+
     /// Processes expired timers.
     pub(super) fn handle_timeout(&self) {
         self.write(|replicator, now| replicator.handle_timeout(now));

@@ -140,6 +140,7 @@ impl Shared {
                     return response;
                 }
                 let internal = peer::sync::respond(&method, &path, query, &state.table)
+                    .or_else(|| peer::goodbye::respond(&method, &path, query, &state.table))
                     .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels))
                     .or_else(|| {
                         peer::refresh::respond(&method, &path, query, &state.snapshot.load().policies)

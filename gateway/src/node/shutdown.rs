@@ -22,7 +22,7 @@ use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::events::Handover;
 use crate::ingress::Proxy;
-use crate::peer::{PeerPort, readiness};
+use crate::peer::{PeerPort, goodbye, readiness};
 use crate::plugins::Plugins;
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::tasks::Tasks;
@@ -112,7 +112,7 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
     handover.run().await;
 
     info!("shutting down: leaving the cluster");
-    cluster.leave(LEAVE_TIMEOUT).await;
+    tokio::join!(cluster.leave(LEAVE_TIMEOUT), goodbye::send(&links));
     cluster.shutdown().await;
     background.stop().await;
     admin.stop().await;

@@ -8,6 +8,7 @@ mod attempt;
 mod connect;
 pub(crate) mod detour;
 mod dial;
+pub(crate) mod goodbye;
 mod lanes;
 mod last_hop;
 mod pump;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use event::{Action, Config, Event};
-use piko_wire::RouteId;
+use piko_wire::{NodeId, RouteId};
 
 use crate::member::Member;
 use crate::message::{Identity, Link, Listing, Message};
@@ -191,6 +191,14 @@ impl Replicator {
         }
         self.follow_through(now);
         follow_up.map(drop)
+    }
+
+    /// Handles a goodbye that arrived over a link. Unlike a packet, it also counts from an unreachable node: without
+    /// packets, a node becomes that once it has closed its peer port.
+    pub fn handle_goodbye(&mut self, id: &NodeId, epoch: u64, now: Time) {
+        self.state.now = now;
+        self.state.member_left(id, epoch);
+        self.follow_through(now);
     }
 
     /// Records that a pull from a member completed.

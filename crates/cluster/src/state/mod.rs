@@ -156,6 +156,15 @@ impl State {
         }
     }
 
+    /// A process has shut down gracefully.
+    pub(crate) fn member_left(&mut self, id: &NodeId, epoch: u64) {
+        let found = self.members.iter_mut().find(|(_, m)| m.identity.id == *id && m.identity.epoch == epoch);
+        if let Some((&addr, member)) = found {
+            member.on_bye(u64::MAX);
+            self.update_status(addr);
+        }
+    }
+
     /// Advances by one second and marks members that have been silent too long as unreachable.
     pub(crate) fn tick(&mut self) {
         for member in self.members.values_mut() {

@@ -1,0 +1,41 @@
+//! The goodbye over peer links, for networks that lose the one in gossip packets.
+//!
+//! ```text
+//! POST /piko/v1/node/goodbye?NODE&EPOCH
+//! ```
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::{Method, Response};
+use http_body_util::Full;
+use tokio::time::timeout;
+
+use super::detour;
+use crate::cluster::Table;
+use crate::route::Links;
+
+const PATH: &str = "/goodbye";
+/// Longer than a round trip on a healthy link.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Reports to every node within reach that this one has left.
+pub(crate) async fn send(links: &Links) {
+    let (identity, nodes) = (links.table().identity(), links.table().active_remotes());
+    let target = format!("{PATH}?{}&{}", identity.id, identity.epoch);
+    let sent = join_all(nodes.iter().map(|node| detour::query(links, node, &Method::POST, &target)));
+    let _ = timeout(TIMEOUT, sent).await;
+}
+
+/// Records another node's goodbye. Returns `None` for any other query.
+pub(crate) fn respond(
+    method: &Method,
+    path: &str,
+    query: Option<&str>,
+    table: &Table,
+) -> Option<Response<Full<Bytes>>> {
+    let (id, epoch) = query.filter(|_| method == Method::POST && path == PATH)?.split_once('&')?;
+    table.handle_goodbye(&id.parse().ok()?, epoch.parse().ok()?);
+    Some(Response::default())
+}
