@@ -21,6 +21,9 @@ const PREFERRED_SESSION_LEN: usize = 3000;
 /// Characters of the hash that identifies a filter.
 const FILTER_ID_LEN: usize = 11;
 
+/// No node refreshes a session while more of its token's validity remains.
+const MAX_REFRESH_PERCENT: u64 = 40;
+
 /// Clones share their caches, so that a reload can replace the filter.
 #[derive(Clone)]
 pub(crate) struct Login {
@@ -52,19 +55,22 @@ impl Login {
             name: name.to_owned(),
             config: config.clone(),
             provider: Arc::new(provider),
-            // Sessions do not survive a change of provider or client.
-            sealer: Sealer::new(key, &[name, config.provider_url(), config.client_id.as_str()]),
+            sealer: sealer(key, name, config),
             filter_id: filter_id(&*filter),
             filter,
             cache: Arc::new(SessionCache::new()),
             refreshes: Arc::default(),
             awaited: Arc::default(),
-            refresh_percent: rand::random_range(10..=40),
+            refresh_percent: rand::random_range(10..=MAX_REFRESH_PERCENT),
         }
     }
 
     pub(crate) fn with_filter(&self, filter: Arc<dyn ClaimFilter>) -> Login {
         Login { filter_id: filter_id(&*filter), filter, ..self.clone() }
+    }
+
+    pub(crate) fn accept_key(&mut self, key: &[u8; 32]) {
+        self.sealer.accept(sealer(key, &self.name, &self.config));
     }
 
     /// The request's session, if it is authentic, for this origin and within its lifetime.
@@ -77,8 +83,13 @@ impl Login {
             Some(entry) => entry,
             None => {
                 let session: Session = self.sealer.open(Purpose::Session(origin), sealed, now)?;
-                let entry =
-                    Arc::new(SealedSession { session, origin: origin.to_owned(), sealed: sealed.to_owned() });
+                let resealed = self.sealer.reseal(Purpose::Session(origin), sealed);
+                let entry = Arc::new(SealedSession {
+                    session,
+                    origin: origin.to_owned(),
+                    sealed: sealed.to_owned(),
+                    resealed,
+                });
                 self.cache.insert(entry.clone());
                 entry
             }
@@ -104,11 +115,19 @@ impl Login {
                 sealed.len()
             )));
         }
-        Ok(SealedSession { session, origin: origin.to_owned(), sealed })
+        Ok(SealedSession { session, origin: origin.to_owned(), sealed, resealed: None })
     }
 
     pub(crate) fn set_cookies(&self, cookies: Cookies<'_>, entry: &SealedSession) -> Vec<HeaderValue> {
-        cookies.set_session(&self.name, &entry.sealed, self.expiry(&entry.session).saturating_sub(now()))
+        let sealed = entry.resealed.as_ref().unwrap_or(&entry.sealed);
+        cookies.set_session(&self.name, sealed, self.expiry(&entry.session).saturating_sub(now()))
+    }
+
+    /// Whether to replace a cookie under the accepted key. Not while another node may refresh the session, since that
+    /// could overwrite a rotated token.
+    pub(crate) fn needs_reseal(entry: &SealedSession, now: u64) -> bool {
+        entry.resealed.is_some()
+            && entry.session.refresh.as_ref().is_none_or(|refresh| !refresh.is_due(now, MAX_REFRESH_PERCENT))
     }
 
     pub(crate) fn needs_refresh(&self, session: &Session, now: u64) -> bool {
@@ -134,6 +153,11 @@ impl Login {
     fn expiry(&self, session: &Session) -> u64 {
         session.created.saturating_add(self.config.session_lifetime.get().as_secs())
     }
+}
+
+/// Sessions do not survive a change of provider or client.
+fn sealer(key: &[u8; 32], name: &str, config: &LoginConfig) -> Sealer {
+    Sealer::new(key, &[name, config.provider_url(), config.client_id.as_str()])
 }
 
 fn filter_id(filter: &dyn ClaimFilter) -> String {

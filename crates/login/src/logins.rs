@@ -135,6 +135,15 @@ impl Logins {
         Logins { owners, ..self }
     }
 
+    /// Also accepts what is sealed with `key`, and moves such sessions to the current key.
+    #[must_use]
+    pub fn with_accepted_key(mut self, key: Option<[u8; 32]>) -> Logins {
+        if let Some(key) = key.filter(|key| *key != self.key) {
+            self.logins.values_mut().for_each(|login| Arc::make_mut(login).accept_key(&key));
+        }
+        self
+    }
+
     /// Whether a login has this name.
     pub fn contains(&self, name: &str) -> bool {
         self.logins.contains_key(name)
@@ -167,7 +176,7 @@ impl Logins {
             };
             match current {
                 Ok(current) => {
-                    let is_same = Arc::ptr_eq(&current, entry);
+                    let is_same = Arc::ptr_eq(&current, entry) && !Login::needs_reseal(entry, now);
                     let set_cookies = if is_same { Vec::new() } else { login.set_cookies(cookies, &current) };
                     if current.session.is_stale(now) {
                         return Ok(Authentication::Stale { set_cookies });

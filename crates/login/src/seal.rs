@@ -54,7 +54,11 @@ impl Purpose<'_> {
 
 /// Seals and opens the values of one login.
 #[derive(Clone)]
-pub(crate) struct Sealer(hmac::Key);
+pub(crate) struct Sealer {
+    key: hmac::Key,
+    /// It only opens.
+    accepted: Option<hmac::Key>,
+}
 
 impl Sealer {
     /// Derives a key that is specific to `context`.
@@ -65,7 +69,12 @@ impl Sealer {
             derived.update(&(part.len() as u64).to_be_bytes());
             derived.update(part.as_bytes());
         }
-        Sealer(hmac::Key::new(hmac::HMAC_SHA256, derived.sign().as_ref()))
+        Sealer { key: hmac::Key::new(hmac::HMAC_SHA256, derived.sign().as_ref()), accepted: None }
+    }
+
+    /// Also opens what `other` seals.
+    pub(crate) fn accept(&mut self, other: Sealer) {
+        self.accepted = Some(other.key);
     }
 
     /// Returns URL-safe text that opens before the Unix time `expires`.
@@ -96,7 +105,7 @@ impl Sealer {
     fn encrypt(&self, purpose: Purpose<'_>, data: Option<Vec<u8>>) -> Result<String, LoginError> {
         let salt: [u8; SALT_LEN] = rand::random();
         let sealed = data.and_then(|mut data| {
-            let (key, nonce) = self.message_key(&salt)?;
+            let (key, nonce) = message_key(&self.key, &salt)?;
             key.seal_in_place_append_tag(nonce, purpose.aad(), &mut data).ok()?;
             Some(URL_SAFE_NO_PAD.encode([salt.as_slice(), data.as_slice()].concat()))
         });
@@ -105,10 +114,8 @@ impl Sealer {
 
     /// Returns `None` if the value is forged, expired, or sealed for something else.
     pub(crate) fn open<T: DeserializeOwned>(&self, purpose: Purpose<'_>, text: &str, now: u64) -> Option<T> {
-        let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (salt, data) = bytes.split_at_mut_checked(SALT_LEN)?;
-        let (key, nonce) = self.message_key(salt)?;
-        let plain = key.open_in_place(nonce, purpose.aad(), data).ok()?;
+        let plain =
+            decrypt(&self.key, purpose, text).or_else(|| decrypt(self.accepted.as_ref()?, purpose, text))?;
         let mut inflated = Vec::new();
         let json = match &*plain {
             [COMPRESSED, compressed @ ..] => {
@@ -121,10 +128,22 @@ impl Sealer {
         (now < expires).then_some(value)
     }
 
-    /// Anyone can make a node seal a value, so random 96-bit nonces under one key could repeat. Each message gets its
-    /// own key instead.
-    fn message_key(&self, salt: &[u8]) -> Option<(LessSafeKey, Nonce)> {
-        let key = UnboundKey::new(&CHACHA20_POLY1305, hmac::sign(&self.0, salt).as_ref()).ok()?;
-        Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12])))
+    /// The same value under the current key, if it is sealed with the accepted one.
+    pub(crate) fn reseal(&self, purpose: Purpose<'_>, text: &str) -> Option<String> {
+        self.encrypt(purpose, Some(decrypt(self.accepted.as_ref()?, purpose, text)?)).ok()
     }
+}
+
+fn decrypt(key: &hmac::Key, purpose: Purpose<'_>, text: &str) -> Option<Vec<u8>> {
+    let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+    let (salt, data) = bytes.split_at_mut_checked(SALT_LEN)?;
+    let (key, nonce) = message_key(key, salt)?;
+    Some(key.open_in_place(nonce, purpose.aad(), data).ok()?.to_vec())
+}
+
+/// Anyone can make a node seal a value, so random 96-bit nonces under one key could repeat. Each message gets its own
+/// key instead.
+fn message_key(key: &hmac::Key, salt: &[u8]) -> Option<(LessSafeKey, Nonce)> {
+    let key = UnboundKey::new(&CHACHA20_POLY1305, hmac::sign(key, salt).as_ref()).ok()?;
+    Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12])))
 }

@@ -22,6 +22,7 @@ use crate::step::Source;
 pub struct PolicyLoader {
     /// Seals login sessions.
     session_key: [u8; 32],
+    accepted_session_key: Option<[u8; 32]>,
     refresh_owners: Option<Arc<dyn RefreshOwners>>,
     store: Arc<StoreHandle>,
     revocations: Arc<ArcSwap<RevocationList>>,
@@ -41,6 +42,7 @@ impl PolicyLoader {
         );
         PolicyLoader {
             session_key,
+            accepted_session_key: None,
             refresh_owners: None,
             revocations: Arc::default(),
             store,
@@ -59,6 +61,12 @@ impl PolicyLoader {
     #[must_use]
     pub fn with_revocations(self, revocations: Arc<ArcSwap<RevocationList>>) -> PolicyLoader {
         PolicyLoader { revocations, ..self }
+    }
+
+    /// Also accepts the login sessions that are sealed with `key`.
+    #[must_use]
+    pub fn with_accepted_session_key(self, key: Option<[u8; 32]>) -> PolicyLoader {
+        PolicyLoader { accepted_session_key: key, ..self }
     }
 
     /// A loader for checks outside a node.
@@ -80,6 +88,7 @@ impl PolicyLoader {
             let logins =
                 Logins::new(settings.logins, self.session_key, filter, previous.and_then(PolicySet::logins));
             let logins = logins.map_err(|message| Invalid::new("proxy.logins", message))?;
+            let logins = logins.with_accepted_key(self.accepted_session_key);
             set.logins = Some(restrict_hosts(logins.with_owners(self.refresh_owners.clone()), settings));
         }
         Ok(set)

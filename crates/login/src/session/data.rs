@@ -87,4 +87,6 @@ pub(crate) struct SealedSession {
     pub(crate) session: Session,
     pub(crate) origin: String,
     pub(crate) sealed: String,
+    /// Its replacement, if it is sealed with a key that is only accepted.
+    pub(crate) resealed: Option<String>,
 }
