@@ -19,6 +19,9 @@ pub(super) struct ConfigStatus {
     nodes: Vec<NodeConfig>,
     /// Nodes that did not respond, or are too old to have this route.
     unresponsive: Vec<NodeId>,
+    /// All nodes responded, and have the same two secrets: a step of a rotation is complete.
+    #[serde(default)]
+    secrets_consistent: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -39,6 +42,9 @@ struct NodeConfig {
     more_errors: usize,
     #[serde(default)]
     warnings: Vec<String>,
+    /// `None` without that secret, or from release 0.5.0.
+    secret_id: Option<String>,
+    accepted_secret_id: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,13 +77,20 @@ pub(super) fn local(state: &State) -> ConfigStatus {
         revision: overlay.revision(),
         digest: digest(state),
         jwks_digest: super::key_sets::digest(state).map(|digest| format!("{digest:012x}")),
+        secret_id: state.secret_id.clone(),
+        accepted_secret_id: state.accepted_secret_id.clone(),
         entries: overlay.document.as_ref().map_or(0, |document| document.entries().count()),
         source_error: state.dynamic.as_ref().and_then(|dynamic| dynamic.error()),
         errors: errors.collect(),
         more_errors: (overlay.errors.len() + ports.len()).saturating_sub(MAX_ERRORS),
         warnings: overlay.warnings(overlay.keys()),
     };
-    ConfigStatus { consistent: true, nodes: vec![node], unresponsive: Vec::new() }
+    ConfigStatus {
+        consistent: true,
+        secrets_consistent: !state.is_joining(),
+        nodes: vec![node],
+        unresponsive: Vec::new(),
+    }
 }
 
 pub(super) async fn collect(state: &State) -> ConfigStatus {
@@ -92,5 +105,7 @@ pub(super) async fn collect(state: &State) -> ConfigStatus {
     status.consistent = states.collect::<HashSet<_>>().len() == 1;
     let key_sets: HashSet<_> = status.nodes.iter().filter_map(|node| node.jwks_digest.as_ref()).collect();
     status.consistent &= key_sets.len() <= 1;
+    let secrets = status.nodes.iter().map(|node| (&node.secret_id, &node.accepted_secret_id));
+    status.secrets_consistent &= secrets.collect::<HashSet<_>>().len() == 1 && status.unresponsive.is_empty();
     status
 }

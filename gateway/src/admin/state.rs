@@ -65,6 +65,9 @@ pub(crate) struct State {
     pub(crate) dynamic: Option<Arc<Dynamic>>,
     /// From the cluster secret.
     pub(crate) digest_key: Option<[u8; 32]>,
+    /// They show the progress of a rotation.
+    pub(crate) secret_id: Option<String>,
+    pub(crate) accepted_secret_id: Option<String>,
     pub(crate) config_metrics: ConfigMetrics,
     /// Sends commands to the program that runs the node.
     pub(crate) commands: mpsc::Sender<AdminCommand>,

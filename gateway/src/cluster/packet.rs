@@ -207,7 +207,10 @@ impl Senders {
             sender.heard = Instant::now();
             return Ok(head.of(body));
         }
-        let key = sender_key(key, &salt);
+        // On a copy, because a failed attempt destroys the ciphertext.
+        let accepted = key.accepted().map(|key| sender_key(key, &salt));
+        let accepted = accepted.filter(|key| open(key, number, &mut sealed.to_vec()).is_ok());
+        let key = accepted.unwrap_or_else(|| sender_key(key, &salt));
         let (head, body) = open(&key, number, sealed)?;
         self.add_sender(salt, key, head, number)?;
         Ok(head.of(body))

@@ -37,6 +37,11 @@ pub struct ClusterConfig {
     pub secret: Option<Secret>,
     /// File that contains the secret.
     pub secret_file: Option<PathBuf>,
+    /// A second secret that this node accepts and decrypts with, but does not send with. It lets the secret rotate node by
+    /// node: accept the new one, swap the two, then drop the old one.
+    pub accepted_secret: Option<Secret>,
+    /// File that contains `accepted_secret`.
+    pub accepted_secret_file: Option<PathBuf>,
     /// The secret before its last change. It only decrypts the certificates in `data_dir`, and can be removed once the
     /// node has started with it.
     pub previous_secret: Option<Secret>,
@@ -81,6 +86,8 @@ impl Default for ClusterConfig {
             abort_if_join_fails: true,
             secret: None,
             secret_file: None,
+            accepted_secret: None,
+            accepted_secret_file: None,
             previous_secret: None,
             previous_secret_file: None,
             insecure: false,
@@ -143,6 +150,11 @@ impl ClusterConfig {
         self.secret.as_ref().filter(|secret| !secret.is_empty())
     }
 
+    /// `accepted_secret`, unless it is empty.
+    pub(crate) fn inline_accepted_secret(&self) -> Option<&Secret> {
+        self.accepted_secret.as_ref().filter(|secret| !secret.is_empty())
+    }
+
     /// Maximum number of endpoints per tenant on this node. It leaves room for other tenants in other nodes' tables.
     pub fn max_endpoints_per_tenant(&self) -> usize {
         self.max_endpoints_per_node.div_ceil(4)
@@ -162,12 +174,19 @@ impl ClusterConfig {
                 "cannot be set together with cluster.previous_secret".into(),
             );
         }
-        if let Some(secret) = self.inline_secret() {
-            if self.secret_file.is_some() {
-                return invalid("secret_file", "cannot be set together with cluster.secret".into());
+        for (key, inline, file) in [
+            ("secret", self.inline_secret(), &self.secret_file),
+            ("accepted_secret", self.inline_accepted_secret(), &self.accepted_secret_file),
+        ] {
+            let used = if file.is_some() { format!("{key}_file") } else { key.to_owned() };
+            if inline.is_some() && file.is_some() {
+                return invalid(&used, format!("cannot be set together with cluster.{key}"));
             }
-            if let Err(e) = secret::check(secret.expose()) {
-                return invalid("secret", e.to_string());
+            if (inline.is_some() || file.is_some()) && !self.has_secret() {
+                return invalid(&used, "requires cluster.secret or cluster.secret_file".into());
+            }
+            if let Some(Err(e)) = inline.map(|secret| secret::check(secret.expose())) {
+                return invalid(key, e.to_string());
             }
         }
         let gossip = &self.gossip.advertise_addr;
@@ -334,6 +353,18 @@ mod tests {
         assert_eq!(config.validate().unwrap_err().key, "cluster.join_balancer");
         config.secret_file = Some("/some/file".into());
         config.validate().unwrap();
+    }
+
+    #[test]
+    fn accepted_secret_is_checked_like_the_secret_and_requires_it() {
+        let mut config = with(|c| c.accepted_secret_file = Some("/new".into()));
+        assert!(config.validate().unwrap_err().message.contains("requires cluster.secret"));
+        config.secret_file = Some("/old".into());
+        config.validate().unwrap();
+        config.accepted_secret = Some("short".to_owned().into());
+        assert_eq!(config.validate().unwrap_err().key, "cluster.accepted_secret_file");
+        config.accepted_secret_file = None;
+        assert_eq!(config.validate().unwrap_err().key, "cluster.accepted_secret");
     }
 
     #[test]

@@ -43,6 +43,7 @@ fn file_with_every_key_parses() {
         "plugins",
         "external_account.hmac_key",
         "cluster.secret",
+        "cluster.accepted_secret",
         "cluster.previous_secret",
         "cluster.insecure",
         "dynamic.store",

@@ -15,7 +15,7 @@ use crate::cluster::{self, Identity};
 use crate::config::secret;
 use crate::config::{Config, advertised};
 
-/// Derives the cluster key from the configured secret or secret file.
+/// Derives the cluster key from the configured secrets or their files.
 pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartError> {
     let cluster = &config.cluster;
     if cluster.insecure && !cluster.has_secret() {
@@ -24,7 +24,10 @@ pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartErro
              and bypass proxy.auth"
         );
     }
-    derive("cluster.secret", cluster.inline_secret(), cluster.secret_file.as_deref()).await
+    let key = derive("cluster.secret", cluster.inline_secret(), cluster.secret_file.as_deref()).await?;
+    let file = cluster.accepted_secret_file.as_deref();
+    let accepted = derive("cluster.accepted_secret", cluster.inline_accepted_secret(), file).await?;
+    Ok(key.map(|key| key.accepting(accepted)))
 }
 
 /// Derives the key of the secret before its last change.

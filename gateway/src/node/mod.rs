@@ -29,7 +29,7 @@ use tracing::{info, warn};
 
 use crate::admin::{self, Admin};
 use crate::cluster::Cluster;
-use crate::cluster::trust::{LinkAuth, Purpose};
+use crate::cluster::trust::{ClusterKey, LinkAuth, Purpose};
 use crate::config::Config;
 use crate::dynamic::{Dynamic, DynamicParts, Publisher};
 use crate::events::{Events, Handover, Spool};
@@ -98,11 +98,14 @@ impl Node {
         let plugins = Arc::new(Plugins::new(directory.clone(), metrics.registry(), cache, store.clone()));
         let reservations = Reservations::new(&config.proxy);
         reservations.set_revocations(revocations.shared());
-        // Without a cluster key, login sessions are valid only on this node and until it restarts.
-        let session_key = key.as_ref().map_or_else(rand::random, |key| key.key("login sessions", &[]));
+        let accepted_key = key.as_ref().and_then(ClusterKey::accepted);
+        let session_key = |key: &ClusterKey| key.key("login sessions", &[]);
         let session_owners = Arc::new(SessionOwners::default());
-        let loader = PolicyLoader::new(session_key, store.clone(), &metrics.registry())
-            .with_revocations(revocations.shared());
+        // Without a cluster key, login sessions are valid only on this node and until it restarts.
+        let sealing_key = key.as_ref().map_or_else(rand::random, session_key);
+        let loader = PolicyLoader::new(sealing_key, store.clone(), &metrics.registry())
+            .with_revocations(revocations.shared())
+            .with_accepted_session_key(accepted_key.map(session_key));
         let compiler = Compiler {
             policies: Arc::new(loader.with_refresh_owners(session_owners.clone())),
             plugins: plugins.clone(),
@@ -216,6 +219,8 @@ impl Node {
             gossip_addr: cluster.gossip_addr(),
             dynamic: dynamic.clone(),
             digest_key: key.as_ref().map(|key| key.key("policy digest", &[])),
+            secret_id: key.as_ref().map(ClusterKey::id),
+            accepted_secret_id: accepted_key.map(ClusterKey::id),
             config_metrics: ConfigMetrics::new(&shared.metrics.registry()),
             explainer: shared.explainer(lifecycle.watch()),
         });

@@ -121,6 +121,7 @@ cluster:
   abort_if_join_fails: false
   join_balancer: piko-join
   secret_file: /piko/cluster-secret
+  accepted_secret_file: /piko/accepted-secret
   previous_secret_file: /piko/previous-secret
   max_nodes: 12
   max_endpoints_per_node: 5000

@@ -9,6 +9,8 @@
 //! The binding is the TLS exporter value. A man in the middle has two connections with different bindings, so a relayed
 //! proof fails at both ends. Without TLS, the binding is all zeros. Without a secret, the key is a constant and the
 //! handshake only rejects other protocols.
+//!
+//! Each end proves its own secret, so during a rotation two nodes connect only if each accepts that of the other.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -58,6 +60,7 @@ impl Purpose {
 pub(crate) struct Secret {
     purpose: Purpose,
     mac: Hmac<Sha256>,
+    accepted: Option<Box<Secret>>,
 }
 
 /// A failure to set up a connection between nodes.
@@ -93,8 +96,10 @@ fn advice(error: &std::io::Error) -> &'static str {
 impl Secret {
     /// Without a key, the other end is not authenticated.
     pub(crate) fn new(purpose: Purpose, key: Option<&ClusterKey>) -> Self {
+        let accepted =
+            key.and_then(ClusterKey::accepted).map(|key| Box::new(Secret::new(purpose, Some(key))));
         let key = key.map_or([0; 32], |key| key.key(purpose.key(), &[]));
-        Secret { purpose, mac: Hmac::new_from_slice(&key).expect("HMAC takes keys of any length") }
+        Secret { purpose, mac: Hmac::new_from_slice(&key).expect("HMAC takes keys of any length"), accepted }
     }
 
     fn proof(
@@ -128,7 +133,7 @@ where
         let proof = secret.proof(b"dial", &ours, &theirs, binding).finalize().into_bytes();
         io.write_all(&proof).await?;
         io.flush().await?;
-        check(io, secret.proof(b"accept", &ours, &theirs, binding)).await
+        check(io, secret, |secret| secret.proof(b"accept", &ours, &theirs, binding)).await
     };
     timeout(TIMEOUT, exchange).await.map_err(|_| HandshakeError::Timeout)?
 }
@@ -146,7 +151,7 @@ where
         let theirs = read_hello(io, secret.purpose).await?;
         let ours = hello(io, secret.purpose).await?;
         // Verify first, so that an unauthenticated peer gets no proof to attack offline.
-        check(io, secret.proof(b"dial", &theirs, &ours, binding)).await?;
+        check(io, secret, |secret| secret.proof(b"dial", &theirs, &ours, binding)).await?;
         let proof = secret.proof(b"accept", &theirs, &ours, binding).finalize().into_bytes();
         io.write_all(&proof).await?;
         Ok(io.flush().await?)
@@ -175,11 +180,19 @@ async fn read_hello<S: AsyncRead + Unpin>(
     Ok(nonce)
 }
 
-async fn check<S: AsyncRead + Unpin>(io: &mut S, expected: Hmac<Sha256>) -> Result<(), HandshakeError> {
+async fn check<S: AsyncRead + Unpin>(
+    io: &mut S,
+    secret: &Secret,
+    expected: impl Fn(&Secret) -> Hmac<Sha256>,
+) -> Result<(), HandshakeError> {
     let mut proof = [0; PROOF];
     match io.read_exact(&mut proof).await {
-        // Constant-time comparison.
-        Ok(_) => expected.verify_slice(&proof).map_err(|_| HandshakeError::WrongSecret),
+        Ok(_) => {
+            // Constant-time comparison.
+            let is_valid = |secret: &Secret| expected(secret).verify_slice(&proof).is_ok();
+            let is_proved = is_valid(secret) || secret.accepted.as_deref().is_some_and(is_valid);
+            is_proved.then_some(()).ok_or(HandshakeError::WrongSecret)
+        }
         // The acceptor closes the connection on an invalid proof.
         Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof => Err(HandshakeError::WrongSecret),
         Err(e) => Err(e.into()),

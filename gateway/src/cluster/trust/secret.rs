@@ -2,7 +2,9 @@
 //!
 //! Recorded traffic allows offline guessing. A random 16-byte secret resists that but a passphrase does not, so the
 //! secret is stretched with Argon2id once at startup. Each key is then derived with HKDF (RFC 5869) under its own
-//! purpose, which keeps the keys independent. Nothing sent in plaintext is derived from the secret.
+//! purpose, which keeps the keys independent. Nothing that nodes exchange in plaintext is derived from the secret.
+
+use std::sync::Arc;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use hkdf::Hkdf;
@@ -18,7 +20,10 @@ const SALT: &[u8] = b"piko cluster secret, version 2";
 
 /// The master key shared by all nodes. It deliberately does not implement `Debug`.
 #[derive(Clone)]
-pub(crate) struct ClusterKey(Hkdf<Sha256>);
+pub(crate) struct ClusterKey {
+    master: Hkdf<Sha256>,
+    accepted: Option<Arc<ClusterKey>>,
+}
 
 impl ClusterKey {
     /// Derives the master key. This is slow and uses 64 MiB, so do not call it on a worker thread.
@@ -34,14 +39,29 @@ impl ClusterKey {
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
             .hash_password_into(secret.trim().as_bytes(), SALT, &mut master)
             .map_err(failed)?;
-        Ok(ClusterKey(Hkdf::new(None, &master)))
+        Ok(ClusterKey { master: Hkdf::new(None, &master), accepted: None })
+    }
+
+    /// Adds the key of `cluster.accepted_secret`.
+    pub(crate) fn accepting(self, accepted: Option<ClusterKey>) -> ClusterKey {
+        ClusterKey { accepted: accepted.map(Arc::new), ..self }
+    }
+
+    /// The second key of a rotation. It verifies and decrypts, but nothing is sent or stored with it.
+    pub(crate) fn accepted(&self) -> Option<&ClusterKey> {
+        self.accepted.as_deref()
+    }
+
+    /// A name for the secret in status output. It is just long enough to distinguish the two of a rotation.
+    pub(crate) fn id(&self) -> String {
+        hex::encode(&self.key("secret id", &[])[..3])
     }
 
     /// Derives a key for `purpose`. `salt` distinguishes keys with the same purpose.
     pub(crate) fn key(&self, purpose: &str, salt: &[u8]) -> [u8; 32] {
         let mut key = [0; 32];
         // HKDF fails only for outputs longer than 255 hash blocks.
-        self.0
+        self.master
             .expand_multi_info(&[purpose.as_bytes(), &[0], salt], &mut key)
             .expect("32 bytes is a valid HKDF output length");
         key

@@ -25,7 +25,7 @@ use super::backoff::OrderFailure;
 use super::challenges::Challenges;
 use super::orders::{InFlight, Orders};
 use super::record::Record;
-use super::seal::Sealer;
+use super::seal::Sealers;
 use super::store::Store;
 use crate::peer::query::QueryError;
 use crate::replicated::anti_entropy::{
@@ -64,16 +64,16 @@ pub(super) struct AcmeState {
     pub(super) registrar: Registrar,
     /// A name and its wildcard share one TXT record, which a simple command would overwrite.
     pub(super) editing_dns: tokio::sync::Mutex<()>,
-    pub(super) sealer: Option<Sealer>,
+    pub(super) sealers: Sealers,
 }
 
 impl AcmeState {
     fn seal(&self, path: &str, value: &impl Serialize) -> Option<Vec<u8>> {
-        Some(self.sealer.as_ref()?.seal(path, &serde_json::to_vec(value).ok()?).into_bytes())
+        Some(self.sealers.current.as_ref()?.seal(path, &serde_json::to_vec(value).ok()?).into_bytes())
     }
 
     fn open<T: DeserializeOwned>(&self, path: &str, body: &[u8]) -> Result<T, QueryError> {
-        let json = self.sealer.as_ref().and_then(|sealer| sealer.open(path, body));
+        let json = self.sealers.open_message(path, body);
         json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or(QueryError::Malformed)
     }
 }

@@ -43,11 +43,13 @@ impl Sealer {
     }
 }
 
-/// The sealers of what is on disk.
+/// The sealers of a node's secrets.
 #[derive(Clone, Default)]
 pub(super) struct Sealers {
     pub(super) current: Option<Sealer>,
-    /// Of `cluster.previous_secret`. It only opens.
+    /// Of `cluster.accepted_secret`. It only opens.
+    pub(super) accepted: Option<Sealer>,
+    /// Of `cluster.previous_secret`. It only opens what is on disk.
     pub(super) previous: Option<Sealer>,
 }
 
@@ -57,11 +59,21 @@ impl Sealers {
         self.current.as_ref().map_or_else(|| text.to_owned(), |sealer| sealer.seal(context, text.as_bytes()))
     }
 
+    /// Opens a message from another node.
+    pub(super) fn open_message(&self, context: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        self.current.iter().chain(&self.accepted).find_map(|sealer| sealer.open(context, sealed))
+    }
+
     /// Returns the text, and whether it was sealed with the current secret.
     pub(super) fn open(&self, context: &str, sealed: &str) -> Option<(String, bool)> {
-        [(&self.current, true), (&self.previous, false)].into_iter().find_map(|(sealer, is_current)| {
-            Some((String::from_utf8(sealer.as_ref()?.open(context, sealed.as_bytes())?).ok()?, is_current))
-        })
+        [(&self.current, true), (&self.accepted, false), (&self.previous, false)].into_iter().find_map(
+            |(sealer, is_current)| {
+                Some((
+                    String::from_utf8(sealer.as_ref()?.open(context, sealed.as_bytes())?).ok()?,
+                    is_current,
+                ))
+            },
+        )
     }
 }
 

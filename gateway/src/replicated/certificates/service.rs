@@ -142,14 +142,14 @@ impl Certificates {
         tasks: &Tasks,
     ) {
         store.serve_on(Some(tls.clone()));
-        let (challenges, sealer) =
-            (Arc::new(Challenges::new(tls.clone())), self.source.sealers.current.clone());
+        let (challenges, sealers) = (Arc::new(Challenges::new(tls.clone())), self.source.sealers.clone());
         self.redirect.challenges.store(Some(challenges.clone()));
         let peers =
             Arc::new(LinkedPeers { table: self.parts.table.clone(), links: self.parts.links.clone() });
-        let (is_shared, store, registrar) = (sealer.is_some(), Arc::new(store), Registrar::default());
+        let (is_shared, store, registrar) =
+            (sealers.current.is_some(), Arc::new(store), Registrar::default());
         let state =
-            AcmeState { store, challenges, orders, registrar, editing_dns: Default::default(), sealer };
+            AcmeState { store, challenges, orders, registrar, editing_dns: Default::default(), sealers };
         let scheduler = Arc::new(Scheduler {
             authority: ArcSwap::from_pointee(authority),
             names: ArcSwap::from_pointee(names),

@@ -42,10 +42,11 @@ impl CertificateSource {
         data_dir: Option<DataDir>,
         keys: [Option<&ClusterKey>; 2],
     ) -> CertificateSource {
+        let accepted = keys[0].and_then(ClusterKey::accepted).map(Sealer::new);
         let [current, previous] = keys.map(|key| key.map(Sealer::new));
         CertificateSource {
             tls,
-            sealers: Sealers { current, previous },
+            sealers: Sealers { current, accepted, previous },
             default_files: config.tls.cert.clone().zip(config.tls.key.clone()),
             data_dir,
             has_redirect_port: config.redirect_bind_addr.is_some(),

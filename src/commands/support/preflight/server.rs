@@ -35,6 +35,7 @@ impl Preflight {
         preflight.public_ports(&config.proxy);
         preflight.file("dynamic.token_file", config.dynamic.token_file.clone());
         preflight.file("cluster.secret_file", cluster.secret_file.clone());
+        preflight.file("cluster.accepted_secret_file", cluster.accepted_secret_file.clone());
         preflight.file("cluster.previous_secret_file", cluster.previous_secret_file.clone());
         preflight.file("proxy.error_pages.dir", config.proxy.error_pages.dir.clone());
         for (i, plugin) in config.plugins.iter().enumerate() {
