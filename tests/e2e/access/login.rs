@@ -69,7 +69,7 @@ pub(crate) async fn setup(nodes: usize) -> Setup {
 #[derive(Clone)]
 pub(crate) struct Browser<'a> {
     setup: &'a Setup,
-    cookies: BTreeMap<(String, String), String>,
+    pub(crate) cookies: BTreeMap<(String, String), String>,
     requests: usize,
 }
 

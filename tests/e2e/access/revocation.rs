@@ -100,6 +100,56 @@ async fn logs(program: &Program, text: &str) {
 }
 
 #[tokio::test]
+async fn commands_and_status_name_an_unreachable_node() {
+    let setup = Setup::new();
+    let first = setup.node(None, &[SECRET]);
+    ready(&first).await;
+    let mut second = setup.node(Some(&first), &[SECRET, "--cluster.node-id=second"]);
+    ready(&second).await;
+    second.program.kill();
+    logs(&first.program, "node is unreachable").await;
+
+    let output = setup.token(&first, &["revoke", "--id=stolen"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("on 1 of 2 nodes"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("second did not confirm"), "{output:?}");
+    let (url, token) = (format!("--server.url=http://{}", first.admin), setup.path("admin"));
+    for (command, code) in [(&["status", "config"][..], 1), (&["agents"], 0), (&["events"], 0)] {
+        let output = run(piko(), &[command, &[&url, "--token-file", &token]].concat());
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("second"), "{command:?}: {output:?}");
+    }
+    assert!(admin_get(&first, "/status/endpoint?name=web").await.unwrap().contains(r#""second""#));
+}
+
+/// Nobody can dial the oldest node, so there is no detour either.
+#[tokio::test]
+async fn any_synchronized_node_provides_the_revocations() {
+    let (setup, peer) = (Setup::new(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let advertise = format!("--cluster.peer.advertise-addr={}", peer.local_addr().unwrap());
+    let first = setup.node(None, &[SECRET, &advertise]);
+    ready(&first).await;
+    let client = setup.issue("client", "client-1");
+    assert!(setup.token(&first, &["revoke", &setup.path("client")]).status.success());
+    let second = setup.node(Some(&first), &[SECRET]);
+    let relay = async {
+        loop {
+            let (mut near, _) = peer.accept().await.unwrap();
+            let mut far = TcpStream::connect(first.peer).await.unwrap();
+            let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+        }
+    };
+    tokio::select! {
+        () = relay => {}
+        () = ready(&second) => {}
+    }
+    drop(peer);
+    let third = setup.node(Some(&second), &[SECRET]);
+    ready(&third).await;
+    assert!(is_revoked(&third, &client).await);
+}
+
+#[tokio::test]
 async fn revocation_reaches_every_node_and_survives_restarts() {
     let setup = Setup::new();
     let mut first = setup.node(None, &[SECRET, &setup.data_dir("first")]);

@@ -162,6 +162,33 @@ async fn the_previous_secret_keeps_every_certificate() {
 }
 
 #[tokio::test]
+async fn certificates_are_shared_and_kept_in_a_rotation_of_the_secret() {
+    require!("curl", "pebble");
+    let (mut site, secret) = (plain_site().await, "the next secret of this cluster");
+    site.config["cluster"] = json!({"secret": SECRET, "accepted_secret": secret});
+    let first = site.start().await;
+    let before = site.valid(&first, "one.test").await;
+
+    let (dir, original) = (tempfile::tempdir().unwrap(), site.config.clone());
+    site.config["data_dir"] = json!(dir.path().join("data"));
+    site.config["proxy"]["redirect_bind_addr"] = json!(free_addr());
+    site.config["cluster"] = json!({"secret": secret, "accepted_secret": SECRET, "join": [first.gossip]});
+    let second = site.start().await;
+    assert_eq!(site.valid(&second, "one.test").await["issued_at"], before["issued_at"]);
+    stop(second).await;
+    stop(first).await;
+
+    site.config = original;
+    for cluster in [json!({"secret": secret, "accepted_secret": SECRET}), json!({"secret": secret})] {
+        site.config["cluster"] = cluster;
+        let node = site.start().await;
+        https(node.proxy, "one.test", &site.pebble.root()).await.unwrap();
+        stop(node).await;
+    }
+    assert_eq!([NEW_ACCOUNT, NEW_ORDER].map(|path| site.requests(path).len()), [1, 1]);
+}
+
+#[tokio::test]
 async fn only_usable_names_are_ordered_and_invalid_ones_are_reported() {
     require!("curl", "pebble");
     let mut site = plain_site().await;

@@ -153,6 +153,14 @@ async fn requests_detour_around_a_broken_link() {
     assert!(links.len() == 2 && links.iter().any(|line| line.ends_with(" 0")), "{links:?}");
     assert!(!metrics.contains("piko_upstreams_detours_total 0"), "no request took a detour");
 
+    // So do tables and queries.
+    let _later = lan.start(2, piko(), &["agent", "--endpoints", "later/localhost:4000"]);
+    wait_for_status(&lan, 1, "later", "200").await;
+    eventually("all nodes respond", || async {
+        lan.run(1, piko(), &["status", "config"]).status.success().then_some(())
+    })
+    .await;
+
     // Once fully isolated, the node detects the partition itself.
     block_between(&lan, 1, 3, true);
     wait_for_statuses(&lan, 1, &["active", "unreachable", "unreachable"]).await;
@@ -215,6 +223,43 @@ async fn cluster_works_when_udp_is_blocked() {
         wait_for_links(&lan, host, 2).await;
     }
     drop(nodes);
+}
+
+#[tokio::test]
+async fn goodbye_arrives_without_udp() {
+    let lan = match Lan::make(2) {
+        Ok(lan) => lan,
+        Err(why) => return piko_test_support::skip(&format!("cannot create network namespaces: {why}")),
+    };
+    let nodes = nodes(&lan, 2);
+    for host in 1..=2 {
+        wait_for_links(&lan, host, 1).await;
+        drop_udp(&lan, host, true);
+    }
+    nodes[1].signal("TERM");
+    wait_for_statuses(&lan, 1, &["active", "left"]).await;
+}
+
+/// Packets carry only changes, so the table of an older node must take the detour.
+#[tokio::test]
+async fn table_arrives_when_only_udp_passes_between_two_nodes() {
+    require!("curl", "python3");
+    let lan = match Lan::make(3) {
+        Ok(lan) => lan,
+        Err(why) => return piko_test_support::skip(&format!("cannot create network namespaces: {why}")),
+    };
+    let _nodes = nodes(&lan, 2);
+    let _service = lan.start(2, &installed("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
+    let _agent = lan.start(2, piko(), &["agent", "--endpoints", "far/localhost:4000"]);
+    wait_for_status(&lan, 1, "far", "200").await;
+    let rule = ["rule", "add", "to", &lan.address(2), "ipproto", "tcp", "blackhole"];
+    assert!(lan.run(3, Path::new("ip"), &rule).status.success());
+    let _third = lan.start(
+        3,
+        piko(),
+        &["server", "--cluster.join", &lan.address(1), "--cluster.secret=a-secret-of-this-test"],
+    );
+    wait_for_status(&lan, 3, "far", "200").await;
 }
 
 /// Nodes must advertise their IPv6 address instead of falling back to 127.0.0.1.

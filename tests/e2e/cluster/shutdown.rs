@@ -277,6 +277,33 @@ async fn relayed_websocket_gets_a_close_frame_when_the_peer_exits() {
     }
 }
 
+#[tokio::test]
+async fn idle_streams_do_not_delay_nodes_that_stop_together() {
+    let mut nodes = cluster(piko(), 2, &["--grace-period=10m"]).await;
+    let (service, mut open) = (Service::start("one").await, Vec::new());
+    let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
+    for node in &nodes {
+        node.routes("my-endpoint", 200).await;
+        open.push(websocket(node.proxy).await);
+    }
+    nodes.iter().for_each(|node| node.program.signal("TERM"));
+    for node in &mut nodes {
+        assert!(node.program.ended("the node stops").await.success());
+    }
+}
+
+#[tokio::test]
+async fn idle_link_of_a_frozen_peer_does_not_delay_shutdown() {
+    let mut nodes = cluster(piko(), 2, &["--grace-period=10m"]).await;
+    eventually("there is a link", || async {
+        (nodes[1].metric("piko_cluster_links").await == 1.0).then_some(())
+    })
+    .await;
+    nodes[1].program.signal("STOP");
+    nodes[0].program.signal("TERM");
+    assert!(nodes[0].program.ended("the node stops").await.success());
+}
+
 type Socket = tokio_tungstenite::WebSocketStream<tokio::net::TcpStream>;
 
 /// Opens an echo WebSocket.
