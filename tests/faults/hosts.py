@@ -22,13 +22,13 @@ def inside(process, *args):
     subprocess.run(["nsenter", "-t", str(process.pid), "-n", "ip", *args], check=True)
 
 
-async def plugged(number):
+async def plugged(number, *more):
     """A node that begins once its host has a network."""
     ports = {"proxy": PROXY, "upstream": UPSTREAM, "admin": ADMIN, "cluster.gossip": GOSSIP, "cluster.peer": PEER}
     flags = [f"--{name}.bind-addr={address(number)}:{port}" for name, port in ports.items()]
     join = ",".join(f"{address(other)}:{GOSSIP}" for other in NUMBERS)
     words = [PIKO, "server", *flags, f"--cluster.node-id-prefix=n{number}-", f"--cluster.join={join}", "--cluster.insecure=true",
-             "--cluster.abort-if-join-fails=false", "--proxy.access-log.disable=true", f"--config.path={lab.CONFIG}"]
+             "--cluster.abort-if-join-fails=false", "--proxy.access-log.disable=true", f"--config.path={lab.CONFIG}", *more]
     lab.proxy_ports.add((address(number), PROXY))
     wait = f"until ip addr show eth0 2>/dev/null | grep -q '{address(number)}/'; do sleep 0.05; done; exec \"$@\""
     process = start(f"host{number}", "unshare", "--net", "sh", "-c", wait, "node", *words)
@@ -59,13 +59,18 @@ async def whole():
     return True
 
 
-async def cluster():
+def prepare():
+    """The service, the nodes' configuration and the switch."""
     lab.service()
     guards.configure(backend_host=OURS)
     if subprocess.run(["ip", "link", "show", "br0"], capture_output=True).returncode:
         ip("link", "add", "br0", "type", "bridge")
         ip("addr", "add", f"{OURS}/24", "dev", "br0")
         ip("link", "set", "br0", "up")
+
+
+async def cluster():
+    prepare()
     nodes = {number: await plugged(number) for number in NUMBERS}
     await until("the cluster is whole", whole)
     return nodes

@@ -79,6 +79,7 @@ def node(number, nodes=3, *more):
              "cluster.gossip.bind-addr": at(3), "cluster.peer.bind-addr": at(4), "cluster.join": join,
              "cluster.abort-if-join-fails": "false", "proxy.access-log.disable": "true",
              "config.path": CONFIG, "proxy.ports.bind-ip": public_address(number)}
+    flags = {name: value for name, value in flags.items() if not any(str(flag).startswith(f"--{name}=") for flag in more)}
     proxy_ports.add(("127.0.0.1", port(number, 0)))
     return start(f"node{number}", PIKO, "server", *(f"--{name}={value}" for name, value in flags.items()), *more)
 

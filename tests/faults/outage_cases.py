@@ -140,8 +140,8 @@ def documented_config(path, nodes):
     return re.sub(r"\b800([01])\b", lambda found: str((lab.CLIENTS, lab.AGENTS)[int(found[1])]), text)
 
 
-def start_nginx(nodes):
-    text = documented_config("docs/demo/config/nginx.conf", nodes)
+def start_nginx(nodes, edit=str):
+    text = edit(documented_config("docs/demo/config/nginx.conf", nodes))
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = " ".join(f"{kind}_temp_path {lab.scratch}/{kind};" for kind in kinds)
     config = lab.scratch / "nginx-guide.conf"

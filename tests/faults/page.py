@@ -8,11 +8,12 @@ SECTIONS = {
         *("freeze_node", "freeze_sole_node", "cut_link", "many_endpoints", "reconnect_storm"),
         *("kill_node", "kill_sole_node", "kill_behind_nginx", "ports_kill_node"),
     },
+    "Partial clusters": {"wrong_secret", "starting_node", "revoke_unreachable", "agent_across_cut"},
     "Sessions": {
         *("outage_one_node", "outage_behind_nginx", "resume_one_node", "resume_behind_nginx", "resume_behind_haproxy"),
         *("posts_one_node", "posts_five_nodes"),
     },
-    "Restarts and reloads": {"drain_with_streams", "rolling", "reloads"},
+    "Restarts and reloads": {"drain_with_streams", "rolling", "reloads", "rotate_secret"},
     "Balancing": {
         *("rebalance_behind_nginx", "rebalance_behind_haproxy"),
         *("second_tunnel_behind_nginx", "second_tunnel_behind_haproxy"),

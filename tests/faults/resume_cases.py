@@ -45,9 +45,9 @@ def log(message):
     print(f"{time.strftime('%T', time.gmtime())} {lab.scratch}: {message}", file=sys.stderr)
 
 
-def start_haproxy(nodes):
+def start_haproxy(nodes, edit=str):
     config, text = lab.scratch / "haproxy-guide.cfg", documented_config("config/examples/balancers/haproxy.cfg", nodes)
-    config.write_text(f"global\n    maxconn 1000\n    stats socket {HAPROXY_SOCKET} level admin\n{text}")
+    config.write_text(f"global\n    maxconn 1000\n    stats socket {HAPROXY_SOCKET} level admin\n{edit(text)}")
     return lab.start("haproxy", "haproxy", "-db", "-f", config)
 
 
