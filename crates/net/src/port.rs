@@ -1,11 +1,10 @@
 //! The accept loop shared by all TCP ports.
 
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::net::{IpAddr, SocketAddr, TcpListener as StdListener};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::Poll;
 use std::time::Duration;
 
 use piko_units::Backoff;
@@ -200,7 +199,7 @@ impl Port {
             };
             let accepted = tokio::select! {
                 accepted = next => accepted,
-                () = self.accepting.cancelled() => return self.accept_backlog(&listener, &at, &serve).await,
+                () = self.accepting.cancelled() => return self.accept_backlog(listener, &at, &serve),
             };
             match accepted {
                 Ok((stream, from)) => {
@@ -223,22 +222,18 @@ impl Port {
     }
 
     /// Accepts the connections already in the backlog, which closing the listener would reset.
-    async fn accept_backlog<S, F>(
-        &self,
-        listener: &TcpListener,
-        at: &impl Fn(IpAddr) -> Placement,
-        serve: &Arc<S>,
-    ) where
+    fn accept_backlog<S, F>(&self, listener: TcpListener, at: &impl Fn(IpAddr) -> Placement, serve: &Arc<S>)
+    where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
+        // The runtime knows only what had arrived at its last poll, which on a busy thread was long ago.
+        let Ok(listener) = listener.into_std() else { return };
         for _ in 0..MAX_BACKLOG {
-            let next = poll_fn(|cx| match listener.poll_accept(cx) {
-                Poll::Ready(Ok(accepted)) => Poll::Ready(Some(accepted)),
-                Poll::Ready(Err(_)) | Poll::Pending => Poll::Ready(None),
-            });
-            let Some((stream, from)) = next.await else { return };
-            self.admit(stream, from, at, serve);
+            let Ok((stream, from)) = listener.accept() else { return };
+            if let Ok(stream) = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)) {
+                self.admit(stream, from, at, serve);
+            }
         }
     }
 
@@ -380,6 +375,15 @@ mod tests {
         assert!(!echoed(&mut stays).await);
         assert!(TcpStream::connect(addr).await.is_err(), "the listener is closed");
         assert_eq!(port.open(), 0);
+    }
+
+    #[tokio::test]
+    async fn closing_serves_a_connection_that_the_runtime_has_not_noticed() {
+        let (port, addr) = port(8);
+        let client = std::net::TcpStream::connect(addr).unwrap();
+        port.close();
+        client.set_nonblocking(true).unwrap();
+        assert!(echoed(&mut TcpStream::from_std(client).unwrap()).await);
     }
 
     #[tokio::test]
