@@ -46,7 +46,7 @@ async def rebalance(start_balancer):
         lab.start(f"agent{number}", lab.PIKO, "agent", f"--endpoints={endpoints}", *connect)
     await total_reaches(metric, total, [1])
     await lab.serving([lab.CLIENTS], "e0-1")
-    loads = [Load([lab.CLIENTS], 2, MIXED, endpoint=f"e{number}-1") for number in range(len(LISTENERS))]
+    loads = [Load([lab.CLIENTS], 5, MIXED, endpoint=f"e{number}-1") for number in range(len(LISTENERS))]
     for number in NODES[1:]:
         await start_node(number, *flags)
 
