@@ -10,41 +10,9 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use http_body_util::Full;
 use piko_wire::headers::THROUGH;
-use rand::seq::SliceRandom as _;
 
-use super::query::{QueryError, QueryResponse, query_over};
-use crate::cluster::RemoteNode;
+use super::query::{DETOUR_PREFIX, QueryResponse, query_over};
 use crate::route::Links;
-
-pub(super) const PREFIX: &str = "/through/";
-/// Third nodes that one query tries.
-const MAX_ATTEMPTS: usize = 3;
-
-/// Queries a node over the best path that exists now: a healthy link, a detour, or a suspect link.
-pub(super) async fn query(
-    links: &Links,
-    node: &RemoteNode,
-    method: &Method,
-    path: &str,
-) -> Result<QueryResponse, QueryError> {
-    if let Some(link) = links.good(node) {
-        return query_over(&link, method, path).await;
-    }
-    let mut detours: Vec<_> =
-        links.table().linked_to(node).iter().filter_map(|via| links.good(via)).collect();
-    detours.shuffle(&mut rand::rng());
-    let target = format!("{PREFIX}{}/{method}{path}", node.id);
-    for link in detours.iter().take(MAX_ATTEMPTS) {
-        let response = query_over(link, &Method::POST, &target).await?;
-        if response.headers.contains_key(THROUGH) {
-            return Ok(response);
-        }
-        if response.status != StatusCode::NOT_FOUND {
-            return Err(QueryError::Failed("no response through another node".to_owned()));
-        }
-    }
-    query_over(&*links.target(node).ok_or(QueryError::NoLink)?, method, path).await
-}
 
 /// Passes a query on. Returns `None` for any other query, and without a healthy link to its node.
 pub(crate) async fn respond(
@@ -71,9 +39,9 @@ pub(crate) async fn respond(
 
 /// The node, method and path of the inner query.
 fn parse(path: &str) -> Option<(&str, Method, &str)> {
-    let (node, rest) = path.strip_prefix(PREFIX)?.split_once('/')?;
+    let (node, rest) = path.strip_prefix(DETOUR_PREFIX)?.split_once('/')?;
     let (method, path) = rest.split_at(rest.find('/')?);
-    (!path.starts_with(PREFIX)).then_some((node, method.parse().ok()?, path))
+    (!path.starts_with(DETOUR_PREFIX)).then_some((node, method.parse().ok()?, path))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use http::{Method, Response};
 use http_body_util::Full;
 use tokio::time::timeout;
 
-use super::detour;
+use super::query::query_best_path;
 use crate::cluster::Table;
 use crate::route::Links;
 
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn send(links: &Links) {
     let (identity, nodes) = (links.table().identity(), links.table().active_remotes());
     let target = format!("{PATH}?{}&{}", identity.id, identity.epoch);
-    let sent = join_all(nodes.iter().map(|node| detour::query(links, node, &Method::POST, &target)));
+    let sent = join_all(nodes.iter().map(|node| query_best_path(links, node, &Method::POST, &target)));
     let _ = timeout(TIMEOUT, sent).await;
 }
 

@@ -1,7 +1,7 @@
 //! Queries to another node about itself over the peer link, for `?forward=` on the admin port and for [`super::sync`].
 //!
 //! The first node authenticates the client, and no credentials cross the link. The other node responds from its own
-//! state, and passes a query on only for a [`detour`].
+//! state, and passes a query on only for a [`super::detour`].
 
 use std::future::{poll_fn, ready};
 use std::sync::Arc;
@@ -17,11 +17,12 @@ use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::send::send_response;
 use piko_wire::{NodeId, headers};
+use rand::seq::SliceRandom as _;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::detour;
+use crate::cluster::RemoteNode;
 use crate::route::transport::{RequestSender, ResponseHead, StreamError, StreamErrorKind, Transport};
 use crate::route::{Links, Target};
 
@@ -38,6 +39,9 @@ pub(crate) const RESUME_PATH: &str = "/resume";
 /// The node's time. The admin port does not serve it, nor do nodes up to 0.5.0.
 pub(crate) const CLOCK_PATH: &str = "/clock";
 const PING_PATH: &str = "/health";
+pub(super) const DETOUR_PREFIX: &str = "/through/";
+/// Third nodes that one query tries.
+const MAX_DETOURS: usize = 3;
 
 /// Why a query failed.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +88,7 @@ pub(crate) async fn query(
     if !links.by_id(node).is_some_and(|(_, is_good)| is_good)
         && let Some(node) = links.table().active_remotes().into_iter().find(|remote| remote.id == *node)
     {
-        match detour::query(links, &node, method, path).await {
+        match query_best_path(links, &node, method, path).await {
             Err(QueryError::NoLink) => {}
             result => return result,
         }
@@ -94,6 +98,32 @@ pub(crate) async fn query(
         Err(_) => return Err(QueryError::NoLink),
     };
     query_over(&target, method, path).await
+}
+
+/// Queries a node over the best path that exists now: a healthy link, a detour, or a suspect link.
+pub(super) async fn query_best_path(
+    links: &Links,
+    node: &RemoteNode,
+    method: &Method,
+    path: &str,
+) -> Result<QueryResponse, QueryError> {
+    if let Some(link) = links.good(node) {
+        return query_over(&link, method, path).await;
+    }
+    let mut detours: Vec<_> =
+        links.table().linked_to(node).iter().filter_map(|via| links.good(via)).collect();
+    detours.shuffle(&mut rand::rng());
+    let target = format!("{DETOUR_PREFIX}{}/{method}{path}", node.id);
+    for link in detours.iter().take(MAX_DETOURS) {
+        let response = query_over(link, &Method::POST, &target).await?;
+        if response.headers.contains_key(headers::THROUGH) {
+            return Ok(response);
+        }
+        if response.status != StatusCode::NOT_FOUND {
+            return Err(QueryError::Failed("no response through another node".to_owned()));
+        }
+    }
+    query_over(&*links.target(node).ok_or(QueryError::NoLink)?, method, path).await
 }
 
 /// Queries the node at the remote end of a link.

@@ -22,10 +22,10 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use super::last_hop::LastHop;
+use super::query;
 use super::query::QueryHandler;
 use super::relay::{relay, start_span};
 use super::worker_balance::WorkerBalancer;
-use super::{detour, query};
 use crate::cluster::trust::LinkAuth;
 use crate::route::Router;
 use crate::runtime::workers::Workers;
@@ -206,7 +206,7 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
             Some(Ok(incoming)) if query::query_path(&incoming.request).is_some() => {
                 let (query_handler, abort) = (shared.query_handler.clone(), shared.abort.clone());
                 let permits = match query::query_path(&incoming.request) {
-                    Some(path) if path.starts_with(detour::PREFIX) => shared.detour_permits.clone(),
+                    Some(path) if path.starts_with(query::DETOUR_PREFIX) => shared.detour_permits.clone(),
                     _ => shared.query_permits.clone(),
                 };
                 shared.tasks.spawn(async move {

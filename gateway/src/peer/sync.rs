@@ -14,8 +14,7 @@ use piko_cluster::{Message, encoding};
 use piko_tunnel::handshake;
 use piko_tunnel::session::node::Opener;
 
-use super::detour;
-use super::query::{QueryError, query_connection};
+use super::query::{QueryError, query_best_path, query_connection};
 use crate::cluster::{RemoteNode, Table};
 use crate::route::Links;
 
@@ -44,7 +43,7 @@ pub(super) async fn fetch_updates(
     have: u64,
 ) -> Result<Vec<Message>, QueryError> {
     let path = format!("{UPDATES_PATH}?epoch={}&have={have}", node.epoch);
-    let response = detour::query(links, node, &Method::GET, &path).await?;
+    let response = query_best_path(links, node, &Method::GET, &path).await?;
     // A detour ends at whichever process has the ID.
     if !identifies(&response.headers, node) {
         return Err(QueryError::Malformed);
