@@ -31,8 +31,7 @@ proxy:
   # `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port (except under
   # `localhost`), using `https` if this port has a certificate.
   public_url: ""
-  # How long a request waits for an upstream if its endpoint has just lost its last one, or if the node has not
-  # joined the cluster yet. 0: do not wait.
+  # How long a request waits for an upstream if its endpoint has just lost its last one. 0: do not wait.
   endpoint_grace: 1s
   # Host name under which agents may also connect through this port, such as `agents.example.com`. Needs TLS.
   agent_host: ""
@@ -62,8 +61,8 @@ proxy:
     # upstream is chosen; if there is none, requests receive 503 immediately. At most 9,000, because a tunnel carries
     # 10,000 HTTP/2 streams. 0 means 9,000.
     per_tunnel: 8192
-    # Maximum requests queued at each of `in_flight` and `per_endpoint`, in FIFO order. Further requests receive 503
-    # immediately. 0: no queue.
+    # Maximum requests queued at each of `in_flight` and `per_endpoint`, in FIFO order for each tenant. Further
+    # requests receive 503 immediately. 0: no queue.
     queue: 1024
     # How long a request may queue before it receives 503.
     queue_timeout: 1s
@@ -316,7 +315,7 @@ upstream:
     threshold: 0.0
     # Maximum agents moved per second, as a fraction of the cluster average.
     shed_rate: 0.005
-    # Do not rebalance while this node has fewer agents than this.
+    # Do not rebalance while this node has fewer upstreams (listeners of agents) than this.
     min_conns: 50
   # Tenants, each with its own keys and endpoint namespace: `{id, auth}`. If any are configured, every agent must
   # set `connect.tenant_id`. Clients select a tenant through `proxy.tenants` or their token. Configuration file
@@ -423,6 +422,11 @@ cluster:
   secret: null
   # File that contains the secret.
   secret_file: null
+  # A second secret that this node accepts and decrypts with, but does not send with. It lets the secret rotate node by
+  # node: accept the new one, swap the two, then drop the old one.
+  accepted_secret: null
+  # File that contains `accepted_secret`.
+  accepted_secret_file: null
   # The secret before its last change. It only decrypts the certificates in `data_dir`, and can be removed once the
   # node has started with it.
   previous_secret: null
