@@ -1,9 +1,11 @@
 //! The labels of caddy-docker-proxy, whose names are paths of Caddyfile directives.
 
+use std::collections::BTreeMap;
+
 use super::{Scope, is_guard, items};
 
-/// `path` is a label's name after its prefix, in lowercase.
-pub(super) fn restricts(path: &[&str], value: &str) -> bool {
+/// `path` is a label's name after its prefix, in lowercase. `labels` are all of the container's.
+pub(super) fn restricts(path: &[&str], value: &str, labels: &BTreeMap<String, String>) -> bool {
     if path.is_empty() {
         let hosts = items(value).into_iter().map(|site| site.rsplit("://").next().unwrap_or(site));
         return hosts.filter_map(|site| site.get(site.find('/')?..)).any(is_path_matcher);
@@ -14,7 +16,9 @@ pub(super) fn restricts(path: &[&str], value: &str) -> bool {
     // A directive is in effect whatever its arguments are, and also without any.
     let is_guard_directive = |name: &str| is_guard(Scope::Route, name, "on");
     match path[..] {
-        [] | ["reverse_proxy"] => is_path_matcher(value),
+        [] | ["reverse_proxy"] => is_path_matcher(value) || is_foreign_matcher(value, labels),
+        // The service may trust a header because the proxy removes it.
+        ["request_header"] | ["reverse_proxy", "header_up"] if value.starts_with('-') => true,
         // These two are the long form of `forward_auth`.
         ["reverse_proxy", option, ..] => matches!(option, "rewrite" | "handle_response"),
         ["encode" | "header" | "request_header" | "request_body" | "log" | "handle_errors" | "email", ..] => {
@@ -31,4 +35,12 @@ pub(super) fn restricts(path: &[&str], value: &str) -> bool {
 /// Whether the first argument confines a directive to some paths.
 fn is_path_matcher(arguments: &str) -> bool {
     arguments.split(' ').next().is_some_and(|first| first.starts_with('/') && first != "/*")
+}
+
+/// Whether the first argument names a matcher that these labels do not define.
+fn is_foreign_matcher(arguments: &str, labels: &BTreeMap<String, String>) -> bool {
+    let matcher = arguments.split(' ').next().filter(|first| first.starts_with('@'));
+    matcher.is_some_and(|matcher| {
+        !labels.keys().flat_map(|name| name.split('.')).any(|part| part.ends_with(matcher))
+    })
 }

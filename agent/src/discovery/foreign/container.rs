@@ -15,7 +15,7 @@ pub(in crate::discovery) fn find_guard(labels: &BTreeMap<String, String>) -> Opt
             ["traefik", path @ ..] => traefik.restricts(path, value),
             ["pangolin", path @ ..] => pangolin_restricts(path, value),
             [prefix, path @ ..] if prefix.starts_with("caddy") => {
-                is_guard(Scope::Unknown, prefix, value) || caddy::restricts(path, value)
+                is_guard(Scope::Unknown, prefix, value) || caddy::restricts(path, value, labels)
             }
             path => other_restricts(path, value),
         }
@@ -86,6 +86,10 @@ mod tests {
             "Traefik.frontend.auth.basic=a:b",
             "traefik.admin.frontend.whiteList.sourceRange=10.0.0.0/8",
             "traefik.frontend.rule=Host:a;Method:GET",
+            "traefik.backend.frontend.auth.basic=a:b",
+            "R.middlewares=h + M.h.headers.customRequestHeaders.Remote-User=",
+            "caddy.request_header=-Remote-User",
+            "caddy.reverse_proxy=@lan {{upstreams}}",
             "caddy.import=authelia",
             "caddy_1.2_import_0=web",
             "caddy.@outside.not=remote_ip private_ranges",
@@ -115,6 +119,7 @@ mod tests {
             "traefik.enable=true + traefik.docker.network=internal + traefik.http.services.auth.loadbalancer.server.port=1",
             "R.middlewares=Zip@docker, h + M.Zip.compress=true + M.h.headers.frameDeny=true",
             "R.middlewares=c + M.c.chain.middlewares=s + M.s.redirectscheme.scheme=https",
+            "R.middlewares[0]=z + M.z.compress=true + com.example.author-name=a",
             "M.for-others.forwardauth.address=http://a",
             "traefik.frontend.rule=Host:a,b + traefik.auth.port=80 + traefik.frontend.passHostHeader=true",
             "caddy=https://a + caddy.reverse_proxy={{upstreams 80}} + caddy.tls=internal + caddy.encode=gzip",

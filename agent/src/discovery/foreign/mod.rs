@@ -47,8 +47,10 @@ pub enum Scope {
 pub fn is_guard(scope: Scope, key: &str, value: &str) -> bool {
     let is_off = matches!(value.trim(), "" | "false" | "off") && !has_any(key, "allow public expose");
     let is_restriction = has_any(key, CONTROLLER_GUARDS) || value.eq_ignore_ascii_case("internal");
-    let is_metadata =
-        matches!(key.rsplit('.').next(), Some("author" | "authors" | "authoritative-source-url"));
+    let is_metadata = matches!(
+        key.rsplit('.').next(),
+        Some("author" | "authors" | "author-name" | "author-email" | "authoritative-source-url")
+    );
     !(is_off || is_metadata || has_any(key, HARMLESS))
         && (has_any(key, GUARDS)
             || (scope != Scope::Unknown && is_restriction)

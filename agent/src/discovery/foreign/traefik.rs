@@ -33,6 +33,8 @@ impl<'a> Traefik<'a> {
     fn is_harmless_option(&self, key: &str, value: &str) -> bool {
         match key.split_once('.').unwrap_or((key, "")) {
             ("compress" | "redirectscheme", _) => true,
+            // An empty value removes the header, which the service may trust for that reason.
+            ("headers", option) if option.starts_with("customrequestheaders") => !value.trim().is_empty(),
             ("headers", option) => !option.starts_with("allowedhosts"),
             ("chain", _) => self.are_harmless(value),
             _ => false,
@@ -48,11 +50,17 @@ impl<'a> Traefik<'a> {
     /// `path` is a label's name after `traefik.`, in lowercase.
     pub(super) fn restricts(&self, path: &[&str], value: &str) -> bool {
         match path {
-            ["http", "routers", _, "middlewares"] => !self.are_harmless(value),
+            ["http", "routers", _, key] if key.split('[').next() == Some("middlewares") => {
+                !self.are_harmless(value)
+            }
             // A middleware has no effect until a router names it.
             [_, "services" | "middlewares", ..]
             | ["docker" | "swarm" | "backend", ..]
-            | [_, "port" | "protocol"] => false,
+            | [_, "port" | "protocol"]
+                if path.get(1) != Some(&"frontend") =>
+            {
+                false
+            }
             [_, "routers", _, key @ ..] | ["frontend", key @ ..] | [_, "frontend", key @ ..] => match key {
                 ["rule"] => !matches_whole_hosts(value),
                 ["headers", ..] => !self.is_harmless_option(&key.join("."), value),
