@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use http::Method;
+use piko_wire::NodeId;
 use tokio::time::timeout;
 
 use super::query::query;
@@ -13,19 +15,21 @@ use crate::route::Links;
 /// Longer than a query waits for a link, which a node that is shutting down no longer accepts.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The number of other nodes that are ready.
+pub(crate) async fn count_ready(links: &Links) -> usize {
+    let nodes = links.table().active_remotes();
+    let all = join_all(nodes.iter().map(|node| timeout(TIMEOUT, is_ready(links, &node.id)))).await;
+    all.into_iter().filter(|is_ready| *is_ready == Ok(true)).count()
+}
+
+async fn is_ready(links: &Links, node: &NodeId) -> bool {
+    query(links, node, &Method::GET, "/ready").await.is_ok_and(|response| response.status.is_success())
+}
+
 /// Whether another node is ready, or `None` if a response is overdue. Each one is queried, because a node that is
 /// starting, drained or shutting down is an active member too.
 pub(crate) async fn any_ready(links: &Links) -> Option<bool> {
     let nodes = links.table().active_remotes();
-    let mut pending: FuturesUnordered<_> =
-        nodes.iter().map(|node| query(links, &node.id, &Method::GET, "/ready")).collect();
-    let any = async {
-        while let Some(response) = pending.next().await {
-            if response.is_ok_and(|response| response.status.is_success()) {
-                return true;
-            }
-        }
-        false
-    };
-    timeout(TIMEOUT, any).await.ok()
+    let pending: FuturesUnordered<_> = nodes.iter().map(|node| is_ready(links, &node.id)).collect();
+    timeout(TIMEOUT, pending.any(std::future::ready)).await.ok()
 }

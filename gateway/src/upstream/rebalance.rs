@@ -8,9 +8,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::tunnels::Tunnels;
-use crate::cluster::Table;
 use crate::config::RebalanceConfig;
-use crate::route::Registry;
+use crate::peer::readiness::count_ready;
+use crate::route::{Links, Registry};
 
 /// Interval between balance checks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -42,12 +42,17 @@ pub(super) async fn run(
     config: RebalanceConfig,
     tunnels: Arc<Tunnels>,
     registry: Arc<Registry>,
-    table: Arc<Table>,
+    links: Arc<Links>,
     stop: CancellationToken,
 ) {
     while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         let local = registry.counts().upstreams;
-        let Totals { nodes, upstreams: total } = table.totals();
+        let Totals { nodes, upstreams: total } = links.table().totals();
+        if excess(&config, local, total, nodes).is_none() {
+            continue;
+        }
+        // A node that is starting or drained takes no agent, so the others would only trade theirs.
+        let nodes = count_ready(&links).await + 1;
         let Some(excess) = excess(&config, local, total, nodes) else { continue };
         let upstreams = tunnels.shed(excess.step, excess.total);
         if upstreams > 0 {

@@ -105,12 +105,18 @@ impl UpstreamPort {
         upstream.background.spawn(async move {
             stop.run_until_cancelled(reloads.watch_plugins(move || snapshot.load().plugins.current())).await;
         });
-        let publish = cluster_size::publish(table.clone(), upstream.shared.cluster_size.clone());
+        let publish = cluster_size::publish(table, upstream.shared.cluster_size.clone());
         upstream.background.spawn(upstream.accepting.clone().run_until_cancelled_owned(publish));
         if options.rebalance.threshold > 0.0 {
             let (config, stop) = (options.rebalance.clone(), upstream.accepting.clone());
             let (tunnels, registry) = (options.tunnels.clone(), registry.clone());
-            upstream.background.spawn(rebalance::run(config, tunnels, registry, table, stop));
+            upstream.background.spawn(rebalance::run(
+                config,
+                tunnels,
+                registry,
+                upstream.shared.links.clone(),
+                stop,
+            ));
         }
         upstream
     }
