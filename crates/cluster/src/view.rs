@@ -191,6 +191,11 @@ impl State {
         }
     }
 
+    /// Whether the table of every active node has arrived.
+    pub fn has_all_tables(&self) -> bool {
+        self.active().all(|member| member.synced && member.loading.is_none())
+    }
+
     /// The ID of the node that `link` points to, which may be the local node.
     fn id_of(&self, link: Link) -> Option<NodeId> {
         if self.own == Some(link.0) {

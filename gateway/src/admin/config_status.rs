@@ -102,7 +102,7 @@ pub(super) async fn collect(state: &State) -> ConfigStatus {
         let errors: Vec<_> = node.errors.iter().map(|row| (&row.entry, row.closed)).collect();
         (&node.digest, errors, node.more_errors)
     });
-    status.consistent = states.collect::<HashSet<_>>().len() == 1;
+    status.consistent = states.collect::<HashSet<_>>().len() == 1 && !state.is_joining();
     let key_sets: HashSet<_> = status.nodes.iter().filter_map(|node| node.jwks_digest.as_ref()).collect();
     status.consistent &= key_sets.len() <= 1;
     let secrets = status.nodes.iter().map(|node| (&node.secret_id, &node.accepted_secret_id));

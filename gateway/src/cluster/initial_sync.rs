@@ -11,10 +11,12 @@ use super::table::Table;
 /// How long to wait with no other node present before serving alone. Joined nodes appear within milliseconds, but may
 /// leave again.
 const ALONE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the other tables after the first. A node that has just failed must not hold up the start.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between warnings about a missing table, which normally arrives within milliseconds.
 const WARN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Waits for another node's table. There is no timeout while another node is present. `joined` is whether a join
+/// Waits for the other nodes' tables, for the first without a timeout while a node is present. `joined` is whether a join
 /// succeeded, in which case a node is about to appear.
 pub(super) async fn table(table: &Table, joined: bool) {
     let mut changes = table.subscribe_changes();
@@ -25,7 +27,8 @@ pub(super) async fn table(table: &Table, joined: bool) {
             (seen, before) = (Instant::now(), Some(first));
         }
         let until = match first {
-            FirstTable::Here => return,
+            FirstTable::Here if table.has_all_tables() => return,
+            FirstTable::Here => seen + OTHERS_TIMEOUT,
             FirstTable::NoPeers => seen + if joined { ALONE_TIMEOUT } else { Duration::ZERO },
             FirstTable::Pending => seen + WARN_INTERVAL,
         };
@@ -33,6 +36,9 @@ pub(super) async fn table(table: &Table, joined: bool) {
             Ok(Ok(())) => {}
             // The node has stopped.
             Ok(Err(_)) => return,
+            Err(_) if first == FirstTable::Here => {
+                return warn!("ready without the routing tables of some nodes");
+            }
             Err(_) if first == FirstTable::NoPeers => {
                 return warn!("no other node found; ready without a remote routing table");
             }
@@ -76,6 +82,19 @@ mod tests {
         let mut ready = pin!(table(&mine, true));
         assert!(timeout(Duration::from_secs(24 * 3600), &mut ready).await.is_err());
         mine.pulled(other, 1);
+        ready.now_or_never().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waits_for_the_table_of_every_node() {
+        let (mine, others) = (new(), [OTHER, ([10, 0, 0, 3], 8003)].map(SocketAddr::from));
+        mine.handle_event(Event::Up(others[0], identity("second")));
+        mine.handle_event(Event::Up(others[1], identity("third")));
+        let mut ready = pin!(table(&mine, true));
+        for other in others {
+            assert!((&mut ready).now_or_never().is_none());
+            mine.pulled(other, 1);
+        }
         ready.now_or_never().unwrap();
     }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryFutureExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use piko_units::Backoff;
 use rand::Rng as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -132,11 +132,6 @@ impl Joiner {
         }
     }
 
-    /// Runs one round, and returns whether it reached a known member.
-    pub(super) async fn reaches_member(&self) -> bool {
-        self.round().await.joined > 0
-    }
-
     async fn round(&self) -> Round {
         let mut round = Round { joined: 0, failures: Vec::new() };
         let mut missing = BTreeSet::new();
@@ -151,19 +146,30 @@ impl Joiner {
         missing.extend(&lost);
         missing.remove(&self.gossip.addr());
         round.joined = missing.intersection(&in_touch).count();
-        let joins: Vec<_> =
-            missing.difference(&in_touch).map(|&addr| self.join(addr).map_ok(move |()| addr)).collect();
+        let joins: Vec<_> = missing
+            .difference(&in_touch)
+            .map(|&addr| self.join(addr).map(move |result| (addr, result)))
+            .collect();
         let mut joins = stream::iter(joins).buffer_unordered(MAX_CONCURRENT_JOINS);
-        while let Some(result) = joins.next().await {
+        let (mut failed, mut has_succeeded) = (Vec::new(), round.joined > 0);
+        while let Some((addr, result)) = joins.next().await {
+            has_succeeded |= result.is_ok();
             match result {
-                Ok(addr) => round.joined += usize::from(lost.contains(&addr)),
-                Err(failure) => round.failures.push(failure),
+                Ok(()) => round.joined += usize::from(lost.contains(&addr)),
+                Err(failure) => failed.push((addr, failure)),
             }
         }
+        // A dual-stack name has the same node behind both addresses.
+        failed.retain(|(addr, _)| !has_succeeded || addr.is_ipv4() == self.gossip.addr().is_ipv4());
+        // memberlist's errors are only text.
+        let may_run =
+            failed.iter().filter(|(addr, failure)| !lost.contains(addr) && !failure.contains("refused"));
+        self.table.set_unjoined(may_run.map(|(addr, _)| *addr).collect());
+        round.failures.extend(failed.into_iter().map(|(_, failure)| failure));
         round
     }
 
-    async fn join(&self, addr: SocketAddr) -> Result<(), String> {
+    pub(super) async fn join(&self, addr: SocketAddr) -> Result<(), String> {
         match timeout(JOIN_TIMEOUT, self.gossip.join(addr)).await {
             Ok(result) => result.map_err(|e| format!("{addr}: {e}")),
             Err(_) => Err(format!("{addr}: no response within {JOIN_TIMEOUT:?}")),

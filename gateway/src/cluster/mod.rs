@@ -110,9 +110,16 @@ impl Cluster {
         Ok(joined)
     }
 
-    /// Tries once to join the members that were lost. Returns whether any of them is still running.
-    pub(crate) async fn rejoin(&self) -> bool {
-        !self.table.other_members().is_empty() && self.join.reaches_member().await
+    /// Whether a starting node that has lost its oldest peer must wait for that peer's state. If the peer no longer
+    /// responds, the node goes on as if it had just started, and so may fail to join.
+    pub(crate) async fn must_wait(&self) -> Result<bool, ClusterError> {
+        let known = self.table.other_members().into_iter().filter(|node| self.table.knows(&node.identity.id));
+        let Some(oldest) = known.min_by_key(|node| node.identity.epoch).and_then(|node| node.gossip_addr)
+        else {
+            return Ok(false);
+        };
+        Ok(self.join.join(oldest).await.is_ok()
+            || self.table.active_remotes().is_empty() && self.join.join_first().await? > 0)
     }
 
     /// The shared view of the cluster.

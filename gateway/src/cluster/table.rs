@@ -22,6 +22,8 @@ const PAGE: usize = 4096;
 pub(crate) struct Table {
     replicator: RwLock<Replicator>,
     names: Arc<Names>,
+    /// The addresses of `cluster.join` at which a node may be running that could not be joined.
+    unjoined: RwLock<Vec<SocketAddr>>,
     start: Instant,
     /// Wakes the driver when there is a new action or an earlier deadline.
     wake: Notify,
@@ -36,6 +38,7 @@ impl Table {
         Table {
             names: replicator.names(),
             replicator: RwLock::new(replicator),
+            unjoined: RwLock::default(),
             start: Instant::now(),
             wake: Notify::new(),
             changes: watch::Sender::new(0),
@@ -154,6 +157,10 @@ impl Table {
     /// unreachable node may still be serving clients.
     pub(crate) fn other_members(&self) -> Vec<NodeView> {
         let mut nodes = self.read(State::nodes_without_endpoints);
+        let unjoined = self.unjoined.read().clone().into_iter();
+        let unknown = unjoined.filter(|addr| nodes.iter().all(|node| node.gossip_addr != Some(*addr)));
+        let unknown: Vec<_> = unknown.filter_map(unknown_node).collect();
+        nodes.extend(unknown);
         let active = self.active_remotes();
         nodes.retain(|node| match node.status {
             Status::Active => node.gossip_addr.is_some(),
@@ -162,6 +169,10 @@ impl Table {
             Status::Left => false,
         });
         nodes
+    }
+
+    pub(super) fn set_unjoined(&self, addresses: Vec<SocketAddr>) {
+        *self.unjoined.write() = addresses;
     }
 
     /// The ID, status and number of table entries of every known node, this one included.
@@ -182,6 +193,10 @@ impl Table {
     /// Whether a table from another live node has arrived or is expected.
     pub(super) fn first_table(&self) -> FirstTable {
         self.read(State::first_table)
+    }
+
+    pub(super) fn has_all_tables(&self) -> bool {
+        self.read(State::has_all_tables)
     }
 
     /// Whether a node with this ID is known.
@@ -287,4 +302,18 @@ impl Table {
         }
         done
     }
+}
+
+/// Stands for a node of which only the address is known. It is named after that, and counts as the youngest.
+fn unknown_node(addr: SocketAddr) -> Option<NodeView> {
+    let id = format!("{}:{}", addr.ip(), addr.port()).replace(':', "_").parse().ok()?;
+    let [proxy_addr, admin_addr, peer_addr] = <[String; 3]>::default();
+    Some(NodeView {
+        identity: Identity { id, epoch: u64::MAX, proxy_addr, admin_addr, peer_addr },
+        gossip_addr: Some(addr),
+        status: Status::Unreachable,
+        version: 0,
+        endpoints: Default::default(),
+        links: Default::default(),
+    })
 }

@@ -25,6 +25,7 @@ use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use piko_wire::{EndpointKey, NodeId};
 use tokio::sync::{Mutex, mpsc};
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::admin::{self, Admin};
@@ -58,6 +59,8 @@ use shared::{Routing, Shared};
 pub use sockets::LocalAddrs;
 use sockets::{PendingSocket, Sockets, TrafficSockets};
 
+/// More than a healthy source takes for the dynamic document or a key set.
+const FIRST_LOAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for rejoined nodes to become active.
 const REJOIN_DELAY: Duration = Duration::from_secs(2);
 
@@ -328,14 +331,34 @@ impl Node {
         self.reloader.router.joined();
         self.admin.dynamic.iter().for_each(|dynamic| dynamic.joined());
         // A node without them would accept revoked tokens, and a rolling restart would lose them.
-        while !self.admin.revocations.synchronize().await && self.cluster.rejoin().await {
+        while !self.admin.revocations.synchronize().await && self.cluster.must_wait().await? {
             warn!("not ready: the other nodes respond only on the gossip port; check the peer port");
             tokio::time::sleep(REJOIN_DELAY).await;
         }
         tokio::join!(self.admin.reservations.catch_up(), self.admin.proxy_certificates.catch_up());
+        if self.sockets.lock().is_some() {
+            self.wait_for_configuration().await;
+        }
         self.listen()?;
         self.admin.proxy_certificates.allow_orders();
         Ok(joined)
+    }
+
+    /// Waits for what every request needs. Without keys a node still serves the endpoints that need no token.
+    async fn wait_for_configuration(&self) {
+        if let Some(dynamic) = &self.admin.dynamic
+            && timeout(FIRST_LOAD_TIMEOUT, dynamic.loaded()).await.is_err()
+        {
+            warn!("refusing clients and agents until the dynamic document is loaded");
+            dynamic.loaded().await;
+        }
+        let _ = timeout(FIRST_LOAD_TIMEOUT, self.wait_for_keys()).await;
+    }
+
+    async fn wait_for_keys(&self) {
+        let guards = self.admin.snapshot.load().guards.clone();
+        guards.clients.wait_for_keys().await;
+        guards.agents.wait_for_keys().await;
     }
 
     /// Marks the node ready once it has its dynamic document and the JWKS keys for clients and agents, if any. In a rolling
@@ -345,9 +368,7 @@ impl Node {
         if let Some(dynamic) = &self.admin.dynamic {
             dynamic.loaded().await;
         }
-        let guards = self.admin.snapshot.load().guards.clone();
-        guards.clients.wait_for_keys().await;
-        guards.agents.wait_for_keys().await;
+        self.wait_for_keys().await;
         self.parts.lifecycle.joined();
     }
 

@@ -20,7 +20,7 @@ pub(crate) trait Peers: Send + Sync {
     /// The other nodes that are active, oldest first.
     fn active(&self) -> Vec<NodeId>;
 
-    /// The other nodes that should be there, reachable or not.
+    /// The other nodes that should be there, reachable or not, oldest first.
     fn members(&self) -> Vec<NodeId>;
 
     /// Whether a node is known, even if it is not active.
@@ -51,7 +51,9 @@ impl Peers for LinkedPeers {
     }
 
     fn members(&self) -> Vec<NodeId> {
-        self.table.other_members().into_iter().map(|node| node.identity.id).collect()
+        let mut nodes = self.table.other_members();
+        nodes.sort_by_key(|node| node.identity.epoch);
+        nodes.into_iter().map(|node| node.identity.id).collect()
     }
 
     fn knows(&self, node: &NodeId) -> bool {

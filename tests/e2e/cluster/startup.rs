@@ -82,3 +82,33 @@ async fn a_revocation_is_refused_before_the_join() {
         .unwrap();
     assert_eq!((response.status, response.header("x-piko-error")), (409, "starting"));
 }
+
+#[tokio::test]
+async fn losing_the_cluster_before_its_revocations_fails_the_join() {
+    let mut first = Node::start(piko(), &[], &[SECRET, "--cluster.peer.advertise-addr=127.0.0.1:1"]);
+    first.ready().await;
+    let mut second = Node::start(piko(), &[first.gossip], &[SECRET, "--cluster.join-timeout=3s"]);
+    logs(&second, "not ready: waiting for the state").await;
+    first.program.kill();
+    assert_eq!(second.program.ended("the node gives up").await.code(), Some(1));
+}
+
+#[tokio::test]
+async fn ports_stay_closed_without_the_dynamic_document() {
+    let first = Node::start(piko(), &[], &[]);
+    first.ready().await;
+    let second = Node::start(piko(), &[first.gossip], &[&format!("--dynamic.url=http://{}/", free_addr())]);
+    logs(&second, "refusing clients and agents until the dynamic document").await;
+    assert!(refuses(second.proxy) && refuses(second.upstream));
+}
+
+#[tokio::test]
+async fn a_listed_node_that_was_never_joined_counts_as_missing() {
+    let other = Node::start(piko(), &[], &["--cluster.secret=the-secret-of-another-cluster"]);
+    other.ready().await;
+    let node =
+        Node::start(piko(), &[other.gossip, free_addr()], &[SECRET, "--cluster.abort-if-join-fails=false"]);
+    node.ready().await;
+    let missing = node.status("/status/config").await["unresponsive"].take();
+    assert_eq!(missing, json!([other.gossip.to_string().replace(':', "_")]));
+}

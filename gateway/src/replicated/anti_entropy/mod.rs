@@ -119,10 +119,12 @@ impl<R: Replica> Replicator<R> {
     }
 
     /// Like [`Replicator::catch_up`], but waits for the state of a synchronized peer, or of the oldest one. Any other
-    /// may itself be starting, with nothing to give. Returns `false` if no active peer is left to wait for.
+    /// may itself be starting, with nothing to give. Returns `false` if there is no peer, or the oldest is unreachable.
     pub(crate) async fn synchronize(&self) -> bool {
         self.catch_up().await;
-        while self.is_enabled && !self.is_synchronized.load(Relaxed) && !self.peers.active().is_empty() {
+        let has_oldest =
+            || self.peers.members().first().is_some_and(|oldest| self.peers.active().contains(oldest));
+        while self.is_enabled && !self.is_synchronized.load(Relaxed) && has_oldest() {
             warn!(store = R::PATH, "not ready: waiting for the state of a running node; check the peer port");
             tokio::join!(self.catch_up(), sleep(SYNC_RETRY_INTERVAL));
         }
@@ -208,7 +210,7 @@ impl<R: Replica> Replicator<R> {
                 status => return Err(QueryError::Failed(format!("responded with {status}"))),
             }
             if !self.is_synchronized.load(Relaxed)
-                && (response.headers.contains_key(SYNCHRONIZED) || self.peers.active().first() == Some(node))
+                && (response.headers.contains_key(SYNCHRONIZED) || self.peers.members().first() == Some(node))
             {
                 self.is_synchronized.store(true, Relaxed);
             }

@@ -54,6 +54,8 @@ enum Fault {
     Unreachable,
     Stalled,
     OldRelease,
+    /// Gossip has given up on it.
+    Inactive,
 }
 
 /// Nodes whose IDs are their indexes. Node `i` starts with the item `i`.
@@ -76,11 +78,14 @@ impl<const C: bool> Peers for View<C> {
     }
 
     fn active(&self) -> Vec<NodeId> {
-        (0..self.1.sets.len()).filter(|index| *index != self.0).map(id).collect()
+        let is_inactive = |node: &NodeId| {
+            matches!(self.1.faults.lock()[node.as_str().parse::<usize>().unwrap()], Some(Fault::Inactive))
+        };
+        self.members().into_iter().filter(|node| !is_inactive(node)).collect()
     }
 
     fn members(&self) -> Vec<NodeId> {
-        self.active()
+        (0..self.1.sets.len()).filter(|index| *index != self.0).map(id).collect()
     }
 
     fn knows(&self, _: &NodeId) -> bool {
@@ -97,7 +102,7 @@ impl<const C: bool> Peers for View<C> {
         let fault = self.1.faults.lock()[index];
         let (status, body) = match (fault, self.1.sets[index].export(&argument(target.strip_prefix("/set?"))))
         {
-            (Some(Fault::Unreachable), _) => return Err(QueryError::NoLink),
+            (Some(Fault::Unreachable | Fault::Inactive), _) => return Err(QueryError::NoLink),
             (Some(Fault::Stalled), _) => std::future::pending().await,
             (Some(Fault::OldRelease), _) => (StatusCode::NOT_FOUND, b"404 page not found".to_vec()),
             (None, Some(export)) => (StatusCode::OK, export),
@@ -182,4 +187,11 @@ async fn synchronizing_waits_for_the_oldest_peer() {
     network.faults.lock()[1] = None;
     synchronized.await;
     assert_eq!(*node.local.committed.lock(), [0, 1, 2].into());
+}
+
+#[tokio::test]
+async fn another_starting_node_does_not_stand_in_for_the_oldest() {
+    let network = network::<true>(3);
+    network.faults.lock()[0] = Some(Fault::Inactive);
+    assert!(!node(&network, 2, true).synchronize().await);
 }
