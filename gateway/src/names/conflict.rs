@@ -108,11 +108,14 @@ impl<'a> Claimant<'a, '_> {
     fn hosts_below(&self, host: &'a str) -> Option<Conflict<'a>> {
         let domain = host.strip_prefix("*.").filter(|_| self.source == Source::Agent)?;
         let within = self.owners.domain(domain);
-        if !domain.contains('.') && within.is_none() {
+        if is_top_level(domain) && within.is_none() {
             return Some(Conflict::TopLevelDomain);
         }
         let (host, owner) = self.owners.below(domain).find(|(host, owner)| {
-            owner.source == Source::Agent && self.is_foreign(owner) && self.owners.domain(host) == within
+            owner.source == Source::Agent
+                && self.is_foreign(owner)
+                && self.owners.domain(host) == within
+                && !self.owners.was_foreign(host, domain, self.tenant)
         })?;
         Some(Conflict::Covers(host, owner))
     }
@@ -143,4 +146,11 @@ impl<'a> Claimant<'a, '_> {
             hosts.find(|(_, owner)| owner.source == Source::File && self.is_foreign(owner))?;
         Some(Conflict::Covers(host, owner))
     }
+}
+
+/// Includes the usual second levels of countries, such as `co.uk`. The whole Public Suffix List would go stale in a binary.
+fn is_top_level(domain: &str) -> bool {
+    domain.split_once('.').is_none_or(|(second, top)| {
+        top.len() == 2 && matches!(second, "ac" | "co" | "com" | "edu" | "gov" | "ne" | "net" | "or" | "org")
+    })
 }

@@ -99,19 +99,33 @@ impl Owners {
         self.hosts.get(host).or_else(|| self.wildcard(host).map(|(_, owner)| owner))
     }
 
-    /// The wildcard that covers a host. Wildcards do not reach into the node's or a tenant's domains from above, and an
-    /// agent's does not reach what another tenant has just held.
+    /// The wildcard that serves a host.
     pub(crate) fn wildcard<'a>(&self, host: &'a str) -> Option<(&'a str, &Owner)> {
+        self.wildcard_above(host).filter(|(domain, owner)| {
+            owner.source != Source::Agent || !self.was_foreign(host, domain, owner.endpoint.tenant.as_ref())
+        })
+    }
+
+    /// Whether an agent's wildcard leaves the host out, because another tenant has just held it.
+    pub(crate) fn is_excepted(&self, host: &str) -> bool {
+        self.wildcard_above(host).is_some() && self.wildcard(host).is_none()
+    }
+
+    /// Whether another tenant has just held the host, or a name between it and `domain`.
+    pub(super) fn was_foreign(&self, host: &str, domain: &str, tenant: Option<&TenantId>) -> bool {
+        let mut below = once(host).chain(parent_domains(host)).take_while(|name| *name != domain);
+        !self.former.is_empty()
+            && below.any(|name| self.former.get(name).is_some_and(|own| own.as_ref() != tenant))
+    }
+
+    /// Wildcards do not reach into the node's or a tenant's domains from above.
+    fn wildcard_above<'a>(&self, host: &'a str) -> Option<(&'a str, &Owner)> {
         if self.wildcards.is_empty() || *host == *self.agent_host || self.domains.contains_key(host) {
             return None;
         }
         let domain = parent_domains(host)
             .find(|name| self.wildcards.contains_key(*name) || self.domains.contains_key(*name))?;
-        let owner = self.wildcards.get(domain)?;
-        let mut below = once(host).chain(parent_domains(host)).take_while(|name| *name != domain);
-        let was_foreign = |name| self.former.get(name).is_some_and(|tenant| *tenant != owner.endpoint.tenant);
-        let is_excluded = owner.source == Source::Agent && !self.former.is_empty() && below.any(was_foreign);
-        (!is_excluded).then_some((domain, owner))
+        Some((domain, self.wildcards.get(domain)?))
     }
 
     /// The longest domain that is or contains the name, and its tenant.

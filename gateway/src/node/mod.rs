@@ -159,14 +159,14 @@ impl Node {
         background.spawn(reservations.clone().run(background.stop.clone()));
         background.spawn(reservations.clone().announce_changes(background.stop.clone()));
         let first = shared.snapshot.load_full();
-        let deleted = deletions.record(&first.guards.tenants, &first.overlay);
+        deletions.record(&first.guards.tenants, &first.overlay);
         deletions.save().await;
         if let Some(data_dir) = &data_dir {
             background.spawn(
                 SavedClaims::restore(data_dir, shared.reservations.clone()).run(background.stop.clone()),
             );
         }
-        shared.reservations.release(|id| deleted.contains(id));
+
         let certificate_parts = CertificateParts {
             snapshot: shared.snapshot.clone(),
             reservations: shared.reservations.clone(),

@@ -73,14 +73,17 @@ impl Reloader {
     pub(super) fn switch(&self, mut snapshot: Snapshot, previous: &Snapshot) -> Arc<Snapshot> {
         let before = &previous.guards.tenants;
         let tenants = Arc::new(before.next(&snapshot.overlay));
-        let deleted = self.deletions.record(&tenants, &snapshot.overlay);
-        self.admin.reservations.local.release(|id| deleted.contains(id));
+        self.deletions.record(&tenants, &snapshot.overlay);
+        self.admin.reservations.local.refresh();
         snapshot.guards.tenants = tenants.clone();
         let snapshot = Arc::new(snapshot);
         self.admin.snapshot.store(snapshot.clone());
         if tenants.differs_from(before) {
             self.router.tenancy.enable();
             self.admin.metrics.endpoints.forget(|id| tenants.is_deleted_since(id, before));
+            if !previous.overlay.is_waiting() {
+                self.deletions.warn_of_returned(&tenants, before);
+            }
             tenants.notify();
             self.admin.reservations.local.release(|id| tenants.may_have_new_owner(id, before));
         }

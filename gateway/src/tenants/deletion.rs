@@ -37,11 +37,11 @@ impl Deletions {
         Ok(Deletions { revocations, configured: Mutex::new(saved.clone()), saved: Mutex::new(saved), file })
     }
 
-    /// Revokes the earlier tokens of the tenants that are gone, and returns those. Call it before the snapshot takes
+    /// Revokes the earlier tokens of the tenants that are gone. Call it before the snapshot takes
     /// effect, since their guards go with it.
-    pub(crate) fn record(&self, tenants: &Tenants, overlay: &Overlay) -> Ids {
+    pub(crate) fn record(&self, tenants: &Tenants, overlay: &Overlay) {
         // A tenant may have moved from the file to the document.
-        let Some(document) = &overlay.document else { return Ids::new() };
+        let Some(document) = &overlay.document else { return };
         let (file, known) = (overlay.file(), self.revocations.current());
         let has_shared_key = file.proxy.auth.is_enabled() || file.upstream.auth.is_enabled();
         let removal = |id: TenantId, at: u64| has_shared_key.then(|| Revocation::of_removal(id, at));
@@ -66,12 +66,24 @@ impl Deletions {
             ..entry
         });
         let entries: Vec<_> = left_document.filter(is_new).chain(left_file).collect();
-        let ids: Ids = entries.iter().filter_map(|entry| entry.tenant.clone()).collect();
+        for tenant in entries.iter().filter_map(Revocation::deleted_tenant) {
+            info!(%tenant, "refusing the earlier tokens of a deleted tenant");
+        }
         if !entries.is_empty() {
             self.revocations.insert(entries);
         }
-        ids.iter().for_each(|tenant| info!(%tenant, "refusing the earlier tokens of a deleted tenant"));
-        ids
+    }
+
+    /// A tenant may have been missing only by mistake.
+    pub(crate) fn warn_of_returned(&self, tenants: &Tenants, previous: &Tenants) {
+        let known = self.revocations.current();
+        let added = tenants.by_id.keys().filter(|id| !previous.by_id.contains_key(*id));
+        for tenant in added.filter(|id| {
+            known.get(&Revocation::of_removal((*id).clone(), 0)).is_some_and(|entry| !entry.is_undone())
+        }) {
+            warn!(%tenant, "a removed tenant is back, but its earlier tokens of the shared key stay refused; if it is the \
+                 same tenant, run `piko token revoke --tenant {tenant} --lift`");
+        }
     }
 
     /// Writes the revocations, and only then forgets the tenants that they are for.

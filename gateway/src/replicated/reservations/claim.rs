@@ -19,6 +19,8 @@ pub(super) struct Claim {
     /// It gives way to another tenant's entry rather than contest it: the operator has taken it over, or it was read from
     /// disk and may be stale.
     pub(super) yields: bool,
+    /// It was made while another tenant's wildcard left the host out, and that holds for as long as the claim does.
+    pub(super) is_exception: bool,
 }
 
 /// The JSON form of a claim, between nodes and in `/status/claims`.
@@ -38,6 +40,8 @@ pub(crate) struct Record {
     /// Only between nodes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     yields: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    exception: bool,
     /// Why the port is not open on this node. Only in status.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -62,7 +66,7 @@ impl Claim {
     }
 
     pub(super) fn export(&self) -> Record {
-        Record { yields: self.yields, ..self.record() }
+        Record { yields: self.yields, exception: self.is_exception, ..self.record() }
     }
 }
 
@@ -85,6 +89,7 @@ impl Record {
             since_ms,
             state,
             yields: false,
+            exception: false,
             error: None,
         }
     }
@@ -111,6 +116,7 @@ impl Record {
             since: self.since_ms?,
             active,
             yields: self.yields,
+            is_exception: self.exception,
         })
     }
 }

@@ -1,6 +1,8 @@
 //! A listener's request for hosts and a port: authorization, and the choice of an automatic port.
 
-use piko_policy::share::has_room;
+use std::cmp::Reverse;
+
+use piko_policy::share::{Holdings, has_room};
 use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
 use piko_wire::{EndpointKey, Protocol, TenantId};
 use sha2::{Digest as _, Sha256};
@@ -271,14 +273,14 @@ impl ReservationRequest {
         let hash = Sha256::digest(endpoint.to_string().as_bytes());
         let start = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) as usize % candidates.len();
         candidates.rotate_left(start);
+        let mut reserved = None;
         if let Err(message) = self.check_share(table, endpoint, binder) {
-            // Agents with generated names leave a reservation at each restart.
-            let claims =
-                candidates.iter().filter_map(|number| Some((table.claim(&self.resource(*number))?, *number)));
-            let own = claims.filter(|(claim, number)| {
-                !claim.active && table.check(&self.resource(*number), endpoint).is_ok()
-            });
-            return own.min_by_key(|(claim, _)| claim.since).map(|(_, number)| number).ok_or(message);
+            let (number, is_own) =
+                self.reservation_to_replace(table, endpoint, &candidates).ok_or(message)?;
+            if is_own {
+                return Ok(number);
+            }
+            reserved = Some(number);
         }
         let previous = self.previous_port.filter(|number| candidates.contains(number));
         let free = previous
@@ -292,7 +294,33 @@ impl ReservationRequest {
                 Err(error) => reason = format!(": {error}"),
             }
         }
-        Err(format!("no port is free in {shown}{reason}"))
+        reserved.ok_or_else(|| format!("no port is free in {shown}{reason}"))
+    }
+
+    /// The oldest reservation of the tenant itself, or else of the one that holds most, and which of the two it is. Agents
+    /// with generated names leave one at each restart.
+    fn reservation_to_replace(
+        &self,
+        table: &ReservationTable,
+        endpoint: &EndpointKey,
+        candidates: &[u16],
+    ) -> Option<(u16, bool)> {
+        let holdings: Holdings = table.ports().map(|(_, owner)| &owner.tenant).collect();
+        let reservations = candidates.iter().filter_map(|&number| {
+            let resource = self.resource(number);
+            let claim = table
+                .claim(&resource)
+                .filter(|claim| !claim.active && table.owner(&resource) == Some(&claim.endpoint))?;
+            let (is_own, held) =
+                (claim.endpoint.tenant == endpoint.tenant, holdings.of(&claim.endpoint.tenant));
+            (is_own || held > holdings.of(&endpoint.tenant) + 1).then_some((
+                is_own,
+                held,
+                Reverse(claim.since),
+                number,
+            ))
+        });
+        reservations.max().map(|(is_own, .., number)| (number, is_own))
     }
 }
 

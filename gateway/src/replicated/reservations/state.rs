@@ -39,6 +39,8 @@ pub(super) struct State {
 pub(super) struct Local {
     pub(super) claim: Claim,
     pub(super) listeners: usize,
+    /// In Unix milliseconds. Unlike [`Claim::since`], it outlasts a restart.
+    pub(super) made: u64,
     /// Set for a reservation.
     pub(super) expires: Option<Instant>,
     /// Whether another claim has won, which is logged once.
@@ -57,16 +59,16 @@ impl State {
         self.stale || self.revocations.load().digest() != self.revocations_digest
     }
 
-    /// Removes the reservations of some tenants, and returns whether there were any.
-    pub(super) fn release(&mut self, is_gone: impl Fn(&TenantId) -> bool) -> bool {
+    /// Removes the reservations that `is_gone` selects by tenant and age, and returns whether there were any.
+    pub(super) fn release(&mut self, is_gone: impl Fn(&Option<TenantId>, u64) -> bool) -> bool {
         let mut found = false;
-        let mut stays = |claim: &Claim| {
-            let goes = !claim.active && claim.endpoint.tenant.as_ref().is_some_and(&is_gone);
+        let mut stays = |claim: &Claim, made: u64| {
+            let goes = !claim.active && is_gone(&claim.endpoint.tenant, made);
             found |= goes;
             !goes
         };
-        self.local.retain(|_, local| stays(&local.claim));
-        self.remote.values_mut().for_each(|remote| remote.claims.retain(&mut stays));
+        self.local.retain(|_, local| stays(&local.claim, local.made));
+        self.remote.values_mut().for_each(|remote| remote.claims.retain(|claim| stays(claim, claim.since)));
         found
     }
 

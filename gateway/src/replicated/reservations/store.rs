@@ -91,7 +91,7 @@ impl Reservations {
         self.binder.get_or_init(|| binder);
     }
 
-    /// Frees the claims of the tenants that `revocations` blocks, now or later.
+    /// Frees the claims of the tenants that `revocations` blocks or deletes, now or later.
     pub(crate) fn set_revocations(&self, revocations: Arc<ArcSwap<RevocationList>>) {
         self.state.lock().revocations = revocations;
     }
@@ -161,6 +161,7 @@ impl Reservations {
             since: u64::MAX,
             active: true,
             yields: false,
+            is_exception: false,
         };
         planned.0.extend(new.into_iter().map(claim));
         Ok(())
@@ -186,14 +187,23 @@ impl Reservations {
         let mut updated: Option<ReservationTable> = None;
         for resource in &resources {
             let held = table.claim(resource);
-            // A claim keeps its age when it moves to another node.
-            let since = held.map_or(now, |held| held.since);
+            let since = match held {
+                // Being older, it replaces another tenant's reservation on every node.
+                Some(held) if held.endpoint.tenant != endpoint.tenant => held.since.saturating_sub(1),
+                // A claim keeps its age when it moves to another node.
+                Some(held) if !is_withdrawn(&state.revocations.load(), &endpoint.tenant, held.since) => {
+                    held.since
+                }
+                _ => now,
+            };
             let claim = Claim {
                 resource: resource.clone(),
                 endpoint: endpoint.clone(),
                 since,
                 active: true,
                 yields: false,
+                is_exception: held.is_some_and(|held| held.is_exception)
+                    || matches!(resource, Resource::Host(host) if table.is_excepted(host)),
             };
             if held != Some(&claim) {
                 updated.get_or_insert_with(|| ReservationTable::clone(&table)).insert(claim.clone());
@@ -203,7 +213,7 @@ impl Reservations {
             }
             let key = (endpoint.clone(), resource.clone());
             let listeners = state.local.get(&key).map_or(0, |local| local.listeners) + 1;
-            state.local.insert(key, Local { claim, listeners, expires: None, lost: false });
+            state.local.insert(key, Local { claim, listeners, made: now, expires: None, lost: false });
         }
         if let Some(table) = updated {
             self.publish(&state, table);
@@ -236,7 +246,7 @@ impl Reservations {
     pub(super) fn remaining(&self) -> Vec<(Record, Duration)> {
         let (state, now) = (self.state.lock(), Instant::now());
         let held = state.local.values().filter(|local| !local.lost);
-        held.map(|local| (local.claim.record(), local.expires.map_or(RESERVATION, |at| at - now))).collect()
+        held.map(|local| (local.claim.export(), local.expires.map_or(RESERVATION, |at| at - now))).collect()
     }
 
     /// Reserves what an earlier process held. The claims count as new, so they lose to any that were made meanwhile.
@@ -245,9 +255,10 @@ impl Reservations {
         for (record, remaining) in saved.take(MAX_CLAIMS).filter(|(_, remaining)| !remaining.is_zero()) {
             let Some(claim) = record.parse() else { continue };
             let key = (claim.endpoint.clone(), claim.resource.clone());
+            let made = claim.since;
             let claim = Claim { since, active: false, yields: true, ..claim };
             let expires = Some(Instant::now() + remaining.min(RESERVATION));
-            state.local.insert(key, Local { claim, listeners: 0, expires, lost: false });
+            state.local.insert(key, Local { claim, listeners: 0, made, expires, lost: false });
         }
         self.rebuild(state);
         self.announce(state);
@@ -297,7 +308,7 @@ impl Reservations {
     /// Ends the reservations of some tenants, or a successor would get the traffic to their hosts and ports.
     pub(crate) fn release(&self, is_gone: impl Fn(&TenantId) -> bool) {
         let state = &mut *self.state.lock();
-        if state.release(is_gone) {
+        if state.release(|tenant, _| tenant.as_ref().is_some_and(&is_gone)) {
             state.stale = true;
             self.announce(state);
         }
@@ -314,11 +325,11 @@ impl Reservations {
     fn rebuild(&self, state: &mut State) {
         let (revocations, held) = (state.revocations.load_full(), state.local.len());
         state.revocations_digest = revocations.digest();
-        state.release(|id| revocations.blocks(id));
+        state.release(|tenant, made| is_withdrawn(&revocations, tenant, made));
         let former = state.removed.iter().flat_map(|(_, removed)| removed.clone()).collect();
         let local = state.local.values().map(|local| &local.claim);
         let remote = state.remote.values().flat_map(|remote| &remote.claims);
-        let table = state.configured.resolve(local.chain(remote).collect(), Arc::new(former));
+        let table = state.configured.resolve(local.chain(remote).collect(), former);
         if state.update_yields(&table) || state.local.len() != held {
             self.announce(state);
         }
@@ -351,6 +362,13 @@ impl Reservations {
         self.changed.notify_one();
         self.unsaved.notify_one();
     }
+}
+
+/// Whether the tenant is blocked, or has been deleted since it made a claim.
+fn is_withdrawn(revocations: &RevocationList, tenant: &Option<TenantId>, made: u64) -> bool {
+    tenant
+        .as_ref()
+        .is_some_and(|id| revocations.blocks(id) || revocations.deleted_at(id) >= Some(made / 1000))
 }
 
 fn unix_millis() -> u64 {

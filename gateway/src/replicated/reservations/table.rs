@@ -8,7 +8,7 @@ use piko_policy::CustomDomains;
 use piko_wire::{EndpointKey, TenantId};
 
 use super::claim::{Claim, Record, ReservationState};
-use crate::config::{ProxyConfig, TlsMode, parse_host};
+use crate::config::{ProxyConfig, TlsMode, normal_domain, parse_host};
 use crate::names::{Conflict, FormerOwners, Name, Owner, Owners, PublicPort, Resource, Source};
 
 /// The settings that constrain agents' claims.
@@ -105,7 +105,7 @@ impl ReservationTable {
     }
 
     /// Adds agents' claims to the configured ones. The result does not depend on their order.
-    pub(super) fn resolve(&self, mut claims: Vec<&Claim>, former: Arc<FormerOwners>) -> ReservationTable {
+    pub(super) fn resolve(&self, mut claims: Vec<&Claim>, mut former: FormerOwners) -> ReservationTable {
         claims.sort_by(|a, b| {
             (a.since, &a.endpoint, &a.resource, !a.active).cmp(&(
                 b.since,
@@ -115,7 +115,12 @@ impl ReservationTable {
             ))
         });
         let mut table = self.clone();
-        table.owners.former = former;
+        let exceptions = claims.iter().filter(|claim| claim.is_exception);
+        former.extend(
+            exceptions
+                .map(|claim| (normal_domain(&claim.resource.to_string()), claim.endpoint.tenant.clone())),
+        );
+        table.owners.former = Arc::new(former);
         for claim in claims {
             let improves = table.agents.get(&claim.resource).is_none_or(|held| claim.active && !held.active);
             if let Some(closed) =

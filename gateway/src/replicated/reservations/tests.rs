@@ -76,6 +76,7 @@ fn conflicts_resolve_alike_in_any_order() {
         since,
         active,
         yields: false,
+        is_exception: false,
     };
     let mut reservations = [
         claim("old.test", "z/web", 1, false),
@@ -91,7 +92,7 @@ fn conflicts_resolve_alike_in_any_order() {
     ];
     for _ in 0..reservations.len() {
         reservations.rotate_left(1);
-        let table = ReservationTable::default().resolve(reservations.iter().collect(), Arc::default());
+        let table = ReservationTable::default().resolve(reservations.iter().collect(), Default::default());
         let owners = ["old.test", "tie.test", "moved.test", "x.wild.test", "y.late.test"]
             .map(|name| owner(&table, name));
         assert_eq!(owners, ["z/web", "a", "b", "z/web", ""]);
@@ -111,6 +112,7 @@ fn agents_cannot_claim_what_belongs_to_others() {
         (host("a.example.com"), "proxy.domains"),
         (host("agents.test"), "reserved"),
         (host("*.com"), "top-level"),
+        (host("*.co.uk"), "top-level"),
         (host("a.acme.example.com"), "another tenant"),
         (host("www.acme.example.com"), "another tenant"),
         (host("shop.test"), "configured"),
@@ -258,9 +260,14 @@ fn a_wildcard_does_not_serve_what_another_tenant_has_just_held() {
     assert_eq!(owners(), ["globex/shop", "", "acme/all"]);
     reservations.reload(Arc::default());
     assert_eq!(owners(), ["", "", "acme/all"]);
+    let _kept = acquire(&reservations, "globex/shop", host("shop.apps.test")).unwrap();
     reservations.expire(&[], Instant::now() + RESERVATION);
     reservations.refresh();
-    assert_eq!(owners(), ["acme/all"; 3]);
+    assert_eq!(owners(), ["globex/shop", "acme/all", "acme/all"]);
+    let (new, (version, records)) =
+        (Reservations::new(&ProxyConfig::default()), reservations.export(None).unwrap());
+    new.import("old".parse().unwrap(), version, records);
+    assert_eq!(json!(new.status()), json!(reservations.status()));
 }
 
 #[test]
@@ -287,5 +294,26 @@ fn a_tenant_reuses_its_reservations_and_leaves_ports_for_others() {
         assert!(acquire(&reservations, "acme/more", port(number)).is_err());
     }
     assert!(start(50).err().unwrap().contains("its share of proxy.ports.range"));
-    assert!(acquire(&reservations, "globex/db", port(0)).is_ok());
+    let other = |n: usize| acquire(&reservations, &format!("globex/db-{n}"), port(0));
+    let _first = other(0).unwrap();
+    drop(held);
+    let more: Vec<_> = (1..12).map_while(|n| other(n).ok()).collect();
+    assert_eq!(more.len(), 5, "reservations give way until both hold half");
+}
+
+#[test]
+fn a_deletion_frees_the_claims_of_a_node_that_was_down() {
+    let reservations = Reservations::new(&ProxyConfig::default());
+    let record = |host: &str| {
+        serde_json::from_value(
+            json!({ "host": host, "endpoint": "acme/web", "since_ms": 1, "state": "active" }),
+        )
+        .unwrap()
+    };
+    reservations.reserve([(record("saved.test"), RESERVATION)].into_iter());
+    reservations.import("crashed".parse().unwrap(), 1, vec![record("remote.test")]);
+    let deletion = piko_auth::Revocation::of_deletion("acme".parse().unwrap(), 2);
+    reservations.set_revocations(Arc::new(arc_swap::ArcSwap::from_pointee([deletion].into_iter().collect())));
+    reservations.expire(&[], Instant::now());
+    assert!(reservations.status().is_empty());
 }
