@@ -245,19 +245,20 @@ impl PublicPorts {
             accepted.permit.set(ConnState::Busy);
             let (apps, owner) = (apps.clone(), owner.clone());
             async move {
+                let Some(app) = workers::current().and_then(|worker| apps.get(worker)) else { return };
+                let (tenancy, tenant) = (app.worker.tenancy(), owner.borrow().endpoint.tenant.clone());
+                let share =
+                    tenancy.share_of(&tenant).map(|tenant| tenancy.public_ports.try_acquire(tenant, max));
+                if let Some(None) = share {
+                    return accepted
+                        .permit
+                        .counts()
+                        .record(Reason::Full, &"a tenant has used up its share of the public ports");
+                }
+                // The port may pass to another tenant while the connection waits.
                 if let Some(endpoint) = port_owner::endpoint(owner, grace).await
-                    && let Some(app) = workers::current().and_then(|worker| apps.get(worker))
+                    && endpoint.tenant == tenant
                 {
-                    let tenancy = app.worker.tenancy();
-                    let share = tenancy
-                        .share_of(&endpoint.tenant)
-                        .map(|tenant| tenancy.public_ports.try_acquire(tenant, max));
-                    if let Some(None) = share {
-                        return accepted
-                            .permit
-                            .counts()
-                            .record(Reason::Full, &"a tenant has used up its share of the public ports");
-                    }
                     app.serve_tcp(accepted, port, &endpoint).await;
                 }
             }

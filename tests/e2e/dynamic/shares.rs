@@ -70,3 +70,30 @@ async fn tunnels_leave_room_for_another_tenant() {
     drop(held);
     eventually("the share is released", || async { dial().await.ok() }).await;
 }
+
+#[tokio::test]
+async fn requests_that_wait_for_admission_or_are_refused_leave_room_on_the_port() {
+    let cluster = start("proxy", "connections", json!({ "max": 20 })).await;
+    let auth = json!({ "forward_auth": { "url": format!("http://{}/hold", cluster.service.addr), "timeout": "30s" } });
+    let guard = |file: &mut Value| {
+        file["proxy"]["endpoints"] = json!({ "busy/*": { "access": { "any_of": [auth] } } })
+    };
+    assert_eq!(cluster.reload(0, guard).await.status, 200);
+    let (node, _agent) = (&cluster.nodes[0], connect(&cluster, "quiet").await);
+    let mut held = Vec::new();
+    for n in 0..2 * SHARE {
+        let (mut stream, before) = (TcpStream::connect(node.proxy).await.unwrap(), cluster.service.served());
+        stream
+            .write_all(b"POST / HTTP/1.1\r\nhost: shop.busy.test\r\ncontent-length: 9\r\n\r\n")
+            .await
+            .unwrap();
+        if n < SHARE {
+            eventually("the request arrives", || async { (cluster.service.served() > before).then_some(()) })
+                .await;
+        } else {
+            assert!(read_until(&mut stream, "}").await.contains("its share"));
+        }
+        held.push(stream);
+    }
+    assert_eq!(outcome_with(node, &[("host", "shop.quiet.test")]).await, "200");
+}

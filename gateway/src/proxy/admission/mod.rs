@@ -61,6 +61,14 @@ impl<'a> Admission<'a> {
             None => snapshot.guards.clients.admit(&head.headers, resolution.tenant.as_ref()).await,
         };
         let admitted = snapshot.policies.restrict(selector, admitted);
+        // Before policies and plugins, which may keep the connection waiting.
+        let tenant = admitted.as_ref().map_or(&resolution.tenant, |admitted| &admitted.tenant);
+        if let Some(tenant) = gateway.router.tenancy.share_of(tenant)
+            && let Some(connection) = exchange::share_of(head)
+        {
+            let share = connection.acquire(&gateway.router.tenancy.proxy_port, tenant, head.version);
+            ctx.port_share = Some(share.ok_or(Failure::TooManyConnections)?);
+        }
         let bound = resolution.bind(admitted, snapshot.policies.has_policies(), &*gateway.router);
         if bound.is_err() && snapshot.plugins.current().is_some() {
             ctx.requested = resolution.requested(&*gateway.router).map(|endpoint| endpoint.to_smolstr());

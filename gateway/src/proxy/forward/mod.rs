@@ -33,7 +33,6 @@ use super::context::RequestContext;
 use super::gateway::Gateway;
 use super::trace;
 use crate::downstream::client::Client;
-use crate::downstream::exchange;
 use crate::metrics::ShedReason;
 use crate::route::InFlight;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
@@ -96,13 +95,6 @@ impl<'a> Forward<'a> {
     pub(super) async fn send(&mut self) -> Result<()> {
         if self.has_client_left {
             return Err(Failure::ClientClosed.into_error());
-        }
-        let tenancy = &self.gateway.router.tenancy;
-        if let Some(tenant) = tenancy.share_of(&self.admitted.route.endpoint.tenant)
-            && let Some(connection) = exchange::share_of(self.session.req_header())
-        {
-            let share = connection.acquire(&tenancy.proxy_port, tenant);
-            self.ctx.port_share = Some(share.ok_or_else(|| Failure::TooManyConnections.into_error())?);
         }
         acquire_permit(self.gateway, self.ctx, &self.client, self.admitted)
             .await
