@@ -32,6 +32,12 @@ impl Revocation {
         Revocation { lifted_at: Some(last.saturating_add(1)), ..self.clone() }
     }
 
+    /// Like [`Revocation::undone`], and refuses the tokens from after the deletion up to `now`, which are a successor's.
+    #[must_use]
+    pub fn undone_with_successor(&self, now: u64) -> Revocation {
+        Revocation { lifted_at: self.undone().lifted_at.max(Some(now + 1)), ..self.clone() }
+    }
+
     /// The entry that puts an undone deletion into effect again, for the same tokens.
     #[must_use]
     pub fn redone(&self) -> Revocation {

@@ -85,7 +85,17 @@ impl Revocation {
         self.tenant.as_ref().filter(|tenant| tenant.as_str() == id)
     }
 
-    /// Whether it is a deletion that no longer has any effect.
+    /// The issue times of the tokens that [`Revocation::undone_with_successor`] refuses.
+    fn successor_times(&self) -> std::ops::Range<u64> {
+        self.revoked_at.saturating_add(1)..self.lifted_at.filter(|_| self.is_undone()).unwrap_or_default()
+    }
+
+    /// Whether it refuses no token any more.
+    pub fn is_void(&self) -> bool {
+        self.is_undone() && self.successor_times().is_empty()
+    }
+
+    /// Whether it is a deletion that has been undone.
     pub fn is_undone(&self) -> bool {
         self.lifted_at > self.blocked_at.max(Some(self.revoked_at)) && self.deleted_tenant().is_some()
     }
@@ -211,14 +221,19 @@ impl RevocationList {
         self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some() && !entry.is_undone())
     }
 
-    /// The time of the last of those.
+    /// When the ID last lost a tenant: by one of those, or by a restore that replaced a successor.
     pub fn deleted_at(&self, tenant: &TenantId) -> Option<u64> {
-        self.deletions(tenant).map(|entry| entry.revoked_at).max()
+        let replaced = self.of_tenant(tenant).filter_map(|entry| entry.successor_times().next_back());
+        self.deletions(tenant).map(|entry| entry.revoked_at).chain(replaced).max()
     }
 
-    /// Whether the token is that of an earlier tenant with this ID.
-    pub fn predates_deletion(&self, claims: &Claims, tenant: &TenantId) -> bool {
-        self.deletions(tenant).any(|entry| {
+    /// Whether the token is that of another tenant that had this ID.
+    pub fn is_of_deleted_tenant(&self, claims: &Claims, tenant: &TenantId) -> bool {
+        self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some()).any(|entry| {
+            if entry.is_undone() {
+                let issued_at = claims.json().get("iat").and_then(Value::as_f64);
+                return issued_at.is_some_and(|at| entry.successor_times().contains(&(at as u64)));
+            }
             // Without `iat`, only its key shows whose a token is.
             let key_decides = entry.value.ends_with("/removed") || !claims.json().contains_key("iat");
             !(claims.has_own_key && key_decides) && entry.covers_issue_time(claims)
@@ -229,7 +244,7 @@ impl RevocationList {
     pub fn revokes(&self, claims: &Claims, tenant: Option<&TenantId>) -> bool {
         let has_tenant = |tenant: &TenantId| {
             self.of_tenant(tenant).any(|entry| entry.is_whole_tenant() && entry.covers_issue_time(claims))
-                || self.predates_deletion(claims, tenant)
+                || self.is_of_deleted_tenant(claims, tenant)
         };
         let has = |kind: RevocationKind, value: Option<&str>| {
             let entries = value.and_then(|value| self.by_value.get(value));

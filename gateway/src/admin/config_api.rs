@@ -116,7 +116,7 @@ async fn read(resource: &Resource, state: &State) -> AdminResponse {
                 let Some(revoked) = &revoked else { return dynamic::render(document) };
                 let (mut export, mut list) = (
                     dynamic::export(document),
-                    revoked.entries().filter(|entry| !entry.is_undone()).collect::<Vec<_>>(),
+                    revoked.entries().filter(|entry| !entry.is_void()).collect::<Vec<_>>(),
                 );
                 list.sort_unstable_by_key(|&entry| (&entry.value, entry.kind, &entry.tenant));
                 export["revocations"] = serde_json::json!(list);

@@ -59,7 +59,7 @@ pub(super) async fn revoke(query: Option<&str>, state: &State) -> AdminResponse 
 /// Lists this node's revocations, newest first.
 pub(super) fn list(state: &State) -> AdminResponse {
     let list = state.revocations.local.current();
-    let mut entries: Vec<_> = list.entries().filter(|entry| !entry.is_undone()).collect();
+    let mut entries: Vec<_> = list.entries().filter(|entry| !entry.is_void()).collect();
     entries.sort_unstable_by(|a, b| (b.revoked_at, &a.value).cmp(&(a.revoked_at, &b.value)));
     json(&entries.into_iter().map(view).collect::<Vec<_>>())
 }
@@ -86,8 +86,11 @@ fn order(entry: Revocation, list: &RevocationList) -> Result<Revocation, String>
         let lifted_at = known.and_then(|known| known.lifted_at).unwrap_or_default();
         return Ok(Revocation { blocked_at: entry.blocked_at.map(|now| now.max(lifted_at)), ..entry });
     };
-    let unblocked = entry.tenant.iter().filter(|id| entry.is_whole_tenant() && !list.blocks(id));
-    if let Some(deletion) = unblocked.flat_map(|id| list.deletions(id)).max_by_key(|entry| entry.revoked_at) {
+    let unblocked = entry.tenant.as_ref().filter(|id| entry.is_whole_tenant() && !list.blocks(id));
+    let deletions = list.entries().filter(|other| unblocked.is_some() && other.deleted_tenant() == unblocked);
+    // Never an earlier one, so that the command can be repeated.
+    let last = deletions.max_by_key(|entry| entry.revoked_at);
+    if let Some(deletion) = last.filter(|last| !last.is_undone() || known.is_none()) {
         return Ok(deletion.undone());
     }
     let known = known.filter(|known| known.blocked_at.is_some() || known.is_whole_tenant());

@@ -83,8 +83,8 @@ pub(super) fn deletion_warnings(document: &Document, file: &Config) -> impl Iter
         .filter(move |(id, revision)| *revision == document.revision && !is_in_file(id.as_str()));
     deleted.map(|(id, _)| {
         format!(
-            "deleting tenants/{id} closes its tunnels, frees its claims and refuses its earlier tokens; an \
-             earlier export undoes that"
+            "deleting tenants/{id} closes its tunnels, frees its agents' claims and refuses its earlier tokens; an \
+             earlier export undoes that. Entries under endpoints/{id}/ keep their hosts until you delete them"
         )
     })
 }

@@ -209,7 +209,7 @@ impl Grant {
                                 TokenEnd::TenantGone
                             }
                             () = revocations.revoked(&token.claims, tenant, Some(Holder::Agent)) => {
-            let is_deleted = tenant.is_some_and(|id| revocations.current().predates_deletion(&token.claims, id));
+            let is_deleted = tenant.is_some_and(|id| revocations.current().is_of_deleted_tenant(&token.claims, id));
             if is_deleted { TokenEnd::TenantGone } else { TokenEnd::Revoked }
             }
                             () = expiry(&token, line) => TokenEnd::Expired,

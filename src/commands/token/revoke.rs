@@ -124,7 +124,9 @@ fn summary(entry: &Value, nodes: &[Value], is_lift: bool) -> String {
     let confirmed = nodes.iter().filter(|node| node["storage"].is_string()).count();
     let target = format!("{kind} {value}{scope} on {confirmed} of {} nodes", nodes.len());
     if is_lift && entry["deleted"] == true {
-        return format!("undid the last deletion of {target}\nits earlier tokens are valid again\n");
+        return format!(
+            "undid the last deletion of {target}\nits earlier tokens are valid again, unless revoked\n"
+        );
     }
     if is_lift {
         return format!("lifted the block of {target}\ntokens issued before the block stay revoked\n");

@@ -2,6 +2,7 @@
 //! deletions, restarts, exports and restores.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::*;
 use crate::dynamic::vendor::{self, OWN_KEY};
@@ -45,6 +46,8 @@ struct World {
     export: Option<(Value, Stored)>,
     /// With the steps that issued them.
     tokens: Vec<(Tenant, usize, String)>,
+    /// The steps in which a tenant had a successor that a restore has replaced.
+    replaced: Vec<(Tenant, Range<usize>)>,
     blocked: BTreeSet<Tenant>,
     last_block: BTreeMap<Tenant, usize>,
     /// Active or reserved.
@@ -80,6 +83,7 @@ impl World {
 
     fn is_valid(&self, tenant: Tenant, issued: usize) -> bool {
         !self.blocked.contains(tenant)
+            && !self.replaced.iter().any(|(own, steps)| *own == tenant && steps.contains(&issued))
             && self.last_block.get(tenant).is_none_or(|step| *step < issued)
             && !self.stored.deletions.iter().any(|(deleted, step)| *deleted == tenant && *step > issued)
     }
@@ -195,6 +199,10 @@ impl World {
         self.write("PUT /config", &export.to_string()).await?;
         let before = std::mem::take(&mut self.stored);
         restored.deletions.extend(before.deletions.iter().filter(|(own, _)| !restored.tenants.contains(own)));
+        for &(tenant, step) in before.deletions.difference(&restored.deletions) {
+            self.replaced.push((tenant, step..self.steps.len()));
+            self.withdraw(tenant);
+        }
         for pruned in before.tenants.difference(&restored.tenants) {
             restored.deletions.insert((pruned, self.steps.len()));
             self.withdraw(pruned);
@@ -249,6 +257,7 @@ async fn names_and_tokens_stay_with_their_tenant() {
             stored: Stored::default(),
             export: None,
             tokens: Vec::new(),
+            replaced: Vec::new(),
             blocked: BTreeSet::new(),
             last_block: BTreeMap::new(),
             claims: BTreeMap::new(),
