@@ -81,11 +81,12 @@ impl Reloader {
         if tenants.differs_from(before) {
             self.router.tenancy.enable();
             self.admin.metrics.endpoints.forget(|id| tenants.is_deleted_since(id, before));
+            // With the first document, every tenant and key is new.
             if !previous.overlay.is_waiting() {
+                self.admin.reservations.local.release(|id| tenants.may_have_new_owner(id, before));
                 self.deletions.warn_of_returned(&tenants, before);
             }
             tenants.notify();
-            self.admin.reservations.local.release(|id| tenants.may_have_new_owner(id, before));
         }
         self.router.set_rules((&snapshot.config.health).into());
         self.proxy_tls.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));

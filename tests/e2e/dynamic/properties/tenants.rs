@@ -249,7 +249,7 @@ impl World {
 async fn names_and_tokens_stay_with_their_tenant() {
     require!("redis-server");
     let chosen = std::env::var("SEED").ok().map(|seed| vec![seed.parse::<u64>().unwrap()]);
-    for seed in chosen.unwrap_or(vec![0, 1, 38]) {
+    for seed in chosen.unwrap_or(vec![0, 1, 4, 38]) {
         let (redis, mut rng) = (Redis::start().await, StdRng::seed_from_u64(seed));
         let mut world = World {
             cluster: Cluster::with_store(1, &redis, vendor::config()).await,
