@@ -202,18 +202,18 @@ impl Grant {
                 return *end;
             }
             let token = tokens.borrow_and_update().clone();
+            let is_deleted = |id| revocations.current().is_of_deleted_tenant(&token.claims, id);
             let end = tokio::select! {
-                            biased;
-                            Ok(()) = tokens.changed() => continue,
-                            () = token.tenant_version.withdrawn(snapshot, &token.claims, tenant, Holder::Agent) => {
-                                TokenEnd::TenantGone
-                            }
-                            () = revocations.revoked(&token.claims, tenant, Some(Holder::Agent)) => {
-            let is_deleted = tenant.is_some_and(|id| revocations.current().is_of_deleted_tenant(&token.claims, id));
-            if is_deleted { TokenEnd::TenantGone } else { TokenEnd::Revoked }
-            }
-                            () = expiry(&token, line) => TokenEnd::Expired,
-                        };
+                biased;
+                Ok(()) = tokens.changed() => continue,
+                () = token.tenant_version.withdrawn(snapshot, &token.claims, tenant, Holder::Agent) => {
+                    TokenEnd::TenantGone
+                }
+                () = revocations.revoked(&token.claims, tenant, Some(Holder::Agent)) => {
+                    if tenant.is_some_and(is_deleted) { TokenEnd::TenantGone } else { TokenEnd::Revoked }
+                }
+                () = expiry(&token, line) => TokenEnd::Expired,
+            };
             self.end.get_or_init(|| end);
         }
     }
