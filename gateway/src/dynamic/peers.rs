@@ -60,10 +60,11 @@ impl Reply {
     /// `keys` are the entries that the write names.
     pub(super) fn confirm(self, revision: u64, keys: &[EntryKey], changes_tenant: bool) -> NodeResult {
         let synced = self.result.as_ref().ok().filter(|synced| changes_tenant && synced.error.is_none());
-        let warning = synced.filter(|synced| !synced.revokes_deleted).map(|synced| match synced.closes_tunnels {
-true => "its version accepts the earlier tokens of a deleted tenant; upgrade it, or revoke the tenant",
-false => "its version keeps the tunnels of a deleted tenant or key open; upgrade or restart it",
-});
+        let warning =
+            synced.filter(|synced| !synced.revokes_deleted).map(|synced| match synced.closes_tunnels {
+                true => "its version accepts the earlier tokens of a deleted tenant; upgrade it",
+                false => "its version keeps the tunnels of a deleted tenant or key open; upgrade it",
+            });
         let error = match self.result {
             Ok(synced) if synced.revision >= revision => {
                 synced.error.or(first_error(&synced.port_errors, keys))

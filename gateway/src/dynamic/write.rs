@@ -209,10 +209,13 @@ impl Dynamic {
             )
         });
         let contested = contested.iter().map(|(resource, agent)| {
-let entry = next.hosts.owner(resource).map_or("a tenant's domain or wildcard".into(), |owner| format!("endpoints/{owner}"));
-format!("{resource} is now closed: {entry} and an agent of {agent} both claim it; change the entry, or stop that \
-                 agent and wait 5 minutes")
-});
+            let entry = next.hosts.owner(resource).map(|owner| format!("endpoints/{owner}"));
+            let entry = entry.as_deref().unwrap_or("a tenant's domain or wildcard");
+            format!(
+                "{resource} is now closed: {entry} and an agent of {agent} both claim it; change the \
+                 entry, or stop that agent and wait 5 minutes"
+            )
+        });
         closed
             .chain(contested)
             .chain(shared)
@@ -285,11 +288,12 @@ fn check_uncontested(contested: &Contested, changes: &[Change]) -> Result<(), Wr
         return Ok(());
     }
     let errors = contested.iter().map(|(resource, owner)| {
-EntryError::new(format!(
-"{resource} is claimed by an agent of {owner}; to take it, first add it to the entry \
-             endpoints/{owner}, and remove it there in this write; or revoke the agent's token and wait 5 minutes"
-))
-});
+        EntryError::new(format!(
+            "{resource} is claimed by an agent of {owner}; to take it, first add it to the entry \
+             endpoints/{owner}, and remove it there in this write; or revoke the agent's token and \
+             wait 5 minutes"
+        ))
+    });
     Err(WriteError::Invalid(errors.collect()))
 }
 
