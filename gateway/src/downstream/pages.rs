@@ -13,7 +13,7 @@ use piko_wire::{grpc, headers};
 use pingora_error::Result;
 use pingora_http::ResponseHeader;
 
-use piko_policy::Failure;
+use piko_policy::{Failure, Reply};
 
 use super::page_text;
 
@@ -28,8 +28,9 @@ const BUILTIN_CSP: &str =
 /// Error pages by error code.
 #[derive(Debug)]
 pub(crate) struct Pages {
-    /// Node and agent failures are separate, because the same code can have a different message in each.
-    nodes: HashMap<&'static str, Page>,
+    /// Node and agent failures are separate, because the same code can have a different message in each. The node's
+    /// are by code and message, since a full tunnel and a full link share a code.
+    nodes: HashMap<(&'static str, &'static str), Page>,
     agents: HashMap<&'static str, Page>,
 }
 
@@ -94,13 +95,17 @@ impl Pages {
                 || nodes.iter().chain(&agents).any(|row| row.code == name || row.status.as_str() == name)
         };
         let files = dir.map(|dir| read(dir, &known)).transpose()?.unwrap_or_default();
-        let make = |rows: Vec<Row>| rows.into_iter().map(|row| (row.code, row.page(&files))).collect();
-        Ok(Pages { nodes: make(nodes), agents: make(agents) })
+        let keys =
+            Failure::ALL.iter().map(|failure| failure.reply()).map(|reply| (reply.code, reply.message));
+        Ok(Pages {
+            nodes: keys.zip(nodes.iter().map(|row| row.page(&files))).collect(),
+            agents: agents.iter().map(|row| (row.code, row.page(&files))).collect(),
+        })
     }
 
     /// The page for a node failure. Returns `None` unless the client accepts HTML.
-    pub(crate) fn of_node(&self, code: &str, request: &HeaderMap) -> Option<&Page> {
-        self.nodes.get(code).filter(|_| wants_page(request))
+    pub(crate) fn of_node(&self, reply: &Reply, request: &HeaderMap) -> Option<&Page> {
+        self.nodes.get(&(reply.code, reply.message)).filter(|_| wants_page(request))
     }
 
     /// The page for an error response that an agent generated.
@@ -231,7 +236,11 @@ mod tests {
     }
 
     fn page(pages: &Pages, code: &str) -> (ResponseHeader, String) {
-        let page = pages.of_node(code, &accept("text/html")).unwrap();
+        page_of(pages, &Failure::of_code(code).unwrap().reply())
+    }
+
+    fn page_of(pages: &Pages, reply: &Reply) -> (ResponseHeader, String) {
+        let page = pages.of_node(reply, &accept("text/html")).unwrap();
         let mut head = ResponseHeader::build(502, None).unwrap();
         let mut request = HeaderMap::new();
         request.insert(headers::REQUEST_ID, "a-1<b>".parse().unwrap());
@@ -244,7 +253,7 @@ mod tests {
         let pages = Pages::load(None).unwrap();
         for failure in Failure::ALL {
             let reply = failure.reply();
-            let (head, text) = page(&pages, reply.code);
+            let (head, text) = page_of(&pages, &reply);
             assert!(text.contains(reply.message) && text.contains(reply.code), "{text}");
             assert!(!text.contains("{{"), "{text}");
             assert!(text.contains("<code>a-1&#60;b&#62;</code>"), "missing escaped request ID: {text}");

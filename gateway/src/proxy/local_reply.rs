@@ -55,7 +55,7 @@ pub(super) fn for_failure(
         return Ok(LocalReply::new(head, Bytes::new()));
     }
     let mut head = ResponseHeader::build(reply.status, Some(8))?;
-    let body = match pages.of_node(reply.code, &request.headers) {
+    let body = match pages.of_node(reply, &request.headers) {
         Some(page) => page.render(&mut head, &request.headers)?,
         None => {
             let body = Bytes::from(reply.body(gone, request.headers.get(headers::REQUEST_ID)));
