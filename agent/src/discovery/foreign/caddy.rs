@@ -15,12 +15,13 @@ pub(super) fn restricts(path: &[&str], value: &str, labels: &BTreeMap<String, St
     let path: Vec<_> = path.skip_while(|part| matches!(*part, "route" | "handle" | "handle_path")).collect();
     // A directive is in effect whatever its arguments are, and also without any.
     let is_guard_directive = |name: &str| is_guard(Scope::Route, name, "on");
+    let is_removal = |argument: &str| argument.starts_with('-');
     match path[..] {
         [] | ["reverse_proxy"] => is_path_matcher(value) || is_foreign_matcher(value, labels),
         // The service may trust a header because the proxy removes it.
-        ["request_header"] | ["reverse_proxy", "header_up"] if value.starts_with('-') => true,
-        // These two are the long form of `forward_auth`.
-        ["reverse_proxy", option, ..] => matches!(option, "rewrite" | "handle_response"),
+        ["request_header"] | ["reverse_proxy", "header_up"] if value.split(' ').any(is_removal) => true,
+        // These are the long form of `forward_auth`.
+        ["reverse_proxy", option, ..] => matches!(option, "method" | "rewrite" | "handle_response"),
         ["encode" | "header" | "request_header" | "request_body" | "log" | "handle_errors" | "email", ..] => {
             false
         }

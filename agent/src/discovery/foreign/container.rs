@@ -31,7 +31,7 @@ fn pangolin_restricts(path: &[&str], value: &str) -> bool {
     };
     match key {
         ["name" | "full-domain" | "proxy-port" | "host-header" | "enabled"] => false,
-        [list, "path"] if list.starts_with("targets") => value != "/",
+        [list, "path" | "rewritepath"] if list.starts_with("targets") => value != "/",
         [list, ..] if list.starts_with("targets") || list.starts_with("headers") => false,
         _ => is_guard(Scope::Route, &key.join("."), value),
     }
@@ -49,6 +49,8 @@ fn other_restricts(path: &[&str], value: &str) -> bool {
         // Earlier parts tend to be the user's names.
         false => (Scope::Unknown, &key[key.len().saturating_sub(2)..]),
     };
+    // A middleware is in effect without options too.
+    let value = if value.is_empty() && matches!(key, [.., "middlewares", _]) { "on" } else { value };
     is_guard(scope, &key.join(".").replace('_', "-"), value)
 }
 
@@ -105,6 +107,11 @@ mod tests {
             "pangolin.private-resources.a.name=a",
             "com.github.nginx-proxy.nginx-proxy.ssl_verify_client=on",
             "swag_auth=authelia",
+            "traefik.http.services.a.middlewares=staff@file",
+            "proxy.#1.middlewares.oidc=",
+            "pangolin.proxy-resources.a.targets[0].rewritePath=/public",
+            "caddy.request_header=* -Remote-User",
+            "caddy.reverse_proxy.method=GET",
         ] {
             assert!(guard(labels).is_some(), "{labels}");
         }

@@ -50,10 +50,10 @@ impl<'a> Traefik<'a> {
     /// `path` is a label's name after `traefik.`, in lowercase.
     pub(super) fn restricts(&self, path: &[&str], value: &str) -> bool {
         match path {
-            ["http", "routers", _, key] if key.split('[').next() == Some("middlewares") => {
+            ["http", "routers" | "services", _, key] if key.split('[').next() == Some("middlewares") => {
                 !self.are_harmless(value)
             }
-            // A middleware has no effect until a router names it.
+            // A middleware has no effect until a router or a service names it.
             [_, "services" | "middlewares", ..]
             | ["docker" | "swarm" | "backend", ..]
             | [_, "port" | "protocol"]
