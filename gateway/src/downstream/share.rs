@@ -25,7 +25,7 @@ impl ConnectionShare {
             let Some(share) = shares.try_acquire(tenant, self.port.max_connections()).map(Arc::new) else {
                 // It drains and lingers before it closes, and a full port must be able to evict it meanwhile.
                 if version < Version::HTTP_2 {
-                    self.port.set(ConnState::New);
+                    self.port.set(ConnState::Closing);
                 }
                 return None;
             };

@@ -71,6 +71,8 @@ pub(crate) async fn serve(
         }
     }
     if let Some(exchange) = Arc::into_inner(exchange) {
+        // It counts against no tenant's share while it lingers.
+        watch.set(ConnState::Closing);
         exchange.close().await;
     }
 }

@@ -32,7 +32,7 @@ impl Conn {
             (None, ConnState::New | ConnState::Head) => head(since),
             (None, ConnState::Idle) => idle(since),
             // Bodies and responses have their own timeouts, enforced by the code that transfers them.
-            (None, ConnState::Busy) => None,
+            (None, ConnState::Busy | ConnState::Closing) => None,
         }
     }
 

@@ -11,12 +11,14 @@ use tokio::task::AbortHandle;
 pub enum ConnState {
     /// Accepted, and waiting for its first request.
     New,
-    /// Between requests. It can be evicted when the port is full, after connections in the `New` or `Head` state.
+    /// Between requests. It can be evicted when the port is full.
     Idle,
     /// Partway through the next request's head.
     Head,
     /// Serving a request, or authenticated as an agent or a node.
     Busy,
+    /// Past its last request, and discarding input until it closes. A full port evicts it first.
+    Closing,
     /// Evicted or aborted, and about to close.
     Aborted,
 }
@@ -105,6 +107,7 @@ fn unpack(packed: u64) -> ConnState {
         1 => ConnState::Idle,
         2 => ConnState::Head,
         3 => ConnState::Busy,
+        4 => ConnState::Closing,
         _ => ConnState::Aborted,
     }
 }

@@ -27,6 +27,8 @@ use per_address::PerAddress;
 const SHARDS: usize = 16;
 /// A full port evicts one in this many connections per batch, because finding the oldest scans them all.
 const EVICTION_DIVISOR: usize = 64;
+/// Up to one in this many connections may wait for a request before they count as a flood.
+const SILENT_DIVISOR: usize = 8;
 /// Delay before searching again after a search found no idle connection.
 const SEARCH_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum time that accepting waits for evicted connections to close, so a stalled thread cannot block the port.
@@ -195,21 +197,21 @@ impl Limiter {
         Ok(Permit { limiter: self.clone(), entry, address, reserve })
     }
 
-    /// Evicts a batch of the longest-idle connections and returns their number. Those that have not sent a complete
-    /// request go first, so keep-alive connections survive a flood of silent ones.
+    /// Evicts a batch of the longest-idle connections and returns their number. Closing ones go first. In a flood, those
+    /// that have not sent a complete request are next, so that keep-alive connections survive it. Otherwise they go
+    /// last, or one tenant's keep-alive connections would displace another's handshakes.
     pub(crate) fn evict(&self) -> usize {
         let now = self.now();
         if now < self.search_at.load(Relaxed) {
             return 0;
         }
-        let mut idle: Vec<((bool, u64), Arc<Entry>)> = Vec::new();
+        let mut idle: Vec<(ConnState, u64, Arc<Entry>)> = Vec::new();
         for entries in &self.entries {
             let entries = entries.lock();
             idle.extend(entries.values().filter_map(|entry| {
                 let (state, since) = entry.state();
-                let evictable = matches!(state, ConnState::New | ConnState::Idle | ConnState::Head);
-                let last = (state == ConnState::Idle, since);
-                (evictable && entry.has_task()).then(|| (last, entry.clone()))
+                let evictable = !matches!(state, ConnState::Busy | ConnState::Aborted);
+                (evictable && entry.has_task()).then(|| (state, since, entry.clone()))
             }));
         }
         let wanted = self.eviction_batch().min(idle.len());
@@ -218,11 +220,16 @@ impl Limiter {
             return 0;
         }
         if wanted < idle.len() {
+            let is_silent = |state: ConnState| matches!(state, ConnState::New | ConnState::Head);
+            let silent = idle.iter().filter(|(state, ..)| is_silent(*state)).count();
+            let is_flood = silent > self.max() / SILENT_DIVISOR;
             // A partial sort is enough, since the order within the batch does not matter.
-            idle.select_nth_unstable_by_key(wanted, |(last, _)| *last);
+            idle.select_nth_unstable_by_key(wanted, |&(state, since, _)| {
+                (state != ConnState::Closing, is_silent(state) != is_flood, since)
+            });
         }
         idle.truncate(wanted);
-        for (_, entry) in &idle {
+        for (.., entry) in &idle {
             self.abort(entry);
             self.counts.record(Reason::Evicted, &"longest idle connection on a full port");
         }
@@ -442,6 +449,19 @@ mod tests {
         let newcomer = served(&limiter, ConnState::New);
         assert!(was_aborted(silent).await);
         assert!(!served_before.is_finished() && !newcomer.is_finished());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_handshake_outlasts_closing_and_keep_alive_connections() {
+        let limiter = limiter(8, 0);
+        let new = served(&limiter, ConnState::New);
+        let mut busy: Vec<_> = (0..5).map(|_| served(&limiter, ConnState::Busy)).collect();
+        let [idle, closing] = [ConnState::Idle, ConnState::Closing].map(|state| served(&limiter, state));
+        for evicted in [closing, idle] {
+            busy.push(served(&limiter, ConnState::Busy));
+            assert!(was_aborted(evicted).await);
+        }
+        assert!(!new.is_finished());
     }
 
     /// If accepting outruns evictions, a flood leaves nothing to evict and legitimate clients are rejected for 100 ms.
