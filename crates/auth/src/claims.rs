@@ -201,7 +201,7 @@ impl Claims {
     }
 
     /// Whether the token may act for `tenant`.
-    pub(super) fn allows_tenant(&self, tenant: Option<&TenantId>) -> bool {
+    pub fn allows_tenant(&self, tenant: Option<&TenantId>) -> bool {
         tenant == self.tenant.as_ref() || tenant.is_some_and(|tenant| self.tenants.contains(tenant))
     }
 

@@ -17,11 +17,12 @@ use std::pin::pin;
 
 use async_trait::async_trait;
 use http::{StatusCode, header};
+use piko_auth::Claims;
 use piko_policy::Stop;
 use piko_policy::head::edit_headers;
 use piko_tunnel::boxed::boxed;
 use piko_wire::failure::{AgentFailure, LOGIN_REQUIRED};
-use piko_wire::{Protocol, headers};
+use piko_wire::{Protocol, TenantId, headers};
 use pingora_core::upstreams::peer::HttpPeer;
 use pingora_error::{Error, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
@@ -65,9 +66,24 @@ async fn forward(
     session: &mut Session,
     ctx: &mut Box<RequestContext>,
     admitted: &mut Admitted,
+    token: Option<&(Box<Claims>, Option<TenantId>)>,
 ) -> Result<()> {
     let mut request = Forward::new(gateway, session, ctx, admitted)?;
-    while let Err(error) = request.send().await {
+    loop {
+        // A route or a plugin may lead to another of the token's tenants, which can withdraw its access too.
+        let other = token.and_then(|(claims, own)| {
+            let tenant = request.ctx.listener.as_ref()?.tenant.as_ref();
+            Some((claims, tenant.filter(|_| tenant != own.as_ref() && claims.allows_tenant(tenant))?.clone()))
+        });
+        let sent = match &other {
+            Some((claims, tenant)) => {
+                boxed(|| gateway.while_authorized(claims, Some(tenant), request.send()))
+                    .await
+                    .map_err(|denied| Failure::Denied(denied).into_error())?
+            }
+            None => request.send().await,
+        };
+        let Err(error) = sent else { break };
         if request.ctx.reroutes.is_none() {
             return Err(error);
         }
@@ -128,7 +144,7 @@ impl ProxyHttp for Gateway {
         ctx.connection = connection::observe_request(session.req_header());
         let token = admitted.token.take();
         let is_udp_flow = ctx.head.is_udp_flow();
-        let forwarding = boxed(|| forward(self, session, ctx, &mut admitted));
+        let forwarding = boxed(|| forward(self, session, ctx, &mut admitted, token.as_ref()));
         debug_assert!(size_of_val(&*forwarding) <= MAX_FORWARD_FUTURE, "{}", size_of_val(&*forwarding));
         let forwarding = async {
             // A flow has no end to wait for.

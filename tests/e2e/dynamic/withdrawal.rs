@@ -115,3 +115,21 @@ async fn a_reload_closes_only_what_a_removed_key_opened() {
     reload(config(json!({ "hmac_secret_key": NEXT }), NEXT)).await;
     tunnel_closes(node).await;
 }
+
+#[tokio::test]
+async fn a_block_ends_a_request_that_a_route_has_led_to_its_tenant() {
+    let mut config = vendor::config();
+    config["proxy"]["auth"] = json!({ "hmac_secret_key": NEXT });
+    config["proxy"]["endpoints"] =
+        json!({ "globex/portal": { "routes": [{ "path": "/", "endpoint": "acme/shop" }] } });
+    let cluster = Cluster::start(1, config).await;
+    let _agent =
+        vendor::listen(&cluster, "acme", &vendor::token("acme", json!({})), "http shop").await.unwrap();
+    let grants = json!({ "endpoints": ["portal", "shop"], "tenants": ["acme", "globex"] });
+    let token = sign_with(NEXT, json!({ "sub": "alice", "piko": grants }));
+    let headers =
+        format!("host: portal.example.com\r\nx-piko-tenant-id: globex\r\nauthorization: Bearer {token}");
+    let mut held = hold(&cluster, &cluster.nodes[0], &headers).await;
+    call(&cluster.nodes[0], "POST /revocations?subject=alice&tenant=acme&block=true", "").await;
+    assert!(read_until(&mut held, "\r\n").await.starts_with("HTTP/1.1 401"));
+}
