@@ -11,6 +11,7 @@ use super::backoff::OrderFailure;
 use super::pace::Pace;
 use super::record::now;
 use super::seal::Sealers;
+use super::turns::Turns;
 use crate::config::AcmeChallenge;
 use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
@@ -49,6 +50,7 @@ pub(super) struct Saved {
     /// The certificates that an operator wants renewed, with their revision.
     pub(super) requested: HashMap<String, (i64, i64)>,
     pub(super) pace: Pace,
+    pub(super) turns: Turns,
     /// The directory URL, and a digest of the other settings, when they last changed.
     pub(super) settings: (String, String),
 }

@@ -26,7 +26,6 @@ use super::record::{now, rfc3339};
 use super::renewal::RenewalInfo;
 use super::replicate::AcmeState;
 use super::transport::Transient;
-use super::turns::Turns;
 use crate::config::AcmeChallenge;
 use crate::events::{Event, Events};
 use crate::peer::rendezvous::weight;
@@ -180,7 +179,7 @@ impl Scheduler {
     }
 
     async fn schedule(self: &Arc<Self>, running: &mut JoinSet<()>) {
-        let (mut due_since, mut turns) = (HashMap::<String, Instant>::new(), Turns::default());
+        let mut due_since = HashMap::<String, Instant>::new();
         let (local, AcmeState { store, orders, .. }) = (self.cluster.peers.local_id(), &*self.cluster.local);
         loop {
             if running.is_empty() {
@@ -201,7 +200,7 @@ impl Scheduler {
             let names = self.names.load_full();
             let mut due: Vec<_> =
                 due.into_iter().map(|name| (class(name), names.tenant(name), name)).collect();
-            turns.sort(&mut due);
+            orders.read(|saved| saved.turns.sort(&mut due));
             let survey = self.cluster.survey().await;
             let (max_orders, paused) = (self.authority.load().config.max_orders, self.paused_domains());
             let (nodes, has_tenants, mut over_budget) =
@@ -214,15 +213,21 @@ impl Scheduler {
                 let waited = due_since.entry(name.clone()).or_insert_with(Instant::now).elapsed();
                 let budget @ (used, max) = orders.read(|saved| saved.pace.budget(max_orders, nodes, now()));
                 // A full budget is left to the pace, which also corrects for a clock that was set back.
-                let is_over_share =
-                    used < max && has_tenants && is_automatic && is_new && !turns.has_share(&tenant, budget);
+                let is_over_share = used < max
+                    && has_tenants
+                    && is_automatic
+                    && is_new
+                    && !orders.read(|saved| saved.turns.has_share(&tenant, budget));
                 if running.len() < MAX_ORDERS
                     && (!is_automatic || waited >= TAKEOVER_DELAY * rank(name, &local, &survey.nodes))
                     && (orders.pending(name, store.version(name)).is_some()
                         || !is_over_share
                             && orders.update(|saved| saved.pace.try_acquire(max_orders, nodes, now())))
                 {
-                    turns.record(tenant);
+                    orders.update(|saved| {
+                        saved.turns.record(tenant, max);
+                        true
+                    });
                     orders.in_flight.lock().insert(name.clone(), None);
                     running.spawn(self.clone().order(name.clone()));
                 } else if is_over_share || used >= max {

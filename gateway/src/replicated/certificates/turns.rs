@@ -4,20 +4,20 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 
 use piko_policy::share::{Holdings, Tenant, has_room};
+use serde::{Deserialize, Serialize};
 
 /// Far more orders than an authority allows within the period of `max_orders`.
 const MAX_REMEMBERED: usize = 10_000;
 
 /// The tenants of this node's latest orders, oldest first.
-#[derive(Default)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 pub(super) struct Turns(VecDeque<Tenant>);
 
 impl Turns {
-    pub(super) fn record(&mut self, tenant: Tenant) {
-        if self.0.len() == MAX_REMEMBERED {
-            self.0.pop_front();
-        }
+    /// Keeps as many orders as can count against a budget of `max`.
+    pub(super) fn record(&mut self, tenant: Tenant, max: usize) {
         self.0.push_back(tenant);
+        self.0.drain(..self.0.len().saturating_sub(max.min(MAX_REMEMBERED)));
     }
 
     /// Sorts names by their class. Within one, each tenant gets one name per round, and the last to be served goes last.
@@ -38,7 +38,11 @@ impl Turns {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
+    use serde_json::json;
+
+    use super::super::orders::Saved;
     use super::*;
 
     #[test]
@@ -46,10 +50,12 @@ mod tests {
         let (mut turns, tenant) = (Turns::default(), |name: &str| name[..1].parse().ok());
         let mut used = 0;
         while turns.has_share(&tenant("a"), (used, 300)) {
-            turns.record(tenant("a"));
+            turns.record(tenant("a"), 300);
             used += 1;
         }
         assert!(used == 266 && turns.has_share(&tenant("b"), (used, 300)));
+        let saved: Saved = serde_json::from_value(json!({ "turns": turns })).unwrap();
+        assert!(!saved.turns.has_share(&tenant("a"), (used, 300)), "the share outlasts a restart");
 
         let mut names =
             ["a1", "a2", "a3", "a-renewal", "b1", "b2"].map(|name| (name.len() == 2, tenant(name), name));
