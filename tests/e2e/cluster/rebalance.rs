@@ -4,7 +4,7 @@ use piko_test_support::client::get;
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, agent, cluster};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, require};
+use piko_test_support::{eventually, free_addr, require};
 
 use crate::cli::doctor::round_robin;
 use crate::cli::walkthrough::shipped;
@@ -75,4 +75,19 @@ async fn agents_with_several_listeners_move_at_the_default_rate() {
     nodes[1].restart();
     eventually("each node has one agent", || async { (upstreams(&nodes).await == [3, 3]).then_some(()) })
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_not_ready_does_not_lower_the_average() {
+    let flags = ["--upstream.rebalance.threshold=0.2", "--upstream.rebalance.min-conns=2"];
+    let nodes = cluster(piko(), 2, &flags).await;
+    let source = format!("--dynamic.url=http://{}/", free_addr());
+    let _starting = Node::start(piko(), &[nodes[0].gossip], &[&source]);
+    eventually("it is a member", || async { (nodes[0].statuses().await.len() == 3).then_some(()) }).await;
+    let _agents = ["a/1", "b/1"].map(|endpoint| agent(piko(), nodes[0].upstream, endpoint, &[]));
+    let line = eventually("the node rebalances", || async {
+        nodes[0].program.log().lines().find(|line| line.contains("rebalancing")).map(str::to_owned)
+    })
+    .await;
+    assert!(line.contains(r#""nodes":2"#), "{line}");
 }
