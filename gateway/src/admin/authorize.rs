@@ -16,6 +16,12 @@ pub(super) fn is_query(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
+/// Captured requests hold the data of clients and an export holds keys, which a token for monitoring must not reveal.
+pub(super) fn needs_write<B>(request: &Request<B>) -> bool {
+    let (method, path, query) = (request.method(), request.uri().path(), request.uri().query());
+    !is_query(method) || path == EXPORT_PATH || requests::parse(method, path, query).is_some()
+}
+
 /// Returns the response to a request that is not allowed.
 pub(super) async fn refusal<B>(request: &Request<B>, auth: &AdminAuth) -> Option<AdminResponse> {
     let (method, path, query) = (request.method(), request.uri().path(), request.uri().query());
@@ -29,10 +35,7 @@ pub(super) async fn refusal<B>(request: &Request<B>, auth: &AdminAuth) -> Option
         Err(Denied::KeysUnavailable) if is_local_query && path == "/health" => return None,
         Err(denied) => return Some(unauthenticated(denied)),
     };
-    // Captured requests hold the data of clients and an export holds keys, which a token for monitoring must not reveal.
-    let only_reads =
-        is_query(method) && path != EXPORT_PATH && requests::parse(method, path, query).is_none();
-    let needed = if only_reads { AdminScope::Read } else { AdminScope::Write };
+    let needed = if needs_write(request) { AdminScope::Write } else { AdminScope::Read };
     let message = match AdminScope::of(claims.json()) {
         Some(scope) if scope >= needed => return None,
         Some(_) => "this token may only read; use one from `piko token new --admin write`",

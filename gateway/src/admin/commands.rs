@@ -91,7 +91,7 @@ async fn execute(method: &Method, path: &str, query: Option<&str>, state: &State
     }
 }
 
-fn starting() -> AdminResponse {
+pub(super) fn starting() -> AdminResponse {
     let message = "this node has not joined the cluster yet, or has no keys to verify tokens; see its log";
     error(StatusCode::CONFLICT, "starting", message)
 }

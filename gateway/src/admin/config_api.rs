@@ -255,12 +255,12 @@ async fn announce(Written { revision, changes, .. }: &Written, headers: &HeaderM
     });
 }
 
-fn refusal(reason: WriteError) -> AdminResponse {
+pub(super) fn refusal(reason: WriteError) -> AdminResponse {
     match reason {
         WriteError::Starting => error(
             StatusCode::SERVICE_UNAVAILABLE,
             "policy_unavailable",
-            "this node has not loaded its policies yet; see /status/config",
+            "this node has not joined its cluster or loaded its policies yet; see its log and /status/config",
         ),
         WriteError::Store(message) => error(
             StatusCode::SERVICE_UNAVAILABLE,

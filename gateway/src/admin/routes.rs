@@ -15,6 +15,7 @@ use super::{
     agents, authorize, commands, config_api, config_status, endpoint, event_stream, events, explain, forward,
     overview, page, requests, scrape, stats, view,
 };
+use crate::dynamic::WriteError;
 use crate::events::LOCAL_PATH;
 
 /// Paths that are served even at the connection limit.
@@ -58,10 +59,25 @@ async fn early_response(
     }
     let auth = state.auth();
     // The page's files contain no cluster data, so they need no token.
-    match page::handle(request.method(), request.uri().path(), auth.guard.requires_token()) {
-        Some(page) => Some(page),
-        None => authorize::refusal(request, &auth).await,
+    let path = request.uri().path();
+    if let Some(page) = page::handle(request.method(), path, auth.guard.requires_token()) {
+        return Some(page);
     }
+    if let Some(refusal) = authorize::refusal(request, &auth).await {
+        return Some(refusal);
+    }
+    // The token may be revoked, and an export would lack the revocations. A reload may be what the join needs.
+    if state.is_joining()
+        && auth.guard.requires_token()
+        && authorize::needs_write(request)
+        && path != "/reload"
+    {
+        return Some(match config_api::Resource::of(path) {
+            Some(_) => config_api::refusal(WriteError::Starting),
+            None => commands::starting(),
+        });
+    }
+    None
 }
 
 /// Handles an authorized request locally or forwards it.

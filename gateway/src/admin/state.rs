@@ -100,7 +100,7 @@ impl State {
         self.snapshot.load().overlay.digest(self.digest_key.as_ref())
     }
 
-    /// Whether this node has yet to learn who the other nodes are.
+    /// Whether this node has yet to learn who the other nodes are, and their revocations.
     pub(super) fn is_joining(&self) -> bool {
         !self.explainer.router.has_joined() && !self.snapshot.load().config.cluster.join.is_empty()
     }

@@ -8,6 +8,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use memberlist::delegate::{
@@ -42,6 +43,7 @@ pub(super) struct Gossip {
     port: Arc<Port>,
     runtime: Handle,
     table: Arc<Table>,
+    has_duplicate: Arc<AtomicBool>,
 }
 
 struct Node(Arc<Table>);
@@ -67,6 +69,9 @@ struct Events(mpsc::UnboundedSender<Event>);
 struct PreviousEpoch {
     own: SocketAddr,
     events: mpsc::UnboundedSender<Event>,
+    table: Arc<Table>,
+    /// See [`Gossip::take_duplicate_address`].
+    has_duplicate: Arc<AtomicBool>,
 }
 
 impl NodeDelegate for Node {
@@ -100,6 +105,10 @@ impl MergeDelegate for PreviousEpoch {
     async fn notify_merge(&self, peers: Arc<[NodeState<SmolStr, SocketAddr>]>) -> Result<(), Infallible> {
         let own = peers.iter().find(|node| *node.address() == self.own);
         if let Some(identity) = own.and_then(|node| decode_identity(node.meta().as_bytes())) {
+            // Every node lists itself.
+            if peers.len() == 1 && identity != self.table.identity() {
+                self.has_duplicate.store(true, Relaxed);
+            }
             let _ = self.events.send(Event::PreviousEpoch(identity.epoch));
         }
         Ok(())
@@ -172,16 +181,22 @@ impl Gossip {
         });
         let port = opening.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         table.set_own_addr(port.advertised);
+        let has_duplicate = Arc::<AtomicBool>::default();
         let delegate = CompositeDelegate::<SmolStr, SocketAddr>::new()
             .with_alive_delegate(MemberFilter { own: port.advertised, table: table.clone() })
             .with_node_delegate(Node(table.clone()))
-            .with_merge_delegate(PreviousEpoch { own: port.advertised, events: members_tx.clone() })
+            .with_merge_delegate(PreviousEpoch {
+                own: port.advertised,
+                events: members_tx.clone(),
+                table: table.clone(),
+                has_duplicate: has_duplicate.clone(),
+            })
             .with_event_delegate(Events(members_tx));
         let (transport, options) = (port.clone(), options(o));
         let starting =
             runtime.spawn(async move { Memberlist::with_delegate(delegate, transport, options).await });
         let memberlist = starting.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-        Ok((Gossip { members: memberlist, port, runtime, table }, members))
+        Ok((Gossip { members: memberlist, port, runtime, table, has_duplicate }, members))
     }
 
     /// This node's advertised gossip address.
@@ -198,6 +213,11 @@ impl Gossip {
     /// The number of other live members. Unlike the table, it includes those of a join that has just returned.
     pub(super) async fn other_members(&self) -> usize {
         self.members.num_online_members().await.saturating_sub(1)
+    }
+
+    /// Whether a join since the last call has met another node that advertises this one's address.
+    pub(super) fn take_duplicate_address(&self) -> bool {
+        self.has_duplicate.swap(false, Relaxed)
     }
 
     /// Announces this node's new epoch.

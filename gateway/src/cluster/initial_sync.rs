@@ -16,6 +16,17 @@ const OTHERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between warnings about a missing table, which normally arrives within milliseconds.
 const WARN_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Whether a node that memberlist has just joined becomes a member. One with this node's ID does not.
+pub(super) async fn finds_peer(table: &Table) -> bool {
+    let (mut changes, deadline) = (table.subscribe_changes(), Instant::now() + ALONE_TIMEOUT);
+    while table.first_table() == FirstTable::NoPeers {
+        if !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
+            return false;
+        }
+    }
+    true
+}
+
 /// Waits for the other nodes' tables, for the first without a timeout while a node is present. `joined` is whether a join
 /// succeeded, in which case a node is about to appear.
 pub(super) async fn table(table: &Table, joined: bool) {

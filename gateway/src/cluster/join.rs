@@ -14,6 +14,7 @@ use tracing::{debug, warn};
 
 use super::balancer::{self, Backends};
 use super::gossip::Gossip;
+use super::initial_sync;
 use super::options::{ClusterError, Options};
 use super::table::Table;
 
@@ -100,6 +101,15 @@ impl Joiner {
             }
             Some(Backends::Unknown(failure)) => failures.push(failure),
         }
+        if self.gossip.take_duplicate_address() {
+            let own = self.gossip.addr();
+            failures.push(format!("another node also advertises {own}; set cluster.gossip.advertise_addr"));
+            is_alone = false;
+        }
+        if joined > 0 && !initial_sync::finds_peer(&self.table).await {
+            failures.push("the nodes that responded have left, or have this node's cluster.node_id".into());
+            return Err(failures);
+        }
         if joined > 0 || is_alone { Ok(joined) } else { Err(failures) }
     }
 
@@ -143,6 +153,7 @@ impl Joiner {
             }
         }
         let lost = self.table.members_to_rejoin();
+        let listed = missing.clone();
         missing.extend(&lost);
         missing.remove(&self.gossip.addr());
         round.joined = missing.intersection(&in_touch).count();
@@ -163,7 +174,7 @@ impl Joiner {
         failed.retain(|(addr, _)| !has_succeeded || addr.is_ipv4() == self.gossip.addr().is_ipv4());
         // memberlist's errors are only text.
         let may_run =
-            failed.iter().filter(|(addr, failure)| !lost.contains(addr) && !failure.contains("refused"));
+            failed.iter().filter(|(addr, failure)| listed.contains(addr) && !failure.contains("refused"));
         self.table.set_unjoined(may_run.map(|(addr, _)| *addr).collect());
         round.failures.extend(failed.into_iter().map(|(_, failure)| failure));
         round

@@ -110,16 +110,15 @@ impl Cluster {
         Ok(joined)
     }
 
-    /// Whether a starting node that has lost its oldest peer must wait for that peer's state. If the peer no longer
-    /// responds, the node goes on as if it had just started, and so may fail to join.
-    pub(crate) async fn must_wait(&self) -> Result<bool, ClusterError> {
+    /// Whether a starting node that has lost its oldest peer must wait for that peer's state. If the peer has left or no
+    /// longer responds, the node goes on as if it had just started, and so may fail to join.
+    pub(crate) async fn must_wait(&self, has_joined: bool) -> Result<bool, ClusterError> {
         let known = self.table.other_members().into_iter().filter(|node| self.table.knows(&node.identity.id));
-        let Some(oldest) = known.min_by_key(|node| node.identity.epoch).and_then(|node| node.gossip_addr)
-        else {
-            return Ok(false);
-        };
-        Ok(self.join.join(oldest).await.is_ok()
-            || self.table.active_remotes().is_empty() && self.join.join_first().await? > 0)
+        match known.min_by_key(|node| node.identity.epoch).and_then(|node| node.gossip_addr) {
+            Some(oldest) if self.join.join(oldest).await.is_ok() => Ok(true),
+            None if !has_joined => Ok(false),
+            _ => Ok(self.table.active_remotes().is_empty() && self.join.join_first().await? > 0),
+        }
     }
 
     /// The shared view of the cluster.

@@ -158,6 +158,8 @@ impl Table {
     pub(crate) fn other_members(&self) -> Vec<NodeView> {
         let mut nodes = self.read(State::nodes_without_endpoints);
         let unjoined = self.unjoined.read().clone().into_iter();
+        // A node that has left may be back with another secret, or behind a partition.
+        nodes.retain(|node| node.status != Status::Left);
         let unknown = unjoined.filter(|addr| nodes.iter().all(|node| node.gossip_addr != Some(*addr)));
         let unknown: Vec<_> = unknown.filter_map(unknown_node).collect();
         nodes.extend(unknown);
@@ -165,8 +167,7 @@ impl Table {
         nodes.retain(|node| match node.status {
             Status::Active => node.gossip_addr.is_some(),
             // Unless it has returned at another address.
-            Status::Unreachable => active.iter().all(|other| other.id != node.identity.id),
-            Status::Left => false,
+            _ => active.iter().all(|other| other.id != node.identity.id),
         });
         nodes
     }

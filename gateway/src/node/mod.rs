@@ -328,13 +328,13 @@ impl Node {
     /// `cluster.join` refuses clients and agents until this returns. On failure, shut the node down.
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
-        self.reloader.router.joined();
         self.admin.dynamic.iter().for_each(|dynamic| dynamic.joined());
         // A node without them would accept revoked tokens, and a rolling restart would lose them.
-        while !self.admin.revocations.synchronize().await && self.cluster.must_wait().await? {
+        while !self.admin.revocations.synchronize().await && self.cluster.must_wait(joined > 0).await? {
             warn!("not ready: the other nodes respond only on the gossip port; check the peer port");
             tokio::time::sleep(REJOIN_DELAY).await;
         }
+        self.reloader.router.joined();
         tokio::join!(self.admin.reservations.catch_up(), self.admin.proxy_certificates.catch_up());
         if self.sockets.lock().is_some() {
             self.wait_for_configuration().await;
@@ -344,7 +344,8 @@ impl Node {
         Ok(joined)
     }
 
-    /// Waits for what every request needs. Without keys a node still serves the endpoints that need no token.
+    /// Waits for what every request needs. A node without keys serves the endpoints that need no token, unless another
+    /// node can serve all.
     async fn wait_for_configuration(&self) {
         if let Some(dynamic) = &self.admin.dynamic
             && timeout(FIRST_LOAD_TIMEOUT, dynamic.loaded()).await.is_err()
@@ -352,7 +353,11 @@ impl Node {
             warn!("refusing clients and agents until the dynamic document is loaded");
             dynamic.loaded().await;
         }
-        let _ = timeout(FIRST_LOAD_TIMEOUT, self.wait_for_keys()).await;
+        while timeout(FIRST_LOAD_TIMEOUT, self.wait_for_keys()).await.is_err()
+            && peer::readiness::any_ready(&self.admin.links).await == Some(true)
+        {
+            warn!("refusing clients and agents until the key set is fetched");
+        }
     }
 
     async fn wait_for_keys(&self) {

@@ -73,24 +73,62 @@ async fn reaching_itself_is_no_join() {
 }
 
 #[tokio::test]
-async fn a_revocation_is_refused_before_the_join() {
-    let node = Node::start(piko(), &[free_addr()], &[&format!("--admin.auth.hmac-secret-key={KEY}")]);
-    logs(&node, "node started").await;
+async fn commands_writes_and_exports_are_refused_without_the_revocations() {
+    let first = Node::start(piko(), &[], &[SECRET, "--cluster.peer.advertise-addr=127.0.0.1:1"]);
+    first.ready().await;
+    let node =
+        Node::start(piko(), &[first.gossip], &[SECRET, &format!("--admin.auth.hmac-secret-key={KEY}")]);
+    logs(&node, "not ready: waiting for the state").await;
     let bearer = format!("Bearer {}", sign(json!({})));
-    let response = send(node.admin, "POST", "/revocations?id=a", &[("authorization", &bearer)], Bytes::new())
-        .await
-        .unwrap();
-    assert_eq!((response.status, response.header("x-piko-error")), (409, "starting"));
+    for (method, path, expected) in [
+        ("POST", "/revocations?id=a", (409, "starting")),
+        ("PUT", "/config/endpoints/a", (503, "policy_unavailable")),
+        ("GET", "/config/export", (503, "policy_unavailable")),
+        ("GET", "/status/config", (200, "")),
+    ] {
+        let response =
+            send(node.admin, method, path, &[("authorization", &bearer)], Bytes::new()).await.unwrap();
+        assert_eq!((response.status, response.header("x-piko-error")), expected, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn ports_stay_closed_without_the_key_set_while_another_node_is_ready() {
+    let first = Node::start(piko(), &[], &[]);
+    first.ready().await;
+    let keys = format!("--proxy.auth.jwks.endpoint=http://{}/", free_addr());
+    let second = Node::start(piko(), &[first.gossip], &[&keys]);
+    logs(&second, "refusing clients and agents until the key set").await;
+    assert!(refuses(second.proxy));
+    first.program.signal("TERM");
+    eventually("the last node serves", || async { (!refuses(second.proxy)).then_some(()) }).await;
 }
 
 #[tokio::test]
 async fn losing_the_cluster_before_its_revocations_fails_the_join() {
-    let mut first = Node::start(piko(), &[], &[SECRET, "--cluster.peer.advertise-addr=127.0.0.1:1"]);
-    first.ready().await;
-    let mut second = Node::start(piko(), &[first.gossip], &[SECRET, "--cluster.join-timeout=3s"]);
-    logs(&second, "not ready: waiting for the state").await;
-    first.program.kill();
-    assert_eq!(second.program.ended("the node gives up").await.code(), Some(1));
+    for signal in ["KILL", "TERM"] {
+        let first = Node::start(piko(), &[], &[SECRET, "--cluster.peer.advertise-addr=127.0.0.1:1"]);
+        first.ready().await;
+        let mut second = Node::start(piko(), &[first.gossip], &[SECRET, "--cluster.join-timeout=3s"]);
+        logs(&second, "not ready: waiting for the state").await;
+        first.program.signal(signal);
+        assert_eq!(second.program.ended("the node gives up").await.code(), Some(1), "{signal}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_with_the_same_id_or_address_is_no_peer() {
+    for (flag, key) in [
+        ("--cluster.node-id=copied".to_owned(), "cluster.node_id"),
+        (format!("--cluster.gossip.advertise-addr={}", free_addr()), "cluster.gossip.advertise_addr"),
+    ] {
+        let own = free_addr();
+        let first = Node::start(piko(), &[], &[SECRET, &flag, &format!("--cluster.gossip.bind-addr={own}")]);
+        first.ready().await;
+        let mut second = Node::start(piko(), &[own], &[SECRET, &flag, "--cluster.join-timeout=1s"]);
+        assert_eq!(second.program.ended("the node gives up").await.code(), Some(1));
+        assert!(second.program.log().contains(key), "{}", second.program.log());
+    }
 }
 
 #[tokio::test]
@@ -111,4 +149,21 @@ async fn a_listed_node_that_was_never_joined_counts_as_missing() {
     node.ready().await;
     let missing = node.status("/status/config").await["unresponsive"].take();
     assert_eq!(missing, json!([other.gossip.to_string().replace(':', "_")]));
+}
+
+#[tokio::test]
+async fn a_listed_node_that_has_left_and_returns_with_another_secret_counts_as_missing() {
+    let mut other = Node::start(piko(), &[], &[SECRET]);
+    other.ready().await;
+    let node = Node::start(piko(), &[other.gossip], &[SECRET]);
+    node.ready().await;
+    other.program.signal("TERM");
+    other.program.ended("the node stops").await;
+    let bind = format!("--cluster.gossip.bind-addr={}", other.gossip);
+    let _returned = Node::start(piko(), &[], &[&bind, "--cluster.secret=the-secret-of-another-cluster"]);
+    let missing = json!([other.gossip.to_string().replace(':', "_")]);
+    eventually("status names it", || async {
+        (node.status("/status/config").await["unresponsive"] == missing).then_some(())
+    })
+    .await;
 }

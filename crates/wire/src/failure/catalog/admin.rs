@@ -87,8 +87,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         code: "starting",
         statuses: &[409],
         owner: Owner::Nobody,
-        meaning: "Returned to `piko drain` when the node has not joined its cluster yet, or has no keys to verify \
-            tokens with. `piko token revoke` gets it only before the join.",
+        meaning: "Returned to an admin command when the node has not joined its cluster yet. `piko drain` also gets \
+            it while the node has no keys to verify tokens with.",
         hint: "Retry.",
     },
     Entry {
