@@ -63,10 +63,13 @@ impl Tenants {
                     (keys[holder], version.keys[holder]) = (auth.cloned().map(Arc::new), rand::random());
                 }
             }
-
             (id, Tenant { version, keys })
         });
         Tenants { by_id: by_id.collect(), changes: self.changes.clone() }
+    }
+
+    pub(crate) fn contains(&self, id: &TenantId) -> bool {
+        self.by_id.contains_key(id)
     }
 
     pub(crate) fn version(&self, id: Option<&TenantId>) -> TenantVersion {

@@ -1,7 +1,7 @@
 //! The revocation that the deletion of a tenant leaves behind.
 //!
-//! It is encoded as a fingerprint that no token has, `ID/deleted/REVISION` or `ID/removed`, which 0.5.0 stores and passes
-//! on. Unlike other revocations it can be undone, by a `lifted_at` after its `revoked_at` and `blocked_at`.
+//! It is encoded as a fingerprint that no token has, `ID/deleted/REVISION`, `ID/removed` or `ID/interim/TIME`, which 0.5.0
+//! stores and passes on. Unlike other revocations it can be undone, by a `lifted_at` after its `revoked_at` and `blocked_at`.
 
 use piko_wire::TenantId;
 
@@ -36,6 +36,25 @@ impl Revocation {
     #[must_use]
     pub fn undone_with_successor(&self, now: u64) -> Revocation {
         Revocation { lifted_at: self.undone().lifted_at.max(Some(now + 1)), ..self.clone() }
+    }
+
+    /// If this deletion was undone over a successor, an entry for the tokens from then up to `now`. They are the restored
+    /// tenant's, and must not serve the successor when that returns.
+    pub fn interim(&self, now: u64) -> Option<Revocation> {
+        let (tenant, from) =
+            (self.deleted_tenant()?, self.lifted_at.filter(|_| self.is_undone() && !self.is_void())?);
+        let entry = Revocation {
+            value: format!("{tenant}/interim/{from}"),
+            revoked_at: from - 1,
+            blocked_at: None,
+            ..self.clone()
+        };
+        Some(entry.undone_with_successor(now))
+    }
+
+    /// Whether it was made by [`Revocation::interim`].
+    pub(super) fn is_interim(&self) -> bool {
+        self.value.contains("/interim/")
     }
 
     /// The entry that puts an undone deletion into effect again, for the same tokens.

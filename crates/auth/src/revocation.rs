@@ -221,6 +221,13 @@ impl RevocationList {
         self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some() && !entry.is_undone())
     }
 
+    /// The latest deletion of a tenant with this ID, in effect or undone.
+    pub fn last_deletion(&self, tenant: &TenantId) -> Option<&Revocation> {
+        let all =
+            self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some() && !entry.is_interim());
+        all.max_by_key(|entry| entry.revoked_at)
+    }
+
     /// When the ID last lost a tenant: by one of those, or by a restore that replaced a successor.
     pub fn deleted_at(&self, tenant: &TenantId) -> Option<u64> {
         let replaced = self.of_tenant(tenant).filter_map(|entry| entry.successor_times().next_back());

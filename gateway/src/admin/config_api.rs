@@ -171,9 +171,7 @@ async fn write(
     };
     let written = match revocations {
         Some(revocations) => {
-            let export =
-                Export { tenants: edits.keys().filter_map(EntryKey::tenant_id).collect(), revocations };
-            export.restore(dynamic, &state.revocations, edit, dry_run).await
+            Export::new(&edits, revocations).restore(dynamic, &state.revocations, edit, dry_run).await
         }
         None => dynamic.write(edit, WriteOptions { dry_run, is_restore: false }).await,
     };

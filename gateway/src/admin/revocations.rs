@@ -13,13 +13,16 @@ use super::response::{AdminResponse, error, json};
 use super::state::State;
 use crate::events::Event;
 use crate::replicated::revocation::{MAX_REVOCATIONS, unix_time};
+use crate::tenants::Tenants;
 
 /// Revokes tokens, or lifts a block, on every node.
 pub(super) async fn revoke(query: Option<&str>, state: &State) -> AdminResponse {
     let now = unix_time();
     let next_second = Instant::now() + Duration::from_millis(u64::from(1000 - now.subsec_millis()));
     let list = state.revocations.local.current();
-    let entry = match parse(query.unwrap_or_default(), now.as_secs()).and_then(|entry| order(entry, &list)) {
+    let tenants = state.snapshot.load().guards.tenants.clone();
+    let entry = parse(query.unwrap_or_default(), now.as_secs());
+    let entry = match entry.and_then(|entry| order(entry, &list, &tenants)) {
         Ok(entry) => entry,
         Err(message) => return error(StatusCode::BAD_REQUEST, "bad_query", &message),
     };
@@ -79,19 +82,24 @@ fn view(entry: &Revocation) -> Value {
 }
 
 /// Orders a block or a lift after the last one, whose node may have a faster clock. A lift revokes nothing more.
-/// For a tenant without a block, it undoes the last deletion.
-fn order(entry: Revocation, list: &RevocationList) -> Result<Revocation, String> {
+/// If a tenant's deletion was the last event, it undoes that.
+fn order(entry: Revocation, list: &RevocationList, tenants: &Tenants) -> Result<Revocation, String> {
     let known = list.get(&entry);
     let Some(now) = entry.lifted_at else {
         let lifted_at = known.and_then(|known| known.lifted_at).unwrap_or_default();
         return Ok(Revocation { blocked_at: entry.blocked_at.map(|now| now.max(lifted_at)), ..entry });
     };
-    let unblocked = entry.tenant.as_ref().filter(|id| entry.is_whole_tenant() && !list.blocks(id));
-    let deletions = list.entries().filter(|other| unblocked.is_some() && other.deleted_tenant() == unblocked);
-    // Never an earlier one, so that the command can be repeated.
-    let last = deletions.max_by_key(|entry| entry.revoked_at);
-    if let Some(deletion) = last.filter(|last| !last.is_undone() || known.is_none()) {
-        return Ok(deletion.undone());
+    if let Some(id) = entry.tenant.as_ref().filter(|id| entry.is_whole_tenant() && !list.blocks(id))
+        && let Some(deletion) = list.last_deletion(id)
+        // Never an earlier event, so that the command can be repeated.
+        && known.is_none_or(|known| known.revoked_at.max(known.lifted_at.unwrap_or_default()) < deletion.revoked_at)
+    {
+        return match tenants.contains(id) {
+            true => Ok(deletion.undone()),
+            false => Err(format!(
+                "tenant {id} is deleted, so its agents would return without its guards; put it back first"
+            )),
+        };
     }
     let known = known.filter(|known| known.blocked_at.is_some() || known.is_whole_tenant());
     let known = known.ok_or("no block has this subject and tenant; see `piko token revocations`")?;

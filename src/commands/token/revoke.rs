@@ -43,8 +43,8 @@ pub(crate) struct Args {
     /// Also refuse new tokens of the subject or tenant, until --lift.
     #[arg(long, conflicts_with_all = ["file", "id", "expires"])]
     block: bool,
-    /// Lift a block. Tokens issued before it stay revoked. For a tenant without a block, accept the tokens from before
-    /// its last deletion again.
+    /// Lift a block. Tokens issued before it stay revoked. For a tenant that was deleted and put back, accept the
+    /// tokens from before the deletion again.
     #[arg(long, conflicts_with_all = ["file", "id", "expires", "block"])]
     lift: bool,
     /// Print JSON.

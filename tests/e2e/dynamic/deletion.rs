@@ -115,3 +115,51 @@ async fn a_restore_closes_and_names_what_an_agent_has_taken_since() {
     call(node, "POST /revocations?tenant=zenith&block=true", "").await;
     eventually("the block frees the port", || async { (owner().await == "db").then_some(()) }).await;
 }
+
+#[tokio::test]
+async fn a_lift_admits_no_deleted_tenant_and_a_repeated_one_no_predecessor() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    let (node, lift) = (&cluster.nodes[0], "POST /revocations?tenant=acme&lift=true");
+    create(node, "acme").await;
+    let without_iat =
+        sign_with(vendor::VENDOR_SECRET, json!({ "piko": { "tenant": "acme", "endpoints": ["shop"] } }));
+    call(node, "DELETE /config/tenants/acme", "").await;
+    assert!(call_with(node, lift, &[], "").await.text().contains("put it back first"));
+    create(node, "acme").await;
+    for request in ["POST /revocations?tenant=acme&block=true", lift, lift] {
+        call(node, request, "").await;
+        all_accept(&cluster, &without_iat, false).await;
+    }
+}
+
+#[tokio::test]
+async fn exports_of_two_owners_of_one_id_never_mix_them() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    let node = &cluster.nodes[0];
+    let export = async || call(node, "GET /config/export", "").await;
+    let restore = async |wanted: &Value| {
+        call(node, "PATCH /config", &wanted.to_string()).await;
+        let now = export().await;
+        assert_eq!([&now["proxy"], &now["upstream"]], [&wanted["proxy"], &wanted["upstream"]]);
+    };
+    create(node, "acme").await;
+    let first = export().await;
+    call(node, "DELETE /config/tenants/acme", "").await;
+    let between = export().await;
+    let key = json!({ "auth": { "hmac_secret_key": vendor::VENDOR_SECRET } });
+    call(node, "PUT /config/tenants/acme", &json!({ "upstream": key }).to_string()).await;
+    call(node, "PUT /config/endpoints/acme/wiki", "{hosts: [wiki.second.test]}").await;
+    let (second, of_second) = (export().await, token("acme", json!({})));
+
+    restore(&first).await;
+    call(node, "PUT /config/endpoints/acme/blog", "{hosts: [blog.first.test]}").await;
+    let of_first = token("acme", json!({}));
+    call(node, "PATCH /config", &between.to_string()).await;
+    assert!(accepts(node, "acme", &of_first).await && !accepts(node, "acme", &of_second).await);
+    restore(&second).await;
+    assert!(!accepts(node, "acme", &of_first).await && accepts(node, "acme", &of_second).await);
+}
