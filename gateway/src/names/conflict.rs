@@ -150,7 +150,8 @@ impl<'a> Claimant<'a, '_> {
 
 /// Includes the usual second levels of countries, such as `co.uk`. The whole Public Suffix List would go stale in a binary.
 fn is_top_level(domain: &str) -> bool {
-    domain.split_once('.').is_none_or(|(second, top)| {
-        top.len() == 2 && matches!(second, "ac" | "co" | "com" | "edu" | "gov" | "ne" | "net" | "or" | "org")
-    })
+    const SECOND_LEVELS: &str = "ac co com edu gen go gob gouv gov govt gv ltd me mil ne net or org plc sch";
+    domain
+        .split_once('.')
+        .is_none_or(|(second, top)| top.len() == 2 && SECOND_LEVELS.split(' ').any(|known| known == second))
 }

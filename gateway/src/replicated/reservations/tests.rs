@@ -113,6 +113,7 @@ fn agents_cannot_claim_what_belongs_to_others() {
         (host("agents.test"), "reserved"),
         (host("*.com"), "top-level"),
         (host("*.co.uk"), "top-level"),
+        (host("*.gob.mx"), "top-level"),
         (host("a.acme.example.com"), "another tenant"),
         (host("www.acme.example.com"), "another tenant"),
         (host("shop.test"), "configured"),
