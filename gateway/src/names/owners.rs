@@ -179,12 +179,6 @@ impl Owners {
         }
     }
 
-    /// Whether a named tenant owns anything.
-    pub(crate) fn has_tenants(&self) -> bool {
-        let mut owners = self.hosts.values().chain(self.ports.values());
-        self.domains.values().any(Option::is_some) || owners.any(|owner| owner.endpoint.tenant.is_some())
-    }
-
     /// The hosts and domains that `next` lacks.
     pub(crate) fn removed_in(&self, next: &Owners) -> FormerOwners {
         let hosts = self.hosts().filter(|(host, _)| !next.hosts.contains_key(*host));

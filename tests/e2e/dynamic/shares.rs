@@ -1,5 +1,6 @@
 //! A quiet tenant beside one that fills a shared limit.
 
+use piko_test_support::{free_addr, require};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
@@ -96,4 +97,21 @@ async fn requests_that_wait_for_admission_or_are_refused_leave_room_on_the_port(
         held.push(stream);
     }
     assert_eq!(outcome_with(node, &[("host", "shop.quiet.test")]).await, "200");
+}
+
+#[tokio::test]
+async fn the_default_tenant_leaves_a_port_for_one_that_has_only_a_key() {
+    require!("redis-server");
+    let (redis, port, mut config) = (Redis::start().await, free_addr(), vendor::config());
+    let (ip, first) = (port.ip(), port.port());
+    config["proxy"]["ports"] = json!({ "bind_ip": ip, "range": format!("{first}-{}", first + 1) });
+    let quiet = json!({ "upstream": config["upstream"] });
+    let cluster = Cluster::with_store(1, &redis, config).await;
+    call(&cluster.nodes[0], "PUT /config/tenants/quiet", &quiet.to_string()).await;
+    let token =
+        sign_with(vendor::VENDOR_SECRET, json!({ "piko": { "endpoints": ["a", "b"], "ports": ["auto"] } }));
+    let _first = listen(&cluster, "", &token, "tcp a --remote-port=auto").await.unwrap();
+    assert!(
+        listen(&cluster, "", &token, "tcp b --remote-port=auto").await.err().unwrap().contains("its share")
+    );
 }

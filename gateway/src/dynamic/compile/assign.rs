@@ -20,6 +20,9 @@ impl Overlay {
         claims.sort_by_cached_key(|&claim| (claim.address.depth(), &claim.address));
         let mut table = Arc::unwrap_or_clone(std::mem::take(&mut self.hosts));
         table.set_file(self.scope.hosts.clone(), CLOSED.clone());
+        if !self.tenants.is_empty() {
+            table.set_has_tenants();
+        }
         let mut free_ports = MAX_PORTS.saturating_sub(table.ports().count());
         for same in claims.chunk_by(|a, b| a.address == b.address) {
             let (first, last) = (same[0], same[same.len() - 1]);

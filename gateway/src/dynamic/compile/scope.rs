@@ -37,6 +37,10 @@ impl Scope {
         let names = endpoints.clone().map(|(name, _)| name.as_str());
         let plugins = file.plugins.iter().flat_map(|plugin| &plugin.endpoints).map(String::as_str);
         let internal = endpoints.filter(|(_, entry)| entry.internal).map(|(name, _)| name.as_str());
+        let mut hosts = ReservationTable::configured(&file.proxy);
+        if !file.upstream.tenants.is_empty() {
+            hosts.set_has_tenants();
+        }
         Scope {
             digest: FileDigest::read(&file),
             guarded: patterns(names.clone().chain(plugins)),
@@ -45,7 +49,7 @@ impl Scope {
             allowed_endpoints: patterns(file.dynamic.allowed_endpoints.iter().map(String::as_str)),
             required: patterns(file.dynamic.required.iter().map(String::as_str)),
             names: names.map(|name| fold_name(name).into_owned()).collect(),
-            hosts: Arc::new(ReservationTable::configured(&file.proxy)),
+            hosts: Arc::new(hosts),
             file: file.clone(),
         }
     }

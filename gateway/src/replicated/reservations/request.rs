@@ -305,7 +305,9 @@ impl ReservationRequest {
         endpoint: &EndpointKey,
         candidates: &[u16],
     ) -> Option<(u16, bool)> {
-        let holdings: Holdings = table.ports().map(|(_, owner)| &owner.tenant).collect();
+        let claimed = table.ports().filter(|(port, _)| port.udp == self.udp && !table.is_fixed(*port));
+        let holdings: Holdings = claimed.map(|(_, owner)| &owner.tenant).collect();
+        let (_, most) = holdings.largest()?;
         let reservations = candidates.iter().filter_map(|&number| {
             let resource = self.resource(number);
             let claim = table
@@ -313,12 +315,8 @@ impl ReservationRequest {
                 .filter(|claim| !claim.active && table.owner(&resource) == Some(&claim.endpoint))?;
             let (is_own, held) =
                 (claim.endpoint.tenant == endpoint.tenant, holdings.of(&claim.endpoint.tenant));
-            (is_own || held > holdings.of(&endpoint.tenant) + 1).then_some((
-                is_own,
-                held,
-                Reverse(claim.since),
-                number,
-            ))
+            let gives_way = is_own || held == most && held > holdings.of(&endpoint.tenant) + 1;
+            gives_way.then_some((is_own, Reverse(claim.since), number))
         });
         reservations.max().map(|(is_own, .., number)| (number, is_own))
     }

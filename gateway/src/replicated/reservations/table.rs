@@ -20,6 +20,7 @@ struct Settings {
     file: Option<Arc<ReservationTable>>,
     /// The owner of what an entry and an agent contest.
     closed: Option<EndpointKey>,
+    has_tenants: bool,
 }
 
 /// An immutable snapshot of the claims in effect.
@@ -65,6 +66,7 @@ impl ReservationTable {
         let settings = Settings {
             range: proxy.ports.range(),
             tls: endpoints.iter().filter_map(|(key, config)| Some((key.clone(), config.tls?))).collect(),
+            has_tenants: !proxy.tenants.is_empty(),
             ..Settings::default()
         };
         let mut table =
@@ -87,6 +89,19 @@ impl ReservationTable {
     pub(crate) fn set_file(&mut self, file: Arc<ReservationTable>, closed: EndpointKey) {
         let settings = Arc::make_mut(&mut self.settings);
         (settings.file, settings.closed) = (Some(file), Some(closed));
+    }
+
+    /// Records that the configuration has a named tenant, which need not own anything.
+    pub(crate) fn set_has_tenants(&mut self) {
+        Arc::make_mut(&mut self.settings).has_tenants = true;
+    }
+
+    /// Whether shares apply. Some tenants are named only by tokens.
+    pub(crate) fn has_tenants(&self) -> bool {
+        let mut owners =
+            self.hosts().map(|(_, owner)| &owner.endpoint).chain(self.ports().map(|(_, owner)| owner));
+        self.settings.has_tenants
+            || owners.any(|owner| owner.tenant.is_some() && Some(owner) != self.settings.closed.as_ref())
     }
 
     /// Adds a tenant's domain from a dynamic source.

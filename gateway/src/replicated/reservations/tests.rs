@@ -318,3 +318,17 @@ fn a_deletion_frees_the_claims_of_a_node_that_was_down() {
     reservations.expire(&[], Instant::now());
     assert!(reservations.status().is_empty());
 }
+
+#[test]
+fn only_the_tenant_that_holds_most_loses_a_reserved_port() {
+    let reservations = Reservations::new(&config(json!({ "ports": { "range": "15000-15019" } })));
+    let start = |tenant: &str, count: usize| -> Result<Vec<_>, _> {
+        (0..count).map(|n| acquire(&reservations, &format!("{tenant}/db-{n}"), port(0))).collect()
+    };
+    let [busy, quiet, _third] =
+        [("busy", 17), ("quiet", 2), ("third", 1)].map(|(id, n)| start(id, n).unwrap());
+    drop(quiet);
+    assert!(start("new", 1).is_err());
+    drop(busy);
+    assert!(start("new", 1).is_ok());
+}
