@@ -158,14 +158,16 @@ impl Node {
         let reservations = Replicator::new(shared.reservations.clone(), peers.clone(), true);
         background.spawn(reservations.clone().run(background.stop.clone()));
         background.spawn(reservations.clone().announce_changes(background.stop.clone()));
+        if let Some(data_dir) = &data_dir {
+            let saved = SavedClaims::restore(data_dir, shared.reservations.clone());
+            let successors = deletions.with_other_keys(&config);
+            shared.reservations.release(|id| successors.contains(id));
+            background.spawn(saved.run(background.stop.clone()));
+        }
         let first = shared.snapshot.load_full();
         deletions.record(&first.guards.tenants, &first.overlay);
+        shared.reservations.refresh();
         deletions.save().await;
-        if let Some(data_dir) = &data_dir {
-            background.spawn(
-                SavedClaims::restore(data_dir, shared.reservations.clone()).run(background.stop.clone()),
-            );
-        }
 
         let certificate_parts = CertificateParts {
             snapshot: shared.snapshot.clone(),

@@ -1,30 +1,33 @@
 //! The revocations that deleted tenants leave. Every node derives them from its own snapshots.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use piko_auth::Revocation;
 use piko_wire::TenantId;
+use sha2::{Digest as _, Sha256};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::Tenants;
+use crate::config::Config;
 use crate::dynamic::Overlay;
 use crate::replicated::revocation::{Revocations, Storage, unix_time};
 use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 const FORMAT: u32 = 1;
 
-type Ids = BTreeSet<TenantId>;
+/// The tenants of a file, each with a hash of the keys of its agents if it has its own.
+type Configured = BTreeMap<TenantId, Option<String>>;
 
 pub(crate) struct Deletions {
     revocations: Arc<Revocations>,
     /// The tenants of the last configuration file, which has no tombstones.
-    configured: Mutex<Ids>,
+    configured: Mutex<Configured>,
     /// What `file` has of those.
-    saved: Mutex<Ids>,
-    file: Option<DataFile<Ids>>,
+    saved: Mutex<Configured>,
+    file: Option<DataFile<Configured>>,
 }
 
 impl Deletions {
@@ -32,9 +35,19 @@ impl Deletions {
         data_dir: Option<&DataDir>,
         revocations: Arc<Revocations>,
     ) -> Result<Deletions, DataDirError> {
-        let file = data_dir.map(|dir| dir.file::<Ids>("tenants.json", FORMAT));
+        let file = data_dir.map(|dir| dir.file::<Configured>("tenants.json", FORMAT));
         let saved = file.as_ref().map(DataFile::read).transpose()?.flatten().unwrap_or_default();
         Ok(Deletions { revocations, configured: Mutex::new(saved.clone()), saved: Mutex::new(saved), file })
+    }
+
+    /// The tenants that had other keys in the last run, and so may belong to someone else. Call it before
+    /// [`Deletions::record`].
+    pub(crate) fn with_other_keys(&self, file: &Config) -> Vec<TenantId> {
+        let now = configured(file);
+        let before = self.configured.lock();
+        let changed =
+            before.iter().filter(|(id, keys)| keys.as_ref() != now.get(*id).and_then(Option::as_ref));
+        changed.map(|(id, _)| id.clone()).collect()
     }
 
     /// Revokes the earlier tokens of the tenants that are gone. Call it before the snapshot takes
@@ -45,18 +58,16 @@ impl Deletions {
         let (file, known) = (overlay.file(), self.revocations.current());
         let has_shared_key = file.proxy.auth.is_enabled() || file.upstream.auth.is_enabled();
         let removal = |id: TenantId, at: u64| has_shared_key.then(|| Revocation::of_removal(id, at));
-        let is_gone = |id: &TenantId| !tenants.by_id.contains_key(id);
+        let is_gone = |id: &TenantId| !tenants.contains(id);
 
         let tombstones = document.deleted_tenants().filter(|(id, _)| is_gone(id));
         let left_document = tombstones.filter_map(|(id, revision)| match file.dynamic.store {
             true => Some(Revocation::of_deletion(id, revision)),
             false => removal(id, revision / 1000),
         });
-        let configured =
-            file.upstream.tenants().map(|(id, _)| id).chain(file.proxy.tenants().map(|(id, _)| id));
-        let before = std::mem::replace(&mut *self.configured.lock(), configured.collect());
+        let before = std::mem::replace(&mut *self.configured.lock(), configured(file));
         let left_file =
-            before.into_iter().filter(is_gone).filter_map(|id| removal(id, unix_time().as_secs()));
+            before.into_keys().filter(is_gone).filter_map(|id| removal(id, unix_time().as_secs()));
 
         let is_new =
             |entry: &Revocation| known.get(entry).is_none_or(|known| known.revoked_at < entry.revoked_at);
@@ -101,4 +112,17 @@ impl Deletions {
             Err(error) => warn!(error, "cannot save the list of tenants"),
         }
     }
+}
+
+fn configured(file: &Config) -> Configured {
+    let with_keys = file.upstream.tenants().map(|(id, auth)| {
+        let keys = (
+            auth.hmac_secret_key.expose(),
+            &auth.rsa_public_key,
+            &auth.ecdsa_public_key,
+            &auth.jwks.endpoint,
+        );
+        (id, Some(hex::encode(&Sha256::digest(serde_json::json!(keys).to_string())[..16])))
+    });
+    file.proxy.tenants().map(|(id, _)| (id, None)).chain(with_keys).collect()
 }

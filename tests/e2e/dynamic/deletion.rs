@@ -163,3 +163,21 @@ async fn exports_of_two_owners_of_one_id_never_mix_them() {
     restore(&second).await;
     assert!(!accepts(node, "acme", &of_first).await && accepts(node, "acme", &of_second).await);
 }
+
+#[tokio::test]
+async fn a_restart_keeps_a_tenants_hosts_unless_it_has_other_keys() {
+    let tenant = |key: &str| json!({ "upstream": { "tenants": [{ "id": "acme", "auth": { "hmac_secret_key": key } }] } });
+    let mut cluster = Cluster::start(1, tenant(vendor::VENDOR_SECRET)).await;
+    let token = token("acme", json!({ "hosts": ["first.test"] }));
+    drop(listen(&cluster, "acme", &token, "http shop --host=first.test").await.unwrap());
+    for (key, owner) in [(vendor::VENDOR_SECRET, json!("acme/shop")), (ADMIN_KEY, json!(null))] {
+        cluster.config["upstream"] = tenant(key)["upstream"].take();
+        std::fs::write(cluster.file(0), cluster.config.to_string()).unwrap();
+        let node = &mut cluster.nodes[0];
+        node.program.signal("TERM");
+        node.program.ended("the node stops").await;
+        node.restart();
+        node.ready().await;
+        assert_eq!(call(node, "GET /status/claims", "").await[0]["endpoint"], owner);
+    }
+}

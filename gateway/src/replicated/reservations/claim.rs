@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use piko_wire::EndpointKey;
+use piko_wire::{EndpointKey, TenantId};
 use serde::{Deserialize, Serialize};
 
 use crate::config::parse_host;
@@ -42,6 +42,9 @@ pub(crate) struct Record {
     yields: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     exception: bool,
+    /// In place of a claim: a name that has just left the configuration, and its tenant. Only between nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) former: Option<(String, Option<TenantId>)>,
     /// Why the port is not open on this node. Only in status.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -81,17 +84,11 @@ impl Record {
             Resource::Host(host) => (Some(host.to_string()), None, false),
             Resource::Port(port) => (None, Some(port.number), port.udp),
         };
-        Record {
-            host,
-            port,
-            udp,
-            endpoint: endpoint.to_string(),
-            since_ms,
-            state,
-            yields: false,
-            exception: false,
-            error: None,
-        }
+        Record { host, port, udp, endpoint: endpoint.to_string(), since_ms, state, ..Record::default() }
+    }
+
+    pub(super) fn of_former((name, tenant): (&String, &Option<TenantId>)) -> Record {
+        Record { former: Some((name.clone(), tenant.clone())), ..Record::default() }
     }
 
     pub(super) fn set_error(&mut self, errors: &BTreeMap<PublicPort, String>) {

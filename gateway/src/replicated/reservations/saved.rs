@@ -1,16 +1,19 @@
-//! This node's claims in `data_dir`. After a restart, the first agent to reconnect could otherwise take any name.
+//! The claims in `data_dir`. After a restart, the first agent to reconnect could otherwise take any name. The file has
+//! those of the other nodes too, since they may return later than this one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_wire::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::claim::Record;
-use super::store::Reservations;
+use super::claim::{Claim, Record};
+use super::state::{Local, MAX_CLAIMS, Remote};
+use super::store::{RESERVATION, Reservations, unix_millis};
 use crate::runtime::data_dir::{DataDir, DataFile};
 
 const FORMAT: u32 = 1;
@@ -19,11 +22,14 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Serialize, Deserialize)]
-struct Saved {
+pub(super) struct Saved {
     #[serde(flatten)]
     record: Record,
     /// Seconds. The time while the node is down does not count, since its agents cannot reconnect then.
     remaining: u64,
+    /// `None` for this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    node: Option<NodeId>,
 }
 
 pub(crate) struct SavedClaims {
@@ -37,8 +43,7 @@ impl SavedClaims {
         let file = data_dir.file::<Vec<Saved>>("claims.json", FORMAT);
         match file.read() {
             Ok(None) => {}
-            Ok(Some(all)) => reservations
-                .reserve(all.into_iter().map(|saved| (saved.record, Duration::from_secs(saved.remaining)))),
+            Ok(Some(all)) => reservations.restore(all),
             Err(error) => warn!(%error, "cannot reserve the hosts and ports that agents held"),
         }
         SavedClaims { file, reservations }
@@ -67,12 +72,54 @@ impl SavedClaims {
     }
 
     async fn write(&self) -> Result<(), String> {
-        let all = self.reservations.remaining().into_iter();
-        let all = all.map(|(record, remaining)| Saved { record, remaining: remaining.as_secs() }).collect();
-        let file = self.file.clone();
+        let (all, file) = (self.reservations.to_saved(), self.file.clone());
         spawn_blocking(move || file.overwrite(&all))
             .await
             .map_err(|e| e.to_string())?
             .map_err(|e| e.to_string())
+    }
+}
+
+impl Reservations {
+    pub(super) fn to_saved(&self) -> Vec<Saved> {
+        let (state, now) = (self.state.lock(), Instant::now());
+        let saved = |record, expires: Option<Instant>, node| Saved {
+            record,
+            remaining: expires.map_or(RESERVATION, |at| at - now).as_secs(),
+            node,
+        };
+        let held = state.local.values().filter(|local| !local.lost);
+        let held = held.map(|local| saved(local.claim.export(), local.expires, None));
+        let removed = state.removed_records().map(|(record, expires)| saved(record, Some(expires), None));
+        let remote = state.remote.iter().flat_map(|(id, remote)| {
+            let expires = remote.left.map(|at| at + RESERVATION);
+            remote.claims.iter().map(move |claim| saved(claim.export(), expires, Some(id.clone())))
+        });
+        held.chain(removed).chain(remote).collect()
+    }
+
+    /// Reserves what an earlier process knew. The claims count as new, so they lose to any that were made meanwhile.
+    pub(super) fn restore(&self, all: Vec<Saved>) {
+        let (state, since, now) = (&mut *self.state.lock(), unix_millis(), Instant::now());
+        for Saved { mut record, remaining, node } in all.into_iter().filter(|saved| saved.remaining > 0) {
+            let expires = now + Duration::from_secs(remaining).min(RESERVATION);
+            state.removed.extend(record.former.take().map(|name| (expires, [name].into())));
+            let Some(claim) = record.parse() else { continue };
+            let claim = Claim { active: false, yields: true, ..claim };
+            if let Some(node) = node {
+                let left = Some(expires.checked_sub(RESERVATION).unwrap_or(now));
+                let remote =
+                    state.remote.entry(node).or_insert(Remote { left, is_saved: true, ..Remote::default() });
+                remote.claims.extend(Some(claim).filter(|_| remote.is_saved));
+            } else if state.local.len() < MAX_CLAIMS {
+                let (key, made) = ((claim.endpoint.clone(), claim.resource.clone()), claim.since);
+                let claim = Claim { since, ..claim };
+                state
+                    .local
+                    .insert(key, Local { claim, listeners: 0, made, expires: Some(expires), lost: false });
+            }
+        }
+        self.rebuild(state);
+        self.announce(state);
     }
 }

@@ -9,7 +9,7 @@ use piko_policy::share::has_room;
 use piko_wire::{EndpointKey, NodeId, TenantId};
 use tokio::time::Instant;
 
-use super::claim::Claim;
+use super::claim::{Claim, Record};
 use super::table::ReservationTable;
 use crate::names::{FormerOwners, Resource};
 
@@ -47,16 +47,46 @@ pub(super) struct Local {
     pub(super) lost: bool,
 }
 
+#[derive(Default)]
 pub(super) struct Remote {
     pub(super) version: u64,
     pub(super) claims: Vec<Claim>,
     /// When the node left the cluster.
     pub(super) left: Option<Instant>,
+    /// What its recent reloads have removed, which a node that has started since cannot know.
+    pub(super) former: FormerOwners,
+    /// It was read from disk and may be stale, so its claims lose to any other.
+    pub(super) is_saved: bool,
 }
 
 impl State {
     pub(super) fn is_stale(&self) -> bool {
         self.stale || self.revocations.load().digest() != self.revocations_digest
+    }
+
+    /// The names of [`State::removed`], each with its expiry.
+    pub(super) fn removed_records(&self) -> impl Iterator<Item = (Record, Instant)> {
+        let all = self
+            .removed
+            .iter()
+            .flat_map(|(expires, removed)| removed.iter().map(|name| (Record::of_former(name), *expires)));
+        all.take(MAX_CLAIMS)
+    }
+
+    /// The table that results from all inputs, at `now` in Unix milliseconds.
+    pub(super) fn resolve(&self, now: u64) -> ReservationTable {
+        let former = self.remote.values().map(|remote| &remote.former);
+        let former =
+            former.chain(self.removed.iter().map(|(_, removed)| removed)).flat_map(FormerOwners::clone);
+        let remote = |is_saved: bool| {
+            self.remote
+                .values()
+                .filter(move |remote| remote.is_saved == is_saved)
+                .flat_map(|remote| &remote.claims)
+        };
+        let saved: Vec<_> = remote(true).map(|claim| Claim { since: now + 1, ..claim.clone() }).collect();
+        let claims = self.local.values().map(|local| &local.claim).chain(remote(false)).chain(&saved);
+        self.configured.resolve(claims.collect(), former.collect())
     }
 
     /// Removes the reservations that `is_gone` selects by tenant and age, and returns whether there were any.

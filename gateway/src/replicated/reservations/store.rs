@@ -22,9 +22,10 @@ use crate::names::{PublicPort, Resource};
 
 /// How long a claim outlives its listener or its node, so that an agent gets it back after a reconnect or a restart.
 pub(super) const RESERVATION: Duration = Duration::from_secs(300);
+
 /// All claims that this node knows.
 pub(crate) struct Reservations {
-    state: Mutex<State>,
+    pub(super) state: Mutex<State>,
     table: ArcSwap<ReservationTable>,
     updates: watch::Sender<Arc<ReservationTable>>,
     /// Signals that a lease may have lost something: see [`Lease::check`].
@@ -32,7 +33,7 @@ pub(crate) struct Reservations {
     binder: OnceLock<Weak<dyn PortBinder>>,
     /// Signals that this node's own claims have changed.
     pub(crate) changed: Notify,
-    /// The same signal for the file in `data_dir`.
+    /// Signals that the file in `data_dir` is out of date.
     pub(super) unsaved: Notify,
 }
 
@@ -108,8 +109,12 @@ impl Reservations {
     /// Replaces the configured claims, which displace those of agents.
     pub(crate) fn reload(&self, configured: Arc<ReservationTable>) {
         let mut state = self.state.lock();
-        let removed = Some(state.configured.removed_in(&configured)).filter(|removed| !removed.is_empty());
-        state.removed.extend(removed.map(|removed| (Instant::now() + RESERVATION, removed)));
+        let removed = state.configured.removed_in(&configured);
+        if !removed.is_empty() {
+            state.removed.push((Instant::now() + RESERVATION, removed));
+            // Running nodes see the removal themselves, so they are not notified.
+            self.mark_changed(&mut state);
+        }
         (state.configured, state.live) = (configured, Arc::default());
         self.rebuild(&mut state);
         self.losses.send_replace(());
@@ -238,30 +243,9 @@ impl Reservations {
     /// This node's own claims and their version, unless that is `known`.
     pub(crate) fn export(&self, known: Option<u64>) -> Option<(u64, Vec<Record>)> {
         let state = self.state.lock();
-        (known != Some(state.version))
-            .then(|| (state.version, state.local.values().map(|local| local.claim.export()).collect()))
-    }
-
-    /// This node's own claims, each with the time for which it would stay reserved.
-    pub(super) fn remaining(&self) -> Vec<(Record, Duration)> {
-        let (state, now) = (self.state.lock(), Instant::now());
-        let held = state.local.values().filter(|local| !local.lost);
-        held.map(|local| (local.claim.export(), local.expires.map_or(RESERVATION, |at| at - now))).collect()
-    }
-
-    /// Reserves what an earlier process held. The claims count as new, so they lose to any that were made meanwhile.
-    pub(super) fn reserve(&self, saved: impl Iterator<Item = (Record, Duration)>) {
-        let (state, since) = (&mut *self.state.lock(), unix_millis());
-        for (record, remaining) in saved.take(MAX_CLAIMS).filter(|(_, remaining)| !remaining.is_zero()) {
-            let Some(claim) = record.parse() else { continue };
-            let key = (claim.endpoint.clone(), claim.resource.clone());
-            let made = claim.since;
-            let claim = Claim { since, active: false, yields: true, ..claim };
-            let expires = Some(Instant::now() + remaining.min(RESERVATION));
-            state.local.insert(key, Local { claim, listeners: 0, made, expires, lost: false });
-        }
-        self.rebuild(state);
-        self.announce(state);
+        let claims = state.local.values().map(|local| local.claim.export());
+        let records = claims.chain(state.removed_records().map(|(record, _)| record));
+        (known != Some(state.version)).then(|| (state.version, records.collect()))
     }
 
     /// The version of a node's claims that this node has.
@@ -270,11 +254,13 @@ impl Reservations {
     }
 
     /// Replaces a node's claims. They take effect with [`Reservations::refresh`].
-    pub(crate) fn import(&self, node: NodeId, version: u64, records: Vec<Record>) {
+    pub(crate) fn import(&self, node: NodeId, version: u64, mut records: Vec<Record>) {
+        let former = records.iter_mut().filter_map(|record| record.former.take()).take(MAX_CLAIMS).collect();
         let claims = records.into_iter().take(MAX_CLAIMS).filter_map(Record::parse).collect();
         let mut state = self.state.lock();
-        state.remote.insert(node, Remote { version, claims, left: None });
+        state.remote.insert(node, Remote { version, claims, former, ..Remote::default() });
         state.stale = true;
+        self.unsaved.notify_one();
     }
 
     /// Turns the claims of nodes that have left into reservations, and removes expired reservations. Returns the
@@ -301,6 +287,10 @@ impl Reservations {
         state.stale |= stale;
         if before.0 != state.local.len() {
             self.announce(&mut state);
+        } else if before.2 != state.removed.len() {
+            self.mark_changed(&mut state);
+        } else if stale {
+            self.unsaved.notify_one();
         }
         returned
     }
@@ -322,14 +312,11 @@ impl Reservations {
         }
     }
 
-    fn rebuild(&self, state: &mut State) {
+    pub(super) fn rebuild(&self, state: &mut State) {
         let (revocations, held) = (state.revocations.load_full(), state.local.len());
         state.revocations_digest = revocations.digest();
         state.release(|tenant, made| is_withdrawn(&revocations, tenant, made));
-        let former = state.removed.iter().flat_map(|(_, removed)| removed.clone()).collect();
-        let local = state.local.values().map(|local| &local.claim);
-        let remote = state.remote.values().flat_map(|remote| &remote.claims);
-        let table = state.configured.resolve(local.chain(remote).collect(), former);
+        let table = state.resolve(unix_millis());
         if state.update_yields(&table) || state.local.len() != held {
             self.announce(state);
         }
@@ -357,9 +344,14 @@ impl Reservations {
         self.updates.send_replace(table);
     }
 
-    fn announce(&self, state: &mut State) {
-        state.version = rand::random();
+    pub(super) fn announce(&self, state: &mut State) {
+        self.mark_changed(state);
         self.changed.notify_one();
+    }
+
+    /// Other nodes get the change with their next pull.
+    fn mark_changed(&self, state: &mut State) {
+        state.version = rand::random();
         self.unsaved.notify_one();
     }
 }
@@ -371,7 +363,7 @@ fn is_withdrawn(revocations: &RevocationList, tenant: &Option<TenantId>, made: u
         .is_some_and(|id| revocations.blocks(id) || revocations.deleted_at(id) >= Some(made / 1000))
 }
 
-fn unix_millis() -> u64 {
+pub(super) fn unix_millis() -> u64 {
     u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 

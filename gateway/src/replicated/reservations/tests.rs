@@ -40,6 +40,20 @@ fn port(number: u16) -> ReservationRequest {
     ReservationRequest { port: Some(number), ..ReservationRequest::default() }
 }
 
+/// What a node has after a restart with its `data_dir`.
+fn restarted(before: &Reservations) -> Arc<Reservations> {
+    let after = Reservations::new(&ProxyConfig::default());
+    after.restore(serde_json::from_value(json!(before.to_saved())).unwrap());
+    after
+}
+
+/// Has `to` pull the claims of `from`.
+fn pull(to: &Reservations, from: &Reservations, id: &str) {
+    let (version, records) = from.export(None).unwrap();
+    to.import(id.parse().unwrap(), version, records);
+    to.refresh();
+}
+
 fn owner(table: &ReservationTable, host: &str) -> String {
     table.host(host).map(|claim| claim.endpoint.to_string()).unwrap_or_default()
 }
@@ -272,16 +286,37 @@ fn a_wildcard_does_not_serve_what_another_tenant_has_just_held() {
 }
 
 #[test]
-fn a_saved_claim_loses_to_one_that_was_made_meanwhile() {
-    let reservations = Reservations::new(&ProxyConfig::default());
-    let record = |endpoint: &str, since: u64| {
-        serde_json::from_value(json!({ "host": "a.test", "endpoint": endpoint, "since_ms": since })).unwrap()
-    };
-    reservations.reserve([(record("acme/web", 1), RESERVATION)].into_iter());
-    assert_eq!(owner(&reservations.table(), "a.test"), "acme/web");
-    reservations.import("other".parse().unwrap(), 1, vec![record("globex/web", 2)]);
-    reservations.refresh();
-    assert_eq!(owner(&reservations.table(), "a.test"), "globex/web");
+fn a_saved_claim_of_any_node_holds_its_name_and_loses_to_one_that_was_made_meanwhile() {
+    let [near, far] = [(); 2].map(|()| Reservations::new(&ProxyConfig::default()));
+    let _held = [(&near, "near.a.test"), (&far, "far.b.test")]
+        .map(|(node, name)| acquire(node, "acme/web", host(name)));
+    pull(&near, &far, "far");
+    let near = restarted(&restarted(&near));
+    for wildcard in ["*.a.test", "*.b.test"] {
+        assert!(acquire(&near, "globex/all", host(wildcard)).is_err(), "{wildcard}");
+    }
+    let records = ["near.a.test", "far.b.test"]
+        .map(|name| json!({ "host": name, "endpoint": "globex/web", "since_ms": 2 }));
+    near.import("other".parse().unwrap(), 1, serde_json::from_value(json!(records)).unwrap());
+    near.refresh();
+    assert_eq!(["near.a.test", "far.b.test"].map(|name| owner(&near.table(), name)), ["globex/web"; 2]);
+}
+
+#[test]
+fn a_removed_host_stays_out_of_a_wildcard_on_a_node_that_starts_later() {
+    let old = Reservations::new(&config(
+        json!({ "endpoints": { "globex/shop": { "hosts": ["shop.apps.test"] } } }),
+    ));
+    let _held = acquire(&old, "acme/all", host("*.apps.test")).unwrap();
+    old.reload(Arc::default());
+    let new = Reservations::new(&ProxyConfig::default());
+    pull(&new, &old, "old");
+    for node in [new, restarted(&old)] {
+        assert_eq!(
+            ["shop.apps.test", "www.apps.test"].map(|name| owner(&node.table(), name)),
+            ["", "acme/all"]
+        );
+    }
 }
 
 #[test]
@@ -311,8 +346,13 @@ fn a_deletion_frees_the_claims_of_a_node_that_was_down() {
         )
         .unwrap()
     };
-    reservations.reserve([(record("saved.test"), RESERVATION)].into_iter());
+    let saved = json!([
+        { "host": "own.test", "endpoint": "acme/web", "since_ms": 1, "remaining": 300 },
+        { "host": "far.test", "endpoint": "acme/web", "since_ms": 1, "remaining": 300, "node": "far" },
+    ]);
+    reservations.restore(serde_json::from_value(saved).unwrap());
     reservations.import("crashed".parse().unwrap(), 1, vec![record("remote.test")]);
+    assert_eq!(reservations.status().len(), 3);
     let deletion = piko_auth::Revocation::of_deletion("acme".parse().unwrap(), 2);
     reservations.set_revocations(Arc::new(arc_swap::ArcSwap::from_pointee([deletion].into_iter().collect())));
     reservations.expire(&[], Instant::now());
