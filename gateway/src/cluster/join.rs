@@ -144,11 +144,18 @@ impl Joiner {
 
     async fn round(&self) -> Round {
         let mut round = Round { joined: 0, failures: Vec::new() };
-        let mut missing = BTreeSet::new();
+        let (mut missing, mut aliases) = (BTreeSet::new(), BTreeSet::new());
+        let has_own_family = |addr: &SocketAddr| addr.is_ipv4() == self.gossip.addr().is_ipv4();
         let in_touch: BTreeSet<_> = self.table.healthy_members().into_iter().collect();
         for name in &self.addresses {
             match self.resolve(name).await {
-                Ok(found) => missing.extend(found),
+                Ok(found) => {
+                    // A dual-stack name has the same node behind both addresses.
+                    if found.iter().any(has_own_family) {
+                        aliases.extend(found.iter().copied().filter(|addr| !has_own_family(addr)));
+                    }
+                    missing.extend(found);
+                }
                 Err(e) => round.failures.push(format!("{name}: {e}")),
             }
         }
@@ -170,8 +177,7 @@ impl Joiner {
                 Err(failure) => failed.push((addr, failure)),
             }
         }
-        // A dual-stack name has the same node behind both addresses.
-        failed.retain(|(addr, _)| !has_succeeded || addr.is_ipv4() == self.gossip.addr().is_ipv4());
+        failed.retain(|(addr, _)| !has_succeeded || !aliases.contains(addr));
         // memberlist's errors are only text.
         let may_run =
             failed.iter().filter(|(addr, failure)| listed.contains(addr) && !failure.contains("refused"));

@@ -1,7 +1,7 @@
 //! A node that has yet to join its cluster.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 
 use bytes::Bytes;
 use piko_test_support::client::send;
@@ -66,10 +66,12 @@ async fn reaching_itself_is_no_join() {
         Node::start(piko(), &[&[own], others].concat(), &flags)
     };
     let nobody = free_addr();
-    let (mut one_of_two, only) = (start(&[nobody]), start(&[]));
-    assert_eq!(one_of_two.program.ended("the node gives up").await.code(), Some(1));
-    assert!(one_of_two.program.log().contains(&format!("{nobody}: ")));
-    only.ready().await;
+    for nobody in [nobody, (Ipv6Addr::LOCALHOST, nobody.port()).into()] {
+        let mut one_of_two = start(&[nobody]);
+        assert_eq!(one_of_two.program.ended("the node gives up").await.code(), Some(1));
+        assert!(one_of_two.program.log().contains(&format!("{nobody}: ")));
+    }
+    start(&[]).ready().await;
 }
 
 #[tokio::test]
