@@ -50,6 +50,7 @@ pub(super) struct Saved {
     /// The certificates that an operator wants renewed, with their revision.
     pub(super) requested: HashMap<String, (i64, i64)>,
     pub(super) pace: Pace,
+    #[serde(skip_serializing_if = "Turns::is_empty")]
     pub(super) turns: Turns,
     /// The directory URL, and a digest of the other settings, when they last changed.
     pub(super) settings: (String, String),

@@ -14,6 +14,10 @@ const MAX_REMEMBERED: usize = 10_000;
 pub(super) struct Turns(VecDeque<Tenant>);
 
 impl Turns {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Keeps as many orders as can count against a budget of `max`.
     pub(super) fn record(&mut self, tenant: Tenant, max: usize) {
         self.0.push_back(tenant);
