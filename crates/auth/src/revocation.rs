@@ -237,13 +237,13 @@ impl RevocationList {
     /// Whether the token is that of another tenant that had this ID.
     pub fn is_of_deleted_tenant(&self, claims: &Claims, tenant: &TenantId) -> bool {
         self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some()).any(|entry| {
-            if entry.is_undone() {
-                let issued_at = claims.json().get("iat").and_then(Value::as_f64);
-                return issued_at.is_some_and(|at| entry.successor_times().contains(&(at as u64)));
+            match claims.json().get("iat").and_then(Value::as_f64) {
+                // Only its key shows whose it is.
+                None => !claims.has_own_key && !entry.is_void(),
+                Some(at) if entry.is_undone() => entry.successor_times().contains(&(at as u64)),
+                Some(_) if claims.has_own_key && entry.value.ends_with("/removed") => false,
+                Some(_) => entry.covers_issue_time(claims),
             }
-            // Without `iat`, only its key shows whose a token is.
-            let key_decides = entry.value.ends_with("/removed") || !claims.json().contains_key("iat");
-            !(claims.has_own_key && key_decides) && entry.covers_issue_time(claims)
         })
     }
 

@@ -13,6 +13,10 @@ async fn all_accept(cluster: &Cluster, token: &str, expected: bool) {
     }
 }
 
+fn without_iat() -> String {
+    sign_with(vendor::VENDOR_SECRET, json!({ "piko": { "tenant": "acme", "endpoints": ["shop"] } }))
+}
+
 #[tokio::test]
 async fn an_export_of_0_5_or_a_lift_undoes_a_deletion_and_a_plain_write_does_not() {
     require!("redis-server");
@@ -123,14 +127,30 @@ async fn a_lift_admits_no_deleted_tenant_and_a_repeated_one_no_predecessor() {
     let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
     let (node, lift) = (&cluster.nodes[0], "POST /revocations?tenant=acme&lift=true");
     create(node, "acme").await;
-    let without_iat =
-        sign_with(vendor::VENDOR_SECRET, json!({ "piko": { "tenant": "acme", "endpoints": ["shop"] } }));
     call(node, "DELETE /config/tenants/acme", "").await;
     assert!(call_with(node, lift, &[], "").await.text().contains("put it back first"));
     create(node, "acme").await;
     for request in ["POST /revocations?tenant=acme&block=true", lift, lift] {
         call(node, request, "").await;
-        all_accept(&cluster, &without_iat, false).await;
+        all_accept(&cluster, &without_iat(), false).await;
+    }
+}
+
+#[tokio::test]
+async fn a_restore_admits_tokens_without_iat_only_if_there_was_no_successor() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    let node = &cluster.nodes[0];
+    create(node, "acme").await;
+    let export = call(node, "GET /config/export", "").await.to_string();
+    for has_successor in [false, true] {
+        call(node, "DELETE /config/tenants/acme", "").await;
+        if has_successor {
+            create(node, "acme").await;
+        }
+        call(node, "PATCH /config", &export).await;
+        all_accept(&cluster, &without_iat(), !has_successor).await;
     }
 }
 
