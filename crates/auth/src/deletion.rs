@@ -1,7 +1,7 @@
 //! The revocation that the deletion of a tenant leaves behind.
 //!
-//! It is encoded as a fingerprint that no token has, `ID/deleted/REVISION`, `ID/removed` or `ID/interim/TIME`, which 0.5.0
-//! stores and passes on. Unlike other revocations it can be undone, by a `lifted_at` after its `revoked_at` and `blocked_at`.
+//! It is encoded as a fingerprint that no token has, such as `ID/deleted/REVISION` or `ID/removed`, which 0.5.0 stores and
+//! passes on. Unlike other revocations it can be undone, by a `lifted_at` after its `revoked_at` and `blocked_at`.
 
 use piko_wire::TenantId;
 
@@ -25,6 +25,12 @@ impl Revocation {
         Revocation { tenant: Some(tenant), ..Revocation::new(RevocationKind::Fingerprint, value, revoked_at) }
     }
 
+    /// Like [`Revocation::of_deletion`], for the tokens of all owners of an ID while a restore replaces one with another.
+    pub fn of_replacement(tenant: TenantId, unix_millis: u64) -> Revocation {
+        let value = format!("{tenant}/replaced/{unix_millis}");
+        Revocation { value, ..Revocation::of_deletion(tenant, unix_millis) }
+    }
+
     /// The entry that undoes this deletion.
     #[must_use]
     pub fn undone(&self) -> Revocation {
@@ -40,7 +46,7 @@ impl Revocation {
 
     /// If this deletion was undone over a successor, an entry for the tokens from then up to `now`. They are the restored
     /// tenant's, and must not serve the successor when that returns.
-    pub fn interim(&self, now: u64) -> Option<Revocation> {
+    pub fn since_undone(&self, now: u64) -> Option<Revocation> {
         let (tenant, from) =
             (self.deleted_tenant()?, self.lifted_at.filter(|_| self.is_undone() && !self.is_void())?);
         let entry = Revocation {
@@ -52,9 +58,9 @@ impl Revocation {
         Some(entry.undone_with_successor(now))
     }
 
-    /// Whether it was made by [`Revocation::interim`].
-    pub(super) fn is_interim(&self) -> bool {
-        self.value.contains("/interim/")
+    /// Whether it was made by [`Revocation::since_undone`] or [`Revocation::of_replacement`].
+    pub(super) fn is_from_restore(&self) -> bool {
+        matches!(self.value.split('/').nth(1), Some("interim" | "replaced"))
     }
 
     /// The entry that puts an undone deletion into effect again, for the same tokens.

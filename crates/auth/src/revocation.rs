@@ -223,8 +223,9 @@ impl RevocationList {
 
     /// The latest deletion of a tenant with this ID, in effect or undone.
     pub fn last_deletion(&self, tenant: &TenantId) -> Option<&Revocation> {
-        let all =
-            self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some() && !entry.is_interim());
+        let all = self
+            .of_tenant(tenant)
+            .filter(|entry| entry.deleted_tenant().is_some() && !entry.is_from_restore());
         all.max_by_key(|entry| entry.revoked_at)
     }
 

@@ -2,9 +2,9 @@
 //! In this order, no token is valid while its guards are missing.
 //!
 //! A tenant's ID may have had another owner since the export. Two customers must not end up as one tenant, so the
-//! restore removes that owner's tokens, keys and entries, even without pruning.
+//! restore refuses that owner's tokens, replaces its keys and closes its entries, even without pruning.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,9 @@ use piko_wire::TenantId;
 use tokio::time::sleep;
 use tracing::info;
 
-use crate::dynamic::{Document, Dynamic, Edits, EntryKey, WriteError, WriteOptions, Written};
+use crate::dynamic::{
+    Document, Dynamic, Edits, EntryKey, WriteError, WriteOptions, Written, close_inherited,
+};
 use crate::replicated::Replicator;
 use crate::replicated::revocation::{Revocations, unix_time};
 
@@ -22,11 +24,16 @@ pub(super) struct Export {
     revocations: RevocationList,
 }
 
-/// The revocations that take effect before the entries do.
+/// What a restore does besides writing its entries.
 #[derive(Default)]
-struct Additions {
-    entries: Vec<Revocation>,
-    /// The IDs that an earlier restore has given to another owner.
+struct Plan {
+    /// The revocations that take effect before the entries do.
+    revoke: Vec<Revocation>,
+    /// The deletions to undo afterwards.
+    undo: Vec<Revocation>,
+    /// Like `undo`, for those that a successor has followed.
+    undo_with_successor: Vec<Revocation>,
+    /// The IDs that have had another owner.
     replaced: BTreeSet<TenantId>,
     warnings: Vec<String>,
 }
@@ -49,30 +56,45 @@ impl Export {
         dry_run: bool,
     ) -> Result<Written, WriteError> {
         let options = WriteOptions { dry_run, is_restore: true };
-        let Additions { entries, replaced, mut warnings } = self.additions(&cluster.local.current());
+        let check = WriteOptions { dry_run: true, ..options };
+        // Reading the store also records the deletions that this node has missed.
+        let current = dynamic.write(|_| Ok(Edits::new()), check).await?.document;
+        let known = cluster.local.current();
+        let Plan { revoke, undo, undo_with_successor, replaced, mut warnings } = self.plan(&current, &known);
         let edit = |document: &Document| {
             let mut edits = edit(document)?;
-            self.remove_other_owners(&mut edits, document, &replaced, &cluster.local.current());
+            for (id, (key, json)) in &self.tenants {
+                if replaced.contains(id) {
+                    edits.insert(key.clone(), json.clone());
+                } else if current.get(key).is_none()
+                    && document.get(key).is_some()
+                    && known.deleted_at(id).is_some()
+                {
+                    return Err(WriteError::Store(format!("{key} was created during the restore")));
+                }
+            }
+            close_inherited(&mut edits, document, &replaced);
             Ok(edits)
         };
         let count = self.revocations.count();
-        if !entries.is_empty() && !dry_run {
+        if !revoke.is_empty() && !dry_run {
             // Revocations cannot be undone, so check the entries first.
-            dynamic.write(&edit, WriteOptions { dry_run: true, ..options }).await?;
+            dynamic.write(&edit, check).await?;
             info!(count, "revocations restored by admin command");
             let refused = |error| WriteError::Store(format!("{error}, so no entry was written"));
-            warnings.extend(cluster.restore(entries).await.map_err(refused)?);
+            warnings.extend(cluster.restore(revoke).await.map_err(refused)?);
         }
         let mut written = dynamic.write(&edit, options).await?;
         written.revocations = (count > 0).then_some(count);
 
-        let undone = self.undo_later_deletions(&cluster.local.current(), &mut written);
-        let has_other_owner = !replaced.is_empty() || !undone.iter().all(Revocation::is_void);
+        let now = unix_time().as_secs();
+        let mut undone: Vec<_> = undo.iter().map(Revocation::undone).collect();
+        undone.extend(undo_with_successor.iter().map(|entry| entry.undone_with_successor(now)));
         if !undone.is_empty() && !dry_run {
             info!(count = undone.len(), "deletions undone by admin command");
             warnings.extend(cluster.restore(undone).await.unwrap_or_else(|error| vec![error]));
         }
-        if has_other_owner && !dry_run {
+        if !replaced.is_empty() && !dry_run {
             // `iat` has whole seconds, and the next token must be valid.
             sleep(Duration::from_secs(1)).await;
         }
@@ -80,85 +102,66 @@ impl Export {
         Ok(written)
     }
 
+    fn plan(&self, current: &Document, known: &RevocationList) -> Plan {
+        let mut plan = Plan::default();
+        self.plan_revocations(&mut plan, current, known);
+        for (id, (key, _)) in &self.tenants {
+            let is_later =
+                |entry: &&Revocation| self.revocations.get(entry).is_none_or(Revocation::is_undone);
+            let later: Vec<_> = known.deletions(id).filter(is_later).cloned().collect();
+            if !later.is_empty() {
+                plan.warnings.push(format!(
+                    "this undoes the deletion of tenants/{id}: its earlier tokens are valid again"
+                ));
+            }
+            // If the tenant is missing, one deletion is its own.
+            if later.len() <= usize::from(current.get(key).is_none()) && !plan.replaced.contains(id) {
+                plan.undo.extend(later);
+                continue;
+            }
+            plan.replaced.insert(id.clone());
+            plan.undo_with_successor.extend(later);
+            // It keeps both owners out during the write. If that fails, the retry finds it as a later deletion.
+            let replacement = Revocation::of_replacement(id.clone(), unix_time().as_millis() as u64);
+            plan.revoke.push(replacement.clone());
+            plan.undo.push(replacement);
+            plan.warnings.push(format!(
+                "tenants/{id} has had another owner, whose keys are replaced and whose tokens are refused, as are all \
+                 tokens of the shared key without iat"
+            ));
+        }
+        plan
+    }
+
     /// An export lifts no block. It repeats a deletion that was undone after it only if it has the successor.
-    fn additions(&self, known: &RevocationList) -> Additions {
-        let mut all = Additions::default();
+    fn plan_revocations(&self, plan: &mut Plan, current: &Document, known: &RevocationList) {
         for entry in self.revocations.entries() {
-            match known.get(entry) {
-                _ if entry.is_undone() => all.entries.push(entry.clone()),
-                Some(known) if known.is_undone() => {
-                    let Some(id) = known.deleted_tenant().filter(|id| self.tenants.contains_key(id)) else {
-                        continue;
-                    };
-                    let interim = known.interim(unix_time().as_secs());
-                    all.replaced.extend(interim.as_ref().map(|_| id.clone()));
-                    all.entries.extend(interim.into_iter().chain([known.redone()]));
-                    all.warnings.push(format!(
+            let successor = entry.deleted_tenant().and_then(|id| self.tenants.get_key_value(id));
+            match (known.get(entry), successor) {
+                // It admits tokens, so it must not take effect before their guards.
+                (Some(known), Some((id, _))) if entry.is_undone() && !known.is_undone() => {
+                    plan.replaced.insert(id.clone());
+                }
+                _ if entry.is_undone() => plan.revoke.push(entry.clone()),
+                (Some(known), None) if known.is_undone() => {}
+                (Some(known), Some((id, _))) if known.is_undone() => {
+                    let since = known.since_undone(unix_time().as_secs());
+                    plan.replaced.extend(since.as_ref().map(|_| id.clone()));
+                    plan.revoke.extend(since.into_iter().chain([known.redone()]));
+                    plan.warnings.push(format!(
                         "this repeats a deletion of tenants/{id} that was undone: the deleted tenant's tokens are refused"
                     ));
                 }
-                Some(_) if !entry.is_blocked() => {
-                    all.entries.push(Revocation { blocked_at: None, lifted_at: None, ..entry.clone() });
+                // This cluster may still have the deleted tenant, from an earlier export.
+                (None, Some((id, (key, _)))) if current.get(key).is_some() => {
+                    plan.replaced.insert(id.clone());
+                    plan.revoke.push(entry.clone());
                 }
-                _ => all.entries.push(entry.clone()),
-            }
-        }
-        all
-    }
-
-    /// Makes the tenants whose ID has had another owner equal to those of the export.
-    fn remove_other_owners(
-        &self,
-        edits: &mut Edits,
-        document: &Document,
-        replaced: &BTreeSet<TenantId>,
-        known: &RevocationList,
-    ) {
-        let mut ids = HashSet::new();
-        for (id, (key, json)) in &self.tenants {
-            // If it is missing, one deletion is its own.
-            let own = usize::from(document.get(key).is_none());
-            if replaced.contains(id) || self.later_deletions(id, known).len() > own {
-                edits.insert(key.clone(), json.clone());
-                ids.insert(id.as_str());
-            }
-        }
-        for (key, _) in document.entries().take_while(|_| !ids.is_empty()) {
-            if key.name().split_once('/').is_some_and(|(id, _)| ids.contains(id)) {
-                edits.entry(key.clone()).or_default();
-            }
-        }
-    }
-
-    /// The deletions of one of its tenants that it does not list.
-    fn later_deletions<'k>(&self, id: &TenantId, known: &'k RevocationList) -> Vec<&'k Revocation> {
-        known
-            .deletions(id)
-            .filter(|entry| self.revocations.get(entry).is_none_or(Revocation::is_undone))
-            .collect()
-    }
-
-    /// The entries that undo those deletions.
-    fn undo_later_deletions(&self, known: &RevocationList, written: &mut Written) -> Vec<Revocation> {
-        let created = written.changes.iter().filter(|change| change.action == "created");
-        let created: HashSet<_> = created.filter_map(|change| change.entry.tenant_id()).collect();
-        let mut undone = Vec::new();
-        for id in self.tenants.keys() {
-            let later = self.later_deletions(id, known);
-            let mut warning =
-                format!("this undoes the deletion of tenants/{id}: its earlier tokens are valid again");
-            match later[..] {
-                [] => continue,
-                [only] if created.contains(id) => undone.push(only.undone()),
-                _ => {
-                    undone
-                        .extend(later.iter().map(|entry| entry.undone_with_successor(unix_time().as_secs())));
-                    warning += ". Another tenant has had its ID since, so the tokens from that time are refused, and \
-                        its keys and entries are deleted";
+                (Some(_), _) if !entry.is_blocked() => {
+                    plan.revoke.push(Revocation { blocked_at: None, lifted_at: None, ..entry.clone() });
                 }
+                _ => plan.revoke.push(entry.clone()),
             }
-            written.warnings.push(warning);
         }
-        undone
     }
 }

@@ -74,6 +74,11 @@ impl EntryKey {
         self.0.strip_prefix(TENANTS)?.parse().ok()
     }
 
+    /// The tenant, if it is an endpoint or a pattern that names one.
+    pub(super) fn endpoint_tenant(&self) -> Option<TenantId> {
+        self.0.strip_prefix(ENDPOINTS)?.split_once('/')?.0.trim().parse().ok()
+    }
+
     /// Where the file would have this entry.
     pub(super) fn config_key(&self) -> String {
         format!("proxy.{}", self.0.replacen('/', ".", 1))

@@ -15,6 +15,8 @@ use crate::config::{Config, EndpointConfig, ProxyTenantConfig};
 
 /// Longer than any valid name.
 const MAX_NAME: usize = 512;
+/// Marks an entry of another tenant that had the same ID. It is no valid key, so every release closes the entry.
+pub(super) const INHERITED: &str = "inherited";
 
 /// A document is a part of a configuration file.
 static DOCUMENT: LazyLock<Fragment<Config>> = LazyLock::new(Fragment::default);

@@ -1,13 +1,15 @@
 //! Writes that delete a tenant, or give the ID of a deleted one to a successor, who must inherit nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use piko_auth::RevocationList;
 use piko_wire::TenantId;
+use serde_json::{Map, Value};
 
 use super::compile::EntryError;
-use super::document::{Document, Edits};
+use super::document::{Document, Edits, canonical};
+use super::format::INHERITED;
 use crate::config::Config;
 use crate::replicated::revocation::unix_time;
 
@@ -40,7 +42,7 @@ impl Successors {
         edits: &Edits,
     ) -> Result<(), Vec<EntryError>> {
         let left = current.records.iter().take_while(|_| !self.0.is_empty()).filter_map(|(key, record)| {
-            let id = key.name().split_once('/')?.0.parse().ok()?;
+            let id = key.endpoint_tenant()?;
             let is_left = self.0.get(&id)?.tombstone.is_none_or(|deleted| record.revision <= deleted)
                 && record.json.as_deref()? != "{}"
                 && !edits.contains_key(key);
@@ -69,6 +71,20 @@ impl Successors {
         let now = unix_time();
         if self.0.values().any(|predecessor| predecessor.revoked_at == Some(now.as_secs())) {
             tokio::time::sleep(Duration::from_secs(now.as_secs() + 1).saturating_sub(now)).await;
+        }
+    }
+}
+
+/// Closes the endpoints' entries of these tenants, except those that `edits` names. The other owner may be the same
+/// customer, so deleting them could lose its guards.
+pub(crate) fn close_inherited(edits: &mut Edits, current: &Document, tenants: &BTreeSet<TenantId>) {
+    for (key, json) in current.entries().take_while(|_| !tenants.is_empty()) {
+        if key.endpoint_tenant().is_some_and(|id| tenants.contains(&id))
+            && let Ok(mut entry) = serde_json::from_str::<Map<String, Value>>(json)
+            && !entry.is_empty()
+        {
+            entry.insert(INHERITED.to_owned(), true.into());
+            edits.entry(key.clone()).or_insert(Some(canonical(entry.into())));
         }
     }
 }

@@ -12,7 +12,7 @@ use super::claims::{Address, CLOSED, CLOSED_TENANT, Claim};
 use super::scope::Scope;
 use crate::config::{AddressClaims, EndpointConfig, ProxyTenantConfig, TenantConfig};
 use crate::dynamic::document::EntryKey;
-use crate::dynamic::format::{ENDPOINT, TENANT, TenantEntry};
+use crate::dynamic::format::{ENDPOINT, INHERITED, TENANT, TenantEntry};
 use crate::names::PublicPort;
 
 /// Maximum size of one entry as JSON. A fixed response has up to half of it.
@@ -121,9 +121,13 @@ fn scalars(value: &Value) -> impl Iterator<Item = String> {
 
 fn endpoint(name: &str, json: &str, scope: &Scope, loader: &PolicyLoader) -> Result<Endpoint, Invalid> {
     let key = format!("proxy.endpoints.{name}");
-    let config = ENDPOINT
-        .read(&mapping(&key, json)?)
-        .map_err(|invalid| within(&key, &invalid.key, invalid.message))?;
+    let value = mapping(&key, json)?;
+    if value.get(INHERITED).is_some() {
+        let message =
+            "the entry is from another tenant that had this ID; delete it, or write it without this key";
+        return Err(within(&key, INHERITED, message.into()));
+    }
+    let config = ENDPOINT.read(&value).map_err(|invalid| within(&key, &invalid.key, invalid.message))?;
     let mut alone = BTreeMap::from([(name.to_owned(), config)]);
     let without_keys = scope.file.proxy.validate_endpoints(&alone, false).err();
     if without_keys.is_some() {
