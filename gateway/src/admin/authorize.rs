@@ -2,6 +2,7 @@
 
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use piko_auth::{AdminScope, Denied};
+use piko_wire::NodeId;
 
 use super::query::value;
 use super::requests;
@@ -11,13 +12,29 @@ use super::state::AdminAuth;
 /// It returns secrets, so it needs a token that may write.
 pub(super) const EXPORT_PATH: &str = "/config/export";
 
+/// What probes, alerts and `piko doctor` need of a node that cannot join. None lists an agent, an endpoint or a policy.
+const JOIN_DIAGNOSTICS: [&str; 6] =
+    ["/health", "/ready", "/metrics", "/status/node", "/status/cluster/nodes", "/status/gossip/nodes"];
+
+/// Whether the node `own` serves this request before it can tell whether a token is revoked.
+pub(super) fn is_join_diagnostic<B>(request: &Request<B>, own: &NodeId) -> bool {
+    // Unlike another node's, its own entry in a list of nodes has no endpoints yet.
+    let path = match request.uri().path().rsplit_once('/') {
+        Some((list, "local")) => list,
+        _ => request.uri().path(),
+    };
+    is_query(request.method())
+        && JOIN_DIAGNOSTICS.contains(&path)
+        && value(request.uri().query(), "forward").is_none_or(|node| node == own.as_str())
+}
+
 /// Whether a method only reads.
 pub(super) fn is_query(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
 /// Captured requests hold the data of clients and an export holds keys, which a token for monitoring must not reveal.
-pub(super) fn needs_write<B>(request: &Request<B>) -> bool {
+fn needs_write<B>(request: &Request<B>) -> bool {
     let (method, path, query) = (request.method(), request.uri().path(), request.uri().query());
     !is_query(method) || path == EXPORT_PATH || requests::parse(method, path, query).is_some()
 }

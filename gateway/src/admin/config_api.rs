@@ -258,7 +258,7 @@ pub(super) fn refusal(reason: WriteError) -> AdminResponse {
         WriteError::Starting => error(
             StatusCode::SERVICE_UNAVAILABLE,
             "policy_unavailable",
-            "this node has not joined its cluster or loaded its policies yet; see its log and /status/config",
+            "this node has not joined its cluster or loaded its policies yet; see its log",
         ),
         WriteError::Store(message) => error(
             StatusCode::SERVICE_UNAVAILABLE,

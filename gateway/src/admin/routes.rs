@@ -66,11 +66,10 @@ async fn early_response(
     if let Some(refusal) = authorize::refusal(request, &auth).await {
         return Some(refusal);
     }
-    // The token may be revoked, and an export would lack the revocations. A reload may be what the join needs.
+    // The token may be revoked, and an export would lack the revocations.
     if state.is_joining()
         && auth.guard.requires_token()
-        && authorize::needs_write(request)
-        && path != "/reload"
+        && !authorize::is_join_diagnostic(request, &state.table.local_id())
     {
         return Some(match config_api::Resource::of(path) {
             Some(_) => config_api::refusal(WriteError::Starting),

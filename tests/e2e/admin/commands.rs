@@ -320,7 +320,7 @@ async fn drain_polls_the_node_that_accepted_it() {
 
 /// The command must not block until the join or the shutdown finishes.
 #[tokio::test]
-async fn reload_responds_immediately_during_join_and_shutdown() {
+async fn reload_is_refused_during_join_and_shutdown() {
     let operator = Operator::new();
     let auth = format!("--admin.auth.hmac-secret-key={KEY}");
     let joins = Node::start(piko(), &[free_addr()], &[&auth, SECRET]);
@@ -329,10 +329,13 @@ async fn reload_responds_immediately_during_join_and_shutdown() {
     operator.wait_for_status(&leaves, "/ready", 200).await;
     leaves.program.signal("TERM");
     operator.wait_for_status(&leaves, "/ready", 503).await;
-    for (node, accepted, args) in [(&joins, true, "reloaded"), (&leaves, false, "is shutting down")] {
+    for (node, reason) in [(&joins, "has not joined"), (&leaves, "is shutting down")] {
         let (code, output) = operator.cli(node, &["reload"]).await;
-        assert!((code == Some(0)) == accepted && output.contains(args), "{code:?} {output}");
+        assert!(code == Some(1) && output.contains(reason), "{code:?} {output}");
     }
+    joins.program.signal("HUP");
+    eventually("a signal reloads it", || async { joins.program.log().contains("reloaded").then_some(()) })
+        .await;
 }
 
 #[tokio::test]

@@ -75,7 +75,7 @@ async fn reaching_itself_is_no_join() {
 }
 
 #[tokio::test]
-async fn commands_writes_and_exports_are_refused_without_the_revocations() {
+async fn the_admin_port_serves_only_diagnostics_without_the_revocations() {
     let first = Node::start(piko(), &[], &[SECRET, "--cluster.peer.advertise-addr=127.0.0.1:1"]);
     first.ready().await;
     let node =
@@ -86,7 +86,12 @@ async fn commands_writes_and_exports_are_refused_without_the_revocations() {
         ("POST", "/revocations?id=a", (409, "starting")),
         ("PUT", "/config/endpoints/a", (503, "policy_unavailable")),
         ("GET", "/config/export", (503, "policy_unavailable")),
-        ("GET", "/status/config", (200, "")),
+        ("GET", "/config", (503, "policy_unavailable")),
+        ("POST", "/reload", (409, "starting")),
+        ("GET", "/status/cluster/endpoints", (409, "starting")),
+        ("GET", "/metrics?forward=other", (409, "starting")),
+        ("GET", "/metrics", (200, "")),
+        ("GET", "/status/cluster/nodes", (200, "")),
     ] {
         let response =
             send(node.admin, method, path, &[("authorization", &bearer)], Bytes::new()).await.unwrap();

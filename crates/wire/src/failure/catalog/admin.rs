@@ -87,7 +87,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         code: "starting",
         statuses: &[409],
         owner: Owner::Nobody,
-        meaning: "Returned to an admin command when the node has not joined its cluster yet. `piko drain` also gets \
+        meaning: "Returned to an admin command or query when the node has not joined its cluster yet. `piko drain` also gets \
             it while the node has no keys to verify tokens with.",
         hint: "Retry.",
     },
