@@ -30,7 +30,7 @@ use super::transport::{self, Transport};
 use crate::metrics::GossipMetrics;
 
 type Void = VoidDelegate<SmolStr, SocketAddr>;
-type Delegate = CompositeDelegate<SmolStr, SocketAddr, MemberFilter, Void, Events, PreviousEpoch, Node, Void>;
+type Delegate = CompositeDelegate<SmolStr, SocketAddr, MemberFilter, Void, Events, OwnRecord, Node, Void>;
 
 const YEARS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
@@ -65,8 +65,8 @@ enum MemberRejected {
 
 struct Events(mpsc::UnboundedSender<Event>);
 
-/// Reports the epoch that a joined node has on record for this node's address.
-struct PreviousEpoch {
+/// Reports what a joined node has on record for this node's address: an earlier epoch, or a duplicate.
+struct OwnRecord {
     own: SocketAddr,
     events: mpsc::UnboundedSender<Event>,
     table: Arc<Table>,
@@ -96,7 +96,7 @@ impl AliveDelegate for MemberFilter {
     }
 }
 
-impl MergeDelegate for PreviousEpoch {
+impl MergeDelegate for OwnRecord {
     type Id = SmolStr;
     type Address = SocketAddr;
     type Error = Infallible;
@@ -185,7 +185,7 @@ impl Gossip {
         let delegate = CompositeDelegate::<SmolStr, SocketAddr>::new()
             .with_alive_delegate(MemberFilter { own: port.advertised, table: table.clone() })
             .with_node_delegate(Node(table.clone()))
-            .with_merge_delegate(PreviousEpoch {
+            .with_merge_delegate(OwnRecord {
                 own: port.advertised,
                 events: members_tx.clone(),
                 table: table.clone(),
