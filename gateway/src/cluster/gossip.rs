@@ -220,6 +220,11 @@ impl Gossip {
         self.has_duplicate.swap(false, Relaxed)
     }
 
+    /// Whether this node's advertised address leads to another node.
+    pub(super) async fn is_address_taken(&self) -> bool {
+        self.port.is_address_taken().await
+    }
+
     /// Announces this node's new epoch.
     pub(super) async fn announce_epoch(&self) {
         self.port.renew_sealer();

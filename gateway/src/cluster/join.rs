@@ -45,6 +45,8 @@ struct Round {
     /// The known members that were reached. Any other address may lead back to this node.
     joined: usize,
     failures: Vec<String>,
+    /// Whether the advertised address is among them. It is not dialed.
+    has_own: bool,
 }
 
 impl Joiner {
@@ -89,7 +91,7 @@ impl Joiner {
 
     /// One attempt of the initial join. Returns the number of nodes joined, which is 0 only if there is no other node.
     async fn attempt(&self) -> Result<usize, Vec<String>> {
-        let (Round { joined, mut failures }, backends) = tokio::join!(self.round(), self.backends());
+        let (Round { joined, mut failures, has_own }, backends) = tokio::join!(self.round(), self.backends());
         let joined = joined.max(self.gossip.other_members().await);
         let mut is_alone = failures.is_empty();
         match backends {
@@ -101,7 +103,8 @@ impl Joiner {
             }
             Some(Backends::Unknown(failure)) => failures.push(failure),
         }
-        if self.gossip.take_duplicate_address() {
+        let is_only_entry = has_own && is_alone && joined == 0;
+        if self.gossip.take_duplicate_address() || is_only_entry && self.gossip.is_address_taken().await {
             let own = self.gossip.addr();
             failures.push(format!("another node also advertises {own}; set cluster.gossip.advertise_addr"));
             is_alone = false;
@@ -143,7 +146,7 @@ impl Joiner {
     }
 
     async fn round(&self) -> Round {
-        let mut round = Round { joined: 0, failures: Vec::new() };
+        let mut round = Round { joined: 0, failures: Vec::new(), has_own: false };
         let (mut missing, mut aliases) = (BTreeSet::new(), BTreeSet::new());
         let has_own_family = |addr: &SocketAddr| addr.is_ipv4() == self.gossip.addr().is_ipv4();
         let in_touch: BTreeSet<_> = self.table.healthy_members().into_iter().collect();
@@ -162,7 +165,7 @@ impl Joiner {
         let lost = self.table.members_to_rejoin();
         let listed = missing.clone();
         missing.extend(&lost);
-        missing.remove(&self.gossip.addr());
+        round.has_own = missing.remove(&self.gossip.addr());
         round.joined = missing.intersection(&in_touch).count();
         let joins: Vec<_> = missing
             .difference(&in_touch)

@@ -7,6 +7,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,6 +57,8 @@ pub(super) struct Port {
     senders: Mutex<Senders>,
     pub(super) link_auth: LinkAuth,
     pub(super) authenticated: bool,
+    /// Whether the probe of [`Port::is_address_taken`] has arrived here.
+    pub(super) is_probed: AtomicBool,
     pub(super) table: Arc<Table>,
     metrics: GossipMetrics,
     pub(super) streams: Arc<Semaphore>,
@@ -92,6 +95,7 @@ impl Port {
             senders: Mutex::new(senders),
             link_auth: LinkAuth::new(Purpose::Gossip, o.key, LinkTls::default())?,
             authenticated: o.key.is_some(),
+            is_probed: AtomicBool::new(false),
             table,
             metrics: o.metrics,
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),

@@ -1,10 +1,12 @@
 //! The TCP side of the gossip port.
 //!
-//! Each connection has one purpose: a memberlist exchange, or a pull of missed table updates from a member.
+//! Each connection has one purpose: a memberlist exchange, a pull of missed table updates from a member, or a probe of
+//! this node's own address.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use piko_cluster::encoding::{self, MAX_MESSAGE};
@@ -30,11 +32,22 @@ const MAX_PULL_REQUEST: usize = 64;
 /// The first byte of the preamble, which gives the connection's purpose.
 const MEMBERSHIP: u8 = 1;
 const PULL: u8 = 2;
+const PROBE: u8 = 3;
 
 impl Port {
     /// Opens an authenticated connection for memberlist.
     pub(super) async fn dial(&self, to: SocketAddr) -> io::Result<Stream> {
         Ok(Stream::new(self.connect(to, MEMBERSHIP).await?, None))
+    }
+
+    /// Whether the advertised address leads to another node. A join would find that out too, but displace that node.
+    pub(super) async fn is_address_taken(&self) -> bool {
+        self.is_probed.store(false, SeqCst);
+        // Behind NAT, it may lead nowhere from here.
+        let Ok(mut io) = self.connect(self.advertised, PROBE).await else { return false };
+        // The acceptor closes the connection once it has read the preamble.
+        let _ = timeout(HELLO_TIMEOUT, io.read_u8()).await;
+        !self.is_probed.load(SeqCst)
     }
 
     /// Fetches and applies a member's updates newer than `have`. The data is attributed to the address that was dialed.
@@ -113,6 +126,9 @@ impl Port {
         let Ok(Some((purpose, from))) = timeout(HELLO_TIMEOUT, hello(&mut io)).await else {
             return self.dropped("malformed");
         };
+        if purpose == PROBE {
+            return self.is_probed.store(true, SeqCst);
+        }
         // With a secret, trust the address that the node claims. Without one, it must match the source IP.
         if !self.authenticated && from.ip() != source.ip() {
             return self.dropped("unproved");

@@ -139,6 +139,18 @@ async fn a_node_with_the_same_id_or_address_is_no_peer() {
 }
 
 #[tokio::test]
+async fn a_node_that_lists_only_its_advertised_address_checks_that_it_is_its_own() {
+    let own = free_addr();
+    let advertise = format!("--cluster.gossip.advertise-addr={own}");
+    let first =
+        Node::start(piko(), &[own], &[SECRET, &advertise, &format!("--cluster.gossip.bind-addr={own}")]);
+    first.ready().await;
+    let mut copy = Node::start(piko(), &[own], &[SECRET, &advertise, "--cluster.join-timeout=1s"]);
+    assert_eq!(copy.program.ended("the node gives up").await.code(), Some(1));
+    assert!(copy.program.log().contains("another node also advertises"), "{}", copy.program.log());
+}
+
+#[tokio::test]
 async fn ports_stay_closed_without_the_dynamic_document() {
     let first = Node::start(piko(), &[], &[]);
     first.ready().await;
