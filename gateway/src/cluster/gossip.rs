@@ -181,6 +181,7 @@ impl Gossip {
         });
         let port = opening.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         table.set_own_addr(port.advertised);
+        port.link_auth.set_joining(!o.join.is_empty());
         let has_duplicate = Arc::<AtomicBool>::default();
         let delegate = CompositeDelegate::<SmolStr, SocketAddr>::new()
             .with_alive_delegate(MemberFilter { own: port.advertised, table: table.clone() })
@@ -223,6 +224,16 @@ impl Gossip {
     /// Whether this node's advertised address leads to another node.
     pub(super) async fn is_address_taken(&self) -> bool {
         self.port.is_address_taken().await
+    }
+
+    /// A running node that has rejected this one's secret since the last call.
+    pub(super) fn take_rejection(&self) -> Option<SocketAddr> {
+        self.port.rejected_by.lock().take()
+    }
+
+    /// Makes this node count as running for the nodes that it rejects.
+    pub(super) fn finish_join(&self) {
+        self.port.link_auth.set_joining(false);
     }
 
     /// Announces this node's new epoch.

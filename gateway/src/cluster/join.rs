@@ -68,10 +68,38 @@ impl Joiner {
 
     /// The initial join. It retries only if failure is fatal; otherwise the rejoin loop takes over.
     pub(super) async fn join_first(&self) -> Result<usize, ClusterError> {
+        self.retry(|| self.attempt()).await
+    }
+
+    /// Waits while a running node rejects this one's secret, unless a joined node is ready. Starting nodes with the same
+    /// wrong secret would otherwise form a second cluster, without the revocations.
+    pub(super) async fn confirm<F>(&self, has_ready_peer: impl Fn() -> F) -> Result<(), ClusterError>
+    where
+        F: Future<Output = bool>,
+    {
+        if !self.abort || self.gossip.take_rejection().is_none() || has_ready_peer().await {
+            return Ok(());
+        }
+        let attempt = || async {
+            let joined = self.attempt().await?;
+            match self.gossip.take_rejection() {
+                Some(addr) if !has_ready_peer().await => Err(vec![format!(
+                    "{addr}: runs with another cluster secret, and no node with this one is ready"
+                )]),
+                _ => Ok(joined),
+            }
+        };
+        self.retry(attempt).await.map(drop)
+    }
+
+    async fn retry<F>(&self, attempt: impl Fn() -> F) -> Result<usize, ClusterError>
+    where
+        F: Future<Output = Result<usize, Vec<String>>>,
+    {
         let deadline = Instant::now() + self.within;
         let mut backoff = BACKOFF;
         loop {
-            let last = match self.attempt().await {
+            let last = match attempt().await {
                 Ok(joined) => return Ok(joined),
                 Err(failures) => failures.join("; "),
             };

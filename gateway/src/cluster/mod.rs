@@ -110,6 +110,16 @@ impl Cluster {
         Ok(joined)
     }
 
+    /// Completes the join, unless this node would start a second cluster beside a running one with another secret.
+    pub(crate) async fn confirm<F>(&self, has_ready_peer: impl Fn() -> F) -> Result<(), ClusterError>
+    where
+        F: Future<Output = bool>,
+    {
+        self.join.confirm(has_ready_peer).await?;
+        self.gossip.finish_join();
+        Ok(())
+    }
+
     /// Whether a starting node that has lost its oldest peer must wait for that peer's state. If the peer has left or no
     /// longer responds, the node goes on as if it had just started, and so may fail to join.
     pub(crate) async fn must_wait(&self, has_joined: bool) -> Result<bool, ClusterError> {

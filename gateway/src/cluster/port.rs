@@ -59,6 +59,8 @@ pub(super) struct Port {
     pub(super) authenticated: bool,
     /// Whether the probe of [`Port::is_address_taken`] has arrived here.
     pub(super) is_probed: AtomicBool,
+    /// The last running node that was dialed and has another secret.
+    pub(super) rejected_by: Mutex<Option<SocketAddr>>,
     pub(super) table: Arc<Table>,
     metrics: GossipMetrics,
     pub(super) streams: Arc<Semaphore>,
@@ -96,6 +98,7 @@ impl Port {
             link_auth: LinkAuth::new(Purpose::Gossip, o.key, LinkTls::default())?,
             authenticated: o.key.is_some(),
             is_probed: AtomicBool::new(false),
+            rejected_by: Mutex::default(),
             table,
             metrics: o.metrics,
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),

@@ -19,6 +19,7 @@ use tracing::{debug, warn};
 
 use super::port::{ERROR_BACKOFF, Port, canonical};
 use super::stream::{Stream, read_frame, write_frame};
+use super::trust::HandshakeError;
 
 /// Connect timeout. Within one network, connecting takes milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,7 +76,11 @@ impl Port {
         let timed_out =
             || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {CONNECT_TIMEOUT:?}"));
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await.map_err(|_| timed_out())??;
-        let mut io = self.link_auth.dial(&to.to_string(), stream).await.map_err(io::Error::other)?;
+        let dialed = self.link_auth.dial(&to.to_string(), stream).await;
+        if matches!(dialed, Err(HandshakeError::WrongSecret)) {
+            *self.rejected_by.lock() = Some(to);
+        }
+        let mut io = dialed.map_err(io::Error::other)?;
         let own = self.advertised.to_string();
         let mut hello = vec![purpose, u8::try_from(own.len()).map_err(io::Error::other)?];
         hello.extend_from_slice(own.as_bytes());

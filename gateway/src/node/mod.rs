@@ -336,6 +336,13 @@ impl Node {
             warn!("not ready: the other nodes respond only on the gossip port; check the peer port");
             tokio::time::sleep(REJOIN_DELAY).await;
         }
+        // A peer that appears only now may have more revocations.
+        let has_ready_peer = || async {
+            let is_ready = self.has_ready_peer().await;
+            self.admin.revocations.catch_up().await;
+            is_ready
+        };
+        self.cluster.confirm(has_ready_peer).await?;
         self.reloader.router.joined();
         tokio::join!(self.admin.reservations.catch_up(), self.admin.proxy_certificates.catch_up());
         if self.sockets.lock().is_some() {
@@ -355,11 +362,14 @@ impl Node {
             warn!("refusing clients and agents until the dynamic document is loaded");
             dynamic.loaded().await;
         }
-        while timeout(FIRST_LOAD_TIMEOUT, self.wait_for_keys()).await.is_err()
-            && peer::readiness::any_ready(&self.admin.links).await == Some(true)
+        while timeout(FIRST_LOAD_TIMEOUT, self.wait_for_keys()).await.is_err() && self.has_ready_peer().await
         {
             warn!("refusing clients and agents until the key set is fetched");
         }
+    }
+
+    async fn has_ready_peer(&self) -> bool {
+        peer::readiness::any_ready(&self.admin.links).await == Some(true)
     }
 
     async fn wait_for_keys(&self) {

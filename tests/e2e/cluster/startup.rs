@@ -13,6 +13,7 @@ use crate::piko;
 use crate::tokens::{KEY, sign};
 
 const SECRET: &str = "--cluster.secret=a-secret-of-this-test";
+const OTHER_SECRET: &str = "--cluster.secret=the-secret-of-another-cluster";
 
 fn refuses(addr: SocketAddr) -> bool {
     TcpStream::connect(addr).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
@@ -150,6 +151,47 @@ async fn a_node_that_lists_only_its_advertised_address_checks_that_it_is_its_own
     assert!(copy.program.log().contains("another node also advertises"), "{}", copy.program.log());
 }
 
+/// Two nodes that list each other and `third`.
+fn start_pair(secret: &str, third: SocketAddr) -> [Node; 2] {
+    let own = [free_addr(), free_addr()];
+    own.map(|addr| {
+        Node::start(
+            piko(),
+            &[own[0], own[1], third],
+            &[secret, &format!("--cluster.gossip.bind-addr={addr}")],
+        )
+    })
+}
+
+#[tokio::test]
+async fn two_nodes_with_one_wrong_secret_stay_closed_while_the_cluster_runs() {
+    let running = Node::start(piko(), &[], &[SECRET]);
+    running.ready().await;
+    let pair = start_pair(OTHER_SECRET, running.gossip);
+    for node in &pair {
+        logs(node, "runs with another cluster secret").await;
+        assert!(refuses(node.proxy) && refuses(node.upstream));
+    }
+    drop(running);
+    for node in &pair {
+        node.ready().await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_with_a_wrong_secret_holds_up_no_other() {
+    let starting = Node::start(piko(), &[free_addr()], &[OTHER_SECRET, "--cluster.join-timeout=1h"]);
+    logs(&starting, "failed to join; retrying").await;
+    for node in &start_pair(SECRET, starting.gossip) {
+        node.ready().await;
+    }
+    let running = [SECRET, OTHER_SECRET].map(|secret| Node::start(piko(), &[], &[secret]));
+    for node in &running {
+        node.ready().await;
+    }
+    Node::start(piko(), &running.each_ref().map(|node| node.gossip), &[SECRET]).ready().await;
+}
+
 #[tokio::test]
 async fn ports_stay_closed_without_the_dynamic_document() {
     let first = Node::start(piko(), &[], &[]);
@@ -161,7 +203,7 @@ async fn ports_stay_closed_without_the_dynamic_document() {
 
 #[tokio::test]
 async fn a_listed_node_that_was_never_joined_counts_as_missing() {
-    let other = Node::start(piko(), &[], &["--cluster.secret=the-secret-of-another-cluster"]);
+    let other = Node::start(piko(), &[], &[OTHER_SECRET]);
     other.ready().await;
     let node =
         Node::start(piko(), &[other.gossip, free_addr()], &[SECRET, "--cluster.abort-if-join-fails=false"]);
@@ -179,7 +221,7 @@ async fn a_listed_node_that_has_left_and_returns_with_another_secret_counts_as_m
     other.program.signal("TERM");
     other.program.ended("the node stops").await;
     let bind = format!("--cluster.gossip.bind-addr={}", other.gossip);
-    let _returned = Node::start(piko(), &[], &[&bind, "--cluster.secret=the-secret-of-another-cluster"]);
+    let _returned = Node::start(piko(), &[], &[&bind, OTHER_SECRET]);
     let missing = json!([other.gossip.to_string().replace(':', "_")]);
     eventually("status names it", || async {
         (node.status("/status/config").await["unresponsive"] == missing).then_some(())

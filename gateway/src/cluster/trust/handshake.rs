@@ -26,6 +26,8 @@ use crate::runtime::tls::Binding;
 const MAGIC: usize = 16;
 const NONCE: usize = 32;
 const PROOF: usize = 32;
+/// What an acceptor that has yet to join responds to an invalid proof. To earlier releases, it is one more invalid proof.
+pub(super) const JOINING: [u8; PROOF] = [0; PROOF];
 /// Timeout for the whole exchange of four small messages.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -72,6 +74,9 @@ pub(crate) enum HandshakeError {
     /// Either side rejected the other's proof, so the secrets differ.
     #[error("the other end does not know the cluster secret")]
     WrongSecret,
+    /// The same, and the other end claims that it serves nobody yet.
+    #[error("the other end does not know the cluster secret, and is starting too")]
+    WrongSecretWhileJoining,
     /// Evicted because too many handshakes are pending.
     #[error("too many pending handshakes")]
     TooManyPending,
@@ -187,6 +192,7 @@ async fn check<S: AsyncRead + Unpin>(
 ) -> Result<(), HandshakeError> {
     let mut proof = [0; PROOF];
     match io.read_exact(&mut proof).await {
+        Ok(_) if proof == JOINING => Err(HandshakeError::WrongSecretWhileJoining),
         Ok(_) => {
             // Constant-time comparison.
             let is_valid = |secret: &Secret| expected(secret).verify_slice(&proof).is_ok();

@@ -5,10 +5,12 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use piko_tunnel::io::BoxIo;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -32,6 +34,7 @@ pub(crate) struct LinkAuth {
     acceptor: Option<TlsAcceptor>,
     connector: Option<Connector>,
     secret: Secret,
+    is_joining: Arc<AtomicBool>,
     waiting: Waiting,
     last_logged: Arc<Mutex<Option<Instant>>>,
 }
@@ -48,7 +51,19 @@ impl LinkAuth {
         let acceptor = tls.server.or(server).map(TlsAcceptor::from);
         let connector = tls.client.or(client);
         let secret = Secret::new(purpose, key);
-        Ok(LinkAuth { acceptor, connector, secret, waiting: Waiting::default(), last_logged: Arc::default() })
+        Ok(LinkAuth {
+            acceptor,
+            connector,
+            secret,
+            is_joining: Arc::default(),
+            waiting: Waiting::default(),
+            last_logged: Arc::default(),
+        })
+    }
+
+    /// Sets whether a peer with another secret learns that this node serves nobody yet.
+    pub(crate) fn set_joining(&self, is_joining: bool) {
+        self.is_joining.store(is_joining, Relaxed);
     }
 
     /// Authenticates an outbound connection. `addr` is the address that was dialed.
@@ -70,8 +85,12 @@ impl LinkAuth {
         let slot = self.waiting.enter();
         let exchange = async {
             let (mut io, binding) = self.accept_tls(stream).await?;
-            handshake::accept(&mut io, &self.secret, binding).await?;
-            Ok(io)
+            let result = handshake::accept(&mut io, &self.secret, binding).await;
+            if matches!(result, Err(HandshakeError::WrongSecret)) && self.is_joining.load(Relaxed) {
+                io.write_all(&handshake::JOINING).await?;
+                io.flush().await?;
+            }
+            result.map(|()| io)
         };
         tokio::select! {
             done = timeout(TIMEOUT, exchange) => done.map_err(|_| HandshakeError::Timeout)?,
@@ -141,7 +160,7 @@ impl Drop for Slot {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use piko_net::tls::ServerTlsConfig;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpListener;
 
     use super::*;
