@@ -26,8 +26,8 @@ const DEGRADATIONS: [(&str, &str, &str); 3] = [
     ("piko_node_revocations_unsaved", "has not saved its revocations", "PikoRevocationsUnsaved"),
 ];
 
-/// Checks peer links, gossip and versions as seen by the running node.
-pub(super) async fn check(report: &mut Report, admin: &Admin, nodes: &[Value]) {
+/// Checks peer links, gossip and versions as seen by the running node. `listed` is the number of nodes by `cluster.join`.
+pub(super) async fn check(report: &mut Report, admin: &Admin, nodes: &[Value], listed: usize) {
     let field = |node: &Value, key: &str| node[key].as_str().unwrap_or_default().to_owned();
     let local = admin.get("/status/cluster/nodes/local").await.unwrap_or_default();
     let own = field(&local, "id");
@@ -67,7 +67,7 @@ pub(super) async fn check(report: &mut Report, admin: &Admin, nodes: &[Value]) {
         versions.entry(version(&metrics)).or_default().push(id);
     }
     let expected = 1 + others.iter().filter(|node| field(node, "status") != "left").count();
-    check_versions(report, versions, expected);
+    check_versions(report, versions, expected.max(listed));
 }
 
 /// `versions` has the IDs of the nodes that responded.

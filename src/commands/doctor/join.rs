@@ -28,10 +28,11 @@ pub(super) async fn check_reachable(report: &mut Report, config: &Config) {
     }
 }
 
-/// Compares the entries with the members that a running node knows.
-pub(super) async fn check_members(report: &mut Report, config: &Config, admin: &Admin) {
+/// Compares the entries with the members that a running node knows. Returns the number of nodes that should be there.
+pub(super) async fn check_members(report: &mut Report, config: &Config, admin: &Admin) -> usize {
     let Some((own, peers)) = members(admin).await else {
-        return report.skip(NAME, "cannot fetch the node's members".to_owned());
+        report.skip(NAME, "cannot fetch the node's members".to_owned());
+        return 1;
     };
     let (listed, mut silent) = resolve(&config.cluster.join, own).await;
     let bound = config.cluster.gossip_bind().socket();
@@ -47,8 +48,8 @@ pub(super) async fn check_members(report: &mut Report, config: &Config, admin: &
     // A member may be listed under an address that it does not advertise.
     let outside = separate.len().saturating_sub(peers.difference(&listed).count());
     let active = peers.len() + 1;
-    let mut message =
-        format!("{active} of {} nodes are in this node's cluster", active + outside + silent.len());
+    let expected = active + outside + silent.len();
+    let mut message = format!("{active} of {expected} nodes are in this node's cluster");
     if !silent.is_empty() {
         message += &format!("; no response from {}", silent.join(", "));
     }
@@ -70,6 +71,7 @@ pub(super) async fn check_members(report: &mut Report, config: &Config, admin: &
         (true, false) if listed.is_empty() => {}
         (true, false) => report.good(NAME, message),
     }
+    expected
 }
 
 /// The gossip addresses of the node, and of the other active nodes.

@@ -33,8 +33,8 @@ pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Repor
     match (&result, nodes) {
         (_, Some(nodes)) => {
             report.good("node", format!("running; its admin port at {} responds", admin.url));
-            cluster::check(&mut report, &admin, &nodes).await;
-            join::check_members(&mut report, config, &admin).await;
+            let listed = join::check_members(&mut report, config, &admin).await;
+            cluster::check(&mut report, &admin, &nodes, listed).await;
         }
         (Err(e), None) if running => report.warn(
             "node",

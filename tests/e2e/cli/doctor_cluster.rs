@@ -21,7 +21,9 @@ async fn nodes_that_should_be_members_are_counted_and_named() {
         (separate, "problem", format!("not a member: {separate}")),
     ] {
         let join = format!("--cluster.join={},{},{third}", nodes[0].gossip, nodes[1].gossip);
-        let found = check(&doctor(&["server", &admin, &join]).0, "cluster.join");
+        let (checks, _) = doctor(&["server", &admin, &join]);
+        assert_eq!(check(&checks, "version").1.contains("on all nodes"), state == "good");
+        let found = check(&checks, "cluster.join");
         assert!(found.0 == state && found.1.contains(&text), "{found:?}");
     }
 }
