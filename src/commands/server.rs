@@ -8,6 +8,7 @@ use piko_config::{FileKeys, Flags};
 use piko_gateway::config::Config;
 use piko_gateway::{AdminCommand, Node, ReloadReport, ReloadResult, Workers};
 use piko_telemetry::traces::Traces;
+use piko_units::file::read_secret;
 use tracing::{info, warn};
 
 use crate::commands::status;
@@ -70,6 +71,7 @@ async fn serve(
     let mut hangup = signal::hangup().context("listen for SIGHUP")?;
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
+    let secrets = secret_files(&config);
     // Startup may wait for plugins to compile.
     let starting = Node::start(config, workers, traces.clone());
     let Some(node) = signals.first.run_until_cancelled(starting).await else {
@@ -104,7 +106,7 @@ async fn serve(
             AdminCommand::Reload(reply) = node.next_command() => Some(reply),
         };
         // Compiling a plugin may take longer than the shutdown grace period.
-        let reload = reload(&node, &traces, flags, &seen);
+        let reload = reload(&node, &traces, flags, &seen, &secrets);
         let Some(result) = signals.first.run_until_cancelled(reload).await else { break };
         node.record_reload(&result);
         match &result {
@@ -138,6 +140,7 @@ async fn reload(
     traces: &Traces,
     flags: &Flags<Config>,
     started_with: &FileKeys,
+    secrets: &[SecretFile],
 ) -> ReloadResult {
     let (config, now) = process::load_with_keys(flags).map_err(|e| process::error_chain(&e))?;
     // An empty file may be due to a full disk or a write in progress, and the defaults disable authentication.
@@ -145,11 +148,32 @@ async fn reload(
         return Err("the configuration file is now empty; if that is intended, restart the node".to_owned());
     }
     let (log, ratio) = (config.log.clone(), traces::sample_ratio(&config.traces));
+    let new_secrets = secret_files(&config).into_iter().filter(|file| !secrets.contains(file));
     let result = node.reload(config).await.map_err(|e| e.to_string())?;
     log::set(&log);
     traces.set_ratio(ratio);
     info!(loaded = result.loaded, plugins = result.total, log.level = log.level, "reloaded");
-    let needs_restart =
+    let mut needs_restart: Vec<_> =
         started_with.changed(&now).into_iter().filter(|key| node.needs_restart(key)).collect();
+    for (key, _) in new_secrets {
+        if !needs_restart.iter().any(|listed| listed == key) {
+            needs_restart.push(key.to_owned());
+        }
+    }
     Ok(ReloadReport { loaded_plugins: result.loaded, needs_restart })
+}
+
+/// A key, and the contents of its file.
+type SecretFile = (&'static str, String);
+
+/// A node reads these only at its start. A pipe is left out, since it can be read only once.
+fn secret_files(Config { cluster, .. }: &Config) -> Vec<SecretFile> {
+    let files = [
+        ("cluster.secret_file", &cluster.secret_file),
+        ("cluster.accepted_secret_file", &cluster.accepted_secret_file),
+    ];
+    let read = files.into_iter().filter_map(|(key, path)| {
+        Some((key, read_secret(path.as_ref().filter(|path| path.is_file())?).ok()?))
+    });
+    read.collect()
 }

@@ -91,3 +91,16 @@ async fn peer_tls_is_turned_on_in_two_rolling_restarts() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_reload_reports_a_new_secret_in_the_same_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, OLD).unwrap();
+    let node = Node::start(piko(), &[], &["--cluster.secret-file", file.path().to_str().unwrap()]);
+    node.ready().await;
+    std::fs::write(&file, NEW).unwrap();
+    node.program.signal("HUP");
+    let is_report = |line: &str| line.contains("need a restart") && line.contains("cluster.secret_file");
+    eventually("the log names the key", || async { node.program.log().lines().any(is_report).then_some(()) })
+        .await;
+}
