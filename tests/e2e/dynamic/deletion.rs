@@ -2,7 +2,6 @@
 
 use piko_test_support::{free_addr, require};
 
-use super::failover::command;
 use super::undo::{cli, write_file};
 use super::url::Origin;
 use super::vendor::{accepts, create, listen, token};
@@ -153,78 +152,6 @@ async fn a_restore_admits_tokens_without_iat_only_if_there_was_no_successor() {
         call(node, "PATCH /config", &export).await;
         all_accept(&cluster, &without_iat(), !has_successor).await;
     }
-}
-
-/// Restores without pruning. The result must be the export, and `left`, a closed entry of the other owner.
-async fn replace_owner(node: &Node, wanted: &Value, left: &str) {
-    let mut entry = call(node, &format!("GET /config/endpoints/{left}"), "").await;
-    let warnings = call(node, "PATCH /config", &wanted.to_string()).await["warnings"].to_string();
-    assert!(warnings.contains(&format!("endpoints/{left} is now closed")), "{warnings}");
-    host_gives(node, entry["hosts"][0].as_str().unwrap(), "policy_unavailable").await;
-    let (now, mut wanted) = (call(node, "GET /config/export", "").await, wanted.clone());
-    entry["inherited"] = true.into();
-    wanted["proxy"]["endpoints"][left] = entry;
-    assert_eq!([&now["proxy"], &now["upstream"]], [&wanted["proxy"], &wanted["upstream"]]);
-}
-
-#[tokio::test]
-async fn exports_of_two_owners_of_one_id_never_mix_them() {
-    require!("redis-server");
-    let redis = Redis::start().await;
-    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
-    let node = &cluster.nodes[0];
-    let export = async || call(node, "GET /config/export", "").await;
-    create(node, "acme").await;
-    let first = export().await;
-    call(node, "DELETE /config/tenants/acme", "").await;
-    let between = export().await;
-    let key = json!({ "auth": { "hmac_secret_key": vendor::VENDOR_SECRET } });
-    call(node, "PUT /config/tenants/acme", &json!({ "upstream": key }).to_string()).await;
-    call(node, "PUT /config/endpoints/acme/wiki", "{hosts: [wiki.second.test]}").await;
-    let (second, of_second) = (export().await, token("acme", json!({})));
-
-    replace_owner(node, &first, "acme/wiki").await;
-    call(node, "PUT /config/endpoints/acme/blog", "{hosts: [blog.first.test]}").await;
-    let of_first = token("acme", json!({}));
-    call(node, "PATCH /config", &between.to_string()).await;
-    assert!(accepts(node, "acme", &of_first).await && !accepts(node, "acme", &of_second).await);
-
-    // The store refuses the write, after the node has stored the revocations.
-    command(redis.addr, "CONFIG SET min-replicas-to-write 1").await;
-    assert_eq!(call_with(node, "PATCH /config", &[], &second.to_string()).await.status, 503);
-    assert!(!accepts(node, "acme", &of_second).await, "it would serve the hosts of the first");
-    command(redis.addr, "CONFIG SET min-replicas-to-write 0").await;
-    eventually("the store is back", || async {
-        (call_with(node, "PATCH /config", &[], "{}").await.status == 200).then_some(())
-    })
-    .await;
-    replace_owner(node, &second, "acme/blog").await;
-    assert!(!accepts(node, "acme", &of_first).await && accepts(node, "acme", &of_second).await);
-}
-
-#[tokio::test]
-async fn a_standby_cluster_follows_the_owner_of_an_id_through_exports() {
-    require!("redis-server");
-    let stores = [Redis::start().await, Redis::start().await];
-    let primary = Cluster::with_store(1, &stores[0], vendor::config()).await;
-    let standby = Cluster::with_store(1, &stores[1], vendor::config()).await;
-    let (node, standby) = (&primary.nodes[0], &standby.nodes[0]);
-    let export = async || call(node, "GET /config/export", "").await;
-    create(node, "acme").await;
-    call(node, "PUT /config/endpoints/acme/blog", "{hosts: [blog.first.test]}").await;
-    let (first, of_first) = (export().await, token("acme", json!({})));
-    call(standby, "PATCH /config", &first.to_string()).await;
-
-    call(node, "PUT /config", "{}").await;
-    create(node, "acme").await;
-    call(node, "PUT /config/endpoints/acme/wiki", "{hosts: [wiki.second.test]}").await;
-    let of_second = token("acme", json!({}));
-    replace_owner(standby, &export().await, "acme/blog").await;
-    assert!(!accepts(standby, "acme", &of_first).await && accepts(standby, "acme", &of_second).await);
-
-    call(node, "PUT /config", &first.to_string()).await;
-    replace_owner(standby, &export().await, "acme/wiki").await;
-    assert!(accepts(standby, "acme", &of_first).await && !accepts(standby, "acme", &of_second).await);
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ mod checks;
 mod deletion;
 mod drift;
 mod failover;
+mod owners;
 mod properties;
 mod shares;
 mod tenants;

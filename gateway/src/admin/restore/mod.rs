@@ -1,0 +1,93 @@
+//! The restore of an export: its revocations, then its entries, and last the tokens of tenants that were deleted since.
+//! In this order, no token is valid while its guards are missing.
+//!
+//! A tenant's ID may have had another owner since the export. Two customers must not end up as one tenant, so the
+//! restore refuses that owner's tokens, replaces its keys and closes its entries, even without pruning.
+
+mod plan;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use piko_auth::{Revocation, RevocationList};
+use piko_wire::TenantId;
+use tokio::time::sleep;
+use tracing::info;
+
+use self::plan::Plan;
+use crate::dynamic::{
+    Document, Dynamic, Edits, EntryKey, WriteError, WriteOptions, Written, close_inherited,
+};
+use crate::replicated::Replicator;
+use crate::replicated::revocation::{Revocations, unix_time};
+
+pub(super) struct Export {
+    tenants: BTreeMap<TenantId, (EntryKey, Option<Arc<str>>)>,
+    revocations: RevocationList,
+}
+
+impl Export {
+    pub(super) fn new(entries: &Edits, revocations: Vec<Revocation>) -> Export {
+        let tenants =
+            entries.iter().filter_map(|(key, json)| Some((key.tenant_id()?, (key.clone(), json.clone()))));
+        Export {
+            tenants: tenants.collect(),
+            revocations: revocations.into_iter().filter(|entry| !entry.is_void()).collect(),
+        }
+    }
+
+    pub(super) async fn restore(
+        self,
+        dynamic: &Dynamic,
+        cluster: &Replicator<Revocations>,
+        edit: impl Fn(&Document) -> Result<Edits, WriteError>,
+        dry_run: bool,
+    ) -> Result<Written, WriteError> {
+        let options = WriteOptions { dry_run, is_restore: true };
+        let check = WriteOptions { dry_run: true, ..options };
+        // Reading the store also records the deletions that this node has missed.
+        let current = dynamic.write(|_| Ok(Edits::new()), check).await?.document;
+        let known = cluster.local.current();
+        let Plan { revoke, undo, undo_with_successor, replaced, mut warnings } = self.plan(&current, &known);
+        let edit = |document: &Document| {
+            let mut edits = edit(document)?;
+            for (id, (key, json)) in &self.tenants {
+                if replaced.contains(id) {
+                    edits.insert(key.clone(), json.clone());
+                } else if current.get(key).is_none()
+                    && document.get(key).is_some()
+                    && known.deleted_at(id).is_some()
+                {
+                    return Err(WriteError::Store(format!("{key} was created during the restore")));
+                }
+            }
+            close_inherited(&mut edits, document, &replaced);
+            Ok(edits)
+        };
+        let count = self.revocations.count();
+        if !revoke.is_empty() && !dry_run {
+            // Revocations cannot be undone, so check the entries first.
+            dynamic.write(&edit, check).await?;
+            info!(count, "revocations restored by admin command");
+            let refused = |error| WriteError::Store(format!("{error}, so no entry was written"));
+            warnings.extend(cluster.restore(revoke).await.map_err(refused)?);
+        }
+        let mut written = dynamic.write(&edit, options).await?;
+        written.revocations = (count > 0).then_some(count);
+
+        let now = unix_time().as_secs();
+        let mut undone: Vec<_> = undo.iter().map(Revocation::undone).collect();
+        undone.extend(undo_with_successor.iter().map(|entry| entry.undone_with_successor(now)));
+        if !undone.is_empty() && !dry_run {
+            info!(count = undone.len(), "deletions undone by admin command");
+            warnings.extend(cluster.restore(undone).await.unwrap_or_else(|error| vec![error]));
+        }
+        if !replaced.is_empty() && !dry_run {
+            // `iat` has whole seconds, and the next token must be valid.
+            sleep(Duration::from_secs(1)).await;
+        }
+        written.warnings.extend(warnings);
+        Ok(written)
+    }
+}
