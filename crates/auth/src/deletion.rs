@@ -25,7 +25,8 @@ impl Revocation {
         Revocation { tenant: Some(tenant), ..Revocation::new(RevocationKind::Fingerprint, value, revoked_at) }
     }
 
-    /// Like [`Revocation::of_deletion`], for the tokens of all owners of an ID while a restore replaces one with another.
+    /// Like [`Revocation::of_deletion`], for the tokens of all owners of an ID until a restore has replaced one with another.
+    /// That replaces the keys too, so once undone, it spares the tokens of the tenant's own key.
     pub fn of_replacement(tenant: TenantId, unix_millis: u64) -> Revocation {
         let value = format!("{tenant}/replaced/{unix_millis}");
         Revocation { value, ..Revocation::of_deletion(tenant, unix_millis) }
@@ -60,7 +61,12 @@ impl Revocation {
 
     /// Whether it was made by [`Revocation::since_undone`] or [`Revocation::of_replacement`].
     pub(super) fn is_from_restore(&self) -> bool {
-        matches!(self.value.split('/').nth(1), Some("interim" | "replaced"))
+        self.value.contains("/interim/") || self.is_replacement()
+    }
+
+    /// Whether it was made by [`Revocation::of_replacement`].
+    pub fn is_replacement(&self) -> bool {
+        self.value.contains("/replaced/")
     }
 
     /// The entry that puts an undone deletion into effect again, for the same tokens.

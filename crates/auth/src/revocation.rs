@@ -241,6 +241,7 @@ impl RevocationList {
             match claims.json().get("iat").and_then(Value::as_f64) {
                 // Only its key shows whose it is.
                 None => !claims.has_own_key && !entry.is_void(),
+                Some(_) if claims.has_own_key && entry.is_replacement() && entry.is_undone() => false,
                 Some(at) if entry.is_undone() => entry.successor_times().contains(&(at as u64)),
                 Some(_) if claims.has_own_key && entry.value.ends_with("/removed") => false,
                 Some(_) => entry.covers_issue_time(claims),

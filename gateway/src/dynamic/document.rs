@@ -52,7 +52,7 @@ impl EntryKey {
         EntryKey([ENDPOINTS, name].concat().into())
     }
 
-    pub(super) fn tenant(id: &str) -> EntryKey {
+    pub(crate) fn tenant(id: &str) -> EntryKey {
         EntryKey([TENANTS, id].concat().into())
     }
 
@@ -100,6 +100,11 @@ impl Document {
     /// An entry's revision and JSON.
     pub(crate) fn get(&self, key: &EntryKey) -> Option<(u64, &Arc<str>)> {
         self.records.get(key).and_then(|record| Some((record.revision, record.json.as_ref()?)))
+    }
+
+    /// Whether it has the entry, and `edits` leaves that alone.
+    pub(crate) fn keeps(&self, key: &EntryKey, edits: &Edits) -> bool {
+        self.get(key).is_some() && !edits.contains_key(key)
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&EntryKey, &Arc<str>)> {

@@ -69,11 +69,41 @@ async fn a_standby_cluster_follows_the_owner_of_an_id_through_exports() {
     call(node, "PUT /config", "{}").await;
     create(node, "acme").await;
     call(node, "PUT /config/endpoints/acme/wiki", "{hosts: [wiki.second.test]}").await;
-    let of_second = token("acme", json!({}));
+    let of_either = token("acme", json!({}));
     replace_owner(standby, &export().await, "acme/blog").await;
-    assert!(!accepts(standby, "acme", &of_first).await && accepts(standby, "acme", &of_second).await);
+    assert!(!accepts(standby, "acme", &of_first).await && !accepts(standby, "acme", &of_either).await);
+    let of_second = token("acme", json!({}));
+    assert!(accepts(standby, "acme", &of_second).await);
 
     call(node, "PUT /config", &first.to_string()).await;
     replace_owner(standby, &export().await, "acme/wiki").await;
     assert!(accepts(standby, "acme", &of_first).await && !accepts(standby, "acme", &of_second).await);
+}
+
+#[tokio::test]
+async fn a_rebuilt_cluster_keeps_the_owners_apart_whatever_it_has_seen() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let lost = Cluster::with_store(1, &redis, vendor::config()).await;
+    let node = &lost.nodes[0];
+    let export = async || call(node, "GET /config/export", "").await;
+    create(node, "acme").await;
+    call(node, "PUT /config/endpoints/acme/blog", "{hosts: [blog.first.test]}").await;
+    let first = ("PATCH /config", export().await.to_string());
+    call(node, "PUT /config", "{}").await;
+    let between = ("PATCH /config", export().await.to_string());
+    create(node, "acme").await;
+    let (second, delete) = (export().await, ("DELETE /config/tenants/acme", String::new()));
+
+    for history in [[&first, &delete], [&first, &between], [&between, &first]] {
+        let redis = Redis::start().await;
+        let rebuilt = Cluster::with_store(1, &redis, vendor::config()).await;
+        let (node, of_first) = (&rebuilt.nodes[0], token("acme", json!({})));
+        for (request, body) in history {
+            call(node, request, body).await;
+        }
+        replace_owner(node, &second, "acme/blog").await;
+        assert!(!accepts(node, "acme", &of_first).await, "{history:?}");
+        assert!(accepts(node, "acme", &token("acme", json!({}))).await, "{history:?}");
+    }
 }

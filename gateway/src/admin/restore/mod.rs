@@ -49,7 +49,8 @@ impl Export {
         // Reading the store also records the deletions that this node has missed.
         let current = dynamic.write(|_| Ok(Edits::new()), check).await?.document;
         let known = cluster.local.current();
-        let Plan { revoke, undo, undo_with_successor, replaced, mut warnings } = self.plan(&current, &known);
+        let Plan { revoke, undo, undo_with_successor, replaced, mut warnings } =
+            self.plan(&current, &edit(&current)?, &known);
         let edit = |document: &Document| {
             let mut edits = edit(document)?;
             for (id, (key, json)) in &self.tenants {

@@ -6,7 +6,7 @@ use piko_auth::{Revocation, RevocationList};
 use piko_wire::TenantId;
 
 use super::Export;
-use crate::dynamic::Document;
+use crate::dynamic::{Document, Edits, EntryKey};
 use crate::replicated::revocation::unix_time;
 
 /// What a restore does besides writing its entries.
@@ -24,16 +24,33 @@ pub(super) struct Plan {
 }
 
 impl Export {
-    pub(super) fn plan(&self, current: &Document, known: &RevocationList) -> Plan {
+    pub(super) fn plan(&self, current: &Document, edits: &Edits, known: &RevocationList) -> Plan {
         let mut plan = Plan::default();
-        self.plan_revocations(&mut plan, current, known);
+        for entry in self.revocations.entries() {
+            match (entry.deleted_tenant(), known.get(entry)) {
+                (Some(id), _) if self.tenants.contains_key(id) => {
+                    self.plan_earlier_deletion(&mut plan, id, entry, current, known)
+                }
+                // Only the export of a successor repeats a deletion.
+                (Some(_), Some(known)) if known.is_undone() && !entry.is_undone() => {}
+                // The deleted tenant stays here, so a later export must not take it for its successor.
+                (Some(id), None)
+                    if !entry.is_undone() && current.keeps(&EntryKey::tenant(id.as_str()), edits) =>
+                {
+                    plan.revoke.extend([entry.clone(), replacement_at(id, entry)]);
+                }
+                // An export lifts no block.
+                (None, Some(_)) if !entry.is_blocked() => {
+                    plan.revoke.push(Revocation { blocked_at: None, lifted_at: None, ..entry.clone() });
+                }
+                _ => plan.revoke.push(entry.clone()),
+            }
+        }
         for (id, (key, _)) in &self.tenants {
-            let is_later =
-                |entry: &&Revocation| self.revocations.get(entry).is_none_or(Revocation::is_undone);
-            let later: Vec<_> = known.deletions(id).filter(is_later).cloned().collect();
+            let later: Vec<_> = self.later_deletions(id, known).cloned().collect();
             if !later.is_empty() {
                 plan.warnings.push(format!(
-                    "this undoes the deletion of tenants/{id}: its earlier tokens are valid again"
+                    "this undoes the deletion of tenants/{id}: its tokens from before that are valid again"
                 ));
             }
             // If the tenant is missing, one deletion is its own.
@@ -48,42 +65,61 @@ impl Export {
             plan.revoke.push(replacement.clone());
             plan.undo.push(replacement);
             plan.warnings.push(format!(
-                "tenants/{id} has had another owner, whose keys are replaced and whose tokens are refused, as are all \
-                 tokens of the shared key without iat"
+                "tenants/{id} has had another owner, whose keys are replaced. Every token that could be that owner's \
+                 is refused, so renew those issued since the first deletion, and those of the shared key without iat"
             ));
         }
         plan
     }
 
-    /// An export lifts no block. It repeats a deletion that was undone after it only if it has the successor.
-    fn plan_revocations(&self, plan: &mut Plan, current: &Document, known: &RevocationList) {
-        for entry in self.revocations.entries() {
-            let successor = entry.deleted_tenant().and_then(|id| self.tenants.get_key_value(id));
-            match (known.get(entry), successor) {
-                // It admits tokens, so it must not take effect before their guards.
-                (Some(known), Some((id, _))) if entry.is_undone() && !known.is_undone() => {
-                    plan.replaced.insert(id.clone());
-                }
-                _ if entry.is_undone() => plan.revoke.push(entry.clone()),
-                (Some(known), None) if known.is_undone() => {}
-                (Some(known), Some((id, _))) if known.is_undone() => {
-                    let since = known.since_undone(unix_time().as_secs());
-                    plan.replaced.extend(since.as_ref().map(|_| id.clone()));
-                    plan.revoke.extend(since.into_iter().chain([known.redone()]));
-                    plan.warnings.push(format!(
-                        "this repeats a deletion of tenants/{id} that was undone: the deleted tenant's tokens are refused"
-                    ));
-                }
-                // This cluster may still have the deleted tenant, from an earlier export.
-                (None, Some((id, (key, _)))) if current.get(key).is_some() => {
-                    plan.replaced.insert(id.clone());
-                    plan.revoke.push(entry.clone());
-                }
-                (Some(_), _) if !entry.is_blocked() => {
-                    plan.revoke.push(Revocation { blocked_at: None, lifted_at: None, ..entry.clone() });
-                }
-                _ => plan.revoke.push(entry.clone()),
-            }
-        }
+    /// The deletions of one of its tenants that are in effect only in the cluster.
+    fn later_deletions<'k>(
+        &self,
+        id: &TenantId,
+        known: &'k RevocationList,
+    ) -> impl Iterator<Item = &'k Revocation> {
+        known.deletions(id).filter(|entry| self.revocations.get(entry).is_none_or(Revocation::is_undone))
     }
+
+    /// Plans a deletion in the export, after which its tenant `id` was created or restored.
+    fn plan_earlier_deletion(
+        &self,
+        plan: &mut Plan,
+        id: &TenantId,
+        entry: &Revocation,
+        current: &Document,
+        known: &RevocationList,
+    ) {
+        let is_in_use = current.get(&EntryKey::tenant(id.as_str())).is_some()
+            || self.later_deletions(id, known).next().is_some();
+        // The tokens that the deleted tenant has got here since, if they can be told from its successor's.
+        let since = match known.get(entry) {
+            // It admits tokens, so it is undone after the write, as a later deletion.
+            Some(known) if entry.is_undone() && !known.is_undone() => {
+                plan.replaced.insert(id.clone());
+                return;
+            }
+            Some(known) if known.is_undone() && !entry.is_undone() => {
+                plan.revoke.push(known.redone());
+                plan.warnings.push(format!(
+                    "this repeats a deletion of tenants/{id} that was undone: the deleted tenant's tokens are refused"
+                ));
+                known.since_undone(unix_time().as_secs())
+            }
+            // An earlier export may have brought the deleted tenant here.
+            None if is_in_use && !entry.is_undone() => {
+                plan.revoke.push(entry.clone());
+                None
+            }
+            _ => return plan.revoke.push(entry.clone()),
+        };
+        plan.replaced.insert(id.clone());
+        let all = || replacement_at(id, entry).undone_with_successor(unix_time().as_secs());
+        plan.revoke.push(since.unwrap_or_else(all));
+    }
+}
+
+/// A replacement that dates from a deletion.
+fn replacement_at(id: &TenantId, deletion: &Revocation) -> Revocation {
+    Revocation::of_replacement(id.clone(), deletion.revoked_at.saturating_mul(1000))
 }
