@@ -69,7 +69,7 @@ impl Revocation {
         self.value.contains("/replaced/")
     }
 
-    /// The entry that puts an undone deletion into effect again, for the same tokens.
+    /// The entry that puts an undone deletion or a lifted block into effect again, for the same tokens.
     #[must_use]
     pub fn redone(&self) -> Revocation {
         Revocation { blocked_at: self.lifted_at, ..self.clone() }

@@ -107,3 +107,19 @@ async fn a_rebuilt_cluster_keeps_the_owners_apart_whatever_it_has_seen() {
         assert!(accepts(node, "acme", &token("acme", json!({}))).await, "{history:?}");
     }
 }
+
+#[tokio::test]
+async fn a_block_returns_with_its_tenant() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    let node = &cluster.nodes[0];
+    create(node, "acme").await;
+    call(node, "POST /revocations?tenant=acme&block=true", "").await;
+    let export = call(node, "GET /config/export", "").await.to_string();
+    call(node, "DELETE /config/tenants/acme", "").await;
+    create(node, "acme").await;
+    call(node, "POST /revocations?tenant=acme&lift=true", "").await;
+    assert!(call(node, "PUT /config", &export).await["warnings"].to_string().contains("repeats the block"));
+    assert!(!accepts(node, "acme", &token("acme", json!({}))).await);
+}

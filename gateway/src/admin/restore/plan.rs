@@ -69,7 +69,21 @@ impl Export {
                  is refused, so renew those issued since the first deletion, and those of the shared key without iat"
             ));
         }
+        self.plan_blocks(&mut plan, known);
         plan
+    }
+
+    /// Repeats the blocks that may have been lifted for another owner.
+    fn plan_blocks(&self, plan: &mut Plan, known: &RevocationList) {
+        for entry in self.revocations.entries().filter(|entry| entry.is_blocked()) {
+            if let Some(id) = entry.tenant.as_ref().filter(|id| plan.replaced.contains(id))
+                && let Some(lifted) =
+                    known.get(entry).filter(|known| known.lifted_at > entry.blocked_at && !known.is_blocked())
+            {
+                plan.revoke.push(lifted.redone());
+                plan.warnings.push(format!("this repeats the block of {} in tenants/{id}", entry.value));
+            }
+        }
     }
 
     /// The deletions of one of its tenants that are in effect only in the cluster.

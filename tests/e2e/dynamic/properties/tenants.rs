@@ -43,7 +43,8 @@ struct World {
     cluster: Cluster,
     steps: Vec<Step>,
     stored: Stored,
-    export: Option<(Value, Stored)>,
+    /// With the tenants that were blocked then.
+    export: Option<(Value, Stored, BTreeSet<Tenant>)>,
     /// With the steps that issued them.
     tokens: Vec<(Tenant, usize, String)>,
     /// The steps in which a tenant had a successor that a restore has replaced.
@@ -138,7 +139,11 @@ impl World {
             }
             Step::Restart { reservations_expire } => self.restart(reservations_expire).await,
             Step::Export => {
-                self.export = Some((call(self.node(), "GET /config/export", "").await, self.stored.clone()));
+                self.export = Some((
+                    call(self.node(), "GET /config/export", "").await,
+                    self.stored.clone(),
+                    self.blocked.clone(),
+                ));
             }
             Step::Restore => self.restore().await?,
         }
@@ -195,7 +200,7 @@ impl World {
     }
 
     async fn restore(&mut self) -> Result<(), String> {
-        let (export, mut restored) = self.export.clone().unwrap();
+        let (export, mut restored, blocked) = self.export.clone().unwrap();
         self.write("PUT /config", &export.to_string()).await?;
         let before = std::mem::take(&mut self.stored);
         restored.deletions.extend(before.deletions.iter().filter(|(own, _)| !restored.tenants.contains(own)));
@@ -203,6 +208,10 @@ impl World {
             self.replaced.push((tenant, step..self.steps.len()));
             self.withdraw(tenant);
         }
+        self.blocked.extend(blocked.into_iter().filter(|tenant| {
+            let undone = before.deletions.difference(&restored.deletions).filter(|(own, _)| own == tenant);
+            undone.count() > usize::from(!before.tenants.contains(tenant))
+        }));
         for pruned in before.tenants.difference(&restored.tenants) {
             restored.deletions.insert((pruned, self.steps.len()));
             self.withdraw(pruned);
