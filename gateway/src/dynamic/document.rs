@@ -56,6 +56,11 @@ impl EntryKey {
         EntryKey([TENANTS, id].concat().into())
     }
 
+    /// Like [`FORMER_DOMAINS`], a tombstone without an entry. See [`Document::with_orphans`].
+    fn orphans(id: &TenantId) -> EntryKey {
+        EntryKey::tenant(&format!("{id}/orphans"))
+    }
+
     pub(crate) fn parse(text: &str) -> Option<EntryKey> {
         let name = text.strip_prefix(ENDPOINTS).or(text.strip_prefix(TENANTS))?;
         (!name.is_empty()).then(|| EntryKey(text.into()))
@@ -132,6 +137,28 @@ impl Document {
             self.records.insert(EntryKey([FORMER_DOMAINS, &domain].concat().into()), tombstone);
         }
         self
+    }
+
+    /// Records that the latest write, a restore, has brought back entries that deleted tenants left.
+    pub(super) fn with_orphans(mut self) -> Document {
+        let written = self
+            .records
+            .iter()
+            .filter(|(_, record)| record.revision == self.revision && record.json.is_some());
+        let ids =
+            written.filter_map(|(key, _)| key.endpoint_tenant()).filter(|id| self.orphaned_at(id).is_some());
+        for id in ids.collect::<Vec<_>>() {
+            self.records.insert(EntryKey::orphans(&id), Record { revision: self.revision, json: None });
+        }
+        self
+    }
+
+    /// If the tenant has a tombstone, the revision up to which the entries under its ID are its own.
+    pub(super) fn orphaned_at(&self, id: &TenantId) -> Option<u64> {
+        let tombstone =
+            self.records.get(&EntryKey::tenant(id.as_str())).filter(|record| record.json.is_none())?;
+        let restored = self.records.get(&EntryKey::orphans(id));
+        Some(restored.map_or(0, |record| record.revision).max(tombstone.revision))
     }
 
     /// Adds the deletion of every entry that `edits` does not name.

@@ -1,6 +1,7 @@
 //! Writes that delete a tenant, or give the ID of a deleted one to a successor, who must inherit nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use piko_auth::RevocationList;
@@ -8,7 +9,7 @@ use piko_wire::TenantId;
 use serde_json::{Map, Value};
 
 use super::compile::EntryError;
-use super::document::{Document, Edits, canonical};
+use super::document::{Document, Edits, EntryKey, canonical};
 use super::format::INHERITED;
 use crate::config::Config;
 use crate::replicated::revocation::unix_time;
@@ -28,7 +29,7 @@ impl Successors {
         let created = edits.iter().filter(|(key, json)| json.is_some() && current.get(key).is_none());
         let successors = created.filter_map(|(key, _)| {
             let id = key.tenant_id()?;
-            let tombstone = current.records.get(key).map(|record| record.revision);
+            let tombstone = current.orphaned_at(&id);
             let revoked_at = revocations.deleted_at(&id);
             tombstone.or(revoked_at).map(|_| (id, Predecessor { tombstone, revoked_at }))
         });
@@ -80,13 +81,44 @@ impl Successors {
 pub(crate) fn close_inherited(edits: &mut Edits, current: &Document, tenants: &BTreeSet<TenantId>) {
     for (key, json) in current.entries().take_while(|_| !tenants.is_empty()) {
         if key.endpoint_tenant().is_some_and(|id| tenants.contains(&id))
-            && let Ok(mut entry) = serde_json::from_str::<Map<String, Value>>(json)
-            && !entry.is_empty()
+            && let Some(closed) = as_inherited(json)
         {
-            entry.insert(INHERITED.to_owned(), true.into());
-            edits.entry(key.clone()).or_insert(Some(canonical(entry.into())));
+            edits.entry(key.clone()).or_insert(Some(closed));
         }
     }
+}
+
+/// Closes the entries in an export that a deleted tenant has left, if its ID is in use again. Those that would replace
+/// an entry are dropped from `edits`, and returned.
+pub(crate) fn close_orphans(
+    edits: &mut Edits,
+    current: &Document,
+    was_deleted: impl Fn(&TenantId) -> bool,
+) -> Vec<EntryKey> {
+    let has_successor =
+        |id: TenantId| was_deleted(&id) && current.keeps(&EntryKey::tenant(id.as_str()), edits);
+    let orphans = edits.iter().filter(|(key, _)| key.endpoint_tenant().is_some_and(has_successor));
+    let orphans: Vec<_> = orphans.filter_map(|(key, json)| Some((key.clone(), json.clone()?))).collect();
+    let mut dropped = Vec::new();
+    for (key, json) in orphans {
+        match current.get(&key) {
+            None => _ = edits.insert(key, as_inherited(&json).or(Some(json))),
+            Some((_, stored)) if *stored == json => {}
+            Some(_) => {
+                edits.remove(&key);
+                dropped.push(key);
+            }
+        }
+    }
+    dropped
+}
+
+/// `None` if the entry has nothing to inherit.
+fn as_inherited(json: &str) -> Option<Arc<str>> {
+    let mut entry =
+        serde_json::from_str::<Map<String, Value>>(json).ok().filter(|entry| !entry.is_empty())?;
+    entry.insert(INHERITED.to_owned(), true.into());
+    Some(canonical(entry.into()))
 }
 
 /// What the latest write of a document withdraws. A tenant that the file has is not deleted.

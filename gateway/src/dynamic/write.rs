@@ -130,6 +130,7 @@ impl Dynamic {
         let mut warnings = None;
         let former = former_domains(&running, &edits);
         if let Some(next) = current.edit(edits).map_err(WriteError::TooLarge)? {
+            let next = if is_restore { next.with_orphans() } else { next };
             let next = Arc::new(next.with_former_domains(former));
             let overlay = self.compile(next.clone()).await.map_err(WriteError::Store)?;
             changes = describe(&current, &next);

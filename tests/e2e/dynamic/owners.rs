@@ -123,3 +123,32 @@ async fn a_block_returns_with_its_tenant() {
     assert!(call(node, "PUT /config", &export).await["warnings"].to_string().contains("repeats the block"));
     assert!(!accepts(node, "acme", &token("acme", json!({}))).await);
 }
+
+#[tokio::test]
+async fn the_exported_entries_of_a_deleted_tenant_reach_no_successor() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    let node = &cluster.nodes[0];
+    create(node, "acme").await;
+    call(node, "PUT /config/endpoints/acme/blog", "{hosts: [blog.first.test]}").await;
+    call(node, "PUT /config/endpoints/acme/wiki", "{hosts: [wiki.first.test]}").await;
+    call(node, "DELETE /config/tenants/acme", "").await;
+    let export = call(node, "GET /config/export", "").await.to_string();
+
+    call(node, "PUT /config", "{}").await;
+    call(node, "PATCH /config", &export).await;
+    let refused = call_with(node, "PUT /config/tenants/acme", &[], "{}").await;
+    assert!(refused.text().contains("acme/blog is left"), "{}", refused.text());
+
+    call(node, "PUT /config", "{}").await;
+    create(node, "acme").await;
+    call(node, "PUT /config/endpoints/acme/wiki", "{hosts: [wiki.second.test]}").await;
+    let warnings = call(node, "PATCH /config", &export).await["warnings"].to_string();
+    assert!(
+        warnings.contains("blog is now closed") && warnings.contains("wiki is not restored"),
+        "{warnings}"
+    );
+    host_gives(node, "blog.first.test", "policy_unavailable").await;
+    host_gives(node, "wiki.second.test", "endpoint_unknown").await;
+}

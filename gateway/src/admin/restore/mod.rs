@@ -17,7 +17,7 @@ use tracing::info;
 
 use self::plan::Plan;
 use crate::dynamic::{
-    Document, Dynamic, Edits, EntryKey, WriteError, WriteOptions, Written, close_inherited,
+    Document, Dynamic, Edits, EntryKey, WriteError, WriteOptions, Written, close_inherited, close_orphans,
 };
 use crate::replicated::Replicator;
 use crate::replicated::revocation::{Revocations, unix_time};
@@ -49,8 +49,17 @@ impl Export {
         // Reading the store also records the deletions that this node has missed.
         let current = dynamic.write(|_| Ok(Edits::new()), check).await?.document;
         let known = cluster.local.current();
+        let mut edits = edit(&current)?;
         let Plan { revoke, undo, undo_with_successor, replaced, mut warnings } =
-            self.plan(&current, &edit(&current)?, &known);
+            self.plan(&current, &edits, &known);
+        let was_deleted = |id: &TenantId| {
+            known.deleted_at(id).is_some()
+                || self.revocations.deletions(id).any(|entry| known.get(entry).is_none())
+        };
+        let dropped = close_orphans(&mut edits, &current, was_deleted).into_iter();
+        warnings.extend(
+            dropped.map(|key| format!("{key} is not restored: the export has that of a deleted tenant")),
+        );
         let edit = |document: &Document| {
             let mut edits = edit(document)?;
             for (id, (key, json)) in &self.tenants {
@@ -63,6 +72,7 @@ impl Export {
                     return Err(WriteError::Store(format!("{key} was created during the restore")));
                 }
             }
+            close_orphans(&mut edits, document, was_deleted);
             close_inherited(&mut edits, document, &replaced);
             Ok(edits)
         };
