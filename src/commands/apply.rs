@@ -40,10 +40,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (document, entries) = match &args.file[..] {
         [file] => (mark_export(read(file)?), None),
         files => {
-            let mut document = read_all(files)?;
+            let (mut document, tenants) = read_all(files)?;
             let text = document.to_string();
             let revocations = document.as_object_mut().and_then(|root| root.remove("revocations"));
-            (text, revocations.map(|_| document.to_string()))
+            (text, revocations.map(|_| (document.to_string(), tenants)))
         }
     };
     let admin = Admin::new(args.admin)?;
@@ -54,7 +54,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let response = process::block_on_current_thread(async {
         // A restore stores invalid entries too, which must not extend to the files beside an export.
-        if let Some(entries) = entries {
+        if let Some((entries, tenants)) = entries {
+            check_not_deleted(&admin, &tenants).await?;
             send(entries, true).await?;
         }
         send(document, args.dry_run).await
@@ -121,16 +122,47 @@ fn mark_export(text: String) -> String {
     export.to_string()
 }
 
-/// Joins the files into one document, so that they apply as one write.
-fn read_all(files: &[String]) -> anyhow::Result<Value> {
+/// Joins the files into one document, so that they apply as one write. Also returns the IDs of the tenants in those that
+/// are no export.
+fn read_all(files: &[String]) -> anyhow::Result<(Value, Vec<Value>)> {
+    let mut tenants = Vec::new();
     let (fragment, mut document) = (Fragment::<Config>::default(), Value::Null);
     for file in files {
         let part = fragment.parse(read(file)?.as_bytes());
+        if let Some(part) = part.as_ref().ok().filter(|part| part.get("revocations").is_none()) {
+            tenants.extend(
+                part["proxy"]["tenants"]
+                    .as_object()
+                    .into_iter()
+                    .flatten()
+                    .map(|(id, _)| Value::from(id.as_str())),
+            );
+            tenants.extend(
+                part["upstream"]["tenants"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .map(|tenant| tenant["id"].clone()),
+            );
+        }
         if let Err(message) = part.and_then(|part| merge(&mut document, part, &[])) {
             bail!("{}: {}", escape(file), escape(&message));
         }
     }
-    Ok(document)
+    Ok((document, tenants))
+}
+
+/// The node would take these tenants for part of the export, and undo their predecessors' deletions.
+async fn check_not_deleted(admin: &Admin, tenants: &[Value]) -> anyhow::Result<()> {
+    let revocations = admin.get("/status/revocations").await?;
+    let is_listed = |entry: &&Value| entry["deleted"] == true && tenants.contains(&entry["value"]);
+    match revocations.as_array().into_iter().flatten().find(is_listed) {
+        Some(entry) => bail!(
+            "tenant {} was deleted before; apply the export first, and then the other files",
+            entry["value"]
+        ),
+        None => Ok(()),
+    }
 }
 
 /// `into` is null where no earlier file has the key. The node finds duplicates in a list.

@@ -3,6 +3,7 @@
 use piko_test_support::require;
 
 use super::failover::command;
+use super::undo::{cli, write_file};
 use super::vendor::{accepts, create, token};
 use super::*;
 
@@ -151,4 +152,17 @@ async fn the_exported_entries_of_a_deleted_tenant_reach_no_successor() {
     );
     host_gives(node, "blog.first.test", "policy_unavailable").await;
     host_gives(node, "wiki.second.test", "endpoint_unknown").await;
+}
+
+#[tokio::test]
+async fn a_file_beside_an_export_undoes_no_deletion() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    let export = write_file(&cluster, "export", cli(&cluster, &["export", "-"]).unwrap());
+    let tenant = write_file(&cluster, "tenant", "proxy: {tenants: {acme: {}}}");
+    let apply = || cli(&cluster, &["apply", "-f", &export, "-f", &tenant]);
+    apply().unwrap();
+    call(&cluster.nodes[0], "DELETE /config/tenants/acme", "").await;
+    assert!(apply().unwrap_err().contains("apply the export first"));
 }
