@@ -95,6 +95,9 @@ fn order(entry: Revocation, list: &RevocationList, tenants: &Tenants) -> Result<
         && known.is_none_or(|known| known.revoked_at.max(known.lifted_at.unwrap_or_default()) < deletion.revoked_at)
     {
         return match tenants.contains(id) {
+            true if list.deletions(id).any(Revocation::is_replacement) => Err(format!(
+                "a restore has left the owner of tenant {id} undecided; apply that owner's export"
+            )),
             true => Ok(deletion.undone()),
             false => Err(format!(
                 "tenant {id} is deleted, so its agents would return without its guards; put it back first"

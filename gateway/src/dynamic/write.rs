@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use piko_auth::Revocation;
 use piko_policy::normal_domain;
 use piko_wire::EndpointKey;
 use serde::Serialize;
@@ -89,10 +90,15 @@ impl Dynamic {
             // Also without a change, so that a client can repeat a write until every node confirms it.
             if !options.dry_run {
                 let replies = peers::sync_all(&self.parts.peers).await.into_iter();
-                let changes_tenant = written
-                    .changes
-                    .iter()
-                    .any(|change| change.entry.is_tenant() && change.action != "created");
+                let known = self.parts.revocations.current();
+                // A restore may replace a tenant with one that has an equal entry.
+                let mut restored =
+                    written.keys.iter().take_while(|_| options.is_restore).filter_map(EntryKey::tenant_id);
+                let changes_tenant = restored.any(|id| known.deletions(&id).any(Revocation::is_replacement))
+                    || written
+                        .changes
+                        .iter()
+                        .any(|change| change.entry.is_tenant() && change.action != "created");
                 written
                     .nodes
                     .extend(replies.map(|reply| {

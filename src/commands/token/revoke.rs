@@ -125,7 +125,7 @@ fn summary(entry: &Value, nodes: &[Value], is_lift: bool) -> String {
     let target = format!("{kind} {value}{scope} on {confirmed} of {} nodes", nodes.len());
     if is_lift && entry["deleted"] == true {
         return format!(
-            "undid the last deletion of {target}\nits earlier tokens are valid again, unless revoked\n"
+            "undid the last deletion of {target}\nits tokens from before that are valid again, unless revoked\n"
         );
     }
     if is_lift {

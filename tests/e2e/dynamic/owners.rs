@@ -43,7 +43,13 @@ async fn exports_of_two_owners_of_one_id_never_mix_them() {
 
     // The store refuses the write, after the node has stored the revocations.
     command(redis.addr, "CONFIG SET min-replicas-to-write 1").await;
-    assert_eq!(call_with(node, "PATCH /config", &[], &second.to_string()).await.status, 503);
+    let failed = call_with(node, "PATCH /config", &[], &second.to_string()).await;
+    assert!(
+        failed.status == 503 && failed.text().contains("tokens of acme are refused"),
+        "{}",
+        failed.text()
+    );
+    assert_eq!(call_with(node, "POST /revocations?tenant=acme&lift=true", &[], "").await.status, 400);
     assert!(!accepts(node, "acme", &of_second).await, "it would serve the hosts of the first");
     command(redis.addr, "CONFIG SET min-replicas-to-write 0").await;
     eventually("the store is back", || async {

@@ -76,15 +76,24 @@ impl Export {
             close_inherited(&mut edits, document, &replaced);
             Ok(edits)
         };
+        let halfway = |error: WriteError| match error {
+            WriteError::Store(message) if !replaced.is_empty() && !dry_run => {
+                let ids = replaced.iter().map(TenantId::as_str).collect::<Vec<_>>().join(", ");
+                WriteError::Store(format!(
+                    "{message}; the tokens of {ids} are refused until a restore completes"
+                ))
+            }
+            error => error,
+        };
         let count = self.revocations.count();
         if !revoke.is_empty() && !dry_run {
             // Revocations cannot be undone, so check the entries first.
             dynamic.write(&edit, check).await?;
             info!(count, "revocations restored by admin command");
             let refused = |error| WriteError::Store(format!("{error}, so no entry was written"));
-            warnings.extend(cluster.restore(revoke).await.map_err(refused)?);
+            warnings.extend(cluster.restore(revoke).await.map_err(refused).map_err(halfway)?);
         }
-        let mut written = dynamic.write(&edit, options).await?;
+        let mut written = dynamic.write(&edit, options).await.map_err(halfway)?;
         written.revocations = (count > 0).then_some(count);
 
         let now = unix_time().as_secs();
@@ -98,6 +107,7 @@ impl Export {
             // `iat` has whole seconds, and the next token must be valid.
             sleep(Duration::from_secs(1)).await;
         }
+        warnings.dedup();
         written.warnings.extend(warnings);
         Ok(written)
     }
