@@ -77,7 +77,7 @@ impl Port {
             || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {CONNECT_TIMEOUT:?}"));
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await.map_err(|_| timed_out())??;
         let dialed = self.link_auth.dial(&to.to_string(), stream).await;
-        if matches!(dialed, Err(HandshakeError::WrongSecret)) {
+        if matches!(dialed, Err(HandshakeError::WrongSecret | HandshakeError::ExpectsTls)) {
             *self.rejected_by.lock() = Some(to);
         }
         let mut io = dialed.map_err(io::Error::other)?;

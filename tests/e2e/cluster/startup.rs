@@ -167,13 +167,13 @@ fn start_pair(secret: &str, third: SocketAddr) -> [Node; 2] {
 async fn two_nodes_with_one_wrong_secret_stay_closed_while_the_cluster_runs() {
     let running = Node::start(piko(), &[], &[SECRET]);
     running.ready().await;
-    let pair = start_pair(OTHER_SECRET, running.gossip);
-    for node in &pair {
+    let pairs = [OTHER_SECRET, "--cluster.insecure=true"].map(|secret| start_pair(secret, running.gossip));
+    for node in pairs.as_flattened() {
         logs(node, "runs with another cluster secret").await;
         assert!(refuses(node.proxy) && refuses(node.upstream));
     }
     drop(running);
-    for node in &pair {
+    for node in pairs.as_flattened() {
         node.ready().await;
     }
 }

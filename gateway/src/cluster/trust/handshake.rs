@@ -26,6 +26,8 @@ use crate::runtime::tls::Binding;
 const MAGIC: usize = 16;
 const NONCE: usize = 32;
 const PROOF: usize = 32;
+/// The first byte of a TLS alert record (RFC 8446, section 5.1).
+const TLS_ALERT: u8 = 21;
 /// What an acceptor that has yet to join responds to an invalid proof. To earlier releases, it is one more invalid proof.
 pub(super) const JOINING: [u8; PROOF] = [0; PROOF];
 /// Timeout for the whole exchange of four small messages.
@@ -77,6 +79,11 @@ pub(crate) enum HandshakeError {
     /// The same, and the other end claims that it serves nobody yet.
     #[error("the other end does not know the cluster secret, and is starting too")]
     WrongSecretWhileJoining,
+    /// The other end responded to plaintext with a TLS alert.
+    #[error(
+        "the other end expects TLS (check the port, and that both nodes or neither have a cluster secret)"
+    )]
+    ExpectsTls,
     /// Evicted because too many handshakes are pending.
     #[error("too many pending handshakes")]
     TooManyPending,
@@ -176,7 +183,11 @@ async fn read_hello<S: AsyncRead + Unpin>(
     purpose: Purpose,
 ) -> Result<[u8; NONCE], HandshakeError> {
     let mut magic = [0; MAGIC];
-    io.read_exact(&mut magic).await?;
+    magic[0] = io.read_u8().await?;
+    if magic[0] == TLS_ALERT {
+        return Err(HandshakeError::ExpectsTls);
+    }
+    io.read_exact(&mut magic[1..]).await?;
     if magic != *purpose.magic() {
         return Err(HandshakeError::NotPeer);
     }
