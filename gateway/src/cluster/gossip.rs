@@ -216,6 +216,15 @@ impl Gossip {
         self.members.num_online_members().await.saturating_sub(1)
     }
 
+    /// The other members that have this node's ID. They include an earlier process, until its crash is detected.
+    pub(super) async fn members_with_own_id(&self) -> Vec<SocketAddr> {
+        let (own, members) = (self.table.local_id(), self.members.online_members().await);
+        let same = members.iter().filter(|node| {
+            decode_identity(node.meta().as_bytes()).is_some_and(|identity| identity.id == own)
+        });
+        same.map(|node| *node.address()).filter(|addr| *addr != self.addr()).collect()
+    }
+
     /// Whether a join since the last call has met another node that advertises this one's address.
     pub(super) fn take_duplicate_address(&self) -> bool {
         self.has_duplicate.swap(false, Relaxed)

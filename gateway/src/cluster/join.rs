@@ -137,8 +137,14 @@ impl Joiner {
             failures.push(format!("another node also advertises {own}; set cluster.gossip.advertise_addr"));
             is_alone = false;
         }
+        for addr in self.gossip.members_with_own_id().await {
+            if self.join(addr).await.is_ok() {
+                failures.push(format!("{addr} has this node's cluster.node_id; give each node its own"));
+                return Err(failures);
+            }
+        }
         if joined > 0 && !initial_sync::finds_peer(&self.table).await {
-            failures.push("the nodes that responded have left, or have this node's cluster.node_id".into());
+            failures.push("the nodes that responded have left".into());
             return Err(failures);
         }
         if joined > 0 || is_alone { Ok(joined) } else { Err(failures) }

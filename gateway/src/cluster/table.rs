@@ -169,6 +169,14 @@ impl Table {
             // Unless it has returned at another address.
             _ => active.iter().all(|other| other.id != node.identity.id),
         });
+        // Queries by ID reach only one of two nodes that share it, so the younger counts as missing.
+        for node in &mut nodes {
+            if active.iter().any(|other| other.id == node.identity.id && other.epoch < node.identity.epoch)
+                && let Some(unknown) = node.gossip_addr.and_then(unknown_node)
+            {
+                *node = unknown;
+            }
+        }
         nodes
     }
 

@@ -54,11 +54,11 @@ impl Links {
     }
 
     /// The live link to the node with this ID, and whether it is healthy. If two processes share the ID, it prefers a
-    /// healthy link, then the newer process.
+    /// healthy link, then the older process, since the newer cannot join while that runs.
     pub(crate) fn by_id(&self, id: &NodeId) -> Option<(Arc<Target>, bool)> {
         let live = self.live.read();
         let all = live.values().filter(|link| link.node.id == *id);
-        let link = all.max_by_key(|link| (link.is_good(), link.node.epoch))?;
+        let link = all.min_by_key(|link| (!link.is_good(), link.node.epoch))?;
         Some((link.target.clone(), link.is_good()))
     }
 

@@ -151,6 +151,28 @@ async fn a_node_that_lists_only_its_advertised_address_checks_that_it_is_its_own
     assert!(copy.program.log().contains("another node also advertises"), "{}", copy.program.log());
 }
 
+#[tokio::test]
+async fn a_node_with_the_id_of_a_third_stays_closed_and_takes_none_of_its_commands() {
+    let (id, key) = ("--cluster.node-id=copied", format!("--admin.auth.hmac-secret-key={KEY}"));
+    let other = Node::start(piko(), &[], &[SECRET, &key, "--admin.open-probes=true"]);
+    other.ready().await;
+    let first = Node::start(piko(), &[other.gossip], &[SECRET, id]);
+    first.ready().await;
+    let copy = Node::start(piko(), &[other.gossip], &[SECRET, id]);
+    logs(&copy, "has this node's cluster.node_id").await;
+    logs(&other, &copy.gossip.to_string()).await;
+    assert!(refuses(copy.proxy));
+
+    let bearer = format!("Bearer {}", sign(json!({})));
+    let revoked = send(other.admin, "POST", "/revocations?id=a", &[("authorization", &bearer)], Bytes::new())
+        .await
+        .unwrap();
+    assert!(revoked.text().contains(&copy.gossip.to_string().replace(':', "_")), "{}", revoked.text());
+    assert_eq!(first.status("/status/revocations").await[0]["value"], "a");
+    drop(first);
+    copy.ready().await;
+}
+
 /// Two nodes that list each other and `third`.
 fn start_pair(secret: &str, third: SocketAddr) -> [Node; 2] {
     let own = [free_addr(), free_addr()];
