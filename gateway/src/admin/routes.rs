@@ -63,20 +63,17 @@ async fn early_response(
     if let Some(page) = page::handle(request.method(), path, auth.guard.requires_token()) {
         return Some(page);
     }
+    // Until the join, the token may be revoked, and an export would lack the revocations.
+    let is_too_early = auth.guard.requires_token()
+        && !authorize::is_join_diagnostic(request, &state.table.local_id())
+        && !state.joins_soon().await;
     if let Some(refusal) = authorize::refusal(request, &auth).await {
         return Some(refusal);
     }
-    // The token may be revoked, and an export would lack the revocations.
-    if state.is_joining()
-        && auth.guard.requires_token()
-        && !authorize::is_join_diagnostic(request, &state.table.local_id())
-    {
-        return Some(match config_api::Resource::of(path) {
-            Some(_) => config_api::refusal(WriteError::Starting),
-            None => commands::starting(),
-        });
-    }
-    None
+    is_too_early.then(|| match config_api::Resource::of(path) {
+        Some(_) => config_api::refusal(WriteError::Starting),
+        None => commands::starting(),
+    })
 }
 
 /// Handles an authorized request locally or forwards it.

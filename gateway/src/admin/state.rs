@@ -2,10 +2,12 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use piko_auth::Guard;
 use piko_net::tls::ServerTls;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{Instant, sleep};
 
 use super::command::AdminCommand;
 use super::explainer::Explainer;
@@ -103,6 +105,17 @@ impl State {
     /// Whether this node has yet to learn who the other nodes are, and their revocations.
     pub(super) fn is_joining(&self) -> bool {
         !self.explainer.router.has_joined() && !self.snapshot.load().config.cluster.join.is_empty()
+    }
+
+    /// Waits for as long as an ordinary join takes, so that a script can query a node that it has just started.
+    pub(super) async fn joins_soon(&self) -> bool {
+        const TIMEOUT: Duration = Duration::from_secs(2);
+        const INTERVAL: Duration = Duration::from_millis(20);
+        let deadline = Instant::now() + TIMEOUT;
+        while self.is_joining() && Instant::now() < deadline {
+            sleep(INTERVAL).await;
+        }
+        !self.is_joining()
     }
 
     pub(super) fn auth(&self) -> AdminAuth {

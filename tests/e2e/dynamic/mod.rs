@@ -95,6 +95,10 @@ async fn host_gives(node: &Node, host: &str, expected: &str) {
 
 async fn listening(node: &Node) {
     eventually("the node listens", || async { get(node.admin, "/health", &[]).await.ok() }).await;
+    eventually("it has joined", || async {
+        (call_with(node, "GET /status/config", &[], "").await.status == 200).then_some(())
+    })
+    .await;
 }
 
 /// Nodes with the same settings, each with a file and a data directory of its own.
