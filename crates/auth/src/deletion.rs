@@ -64,6 +64,11 @@ impl Revocation {
         self.value.contains("/interim/") || self.is_replacement()
     }
 
+    /// Whether it was made by [`Revocation::of_removal`].
+    pub fn is_removal(&self) -> bool {
+        self.value.ends_with("/removed")
+    }
+
     /// Whether it was made by [`Revocation::of_replacement`].
     pub fn is_replacement(&self) -> bool {
         self.value.contains("/replaced/")

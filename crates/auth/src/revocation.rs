@@ -216,9 +216,14 @@ impl RevocationList {
         self.of_tenant(tenant).any(|entry| entry.is_whole_tenant() && entry.is_blocked())
     }
 
+    /// The deletions and replacements of tenants with this ID that still refuse some tokens.
+    pub fn former_owners<'a>(&'a self, tenant: &TenantId) -> impl Iterator<Item = &'a Revocation> + use<'a> {
+        self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some() && !entry.is_void())
+    }
+
     /// The deletions of tenants with this ID that are in effect.
     pub fn deletions<'a>(&'a self, tenant: &TenantId) -> impl Iterator<Item = &'a Revocation> + use<'a> {
-        self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some() && !entry.is_undone())
+        self.former_owners(tenant).filter(|entry| !entry.is_undone())
     }
 
     /// The latest deletion of a tenant with this ID, in effect or undone.
@@ -237,13 +242,13 @@ impl RevocationList {
 
     /// Whether the token is that of another tenant that had this ID.
     pub fn is_of_deleted_tenant(&self, claims: &Claims, tenant: &TenantId) -> bool {
-        self.of_tenant(tenant).filter(|entry| entry.deleted_tenant().is_some()).any(|entry| {
+        self.former_owners(tenant).any(|entry| {
             match claims.json().get("iat").and_then(Value::as_f64) {
                 // Only its key shows whose it is.
-                None => !claims.has_own_key && !entry.is_void(),
+                None => !claims.has_own_key,
                 Some(_) if claims.has_own_key && entry.is_replacement() && entry.is_undone() => false,
                 Some(at) if entry.is_undone() => entry.successor_times().contains(&(at as u64)),
-                Some(_) if claims.has_own_key && entry.value.ends_with("/removed") => false,
+                Some(_) if claims.has_own_key && entry.is_removal() => false,
                 Some(_) => entry.covers_issue_time(claims),
             }
         })

@@ -107,11 +107,6 @@ impl Document {
         self.records.get(key).and_then(|record| Some((record.revision, record.json.as_ref()?)))
     }
 
-    /// Whether it has the entry, and `edits` leaves that alone.
-    pub(crate) fn keeps(&self, key: &EntryKey, edits: &Edits) -> bool {
-        self.get(key).is_some() && !edits.contains_key(key)
-    }
-
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&EntryKey, &Arc<str>)> {
         self.records.iter().filter_map(|(key, record)| Some((key, record.json.as_ref()?)))
     }

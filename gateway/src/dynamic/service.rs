@@ -181,7 +181,7 @@ impl Dynamic {
         compiled.map_err(|e| e.to_string())?.map(Arc::new).map_err(|e| format!("{}: {}", e.key, e.message))
     }
 
-    pub(super) fn overlay(&self) -> Arc<Overlay> {
+    pub(crate) fn overlay(&self) -> Arc<Overlay> {
         self.parts.snapshot.load().overlay.clone()
     }
 

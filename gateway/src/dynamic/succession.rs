@@ -89,26 +89,26 @@ pub(crate) fn close_inherited(edits: &mut Edits, current: &Document, tenants: &B
 }
 
 /// Closes the entries in an export that a deleted tenant has left, if its ID is in use again. Those that would replace
-/// an entry are dropped from `edits`, and returned.
+/// an entry are dropped from `edits`, and returned. `has_successor` also gets whether a stored tenant keeps the ID.
 pub(crate) fn close_orphans(
     edits: &mut Edits,
     current: &Document,
-    was_deleted: impl Fn(&TenantId) -> bool,
+    has_successor: impl Fn(&TenantId, bool) -> bool,
 ) -> Vec<EntryKey> {
-    let has_successor =
-        |id: TenantId| was_deleted(&id) && current.keeps(&EntryKey::tenant(id.as_str()), edits);
-    let orphans = edits.iter().filter(|(key, _)| key.endpoint_tenant().is_some_and(has_successor));
+    let is_orphaned = |id: TenantId| {
+        let key = EntryKey::tenant(id.as_str());
+        has_successor(&id, current.get(&key).is_some() && !edits.contains_key(&key))
+    };
+    let orphans = edits.iter().filter(|(key, _)| key.endpoint_tenant().is_some_and(is_orphaned));
     let orphans: Vec<_> = orphans.filter_map(|(key, json)| Some((key.clone(), json.clone()?))).collect();
     let mut dropped = Vec::new();
     for (key, json) in orphans {
-        match current.get(&key) {
-            None => _ = edits.insert(key, as_inherited(&json).or(Some(json))),
-            Some((_, stored)) if *stored == json => {}
-            Some(_) => {
-                edits.remove(&key);
-                dropped.push(key);
-            }
+        let closed = as_inherited(&json).unwrap_or_else(|| json.clone());
+        let kept = current.get(&key).map_or(&closed, |(_, stored)| stored);
+        if *kept != json && *kept != closed {
+            dropped.push(key.clone());
         }
+        edits.insert(key, Some(kept.clone()));
     }
     dropped
 }
@@ -121,14 +121,16 @@ fn as_inherited(json: &str) -> Option<Arc<str>> {
     Some(canonical(entry.into()))
 }
 
+pub(crate) fn is_in_file(id: &TenantId, file: &Config) -> bool {
+    file.proxy.tenants.contains_key(id.as_str())
+        || file.upstream.tenants.iter().any(|tenant| tenant.id == id.as_str())
+}
+
 /// What the latest write of a document withdraws. A tenant that the file has is not deleted.
 pub(super) fn deletion_warnings(document: &Document, file: &Config) -> impl Iterator<Item = String> {
-    let is_in_file = |id: &str| {
-        file.proxy.tenants.contains_key(id) || file.upstream.tenants.iter().any(|tenant| tenant.id == id)
-    };
     let deleted = document
         .deleted_tenants()
-        .filter(move |(id, revision)| *revision == document.revision && !is_in_file(id.as_str()));
+        .filter(move |(id, revision)| *revision == document.revision && !is_in_file(id, file));
     deleted.map(|(id, _)| {
         format!(
             "deleting tenants/{id} closes its tunnels, frees its agents' claims and refuses its earlier tokens; an \

@@ -97,12 +97,14 @@ async fn a_rebuilt_cluster_keeps_the_owners_apart_whatever_it_has_seen() {
     create(node, "acme").await;
     call(node, "PUT /config/endpoints/acme/blog", "{hosts: [blog.first.test]}").await;
     let first = ("PATCH /config", export().await.to_string());
-    call(node, "PUT /config", "{}").await;
+    call(node, "DELETE /config/tenants/acme", "").await;
     let between = ("PATCH /config", export().await.to_string());
+    let pruned = ("PUT /config", between.1.clone());
+    call(node, "PUT /config", "{}").await;
     create(node, "acme").await;
     let (second, delete) = (export().await, ("DELETE /config/tenants/acme", String::new()));
 
-    for history in [[&first, &delete], [&first, &between], [&between, &first]] {
+    for history in [[&first, &delete], [&first, &between], [&first, &pruned], [&between, &first]] {
         let redis = Redis::start().await;
         let rebuilt = Cluster::with_store(1, &redis, vendor::config()).await;
         let (node, of_first) = (&rebuilt.nodes[0], token("acme", json!({})));
@@ -158,6 +160,17 @@ async fn the_exported_entries_of_a_deleted_tenant_reach_no_successor() {
     );
     host_gives(node, "blog.first.test", "policy_unavailable").await;
     host_gives(node, "wiki.second.test", "endpoint_unknown").await;
+    assert!(!call(node, "PATCH /config", &export).await.to_string().contains("blog is not restored"));
+
+    call(node, "DELETE /config/endpoints/acme/blog", "").await;
+    let second = call(node, "GET /config/export", "").await;
+    call(node, "PUT /config", &export).await;
+    replace_owner(node, &second, "acme/blog").await;
+
+    call(node, "PUT /config", "{}").await;
+    assert_eq!(cluster.reload(0, |file| file["proxy"]["tenants"] = json!({ "acme": {} })).await.status, 200);
+    call(node, "PATCH /config", &export).await;
+    host_gives(node, "blog.first.test", "policy_unavailable").await;
 }
 
 #[tokio::test]

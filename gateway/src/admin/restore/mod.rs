@@ -18,6 +18,7 @@ use tracing::info;
 use self::plan::Plan;
 use crate::dynamic::{
     Document, Dynamic, Edits, EntryKey, WriteError, WriteOptions, Written, close_inherited, close_orphans,
+    is_in_file,
 };
 use crate::replicated::Replicator;
 use crate::replicated::revocation::{Revocations, unix_time};
@@ -50,13 +51,18 @@ impl Export {
         let current = dynamic.write(|_| Ok(Edits::new()), check).await?.document;
         let known = cluster.local.current();
         let mut edits = edit(&current)?;
-        let Plan { revoke, undo, undo_with_successor, replaced, mut warnings } =
-            self.plan(&current, &edits, &known);
-        let was_deleted = |id: &TenantId| {
-            known.deleted_at(id).is_some()
-                || self.revocations.deletions(id).any(|entry| known.get(entry).is_none())
+        let Plan { revoke, undo, undo_with_successor, replaced, reused, mut warnings } =
+            self.plan(&current, &known);
+        let running = dynamic.overlay();
+        let has_successor = |id: &TenantId, is_stored: bool| {
+            let unknown = self.revocations.deletions(id).filter(|entry| known.get(entry).is_none());
+            // No export has a tenant of the file, so the entries may be its own unless the ID came from the store.
+            known.former_owners(id).chain(unknown).any(|entry| {
+                is_stored
+                    || !entry.is_removal() && !self.tenants.contains_key(id) && is_in_file(id, running.file())
+            })
         };
-        let dropped = close_orphans(&mut edits, &current, was_deleted).into_iter();
+        let dropped = close_orphans(&mut edits, &current, has_successor).into_iter();
         warnings.extend(
             dropped.map(|key| format!("{key} is not restored: the export has that of a deleted tenant")),
         );
@@ -72,8 +78,8 @@ impl Export {
                     return Err(WriteError::Store(format!("{key} was created during the restore")));
                 }
             }
-            close_orphans(&mut edits, document, was_deleted);
-            close_inherited(&mut edits, document, &replaced);
+            close_orphans(&mut edits, document, has_successor);
+            close_inherited(&mut edits, document, &reused);
             Ok(edits)
         };
         let halfway = |error: WriteError| match error {

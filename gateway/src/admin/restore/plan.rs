@@ -6,7 +6,7 @@ use piko_auth::{Revocation, RevocationList};
 use piko_wire::TenantId;
 
 use super::Export;
-use crate::dynamic::{Document, Edits, EntryKey};
+use crate::dynamic::{Document, EntryKey};
 use crate::replicated::revocation::unix_time;
 
 /// What a restore does besides writing its entries.
@@ -20,11 +20,13 @@ pub(super) struct Plan {
     pub(super) undo_with_successor: Vec<Revocation>,
     /// The IDs that have had another owner.
     pub(super) replaced: BTreeSet<TenantId>,
+    /// Those, and the IDs under which another owner may have left entries.
+    pub(super) reused: BTreeSet<TenantId>,
     pub(super) warnings: Vec<String>,
 }
 
 impl Export {
-    pub(super) fn plan(&self, current: &Document, edits: &Edits, known: &RevocationList) -> Plan {
+    pub(super) fn plan(&self, current: &Document, known: &RevocationList) -> Plan {
         let mut plan = Plan::default();
         for entry in self.revocations.entries() {
             match (entry.deleted_tenant(), known.get(entry)) {
@@ -33,9 +35,9 @@ impl Export {
                 }
                 // Only the export of a successor repeats a deletion.
                 (Some(_), Some(known)) if known.is_undone() && !entry.is_undone() => {}
-                // The deleted tenant stays here, so a later export must not take it for its successor.
+                // The deleted tenant has lived on here, so a later export must not take it for its successor.
                 (Some(id), None)
-                    if !entry.is_undone() && current.keeps(&EntryKey::tenant(id.as_str()), edits) =>
+                    if !entry.is_undone() && current.get(&EntryKey::tenant(id.as_str())).is_some() =>
                 {
                     plan.revoke.extend([entry.clone(), replacement_at(id, entry)]);
                 }
@@ -55,17 +57,22 @@ impl Export {
             }
             // If the tenant is missing, one deletion is its own.
             if later.len() <= usize::from(current.get(key).is_none()) && !plan.replaced.contains(id) {
+                let owners = self.revocations.former_owners(id).chain(known.former_owners(id)).count();
+                if current.get(key).is_none() && owners > later.len() {
+                    plan.reused.insert(id.clone());
+                }
                 plan.undo.extend(later);
                 continue;
             }
             plan.replaced.insert(id.clone());
+            plan.reused.insert(id.clone());
             plan.undo_with_successor.extend(later);
             // It keeps both owners out during the write. If that fails, the retry finds it as a later deletion.
             let replacement = Revocation::of_replacement(id.clone(), unix_time().as_millis() as u64);
             plan.revoke.push(replacement.clone());
             plan.undo.push(replacement);
             plan.warnings.push(format!(
-                "tenants/{id} has had another owner, whose keys are replaced. Every token that could be that owner's \
+                "tenants/{id} may have had another owner, whose keys are replaced. Every token that could be that owner's \
                  is refused, so renew those issued since the first deletion, and those of the shared key without iat"
             ));
         }
