@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
 use hyper::Method;
+use piko_auth::Revocation;
 use piko_config::limits::MAX_BYTES;
 use piko_config::{Fragment, escape};
 use piko_gateway::config::Config;
@@ -43,7 +44,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             let (mut document, tenants) = read_all(files)?;
             let text = document.to_string();
             let revocations = document.as_object_mut().and_then(|root| root.remove("revocations"));
-            (text, revocations.map(|_| (document.to_string(), tenants)))
+            (text, revocations.map(|exported| (document.to_string(), tenants, exported)))
         }
     };
     let admin = Admin::new(args.admin)?;
@@ -54,8 +55,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let response = process::block_on_current_thread(async {
         // A restore stores invalid entries too, which must not extend to the files beside an export.
-        if let Some((entries, tenants)) = entries {
-            check_not_deleted(&admin, &tenants).await?;
+        if let Some((entries, tenants, exported)) = entries {
+            check_not_deleted(&admin, &tenants, exported).await?;
             send(entries, true).await?;
         }
         send(document, args.dry_run).await
@@ -153,14 +154,14 @@ fn read_all(files: &[String]) -> anyhow::Result<(Value, Vec<Value>)> {
 }
 
 /// The node would take these tenants for part of the export, and undo their predecessors' deletions.
-async fn check_not_deleted(admin: &Admin, tenants: &[Value]) -> anyhow::Result<()> {
-    let revocations = admin.get("/status/revocations").await?;
-    let is_listed = |entry: &&Value| entry["deleted"] == true && tenants.contains(&entry["value"]);
-    match revocations.as_array().into_iter().flatten().find(is_listed) {
-        Some(entry) => bail!(
-            "tenant {} was deleted before; apply the export first, and then the other files",
-            entry["value"]
-        ),
+async fn check_not_deleted(admin: &Admin, tenants: &[Value], exported: Value) -> anyhow::Result<()> {
+    let known = admin.get("/status/revocations").await?;
+    let known = known.as_array().into_iter().flatten().filter(|entry| entry["deleted"] == true);
+    // The node reports an invalid list.
+    let exported: Vec<Revocation> = serde_json::from_value(exported).unwrap_or_default();
+    let exported = exported.iter().filter_map(|entry| Some(Value::from(entry.deleted_tenant()?.as_str())));
+    match known.map(|entry| entry["value"].clone()).chain(exported).find(|id| tenants.contains(id)) {
+        Some(id) => bail!("tenant {id} was deleted before; apply the export first, and then the other files"),
         None => Ok(()),
     }
 }

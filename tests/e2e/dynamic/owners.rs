@@ -184,4 +184,13 @@ async fn a_file_beside_an_export_undoes_no_deletion() {
     apply().unwrap();
     call(&cluster.nodes[0], "DELETE /config/tenants/acme", "").await;
     assert!(apply().unwrap_err().contains("apply the export first"));
+
+    let other = Redis::start().await;
+    let rebuilt = Cluster::with_store(1, &other, vendor::config()).await;
+    let later = write_file(&cluster, "later", cli(&cluster, &["export", "-"]).unwrap());
+    assert!(
+        cli(&rebuilt, &["apply", "-f", &later, "-f", &tenant])
+            .unwrap_err()
+            .contains("apply the export first")
+    );
 }
