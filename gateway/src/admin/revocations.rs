@@ -94,9 +94,12 @@ fn order(entry: Revocation, list: &RevocationList, tenants: &Tenants) -> Result<
         // Never an earlier event, so that the command can be repeated.
         && known.is_none_or(|known| known.revoked_at.max(known.lifted_at.unwrap_or_default()) < deletion.revoked_at)
     {
+        let is_replaced =
+            |entry: &Revocation| entry.is_replacement() && entry.revoked_at >= deletion.revoked_at;
         return match tenants.contains(id) {
-            true if list.deletions(id).any(Revocation::is_replacement) => Err(format!(
-                "a restore has left the owner of tenant {id} undecided; apply that owner's export"
+            true if list.former_owners(id).any(is_replaced) => Err(format!(
+                "a restore has met two owners of tenant {id}, so a lift could admit the wrong one; repeat that \
+                 restore if it failed, or issue new tokens"
             )),
             true => Ok(deletion.undone()),
             false => Err(format!(

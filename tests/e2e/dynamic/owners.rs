@@ -81,6 +81,7 @@ async fn a_standby_cluster_follows_the_owner_of_an_id_through_exports() {
     assert!(!accepts(standby, "acme", &of_first).await && !accepts(standby, "acme", &of_either).await);
     let of_second = token("acme", json!({}));
     assert!(accepts(standby, "acme", &of_second).await);
+    assert_eq!(call_with(standby, "POST /revocations?tenant=acme&lift=true", &[], "").await.status, 400);
 
     call(node, "PUT /config", &first.to_string()).await;
     replace_owner(standby, &export().await, "acme/wiki").await;
