@@ -68,7 +68,25 @@ impl Joiner {
 
     /// The initial join. It retries only if failure is fatal; otherwise the rejoin loop takes over.
     pub(super) async fn join_first(&self) -> Result<usize, ClusterError> {
-        self.retry(|| self.attempt()).await
+        let joined = match self.abort {
+            true => self.retry(|| self.attempt()).await?,
+            false => self.attempt().await.unwrap_or_else(|failures| {
+                warn!(reason = failures.join("; "), "joined no node yet; serving alone and retrying");
+                0
+            }),
+        };
+        self.retry(|| self.check_unique_id()).await?;
+        Ok(joined)
+    }
+
+    /// Of two nodes with one ID, only one gets each command, so the second may not even serve alone.
+    async fn check_unique_id(&self) -> Result<(), Vec<String>> {
+        for addr in self.gossip.members_with_own_id().await {
+            if self.join(addr).await.is_ok() {
+                return Err(vec![format!("{addr} has this node's cluster.node_id; give each node its own")]);
+            }
+        }
+        Ok(())
     }
 
     /// Waits while a running node rejects this one's secret, unless a joined node is ready. Starting nodes with the same
@@ -92,21 +110,17 @@ impl Joiner {
         self.retry(attempt).await.map(drop)
     }
 
-    async fn retry<F>(&self, attempt: impl Fn() -> F) -> Result<usize, ClusterError>
+    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, ClusterError>
     where
-        F: Future<Output = Result<usize, Vec<String>>>,
+        F: Future<Output = Result<T, Vec<String>>>,
     {
         let deadline = Instant::now() + self.within;
         let mut backoff = BACKOFF;
         loop {
             let last = match attempt().await {
-                Ok(joined) => return Ok(joined),
+                Ok(done) => return Ok(done),
                 Err(failures) => failures.join("; "),
             };
-            if !self.abort {
-                warn!(reason = last, "joined no node yet; serving alone and retrying");
-                return Ok(0);
-            }
             let delay = backoff.next_delay();
             if Instant::now() + delay > deadline {
                 let addresses = self.addresses.clone();
@@ -137,14 +151,8 @@ impl Joiner {
             failures.push(format!("another node also advertises {own}; set cluster.gossip.advertise_addr"));
             is_alone = false;
         }
-        for addr in self.gossip.members_with_own_id().await {
-            if self.join(addr).await.is_ok() {
-                failures.push(format!("{addr} has this node's cluster.node_id; give each node its own"));
-                return Err(failures);
-            }
-        }
         if joined > 0 && !initial_sync::finds_peer(&self.table).await {
-            failures.push("the nodes that responded have left".into());
+            failures.push("the nodes that responded have left, or have this node's cluster.node_id".into());
             return Err(failures);
         }
         if joined > 0 || is_alone { Ok(joined) } else { Err(failures) }
