@@ -160,6 +160,7 @@ async fn a_node_with_the_id_of_a_third_stays_closed_and_takes_none_of_its_comman
     first.ready().await;
     let copy = Node::start(piko(), &[other.gossip], &[SECRET, id, "--cluster.abort-if-join-fails=false"]);
     logs(&copy, "has this node's cluster.node_id").await;
+    logs(&copy, "failed to join; retrying").await;
     logs(&other, &copy.gossip.to_string()).await;
     assert!(refuses(copy.proxy));
 
