@@ -4,40 +4,25 @@
 //! A tenant's ID may have had another owner since the export. Two customers must not end up as one tenant, so the
 //! restore refuses that owner's tokens, replaces its keys and closes its entries, even without pruning.
 
+mod export;
 mod plan;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use piko_auth::{Revocation, RevocationList};
+use piko_auth::Revocation;
 use piko_wire::TenantId;
 use tokio::time::sleep;
 use tracing::info;
 
+pub(super) use self::export::Export;
 use self::plan::Plan;
 use crate::dynamic::{
-    Document, Dynamic, Edits, EntryKey, WriteError, WriteOptions, Written, close_inherited, close_orphans,
-    is_in_file,
+    Document, Dynamic, Edits, WriteError, WriteOptions, Written, close_inherited, close_orphans, is_in_file,
 };
 use crate::replicated::Replicator;
 use crate::replicated::revocation::{Revocations, unix_time};
 
-pub(super) struct Export {
-    tenants: BTreeMap<TenantId, (EntryKey, Option<Arc<str>>)>,
-    revocations: RevocationList,
-}
-
 impl Export {
-    pub(super) fn new(entries: &Edits, revocations: Vec<Revocation>) -> Export {
-        let tenants =
-            entries.iter().filter_map(|(key, json)| Some((key.tenant_id()?, (key.clone(), json.clone()))));
-        Export {
-            tenants: tenants.collect(),
-            revocations: revocations.into_iter().filter(|entry| !entry.is_void()).collect(),
-        }
-    }
-
     pub(super) async fn restore(
         self,
         dynamic: &Dynamic,

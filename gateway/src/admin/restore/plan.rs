@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use piko_auth::{Revocation, RevocationList};
 use piko_wire::TenantId;
 
-use super::Export;
+use super::export::Export;
 use crate::dynamic::{Document, EntryKey};
 use crate::replicated::revocation::unix_time;
 
