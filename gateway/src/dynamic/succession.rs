@@ -89,7 +89,7 @@ pub(crate) fn close_inherited(edits: &mut Edits, current: &Document, tenants: &B
 }
 
 /// Closes the entries in an export that a deleted tenant has left, if its ID is in use again. Those that would replace
-/// an entry are dropped from `edits`, and returned. `has_successor` also gets whether a stored tenant keeps the ID.
+/// an entry leave it as it is, and are returned. `has_successor` also gets whether a stored tenant keeps the ID.
 pub(crate) fn close_orphans(
     edits: &mut Edits,
     current: &Document,

@@ -113,7 +113,7 @@ impl Export {
     ) {
         let is_in_use = current.get(&EntryKey::tenant(id.as_str())).is_some()
             || self.later_deletions(id, known).next().is_some();
-        // The tokens that the deleted tenant has got here since, if they can be told from its successor's.
+        // The tokens issued here to the deleted tenant since then, if they can be told from its successor's.
         let since = match known.get(entry) {
             // It admits tokens, so it is undone after the write, as a later deletion.
             Some(known) if entry.is_undone() && !known.is_undone() => {
