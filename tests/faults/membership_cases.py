@@ -124,7 +124,8 @@ async def wrong_secret():
 async def starting_node():
     nodes = await start_hosts(2)
     code, output = await command("token", "revoke", "--id=stolen")
-    assert code == 0, output
+    # The third host is in cluster.join, so it counts as missing.
+    assert code == 1 and "on 2 of 3 nodes" in output, output
 
     def firewall(change):
         for node in nodes.values():
