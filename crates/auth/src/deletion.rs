@@ -7,7 +7,25 @@ use piko_wire::TenantId;
 
 use super::revocation::{Revocation, RevocationKind};
 
+/// Why the tokens of a former owner of a tenant's ID are refused.
+#[derive(Clone, Copy, PartialEq)]
+enum Cause {
+    Deleted,
+    Removed,
+    Replaced,
+    Interim,
+}
+
 impl Revocation {
+    fn cause(&self) -> Cause {
+        match self.value.split('/').nth(1) {
+            Some("removed") => Cause::Removed,
+            Some("replaced") => Cause::Replaced,
+            Some("interim") => Cause::Interim,
+            _ => Cause::Deleted,
+        }
+    }
+
     /// An entry for the earlier tokens of a tenant that was deleted from the store. `revision` is in Unix milliseconds.
     /// Each deletion has its own, so that undoing one leaves those before it in effect.
     pub fn of_deletion(tenant: TenantId, revision: u64) -> Revocation {
@@ -61,17 +79,17 @@ impl Revocation {
 
     /// Whether it was made by [`Revocation::since_undone`] or [`Revocation::of_replacement`].
     pub(super) fn is_from_restore(&self) -> bool {
-        self.value.contains("/interim/") || self.is_replacement()
+        matches!(self.cause(), Cause::Interim | Cause::Replaced)
     }
 
     /// Whether it was made by [`Revocation::of_removal`].
     pub fn is_removal(&self) -> bool {
-        self.value.ends_with("/removed")
+        self.cause() == Cause::Removed
     }
 
     /// Whether it was made by [`Revocation::of_replacement`].
     pub fn is_replacement(&self) -> bool {
-        self.value.contains("/replaced/")
+        self.cause() == Cause::Replaced
     }
 
     /// The entry that puts an undone deletion or a lifted block into effect again, for the same tokens.
