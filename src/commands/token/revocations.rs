@@ -36,7 +36,7 @@ fn format_list(response: Value) -> anyhow::Result<String> {
     }
     let rows = entries.iter().map(|entry| {
         json!({
-            "kind": if entry["deleted"] == true { json!("deleted tenant") } else { entry["kind"].clone() },
+            "kind": if entry["deleted"] == true { json!("former owner") } else { entry["kind"].clone() },
             "value": entry["value"],
             "tenant": entry["tenant"].as_str().unwrap_or("-"),
             "revoked": entry["revoked_at"].as_u64().map(timestamp),
