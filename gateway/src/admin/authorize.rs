@@ -2,7 +2,6 @@
 
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use piko_auth::{AdminScope, Denied};
-use piko_wire::NodeId;
 
 use super::query::value;
 use super::requests;
@@ -11,22 +10,6 @@ use super::state::AdminAuth;
 
 /// It returns secrets, so it needs a token that may write.
 pub(super) const EXPORT_PATH: &str = "/config/export";
-
-/// What probes, alerts and `piko doctor` need of a node that cannot join. None lists an agent, an endpoint or a policy.
-const JOIN_DIAGNOSTICS: [&str; 6] =
-    ["/health", "/ready", "/metrics", "/status/node", "/status/cluster/nodes", "/status/gossip/nodes"];
-
-/// Whether the node `own` serves this request before it can tell whether a token is revoked.
-pub(super) fn is_join_diagnostic<B>(request: &Request<B>, own: &NodeId) -> bool {
-    // Unlike another node's, its own entry in a list of nodes has no endpoints yet.
-    let path = match request.uri().path().rsplit_once('/') {
-        Some((list, "local")) => list,
-        _ => request.uri().path(),
-    };
-    is_query(request.method())
-        && JOIN_DIAGNOSTICS.contains(&path)
-        && value(request.uri().query(), "forward").is_none_or(|node| node == own.as_str())
-}
 
 /// Whether a method only reads.
 pub(super) fn is_query(method: &Method) -> bool {

@@ -16,6 +16,7 @@ mod exposure;
 mod forward;
 mod hints;
 mod hosts;
+mod joining;
 mod key_sets;
 mod overview;
 mod page;

@@ -8,6 +8,7 @@ use hyper::body::Incoming;
 use piko_wire::NodeId;
 use tokio_util::sync::CancellationToken;
 
+use super::joining::{self, Diagnostic};
 use super::query::value;
 use super::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
 use super::state::State;
@@ -45,7 +46,7 @@ pub(super) async fn handle(
     }
 }
 
-/// The response to a request that is refused or needs no token. Returns `None` for an authorized request.
+/// The response to a request that is refused, restricted or needs no token. Returns `None` for any other.
 async fn early_response(
     request: &Request<Incoming>,
     state: &State,
@@ -64,16 +65,29 @@ async fn early_response(
         return Some(page);
     }
     // Until the join, the token may be revoked, and an export would lack the revocations.
-    let is_too_early = auth.guard.requires_token()
-        && !authorize::is_join_diagnostic(request, &state.table.local_id())
-        && !state.joins_soon().await;
-    if let Some(refusal) = authorize::refusal(request, &auth).await {
-        return Some(refusal);
+    let diagnostic = Diagnostic::of(request, state);
+    if auth.guard.requires_token() && diagnostic.is_none() {
+        state.wait_for_join().await;
     }
-    is_too_early.then(|| match config_api::Resource::of(path) {
-        Some(_) => config_api::refusal(WriteError::Starting),
-        None => commands::starting(),
-    })
+    let is_too_early = auth.guard.requires_token() && state.is_joining();
+    match authorize::refusal(request, &auth).await {
+        None if is_too_early => Some(before_join(diagnostic, path, state).await),
+        refusal => refusal,
+    }
+}
+
+async fn before_join(diagnostic: Option<Diagnostic>, path: &str, state: &State) -> AdminResponse {
+    let response = match diagnostic {
+        Some(Diagnostic::Phase) => local(path, state),
+        Some(Diagnostic::Metrics) => {
+            let _guard = state.query_lock.lock().await;
+            Some(metrics(state, joining::is_diagnostic_metric))
+        }
+        // Another node may have appeared meanwhile.
+        Some(Diagnostic::Nodes) => local(path, state).filter(|_| joining::is_alone(state)),
+        None => config_api::Resource::of(path).map(|_| config_api::refusal(WriteError::Starting)),
+    };
+    response.unwrap_or_else(commands::starting)
 }
 
 /// Handles an authorized request locally or forwards it.
@@ -183,7 +197,7 @@ fn local(path: &str, state: &State) -> Option<AdminResponse> {
         "/health" => status(StatusCode::OK),
         "/ready" if state.lifecycle.now().is_ready() => status(StatusCode::OK),
         "/ready" => status(StatusCode::SERVICE_UNAVAILABLE),
-        "/metrics" => metrics(state),
+        "/metrics" => metrics(state, |_| true),
         "/openapi.json" => with_type(StatusCode::OK, "application/json", Bytes::from_static(OPENAPI)),
         "/status/node" => json(&view::node_status(state)),
         "/status/cluster/nodes" => json(&view::nodes(&state.table.nodes())),
@@ -217,8 +231,8 @@ fn local(path: &str, state: &State) -> Option<AdminResponse> {
     })
 }
 
-fn metrics(state: &State) -> AdminResponse {
-    match scrape::metrics(state) {
+fn metrics(state: &State, includes: fn(&str) -> bool) -> AdminResponse {
+    match scrape::metrics(state, includes) {
         Ok(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text.into()),
         Err(e) => with_type(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", e.to_string().into()),
     }

@@ -11,14 +11,14 @@ use crate::runtime::tls;
 
 /// Renders the metrics in Prometheus format. Callers hold [`State::query_lock`], because a concurrent scrape could see
 /// gauges between their reset and update.
-pub(super) fn metrics(state: &State) -> prometheus::Result<Vec<u8>> {
+pub(super) fn metrics(state: &State, includes: fn(&str) -> bool) -> prometheus::Result<Vec<u8>> {
     registered(state);
     tunnels(state);
     links(state);
     config(state);
     node(state);
     certificates(state);
-    state.metrics.render(state.workers.all())
+    state.metrics.render(state.workers.all(), includes)
 }
 
 fn node(state: &State) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use piko_auth::Guard;
 use piko_net::tls::ServerTls;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{Instant, sleep};
+use tokio::time::timeout;
 
 use super::command::AdminCommand;
 use super::explainer::Explainer;
@@ -108,14 +108,9 @@ impl State {
     }
 
     /// Waits for as long as an ordinary join takes, so that a script can query a node that it has just started.
-    pub(super) async fn joins_soon(&self) -> bool {
+    pub(super) async fn wait_for_join(&self) {
         const TIMEOUT: Duration = Duration::from_secs(2);
-        const INTERVAL: Duration = Duration::from_millis(20);
-        let deadline = Instant::now() + TIMEOUT;
-        while self.is_joining() && Instant::now() < deadline {
-            sleep(INTERVAL).await;
-        }
-        !self.is_joining()
+        let _ = timeout(TIMEOUT, self.lifecycle.watch().wait_for(|_| !self.is_joining())).await;
     }
 
     pub(super) fn auth(&self) -> AdminAuth {

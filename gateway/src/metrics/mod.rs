@@ -128,17 +128,20 @@ impl Metrics {
         self.registry.clone()
     }
 
-    /// Renders the Prometheus text format, version 0.0.4. `workers` are the runtimes that carry traffic.
+    /// Renders the Prometheus text format, version 0.0.4. `workers` are the runtimes that carry traffic, and `includes`
+    /// selects families by name.
     pub(crate) fn render<'w>(
         &self,
         workers: impl Iterator<Item = &'w Handle>,
+        includes: fn(&str) -> bool,
     ) -> prometheus::Result<Vec<u8>> {
         self.ports.read();
         self.process.read(workers);
         self.targets.read();
         raise(&self.log_lost, piko_telemetry::log::lost());
-        let mut text = Vec::new();
-        TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
+        let (mut families, mut text) = (self.registry.gather(), Vec::new());
+        families.retain(|family| includes(family.name()));
+        TextEncoder::new().encode(&families, &mut text)?;
         Ok(text)
     }
 }

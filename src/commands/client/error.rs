@@ -18,6 +18,12 @@ pub(crate) enum ClientError {
 }
 
 impl ClientError {
+    /// Whether the node refused a request because it has not joined its cluster.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_starting(error: &anyhow::Error) -> bool {
+        matches!(error.downcast_ref(), Some(ClientError::Status { code, .. }) if code == "starting")
+    }
+
     /// A connection or protocol error. `program` names the expected server in the hint.
     pub(crate) fn unreachable(url: &str, program: &str, error: &(dyn Error + 'static)) -> ClientError {
         let mut last = error;

@@ -9,7 +9,6 @@ use super::report::Report;
 use super::scrape::{sum, version};
 use super::{gossip, net};
 use crate::commands::client::admin::Admin;
-use crate::commands::client::error::ClientError;
 
 /// Gauges that are 1 during a fault: the series, what it means, and its alert. With these, a node serves nobody.
 const OUTAGES: [(&str, &str, &str); 2] = [
@@ -102,12 +101,7 @@ async fn check_node(report: &mut Report, admin: &Admin, id: &str) -> Option<Stri
     let runbook = |alert: &str| format!("see {alert} in docs/operate/alerts.md");
     let (name, before) = (format!("state of {id}"), now());
     let response = admin.text("/metrics", &[("forward", id)]).await;
-    let failed = |e: anyhow::Error| match e.downcast_ref() {
-        Some(ClientError::Status { code, .. }) if code == "starting" => {
-            report.skip(&name, "not checked until this node has joined".to_owned());
-        }
-        _ => report.warn(&name, format!("did not respond: {e:#}"), "see its log"),
-    };
+    let failed = |e: anyhow::Error| report.warn(&name, format!("did not respond: {e:#}"), "see its log");
     let metrics = response.map_err(failed).ok()?;
     let is_present = |(series, ..): &(&str, &str, &str)| sum(&metrics, series) > 0.0;
     for (_, message, alert) in OUTAGES.into_iter().filter(is_present) {

@@ -24,7 +24,7 @@ pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Repor
         Err(e) => (
             None,
             matches!(e.downcast_ref::<ClientError>(), Some(ClientError::Status { message, status, .. })
-            if !message.is_empty() && matches!(status.as_u16(), 401 | 403 | 421 | 429 | 503)),
+            if !message.is_empty() && matches!(status.as_u16(), 401 | 403 | 409 | 421 | 429 | 503)),
         ),
     };
     common::check(&mut report, &Preflight::for_server(config).with_ports_held(running), true);
@@ -36,6 +36,12 @@ pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Repor
             let listed = join::check_members(&mut report, config, &admin).await;
             cluster::check(&mut report, &admin, &nodes, listed).await;
         }
+        (Err(e), None) if ClientError::is_starting(e) => report.problem(
+            "node",
+            "is not ready: it has met other nodes, but has not completed its join".to_owned(),
+            "its log says why; check that their peer port (8004/TCP) is open to this node, and that all nodes have \
+             the same cluster.secret and each its own cluster.node_id",
+        ),
         (Err(e), None) if running => report.warn(
             "node",
             format!("the admin port responds, but not with the cluster state: {e:#}"),

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::{Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 
 use bytes::Bytes;
-use piko_test_support::client::send;
+use piko_test_support::client::{get, send};
 use piko_test_support::program::Node;
 use piko_test_support::{eventually, free_addr};
 use serde_json::json;
@@ -21,6 +21,14 @@ fn refuses(addr: SocketAddr) -> bool {
 
 async fn logs(node: &Node, text: &str) {
     eventually(text, || async { node.program.log().contains(text).then_some(()) }).await;
+}
+
+async fn failing_doctor(node: &Node) -> String {
+    let mut doctor = tokio::process::Command::new(piko());
+    doctor.args(["doctor", "server", &format!("--admin.bind-addr={}", node.admin)]);
+    let output = doctor.env("PIKO_STATUS_TOKEN", sign(json!({}))).output().await.unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[tokio::test]
@@ -92,12 +100,28 @@ async fn the_admin_port_serves_only_diagnostics_without_the_revocations() {
         ("GET", "/status/cluster/endpoints", (409, "starting")),
         ("GET", "/metrics?forward=other", (409, "starting")),
         ("GET", "/metrics", (200, "")),
-        ("GET", "/status/cluster/nodes", (200, "")),
+        ("GET", "/status/node", (200, "")),
+        ("GET", "/status/cluster/nodes", (409, "starting")),
+        ("GET", "/status/cluster/nodes/local", (409, "starting")),
+        ("GET", "/status/gossip/nodes", (409, "starting")),
     ] {
         let response =
             send(node.admin, method, path, &[("authorization", &bearer)], Bytes::new()).await.unwrap();
         assert_eq!((response.status, response.header("x-piko-error")), expected, "{path}");
     }
+    let metrics = get(node.admin, "/metrics", &[("authorization", &bearer)]).await.unwrap().text();
+    assert!(metrics.contains("piko_node_phase{phase=\"starting\"} 1"), "{metrics}");
+    assert!(!metrics.contains("node_id=") && !metrics.contains("piko_config_"), "{metrics}");
+    let report = failing_doctor(&node).await;
+    assert!(report.contains("has not completed its join") && report.contains("8004"), "{report}");
+}
+
+#[tokio::test]
+async fn doctor_reports_a_node_that_has_met_no_other() {
+    let node = Node::start(piko(), &[free_addr()], &[SECRET, &format!("--admin.auth.hmac-secret-key={KEY}")]);
+    logs(&node, "failed to join; retrying").await;
+    let report = failing_doctor(&node).await;
+    assert!(report.contains("is not ready: it waits for its cluster"), "{report}");
 }
 
 #[tokio::test]
