@@ -66,6 +66,11 @@ impl State {
         self.with_link_to(node.as_link()).map(|member| member.remote.clone()).collect()
     }
 
+    /// Whether this node or another has a healthy link to `node`.
+    pub fn is_linked(&self, node: &RemoteNode) -> bool {
+        self.links.contains(&node.as_link()) || self.with_link_to(node.as_link()).next().is_some()
+    }
+
     /// Up to `limit` sorted endpoints that start with `prefix` and have an upstream on any node. A prefix covers one
     /// tenant: `acme/…` for `acme`, or the default tenant if it has no `/`.
     pub fn endpoints(&self, prefix: &str, limit: usize) -> Vec<EndpointKey> {

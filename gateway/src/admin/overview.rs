@@ -86,7 +86,7 @@ struct ErrorRow {
 
 /// Queries all nodes and merges their statistics. `host` is the request's `Host`.
 pub(super) async fn collect(state: &State, query: Option<&str>, host: Option<&str>) -> Overview {
-    let nodes = state.table.nodes();
+    let nodes = state.table.expected_nodes();
     let reports = join_all(nodes.iter().map(|node| fetch_stats(state, node, query))).await;
     let snapshot = state.snapshot.load_full();
     let exposures = exposure::collect(&snapshot, &nodes, &reports, &config_status::digest(state));

@@ -81,12 +81,21 @@ impl Joiner {
 
     /// Of two nodes with one ID, only one gets each command, so the second may not even serve alone.
     async fn check_unique_id(&self) -> Result<(), Vec<String>> {
-        for addr in self.gossip.members_with_own_id().await {
-            if self.join(addr).await.is_ok() {
-                return Err(vec![format!("{addr} has this node's cluster.node_id; give each node its own")]);
+        match self.duplicates().await.first() {
+            Some(addr) => {
+                Err(vec![format!("{addr} has this node's cluster.node_id; give each node its own")])
             }
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    /// The running nodes that have this one's ID. The table ignores them.
+    async fn duplicates(&self) -> Vec<SocketAddr> {
+        let mut running = Vec::new();
+        for addr in self.gossip.members_with_own_id().await {
+            running.extend(self.join(addr).await.is_ok().then_some(addr));
+        }
+        running
     }
 
     /// Waits while a running node rejects this one's secret, unless a joined node is ready. Starting nodes with the same
@@ -181,7 +190,14 @@ impl Joiner {
                 () = stop.cancelled() => return,
             }
             tokio::select! {
-                round = self.round() => debug!(joined = round.joined, "looked for missing nodes"),
+                (round, duplicates) = async { tokio::join!(self.round(), self.duplicates()) } => {
+                    debug!(joined = round.joined, "looked for missing nodes");
+                    // One that was frozen or cut off has escaped the check of the first join.
+                    for addr in &duplicates {
+                        warn!(%addr, "another node has this node's cluster.node_id; give each node its own");
+                    }
+                    self.table.set_duplicates(duplicates);
+                }
                 () = stop.cancelled() => return,
             }
         }

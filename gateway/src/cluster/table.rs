@@ -2,6 +2,7 @@
 //!
 //! Wraps [`Replicator`], which holds the logic, with a lock, a clock and change notifications.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,8 @@ use tokio::time::Instant;
 
 /// Table entries copied per acquisition of the lock. A writer waits for the copy, and requests wait for the writer.
 const PAGE: usize = 4096;
+/// The epoch of an [`unknown_node`].
+const UNKNOWN_EPOCH: u64 = u64::MAX;
 
 /// This node's view of the cluster.
 pub(crate) struct Table {
@@ -24,6 +27,8 @@ pub(crate) struct Table {
     names: Arc<Names>,
     /// The addresses of `cluster.join` at which a node may be running that could not be joined.
     unjoined: RwLock<Vec<SocketAddr>>,
+    /// The addresses of other running nodes with this one's ID.
+    duplicates: RwLock<Vec<SocketAddr>>,
     start: Instant,
     /// Wakes the driver when there is a new action or an earlier deadline.
     wake: Notify,
@@ -39,6 +44,7 @@ impl Table {
             names: replicator.names(),
             replicator: RwLock::new(replicator),
             unjoined: RwLock::default(),
+            duplicates: RwLock::default(),
             start: Instant::now(),
             wake: Notify::new(),
             changes: watch::Sender::new(0),
@@ -157,15 +163,25 @@ impl Table {
     /// unreachable node may still be serving clients.
     pub(crate) fn other_members(&self) -> Vec<NodeView> {
         let mut nodes = self.read(State::nodes_without_endpoints);
-        let unjoined = self.unjoined.read().clone().into_iter();
+        let unjoined: BTreeSet<_> =
+            self.unjoined.read().iter().chain(&*self.duplicates.read()).copied().collect();
         // A node that has left may be back with another secret, or behind a partition.
         nodes.retain(|node| node.status != Status::Left);
-        let unknown = unjoined.filter(|addr| nodes.iter().all(|node| node.gossip_addr != Some(*addr)));
+        let unknown =
+            unjoined.into_iter().filter(|addr| nodes.iter().all(|node| node.gossip_addr != Some(*addr)));
         let unknown: Vec<_> = unknown.filter_map(unknown_node).collect();
         nodes.extend(unknown);
-        let active = self.active_remotes();
+        let all = self.active_remotes();
+        // A node that has crashed and returned at another address loses its links before gossip notices.
+        let is_replaced = |old: &RemoteNode| {
+            all.iter().any(|new| new.id == old.id && new.epoch > old.epoch)
+                && !self.read(|state| state.is_linked(old))
+        };
+        let active: Vec<_> = all.iter().filter(|node| !is_replaced(node)).collect();
         nodes.retain(|node| match node.status {
-            Status::Active => node.gossip_addr.is_some(),
+            Status::Active => node
+                .gossip_addr
+                .is_some_and(|addr| !all.iter().any(|old| old.gossip_addr == addr && is_replaced(old))),
             // Unless it has returned at another address.
             _ => active.iter().all(|other| other.id != node.identity.id),
         });
@@ -178,6 +194,20 @@ impl Table {
             }
         }
         nodes
+    }
+
+    /// Like [`Table::nodes`], with those of [`Table::other_members`] that are known only by their address.
+    pub(crate) fn expected_nodes(&self) -> Vec<NodeView> {
+        let mut nodes = self.nodes();
+        for unknown in self.other_members().into_iter().filter(|node| node.identity.epoch == UNKNOWN_EPOCH) {
+            nodes.retain(|node| node.gossip_addr != unknown.gossip_addr);
+            nodes.push(unknown);
+        }
+        nodes
+    }
+
+    pub(super) fn set_duplicates(&self, addresses: Vec<SocketAddr>) {
+        *self.duplicates.write() = addresses;
     }
 
     pub(super) fn set_unjoined(&self, addresses: Vec<SocketAddr>) {
@@ -318,7 +348,7 @@ fn unknown_node(addr: SocketAddr) -> Option<NodeView> {
     let id = format!("{}:{}", addr.ip(), addr.port()).replace(':', "_").parse().ok()?;
     let [proxy_addr, admin_addr, peer_addr] = <[String; 3]>::default();
     Some(NodeView {
-        identity: Identity { id, epoch: u64::MAX, proxy_addr, admin_addr, peer_addr },
+        identity: Identity { id, epoch: UNKNOWN_EPOCH, proxy_addr, admin_addr, peer_addr },
         gossip_addr: Some(addr),
         status: Status::Unreachable,
         version: 0,

@@ -1,6 +1,6 @@
 //! Checks of a running node and of the members that it knows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
@@ -33,22 +33,23 @@ pub(super) async fn check(report: &mut Report, admin: &Admin, nodes: &[Value], l
     let own = field(&local, "id");
     let others: Vec<_> = nodes.iter().filter(|node| field(node, "id") != own).collect();
     let linked = local["links"].as_array().cloned().unwrap_or_default();
-    let mut active = 0;
+    let mut active = BTreeSet::new();
     for node in &others {
         let (id, status) = (field(node, "id"), field(node, "status"));
         match status.as_str() {
+            "active" if !active.insert(id.clone()) => report.problem(
+                &format!("peer {id}"),
+                "two active nodes have this ID".to_owned(),
+                "give each node its own cluster.node_id",
+            ),
             "active" if linked.contains(&node["id"]) => {
-                active += 1;
                 report.good(&format!("peer {id}"), "active, and the link is up".to_owned());
             }
-            "active" => {
-                active += 1;
-                report.problem(
-                    &format!("peer {id}"),
-                    "active in gossip, but the link is down".to_owned(),
-                    "open its peer port (8004/TCP) to this node; see PikoLinkDown in docs/operate/alerts.md",
-                );
-            }
+            "active" => report.problem(
+                &format!("peer {id}"),
+                "active in gossip, but the link is down".to_owned(),
+                "open its peer port (8004/TCP) to this node; see PikoLinkDown in docs/operate/alerts.md",
+            ),
             "unreachable" => report.warn(
                 &format!("peer {id}"),
                 "does not respond to gossip, and did not announce that it was leaving".to_owned(),
@@ -58,11 +59,10 @@ pub(super) async fn check(report: &mut Report, admin: &Admin, nodes: &[Value], l
         }
     }
     let Some(metrics) = check_node(report, admin, &own).await else { return };
-    gossip::check(report, admin, &metrics, active > 0).await;
+    gossip::check(report, admin, &metrics, !active.is_empty()).await;
     let mut versions: BTreeMap<String, Vec<String>> = BTreeMap::new();
     versions.entry(version(&metrics)).or_default().push(own);
-    for node in others.iter().filter(|node| field(node, "status") == "active") {
-        let id = field(node, "id");
+    for id in active {
         let Some(metrics) = check_node(report, admin, &id).await else { continue };
         versions.entry(version(&metrics)).or_default().push(id);
     }

@@ -194,6 +194,14 @@ async fn a_node_with_the_id_of_a_third_stays_closed_and_takes_none_of_its_comman
         .unwrap();
     assert!(revoked.text().contains(&copy.gossip.to_string().replace(':', "_")), "{}", revoked.text());
     assert_eq!(first.status("/status/revocations").await[0]["value"], "a");
+    let missing = copy.gossip.to_string().replace(':', "_");
+    eventually("the node with that ID counts its copy", || async {
+        first.status("/status/overview").await["nodes"].to_string().contains(&missing).then_some(())
+    })
+    .await;
+    let overview = get(other.admin, "/status/overview", &[("authorization", &bearer)]).await.unwrap().text();
+    assert!(overview.contains(&missing), "{overview}");
+    assert!(failing_doctor(&other).await.contains("two active nodes have this ID"));
     drop(first);
     copy.ready().await;
 }
