@@ -50,6 +50,23 @@ impl Revocation {
         Revocation { value, ..Revocation::of_deletion(tenant, unix_millis) }
     }
 
+    /// Makes a replacement refuse new tokens too, until it is undone or settled, or the tenant is deleted.
+    #[must_use]
+    pub fn pending(self) -> Revocation {
+        Revocation { blocked_at: Some(self.revoked_at), ..self }
+    }
+
+    /// Whether it was made by [`Revocation::pending`], and its restore has not completed.
+    pub fn is_pending(&self) -> bool {
+        self.blocked_at.is_some() && self.lifted_at.is_none() && self.is_replacement()
+    }
+
+    /// The entry after which a pending replacement refuses only earlier tokens.
+    #[must_use]
+    pub fn settled(&self) -> Revocation {
+        Revocation { lifted_at: Some(self.revoked_at), ..self.clone() }
+    }
+
     /// The entry that undoes this deletion.
     #[must_use]
     pub fn undone(&self) -> Revocation {

@@ -242,8 +242,10 @@ impl RevocationList {
 
     /// Whether the token is that of another tenant that had this ID.
     pub fn is_of_deleted_tenant(&self, claims: &Claims, tenant: &TenantId) -> bool {
+        let is_deleted_after = |at: u64| self.last_deletion(tenant).is_some_and(|last| last.revoked_at > at);
         self.former_owners(tenant).any(|entry| {
             match claims.json().get("iat").and_then(Value::as_f64) {
+                _ if entry.is_pending() && !is_deleted_after(entry.revoked_at) => true,
                 // Only its key shows whose it is.
                 None => !claims.has_own_key,
                 Some(_) if claims.has_own_key && entry.is_replacement() && entry.is_undone() => false,

@@ -36,7 +36,7 @@ impl Export {
         let current = dynamic.write(|_| Ok(Edits::new()), check).await?.document;
         let known = cluster.local.current();
         let mut edits = edit(&current)?;
-        let Plan { revoke, undo, undo_with_successor, replaced, reused, mut warnings } =
+        let Plan { revoke, undo, undo_with_successor, settle, replaced, reused, mut warnings } =
             self.plan(&current, &known);
         let running = dynamic.overlay();
         let has_successor = |id: &TenantId, is_stored: bool| {
@@ -90,6 +90,7 @@ impl Export {
         let now = unix_time().as_secs();
         let mut undone: Vec<_> = undo.iter().map(Revocation::undone).collect();
         undone.extend(undo_with_successor.iter().map(|entry| entry.undone_with_successor(now)));
+        undone.extend(settle.iter().map(Revocation::settled));
         if !undone.is_empty() && !dry_run {
             info!(count = undone.len(), "deletions undone by admin command");
             warnings.extend(cluster.restore(undone).await.unwrap_or_else(|error| vec![error]));

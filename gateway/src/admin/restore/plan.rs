@@ -18,6 +18,8 @@ pub(super) struct Plan {
     pub(super) undo: Vec<Revocation>,
     /// Like `undo`, for those that a successor has followed.
     pub(super) undo_with_successor: Vec<Revocation>,
+    /// The replacements in the export, if it was made after a restore had failed.
+    pub(super) settle: Vec<Revocation>,
     /// The IDs that have had another owner.
     pub(super) replaced: BTreeSet<TenantId>,
     /// Those, and the IDs under which another owner may have left entries.
@@ -49,6 +51,7 @@ impl Export {
             }
         }
         for (id, (key, _)) in &self.tenants {
+            plan.settle.extend(self.revocations.deletions(id).filter(|entry| entry.is_pending()).cloned());
             let later: Vec<_> = self.later_deletions(id, known).cloned().collect();
             if !later.is_empty() {
                 plan.warnings.push(format!(
@@ -68,7 +71,8 @@ impl Export {
             plan.reused.insert(id.clone());
             plan.undo_with_successor.extend(later);
             // It keeps both owners out during the write. If that fails, the retry finds it as a later deletion.
-            let replacement = Revocation::of_replacement(id.clone(), unix_time().as_millis() as u64);
+            let replacement =
+                Revocation::of_replacement(id.clone(), unix_time().as_millis() as u64).pending();
             plan.revoke.push(replacement.clone());
             plan.undo.push(replacement);
             plan.warnings.push(format!(
