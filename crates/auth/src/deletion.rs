@@ -50,6 +50,14 @@ impl Revocation {
         Revocation { value, ..Revocation::of_deletion(tenant, unix_millis) }
     }
 
+    /// The tenant, if this entry shows that it has lost its owner since a revision of the store.
+    pub fn superseded_since(&self, revision: u64) -> Option<&TenantId> {
+        let tenant = self.deleted_tenant()?;
+        let is_change = self.is_replacement() || self.cause() == Cause::Deleted && !self.is_void();
+        let changed_at: u64 = self.value.rsplit('/').next()?.parse().ok()?;
+        (is_change && changed_at > revision).then_some(tenant)
+    }
+
     /// Makes a replacement refuse new tokens too, until it is undone or settled, or the tenant is deleted.
     #[must_use]
     pub fn pending(self) -> Revocation {

@@ -240,6 +240,11 @@ impl RevocationList {
         self.deletions(tenant).map(|entry| entry.revoked_at).chain(replaced).max()
     }
 
+    /// Whether the ID has lost its owner since a revision of the store.
+    pub fn is_superseded(&self, tenant: &TenantId, revision: u64) -> bool {
+        self.of_tenant(tenant).any(|entry| entry.superseded_since(revision).is_some())
+    }
+
     /// Whether the token is that of another tenant that had this ID.
     pub fn is_of_deleted_tenant(&self, claims: &Claims, tenant: &TenantId) -> bool {
         let is_deleted_after = |at: u64| self.last_deletion(tenant).is_some_and(|last| last.revoked_at > at);

@@ -103,6 +103,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
     // The agent has just moved to another node, and the sender no longer has the body for a retry.
     if may_pass_on
         && relay.attempts.count == 0
+        && !relay.has_lost_tenant()
         && let Some((node, mut head)) = router.moved_to(route).zip(relay.head.take())
     {
         head.headers.insert(headers::FINAL_ATTEMPT, http::HeaderValue::from_static(PASSED_ON));
@@ -141,7 +142,7 @@ impl Dispatch for Relay<'_> {
             // The client disconnected, or the other node retries elsewhere.
             _ = poll_fn(|cx| self.respond.poll_reset(cx)) => return Err(None),
         };
-        selected.ok_or_else(|| Some(self.refusal()))
+        selected.filter(|_| !self.has_lost_tenant()).ok_or_else(|| Some(self.refusal()))
     }
 
     async fn attempt(
@@ -227,6 +228,10 @@ impl Relay<'_> {
         let (endpoint, protocol) = (&self.route.endpoint, self.route.protocol_name());
         debug!(%endpoint, protocol, why = failure.reply().message, "refused a peer's request");
         if failure == Failure::TunnelOverloaded { overload_reason() } else { Reason::REFUSED_STREAM }
+    }
+
+    fn has_lost_tenant(&self) -> bool {
+        self.route.endpoint.tenant.as_ref().is_some_and(&self.last_hop.has_lost)
     }
 }
 
