@@ -13,7 +13,7 @@ use piko_auth::AuthConfig;
 use piko_wire::TenantId;
 use tokio::sync::watch;
 
-use crate::dynamic::{Overlay, UNKNOWN_KEY};
+use crate::dynamic::{Overlay, UNKNOWN_KEY, superseded_tenants};
 use crate::replicated::revocation::Holder;
 
 /// The tenants of one snapshot, from the file and the document.
@@ -51,6 +51,9 @@ impl Tenants {
         }
         for (id, tenant) in overlay.config.proxy.tenants() {
             all.entry(id).or_default()[Holder::Client as usize] = Some(&tenant.auth);
+        }
+        for id in superseded_tenants(overlay) {
+            all.remove(&id);
         }
         let by_id = all.into_iter().map(|(id, configs)| {
             let mut keys = self.by_id.get(&id).map(|known| known.keys.clone()).unwrap_or_default();

@@ -98,6 +98,12 @@ async fn export(headers: &HeaderMap, state: &State) -> AdminResponse {
     if let Some(refusal) = commands::refusal(state, EXPORT_PATH, false) {
         return refusal;
     }
+    // With its own deletion beside it, a restore would take the tenant for its successor.
+    if let Some(id) = dynamic::superseded_tenants(&state.snapshot.load().overlay).next() {
+        return refusal(WriteError::Store(format!(
+            "tenants/{id} was deleted or replaced after this node last read the store, so use another node"
+        )));
+    }
     let subject = subject(headers, state).await;
     info!(subject, "configuration export requested by admin command");
     let mut response = read(&Resource::Export, state).await;

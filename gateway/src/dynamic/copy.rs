@@ -1,9 +1,12 @@
 //! A node's copy of the document, and the file that keeps it across restarts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use piko_auth::RevocationList;
 use piko_store::StoreHandle;
+use piko_wire::TenantId;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
@@ -11,7 +14,7 @@ use super::discarded::Discarded;
 use super::store::StoreSource;
 use super::url::UrlSource;
 use crate::config::DynamicConfig;
-use crate::dynamic::Document;
+use crate::dynamic::{Document, EntryKey};
 use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 const FILE: &str = "dynamic.json";
@@ -28,6 +31,10 @@ pub(crate) struct LocalCopy {
     pub(super) document: Option<Arc<Document>>,
     /// Nothing suggests that a later document exists, so requests may be served with this one.
     pub(super) is_current: bool,
+    /// The last read of the store has failed.
+    pub(super) is_stale: bool,
+    /// The revocations from before the last good read of the store, which the document therefore reflects.
+    reflected: Arc<RevocationList>,
     file: Option<DataFile<Saved>>,
     saved: Option<Arc<Document>>,
     /// The file's modification time after this process last wrote it.
@@ -69,20 +76,40 @@ impl LocalCopy {
             saved: document.clone().filter(|_| !is_foreign),
             document,
             is_current: false,
+            is_stale: false,
+            reflected: Arc::default(),
             file,
             written_at: None,
             discarded: Discarded::new(data_dir.cloned()),
         }))
     }
 
-    pub(super) async fn pull(&mut self, store: &StoreHandle) -> Result<(), String> {
+    pub(super) async fn pull(
+        &mut self,
+        store: &StoreHandle,
+        known: Arc<RevocationList>,
+    ) -> Result<(), String> {
         match &mut self.source {
             Source::Url(source) => source.pull(&mut self.document).await,
             Source::Store(source) => {
                 let store = store.current().ok_or("dynamic.store: needs store.url")?;
-                source.pull(&store, &mut self.document, &mut self.discarded).await
+                self.is_stale = true;
+                source.pull(&store, &mut self.document, &mut self.discarded).await?;
+                (self.is_stale, self.reflected) = (false, known);
+                Ok(())
             }
         }
+    }
+
+    /// The document's tenants that have lost their owner since it was read, by the revocations of other nodes.
+    pub(super) fn superseded(&self, known: &RevocationList) -> BTreeSet<TenantId> {
+        let tenants = known.entries().filter_map(|entry| {
+            let document = self.document.as_ref()?;
+            let id = entry.superseded_since(document.revision)?;
+            document.get(&EntryKey::tenant(id.as_str()))?;
+            (self.reflected.get(entry) != Some(entry)).then(|| id.clone())
+        });
+        tenants.collect()
     }
 
     /// Writes the document to `data_dir`, unless it is there already.

@@ -25,5 +25,5 @@ pub(crate) use format::{export, keep_other_sections, parse_document, parse_entry
 pub use offline::CompiledDocument;
 pub(crate) use redaction::{KeyChange, diff, redacted, restore_secrets};
 pub(crate) use service::{Dynamic, DynamicParts, Publisher};
-pub(crate) use succession::{close_inherited, close_orphans, is_in_file};
+pub(crate) use succession::{close_inherited, close_orphans, is_in_file, superseded_tenants};
 pub(crate) use write::{Change, WriteError, WriteOptions, Written};

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use piko_auth::RevocationList;
 use piko_policy::PolicyLoader;
 use piko_store::StoreHandle;
 use tokio::runtime::Handle;
@@ -15,10 +16,11 @@ use tracing::{info, warn};
 use super::copy::LocalCopy;
 use super::peers;
 use super::polls::Polls;
+use super::succession::close_superseded;
 use crate::dynamic::{Document, Overlay};
-use crate::replicated::LinkedPeers;
 use crate::replicated::reservations::Reservations;
 use crate::replicated::revocation::Revocations;
+use crate::replicated::{LinkedPeers, Replicator};
 use crate::snapshot::Current;
 
 /// Maximum interval between polls while the node is not ready.
@@ -38,7 +40,7 @@ pub(crate) struct DynamicParts {
     pub(crate) store: Arc<StoreHandle>,
     pub(crate) peers: Arc<LinkedPeers>,
     pub(crate) reservations: Arc<Reservations>,
-    pub(crate) revocations: Arc<Revocations>,
+    pub(crate) revocations: Arc<Replicator<Revocations>>,
 }
 
 pub(crate) struct Dynamic {
@@ -107,7 +109,28 @@ impl Dynamic {
         tokio::select! {
             () = poll => {}
             () = announce => {}
+            () = self.follow_deletions(), if self.uses_store => {}
         }
+    }
+
+    /// Reacts to a deletion that this node has missed as soon as its revocation arrives. Never returns.
+    async fn follow_deletions(&self) {
+        loop {
+            let changed = self.parts.revocations.local.changed();
+            let mut copy = self.copy.lock().await;
+            // The next poll repeats either, and reports its error.
+            if copy.is_stale {
+                let _ = self.settle(&mut copy, None).await;
+            } else if !copy.superseded(&self.revocations()).is_empty() {
+                let _ = self.sync(&mut copy).await;
+            }
+            drop(copy);
+            changed.await;
+        }
+    }
+
+    pub(super) fn revocations(&self) -> Arc<RevocationList> {
+        self.parts.revocations.local.current()
     }
 
     /// Call it after joining the cluster. The store may have lost entries that only other nodes still have.
@@ -130,7 +153,7 @@ impl Dynamic {
     async fn start(&self) -> bool {
         let others = if self.uses_store { peers::sync_all(&self.parts.peers).await } else { Vec::new() };
         let mut copy = self.copy.lock().await;
-        let pulled = copy.pull(&self.parts.store).await;
+        let pulled = copy.pull(&self.parts.store, self.revocations()).await;
         let revision = copy.document.as_ref().map(|document| document.revision);
         let result = match revision.map(|revision| peers::check_not_ahead(&others, revision)) {
             Some(Ok(())) => {
@@ -146,7 +169,7 @@ impl Dynamic {
 
     /// Reads the source, and applies what has changed.
     pub(super) async fn sync(&self, copy: &mut LocalCopy) -> Result<(), String> {
-        let pulled = copy.pull(&self.parts.store).await;
+        let pulled = copy.pull(&self.parts.store, self.revocations()).await;
         let result = self.settle(copy, None).await.and(pulled);
         // Before that, the error says why the node is not ready.
         if copy.is_current {
@@ -161,8 +184,11 @@ impl Dynamic {
         copy: &mut LocalCopy,
         overlay: Option<Arc<Overlay>>,
     ) -> Result<(), String> {
-        let Some(document) = copy.document.clone().filter(|_| copy.is_current) else { return Ok(()) };
-        if !self.overlay().document.as_ref().is_some_and(|applied| Arc::ptr_eq(applied, &document)) {
+        let Some(mut document) = copy.document.clone().filter(|_| copy.is_current) else { return Ok(()) };
+        if copy.is_stale {
+            close_superseded(&mut document, &copy.superseded(&self.revocations()), self.overlay().file());
+        }
+        if self.overlay().document.as_ref() != Some(&document) {
             let overlay = match overlay {
                 Some(overlay) => overlay,
                 None => self.compile(document).await?,

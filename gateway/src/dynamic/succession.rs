@@ -8,7 +8,7 @@ use piko_auth::RevocationList;
 use piko_wire::TenantId;
 use serde_json::{Map, Value};
 
-use super::compile::EntryError;
+use super::compile::{EntryError, Overlay};
 use super::document::{Document, Edits, EntryKey, canonical};
 use super::format::INHERITED;
 use crate::config::Config;
@@ -115,10 +115,32 @@ pub(crate) fn close_orphans(
 
 /// `None` if the entry has nothing to inherit.
 fn as_inherited(json: &str) -> Option<Arc<str>> {
-    let mut entry =
-        serde_json::from_str::<Map<String, Value>>(json).ok().filter(|entry| !entry.is_empty())?;
+    with_mark(json).filter(|_| json != "{}")
+}
+
+fn with_mark(json: &str) -> Option<Arc<str>> {
+    let mut entry = serde_json::from_str::<Map<String, Value>>(json).ok()?;
     entry.insert(INHERITED.to_owned(), true.into());
     Some(canonical(entry.into()))
+}
+
+/// Closes the tenants that have lost their owner since an outdated document. Routes name only the ID, so a node that
+/// went on with the entry would connect one owner's clients with the other's agents.
+pub(super) fn close_superseded(document: &mut Arc<Document>, tenants: &BTreeSet<TenantId>, file: &Config) {
+    for id in tenants.iter().filter(|id| !is_in_file(id, file)) {
+        if let Some(record) = Arc::make_mut(document).records.get_mut(&EntryKey::tenant(id.as_str())) {
+            record.json = record.json.as_deref().and_then(with_mark);
+        }
+    }
+}
+
+/// The tenants that [`close_superseded`] has closed.
+pub(crate) fn superseded_tenants(overlay: &Overlay) -> impl Iterator<Item = TenantId> {
+    overlay.errors.keys().filter_map(|key| {
+        let id = key.tenant_id()?;
+        let (_, json) = overlay.document.as_ref()?.get(key)?;
+        serde_json::from_str::<Value>(json).ok()?.get(INHERITED).map(|_| id)
+    })
 }
 
 pub(crate) fn is_in_file(id: &TenantId, file: &Config) -> bool {

@@ -90,7 +90,7 @@ impl Dynamic {
             // Also without a change, so that a client can repeat a write until every node confirms it.
             if !options.dry_run {
                 let replies = peers::sync_all(&self.parts.peers).await.into_iter();
-                let known = self.parts.revocations.current();
+                let known = self.revocations();
                 // A restore may replace a tenant with one that has an equal entry.
                 let mut restored =
                     written.keys.iter().take_while(|_| options.is_restore).filter_map(EntryKey::tenant_id);
@@ -120,13 +120,13 @@ impl Dynamic {
         if !copy.is_current {
             return Err(WriteError::Starting);
         }
-        copy.pull(&self.parts.store).await.map_err(WriteError::Store)?;
+        copy.pull(&self.parts.store, self.revocations()).await.map_err(WriteError::Store)?;
         let mut result = self.settle(copy, None).await;
         let (running, current) = (self.overlay(), copy.document.clone().unwrap_or_default());
         let mut edits = edit(&current)?;
         restore_secrets(&mut edits, &current)
             .map_err(|message| WriteError::Invalid(vec![EntryError::new(message)]))?;
-        let revocations = self.parts.revocations.current();
+        let revocations = self.revocations();
         let successors = Successors::of(&current, &edits, &revocations);
         if !is_restore {
             successors.check_no_inheritance(&current, &edits).map_err(WriteError::Invalid)?;
@@ -187,7 +187,7 @@ impl Dynamic {
 
     /// What the entries would take from the agents of other tenants, unless those are blocked or the write deletes them.
     fn contested_claims(&self, next: &Overlay, changes: &[Change]) -> Contested {
-        let revocations = self.parts.revocations.current();
+        let revocations = self.revocations();
         let deleted: BTreeSet<_> =
             changes.iter().filter(|change| change.action == "deleted").map(|change| &change.entry).collect();
         let mut contested = self.parts.reservations.table().contested_by(&next.hosts);
@@ -254,6 +254,10 @@ impl Dynamic {
         let synced = self.runtime.spawn(async move {
             let copy = &mut *this.copy.lock().await;
             let error = this.sync(copy).await.err();
+            if copy.is_stale {
+                // The write may have deleted a tenant.
+                this.parts.revocations.pull_soon();
+            }
             Synced {
                 revision: copy.document.as_ref().map_or(0, |document| document.revision),
                 error,

@@ -191,7 +191,7 @@ impl Node {
                     store: store.clone(),
                     peers,
                     reservations: compiler.reservations.clone(),
-                    revocations: revocations.clone(),
+                    revocations: replicator.clone(),
                 },
             )
         });

@@ -146,6 +146,11 @@ fn tenant(id: &str, json: &str, scope: &Scope) -> Result<TenantEntry, Invalid> {
         return Err(Invalid::new(key("proxy"), "is reserved; choose another ID"));
     }
     let mut value = mapping(&key("proxy"), json)?;
+    if value.get(INHERITED).is_some() {
+        let message =
+            "was deleted or replaced after this node last read the store; restore its access to the store";
+        return Err(Invalid::new(key("proxy"), message));
+    }
     if let Some(parts) = value.as_object_mut() {
         parts.retain(|part, _| !scope.has_tenant(part, id));
     }

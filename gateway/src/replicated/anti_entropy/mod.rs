@@ -169,6 +169,11 @@ impl<R: Replica> Replicator<R> {
         }
     }
 
+    /// Pulls from all active nodes, without waiting for it.
+    pub(crate) fn pull_soon(&self) {
+        self.schedule(self.peers.active());
+    }
+
     /// Pulls from these nodes soon.
     pub(super) fn schedule(&self, nodes: impl IntoIterator<Item = NodeId>) {
         let mut scheduled = self.scheduled.lock();

@@ -76,6 +76,12 @@ impl Revocations {
         self.list.load_full()
     }
 
+    /// Completes with the first change after this call.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let current = self.version.load_full();
+        async move { drop(current.subscribe().wait_for(|version| version.is_replaced).await) }
+    }
+
     /// Waits until the token, which acts for `tenant`, is revoked. The caller must then close its connection. It is reported as
     /// closed if it has a `holder`.
     pub(crate) async fn revoked(&self, claims: &Claims, tenant: Option<&TenantId>, holder: Option<Holder>) {
