@@ -8,6 +8,7 @@ mod failover;
 mod owners;
 mod properties;
 mod shares;
+mod succession;
 mod tenants;
 mod undo;
 mod url;

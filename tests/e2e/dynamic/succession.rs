@@ -1,0 +1,117 @@
+//! Requests and nodes that lag behind while a tenant's ID changes hands.
+
+use piko_test_support::{free_addr, require};
+
+use super::failover::command;
+use super::vendor::{OWN_KEY, accepts, create, listen, token};
+use super::*;
+
+const SUCCESSOR: &str = "{proxy: {domains: [second.example.com]}}";
+
+async fn shop(cluster: &Cluster, tenant: &str) -> Program {
+    listen(cluster, tenant, &token(tenant, json!({})), "http shop").await.unwrap()
+}
+
+/// Leaves `acme` with its second owner, and returns the export of the first.
+async fn change_owner(node: &Node) -> String {
+    let export = call(node, "GET /config/export", "").await.to_string();
+    call(node, "DELETE /config/tenants/acme", "").await;
+    call(node, "PUT /config/tenants/acme", SUCCESSOR).await;
+    export
+}
+
+/// Runs `change` while a request for `host` waits for its agent, and then connects the next owner's.
+async fn with_waiting_request<T>(cluster: &Cluster, host: &str, change: impl Future<Output = T>) -> T {
+    let (node, agent) = (&cluster.nodes[0], shop(cluster, "acme").await);
+    let shows = async |key: &str, count: u64| {
+        eventually(key, || async { (call(node, "GET /status/node", "").await[key] == count).then_some(()) })
+            .await;
+    };
+    host_gives(node, host, "200").await;
+    agent.signal("TERM");
+    shows("tunnels", 0).await;
+    let (headers, served) = ([("host", host)], cluster.service.served());
+    let (outcome, (result, agent)) = tokio::join!(outcome_with(node, &headers), async {
+        shows("requests", 1).await;
+        (change.await, shop(cluster, "acme").await)
+    });
+    assert_eq!((outcome.as_str(), cluster.service.served()), ("no_upstream", served));
+    agent.signal("TERM");
+    shows("tunnels", 0).await;
+    result
+}
+
+#[tokio::test]
+async fn a_waiting_request_does_not_reach_the_next_owner() {
+    require!("redis-server");
+    let (redis, mut config) = (Redis::start().await, vendor::config());
+    config["proxy"]["endpoint_grace"] = "25s".into();
+    let cluster = Cluster::with_store(1, &redis, config).await;
+    let node = &cluster.nodes[0];
+    create(node, "acme").await;
+    let export = with_waiting_request(&cluster, "shop.acme.example.com", change_owner(node)).await;
+    with_waiting_request(&cluster, "shop.second.example.com", call(node, "PUT /config", &export)).await;
+}
+
+#[tokio::test]
+async fn a_node_without_the_store_closes_the_tenants_that_have_changed_hands() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(2, &redis, vendor::config()).await;
+    let [stale, node] = &cluster.nodes[..] else { unreachable!() };
+    let set_store = async |url: String| {
+        assert_eq!(cluster.reload(0, |file| file["store"]["url"] = url.into()).await.status, 200);
+        call(node, "PATCH /config", "{}").await;
+    };
+    for tenant in ["acme", OWN_KEY, "quiet"] {
+        create(node, tenant).await;
+    }
+    let _quiet = shop(&cluster, "quiet").await;
+
+    set_store(format!("redis://{}", free_addr())).await;
+    call(node, &format!("DELETE /config/tenants/{OWN_KEY}"), "").await;
+    let export = change_owner(node).await;
+    for tenant in ["acme", OWN_KEY] {
+        host_gives(stale, &format!("shop.{tenant}.example.com"), "policy_unavailable").await;
+        assert!(!accepts(stale, tenant, &token(tenant, json!({}))).await, "{tenant}");
+    }
+    host_gives(stale, "shop.quiet.example.com", "200").await;
+    assert!(status(stale).await["errors"].to_string().contains("was deleted or replaced"));
+    assert_eq!(call_with(stale, "GET /config/export", &[], "").await.status, 503);
+
+    set_store(redis.url()).await;
+    let _second = shop(&cluster, "acme").await;
+    host_gives(stale, "shop.second.example.com", "200").await;
+
+    set_store(format!("redis://{}", free_addr())).await;
+    call(node, "PATCH /config", &export).await;
+    host_gives(stale, "shop.second.example.com", "policy_unavailable").await;
+}
+
+#[tokio::test]
+async fn a_later_export_or_a_deletion_ends_the_block_of_a_failed_restore() {
+    require!("redis-server");
+    for deletes in [false, true] {
+        let redis = Redis::start().await;
+        let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+        let node = &cluster.nodes[0];
+        create(node, "acme").await;
+        let export = change_owner(node).await;
+        command(redis.addr, "CONFIG SET min-replicas-to-write 1").await;
+        assert_eq!(call_with(node, "PUT /config", &[], &export).await.status, 503);
+        command(redis.addr, "CONFIG SET min-replicas-to-write 0").await;
+        eventually("the store is back", || async {
+            (call_with(node, "PATCH /config", &[], "{}").await.status == 200).then_some(())
+        })
+        .await;
+        // `iat` has whole seconds.
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        assert!(!accepts(node, "acme", &token("acme", json!({}))).await);
+        if deletes {
+            change_owner(node).await;
+        } else {
+            call(node, "PUT /config", &call(node, "GET /config/export", "").await.to_string()).await;
+        }
+        assert!(accepts(node, "acme", &token("acme", json!({}))).await, "deletes: {deletes}");
+    }
+}
