@@ -131,7 +131,10 @@ class Installation(Namespace):
         wait_for("the endpoint", self.client(self.client_token).is_served)
 
     def revoke(self):
-        url = f"--server.url=http://{self.cluster_ip(f'{self.release}-admin')}:8002"
+        address = f"{self.cluster_ip(f'{self.release}-admin')}:8002"
+        # Each Service gets its endpoints on its own.
+        wait_for("the admin Service", lambda: request(address, "GET", "/ready", {}).status == 200)
+        url = f"--server.url=http://{address}"
         token = self.piko.write("revoked.token", self.revoked_token)
         self.piko.output("token", "revoke", token, url, env={"PIKO_STATUS_TOKEN": self.admin_token})
 
