@@ -144,7 +144,7 @@ impl Table {
 
     /// Every known node, this one included, by id. This copies every table, which may change between pages.
     pub(crate) fn nodes(&self) -> Vec<NodeView> {
-        let mut nodes = self.read(State::nodes_without_endpoints);
+        let mut nodes = self.read(members);
         for node in &mut nodes {
             loop {
                 let after = node.endpoints.last_key_value().map(|(route, _)| route);
@@ -162,7 +162,7 @@ impl Table {
     /// The other nodes that should be there, without their tables. Whatever addresses the whole cluster counts these: an
     /// unreachable node may still be serving clients.
     pub(crate) fn other_members(&self) -> Vec<NodeView> {
-        let mut nodes = self.read(State::nodes_without_endpoints);
+        let mut nodes = self.read(members);
         let unjoined: BTreeSet<_> =
             self.unjoined.read().iter().chain(&*self.duplicates.read()).copied().collect();
         // A node that has left may be back with another secret, or behind a partition.
@@ -171,17 +171,10 @@ impl Table {
             unjoined.into_iter().filter(|addr| nodes.iter().all(|node| node.gossip_addr != Some(*addr)));
         let unknown: Vec<_> = unknown.filter_map(unknown_node).collect();
         nodes.extend(unknown);
-        let all = self.active_remotes();
-        // A node that has crashed and returned at another address loses its links before gossip notices.
-        let is_replaced = |old: &RemoteNode| {
-            all.iter().any(|new| new.id == old.id && new.epoch > old.epoch)
-                && !self.read(|state| state.is_linked(old))
-        };
-        let active: Vec<_> = all.iter().filter(|node| !is_replaced(node)).collect();
+        let active = nodes.iter().filter(|node| node.status == Status::Active && node.gossip_addr.is_some());
+        let active: Vec<_> = active.map(|node| node.identity.clone()).collect();
         nodes.retain(|node| match node.status {
-            Status::Active => node
-                .gossip_addr
-                .is_some_and(|addr| !all.iter().any(|old| old.gossip_addr == addr && is_replaced(old))),
+            Status::Active => node.gossip_addr.is_some(),
             // Unless it has returned at another address.
             _ => active.iter().all(|other| other.id != node.identity.id),
         });
@@ -196,10 +189,14 @@ impl Table {
         nodes
     }
 
-    /// Like [`Table::nodes`], with those of [`Table::other_members`] that are known only by their address.
+    /// Like [`Table::nodes`], but the missing nodes are those of [`Table::other_members`].
     pub(crate) fn expected_nodes(&self) -> Vec<NodeView> {
-        let mut nodes = self.nodes();
-        for unknown in self.other_members().into_iter().filter(|node| node.identity.epoch == UNKNOWN_EPOCH) {
+        let (mut nodes, others) = (self.nodes(), self.other_members());
+        nodes.retain(|node| {
+            node.status != Status::Unreachable
+                || others.iter().any(|other| other.gossip_addr == node.gossip_addr)
+        });
+        for unknown in others.into_iter().filter(|node| node.identity.epoch == UNKNOWN_EPOCH) {
             nodes.retain(|node| node.gossip_addr != unknown.gossip_addr);
             nodes.push(unknown);
         }
@@ -341,6 +338,21 @@ impl Table {
         }
         done
     }
+}
+
+/// The known nodes without their tables. One that has crashed and returned at another address is unreachable at the old
+/// one as soon as its links are gone, which is before gossip notices.
+fn members(state: &State) -> Vec<NodeView> {
+    let (mut nodes, active) = (state.nodes_without_endpoints(), state.active_remotes());
+    for old in &active {
+        if active.iter().any(|new| new.id == old.id && new.epoch > old.epoch)
+            && !state.is_linked(old)
+            && let Some(node) = nodes.iter_mut().find(|node| node.gossip_addr == Some(old.gossip_addr))
+        {
+            node.status = Status::Unreachable;
+        }
+    }
+    nodes
 }
 
 /// Stands for a node of which only the address is known. It is named after that, and counts as the youngest.
