@@ -9,7 +9,7 @@ mod withdrawal;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use piko_auth::AuthConfig;
+use piko_auth::{AuthConfig, RevocationList};
 use piko_wire::TenantId;
 use tokio::sync::watch;
 
@@ -20,12 +20,16 @@ use crate::replicated::revocation::Holder;
 #[derive(Default)]
 pub(crate) struct Tenants {
     by_id: HashMap<TenantId, Tenant>,
+    /// Increases with each snapshot.
+    pub(crate) generation: u64,
     /// Shared by all snapshots of a node.
     changes: watch::Sender<()>,
 }
 
 struct Tenant {
     version: TenantVersion,
+    /// Of its entry in the store.
+    revision: Option<u64>,
     /// Its own keys, indexed by [`Holder`].
     keys: [Option<Arc<AuthConfig>>; 2],
 }
@@ -66,9 +70,11 @@ impl Tenants {
                     (keys[holder], version.keys[holder]) = (auth.cloned().map(Arc::new), rand::random());
                 }
             }
-            (id, Tenant { version, keys })
+            let stored = overlay.document.as_ref().filter(|_| overlay.config.dynamic.store);
+            let revision = stored.and_then(|document| document.tenant_revision(&id));
+            (id, Tenant { version, revision, keys })
         });
-        Tenants { by_id: by_id.collect(), changes: self.changes.clone() }
+        Tenants { by_id: by_id.collect(), generation: self.generation + 1, changes: self.changes.clone() }
     }
 
     pub(crate) fn contains(&self, id: &TenantId) -> bool {
@@ -87,6 +93,17 @@ impl Tenants {
 
     pub(crate) fn is_deleted_since(&self, id: &TenantId, previous: &Tenants) -> bool {
         previous.version(Some(id)).is_deleted_in(self.version(Some(id)))
+    }
+
+    /// The tenants that `next` has deleted or replaced. Only the revocations tell a replacement from an update.
+    pub(crate) fn lost_in(&self, next: &Tenants, known: &RevocationList) -> impl Iterator<Item = &TenantId> {
+        let lost = self.by_id.iter().filter(|(id, before)| {
+            next.by_id.get(*id).is_none_or(|now| {
+                now.revision != before.revision
+                    && before.revision.is_some_and(|revision| known.is_superseded(id, revision))
+            })
+        });
+        lost.map(|(id, _)| id)
     }
 
     /// Whether the ID may belong to someone else than in `previous`.

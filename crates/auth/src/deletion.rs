@@ -50,12 +50,15 @@ impl Revocation {
         Revocation { value, ..Revocation::of_deletion(tenant, unix_millis) }
     }
 
-    /// The tenant, if this entry shows that it has lost its owner since a revision of the store.
-    pub fn superseded_since(&self, revision: u64) -> Option<&TenantId> {
-        let tenant = self.deleted_tenant()?;
-        let is_change = self.is_replacement() || self.cause() == Cause::Deleted && !self.is_void();
-        let changed_at: u64 = self.value.rsplit('/').next()?.parse().ok()?;
-        (is_change && changed_at > revision).then_some(tenant)
+    /// The revision of the store from which a deletion or a replacement dates.
+    pub(super) fn revision(&self) -> Option<u64> {
+        self.deleted_tenant().filter(|_| matches!(self.cause(), Cause::Deleted | Cause::Replaced))?;
+        self.value.rsplit('/').next()?.parse().ok()
+    }
+
+    /// Whether it shows that its tenant has lost its owner since a revision of the store.
+    pub fn supersedes(&self, revision: u64) -> bool {
+        self.revision() > Some(revision) && (self.is_replacement() || !self.is_void())
     }
 
     /// Makes a replacement refuse new tokens too, until it is undone or settled, or the tenant is deleted.

@@ -120,11 +120,6 @@ impl Guard {
         self.revocations = revocations;
     }
 
-    /// The revocations that it enforces now.
-    pub fn revocations(&self) -> Arc<RevocationList> {
-        self.revocations.load_full()
-    }
-
     /// Whether the key, issuer and audience of a token that an earlier guard admitted are still valid for `tenant`.
     pub async fn trusts(&self, claims: &Claims, tenant: &TenantId) -> bool {
         match self.tenants.get(tenant).or(self.default_verifier.as_ref()) {

@@ -242,15 +242,15 @@ impl RevocationList {
 
     /// Whether the ID has lost its owner since a revision of the store.
     pub fn is_superseded(&self, tenant: &TenantId, revision: u64) -> bool {
-        self.of_tenant(tenant).any(|entry| entry.superseded_since(revision).is_some())
+        self.of_tenant(tenant).any(|entry| entry.supersedes(revision))
     }
 
     /// Whether the token is that of another tenant that had this ID.
     pub fn is_of_deleted_tenant(&self, claims: &Claims, tenant: &TenantId) -> bool {
-        let is_deleted_after = |at: u64| self.last_deletion(tenant).is_some_and(|last| last.revoked_at > at);
+        let last_deleted = || self.last_deletion(tenant).and_then(Revocation::revision);
         self.former_owners(tenant).any(|entry| {
             match claims.json().get("iat").and_then(Value::as_f64) {
-                _ if entry.is_pending() && !is_deleted_after(entry.revoked_at) => true,
+                _ if entry.is_pending() && last_deleted() < entry.revision() => true,
                 // Only its key shows whose it is.
                 None => !claims.has_own_key,
                 Some(_) if claims.has_own_key && entry.is_replacement() && entry.is_undone() => false,

@@ -14,7 +14,7 @@ use super::discarded::Discarded;
 use super::store::StoreSource;
 use super::url::UrlSource;
 use crate::config::DynamicConfig;
-use crate::dynamic::{Document, EntryKey};
+use crate::dynamic::Document;
 use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 const FILE: &str = "dynamic.json";
@@ -104,10 +104,9 @@ impl LocalCopy {
     /// The document's tenants that have lost their owner since it was read, by the revocations of other nodes.
     pub(super) fn superseded(&self, known: &RevocationList) -> BTreeSet<TenantId> {
         let tenants = known.entries().filter_map(|entry| {
-            let document = self.document.as_ref()?;
-            let id = entry.superseded_since(document.revision)?;
-            document.get(&EntryKey::tenant(id.as_str()))?;
-            (self.reflected.get(entry) != Some(entry)).then(|| id.clone())
+            let id = entry.deleted_tenant()?;
+            let revision = self.document.as_ref()?.tenant_revision(id)?;
+            (entry.supersedes(revision) && self.reflected.get(entry) != Some(entry)).then(|| id.clone())
         });
         tenants.collect()
     }

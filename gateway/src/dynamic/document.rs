@@ -107,6 +107,17 @@ impl Document {
         self.records.get(key).and_then(|record| Some((record.revision, record.json.as_ref()?)))
     }
 
+    /// The revision of a tenant's entry.
+    pub(crate) fn tenant_revision(&self, id: &TenantId) -> Option<u64> {
+        self.get(&EntryKey::tenant(id.as_str())).map(|(revision, _)| revision)
+    }
+
+    /// The revision of a write now. The clock orders it after any that the store has lost, and that this node never saw.
+    pub(crate) fn next_revision(&self) -> u64 {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        now.max(self.revision.saturating_add(1))
+    }
+
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&EntryKey, &Arc<str>)> {
         self.records.iter().filter_map(|(key, record)| Some((key, record.json.as_ref()?)))
     }
@@ -167,14 +178,21 @@ impl Document {
     ///
     /// # Errors
     /// If it would exceed a limit.
-    pub(crate) fn edit(&self, mut edits: Edits) -> Result<Option<Document>, String> {
-        edits.retain(|key, json| self.get(key).map(|(_, json)| json) != json.as_ref());
+    pub(crate) fn edit(&self, edits: Edits) -> Result<Option<Document>, String> {
+        self.edit_renewing(edits, |_| false)
+    }
+
+    /// Like [`Document::edit`], but the entries that `renews` selects get the new revision even if they are unchanged.
+    pub(super) fn edit_renewing(
+        &self,
+        mut edits: Edits,
+        renews: impl Fn(&EntryKey) -> bool,
+    ) -> Result<Option<Document>, String> {
+        edits.retain(|key, json| self.get(key).map(|(_, json)| json) != json.as_ref() || renews(key));
         if edits.is_empty() {
             return Ok(None);
         }
-        // The clock orders this write after any that the store has lost, and that this node never saw.
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let revision = now.max(self.revision.saturating_add(1));
+        let revision = self.next_revision();
         let mut next = Document { revision, ..self.clone() };
         next.records.extend(edits.into_iter().map(|(key, json)| (key, Record { revision, json })));
         next.drop_old_tombstones();

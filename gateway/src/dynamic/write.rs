@@ -135,7 +135,12 @@ impl Dynamic {
         let keys: Vec<_> = edits.keys().cloned().collect();
         let mut warnings = None;
         let former = former_domains(&running, &edits);
-        if let Some(next) = current.edit(edits).map_err(WriteError::TooLarge)? {
+        // Two owners may have equal entries, so only the revision shows that a node has the present one's.
+        let is_replaced = |key: &EntryKey| {
+            let stored = key.tenant_id().zip(current.get(key));
+            is_restore && stored.is_some_and(|(id, (revision, _))| revocations.is_superseded(&id, revision))
+        };
+        if let Some(next) = current.edit_renewing(edits, is_replaced).map_err(WriteError::TooLarge)? {
             let next = if is_restore { next.with_orphans() } else { next };
             let next = Arc::new(next.with_former_domains(former));
             let overlay = self.compile(next.clone()).await.map_err(WriteError::Store)?;
@@ -283,8 +288,8 @@ fn describe(current: &Document, next: &Document) -> Vec<Change> {
     let changes = next.differences(current).filter_map(|(key, after, before)| {
         let [before, after] = [before, after].map(|record| record?.json.as_deref());
         let action = match (before, after) {
-            (None, None) => return None,
-            (None, Some(_)) => "created",
+            _ if before == after => return None,
+            (None, _) => "created",
             (Some(_), Some(_)) => "updated",
             (Some(_), None) => "deleted",
         };

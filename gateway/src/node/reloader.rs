@@ -74,6 +74,9 @@ impl Reloader {
         let before = &previous.guards.tenants;
         let tenants = Arc::new(before.next(&snapshot.overlay));
         self.deletions.record(&tenants, &snapshot.overlay);
+        for id in before.lost_in(&tenants, &self.admin.revocations.local.current()) {
+            self.router.owners.record(id, tenants.generation);
+        }
         self.admin.reservations.local.refresh();
         snapshot.guards.tenants = tenants.clone();
         let snapshot = Arc::new(snapshot);

@@ -163,11 +163,10 @@ impl Shared {
                 Box::pin(serve_relayed(incoming, tunnels.clone(), current.clone()))
             }),
             last_hop: Arc::new(move || {
-                let (snapshot, current) = (snapshot.load_full(), snapshot.clone());
+                let snapshot = snapshot.load();
                 LastHop {
                     policies: snapshot.policies.clone(),
                     trusted_proxies: snapshot.trusted_proxies.clone(),
-                    has_lost: Box::new(move |tenant| snapshot.has_lost(tenant, &current)),
                 }
             }),
             router: self.routing.router.clone(),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{HeaderName, HeaderValue, Response, header, request};
 use piko_policy::{AsSent, ListenerGuard, PolicySet, PolicyState, Stop};
-use piko_wire::{Protocol, TenantId, headers};
+use piko_wire::{Protocol, headers};
 
 use crate::config::TrustedProxies;
 use crate::downstream::head::forwarded;
@@ -15,8 +15,6 @@ use crate::downstream::head::forwarded;
 pub(crate) struct LastHop {
     pub(crate) policies: Arc<PolicySet>,
     pub(crate) trusted_proxies: TrustedProxies,
-    /// Whether a tenant has been deleted or replaced since the request arrived.
-    pub(crate) has_lost: Box<dyn Fn(&TenantId) -> bool + Send + Sync>,
 }
 
 /// Applies the listener's policy, and adds the user to `head`. Returns the headers to add to the response, or `None` if

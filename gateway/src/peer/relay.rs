@@ -50,6 +50,7 @@ struct Relay<'a> {
     destination: Option<Box<DestinationAddr>>,
     remote_retry: RemoteRetry,
     attempts: Attempts,
+    generation: u64,
 }
 
 pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHop) {
@@ -98,6 +99,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         head: Some(head),
         body: Some(body),
         attempts: Attempts::default(),
+        generation: router.owners.generation(),
     };
     let Err(Some(mut reason)) = dispatch(&mut relay).await else { return };
     // The agent has just moved to another node, and the sender no longer has the body for a retry.
@@ -231,7 +233,7 @@ impl Relay<'_> {
     }
 
     fn has_lost_tenant(&self) -> bool {
-        self.route.endpoint.tenant.as_ref().is_some_and(&self.last_hop.has_lost)
+        self.router.owners.has_changed(&self.route.endpoint, self.generation)
     }
 }
 

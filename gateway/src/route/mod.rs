@@ -8,6 +8,7 @@ pub(crate) mod lane;
 pub(crate) mod limiter;
 mod links;
 pub(crate) mod outlier;
+mod owners;
 mod p2c;
 mod pick;
 mod priority;
@@ -40,6 +41,7 @@ pub(crate) use in_flight::{Exclusion, InFlight};
 pub(crate) use links::Entry;
 pub(crate) use links::Links;
 use outlier::OutlierConfig;
+use owners::OwnerChanges;
 use piko_policy::Failure;
 use recent::Recent;
 pub(crate) use registry::Registry;
@@ -60,6 +62,7 @@ pub(crate) struct Router {
     /// from the table does not exist.
     has_joined: AtomicBool,
     pub(crate) tenancy: Tenancy,
+    pub(crate) owners: OwnerChanges,
 }
 
 /// The properties of a request that affect selection, besides its route.
@@ -99,7 +102,17 @@ impl Router {
         grace: Duration,
     ) -> Self {
         let (recent, rings, has_joined) = (Recent::default(), Rings::default(), AtomicBool::new(false));
-        Router { registry, table, links, recent, rings, grace, has_joined, tenancy: Tenancy::default() }
+        Router {
+            registry,
+            table,
+            links,
+            recent,
+            rings,
+            grace,
+            has_joined,
+            tenancy: Tenancy::default(),
+            owners: OwnerChanges::default(),
+        }
     }
 
     /// Records that the node has joined the cluster, so its table of endpoints is complete.
@@ -350,8 +363,13 @@ impl Router {
         // A load balancer cuts all of an agent's tunnels at once, so the other nodes' entries may be as stale as this
         // node's, and the sender may no longer have the body.
         let may_resume = || !criteria.repeatable && self.registry.disconnected.within(route, self.grace);
-        let give_up =
-            || self.table.remote(route).is_some() && !may_resume() || self.is_full(route, criteria.excluded);
+        // The sender may have admitted the request for the last owner.
+        let is_new_owner = || self.owners.has_changed_within(&route.endpoint, self.grace);
+        let give_up = || {
+            self.table.remote(route).is_some() && !may_resume()
+                || self.is_full(route, criteria.excluded)
+                || is_new_owner()
+        };
         self.pick_or_wait(route, false, || self.pick_local(route, criteria, remote_retry), give_up).await
     }
 

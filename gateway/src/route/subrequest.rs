@@ -25,6 +25,7 @@ struct Subrequest<'a> {
     body: Bytes,
     max_body: usize,
     attempts: Attempts,
+    generation: u64,
     response: Option<Response<Bytes>>,
 }
 
@@ -51,8 +52,16 @@ pub(crate) async fn send(
         head.headers.insert(header::CONTENT_LENGTH, body.len().into());
     }
     let head = Request::from_parts(head, ());
-    let mut request =
-        Subrequest { router, route, head, body, max_body, attempts: Attempts::default(), response: None };
+    let mut request = Subrequest {
+        router,
+        route,
+        head,
+        body,
+        max_body,
+        attempts: Attempts::default(),
+        generation: router.owners.generation(),
+        response: None,
+    };
     dispatch(&mut request).await?;
     request.response.ok_or_else(|| unreachable(Failure::Internal))
 }
@@ -98,6 +107,8 @@ impl Dispatch for Subrequest<'_> {
     async fn select(&mut self) -> Result<InFlight, SendError> {
         let (excluded, repeatable) = (&self.attempts.excluded, self.head.method().is_idempotent());
         let selected = self.router.select(&self.route, Criteria { excluded, repeatable, key: None }).await;
+        let selected =
+            selected.filter(|_| !self.router.owners.has_changed(&self.route.endpoint, self.generation));
         selected.ok_or_else(|| unreachable(self.router.no_upstream_reason(&self.route, excluded).0))
     }
 

@@ -20,8 +20,23 @@ async fn change_owner(node: &Node) -> String {
     export
 }
 
+/// Fails a restore after the node has stored its revocations.
+async fn fail_restore(node: &Node, redis: &Redis, export: &str) {
+    command(redis.addr, "CONFIG SET min-replicas-to-write 1").await;
+    assert_eq!(call_with(node, "PUT /config", &[], export).await.status, 503);
+    command(redis.addr, "CONFIG SET min-replicas-to-write 0").await;
+    eventually("the store is back", || async {
+        (call_with(node, "PATCH /config", &[], "{}").await.status == 200).then_some(())
+    })
+    .await;
+}
+
 /// Runs `change` while a request for `host` waits for its agent, and then connects the next owner's.
-async fn with_waiting_request<T>(cluster: &Cluster, host: &str, change: impl Future<Output = T>) -> T {
+async fn with_waiting_request<T>(
+    cluster: &Cluster,
+    (host, error): (&str, &str),
+    change: impl Future<Output = T>,
+) -> T {
     let (node, agent) = (&cluster.nodes[0], shop(cluster, "acme").await);
     let shows = async |key: &str, count: u64| {
         eventually(key, || async { (call(node, "GET /status/node", "").await[key] == count).then_some(()) })
@@ -35,7 +50,7 @@ async fn with_waiting_request<T>(cluster: &Cluster, host: &str, change: impl Fut
         shows("requests", 1).await;
         (change.await, shop(cluster, "acme").await)
     });
-    assert_eq!((outcome.as_str(), cluster.service.served()), ("no_upstream", served));
+    assert_eq!((outcome.as_str(), cluster.service.served()), (error, served));
     agent.signal("TERM");
     shows("tunnels", 0).await;
     result
@@ -49,8 +64,14 @@ async fn a_waiting_request_does_not_reach_the_next_owner() {
     let cluster = Cluster::with_store(1, &redis, config).await;
     let node = &cluster.nodes[0];
     create(node, "acme").await;
-    let export = with_waiting_request(&cluster, "shop.acme.example.com", change_owner(node)).await;
-    with_waiting_request(&cluster, "shop.second.example.com", call(node, "PUT /config", &export)).await;
+    let export =
+        with_waiting_request(&cluster, ("shop.acme.example.com", "no_upstream"), change_owner(node)).await;
+    with_waiting_request(
+        &cluster,
+        ("shop.second.example.com", "no_upstream"),
+        call(node, "PUT /config", &export),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -97,13 +118,7 @@ async fn a_later_export_or_a_deletion_ends_the_block_of_a_failed_restore() {
         let node = &cluster.nodes[0];
         create(node, "acme").await;
         let export = change_owner(node).await;
-        command(redis.addr, "CONFIG SET min-replicas-to-write 1").await;
-        assert_eq!(call_with(node, "PUT /config", &[], &export).await.status, 503);
-        command(redis.addr, "CONFIG SET min-replicas-to-write 0").await;
-        eventually("the store is back", || async {
-            (call_with(node, "PATCH /config", &[], "{}").await.status == 200).then_some(())
-        })
-        .await;
+        fail_restore(node, &redis, &export).await;
         // `iat` has whole seconds.
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         assert!(!accepts(node, "acme", &token("acme", json!({}))).await);
@@ -114,4 +129,56 @@ async fn a_later_export_or_a_deletion_ends_the_block_of_a_failed_restore() {
         }
         assert!(accepts(node, "acme", &token("acme", json!({}))).await, "deletes: {deletes}");
     }
+}
+
+#[tokio::test]
+async fn a_failed_restore_of_a_missing_tenant_locks_out_no_later_one() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+    let node = &cluster.nodes[0];
+    create(node, "acme").await;
+    let export = change_owner(node).await;
+    call(node, "DELETE /config/tenants/acme", "").await;
+    fail_restore(node, &redis, &export).await;
+    create(node, "acme").await;
+    assert!(accepts(node, "acme", &token("acme", json!({}))).await);
+}
+
+#[tokio::test]
+async fn a_restart_without_the_store_closes_a_tenant_only_until_its_restore_is_complete() {
+    require!("redis-server");
+    for (completes, expected) in [(true, "endpoint_unknown"), (false, "policy_unavailable")] {
+        let mut redis = Redis::start().await;
+        let mut cluster = Cluster::with_store(1, &redis, vendor::config()).await;
+        let node = &mut cluster.nodes[0];
+        // Both owners have the same entry.
+        call(node, "PUT /config/tenants/acme", SUCCESSOR).await;
+        let export = change_owner(node).await;
+        if completes {
+            call(node, "PUT /config", &export).await;
+        } else {
+            fail_restore(node, &redis, &export).await;
+            create(node, "unrelated").await;
+        }
+        redis.stop();
+        node.program.kill();
+        node.restart();
+        node.ready().await;
+        assert_eq!(outcome_with(node, &[("host", "shop.second.example.com")]).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_waiting_auth_request_does_not_reach_the_next_owner() {
+    require!("redis-server");
+    let (redis, mut config) = (Redis::start().await, vendor::config());
+    config["proxy"]["endpoint_grace"] = "25s".into();
+    let method = json!({ "forward_auth": { "endpoint": "acme/shop", "timeout": "25s" } });
+    config["proxy"]["endpoints"]["*/shop"] = json!({ "access": { "any_of": [method] } });
+    let cluster = Cluster::with_store(1, &redis, config).await;
+    let node = &cluster.nodes[0];
+    create(node, "acme").await;
+    with_waiting_request(&cluster, ("shop.acme.example.com", "auth_service_unavailable"), change_owner(node))
+        .await;
 }

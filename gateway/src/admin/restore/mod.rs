@@ -55,6 +55,9 @@ impl Export {
             let mut edits = edit(document)?;
             for (id, (key, json)) in &self.tenants {
                 if replaced.contains(id) {
+                    if document.tenant_revision(id) != current.tenant_revision(id) {
+                        return Err(WriteError::Store(format!("{key} was changed during the restore")));
+                    }
                     edits.insert(key.clone(), json.clone());
                 } else if current.get(key).is_none()
                     && document.get(key).is_some()

@@ -71,8 +71,8 @@ impl Export {
             plan.reused.insert(id.clone());
             plan.undo_with_successor.extend(later);
             // It keeps both owners out during the write. If that fails, the retry finds it as a later deletion.
-            let replacement =
-                Revocation::of_replacement(id.clone(), unix_time().as_millis() as u64).pending();
+            let replacement = Revocation::of_replacement(id.clone(), current.next_revision());
+            let replacement = if current.get(key).is_some() { replacement.pending() } else { replacement };
             plan.revoke.push(replacement.clone());
             plan.undo.push(replacement);
             plan.warnings.push(format!(

@@ -230,7 +230,11 @@ impl<'a> Admission<'a> {
         let mut evaluation = Evaluation::new(&self.gateway.snapshot.policies, &mut request, state);
         *destination = match (std::mem::replace(&mut self.is_started, true), destination.take()) {
             (false, requested) => evaluation.start(requested).await?,
-            (true, Some(chosen)) => Some(Box::pin(evaluation.resume(chosen)).await?),
+            (true, Some(chosen)) => {
+                // Its auth service may be an endpoint of the same tenant.
+                self.gateway.check_owner(&chosen.endpoint)?;
+                Some(Box::pin(evaluation.resume(chosen)).await?)
+            }
             // A later plugin may choose the endpoint.
             (true, None) => None,
         };

@@ -57,11 +57,7 @@ pub(super) async fn select_upstream(
             matches!(failure, Failure::NoUpstream | Failure::NodeUnreachable) && gateway.is_draining();
         return Err(if moved { Failure::Draining } else { failure });
     };
-    if let Some(tenant) = &route.endpoint.tenant
-        && gateway.snapshot.has_lost(tenant, &gateway.current)
-    {
-        return Err(Failure::NoUpstream);
-    }
+    gateway.check_owner(&route.endpoint)?;
     ctx.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
     let metrics = &gateway.metrics.proxy;
     if ctx.attempts.count > 0 {
