@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use piko_plugin_host::{
-    Chain, Directory, Hook, Host, HostError, HostOptions, PluginConfig, PluginStatus, ReloadCounts,
-    SendError, When,
+    Chain, Directory, Generation, Hook, Host, HostError, HostOptions, PluginConfig, PluginStatus,
+    ReloadCounts, SendError, When,
 };
 use piko_policy::PluginHooks;
 use piko_store::StoreHandle;
@@ -68,7 +68,9 @@ impl Directory for ClusterDirectory {
             else {
                 return Err(SendError::Unreachable("the node is not running".into()));
             };
-            subrequest::send(&router, &endpoint, request, max_body).await
+            let of_client = request.extensions().get::<Generation>();
+            let generation = of_client.map_or_else(|| router.owners.generation(), |generation| generation.0);
+            subrequest::send(&router, &endpoint, generation, request, max_body).await
         })
     }
 }

@@ -3,9 +3,6 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use http::{Request, Response};
 use piko_cluster::Names;
 use piko_policy::{
     CustomDomains, Endpoints, Failure, Liveness, PolicyLoader, PolicySet, Settings, SimulatedRequest,
@@ -79,15 +76,6 @@ impl Endpoints for Configured {
 
     fn liveness(&self, listener: &EndpointKey) -> Liveness {
         if self.listeners.contains(listener) { Liveness::Live } else { Liveness::Absent }
-    }
-
-    fn send<'a>(
-        &'a self,
-        _: &EndpointKey,
-        _: Request<Bytes>,
-        _: usize,
-    ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
-        Box::pin(std::future::ready(Err("a simulation sends no request".into())))
     }
 }
 

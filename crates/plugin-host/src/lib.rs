@@ -49,7 +49,7 @@ pub use host::{Host, HostError, HostOptions, ReloadCounts, When};
 pub use inspect::{ComponentInfo, default_cache, inspect};
 pub use load::builtin::{BUILTINS, Builtin, UnknownBuiltin};
 pub use load::component::LoadError;
-pub use node::directory::{Directory, SendError};
+pub use node::directory::{Directory, Generation, SendError};
 pub use node::time::Clock;
 pub use piko_body::BodyStream;
 pub use remote::{Remote, RemoteError};

@@ -105,7 +105,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
     // The agent has just moved to another node, and the sender no longer has the body for a retry.
     if may_pass_on
         && relay.attempts.count == 0
-        && !relay.has_lost_tenant()
+        && !router.owners.has_changed(&endpoint, relay.generation)
         && let Some((node, mut head)) = router.moved_to(route).zip(relay.head.take())
     {
         head.headers.insert(headers::FINAL_ATTEMPT, http::HeaderValue::from_static(PASSED_ON));
@@ -137,14 +137,18 @@ impl Dispatch for Relay<'_> {
     }
 
     async fn select(&mut self) -> Result<InFlight, Option<Reason>> {
-        let criteria =
-            Criteria { excluded: &self.attempts.excluded, repeatable: self.repeatable, key: self.key };
+        let criteria = Criteria {
+            excluded: &self.attempts.excluded,
+            repeatable: self.repeatable,
+            key: self.key,
+            generation: self.generation,
+        };
         let selected = tokio::select! {
             selected = self.router.select_local(self.route, criteria, self.remote_retry) => selected,
             // The client disconnected, or the other node retries elsewhere.
             _ = poll_fn(|cx| self.respond.poll_reset(cx)) => return Err(None),
         };
-        selected.filter(|_| !self.has_lost_tenant()).ok_or_else(|| Some(self.refusal()))
+        selected.ok_or_else(|| Some(self.refusal()))
     }
 
     async fn attempt(
@@ -230,10 +234,6 @@ impl Relay<'_> {
         let (endpoint, protocol) = (&self.route.endpoint, self.route.protocol_name());
         debug!(%endpoint, protocol, why = failure.reply().message, "refused a peer's request");
         if failure == Failure::TunnelOverloaded { overload_reason() } else { Reason::REFUSED_STREAM }
-    }
-
-    fn has_lost_tenant(&self) -> bool {
-        self.router.owners.has_changed(&self.route.endpoint, self.generation)
     }
 }
 

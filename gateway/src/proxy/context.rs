@@ -33,6 +33,8 @@ use piko_policy::Failure;
 /// Pingora's `CTX`. Fields are grouped by the phase that sets them.
 pub(crate) struct RequestContext {
     pub(super) started: Instant,
+    /// Of the tenants in the request's snapshot.
+    pub(super) generation: u64,
     /// Counts the request as in flight, even if its task is aborted.
     pub(super) in_flight: Option<GaugeGuard>,
     pub(super) client_info: ClientInfo,
@@ -92,9 +94,10 @@ pub(crate) struct RequestContext {
 }
 
 impl RequestContext {
-    pub(super) fn new() -> RequestContext {
+    pub(super) fn new(generation: u64) -> RequestContext {
         RequestContext {
             started: Instant::now(),
+            generation,
             in_flight: None,
             client_info: ClientInfo::default(),
             head: ParsedHead::default(),

@@ -10,7 +10,7 @@ use piko_policy::Failure;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::shutdown::StreamTracker;
-use piko_wire::{EndpointKey, TenantId};
+use piko_wire::TenantId;
 use pingora_error::Result;
 use pingora_proxy::Session;
 use tokio::sync::watch;
@@ -91,12 +91,6 @@ impl Gateway {
             () = version.withdrawn(&self.current, claims, tenant, Holder::Client) => Err(Denied::Invalid),
             result = work => Ok(result),
         }
-    }
-
-    /// Fails if the endpoint's tenant is no longer the one in this snapshot.
-    pub(super) fn check_owner(&self, endpoint: &EndpointKey) -> Result<(), Failure> {
-        let has_changed = self.router.owners.has_changed(endpoint, self.snapshot.guards.tenants.generation);
-        if has_changed { Err(Failure::NoUpstream) } else { Ok(()) }
     }
 
     /// The node's error response, in the client's format.

@@ -105,7 +105,7 @@ impl ProxyHttp for Gateway {
     type CTX = Box<RequestContext>;
 
     fn new_ctx(&self) -> Self::CTX {
-        Box::new(RequestContext::new())
+        Box::new(RequestContext::new(self.snapshot.guards.tenants.generation))
     }
 
     async fn early_request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<()> {

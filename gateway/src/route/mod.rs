@@ -75,6 +75,8 @@ pub(crate) struct Criteria<'a> {
     /// The affinity key of a sticky client. It is set if the endpoint configures affinity, or if the client's
     /// connection has started a login that only one service knows about.
     pub key: Option<Key>,
+    /// The request gets no upstream of a tenant that has changed its owner since this generation.
+    pub generation: u64,
 }
 
 impl Criteria<'_> {
@@ -170,6 +172,7 @@ impl Router {
             || self.is_full(route, criteria.excluded),
         )
         .await
+        .filter(|_| !self.owners.has_changed(&route.endpoint, criteria.generation))
     }
 
     /// Runs `pick` until it finds an upstream, the grace period ends or `give_up` returns true. With `always_wait`, it
@@ -370,7 +373,9 @@ impl Router {
                 || self.is_full(route, criteria.excluded)
                 || is_new_owner()
         };
-        self.pick_or_wait(route, false, || self.pick_local(route, criteria, remote_retry), give_up).await
+        self.pick_or_wait(route, false, || self.pick_local(route, criteria, remote_retry), give_up)
+            .await
+            .filter(|_| !self.owners.has_changed(&route.endpoint, criteria.generation))
     }
 
     /// A node that serves the route, if this one has no listener for it.

@@ -1,7 +1,7 @@
 //! The tenants that have been deleted or replaced while this node runs.
 //!
 //! Routes name only a tenant's ID. A request that waits or is retried could therefore reach the next owner of the ID,
-//! so whatever selects an upstream checks [`OwnerChanges::has_changed`] afterwards.
+//! so the router checks [`OwnerChanges::has_changed`] after each selection.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;

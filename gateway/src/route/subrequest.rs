@@ -14,7 +14,6 @@ use super::outlier::Outcome;
 use super::retry::{self, FailurePoint, RetryFacts};
 use super::{Criteria, InFlight, Kind, Router};
 use crate::route::transport::{RequestSender, ResponseHead, StreamError, Transport, is_graceful_end};
-use futures_util::future::BoxFuture;
 use piko_cluster::Names;
 use piko_policy::{AsSent, Endpoints, Failure, Liveness, ResolvedEndpoint};
 
@@ -30,10 +29,11 @@ struct Subrequest<'a> {
 }
 
 /// Sends a request whose URI is a path, and buffers up to `max_body` bytes of the response. The caller applies a
-/// timeout.
+/// timeout. `generation` is that of the client's request, which may be much older.
 pub(crate) async fn send(
     router: &Router,
     endpoint: &EndpointKey,
+    generation: u64,
     request: Request<Bytes>,
     max_body: usize,
 ) -> Result<Response<Bytes>, SendError> {
@@ -59,7 +59,7 @@ pub(crate) async fn send(
         body,
         max_body,
         attempts: Attempts::default(),
-        generation: router.owners.generation(),
+        generation,
         response: None,
     };
     dispatch(&mut request).await?;
@@ -73,17 +73,6 @@ impl Endpoints for Router {
 
     fn liveness(&self, listener: &EndpointKey) -> Liveness {
         self.listener_liveness(listener)
-    }
-
-    fn send<'a>(
-        &'a self,
-        endpoint: &'a EndpointKey,
-        request: Request<Bytes>,
-        max_body: usize,
-    ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
-        Box::pin(
-            async move { send(self, endpoint, request, max_body).await.map_err(|error| error.to_string()) },
-        )
     }
 }
 
@@ -106,9 +95,8 @@ impl Dispatch for Subrequest<'_> {
 
     async fn select(&mut self) -> Result<InFlight, SendError> {
         let (excluded, repeatable) = (&self.attempts.excluded, self.head.method().is_idempotent());
-        let selected = self.router.select(&self.route, Criteria { excluded, repeatable, key: None }).await;
-        let selected =
-            selected.filter(|_| !self.router.owners.has_changed(&self.route.endpoint, self.generation));
+        let criteria = Criteria { excluded, repeatable, key: None, generation: self.generation };
+        let selected = self.router.select(&self.route, criteria).await;
         selected.ok_or_else(|| unreachable(self.router.no_upstream_reason(&self.route, excluded).0))
     }
 

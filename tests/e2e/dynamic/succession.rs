@@ -5,6 +5,7 @@ use piko_test_support::{free_addr, require};
 use super::failover::command;
 use super::vendor::{OWN_KEY, accepts, create, listen, token};
 use super::*;
+use crate::plugins::probe::{Gate, eval, spawn_evals};
 
 const SUCCESSOR: &str = "{proxy: {domains: [second.example.com]}}";
 
@@ -181,4 +182,50 @@ async fn a_waiting_auth_request_does_not_reach_the_next_owner() {
     create(node, "acme").await;
     with_waiting_request(&cluster, ("shop.acme.example.com", "auth_service_unavailable"), change_owner(node))
         .await;
+}
+
+/// Gives `acme` its second owner while `gate` holds a request of the first.
+async fn change_owner_behind(gate: &Gate, cluster: &Cluster) -> Program {
+    eventually("the request waits", || async { (gate.received() == 1).then_some(()) }).await;
+    change_owner(&cluster.nodes[0]).await;
+    let agent = shop(cluster, "acme").await;
+    gate.open();
+    agent
+}
+
+#[tokio::test]
+async fn a_late_fetch_does_not_reach_the_next_owner() {
+    require!("redis-server");
+    let (redis, gate, mut config) = (Redis::start().await, Gate::start().await, vendor::config());
+    config["plugins"] = json!([{
+        "name": "probe",
+        "path": concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plugins/probe.wasm"),
+        "timeout": "5s",
+        "backends": { "gate": gate.backend(), "shop": { "endpoint": "acme/shop", "timeout": "25s" } },
+    }]);
+    let cluster = Cluster::with_store(1, &redis, config).await;
+    let node = &cluster.nodes[0];
+    create(node, "acme").await;
+    let late = spawn_evals(node.proxy, 1, "fetch gate /; fetch shop /");
+    let _agent = change_owner_behind(&gate, &cluster).await;
+    assert_eq!(late.join_all().await, ["200 open; unreachable"]);
+    assert!(eval(node.proxy, "fetch shop /").await.starts_with("200 "));
+}
+
+#[tokio::test]
+async fn a_late_auth_request_does_not_reach_the_next_owner() {
+    require!("redis-server");
+    let (redis, gate, mut config) = (Redis::start().await, Gate::start().await, vendor::config());
+    let denies = format!("{}/redirect", gate.backend()["url"].as_str().unwrap());
+    config["proxy"]["endpoints"]["*/shop"]["access"]["any_of"] = json!([
+        { "forward_auth": { "url": denies, "timeout": "25s" } },
+        { "forward_auth": { "endpoint": "acme/shop", "timeout": "25s" } },
+    ]);
+    let cluster = Cluster::with_store(1, &redis, config).await;
+    let node = &cluster.nodes[0];
+    create(node, "acme").await;
+    let late = outcome_with(node, &[("host", "shop.acme.example.com")]);
+    let (_, _agent) = tokio::join!(late, change_owner_behind(&gate, &cluster));
+    assert_eq!(cluster.service.served(), 0);
+    host_gives(node, "shop.second.example.com", "200").await;
 }

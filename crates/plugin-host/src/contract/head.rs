@@ -11,6 +11,7 @@ pub use crate::contract::bindings::api::types::{Certificate, Protocol};
 pub use crate::contract::bindings::exports::complete_hook::Completion;
 pub use crate::contract::bindings::exports::listen_hook::Listener;
 use crate::contract::request_state::RequestState;
+use crate::node::directory::Generation;
 
 /// The request as hooks see it.
 #[derive(Debug, Clone, Default)]
@@ -41,6 +42,8 @@ pub struct RequestHead {
     pub headers: Arc<HeaderMap>,
     /// Values that hooks have stored. `None` until the first.
     pub state: Option<Arc<RequestState>>,
+    /// The configuration that admits the request. Plugins do not see it.
+    pub generation: Option<Generation>,
 }
 
 /// Facts about a client's TLS connection.

@@ -18,14 +18,15 @@ use url::Url;
 use super::config::BackendConfig;
 use crate::contract::bindings::api::fetch::{FetchError, FetchRequest};
 use crate::contract::overlay::{MAX_BODY, checked_headers};
-use crate::node::directory::SendError;
+use crate::node::directory::{Generation, SendError};
 use crate::node::shared::Shared;
 
 /// Maximum size of the path and query that a plugin appends, in bytes.
 const MAX_PATH: usize = 8 << 10;
 
 type Fetched = Result<Arc<Response<Bytes>>, SendError>;
-type Digest = [u8; 32];
+/// Equal for requests that may share a response.
+type Digest = ([u8; 32], Option<Generation>);
 
 pub(crate) struct Backend {
     name: String,
@@ -78,7 +79,11 @@ impl Backend {
         })
     }
 
-    pub(crate) fn prepare(&self, fetch: FetchRequest) -> Result<Prepared, FetchError> {
+    pub(crate) fn prepare(
+        &self,
+        fetch: FetchRequest,
+        generation: Option<Generation>,
+    ) -> Result<Prepared, FetchError> {
         if fetch.body.len() > MAX_BODY {
             return Err(FetchError::TooLarge);
         }
@@ -91,8 +96,13 @@ impl Backend {
         let (Some(method), Some(uri), Ok(headers)) = (method, uri, checked_headers(fetch.headers)) else {
             return Err(FetchError::InvalidRequest);
         };
-        let digest = fetch.coalesce.then(|| digest(&method, &fetch.path, &headers, &fetch.body));
+        let generation = generation.filter(|_| base.is_none());
+        let digest =
+            fetch.coalesce.then(|| (digest(&method, &fetch.path, &headers, &fetch.body), generation));
         let mut request = Request::new(fetch.body.into());
+        if let Some(generation) = generation {
+            request.extensions_mut().insert(generation);
+        }
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
         Ok(Prepared { request, digest })
     }
@@ -186,7 +196,7 @@ fn join(base: Option<&Url>, suffix: &str) -> Option<String> {
     Some(uri)
 }
 
-fn digest(method: &Method, path: &str, headers: &HeaderMap, body: &[u8]) -> Digest {
+fn digest(method: &Method, path: &str, headers: &HeaderMap, body: &[u8]) -> [u8; 32] {
     let headers = headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
     let parts = [method.as_str().as_bytes(), path.as_bytes(), body].into_iter().chain(headers);
     let hash = |hasher: Sha256, part: &[u8]| hasher.chain_update(part.len().to_le_bytes()).chain_update(part);

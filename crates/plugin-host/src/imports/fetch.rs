@@ -21,7 +21,7 @@ impl State {
 
     fn prepare(&self, backend: &str, request: FetchRequest) -> Result<(Arc<Backend>, Prepared), FetchError> {
         let backend = self.grants.backends.get(backend).ok_or(FetchError::UnknownBackend)?;
-        Ok((backend.clone(), backend.prepare(request)?))
+        Ok((backend.clone(), backend.prepare(request, self.subject.read(|head| head.generation))?))
     }
 
     async fn fetch(&mut self, name: &str, request: FetchRequest) -> Result<Response, FetchError> {

@@ -115,13 +115,15 @@ pub trait Endpoints: Sync {
     /// Whether the name has a listener.
     fn liveness(&self, listener: &EndpointKey) -> Liveness;
 
-    /// Sends a request of the node's own to an endpoint, and buffers up to `max_body` bytes of the response.
+    /// Sends a request to an endpoint on behalf of a client's, and buffers up to `max_body` bytes of the response.
     fn send<'a>(
         &'a self,
-        endpoint: &'a EndpointKey,
-        request: Request<Bytes>,
-        max_body: usize,
-    ) -> BoxFuture<'a, Result<Response<Bytes>, String>>;
+        _endpoint: &'a EndpointKey,
+        _request: Request<Bytes>,
+        _max_body: usize,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
+        Box::pin(async { Err("a simulation sends no requests".to_owned()) })
+    }
 }
 
 fn resolve(

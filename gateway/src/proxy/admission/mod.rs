@@ -1,5 +1,6 @@
 //! The operations of admission. [`super::lifecycle`] has their order.
 
+mod endpoints;
 pub(super) mod head;
 mod underscores;
 
@@ -221,7 +222,7 @@ impl<'a> Admission<'a> {
             certificates: tls.as_ref().map_or(&[], |tls| &tls.chain),
             body_length: declared.or(body.as_ref().map(|body| body.received())),
             token: &client.token,
-            endpoints: &*self.gateway.router,
+            endpoints: self.gateway,
             head: self.session.req_header_mut(),
         };
         // For the access log of a request that is denied.
@@ -230,11 +231,7 @@ impl<'a> Admission<'a> {
         let mut evaluation = Evaluation::new(&self.gateway.snapshot.policies, &mut request, state);
         *destination = match (std::mem::replace(&mut self.is_started, true), destination.take()) {
             (false, requested) => evaluation.start(requested).await?,
-            (true, Some(chosen)) => {
-                // Its auth service may be an endpoint of the same tenant.
-                self.gateway.check_owner(&chosen.endpoint)?;
-                Some(Box::pin(evaluation.resume(chosen)).await?)
-            }
+            (true, Some(chosen)) => Some(Box::pin(evaluation.resume(chosen)).await?),
             // A later plugin may choose the endpoint.
             (true, None) => None,
         };

@@ -45,11 +45,18 @@ pub(super) async fn select_upstream(
     if let Some(previous) = ctx.attempt_started {
         ctx.retried += start - previous;
     }
-    let criteria =
-        Criteria { excluded: &ctx.attempts.excluded, repeatable: ctx.repeatable, key: ctx.hash_key() };
+    let criteria = Criteria {
+        excluded: &ctx.attempts.excluded,
+        repeatable: ctx.repeatable,
+        key: ctx.hash_key(),
+        generation: ctx.generation,
+    };
     let selected = client.unless_disconnected(pin!(gateway.router.select(route, criteria))).await;
     ctx.queued += *ctx.attempt_started.insert(Instant::now()) - start;
     let Some(upstream) = selected? else {
+        if gateway.router.owners.has_changed(&route.endpoint, ctx.generation) {
+            return Err(Failure::NoUpstream);
+        }
         let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.attempts.excluded);
         ctx.gone = gone;
         // A draining node has sent its agents to other nodes.
@@ -57,7 +64,6 @@ pub(super) async fn select_upstream(
             matches!(failure, Failure::NoUpstream | Failure::NodeUnreachable) && gateway.is_draining();
         return Err(if moved { Failure::Draining } else { failure });
     };
-    gateway.check_owner(&route.endpoint)?;
     ctx.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
     let metrics = &gateway.metrics.proxy;
     if ctx.attempts.count > 0 {

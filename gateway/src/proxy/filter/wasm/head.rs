@@ -33,6 +33,7 @@ pub(super) fn anonymous_head(
         via: ctx.via().to_vec(),
         headers,
         state: None,
+        generation: Some(ctx.generation.into()),
     }
 }
 
