@@ -245,12 +245,17 @@ impl RevocationList {
         self.of_tenant(tenant).any(|entry| entry.supersedes(revision))
     }
 
+    /// Whether a restore that has not completed refuses all of the tenant's tokens.
+    pub fn awaits_restore(&self, tenant: &TenantId) -> bool {
+        let last_deleted = self.last_deletion(tenant).and_then(Revocation::revision);
+        self.former_owners(tenant).any(|entry| entry.is_pending() && last_deleted < entry.revision())
+    }
+
     /// Whether the token is that of another tenant that had this ID.
     pub fn is_of_deleted_tenant(&self, claims: &Claims, tenant: &TenantId) -> bool {
-        let last_deleted = || self.last_deletion(tenant).and_then(Revocation::revision);
         self.former_owners(tenant).any(|entry| {
             match claims.json().get("iat").and_then(Value::as_f64) {
-                _ if entry.is_pending() && last_deleted() < entry.revision() => true,
+                _ if entry.is_pending() && self.awaits_restore(tenant) => true,
                 // Only its key shows whose it is.
                 None => !claims.has_own_key,
                 Some(_) if claims.has_own_key && entry.is_replacement() && entry.is_undone() => false,

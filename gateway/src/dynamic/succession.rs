@@ -160,3 +160,15 @@ pub(super) fn deletion_warnings(document: &Document, file: &Config) -> impl Iter
         )
     })
 }
+
+/// Names the written tenants that a failed restore still blocks.
+pub(super) fn pending_warnings(
+    keys: &[EntryKey],
+    document: &Document,
+    known: &RevocationList,
+) -> impl Iterator<Item = String> {
+    let written = keys.iter().filter(|key| document.get(key).is_some()).filter_map(EntryKey::tenant_id);
+    written.filter(|id| known.awaits_restore(id)).map(|id| {
+        format!("all tokens of tenants/{id} stay refused, because a restore did not complete; apply an export to end that")
+    })
+}

@@ -173,7 +173,10 @@ impl Dynamic {
                 result = self.settle(copy, Some(overlay)).await;
             }
         }
-        let warnings = warnings.unwrap_or_else(|| running.warnings(keys.iter()));
+        let mut warnings = warnings.unwrap_or_else(|| running.warnings(keys.iter()));
+        if !is_restore {
+            warnings.extend(succession::pending_warnings(&keys, &document, &revocations));
+        }
         let error = result.err().or_else(|| peers::first_error(&self.port_errors(), &keys));
         let own = (!dry_run).then(|| NodeResult::new(self.parts.peers.table.local_id(), error));
         let (revision, nodes) = (document.revision.to_string(), own.into_iter().collect());

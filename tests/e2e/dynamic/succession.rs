@@ -123,6 +123,8 @@ async fn a_later_export_or_a_deletion_ends_the_block_of_a_failed_restore() {
         // `iat` has whole seconds.
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         assert!(!accepts(node, "acme", &token("acme", json!({}))).await);
+        let written = call(node, "PUT /config/tenants/acme", SUCCESSOR).await;
+        assert!(written["warnings"].to_string().contains("a restore did not complete"), "{written}");
         if deletes {
             change_owner(node).await;
         } else {
