@@ -6,20 +6,28 @@
 pub(crate) mod deletion;
 mod withdrawal;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use piko_auth::{AuthConfig, RevocationList};
 use piko_wire::TenantId;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
+use tracing::warn;
 
 use crate::dynamic::{Overlay, UNKNOWN_KEY, superseded_tenants};
 use crate::replicated::revocation::Holder;
+
+pub(crate) const CLOSED: &str = "the tenant is closed on this node, because another node has deleted it and given its ID to a \
+                                 successor; update this node's entry";
 
 /// The tenants of one snapshot, from the file and the document.
 #[derive(Default)]
 pub(crate) struct Tenants {
     by_id: HashMap<TenantId, Tenant>,
+    /// Those whose entry belongs to a former owner of the ID.
+    pub(crate) closed: HashSet<TenantId>,
     /// Increases with each snapshot.
     pub(crate) generation: u64,
     /// Shared by all snapshots of a node.
@@ -30,6 +38,8 @@ struct Tenant {
     version: TenantVersion,
     /// Of its entry in the store.
     revision: Option<u64>,
+    /// Equal on the nodes that have the same entry.
+    fingerprint: u64,
     /// Its own keys, indexed by [`Holder`].
     keys: [Option<Arc<AuthConfig>>; 2],
 }
@@ -72,9 +82,28 @@ impl Tenants {
             }
             let stored = overlay.document.as_ref().filter(|_| overlay.config.dynamic.store);
             let revision = stored.and_then(|document| document.tenant_revision(&id));
-            (id, Tenant { version, revision, keys })
+            let proxy = overlay.config.proxy.tenants.get(id.as_str());
+            let fingerprint =
+                revision.unwrap_or_else(|| fingerprint(proxy.map_or(&[], |proxy| &proxy.domains), &keys));
+            (id, Tenant { version, revision, fingerprint, keys })
         });
-        Tenants { by_id: by_id.collect(), generation: self.generation + 1, changes: self.changes.clone() }
+        Tenants {
+            by_id: by_id.collect(),
+            closed: self.closed.clone(),
+            generation: self.generation + 1,
+            changes: self.changes.clone(),
+        }
+    }
+
+    /// Closing a tenant and reopening it each count as a deletion.
+    pub(crate) fn close(&mut self, closed: HashSet<TenantId>) {
+        for id in closed.symmetric_difference(&self.closed) {
+            self.by_id
+                .entry(id.clone())
+                .and_modify(|tenant| tenant.version.incarnation = Some(rand::random()));
+        }
+        closed.difference(&self.closed).for_each(|tenant| warn!(%tenant, "{CLOSED}"));
+        self.closed = closed;
     }
 
     pub(crate) fn contains(&self, id: &TenantId) -> bool {
@@ -95,15 +124,21 @@ impl Tenants {
         previous.version(Some(id)).is_deleted_in(self.version(Some(id)))
     }
 
-    /// The tenants that `next` has deleted or replaced. Only the revocations tell a replacement from an update.
+    /// The tenants that `next` has deleted or replaced.
     pub(crate) fn lost_in(&self, next: &Tenants, known: &RevocationList) -> impl Iterator<Item = &TenantId> {
-        let lost = self.by_id.iter().filter(|(id, before)| {
-            next.by_id.get(*id).is_none_or(|now| {
-                now.revision != before.revision
-                    && before.revision.is_some_and(|revision| known.is_superseded(id, revision))
+        self.by_id
+            .iter()
+            .filter(|(id, before)| {
+                next.is_deleted_since(id, self) || next.has_lost(id, before.revision, known)
             })
-        });
-        lost.map(|(id, _)| id)
+            .map(|(id, _)| id)
+    }
+
+    /// Whether the owner of an earlier entry is gone. Only the revocations tell a replacement from an update.
+    fn has_lost(&self, id: &TenantId, revision: Option<u64>, known: &RevocationList) -> bool {
+        self.by_id.get(id).is_none_or(|now| {
+            now.revision != revision && revision.is_some_and(|revision| known.is_superseded(id, revision))
+        })
     }
 
     /// Whether the ID may belong to someone else than in `previous`.
@@ -126,4 +161,17 @@ impl TenantVersion {
     fn has_other_keys_in(self, now: TenantVersion, holder: Holder) -> bool {
         self.keys[holder as usize] != now.keys[holder as usize]
     }
+}
+
+/// Nodes store and compare it, so it must not change between releases.
+fn fingerprint(domains: &[String], keys: &[Option<Arc<AuthConfig>>; 2]) -> u64 {
+    let keys = keys
+        .each_ref()
+        .map(|auth| auth.as_deref().map(|auth| (key_material(auth), &auth.issuer, &auth.audience)));
+    let hash = Sha256::digest(json!([domains, keys]).to_string());
+    hash.iter().take(8).fold(0, |fingerprint, byte| (fingerprint << 8) | u64::from(*byte))
+}
+
+fn key_material(auth: &AuthConfig) -> Value {
+    json!([auth.hmac_secret_key.expose(), auth.rsa_public_key, auth.ecdsa_public_key, auth.jwks.endpoint])
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::peers;
 use super::state::State;
+use crate::tenants::CLOSED;
 
 pub(super) const PATH: &str = "/status/config";
 /// Maximum errors listed for one node.
@@ -60,7 +61,8 @@ pub(super) fn digest(state: &State) -> String {
 
 /// This node alone.
 pub(super) fn local(state: &State) -> ConfigStatus {
-    let overlay = state.snapshot.load().overlay.clone();
+    let snapshot = state.snapshot.load();
+    let (overlay, closed) = (&snapshot.overlay, &snapshot.guards.tenants.closed);
     let source = match &overlay.file().dynamic {
         dynamic if dynamic.store => "store",
         dynamic if dynamic.is_enabled() => "url",
@@ -68,9 +70,14 @@ pub(super) fn local(state: &State) -> ConfigStatus {
     };
     let ports = state.dynamic.as_ref().map(|dynamic| dynamic.port_errors()).unwrap_or_default();
     let errors = overlay.errors.iter().map(|(key, error)| (key, &error.message, error.closed));
-    let errors = errors.chain(ports.iter().map(|(key, error)| (key, error, false))).take(MAX_ERRORS);
+    let errors = errors.chain(ports.iter().map(|(key, error)| (key, error, false)));
     let errors =
         errors.map(|(key, error, closed)| EntryRow { entry: key.to_string(), error: error.clone(), closed });
+    let outdated = closed.iter().map(|id| EntryRow {
+        entry: format!("tenants/{id}"),
+        error: CLOSED.into(),
+        closed: true,
+    });
     let node = NodeConfig {
         id: state.table.local_id(),
         source: source.into(),
@@ -81,8 +88,8 @@ pub(super) fn local(state: &State) -> ConfigStatus {
         accepted_secret_id: state.accepted_secret_id.clone(),
         entries: overlay.document.as_ref().map_or(0, |document| document.entries().count()),
         source_error: state.dynamic.as_ref().and_then(|dynamic| dynamic.error()),
-        errors: errors.collect(),
-        more_errors: (overlay.errors.len() + ports.len()).saturating_sub(MAX_ERRORS),
+        errors: errors.chain(outdated).take(MAX_ERRORS).collect(),
+        more_errors: (overlay.errors.len() + ports.len() + closed.len()).saturating_sub(MAX_ERRORS),
         warnings: overlay.warnings(overlay.keys()),
     };
     ConfigStatus {

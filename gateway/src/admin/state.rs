@@ -22,6 +22,7 @@ use crate::replicated::Replicator;
 use crate::replicated::certificates::Certificates;
 use crate::replicated::reservations::Reservations;
 use crate::replicated::revocation::Revocations;
+use crate::replicated::successions::Successions;
 use crate::route::{Links, Registry};
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::watchdog::Watchdog;
@@ -56,6 +57,7 @@ pub(crate) struct State {
     pub(crate) revocations: Arc<Replicator<Revocations>>,
     /// The custom domains and public ports.
     pub(crate) reservations: Arc<Replicator<Reservations>>,
+    pub(crate) successions: Arc<Replicator<Successions>>,
     /// Whether peer links are encrypted and authenticated with the cluster secret, as forwarded commands require.
     pub(crate) links_authenticated: bool,
     /// Reports stalled threads.

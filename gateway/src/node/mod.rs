@@ -158,6 +158,9 @@ impl Node {
         let reservations = Replicator::new(shared.reservations.clone(), peers.clone(), true);
         background.spawn(reservations.clone().run(background.stop.clone()));
         background.spawn(reservations.clone().announce_changes(background.stop.clone()));
+        let successions = Replicator::new(deletions.successions.clone(), peers.clone(), true);
+        background.spawn(successions.clone().run(background.stop.clone()));
+        background.spawn(successions.clone().announce_changes(background.stop.clone()));
         if let Some(data_dir) = &data_dir {
             let saved = SavedClaims::restore(data_dir, shared.reservations.clone());
             let successors = deletions.with_other_keys(&config);
@@ -211,6 +214,7 @@ impl Node {
             tunnels: tunnels.clone(),
             revocations: replicator,
             reservations,
+            successions,
             links_authenticated: key.is_some(),
             watchdog,
             hosts,
@@ -270,6 +274,10 @@ impl Node {
             background: background.clone(),
             ports: [upstream.reloader(), proxy.reloader()],
         });
+        reloader.apply_successions().await;
+        background.spawn(
+            background.stop.clone().run_until_cancelled_owned(reloader.follow_successions()).map(drop),
+        );
         if let Some(dynamic) = dynamic {
             let polling = dynamic.run(Arc::downgrade(&(reloader.clone() as Arc<dyn Publisher>)));
             background.spawn(background.stop.clone().run_until_cancelled_owned(polling).map(drop));
@@ -344,7 +352,12 @@ impl Node {
         };
         self.cluster.confirm(has_ready_peer).await?;
         self.reloader.router.joined();
-        tokio::join!(self.admin.reservations.catch_up(), self.admin.proxy_certificates.catch_up());
+        tokio::join!(
+            self.admin.reservations.catch_up(),
+            self.admin.successions.catch_up(),
+            self.admin.proxy_certificates.catch_up()
+        );
+        self.reloader.apply_successions().await;
         if self.sockets.lock().is_some() {
             self.wait_for_configuration().await;
         }

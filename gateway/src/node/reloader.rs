@@ -72,12 +72,15 @@ impl Reloader {
     /// Switches every port to a snapshot at once. The services that run beside requests then follow.
     pub(super) fn switch(&self, mut snapshot: Snapshot, previous: &Snapshot) -> Arc<Snapshot> {
         let before = &previous.guards.tenants;
-        let tenants = Arc::new(before.next(&snapshot.overlay));
+        let mut tenants = before.next(&snapshot.overlay);
         self.deletions.record(&tenants, &snapshot.overlay);
+        tenants.close(self.deletions.successions.outdated());
+        let tenants = Arc::new(tenants);
         for id in before.lost_in(&tenants, &self.admin.revocations.local.current()) {
             self.router.owners.record(id, tenants.generation);
         }
-        self.admin.reservations.local.refresh();
+        self.router.owners.set_closed(tenants.closed.clone());
+        self.admin.reservations.local.set_successions(self.deletions.successions.times());
         snapshot.guards.tenants = tenants.clone();
         let snapshot = Arc::new(snapshot);
         self.admin.snapshot.store(snapshot.clone());
@@ -100,6 +103,28 @@ impl Reloader {
             warn!(%entry, error = error.message, closed = error.closed, "dynamic: an entry is not in effect");
         }
         snapshot
+    }
+
+    /// Closes the tenants whose ID has changed hands on another node.
+    pub(super) async fn apply_successions(&self) {
+        let _change = self.compiler.lock().await;
+        let (running, successions) = (self.admin.snapshot.load_full(), &self.deletions.successions);
+        if running.guards.tenants.closed != successions.outdated() {
+            self.switch(Snapshot::clone(&running), &running);
+        }
+        self.admin.reservations.local.set_successions(successions.times());
+        successions.save().await;
+    }
+
+    pub(super) fn follow_successions(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
+        let (reloader, successions) = (Arc::downgrade(self), self.deletions.successions.clone());
+        async move {
+            loop {
+                successions.learned.notified().await;
+                let Some(reloader) = reloader.upgrade() else { return };
+                reloader.apply_successions().await;
+            }
+        }
     }
 
     async fn apply_overlay(&self, mut overlay: Arc<Overlay>) -> Result<(), String> {

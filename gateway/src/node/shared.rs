@@ -146,7 +146,8 @@ impl Shared {
                         peer::refresh::respond(&method, &path, query, &state.snapshot.load().policies)
                     })
                     .or_else(|| handover.handle_peer_request(&method, &path, query))
-                    .or_else(|| state.reservations.handle_peer_request(&method, &path, query));
+                    .or_else(|| state.reservations.handle_notification_or_pull(&method, &path, query))
+                    .or_else(|| state.successions.handle_notification_or_pull(&method, &path, query));
                 match internal {
                     Some(response) => response,
                     None => admin::handle_peer_request(&method, &path, query, &state).await,

@@ -5,6 +5,7 @@ pub(crate) mod certificates;
 mod peers;
 pub(crate) mod reservations;
 pub(crate) mod revocation;
+pub(crate) mod successions;
 
 pub(crate) use anti_entropy::Replicator;
 pub(crate) use peers::LinkedPeers;

@@ -169,7 +169,7 @@ impl Router {
             route,
             !self.has_joined(),
             || self.pick(route, criteria),
-            || self.is_full(route, criteria.excluded),
+            || self.is_full(route, criteria.excluded) || self.owners.is_closed(&route.endpoint),
         )
         .await
         .filter(|_| !self.owners.has_changed(&route.endpoint, criteria.generation))

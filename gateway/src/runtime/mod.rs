@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod data_dir;
+pub(crate) mod persistent;
 pub(crate) mod phase;
 pub(crate) mod tasks;
 pub mod tls;

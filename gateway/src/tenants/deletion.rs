@@ -1,20 +1,20 @@
-//! The revocations that deleted tenants leave. Every node derives them from its own snapshots.
+//! The revocations and records that deleted tenants leave. Every node derives them from its own snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use piko_auth::Revocation;
 use piko_wire::TenantId;
 use sha2::{Digest as _, Sha256};
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use super::Tenants;
+use super::{Tenants, key_material};
 use crate::config::Config;
 use crate::dynamic::Overlay;
 use crate::replicated::revocation::{Revocations, Storage, unix_time};
-use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
+use crate::replicated::successions::Successions;
+use crate::runtime::data_dir::{DataDir, DataDirError};
+use crate::runtime::persistent::Persistent;
 
 const FORMAT: u32 = 1;
 
@@ -24,10 +24,8 @@ type Configured = BTreeMap<TenantId, Option<String>>;
 pub(crate) struct Deletions {
     revocations: Arc<Revocations>,
     /// The tenants of the last configuration file, which has no tombstones.
-    configured: Mutex<Configured>,
-    /// What `file` has of those.
-    saved: Mutex<Configured>,
-    file: Option<DataFile<Configured>>,
+    configured: Persistent<Configured>,
+    pub(crate) successions: Arc<Successions>,
 }
 
 impl Deletions {
@@ -35,16 +33,18 @@ impl Deletions {
         data_dir: Option<&DataDir>,
         revocations: Arc<Revocations>,
     ) -> Result<Deletions, DataDirError> {
-        let file = data_dir.map(|dir| dir.file::<Configured>("tenants.json", FORMAT));
-        let saved = file.as_ref().map(DataFile::read).transpose()?.flatten().unwrap_or_default();
-        Ok(Deletions { revocations, configured: Mutex::new(saved.clone()), saved: Mutex::new(saved), file })
+        Ok(Deletions {
+            revocations,
+            configured: Persistent::load(data_dir, "tenants.json", FORMAT)?,
+            successions: Arc::new(Successions::load(data_dir)?),
+        })
     }
 
     /// The tenants that had other keys in the last run, and so may belong to someone else. Call it before
     /// [`Deletions::record`].
     pub(crate) fn with_other_keys(&self, file: &Config) -> Vec<TenantId> {
         let now = configured(file);
-        let before = self.configured.lock();
+        let before = self.configured.value.lock();
         let changed =
             before.iter().filter(|(id, keys)| keys.as_ref() != now.get(*id).and_then(Option::as_ref));
         changed.map(|(id, _)| id.clone()).collect()
@@ -65,7 +65,7 @@ impl Deletions {
             true => Some(Revocation::of_deletion(id, revision)),
             false => removal(id, revision / 1000),
         });
-        let before = std::mem::replace(&mut *self.configured.lock(), configured(file));
+        let before = std::mem::replace(&mut *self.configured.value.lock(), configured(file));
         let left_file =
             before.into_keys().filter(is_gone).filter_map(|id| removal(id, unix_time().as_secs()));
 
@@ -83,6 +83,9 @@ impl Deletions {
         if !entries.is_empty() {
             self.revocations.insert(entries);
         }
+        let known = self.revocations.current();
+        let entries = tenants.by_id.iter().map(|(id, tenant)| (id, tenant.fingerprint, tenant.revision));
+        self.successions.update(entries, |id, revision| tenants.has_lost(id, revision, &known));
     }
 
     /// A tenant may have been missing only by mistake.
@@ -99,30 +102,16 @@ impl Deletions {
 
     /// Writes the revocations, and only then forgets the tenants that they are for.
     pub(crate) async fn save(&self) {
-        let (Storage::Disk, Some(file)) = (self.revocations.save().await, self.file.clone()) else { return };
-        let configured = self.configured.lock().clone();
-        if configured == *self.saved.lock() {
-            return;
-        }
-        let write = spawn_blocking(move || {
-            file.overwrite(&configured).map(|()| configured).map_err(|e| e.to_string())
-        });
-        match write.await.unwrap_or_else(|e| Err(e.to_string())) {
-            Ok(saved) => *self.saved.lock() = saved,
-            Err(error) => warn!(error, "cannot save the list of tenants"),
+        if let Storage::Disk = self.revocations.save().await {
+            tokio::join!(self.configured.save(), self.successions.save());
         }
     }
 }
 
 fn configured(file: &Config) -> Configured {
-    let with_keys = file.upstream.tenants().map(|(id, auth)| {
-        let keys = (
-            auth.hmac_secret_key.expose(),
-            &auth.rsa_public_key,
-            &auth.ecdsa_public_key,
-            &auth.jwks.endpoint,
-        );
-        (id, Some(hex::encode(&Sha256::digest(serde_json::json!(keys).to_string())[..16])))
-    });
+    let with_keys = file
+        .upstream
+        .tenants()
+        .map(|(id, auth)| (id, Some(hex::encode(&Sha256::digest(key_material(auth).to_string())[..16]))));
     file.proxy.tenants().map(|(id, _)| (id, None)).chain(with_keys).collect()
 }

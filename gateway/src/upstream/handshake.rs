@@ -62,6 +62,15 @@ pub(super) async fn verify(headers: &HeaderMap, shared: &Shared) -> Result<Grant
         snapshot = shared.snapshot.load_full();
         admitted = snapshot.guards.agents.admit(headers, None).await;
     }
+    let tenant = match &admitted {
+        Ok(admitted) => admitted.tenant.clone(),
+        // The successor's agent must try another node.
+        Err(_) => headers.get(TENANT_ID).and_then(|id| id.to_str().ok()?.parse().ok()),
+    };
+    if tenant.is_some_and(|id| snapshot.guards.tenants.closed.contains(&id)) {
+        let message = "this node's entry for the tenant is out of date";
+        return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "policy_unavailable", message));
+    }
     match admitted {
         Ok(admitted) => Ok(Grant::new(admitted, headers, &snapshot.guards.tenants)),
         Err(denied) => Err(Rejection::new(denied.status(), denied.code(), denied.message())),

@@ -231,3 +231,62 @@ async fn a_late_auth_request_does_not_reach_the_next_owner() {
     assert_eq!(cluster.service.served(), 0);
     host_gives(node, "shop.second.example.com", "200").await;
 }
+
+/// A file in which `acme` has this domain and its own key.
+fn owned_by(owner: &str, domain: &str) -> Value {
+    json!({
+        "proxy": { "tenants": { "acme": { "domains": [domain] } }, "endpoint_grace": "0s" },
+        "upstream": { "tenants": [
+            { "id": "acme", "auth": { "hmac_secret_key": owner.repeat(8) } },
+            { "id": "quiet", "auth": { "hmac_secret_key": "quiet".repeat(8) } },
+        ] },
+    })
+}
+
+#[tokio::test]
+async fn a_node_with_an_outdated_file_closes_the_tenant() {
+    let mut cluster = Cluster::start(2, owned_by("first", "first.test")).await;
+    let load = async |cluster: &Cluster, node: usize, next: Value| {
+        let edit = |file: &mut Value| {
+            (file["proxy"], file["upstream"]) = (next["proxy"].clone(), next["upstream"].clone());
+        };
+        let response = cluster.reload(node, edit).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+    };
+    let connect = |cluster: &Cluster, node: usize, owner: &str| {
+        let token = sign_with(&owner.repeat(8), json!({ "piko": { "endpoints": [owner] } }));
+        let flags = ["--connect.tenant-id=acme", &format!("--connect.token={token}")];
+        agent(piko(), cluster.nodes[node].upstream, &format!("{owner}/{}", cluster.service.addr), &flags)
+    };
+    let mut without = owned_by("first", "first.test");
+    without["proxy"]["tenants"] = json!({});
+    without["upstream"]["tenants"].as_array_mut().unwrap().remove(0);
+    let first = connect(&cluster, 0, "first");
+
+    // Neither an entry that is put back nor an update is another owner.
+    load(&cluster, 1, without.clone()).await;
+    for domain in ["first.test", "renamed.test"] {
+        load(&cluster, 1, owned_by("first", domain)).await;
+        host_gives(&cluster.nodes[1], &format!("first.{domain}"), "200").await;
+    }
+
+    load(&cluster, 1, without).await;
+    load(&cluster, 1, owned_by("second", "second.test")).await;
+    let _second = connect(&cluster, 1, "second");
+    host_gives(&cluster.nodes[1], "second.second.test", "200").await;
+    for restarts in [false, true] {
+        if restarts {
+            cluster.nodes[0].program.kill();
+            cluster.nodes[0].restart();
+            cluster.nodes[0].ready().await;
+        }
+        host_gives(&cluster.nodes[0], "second.first.test", "policy_unavailable").await;
+        host_gives(&cluster.nodes[1], "first.second.test", "no_upstream").await;
+        assert_eq!(status(&cluster.nodes[0]).await["errors"][0]["entry"], "tenants/acme");
+        eventually("its agent is refused", || async { first.log().contains("out of date").then_some(()) })
+            .await;
+    }
+
+    load(&cluster, 0, owned_by("second", "second.test")).await;
+    host_gives(&cluster.nodes[0], "second.second.test", "200").await;
+}

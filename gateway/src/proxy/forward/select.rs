@@ -55,7 +55,8 @@ pub(super) async fn select_upstream(
     ctx.queued += *ctx.attempt_started.insert(Instant::now()) - start;
     let Some(upstream) = selected? else {
         if gateway.router.owners.has_changed(&route.endpoint, ctx.generation) {
-            return Err(Failure::NoUpstream);
+            let is_closed = gateway.router.owners.is_closed(&route.endpoint);
+            return Err(if is_closed { Failure::PolicyUnavailable } else { Failure::NoUpstream });
         }
         let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.attempts.excluded);
         ctx.gone = gone;

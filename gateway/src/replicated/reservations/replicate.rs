@@ -6,20 +6,17 @@
 //! ```
 //! Each node is the only source of its own reservations, so a pulled list replaces the previous one.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::{Method, StatusCode};
 use piko_wire::NodeId;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
-use tracing::debug;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::{Record, Reservations};
 use crate::peer::query::QueryError;
-use crate::replicated::anti_entropy::{PeerResponse, ROUND_INTERVAL, Replica, Replicator, argument, status};
+use crate::replicated::anti_entropy::{Notifying, Replica};
 use crate::replicated::peers::Peers;
 
 #[derive(Serialize, Deserialize)]
@@ -66,37 +63,8 @@ impl Replica for Reservations {
     }
 }
 
-impl Replicator<Reservations> {
-    /// Notifies the other nodes of each change of this node's reservations, until stopped.
-    pub(crate) async fn announce_changes(self: Arc<Self>, stop: CancellationToken) {
-        while stop.run_until_cancelled(self.announce_change()).await.is_some() {}
-    }
-
-    async fn announce_change(&self) {
-        self.local.changed.notified().await;
-        self.local.refresh();
-        for (node, response) in self.announce(Reservations::PATH, self.peers.local_id().as_str()).await {
-            if let Err(error) = response {
-                debug!(node.id = %node, %error, "failed to notify a node of changed reservations");
-            }
-        }
-        sleep(ROUND_INTERVAL).await;
-    }
-
-    /// Handles another node's notification or pull. Returns `None` for any other peer request.
-    pub(crate) fn handle_peer_request(
-        &self,
-        method: &Method,
-        path: &str,
-        query: Option<&str>,
-    ) -> Option<PeerResponse> {
-        if path != Reservations::PATH {
-            return None;
-        }
-        if method != Method::POST {
-            return Some(self.serve_pull(&argument(query)));
-        }
-        self.schedule(argument(query).parse().ok().filter(|node| self.peers.knows(node)));
-        Some(status(StatusCode::NO_CONTENT))
+impl Notifying for Reservations {
+    fn changed(&self) -> &Notify {
+        &self.changed
     }
 }

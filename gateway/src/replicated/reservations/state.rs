@@ -32,6 +32,8 @@ pub(super) struct State {
     pub(super) revocations: Arc<ArcSwap<RevocationList>>,
     /// Their digest at the last rebuild.
     pub(super) revocations_digest: u128,
+    /// When the former owner of each reused ID was deleted.
+    pub(super) successions: Arc<HashMap<TenantId, u64>>,
     /// Whether the table must be rebuilt. Deferred, because a closing tunnel may release thousands of claims.
     pub(super) stale: bool,
 }

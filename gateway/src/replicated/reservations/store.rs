@@ -1,5 +1,6 @@
 //! The claims of this node's agents and of other nodes, and the table that results from them.
 
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -304,6 +305,15 @@ impl Reservations {
         }
     }
 
+    /// Ends the reservations from before these IDs changed hands, which a node that has failed leaves behind.
+    pub(crate) fn set_successions(&self, times: HashMap<TenantId, u64>) {
+        let mut state = self.state.lock();
+        if state.is_stale() || *state.successions != times {
+            state.successions = times.into();
+            self.rebuild(&mut state);
+        }
+    }
+
     /// Applies deferred changes to the table.
     pub(crate) fn refresh(&self) {
         let mut state = self.state.lock();
@@ -315,7 +325,11 @@ impl Reservations {
     pub(super) fn rebuild(&self, state: &mut State) {
         let (revocations, held) = (state.revocations.load_full(), state.local.len());
         state.revocations_digest = revocations.digest();
-        state.release(|tenant, made| is_withdrawn(&revocations, tenant, made));
+        let successions = state.successions.clone();
+        state.release(|tenant, made| {
+            is_withdrawn(&revocations, tenant, made)
+                || tenant.as_ref().and_then(|id| successions.get(id)) > Some(&made)
+        });
         let table = state.resolve(unix_millis());
         if state.update_yields(&table) || state.local.len() != held {
             self.announce(state);

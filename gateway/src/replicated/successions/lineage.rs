@@ -1,0 +1,168 @@
+//! The rule for whether a node's entry of a tenant is that of a former owner of the ID.
+//!
+//! An entry does not say who its owner is, and nodes may differ on purpose. But a node that applies a deletion and then
+//! another entry has seen a succession. Entries are compared by fingerprint, and times are in Unix milliseconds.
+
+use std::collections::{BTreeMap, HashSet};
+
+use piko_wire::TenantId;
+use serde::{Deserialize, Serialize};
+
+/// Fingerprints per list.
+const MAX_ENTRIES: usize = 8;
+/// Above this number of deleted IDs, or of successions, the oldest are forgotten.
+const MAX_RECORDS: usize = 10_000;
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Lineages {
+    local: BTreeMap<TenantId, Owner>,
+    pub(super) shared: BTreeMap<TenantId, Succession>,
+}
+
+/// The last owner of an ID on this node.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Owner {
+    entry: u64,
+    earlier: Vec<u64>,
+    /// When this node applied `entry`.
+    since: u64,
+    /// Of `entry` in the store.
+    revision: Option<u64>,
+    deleted_at: Option<u64>,
+}
+
+/// The latest change of an ID's owner. Of two records, the greater wins.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Succession {
+    version: u64,
+    pub(super) deleted_at: u64,
+    current: Vec<u64>,
+    former: Vec<u64>,
+}
+
+impl Succession {
+    fn outdates(&self, owner: &Owner) -> bool {
+        !self.current.contains(&owner.entry)
+            && (self.former.contains(&owner.entry) || owner.since < self.deleted_at)
+    }
+}
+
+impl Lineages {
+    /// Records the deletions of a new snapshot. `is_lost` also gets the revision of the last entry.
+    pub(super) fn delete(&mut self, is_lost: impl Fn(&TenantId, Option<u64>) -> bool, now: u64) {
+        for (_, owner) in self.local.iter_mut().filter(|(id, owner)| is_lost(id, owner.revision)) {
+            owner.deleted_at.get_or_insert(now);
+        }
+        forget_oldest(&mut self.local, |owner| owner.deleted_at);
+        forget_oldest(&mut self.shared, |succession| Some(succession.version));
+    }
+
+    /// Records an entry of a new snapshot. Returns whether the other nodes must learn of it.
+    pub(super) fn enter(&mut self, id: &TenantId, entry: u64, revision: Option<u64>, now: u64) -> bool {
+        let next = Owner { entry, earlier: Vec::new(), since: now, revision, deleted_at: None };
+        let owner = self.local.entry(id.clone()).or_insert_with(|| next.clone());
+        let deleted_at = owner.deleted_at.take();
+        if owner.entry == entry {
+            return false;
+        }
+        let last = std::mem::replace(owner, next);
+        // A node that is only catching up has no news.
+        if self.shared.get(id).is_some_and(|known| known.outdates(&last)) {
+            return false;
+        }
+        let earlier = latest([last.entry].into_iter().chain(last.earlier));
+        // An entry that is put back belongs to the same owner.
+        match deleted_at.filter(|_| !earlier.contains(&entry)) {
+            Some(deleted_at) => {
+                let known = self.shared.entry(id.clone()).or_default();
+                known.former =
+                    latest(earlier.into_iter().chain(known.current.drain(..)).chain(known.former.drain(..)));
+                known.deleted_at = deleted_at;
+            }
+            None => owner.earlier = earlier,
+        }
+        let Some(known) = self.shared.get_mut(id).filter(|known| !known.current.contains(&entry)) else {
+            return false;
+        };
+        known.current = latest([entry].into_iter().chain(known.current.drain(..)));
+        known.former.retain(|former| *former != entry);
+        known.version = now.max(known.version.saturating_add(1));
+        true
+    }
+
+    /// Adds a peer's records. Returns whether any was new.
+    pub(super) fn merge(&mut self, records: BTreeMap<TenantId, Succession>) -> bool {
+        let before = self.shared.clone();
+        self.shared.extend(records.into_iter().filter(|(id, record)| {
+            record.current.len().max(record.former.len()) <= MAX_ENTRIES && Some(record) > before.get(id)
+        }));
+        forget_oldest(&mut self.shared, |succession| Some(succession.version));
+        self.shared != before
+    }
+
+    /// The IDs for which this node still has a former owner's entry.
+    pub(super) fn outdated(&self) -> HashSet<TenantId> {
+        let outdated = self.shared.iter().filter(|(id, known)| {
+            self.local.get(*id).is_some_and(|owner| owner.deleted_at.is_none() && known.outdates(owner))
+        });
+        outdated.map(|(id, _)| id.clone()).collect()
+    }
+}
+
+fn latest(entries: impl Iterator<Item = u64>) -> Vec<u64> {
+    let mut seen = HashSet::new();
+    entries.filter(|entry| seen.insert(*entry)).take(MAX_ENTRIES).collect()
+}
+
+fn forget_oldest<T>(records: &mut BTreeMap<TenantId, T>, time: impl Fn(&T) -> Option<u64>) {
+    let mut dated: Vec<_> =
+        records.iter().filter_map(|(id, record)| Some((time(record)?, id.clone()))).collect();
+    dated.sort_unstable();
+    for (_, id) in dated.iter().rev().skip(MAX_RECORDS) {
+        records.remove(id);
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    /// A step such as `a1` gives node `a` entry 1, and `a-` deletes it. Returns the nodes that close the tenant.
+    fn closed_after(steps: &str) -> String {
+        let (id, mut nodes) = (
+            "acme".parse().unwrap(),
+            BTreeMap::from(["a", "b", "c"].map(|name| (name, Lineages::default()))),
+        );
+        for (now, (name, entry)) in (1..).zip(steps.split(' ').map(|step| step.split_at(1))) {
+            let node = nodes.get_mut(name).unwrap();
+            node.delete(|_, _| entry == "-", now);
+            if entry.parse().is_ok_and(|entry| node.enter(&id, entry, None, now)) {
+                let records = node.shared.clone();
+                nodes.values_mut().for_each(|node| _ = node.merge(records.clone()));
+            }
+        }
+        nodes.into_iter().filter(|(_, node)| !node.outdated().is_empty()).map(|(name, _)| name).collect()
+    }
+
+    #[test]
+    fn only_the_nodes_with_a_former_owner_close_the_tenant() {
+        for (case, steps, closed) in [
+            ("a node lags", "a1 b1 b- b2", "a"),
+            ("it has an edit of its own", "a1 b1 a3 b- b2", "a"),
+            ("it has missed many edits", "a1 b1 b2 b3 b4 b5 b6 b7 b8 b9 b- b20", "a"),
+            ("it puts the former owner back", "a1 b1 b- b2 a- a1", "a"),
+            ("nodes start with either owner", "b1 b- b2 a1 c2", "a"),
+            ("the first owner is restored", "a1 b1 c1 b- b2 c2 b- b1", "c"),
+            ("nodes catch up in one step or two", "a1 b1 c1 b- b2 b3 a3 c- c2", ""),
+            ("nodes differ on purpose", "a1 b2 a- a3 b- b4", ""),
+            ("a rolling edit", "a1 b1 b2", ""),
+            ("a deletion alone", "a1 b1 b-", ""),
+            ("a tenant is put back", "a1 b1 b2 b- b2", ""),
+            ("and rolled back", "a1 b1 a2 b2 a- b- a2 b2 b1", ""),
+            ("the successor takes over the former entry", "a1 a- a2 b2 a1 c1", ""),
+        ] {
+            assert_eq!(closed_after(steps), closed, "{case}");
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! A value with a copy in `data_dir`.
+
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::data_dir::{DataDir, DataDirError, DataFile};
+
+pub(crate) struct Persistent<T> {
+    pub(crate) value: Mutex<T>,
+    /// Held during a write.
+    saved: tokio::sync::Mutex<T>,
+    file: Option<DataFile<T>>,
+}
+
+impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned + Send + 'static> Persistent<T> {
+    pub(crate) fn load(
+        data_dir: Option<&DataDir>,
+        name: &str,
+        format: u32,
+    ) -> Result<Persistent<T>, DataDirError> {
+        let file = data_dir.map(|dir| dir.file::<T>(name, format));
+        let saved = file.as_ref().map(DataFile::read).transpose()?.flatten().unwrap_or_default();
+        Ok(Persistent { value: saved.clone().into(), saved: saved.into(), file })
+    }
+
+    /// Writes the value if it has changed. The next call retries a failure.
+    pub(crate) async fn save(&self) {
+        let mut saved = self.saved.lock().await;
+        let Some(file) = self.file.clone().filter(|_| *self.value.lock() != *saved) else { return };
+        let value = self.value.lock().clone();
+        let write = spawn_blocking(move || file.overwrite(&value).map(|()| value).map_err(|e| e.to_string()));
+        match write.await.unwrap_or_else(|e| Err(e.to_string())) {
+            Ok(value) => *saved = value,
+            Err(error) => warn!(error, "cannot save a file in data_dir"),
+        }
+    }
+}
