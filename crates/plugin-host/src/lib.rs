@@ -33,7 +33,9 @@ pub use call::failure::PluginError;
 pub use call::subject::{Fallbacks, Retryable};
 pub use chain::{Chain, ListenOutcome};
 pub use config::{Isolation, KvScope, OnError, PluginConfig};
-pub use contract::head::{Certificate, Completion, Listener, Protocol, RequestHead, ResponseHead, TlsInfo};
+pub use contract::head::{
+    Certificate, Completion, Generation, Listener, Protocol, RequestHead, ResponseHead, TlsInfo,
+};
 pub use contract::hooks::Hooks;
 #[doc(hidden)] // The name up to release 0.3.0, in `piko_gateway::plugin_host`.
 pub use contract::overlay::LocalResponse as Answer;
@@ -49,7 +51,7 @@ pub use host::{Host, HostError, HostOptions, ReloadCounts, When};
 pub use inspect::{ComponentInfo, default_cache, inspect};
 pub use load::builtin::{BUILTINS, Builtin, UnknownBuiltin};
 pub use load::component::LoadError;
-pub use node::directory::{Directory, Generation, SendError};
+pub use node::directory::{Directory, SendError};
 pub use node::time::Clock;
 pub use piko_body::BodyStream;
 pub use remote::{Remote, RemoteError};

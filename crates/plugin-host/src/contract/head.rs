@@ -11,7 +11,6 @@ pub use crate::contract::bindings::api::types::{Certificate, Protocol};
 pub use crate::contract::bindings::exports::complete_hook::Completion;
 pub use crate::contract::bindings::exports::listen_hook::Listener;
 use crate::contract::request_state::RequestState;
-use crate::node::directory::Generation;
 
 /// The request as hooks see it.
 #[derive(Debug, Clone, Default)]
@@ -44,6 +43,17 @@ pub struct RequestHead {
     pub state: Option<Arc<RequestState>>,
     /// The configuration that admits the request. Plugins do not see it.
     pub generation: Option<Generation>,
+}
+
+/// Numbers the node's configurations. A request must not reach a tenant that took its ID in a later one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Generation(pub u64);
+
+impl From<u64> for Generation {
+    fn from(number: u64) -> Generation {
+        Generation(number)
+    }
 }
 
 /// Facts about a client's TLS connection.

@@ -17,8 +17,9 @@ use url::Url;
 
 use super::config::BackendConfig;
 use crate::contract::bindings::api::fetch::{FetchError, FetchRequest};
+use crate::contract::head::Generation;
 use crate::contract::overlay::{MAX_BODY, checked_headers};
-use crate::node::directory::{Generation, SendError};
+use crate::node::directory::SendError;
 use crate::node::shared::Shared;
 
 /// Maximum size of the path and query that a plugin appends, in bytes.

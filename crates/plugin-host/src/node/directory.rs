@@ -14,7 +14,7 @@ pub trait Directory: Send + Sync {
     fn endpoint(&self, tenant: Option<&str>, name: &str) -> Option<String>;
 
     /// Sends a request to an endpoint's service and buffers up to `max_body` bytes of its response. The caller applies
-    /// the timeout. A request on behalf of a client's has that one's [`Generation`] as an extension.
+    /// the timeout. A request on behalf of a client's has that one's `Generation` as an extension.
     fn send<'a>(
         &'a self,
         endpoint: &'a str,
@@ -22,17 +22,6 @@ pub trait Directory: Send + Sync {
         _max_body: usize,
     ) -> BoxFuture<'a, Result<Response<Bytes>, SendError>> {
         Box::pin(async move { Err(SendError::Unreachable(format!("endpoint {endpoint} has no upstream"))) })
-    }
-}
-
-/// Numbers the node's configurations. A request must not reach a tenant that took its ID in a later one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Generation(pub u64);
-
-impl From<u64> for Generation {
-    fn from(number: u64) -> Generation {
-        Generation(number)
     }
 }
 
