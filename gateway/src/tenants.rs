@@ -6,7 +6,7 @@
 pub(crate) mod deletion;
 mod withdrawal;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use piko_auth::{AuthConfig, RevocationList};
@@ -163,8 +163,10 @@ impl TenantVersion {
     }
 }
 
-/// Nodes store and compare it, so it must not change between releases.
+/// Identifies an owner by its keys, and also by its domains unless its agents have keys of their own. Nodes store and
+/// compare it, so it must not change between releases.
 fn fingerprint(domains: &[String], keys: &[Option<Arc<AuthConfig>>; 2]) -> u64 {
+    let domains = BTreeSet::from_iter(domains.iter().filter(|_| keys[Holder::Agent as usize].is_none()));
     let keys = keys
         .each_ref()
         .map(|auth| auth.as_deref().map(|auth| (key_material(auth), &auth.issuer, &auth.audience)));

@@ -265,7 +265,7 @@ async fn a_node_with_an_outdated_file_closes_the_tenant() {
 
     // Neither an entry that is put back nor an update is another owner.
     load(&cluster, 1, without.clone()).await;
-    for domain in ["first.test", "renamed.test"] {
+    for domain in ["renamed.test", "first.test"] {
         load(&cluster, 1, owned_by("first", domain)).await;
         host_gives(&cluster.nodes[1], &format!("first.{domain}"), "200").await;
     }

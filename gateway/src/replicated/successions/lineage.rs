@@ -62,17 +62,25 @@ impl Lineages {
         let next = Owner { entry, earlier: Vec::new(), since: now, revision, deleted_at: None };
         let owner = self.local.entry(id.clone()).or_insert_with(|| next.clone());
         let deleted_at = owner.deleted_at.take();
-        if owner.entry == entry {
+        let known = self.shared.get(id);
+        let was_outdated = known.is_some_and(|known| known.outdates(owner));
+        // The store's revisions never return.
+        let returns = revision.is_none()
+            && (was_outdated && owner.entry == entry
+                || known.is_some_and(|known| known.former.contains(&entry)));
+        // Without a deletion, that is a stale file.
+        let is_restored = returns && deleted_at.is_some();
+        if owner.entry == entry && !is_restored {
             return false;
         }
         let last = std::mem::replace(owner, next);
-        // A node that is only catching up has no news.
-        if self.shared.get(id).is_some_and(|known| known.outdates(&last)) {
+        // A node that catches up or falls behind has no news.
+        if (was_outdated || returns) && !is_restored {
             return false;
         }
         let earlier = latest([last.entry].into_iter().chain(last.earlier));
         // An entry that is put back belongs to the same owner.
-        match deleted_at.filter(|_| !earlier.contains(&entry)) {
+        match deleted_at.filter(|_| is_restored || !earlier.contains(&entry)) {
             Some(deleted_at) => {
                 let known = self.shared.entry(id.clone()).or_default();
                 known.former =
@@ -151,7 +159,7 @@ mod tests {
             ("a node lags", "a1 b1 b- b2", "a"),
             ("it has an edit of its own", "a1 b1 a3 b- b2", "a"),
             ("it has missed many edits", "a1 b1 b2 b3 b4 b5 b6 b7 b8 b9 b- b20", "a"),
-            ("it puts the former owner back", "a1 b1 b- b2 a- a1", "a"),
+            ("it puts the former owner back", "a1 b1 b- b2 a- a1", "b"),
             ("nodes start with either owner", "b1 b- b2 a1 c2", "a"),
             ("the first owner is restored", "a1 b1 c1 b- b2 c2 b- b1", "c"),
             ("nodes catch up in one step or two", "a1 b1 c1 b- b2 b3 a3 c- c2", ""),
@@ -160,7 +168,7 @@ mod tests {
             ("a deletion alone", "a1 b1 b-", ""),
             ("a tenant is put back", "a1 b1 b2 b- b2", ""),
             ("and rolled back", "a1 b1 a2 b2 a- b- a2 b2 b1", ""),
-            ("the successor takes over the former entry", "a1 a- a2 b2 a1 c1", ""),
+            ("a node gets a stale file", "a1 b1 c1 b- b2 c2 c1", "ac"),
         ] {
             assert_eq!(closed_after(steps), closed, "{case}");
         }
