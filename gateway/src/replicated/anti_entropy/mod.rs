@@ -4,7 +4,7 @@
 //! export otherwise, and with 404 if it lacks the store. A node pulls when it joins, when a link comes up, and
 //! periodically from a few peers at random. Each store also announces its changes, so pulls mostly repair lost messages.
 
-mod notify;
+pub(super) mod notify;
 #[cfg(test)]
 mod tests;
 
@@ -29,7 +29,6 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-pub(crate) use self::notify::Notifying;
 use super::peers::Peers;
 use crate::peer::query::{QueryError, QueryResponse};
 

@@ -16,7 +16,8 @@ use tokio::time::Instant;
 
 use super::{Record, Reservations};
 use crate::peer::query::QueryError;
-use crate::replicated::anti_entropy::{Notifying, Replica};
+use crate::replicated::anti_entropy::Replica;
+use crate::replicated::anti_entropy::notify::Notifying;
 use crate::replicated::peers::Peers;
 
 #[derive(Serialize, Deserialize)]

@@ -14,7 +14,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
 
 use self::lineage::Lineages;
-use super::anti_entropy::{Notifying, Replica};
+use super::anti_entropy::Replica;
+use super::anti_entropy::notify::Notifying;
 use super::peers::Peers;
 use super::revocation::unix_time;
 use crate::peer::query::QueryError;
