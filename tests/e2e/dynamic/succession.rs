@@ -289,4 +289,11 @@ async fn a_node_with_an_outdated_file_closes_the_tenant() {
 
     load(&cluster, 0, owned_by("second", "second.test")).await;
     host_gives(&cluster.nodes[0], "second.second.test", "200").await;
+
+    // A stale file closes the tenant, until all nodes have it.
+    load(&cluster, 0, owned_by("first", "first.test")).await;
+    host_gives(&cluster.nodes[0], "second.first.test", "policy_unavailable").await;
+    load(&cluster, 1, owned_by("first", "first.test")).await;
+    let _first = connect(&cluster, 0, "first");
+    host_gives(&cluster.nodes[1], "first.first.test", "200").await;
 }

@@ -3,7 +3,7 @@
 //! An entry does not say who its owner is, and nodes may differ on purpose. But a node that applies a deletion and then
 //! another entry has seen a succession. Entries are compared by fingerprint, and times are in Unix milliseconds.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use piko_wire::TenantId;
 use serde::{Deserialize, Serialize};
@@ -57,8 +57,8 @@ impl Lineages {
         forget_oldest(&mut self.shared, |succession| Some(succession.version));
     }
 
-    /// Records an entry of a new snapshot. Returns whether the other nodes must learn of it.
-    pub(super) fn enter(&mut self, id: &TenantId, entry: u64, revision: Option<u64>, now: u64) -> bool {
+    /// Records an entry of a new snapshot.
+    pub(super) fn enter(&mut self, id: &TenantId, entry: u64, revision: Option<u64>, now: u64) {
         let next = Owner { entry, earlier: Vec::new(), since: now, revision, deleted_at: None };
         let owner = self.local.entry(id.clone()).or_insert_with(|| next.clone());
         let deleted_at = owner.deleted_at.take();
@@ -71,12 +71,12 @@ impl Lineages {
         // Without a deletion, that is a stale file.
         let is_restored = returns && deleted_at.is_some();
         if owner.entry == entry && !is_restored {
-            return false;
+            return;
         }
         let last = std::mem::replace(owner, next);
         // A node that catches up or falls behind has no news.
         if (was_outdated || returns) && !is_restored {
-            return false;
+            return;
         }
         let earlier = latest([last.entry].into_iter().chain(last.earlier));
         // An entry that is put back belongs to the same owner.
@@ -90,30 +90,37 @@ impl Lineages {
             None => owner.earlier = earlier,
         }
         let Some(known) = self.shared.get_mut(id).filter(|known| !known.current.contains(&entry)) else {
-            return false;
+            return;
         };
         known.current = latest([entry].into_iter().chain(known.current.drain(..)));
         known.former.retain(|former| *former != entry);
         known.version = now.max(known.version.saturating_add(1));
-        true
     }
 
-    /// Adds a peer's records. Returns whether any was new.
-    pub(super) fn merge(&mut self, records: BTreeMap<TenantId, Succession>) -> bool {
+    /// Adds a peer's records.
+    pub(super) fn merge(&mut self, records: BTreeMap<TenantId, Succession>) {
         let before = self.shared.clone();
         self.shared.extend(records.into_iter().filter(|(id, record)| {
             record.current.len().max(record.former.len()) <= MAX_ENTRIES && Some(record) > before.get(id)
         }));
         forget_oldest(&mut self.shared, |succession| Some(succession.version));
-        self.shared != before
+    }
+
+    /// The IDs for which this node has the successor's entry.
+    pub(super) fn held(&self) -> BTreeSet<TenantId> {
+        self.reused(false).collect()
     }
 
     /// The IDs for which this node still has a former owner's entry.
     pub(super) fn outdated(&self) -> HashSet<TenantId> {
-        let outdated = self.shared.iter().filter(|(id, known)| {
-            self.local.get(*id).is_some_and(|owner| owner.deleted_at.is_none() && known.outdates(owner))
-        });
-        outdated.map(|(id, _)| id.clone()).collect()
+        self.reused(true).collect()
+    }
+
+    fn reused(&self, is_outdated: bool) -> impl Iterator<Item = TenantId> {
+        self.shared.iter().filter_map(move |(id, known)| {
+            let owner = self.local.get(id).filter(|owner| owner.deleted_at.is_none())?;
+            (known.outdates(owner) == is_outdated).then(|| id.clone())
+        })
     }
 }
 
@@ -145,9 +152,10 @@ mod tests {
         for (now, (name, entry)) in (1..).zip(steps.split(' ').map(|step| step.split_at(1))) {
             let node = nodes.get_mut(name).unwrap();
             node.delete(|_, _| entry == "-", now);
-            if entry.parse().is_ok_and(|entry| node.enter(&id, entry, None, now)) {
+            if let Ok(entry) = entry.parse() {
+                node.enter(&id, entry, None, now);
                 let records = node.shared.clone();
-                nodes.values_mut().for_each(|node| _ = node.merge(records.clone()));
+                nodes.values_mut().for_each(|node| node.merge(records.clone()));
             }
         }
         nodes.into_iter().filter(|(_, node)| !node.outdated().is_empty()).map(|(name, _)| name).collect()

@@ -1,19 +1,23 @@
 //! The tenant IDs that have changed hands.
 //!
 //! Routes and claims name only the ID, and a file or a document takes effect node by node. A node that went on with a
-//! former owner's entry would connect one owner's clients with the other's agents, so it closes the tenant.
+//! former owner's entry would connect one owner's clients with the other's agents, so it closes the tenant for as long
+//! as another node has the successor. Nodes that agree close nothing, whatever they have seen before.
 
 mod lineage;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use piko_wire::{NodeId, TenantId};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use self::lineage::Lineages;
+use self::lineage::{Lineages, Succession};
 use super::anti_entropy::Replica;
 use super::anti_entropy::notify::Notifying;
 use super::peers::Peers;
@@ -23,9 +27,24 @@ use crate::runtime::data_dir::{DataDir, DataDirError};
 use crate::runtime::persistent::Persistent;
 
 const FORMAT: u32 = 1;
+/// How long a node that is gone still counts as having its successors. Their claims outlast it, and it may return.
+const PEER_RETENTION: Duration = Duration::from_secs(3600);
+
+#[derive(Serialize, Deserialize)]
+struct Export {
+    records: BTreeMap<TenantId, Succession>,
+    held: BTreeSet<TenantId>,
+}
+
+struct Peer {
+    digest: String,
+    held: BTreeSet<TenantId>,
+    last_active: Instant,
+}
 
 pub(crate) struct Successions {
     lineages: Persistent<Lineages>,
+    peers: Mutex<HashMap<NodeId, Peer>>,
     recorded: Notify,
     /// Signaled when a peer has had news.
     pub(crate) learned: Notify,
@@ -34,7 +53,7 @@ pub(crate) struct Successions {
 impl Successions {
     pub(crate) fn load(data_dir: Option<&DataDir>) -> Result<Successions, DataDirError> {
         let lineages = Persistent::load(data_dir, "owners.json", FORMAT)?;
-        Ok(Successions { lineages, recorded: Notify::new(), learned: Notify::new() })
+        Ok(Successions { lineages, peers: Mutex::default(), recorded: Notify::new(), learned: Notify::new() })
     }
 
     /// Takes the fingerprint and the revision of each tenant in a new snapshot.
@@ -43,18 +62,27 @@ impl Successions {
         tenants: impl Iterator<Item = (&'t TenantId, u64, Option<u64>)>,
         is_lost: impl Fn(&TenantId, Option<u64>) -> bool,
     ) {
-        let (mut lineages, now) = (self.lineages.value.lock(), unix_time().as_millis() as u64);
-        lineages.delete(is_lost, now);
-        for (id, entry, revision) in tenants {
-            if lineages.enter(id, entry, revision, now) {
-                self.recorded.notify_one();
-            }
+        let now = unix_time().as_millis() as u64;
+        self.edit(|lineages| {
+            lineages.delete(is_lost, now);
+            tenants.for_each(|(id, entry, revision)| lineages.enter(id, entry, revision, now));
+        });
+    }
+
+    fn edit(&self, edit: impl FnOnce(&mut Lineages)) {
+        let mut lineages = self.lineages.value.lock();
+        let before = (lineages.shared.clone(), lineages.held());
+        edit(&mut lineages);
+        if before.0 != lineages.shared || before.1 != lineages.held() {
+            self.recorded.notify_one();
         }
     }
 
-    /// See [`Lineages::outdated`].
+    /// The IDs for which this node has a former owner, and another has the successor.
     pub(crate) fn outdated(&self) -> HashSet<TenantId> {
-        self.lineages.value.lock().outdated()
+        let mut outdated = self.lineages.value.lock().outdated();
+        outdated.retain(|id| self.peers.lock().values().any(|peer| peer.held.contains(id)));
+        outdated
     }
 
     /// When the former owner of each ID was deleted, in Unix milliseconds.
@@ -65,12 +93,10 @@ impl Successions {
     pub(crate) async fn save(&self) {
         self.lineages.save().await;
     }
+}
 
-    fn encode(&self) -> (Vec<u8>, String) {
-        let json = serde_json::to_vec(&self.lineages.value.lock().shared).unwrap_or_default();
-        let digest = hex::encode(&Sha256::digest(&json)[..16]);
-        (json, digest)
-    }
+fn digest_of(export: &[u8]) -> String {
+    hex::encode(&Sha256::digest(export)[..16])
 }
 
 #[async_trait]
@@ -79,28 +105,50 @@ impl Replica for Successions {
 
     const PATH: &'static str = "/successions";
     const PULL_TIMEOUT: Duration = Duration::from_secs(5);
+    const IS_COMMUTATIVE: bool = false;
 
-    fn digest(&self, _: &NodeId) -> String {
-        self.encode().1
+    fn digest(&self, peer: &NodeId) -> String {
+        self.peers.lock().get(peer).map(|peer| peer.digest.clone()).unwrap_or_default()
     }
 
     fn export(&self, digest: &str) -> Option<Vec<u8>> {
-        let (json, own) = self.encode();
-        (own != digest).then_some(json)
+        let lineages = self.lineages.value.lock();
+        let export = serde_json::to_vec(&Export { records: lineages.shared.clone(), held: lineages.held() });
+        export.ok().filter(|export| digest_of(export) != digest)
     }
 
-    async fn merge(&self, _: &NodeId, export: &[u8], _: &dyn Peers, (): &mut ()) -> Result<(), QueryError> {
-        let records = serde_json::from_slice(export).map_err(|_| QueryError::Malformed)?;
-        if self.lineages.value.lock().merge(records) {
-            self.learned.notify_one();
-        }
+    async fn merge(
+        &self,
+        peer: &NodeId,
+        export: &[u8],
+        _: &dyn Peers,
+        (): &mut (),
+    ) -> Result<(), QueryError> {
+        let Export { records, mut held } =
+            serde_json::from_slice(export).map_err(|_| QueryError::Malformed)?;
+        self.edit(|lineages| {
+            lineages.merge(records);
+            held.retain(|id| lineages.shared.contains_key(id));
+        });
+        self.peers
+            .lock()
+            .insert(peer.clone(), Peer { digest: digest_of(export), held, last_active: Instant::now() });
+        self.learned.notify_one();
         Ok(())
     }
 
     /// The node saves what it has [`Successions::learned`] once it has applied it.
     async fn commit(&self) {}
 
-    fn expire(&self, _: &[NodeId]) -> Vec<NodeId> {
+    fn expire(&self, active: &[NodeId]) -> Vec<NodeId> {
+        let mut peers = self.peers.lock();
+        peers
+            .iter_mut()
+            .filter(|(id, _)| active.contains(id))
+            .for_each(|(_, peer)| peer.last_active = Instant::now());
+        if peers.extract_if(|_, peer| peer.last_active.elapsed() > PEER_RETENTION).count() > 0 {
+            self.learned.notify_one();
+        }
         Vec::new()
     }
 }
