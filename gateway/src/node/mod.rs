@@ -274,6 +274,7 @@ impl Node {
             background: background.clone(),
             ports: [upstream.reloader(), proxy.reloader()],
         });
+        reloader.apply_successions().await;
         background.spawn(
             background.stop.clone().run_until_cancelled_owned(reloader.follow_successions()).map(drop),
         );

@@ -243,34 +243,54 @@ fn owned_by(owner: &str, domain: &str) -> Value {
     })
 }
 
+fn without_owner() -> Value {
+    let mut file = owned_by("first", "first.test");
+    file["proxy"]["tenants"] = json!({});
+    file["upstream"]["tenants"].as_array_mut().unwrap().remove(0);
+    file
+}
+
+async fn load(cluster: &Cluster, node: usize, next: Value) {
+    let edit = |file: &mut Value| {
+        (file["proxy"], file["upstream"]) = (next["proxy"].clone(), next["upstream"].clone());
+    };
+    let response = cluster.reload(node, edit).await;
+    assert_eq!(response.status, 200, "{}", response.text());
+}
+
+#[tokio::test]
+async fn a_tenant_stays_closed_after_a_restart_without_its_successors_node() {
+    let mut cluster = Cluster::start(2, owned_by("first", "first.test")).await;
+    load(&cluster, 1, without_owner()).await;
+    load(&cluster, 1, owned_by("second", "second.test")).await;
+    host_gives(&cluster.nodes[0], "shop.first.test", "policy_unavailable").await;
+    // A reload waits until the closure is saved.
+    load(&cluster, 0, owned_by("first", "first.test")).await;
+    cluster.nodes.iter_mut().for_each(|node| node.program.kill());
+    let node = &mut cluster.nodes[0];
+    node.restart();
+    node.ready().await;
+    assert_eq!(outcome_with(node, &[("host", "shop.first.test")]).await, "policy_unavailable");
+}
+
 #[tokio::test]
 async fn a_node_with_an_outdated_file_closes_the_tenant() {
     let mut cluster = Cluster::start(2, owned_by("first", "first.test")).await;
-    let load = async |cluster: &Cluster, node: usize, next: Value| {
-        let edit = |file: &mut Value| {
-            (file["proxy"], file["upstream"]) = (next["proxy"].clone(), next["upstream"].clone());
-        };
-        let response = cluster.reload(node, edit).await;
-        assert_eq!(response.status, 200, "{}", response.text());
-    };
     let connect = |cluster: &Cluster, node: usize, owner: &str| {
         let token = sign_with(&owner.repeat(8), json!({ "piko": { "endpoints": [owner] } }));
         let flags = ["--connect.tenant-id=acme", &format!("--connect.token={token}")];
         agent(piko(), cluster.nodes[node].upstream, &format!("{owner}/{}", cluster.service.addr), &flags)
     };
-    let mut without = owned_by("first", "first.test");
-    without["proxy"]["tenants"] = json!({});
-    without["upstream"]["tenants"].as_array_mut().unwrap().remove(0);
     let first = connect(&cluster, 0, "first");
 
     // Neither an entry that is put back nor an update is another owner.
-    load(&cluster, 1, without.clone()).await;
+    load(&cluster, 1, without_owner()).await;
     for domain in ["renamed.test", "first.test"] {
         load(&cluster, 1, owned_by("first", domain)).await;
         host_gives(&cluster.nodes[1], &format!("first.{domain}"), "200").await;
     }
 
-    load(&cluster, 1, without).await;
+    load(&cluster, 1, without_owner()).await;
     load(&cluster, 1, owned_by("second", "second.test")).await;
     let _second = connect(&cluster, 1, "second");
     host_gives(&cluster.nodes[1], "second.second.test", "200").await;

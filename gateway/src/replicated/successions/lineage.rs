@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use piko_wire::TenantId;
+use piko_wire::{NodeId, TenantId};
 use serde::{Deserialize, Serialize};
 
 /// Fingerprints per list.
@@ -17,6 +17,8 @@ const MAX_RECORDS: usize = 10_000;
 pub(super) struct Lineages {
     local: BTreeMap<TenantId, Owner>,
     pub(super) shared: BTreeMap<TenantId, Succession>,
+    /// What [`Lineages::held`] last was on each node that has a successor.
+    pub(super) held_by: BTreeMap<NodeId, BTreeSet<TenantId>>,
 }
 
 /// The last owner of an ID on this node.

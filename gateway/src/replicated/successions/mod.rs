@@ -38,7 +38,6 @@ struct Export {
 
 struct Peer {
     digest: String,
-    held: BTreeSet<TenantId>,
     last_active: Instant,
 }
 
@@ -52,8 +51,10 @@ pub(crate) struct Successions {
 
 impl Successions {
     pub(crate) fn load(data_dir: Option<&DataDir>) -> Result<Successions, DataDirError> {
-        let lineages = Persistent::load(data_dir, "owners.json", FORMAT)?;
-        Ok(Successions { lineages, peers: Mutex::default(), recorded: Notify::new(), learned: Notify::new() })
+        let lineages = Persistent::<Lineages>::load(data_dir, "owners.json", FORMAT)?;
+        let saved = |id: &NodeId| (id.clone(), Peer { digest: String::new(), last_active: Instant::now() });
+        let peers = Mutex::new(lineages.value.lock().held_by.keys().map(saved).collect());
+        Ok(Successions { lineages, peers, recorded: Notify::new(), learned: Notify::new() })
     }
 
     /// Takes the fingerprint and the revision of each tenant in a new snapshot.
@@ -80,8 +81,9 @@ impl Successions {
 
     /// The IDs for which this node has a former owner, and another has the successor.
     pub(crate) fn outdated(&self) -> HashSet<TenantId> {
-        let mut outdated = self.lineages.value.lock().outdated();
-        outdated.retain(|id| self.peers.lock().values().any(|peer| peer.held.contains(id)));
+        let lineages = self.lineages.value.lock();
+        let mut outdated = lineages.outdated();
+        outdated.retain(|id| lineages.held_by.values().any(|held| held.contains(id)));
         outdated
     }
 
@@ -129,10 +131,12 @@ impl Replica for Successions {
         self.edit(|lineages| {
             lineages.merge(records);
             held.retain(|id| lineages.shared.contains_key(id));
+            lineages.held_by.insert(peer.clone(), held);
+            lineages.held_by.retain(|_, held| !held.is_empty());
         });
         self.peers
             .lock()
-            .insert(peer.clone(), Peer { digest: digest_of(export), held, last_active: Instant::now() });
+            .insert(peer.clone(), Peer { digest: digest_of(export), last_active: Instant::now() });
         self.learned.notify_one();
         Ok(())
     }
@@ -146,7 +150,8 @@ impl Replica for Successions {
             .iter_mut()
             .filter(|(id, _)| active.contains(id))
             .for_each(|(_, peer)| peer.last_active = Instant::now());
-        if peers.extract_if(|_, peer| peer.last_active.elapsed() > PEER_RETENTION).count() > 0 {
+        for (id, _) in peers.extract_if(|_, peer| peer.last_active.elapsed() > PEER_RETENTION) {
+            self.lineages.value.lock().held_by.remove(&id);
             self.learned.notify_one();
         }
         Vec::new()
