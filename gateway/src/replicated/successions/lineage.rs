@@ -101,10 +101,13 @@ impl Lineages {
 
     /// Adds a peer's records.
     pub(super) fn merge(&mut self, records: BTreeMap<TenantId, Succession>) {
-        let before = self.shared.clone();
-        self.shared.extend(records.into_iter().filter(|(id, record)| {
-            record.current.len().max(record.former.len()) <= MAX_ENTRIES && Some(record) > before.get(id)
-        }));
+        for (id, record) in records {
+            if record.current.len().max(record.former.len()) <= MAX_ENTRIES
+                && Some(&record) > self.shared.get(&id)
+            {
+                self.shared.insert(id, record);
+            }
+        }
         forget_oldest(&mut self.shared, |succession| Some(succession.version));
     }
 
