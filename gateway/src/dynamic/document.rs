@@ -4,11 +4,12 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use piko_config::limits::MAX_VALUES;
 use piko_wire::TenantId;
 use serde::{Deserialize, Serialize};
+
+use crate::runtime::clock::unix_millis;
 
 /// Maximum size of a document in bytes, as text and as the sum of its entries.
 pub(crate) const MAX_DOCUMENT_BYTES: usize = piko_config::limits::MAX_BYTES;
@@ -114,7 +115,7 @@ impl Document {
 
     /// The revision of a write now. The clock orders it after any that the store has lost, and that this node never saw.
     pub(crate) fn next_revision(&self) -> u64 {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let now = unix_millis();
         now.max(self.revision.saturating_add(1))
     }
 

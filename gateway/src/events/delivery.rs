@@ -21,9 +21,10 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::record::{Record, unix_millis};
+use super::record::Record;
 use crate::config::{EventType, WebhookConfig};
 use crate::metrics::{EventMetrics, GaugeGuard};
+use crate::runtime::clock::unix_millis;
 
 /// The first retry delay. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_secs(1);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::cursor::Cursor;
-use super::record::{Record, unix_millis};
+use super::record::Record;
+use crate::runtime::clock::unix_millis;
 
 /// Events retained per node: a few megabytes.
 pub(crate) const CAPACITY: usize = 10_000;

@@ -1,6 +1,6 @@
 //! Events and their JSON form.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use piko_cluster::Transition;
 use piko_policy::share::Tenant;
@@ -137,10 +137,4 @@ impl Record {
         let key = ["endpoint", "agent_id", "name"].into_iter().find_map(|field| data[field].as_str());
         (data["tenant"].as_str().and_then(|id| id.parse().ok()), key.unwrap_or_default().to_owned())
     }
-}
-
-/// The current Unix time in milliseconds.
-pub(super) fn unix_millis() -> u64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
 }

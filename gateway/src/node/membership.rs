@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use piko_units::Secret;
 use piko_wire::InvalidNode;
@@ -14,6 +13,7 @@ use crate::cluster::trust::ClusterKey;
 use crate::cluster::{self, Identity};
 use crate::config::secret;
 use crate::config::{Config, advertised};
+use crate::runtime::clock::unix_millis;
 
 /// Derives the cluster key from the configured secrets or their files.
 pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartError> {
@@ -60,7 +60,7 @@ pub(super) fn options(
 ) -> Result<cluster::Options, InvalidNode> {
     let c = &config.cluster;
     let id = if c.node_id.is_empty() { cluster::node_id(&c.node_id_prefix)? } else { c.node_id.parse()? };
-    let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    let epoch = unix_millis();
     // The gossip address is the node's memberlist ID, so it must be an IP address.
     let gossip: Option<SocketAddr> = advertised(&c.gossip.advertise_addr, bound.gossip).parse().ok();
     // On a host with several networks, the address chosen for gossip is the one that other nodes can reach.

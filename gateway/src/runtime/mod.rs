@@ -1,6 +1,7 @@
 //! What every port runs on: worker threads, background tasks, the node's phase, TLS and the data directory.
 
 pub(crate) mod address;
+pub(crate) mod clock;
 pub(crate) mod data_dir;
 pub(crate) mod persistent;
 pub(crate) mod phase;

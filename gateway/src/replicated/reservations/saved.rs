@@ -13,7 +13,8 @@ use tracing::warn;
 
 use super::claim::{Claim, Record};
 use super::state::{Local, MAX_CLAIMS, Remote};
-use super::store::{RESERVATION, Reservations, unix_millis};
+use super::store::{RESERVATION, Reservations};
+use crate::runtime::clock::unix_millis;
 use crate::runtime::data_dir::{DataDir, DataFile};
 
 const FORMAT: u32 = 1;

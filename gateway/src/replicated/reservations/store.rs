@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use super::state::{Local, MAX_CLAIMS, Remote, State};
 use super::table::ReservationTable;
 use crate::config::ProxyConfig;
 use crate::names::{PublicPort, Resource};
+use crate::runtime::clock::unix_millis;
 
 /// How long a claim outlives its listener or its node, so that an agent gets it back after a reconnect or a restart.
 pub(super) const RESERVATION: Duration = Duration::from_secs(300);
@@ -375,10 +376,6 @@ fn is_withdrawn(revocations: &RevocationList, tenant: &Option<TenantId>, made: u
     tenant
         .as_ref()
         .is_some_and(|id| revocations.blocks(id) || revocations.deleted_at(id) >= Some(made / 1000))
-}
-
-pub(super) fn unix_millis() -> u64 {
-    u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Lease {

@@ -21,8 +21,8 @@ use self::lineage::{Lineages, Succession};
 use super::anti_entropy::Replica;
 use super::anti_entropy::notify::Notifying;
 use super::peers::Peers;
-use super::revocation::unix_time;
 use crate::peer::query::QueryError;
+use crate::runtime::clock::unix_millis;
 use crate::runtime::data_dir::{DataDir, DataDirError};
 use crate::runtime::persistent::Persistent;
 
@@ -63,7 +63,7 @@ impl Successions {
         tenants: impl Iterator<Item = (&'t TenantId, u64, Option<u64>)>,
         is_lost: impl Fn(&TenantId, Option<u64>) -> bool,
     ) {
-        let now = unix_time().as_millis() as u64;
+        let now = unix_millis();
         self.edit(|lineages| {
             lineages.delete(is_lost, now);
             tenants.for_each(|(id, entry, revision)| lineages.enter(id, entry, revision, now));
