@@ -259,16 +259,9 @@ async fn fd_exhaustion_is_not_reported_as_a_service_failure() {
     let limited = ShellWrapper::new(piko(), "ulimit -n 64 &&", "");
     let _agent = agent(&limited.path, node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.routes("my-endpoint", 200).await;
-    let mut held = Vec::new();
-    for _ in 0..64 {
-        let mut client = TcpStream::connect(node.proxy).await.unwrap();
-        let request = b"GET /hold HTTP/1.1\r\nhost: x\r\nx-piko-endpoint: my-endpoint\r\n\r\n";
-        client.write_all(request).await.unwrap();
-        held.push(client);
-    }
-    eventually("a client gets the error code", || async {
-        let response = get(node.proxy, "/", &[ENDPOINT]).await.ok()?;
-        ((response.status, response.header("x-piko-error")) == (503, "service_no_descriptors")).then_some(())
-    })
-    .await;
+    // All are held: one that completed would leave a pooled connection for the next.
+    let held = (0..64).map(|_| Box::pin(get(node.proxy, "/hold", &[ENDPOINT])));
+    let (first, ..) = within("a client gets the error code", futures_util::future::select_all(held)).await;
+    let response = first.unwrap();
+    assert_eq!((response.status, response.header("x-piko-error")), (503, "service_no_descriptors"));
 }
