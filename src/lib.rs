@@ -22,5 +22,7 @@ use std::process::ExitCode;
 pub fn run() -> ExitCode {
     // Flushes the log on exit, including on a panic.
     let _flush = log::Flush;
+    // For the Kubernetes client, which takes the default. This fails only if there already is one.
+    let _ = std::sync::Arc::unwrap_or_clone(piko_net::tls::provider()).install_default();
     commands::run(std::env::args_os())
 }

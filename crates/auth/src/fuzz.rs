@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use futures_util::FutureExt as _;
-use jsonwebtoken::{Algorithm, EncodingKey, crypto};
+use jsonwebtoken::{Algorithm, EncodingKey};
 use piko_units::Secret;
 use piko_wire::EndpointKey;
 use serde_json::Value;
@@ -36,7 +36,9 @@ pub fn token(input: &[u8]) {
     let message = format!("{}.{}", encoded(header), encoded(payload));
     for (secret, ours) in [(SECRET, true), ("another secret of thirty-two bytes", false), ("", false)] {
         let key = EncodingKey::from_secret(secret.as_bytes());
-        let Ok(signature) = crypto::sign(message.as_bytes(), &key, Algorithm::HS256) else { return };
+        let signature = encoded(
+            &crate::signature::sign(Algorithm::HS256, &key, message.as_bytes()).expect("any secret signs"),
+        );
         let Ok(claims) = verify(&format!("{message}.{signature}")) else { continue };
         assert!(ours, "signed by another key");
         let header: Header = serde_json::from_slice(header.trim_ascii_start()).expect("a header is JSON");

@@ -18,6 +18,7 @@ mod ports;
 mod revocation;
 mod scope;
 pub mod sign;
+mod signature;
 mod tenancy;
 mod token;
 mod verifier;

@@ -1,13 +1,14 @@
 //! Key generation and token signing, for `piko token`.
 
-use jsonwebtoken::jwk::{
-    AlgorithmParameters, EllipticCurve, Jwk, OctetKeyPairParameters, OctetKeyPairType, ThumbprintHash,
-};
-use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use rcgen::{KeyPair, PublicKeyData as _};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
+use rcgen::KeyPair;
 use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
 
-use super::jwks::key_set::{MIN_RSA_BITS, rsa_bits_of_jwk};
+use super::jwks::key_set::{MIN_RSA_BITS, rsa_bits};
+use super::signature::{self, public_key, rsa_components};
 use super::token::Token;
 use super::verifier::MIN_SECRET_LEN;
 
@@ -51,7 +52,7 @@ pub struct Signer {
     algorithm: Algorithm,
     supported: &'static [Algorithm],
     /// The public key. `None` for an HMAC secret.
-    public: Option<Jwk>,
+    public: Option<DecodingKey>,
 }
 
 impl Signer {
@@ -85,23 +86,22 @@ impl Signer {
         }
         let pem = text.as_bytes();
         if let Ok(key) = EncodingKey::from_rsa_pem(pem) {
-            let public = Jwk::from_encoding_key(&key, RS256).map_err(|_| SignError::NoKey)?;
-            return match rsa_bits_of_jwk(&public) {
+            let public = public_key(RS256, &key).ok_or(SignError::NoKey)?;
+            return match rsa_bits(&public) {
                 short if short < MIN_RSA_BITS => Err(SignError::ShortRsa(short)),
                 _ => Ok(signer(key, &[RS256, RS384, RS512], Some(public))),
             };
         }
         if let Ok(key) = EncodingKey::from_ec_pem(pem) {
             // The curve determines the algorithm (RFC 7518, section 3.4); conversion fails for the wrong one.
-            let of_curve =
-                |one: &'static [Algorithm]| Some((one, Jwk::from_encoding_key(&key, one[0]).ok()?));
+            let of_curve = |one: &'static [Algorithm]| Some((one, public_key(one[0], &key)?));
             let (supported, public) =
                 of_curve(&[ES256]).or_else(|| of_curve(&[ES384])).ok_or(SignError::NoKey)?;
             return Ok(signer(key, supported, Some(public)));
         }
         let key = EncodingKey::from_ed_pem(pem).map_err(|_| SignError::NoKey)?;
-        let pair = KeyPair::from_pem(text).map_err(|_| SignError::NoKey)?;
-        Ok(signer(key, &[EdDSA], Some(ed25519(pair.der_bytes())?)))
+        let public = public_key(EdDSA, &key).ok_or(SignError::NoKey)?;
+        Ok(signer(key, &[EdDSA], Some(public)))
     }
 
     /// Selects another algorithm for the same key.
@@ -125,36 +125,41 @@ impl Signer {
     pub fn sign(&self, claims: &Map<String, Value>, kid: Option<String>) -> Result<String, SignError> {
         let mut header = Header::new(self.algorithm);
         header.kid = kid.or_else(|| self.thumbprint());
-        jsonwebtoken::encode(&header, claims, &self.key).map_err(|e| SignError::Sign(e.to_string()))
+        let input =
+            [json!(header), json!(claims)].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let tag = signature::sign(self.algorithm, &self.key, input.as_bytes()).ok_or(SignError::NoKey)?;
+        Ok(format!("{input}.{}", URL_SAFE_NO_PAD.encode(tag)))
     }
 
     /// The public key as a key set for `….auth.jwks.endpoint`. Returns `None` for an HMAC secret.
     pub fn key_set(&self) -> Option<Value> {
-        let mut key = serde_json::to_value(self.public.as_ref()?).ok()?;
+        let mut key = self.jwk()?;
         key["kid"] = self.thumbprint()?.into();
         key["use"] = "sig".into();
         // An RSA key supports three algorithms; the token selects one.
-        if self.supported.len() > 1 {
-            key.as_object_mut()?.remove("alg");
+        if key["kty"] == "EC" {
+            key["alg"] = json!(self.algorithm);
         }
         Some(json!({ "keys": [key] }))
     }
 
     fn thumbprint(&self) -> Option<String> {
-        self.public.as_ref().map(|public| public.thumbprint(ThumbprintHash::SHA256))
+        Some(URL_SAFE_NO_PAD.encode(Sha256::digest(self.jwk()?.to_string())))
     }
-}
 
-/// Builds the JWK of an Ed25519 public key (RFC 8037, section 2), which jsonwebtoken cannot do.
-fn ed25519(public: &[u8]) -> Result<Jwk, SignError> {
-    use base64::Engine as _;
-    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-    let parameters = OctetKeyPairParameters {
-        key_type: OctetKeyPairType::OctetKeyPair,
-        curve: EllipticCurve::Ed25519,
-        x: URL_SAFE_NO_PAD.encode(public),
-    };
-    Ok(Jwk { common: Default::default(), algorithm: AlgorithmParameters::OctetKeyPair(parameters) })
+    /// The required members of the public key, in the order of its thumbprint (RFC 7638, section 3.2).
+    fn jwk(&self) -> Option<Value> {
+        let (public, text) = (self.public.as_ref()?, |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes));
+        Some(match self.algorithm {
+            Algorithm::EdDSA => json!({ "crv": "Ed25519", "kty": "OKP", "x": text(public.as_bytes()) }),
+            Algorithm::ES256 | Algorithm::ES384 => {
+                let (_uncompressed, point) = public.as_bytes().split_first()?;
+                let (x, y) = point.split_at(point.len() / 2);
+                json!({ "crv": format!("P-{}", x.len() * 8), "kty": "EC", "x": text(x), "y": text(y) })
+            }
+            _ => rsa_components(public).map(|(n, e)| json!({ "e": text(e), "kty": "RSA", "n": text(n) }))?,
+        })
+    }
 }
 
 /// A PEM-encoded key pair.
@@ -255,6 +260,17 @@ mod tests {
         let public = include_str!("testdata/rsa-public.pem").to_owned();
         let auth = AuthConfig { rsa_public_key: public, ..AuthConfig::default() };
         assert!(Verifier::new(&auth).unwrap().unwrap().verify(&token).await.is_ok());
+    }
+
+    #[test]
+    fn key_id_is_the_thumbprint() {
+        use jsonwebtoken::jwk::{Jwk, ThumbprintHash};
+        let generated = ["ES256", "ES384", "EdDSA"].map(|algorithm| new_pair(algorithm).unwrap().private);
+        for pem in generated.iter().map(String::as_str).chain([include_str!("testdata/rsa-private.pem")]) {
+            let mut set = Signer::from_text(pem).unwrap().key_set().unwrap();
+            let key: Jwk = serde_json::from_value(set["keys"][0].take()).unwrap();
+            assert_eq!(key.common.key_id, Some(key.thumbprint(ThumbprintHash::SHA256)));
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! JWT decoding (RFC 7515, section 7.1) and registered claim checks (RFC 7519, section 4.1).
 //!
-//! jsonwebtoken checks the signature. Its own decoder is not used because it refuses valid headers, such as one with a
+//! jsonwebtoken's decoder is not used because it refuses valid headers, such as one with a
 //! numeric private parameter, and has a single leeway for `exp` and `nbf`.
 
 use std::time::Duration;
@@ -57,7 +57,8 @@ impl<'a> Token<'a> {
 
     /// The payload, if `key` signed it. The caller has checked that the key permits `algorithm`.
     pub(super) fn verify<T: DeserializeOwned>(&self, algorithm: Algorithm, key: &DecodingKey) -> Result<T> {
-        match jsonwebtoken::crypto::verify(self.signature, self.signing_input.as_bytes(), key, algorithm)? {
+        let tag = URL_SAFE_NO_PAD.decode(self.signature)?;
+        match crate::signature::verify(algorithm, key, self.signing_input.as_bytes(), &tag) {
             true => decode(self.payload),
             false => Err(ErrorKind::InvalidSignature.into()),
         }

@@ -151,12 +151,12 @@ fn unusable_keys_are_reported_with_a_hint() {
     let pki = Pki::new();
     pki.self_signed("good", "rsa:2048", "");
     pki.self_signed("other", "rsa:2048", "");
-    pki.self_signed("p521", "ec -pkeyopt ec_paramgen_curve:P-521", "");
+    pki.self_signed("k256", "ec -pkeyopt ec_paramgen_curve:secp256k1", "");
     pki.openssl("pkey -in good.key -aes256 -passout pass:secret -out encrypted.key");
     pki.openssl("x509 -in good.pem -outform der -out good.der");
     for (cert, key, message) in [
         ("good.pem", "encrypted.key", "decrypt it with `openssl pkey"),
-        ("p521.pem", "p521.key", "use RSA of 2048 bits or more"),
+        ("k256.pem", "k256.key", "use RSA of 2048 bits or more"),
         ("good.pem", "other.key", "certificate and key do not match"),
         ("good.der", "good.key", "openssl x509 -inform der"),
     ] {

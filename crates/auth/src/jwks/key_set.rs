@@ -8,6 +8,8 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, K
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
 use sha2::{Digest as _, Sha256};
 
+use crate::signature::rsa_components;
+
 /// Minimum RSA key size in bits (RFC 7518, sections 3.3 and 3.5).
 pub(crate) const MIN_RSA_BITS: usize = 2048;
 
@@ -143,50 +145,12 @@ fn same_algorithm(key: KeyAlgorithm, token: Algorithm) -> bool {
 
 /// The length of an RSA key's modulus. Returns 0 for any other key.
 pub(crate) fn rsa_bits(key: &DecodingKey) -> usize {
-    let modulus = match key.kind() {
-        DecodingKeyKind::RsaModulusExponent { n, .. } => Some(&n[..]),
-        DecodingKeyKind::SecretOrDer(der) => first_integer(der),
-    };
-    let modulus = modulus.unwrap_or_default();
-    let zeros = modulus.iter().take_while(|byte| **byte == 0).count();
-    let significant = &modulus[zeros..];
+    let (significant, _) = rsa_components(key).unwrap_or_default();
     significant.first().map_or(0, |first| significant.len() * 8 - first.leading_zeros() as usize)
 }
 
 /// Identifies a key within this process, whether it came from PEM or from a JWK.
 pub(crate) fn key_hash(key: &DecodingKey) -> u64 {
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    let material = match key.kind() {
-        DecodingKeyKind::RsaModulusExponent { n, .. } => &n[..],
-        DecodingKeyKind::SecretOrDer(bytes) => first_integer(bytes).unwrap_or(&bytes[..]),
-    };
-    HASHER.hash_one(material.strip_prefix(&[0_u8]).unwrap_or(material))
-}
-
-/// Like [`rsa_bits`], for a JWK.
-pub(crate) fn rsa_bits_of_jwk(jwk: &Jwk) -> usize {
-    DecodingKey::from_jwk(jwk).map_or(0, |key| rsa_bits(&key))
-}
-
-/// `RSAPublicKey ::= SEQUENCE { modulus INTEGER, publicExponent INTEGER }` (RFC 8017, section A.1.1), in DER.
-fn first_integer(der: &[u8]) -> Option<&[u8]> {
-    let (0x30, sequence) = element(der)? else { return None };
-    let (0x02, integer) = element(sequence)? else { return None };
-    Some(integer)
-}
-
-/// The tag and the content of the first element.
-fn element(der: &[u8]) -> Option<(u8, &[u8])> {
-    let (&tag, rest) = der.split_first()?;
-    let (&length, rest) = rest.split_first()?;
-    if length < 0x80 {
-        return Some((tag, rest.get(..length.into())?));
-    }
-    let (digits, rest) = rest.split_at_checked((length & 0x7f).into())?;
-    // No key is this long, and the length below must not overflow.
-    if digits.len() > 4 {
-        return None;
-    }
-    let length = digits.iter().fold(0_usize, |length, digit| length << 8 | usize::from(*digit));
-    Some((tag, rest.get(..length)?))
+    HASHER.hash_one(rsa_components(key).map_or_else(|| key.as_bytes(), |(modulus, _)| modulus))
 }

@@ -12,7 +12,8 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::files::{TlsError, certified_key, provider, reject_empty_paths};
+use super::files::{TlsError, certified_key, reject_empty_paths};
+use super::provider;
 use super::verifier::{SkipVerify, TrustedRoots};
 
 /// TLS for outbound connections.

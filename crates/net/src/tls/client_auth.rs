@@ -12,9 +12,10 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::files::{TlsError, provider, trust_store};
+use super::files::{TlsError, trust_store};
 use super::hints::explain;
 use super::pinned::Pins;
+use super::provider;
 use super::reload::FileWatcher;
 
 /// Accepts client certificates that chain to, or are pinned in, a CA file.

@@ -1,16 +1,15 @@
 //! Loading of certificates and keys from PEM files.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use piko_units::Invalid;
 use piko_units::file::read_pem;
 use rustls::RootCertStore;
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
+use super::provider;
 use super::x509::Fields;
 
 const MALFORMED_PEM: &str = "malformed PEM; is the file complete, with its line breaks and its END line?";
@@ -46,12 +45,6 @@ impl TlsError {
     pub(super) fn file(path: &Path, message: impl ToString) -> Self {
         TlsError::File { path: path.to_owned(), message: message.to_string() }
     }
-}
-
-/// The cryptography provider: ring.
-#[allow(deprecated, reason = "rustls deprecates ring only for its lack of post-quantum key exchange")]
-pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }
 
 /// Loads a certificate chain and its key, and checks that they belong together.

@@ -42,7 +42,7 @@ pub(super) fn explain(error: Error) -> Error {
         ),
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => rejected(
-            "the certificate uses an unsupported algorithm such as SHA-1 or P-521; reissue it with SHA-256 and an RSA, \
+            "the certificate uses an unsupported algorithm such as SHA-1; reissue it with SHA-256 and an RSA, \
              P-256, P-384 or Ed25519 key",
         ),
         CertificateError::BadSignature => rejected(

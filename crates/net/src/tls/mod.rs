@@ -1,4 +1,4 @@
-//! TLS with rustls and ring, configured from PEM files: [`ClientTls`] for outbound connections, and [`ServerTls`] with
+//! TLS with rustls, configured from PEM files: [`ClientTls`] for outbound connections, and [`ServerTls`] with
 //! [`accept`] for listening ports.
 
 mod accept;
@@ -7,6 +7,7 @@ mod cert_store;
 mod client;
 mod client_auth;
 mod client_trust;
+mod crypto;
 mod files;
 mod hints;
 #[cfg(feature = "https")]
@@ -25,7 +26,8 @@ pub use cert_store::ACME_TLS_ALPN;
 pub use client::{ClientTls, ClientTlsConfig};
 pub use client_auth::ClientCas;
 pub use client_trust::VerifiedClient;
-pub use files::{TlsError, provider};
+pub use crypto::provider;
+pub use files::TlsError;
 pub use hints::describe;
 #[cfg(feature = "https")]
 pub use https::{Connector, LiveConnector};

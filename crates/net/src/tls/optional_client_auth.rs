@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::files::provider;
+use super::provider;
 
 /// Accepts no certificate, or any certificate whose private key the client holds. This is NGINX's `optional_no_ca`.
 #[derive(Debug)]

@@ -22,8 +22,9 @@ use super::cert_files::{CertFiles, LoadedCertFiles};
 use super::cert_store::{ACME_TLS_ALPN, CertStore};
 use super::client_auth::LiveClientVerifier;
 use super::client_trust::{SessionCache, VerifiedClient};
-use super::files::{TlsError, provider, reject_empty_paths};
+use super::files::{TlsError, reject_empty_paths};
 use super::optional_client_auth::ProofOfPossession;
+use super::provider;
 
 /// The interval at which the files are checked for changes.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);

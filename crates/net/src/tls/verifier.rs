@@ -12,9 +12,10 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use super::files::{TlsError, provider, trust_store};
+use super::files::{TlsError, trust_store};
 use super::hints::explain;
 use super::pinned::Pins;
+use super::provider;
 
 /// Loaded once: parsing them takes milliseconds, and an agent may have thousands of HTTPS listeners.
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
