@@ -1,6 +1,7 @@
 //! Claims of a verified token.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -10,25 +11,32 @@ use piko_wire::{EndpointKey, TenantId};
 
 use crate::endpoints::EndpointGrant;
 use crate::ports::PortGrant;
+use crate::token::fingerprint;
 
 /// The claims of a verified token. Anything they do not grant is denied.
 #[derive(Debug, Clone, Default)]
 pub struct Claims {
-    endpoints: Endpoints,
+    signed: Arc<Signed>,
     /// The token's tenant. `None` is the default tenant.
     tenant: Option<TenantId>,
     /// Additional tenants that its requests may select.
     pub(super) tenants: Vec<TenantId>,
-    hosts: Vec<String>,
-    ports: Vec<PortGrant>,
     expires: Option<SystemTime>,
-    all: Map<String, Value>,
-    /// Set for a token without an ID.
-    pub(super) fingerprint: Option<Box<str>>,
     /// Identifies the key that verified the token.
     pub(super) key_hash: u64,
     /// That key is the tenant's own.
     pub(super) has_own_key: bool,
+}
+
+/// The part that all requests with one token share.
+#[derive(Debug, Default)]
+struct Signed {
+    endpoints: Endpoints,
+    hosts: Vec<String>,
+    ports: Vec<PortGrant>,
+    all: Map<String, Value>,
+    /// Set for a token without an ID.
+    fingerprint: Option<Box<str>>,
 }
 
 /// The endpoints that a token permits. A wildcard (`*.s3`) covers every endpoint below it.
@@ -105,7 +113,7 @@ fn null_as_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Endpo
 
 impl Payload {
     /// With `allow_all`, a token that lists no endpoints permits all of them. `leeway` extends its lifetime.
-    pub(super) fn claims(self, allow_all: bool, leeway: Duration) -> Claims {
+    pub(super) fn claims(self, token: Option<&str>, allow_all: bool, leeway: Duration) -> Claims {
         let Payload { exp, piko, rest: mut all } = self;
         let seconds = exp.and_then(|exp| Duration::try_from_secs_f64(exp).ok());
         if let Some(exp) = exp {
@@ -128,18 +136,10 @@ impl Payload {
             _ => Endpoints::default(),
         };
         let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds.saturating_add(leeway)));
-        Claims {
-            endpoints,
-            tenant,
-            tenants,
-            hosts,
-            ports,
-            expires,
-            all,
-            fingerprint: None,
-            key_hash: 0,
-            has_own_key: false,
-        }
+        let has_id = all.get("jti").is_some_and(Value::is_string);
+        let fingerprint = token.filter(|_| !has_id).map(|token| fingerprint(token).into());
+        let signed = Arc::new(Signed { endpoints, hosts, ports, all, fingerprint });
+        Claims { signed, tenant, tenants, expires, key_hash: 0, has_own_key: false }
     }
 }
 
@@ -147,13 +147,13 @@ impl Claims {
     /// The claims of a simulated token. Returns `None` if they are malformed.
     pub(super) fn assumed(json: &Map<String, Value>, tenant: Option<&TenantId>) -> Option<Claims> {
         let payload: Payload = serde_json::from_value(json.clone().into()).ok()?;
-        let claims = payload.claims(true, Duration::ZERO);
+        let claims = payload.claims(None, true, Duration::ZERO);
         Some(if json.contains_key("piko") { claims } else { Claims { tenant: tenant.cloned(), ..claims } })
     }
 
     /// Whether the token permits this tenant's endpoint.
     pub fn permits(&self, key: &EndpointKey) -> bool {
-        let named = match &self.endpoints {
+        let named = match &self.signed.endpoints {
             Endpoints::Listed { names, prefixes } => {
                 names.contains(key.endpoint.as_str())
                     || key.endpoint.wildcards().any(|wildcard| names.contains(&wildcard))
@@ -166,7 +166,7 @@ impl Claims {
 
     /// Whether the token permits every endpoint of its tenant that has a single label, as `--endpoints '*'` does.
     pub fn permits_every_label(&self) -> bool {
-        match &self.endpoints {
+        match &self.signed.endpoints {
             Endpoints::Listed { prefixes, .. } => {
                 prefixes.contains(&EndpointGrant::Prefix { prefix: String::new() })
             }
@@ -176,8 +176,8 @@ impl Claims {
 
     /// The permitted endpoints, for a message to the token's holder.
     pub fn endpoint_summary(&self) -> String {
-        let grants = EndpointGrant::all(&self.all);
-        match &self.endpoints {
+        let grants = EndpointGrant::all(&self.signed.all);
+        match &self.signed.endpoints {
             Endpoints::All => "every endpoint".into(),
             _ if grants.is_empty() => "no endpoint".into(),
             Endpoints::Listed { names, prefixes } if names.is_empty() && prefixes.is_empty() => {
@@ -189,12 +189,12 @@ impl Claims {
 
     /// The custom domains that the token grants (`piko.hosts`), as signed.
     pub fn hosts(&self) -> &[String] {
-        &self.hosts
+        &self.signed.hosts
     }
 
     /// Whether the token grants a public port (`piko.ports`). `automatic` is true if the node chooses the port.
     pub fn permits_port(&self, port: u16, automatic: bool) -> bool {
-        self.ports.iter().any(|grant| match grant {
+        self.signed.ports.iter().any(|grant| match grant {
             PortGrant::Auto => automatic,
             PortGrant::Range(range) => range.contains(&port),
         })
@@ -212,12 +212,17 @@ impl Claims {
 
     /// The token's ID (`jti`).
     pub fn id(&self) -> Option<&str> {
-        self.all.get("jti")?.as_str()
+        self.signed.all.get("jti")?.as_str()
+    }
+
+    /// What identifies a token without an ID.
+    pub(super) fn fingerprint(&self) -> Option<&str> {
+        self.signed.fingerprint.as_deref()
     }
 
     /// The token's subject (`sub`).
     pub fn subject(&self) -> Option<&str> {
-        self.all.get("sub")?.as_str()
+        self.signed.all.get("sub")?.as_str()
     }
 
     /// Restricts a token signed with a tenant's own key to that tenant. Returns `None` if it claims another tenant.
@@ -251,6 +256,6 @@ impl Claims {
 
     /// All claims as signed, for plugins.
     pub fn json(&self) -> &Map<String, Value> {
-        &self.all
+        &self.signed.all
     }
 }

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, header};
 use piko_wire::{TenantId, headers};
 
 use super::jwks::Jwks;
-use super::revocation::{RevocationList, fingerprint};
+use super::revocation::RevocationList;
 use super::tenancy::{AdmittedRequest, KeyScope};
 use super::{AuthConfig, Claims, Denied, KeyError, Verifier};
 
@@ -144,9 +144,7 @@ impl Guard {
         let own = selection.tenant.as_ref().and_then(|tenant| self.tenants.get(tenant));
         let verifier = own.or(self.default_verifier.as_ref()).ok_or(Denied::Invalid)?;
         let Bearer { token, header } = bearer(headers)?;
-        let mut claims = verifier.verify(token).await?;
-        // Always, because the connection that the token opens is checked against later revocations.
-        claims.fingerprint = claims.id().is_none().then(|| fingerprint(token).into());
+        let claims = verifier.verify(token).await?;
         let mut admitted = self.scope.admit(selection, claims)?;
         if let Some(claims) = &mut admitted.claims {
             let revocations = self.revocations.load();

@@ -108,7 +108,7 @@ impl IdTokenVerifier {
         };
         let named = self.keys.find(kid.as_deref()).unwrap_or_default();
         let is_hmac = matches!(alg, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512);
-        let public = named.iter().filter(|key| key.supports(alg)).map(|key| &key.key);
+        let public = named.iter().filter(|key| key.supports(alg)).map(|key| &*key.key);
         let mut keys = public.chain(self.secret.iter().filter(|_| is_hmac));
         keys.find_map(|key| token.verify(alg, key).ok()).ok_or(IdTokenError::Signature)
     }

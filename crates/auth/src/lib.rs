@@ -4,6 +4,7 @@
 //! may access: `{"piko": {"endpoints": ["a", "b"], "tenant": "acme"}}`. Everything else is denied, unless
 //! `allow_all_endpoints` is set for its key.
 
+mod cache;
 mod claims;
 mod config;
 mod deletion;
@@ -32,9 +33,10 @@ pub use id_token::{GOOGLE_ISSUERS, IdTokenError, IdTokenVerifier};
 pub use jwks::Jwks;
 pub use jwks::key_set::KeySetError;
 pub use ports::PortGrant;
-pub use revocation::{Revocation, RevocationKind, RevocationList, fingerprint};
+pub use revocation::{Revocation, RevocationKind, RevocationList};
 pub use scope::AdminScope;
 pub use tenancy::{AdmittedRequest, KeyScope};
+pub use token::fingerprint;
 pub use verifier::{Verifier, VerifyError};
 
 #[cfg(test)]

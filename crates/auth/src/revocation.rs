@@ -4,8 +4,6 @@
 
 use std::collections::HashMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use piko_wire::TenantId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,7 +22,7 @@ pub enum RevocationKind {
     Id,
     /// The `sub` claim, in tokens issued up to the time of the revocation.
     Subject,
-    /// The [`fingerprint`] of a token that has no `jti`. See also [`Revocation::of_tenant`].
+    /// The [`crate::fingerprint`] of a token that has no `jti`. See also [`Revocation::of_tenant`].
     Fingerprint,
 }
 
@@ -154,13 +152,6 @@ impl Revocation {
     }
 }
 
-/// Identifies a token without revealing it. The signature is left out, because anyone can derive a second valid ECDSA
-/// signature from the first.
-pub fn fingerprint(token: &str) -> String {
-    let signing_input = token.rsplit_once('.').map_or(token, |(signing_input, _)| signing_input);
-    URL_SAFE_NO_PAD.encode(Sha256::digest(signing_input.as_bytes()))
-}
-
 /// A set of revocations. The caller bounds its size.
 #[derive(Debug, Clone, Default)]
 pub struct RevocationList {
@@ -279,7 +270,7 @@ impl RevocationList {
         self.count > 0
             && (has(RevocationKind::Id, claims.id())
                 || has(RevocationKind::Subject, claims.subject())
-                || has(RevocationKind::Fingerprint, claims.fingerprint.as_deref())
+                || has(RevocationKind::Fingerprint, claims.fingerprint())
                 || claims.tenant().into_iter().chain(tenant).any(has_tenant))
     }
 }
@@ -308,7 +299,7 @@ mod tests {
     }
 
     fn revokes(entry: Revocation, claims: Value) -> bool {
-        let claims = serde_json::from_value::<Payload>(claims).unwrap().claims(false, Duration::ZERO);
+        let claims = serde_json::from_value::<Payload>(claims).unwrap().claims(None, false, Duration::ZERO);
         RevocationList::from_iter([entry]).revokes(&claims, None)
     }
 
@@ -331,7 +322,7 @@ mod tests {
     #[test]
     fn an_entry_matches_the_tenant_that_a_token_acts_for() {
         let token = json!({ "sub": "a", "jti": "a", "piko": { "tenants": ["acme", "globex"] } });
-        let claims = serde_json::from_value::<Payload>(token).unwrap().claims(false, Duration::ZERO);
+        let claims = serde_json::from_value::<Payload>(token).unwrap().claims(None, false, Duration::ZERO);
         for kind in [Subject, Id] {
             let list = RevocationList::from_iter([Revocation {
                 tenant: "acme".parse().ok(),

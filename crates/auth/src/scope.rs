@@ -46,7 +46,7 @@ mod tests {
     fn unknown_value_grants_nothing() {
         let scope = |claims: Value| {
             AdminScope::of(
-                serde_json::from_value::<Payload>(claims).unwrap().claims(false, Duration::ZERO).json(),
+                serde_json::from_value::<Payload>(claims).unwrap().claims(None, false, Duration::ZERO).json(),
             )
         };
         assert_eq!(scope(json!({})), Some(AdminScope::Write));

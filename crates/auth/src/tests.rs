@@ -329,7 +329,7 @@ async fn leeway_tolerates_clock_skew() {
 fn token_grants_hosts_and_ports() {
     let claims = |ports: Value| {
         let payload = json!({ "piko": { "endpoints": ["db"], "hosts": ["a.test"], "ports": ports } });
-        serde_json::from_value::<crate::claims::Payload>(payload).unwrap().claims(false, Duration::ZERO)
+        serde_json::from_value::<crate::claims::Payload>(payload).unwrap().claims(None, false, Duration::ZERO)
     };
     let listed = claims(json!([15432, "15000-15099", "junk"]));
     assert!(listed.permits(&endpoint("db")));

@@ -12,9 +12,11 @@ use jsonwebtoken::{Algorithm, DecodingKey};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value};
+use sha2::{Digest as _, Sha256};
 
 /// A token split into its parts. Nothing is verified yet.
 pub(super) struct Token<'a> {
+    pub(super) text: &'a str,
     header: &'a str,
     payload: &'a str,
     signing_input: &'a str,
@@ -22,7 +24,7 @@ pub(super) struct Token<'a> {
 }
 
 /// The header parameters that affect verification. Others are ignored (RFC 7515, section 4).
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub(super) struct Header {
     pub(super) alg: Algorithm,
     pub(super) kid: Option<String>,
@@ -44,7 +46,7 @@ impl<'a> Token<'a> {
     pub(super) fn split(text: &'a str) -> Result<Token<'a>> {
         let (signing_input, signature) = text.rsplit_once('.').ok_or(ErrorKind::InvalidToken)?;
         let (header, payload) = signing_input.split_once('.').ok_or(ErrorKind::InvalidToken)?;
-        Ok(Token { header, payload, signing_input, signature })
+        Ok(Token { text, header, payload, signing_input, signature })
     }
 
     pub(super) fn header<T: DeserializeOwned>(&self) -> Result<T> {
@@ -63,6 +65,13 @@ impl<'a> Token<'a> {
             false => Err(ErrorKind::InvalidSignature.into()),
         }
     }
+}
+
+/// Identifies a token without revealing it. The signature is left out, because anyone can derive a second valid ECDSA
+/// signature from the first.
+pub fn fingerprint(token: &str) -> String {
+    let signing_input = token.rsplit_once('.').map_or(token, |(signing_input, _)| signing_input);
+    URL_SAFE_NO_PAD.encode(Sha256::digest(signing_input.as_bytes()))
 }
 
 fn decode<T: DeserializeOwned>(part: &str) -> Result<T> {

@@ -7,6 +7,7 @@ use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, DecodingKey};
 use piko_units::Invalid;
 
+use super::cache::{TokenCache, Verified};
 use super::claims::{Claims, Payload};
 use super::config::{AuthConfig, KeyError};
 use super::denied::Denied;
@@ -37,6 +38,7 @@ const WEAK_KEY_HINT: &str =
 /// Verifies the tokens of one port or tenant.
 pub struct Verifier {
     keys: Keys,
+    pub(super) cache: TokenCache,
     validation: Validation,
     disconnect_on_expiry: bool,
     allow_all_endpoints: bool,
@@ -97,7 +99,7 @@ fn describe(error: &jsonwebtoken::errors::Error) -> String {
 /// The source of verification keys.
 enum Keys {
     /// Inline keys from the configuration, at most one per type.
-    Static { hmac: Option<DecodingKey>, rsa: Option<DecodingKey>, ecdsa: Option<DecodingKey> },
+    Static { hmac: Option<Arc<DecodingKey>>, rsa: Option<Arc<DecodingKey>>, ecdsa: Option<Arc<DecodingKey>> },
     /// A key set published by the issuer.
     Jwks(Arc<Jwks>),
     /// A fixed key set.
@@ -129,7 +131,7 @@ impl Keys {
     /// Validates the whole configuration and returns the keys that it holds inline.
     fn inline(config: &AuthConfig) -> Result<Option<Keys>, KeyError> {
         let pem = |key, text: &str, parse: fn(&[u8]) -> jsonwebtoken::errors::Result<DecodingKey>| {
-            let given = (!text.is_empty()).then(|| parse(text.as_bytes()));
+            let given = (!text.is_empty()).then(|| parse(text.as_bytes()).map(Arc::new));
             given.transpose().map_err(|e| {
                 let wanted = "expected a PEM-encoded public key (-----BEGIN PUBLIC KEY-----)";
                 KeyError::new(key, format!("{wanted}: {e}"))
@@ -144,9 +146,9 @@ impl Keys {
             );
             return Err(KeyError::new("hmac_secret_key", message));
         }
-        let hmac = (!secret.is_empty()).then(|| DecodingKey::from_secret(secret.as_bytes()));
+        let hmac = (!secret.is_empty()).then(|| Arc::new(DecodingKey::from_secret(secret.as_bytes())));
         let rsa = pem("rsa_public_key", &config.rsa_public_key, DecodingKey::from_rsa_pem)?;
-        if let Some(bits) = rsa.as_ref().map(rsa_bits).filter(|bits| *bits < config.min_rsa_bits()) {
+        if let Some(bits) = rsa.as_deref().map(rsa_bits).filter(|bits| *bits < config.min_rsa_bits()) {
             let mut message = format!("is a public key of {bits} bits, at least {MIN_RSA_BITS} are needed");
             if bits >= MIN_WEAK_RSA_BITS {
                 message = format!("{message}; {WEAK_KEY_HINT}");
@@ -188,6 +190,7 @@ impl Verifier {
     fn with(keys: Keys, config: &AuthConfig) -> Verifier {
         Verifier {
             keys,
+            cache: TokenCache::new(),
             validation: Validation {
                 audience: config.audience.clone(),
                 issuer: config.issuer.clone(),
@@ -234,15 +237,43 @@ impl Verifier {
     /// # Errors
     /// If the token is invalid.
     pub async fn check(&self, token: &str) -> Result<Claims, VerifyError> {
+        self.check_at(token, || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()).await
+    }
+
+    /// `now` returns the Unix time in seconds.
+    pub(super) async fn check_at(
+        &self,
+        token: &str,
+        now: impl FnOnce() -> f64,
+    ) -> Result<Claims, VerifyError> {
         if token.len() > MAX_TOKEN_LEN {
             return Err(VerifyError::Malformed);
         }
+        let cached = self.cache.get(token);
+        let verified = self.verify_signature(token, cached.as_ref()).await?;
+        self.validation.check(verified.claims.json(), now()).map_err(VerifyError::Invalid)?;
+        let claims = verified.claims.clone();
+        if cached.is_none_or(|cached| !Arc::ptr_eq(&cached, &verified)) {
+            self.cache.insert(verified);
+        }
+        Ok(if self.disconnect_on_expiry { claims } else { claims.without_expiry() })
+    }
+
+    /// Returns `cached` if the key that verified it is still one of the token's candidates.
+    async fn verify_signature(
+        &self,
+        token: &str,
+        cached: Option<&Arc<Verified>>,
+    ) -> Result<Arc<Verified>, VerifyError> {
         let token = &Token::split(token).map_err(|_| VerifyError::Malformed)?;
-        let header = token
-            .header::<Header>()
-            .ok()
-            .filter(|header| header.crit.is_none())
-            .ok_or(VerifyError::Malformed)?;
+        let header = match cached {
+            Some(cached) => &cached.header,
+            None => &token
+                .header::<Header>()
+                .ok()
+                .filter(|header| header.crit.is_none())
+                .ok_or(VerifyError::Malformed)?,
+        };
         let kid = header.kid.as_deref().filter(|kid| !kid.is_empty());
         // The key determines the allowed algorithms, never the token (RFC 8725, section 3.1).
         match &self.keys {
@@ -253,11 +284,16 @@ impl Verifier {
                     Algorithm::ES256 | Algorithm::ES384 => ecdsa,
                     _ => &None,
                 };
-                self.decode(token, header.alg, key.as_ref().ok_or(VerifyError::NoKey(header.alg))?)
+                let key = key.as_ref().ok_or(VerifyError::NoKey(header.alg))?;
+                cached.cloned().map_or_else(|| self.decode(token, header, key), Ok)
             }
             Keys::Jwks(jwks) => {
-                let decoded =
-                    self.decode_with_any(token, &header, &jwks.keys(kid).await.map_err(VerifyError::Key)?);
+                let decoded = self.decode_with_any(
+                    token,
+                    header,
+                    cached,
+                    &jwks.keys(kid).await.map_err(VerifyError::Key)?,
+                );
                 // Without a `kid`, a rotated key shows only as a bad signature.
                 decoded.inspect_err(|flaw| {
                     if kid.is_none() && flaw.is_bad_signature() {
@@ -267,7 +303,8 @@ impl Verifier {
             }
             Keys::Set(keys) => self.decode_with_any(
                 token,
-                &header,
+                header,
+                cached,
                 &keys.find(kid).ok_or(VerifyError::Key(Denied::Invalid))?,
             ),
         }
@@ -275,7 +312,7 @@ impl Verifier {
 
     /// See [`Guard::trusts`](super::Guard::trusts).
     pub(super) async fn trusts(&self, claims: &Claims) -> bool {
-        let signed = |key: &DecodingKey| key_hash(key) == claims.key_hash;
+        let signed = |key: &Arc<DecodingKey>| key_hash(key) == claims.key_hash;
         self.validation.check_parties(claims.json()).is_ok()
             && match &self.keys {
                 Keys::Static { hmac, rsa, ecdsa } => [hmac, rsa, ecdsa].into_iter().flatten().any(signed),
@@ -288,15 +325,20 @@ impl Verifier {
         &self,
         token: &Token<'_>,
         header: &Header,
+        cached: Option<&Arc<Verified>>,
         keys: &[Arc<JwksKey>],
-    ) -> Result<Claims, VerifyError> {
+    ) -> Result<Arc<Verified>, VerifyError> {
         let candidates = keys.iter().filter(|key| key.supports(header.alg));
         if header.kid.is_none() && candidates.clone().count() > MAX_CANDIDATES {
             return Err(VerifyError::NoKid);
         }
+        let candidates = candidates.take(MAX_CANDIDATES);
+        if let Some(cached) = cached.filter(|cached| candidates.clone().any(|key| cached.is_from(&key.key))) {
+            return Ok(cached.clone());
+        }
         let mut last = VerifyError::AlgorithmMismatch(header.alg);
-        for key in candidates.take(MAX_CANDIDATES) {
-            match self.decode(token, header.alg, &key.key) {
+        for key in candidates {
+            match self.decode(token, header, &key.key) {
                 Err(flaw) if flaw.is_bad_signature() => last = flaw,
                 decoded => return decoded,
             }
@@ -307,14 +349,18 @@ impl Verifier {
     fn decode(
         &self,
         token: &Token<'_>,
-        algorithm: Algorithm,
-        key: &DecodingKey,
-    ) -> Result<Claims, VerifyError> {
-        let payload: Payload = token.verify(algorithm, key).map_err(VerifyError::Invalid)?;
-        let mut claims = payload.claims(self.allow_all_endpoints, self.validation.exp_leeway);
+        header: &Header,
+        key: &Arc<DecodingKey>,
+    ) -> Result<Arc<Verified>, VerifyError> {
+        let payload: Payload = token.verify(header.alg, key).map_err(VerifyError::Invalid)?;
+        let mut claims =
+            payload.claims(Some(token.text), self.allow_all_endpoints, self.validation.exp_leeway);
         claims.key_hash = key_hash(key);
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
-        self.validation.check(claims.json(), now).map_err(VerifyError::Invalid)?;
-        Ok(if self.disconnect_on_expiry { claims } else { claims.without_expiry() })
+        Ok(Arc::new(Verified {
+            token: token.text.into(),
+            header: header.clone(),
+            key: Arc::downgrade(key),
+            claims,
+        }))
     }
 }

@@ -18,7 +18,7 @@ pub(crate) const MIN_WEAK_RSA_BITS: usize = 1024;
 
 /// A public key, and the algorithms it may be used with (RFC 8725, section 3.1).
 pub(crate) struct JwksKey {
-    pub(crate) key: DecodingKey,
+    pub(crate) key: Arc<DecodingKey>,
     kid: Option<String>,
     algorithms: Vec<Algorithm>,
 }
@@ -126,7 +126,7 @@ impl JwksKey {
         if let Some(only) = jwk.common.key_algorithm {
             algorithms.retain(|algorithm| same_algorithm(only, *algorithm));
         }
-        let key = DecodingKey::from_jwk(jwk).ok()?;
+        let key = Arc::new(DecodingKey::from_jwk(jwk).ok()?);
         let short = matches!(jwk.algorithm, AlgorithmParameters::RSA(_)) && rsa_bits(&key) < min_rsa_bits;
         let kid = jwk.common.key_id.clone().filter(|kid| !kid.is_empty());
         (!short && !algorithms.is_empty()).then_some(JwksKey { key, kid, algorithms })
