@@ -102,7 +102,7 @@ impl Front {
     }
 
     async fn serve(self: Arc<Self>, listener: TcpListener, tls: ServerTls) {
-        let (acceptor, mut connections) = (tls.acceptor(&[]).unwrap().current().clone(), JoinSet::new());
+        let (acceptor, mut connections) = (tls.acceptor(&[]).unwrap().current(), JoinSet::new());
         loop {
             let (accept, front) = (acceptor.accept(listener.accept().await.unwrap().0), self.clone());
             connections.spawn(async move {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::StoresServerSessions;
 use rustls::server::danger::ClientCertVerifier as _;
 
 use super::client_auth::LiveClientVerifier;
@@ -31,36 +30,5 @@ impl VerifiedClient {
         let mut changes = self.verifier.generation.subscribe();
         // `changed` cannot fail: `self` owns the sender.
         while self.is_trusted() && changes.changed().await.is_ok() {}
-    }
-}
-
-/// A session cache that forgets its sessions when the file changes, since a resumed handshake verifies no certificate.
-#[derive(Debug)]
-pub(super) struct SessionCache {
-    pub(super) verifier: Arc<LiveClientVerifier>,
-    pub(super) sessions: Arc<dyn StoresServerSessions>,
-}
-
-impl SessionCache {
-    fn key(&self, id: &[u8]) -> Vec<u8> {
-        [&self.verifier.generation.borrow().to_be_bytes(), id].concat()
-    }
-}
-
-impl StoresServerSessions for SessionCache {
-    fn put(&self, id: Vec<u8>, value: Vec<u8>) -> bool {
-        self.sessions.put(self.key(&id), value)
-    }
-
-    fn get(&self, id: &[u8]) -> Option<Vec<u8>> {
-        self.sessions.get(&self.key(id))
-    }
-
-    fn take(&self, id: &[u8]) -> Option<Vec<u8>> {
-        self.sessions.take(&self.key(id))
-    }
-
-    fn can_cache(&self) -> bool {
-        self.sessions.can_cache()
     }
 }

@@ -9,8 +9,14 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs as native;
 #[cfg(not(feature = "aws-lc-rs"))]
 use rustls::crypto::ring as native;
+use rustls::server::ProducesTickets;
 
 /// The provider of every TLS configuration that Piko builds. The process's default is neither read nor set.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(native::default_provider())
+}
+
+/// Random session ticket keys, which rotate every six hours and never leave the process.
+pub(super) fn ticketer() -> Result<Arc<dyn ProducesTickets>, rustls::Error> {
+    native::Ticketer::new()
 }

@@ -16,6 +16,7 @@ mod live;
 mod optional_client_auth;
 mod pinned;
 mod reload;
+mod resumption;
 mod server;
 mod verifier;
 mod x509;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use piko_units::Invalid;
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::NoClientAuth;
+use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use schemars::JsonSchema;
@@ -21,10 +21,12 @@ use super::accept::Io;
 use super::cert_files::{CertFiles, LoadedCertFiles};
 use super::cert_store::{ACME_TLS_ALPN, CertStore};
 use super::client_auth::LiveClientVerifier;
-use super::client_trust::{SessionCache, VerifiedClient};
+use super::client_trust::VerifiedClient;
+use super::crypto::ticketer;
 use super::files::{TlsError, reject_empty_paths};
 use super::optional_client_auth::ProofOfPossession;
 use super::provider;
+use super::resumption::ClientSessions;
 
 /// The interval at which the files are checked for changes.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
@@ -76,26 +78,26 @@ pub struct ServerTls {
 /// The acceptor of a port, which follows [`ServerTls::request_client_certs`]. Cheap to clone.
 #[derive(Clone)]
 pub struct ServerAcceptor {
-    configured: TlsAcceptor,
-    /// `None` if the port requires certificates. It has its own session cache: a resumed handshake requests no
-    /// certificate, so a session from before the switch would leave its client without one.
-    optional: Option<TlsAcceptor>,
-    clients: Option<Arc<LiveClientVerifier>>,
+    /// For handshakes that request no certificate.
+    pub(super) anonymous: Arc<ServerConfig>,
+    sessions: Arc<ClientSessions>,
+    pub(super) clients: Option<Arc<LiveClientVerifier>>,
     requests_client_certs: Arc<AtomicBool>,
 }
 
 impl ServerAcceptor {
-    /// The acceptor for the next connection.
-    pub fn current(&self) -> &TlsAcceptor {
-        self.optional
-            .as_ref()
-            .filter(|_| self.requests_client_certs.load(Relaxed))
-            .unwrap_or(&self.configured)
+    /// The acceptor for one connection.
+    pub fn current(&self) -> TlsAcceptor {
+        if self.clients.is_none() && !self.requests_client_certs.load(Relaxed) {
+            return self.anonymous.clone().into();
+        }
+        let generation = self.clients.as_ref().map_or(0, |clients| *clients.generation.borrow());
+        Arc::new(self.sessions.config(&self.anonymous, generation)).into()
     }
 
     /// Whether handshakes verify client certificates against `client_cas`. If not, a certificate may be from anyone.
     pub fn verifies_clients(&self) -> bool {
-        self.optional.is_none()
+        self.clients.is_some()
     }
 
     /// The client of a connection that was just accepted. `None` without `client_cas`.
@@ -143,44 +145,42 @@ impl ServerTls {
         }))
     }
 
-    /// Builds a rustls configuration, without ALPN protocols.
+    /// Builds a rustls configuration for long-lived connections, without ALPN protocols or resumption.
     ///
     /// # Errors
     /// Never in practice: the protocol versions are rustls's defaults.
     pub fn config(&self) -> Result<Arc<ServerConfig>, TlsError> {
-        let Some(verifier) = self.clients.clone() else {
-            return self.config_with(Arc::new(NoClientAuth)).map(Arc::new);
-        };
-        let mut config = self.config_with(verifier.clone())?;
-        config.session_storage = Arc::new(SessionCache { verifier, sessions: config.session_storage });
-        Ok(Arc::new(config))
-    }
-
-    fn config_with(&self, verifier: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, TlsError> {
         let builder =
             ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(self.store.clone()))
+        let builder = match self.clients.clone() {
+            Some(verifier) => builder.with_client_cert_verifier(verifier),
+            None => builder.with_no_client_auth(),
+        };
+        let mut config = builder.with_cert_resolver(self.store.clone());
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        Ok(Arc::new(config))
     }
 
     /// Builds an acceptor that offers these ALPN protocols. Without any, it ignores ALPN and takes no ACME validation.
     ///
     /// # Errors
-    /// See [`ServerTls::config`].
+    /// If the system's random number generator fails.
     pub fn acceptor(&self, protocols: &[&str]) -> Result<ServerAcceptor, TlsError> {
-        let acceptor = |mut config: ServerConfig| {
-            config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
-            // With any protocol in the list, rustls rejects the clients that offer only others.
-            let validates = self.is_managed && !protocols.is_empty();
-            config.alpn_protocols.extend(validates.then(|| ACME_TLS_ALPN.to_vec()));
-            TlsAcceptor::from(Arc::new(config))
-        };
-        let optional = match self.clients {
-            Some(_) => None,
-            None => Some(acceptor(self.config_with(Arc::new(ProofOfPossession::default()))?)),
+        let builder =
+            ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+        let mut config = builder.clone().with_no_client_auth().with_cert_resolver(self.store.clone());
+        config.ticketer = ticketer()?;
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+        // With any protocol in the list, rustls rejects the clients that offer only others.
+        let validates = self.is_managed && !protocols.is_empty();
+        config.alpn_protocols.extend(validates.then(|| ACME_TLS_ALPN.to_vec()));
+        let verifier: Arc<dyn ClientCertVerifier> = match &self.clients {
+            Some(clients) => clients.clone(),
+            None => Arc::new(ProofOfPossession::default()),
         };
         Ok(ServerAcceptor {
-            configured: acceptor(Arc::unwrap_or_clone(self.config()?)),
-            optional,
+            anonymous: Arc::new(config),
+            sessions: ClientSessions::new(builder, verifier)?,
             clients: self.clients.clone(),
             requests_client_certs: self.requests_client_certs.clone(),
         })

@@ -1,7 +1,7 @@
 //! Minimal X.509 field extraction (RFC 5280, section 4.1) for certificates that webpki does not parse.
 //!
-//! It is used only on certificates that the operator has named in a file, or that the node serves. A full parser would
-//! add about fifteen crates to every program that embeds an agent.
+//! It never decides whether a peer's certificate is trusted, unless the operator has named that one in a file. A full
+//! parser would add about fifteen crates to every program that embeds an agent.
 
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
