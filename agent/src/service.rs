@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 use piko_service::client::connect::ConnectFor;
 use piko_service::client::destinations::Destinations;
 use piko_service::client::error::AgentFailure;
+use piko_service::client::header_case::HeaderCase;
 use piko_service::client::pool::Pool;
 use piko_service::client::replicas::Replica;
 use piko_service::client::request::ServiceRequest;
@@ -57,6 +58,7 @@ pub(crate) struct Service {
     pub(crate) failure_log: FailureLog,
     /// `None` leaves requests as they are.
     pub(crate) rewriter: Option<RequestRewriter>,
+    pub(crate) header_case: HeaderCase,
     /// The protocols that clients may upgrade to.
     pub(crate) upgrades: Vec<String>,
     /// Required credentials, if any.
@@ -194,6 +196,7 @@ impl Service {
         route: Option<&ServiceRoute>,
         pool: Option<&Pool>,
     ) -> Result<Option<Box<ResponseRewriter>>, AgentFailure> {
+        request.case = self.header_case;
         match (route.map(|route| &route.rewriter).or(self.rewriter.as_ref()), &self.target, pool) {
             (Some(rewriter), Target::HttpPorts(_) | Target::HttpReplicas(_), Some(pool)) => {
                 rewriter.at(pool.authority()).apply(request)

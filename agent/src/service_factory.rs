@@ -183,6 +183,7 @@ impl ServiceFactory {
             metrics: self.metrics.clone(),
             failure_log: FailureLog::default(),
             rewriter,
+            header_case: listener.header_case,
             upgrades: listener.upgrades.clone(),
             basic_auth: listener.basic_auth.as_ref().map(|basic_auth| BasicAuth::new(basic_auth.expose())),
             policy: policy_for_nodes(&listener.allow_ips, &listener.logins, listener.allowed.is_some())

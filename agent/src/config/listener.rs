@@ -82,6 +82,9 @@ pub struct ListenerConfig {
     /// `Refresh`, `Link`, `Access-Control-Allow-Origin`, and the domain and path of cookies.
     #[serde(default)]
     pub rewrite_responses: bool,
+    /// Send header names to an HTTP/1.1 service in lowercase. By default they are capitalized, as in `Content-Type`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lowercase_headers: bool,
     /// Protocols that clients may upgrade to, such as `websocket`, `tcp` (docker) or `SPDY` (kubectl), or `*` for any.
     /// Nodes always block upgrades that carry HTTP requests of their own, such as h2c.
     #[serde(default = "any_upgrade")]
@@ -193,6 +196,7 @@ impl ListenerConfig {
             tls: ClientTlsConfig::default(),
             host_header: HostHeader::Keep,
             rewrite_responses: false,
+            lowercase_headers: false,
             upgrades: any_upgrade(),
             basic_auth: None,
             allow_ips: Vec::new(),

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use piko_service::client::header_case::HeaderCase;
 use piko_telemetry::access_log::Side;
 use piko_tunnel::limits::MAX_LISTENERS;
 use piko_units::Invalid;
@@ -135,6 +136,7 @@ impl AgentConfig {
             is_virtual: false,
             is_closed: false,
             host_owners: Default::default(),
+            header_case: if config.lowercase_headers { HeaderCase::Lower } else { HeaderCase::Capitalized },
         })
     }
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use piko_service::client::header_case::HeaderCase;
 use piko_wire::DestinationList;
 
 use super::claim::HostOwners;
@@ -27,6 +28,7 @@ pub struct ResolvedListener {
     /// It only keeps its names, and refuses every stream.
     pub(crate) is_closed: bool,
     pub(crate) host_owners: HostOwners,
+    pub(crate) header_case: HeaderCase,
 }
 
 impl ResolvedListener {

@@ -12,12 +12,13 @@ use crate::config::{ListenerConfig, Protocol, deserialize_listeners};
 const MAX_VALUE: usize = 32 << 10;
 
 /// The listener keys that a label may set. None names an address, a destination or a file.
-const KEYS: [(&str, Kind); 14] = [
+const KEYS: [(&str, Kind); 15] = [
     ("allow_ips", Kind::List),
     ("basic_auth", Kind::Text),
     ("host_header", Kind::Text),
     ("hosts", Kind::List),
     ("logins", Kind::Logins),
+    ("lowercase_headers", Kind::Scalar),
     ("priority", Kind::Scalar),
     ("protocol", Kind::Text),
     ("proxy_protocol", Kind::Text),

@@ -75,7 +75,7 @@ pub(crate) async fn probe(
 async fn check(service: &Service, question: &Question) -> Result<(), String> {
     match (question, &service.target) {
         (Question::Http(path, host, (first, last)), Target::Http(pool)) => {
-            let status = pool.probe(path.clone(), host).await?;
+            let status = pool.probe(path.clone(), host, service.header_case).await?;
             let passed = (first..=last).contains(&&status);
             if passed { Ok(()) } else { Err(format!("unexpected status {}", status.as_u16())) }
         }

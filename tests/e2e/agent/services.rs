@@ -127,7 +127,7 @@ async fn ntlm_service() -> std::net::SocketAddr {
                     if !head.ends_with("\r\n\r\n") {
                         continue;
                     }
-                    let credentials = head.lines().find_map(|line| line.strip_prefix("authorization: NTLM "));
+                    let credentials = head.lines().find_map(|line| line.strip_prefix("Authorization: NTLM "));
                     match credentials {
                         Some("type1") => step = "NTLM type2",
                         // Valid only after the earlier steps on the same connection.

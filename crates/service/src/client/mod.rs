@@ -7,6 +7,7 @@ pub mod error;
 pub(crate) mod h1;
 pub(crate) mod h2;
 pub mod head;
+pub mod header_case;
 mod keepalive;
 mod pinned;
 pub mod pool;

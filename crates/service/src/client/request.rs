@@ -15,6 +15,8 @@ use piko_wire::framing::{self, BadFraming, Framing};
 use piko_wire::header_kind::{HeaderKind, HeaderKinds};
 use piko_wire::{headers, ntlm};
 
+use super::header_case::HeaderCase;
+
 /// Initial capacity for an encoded head, in bytes.
 const TYPICAL_HEAD: usize = 1 << 10;
 
@@ -41,6 +43,8 @@ pub struct ServiceRequest {
     pub(crate) client: Option<ClientId>,
     /// The HTTP/1.1 connection ends with this request.
     pub(crate) is_last: bool,
+    /// The spelling of header names over HTTP/1.1.
+    pub case: HeaderCase,
 }
 
 /// Identifies a client by the node's ID for its connection and by its forwarded addresses. The addresses distinguish
@@ -114,6 +118,7 @@ impl ServiceRequest {
             connection_auth,
             client,
             is_last: false,
+            case: HeaderCase::default(),
         })
     }
 
@@ -139,6 +144,7 @@ impl ServiceRequest {
             connection_auth,
             client: None,
             is_last: false,
+            case: HeaderCase::default(),
         }
     }
 
@@ -198,24 +204,27 @@ impl ServiceRequest {
             Some(host) => host.as_str().as_bytes(),
             None => self.headers.get(header::HOST).map_or(service.as_str().as_bytes(), HeaderValue::as_bytes),
         };
-        write_header(&mut head, "host", host);
+        self.case.write(&mut head, "host", host);
         for (name, value) in self.headers.iter().filter(|(name, _)| !matches!(**name, header::HOST)) {
-            write_header(&mut head, name.as_str(), value.as_bytes());
+            self.case.write(&mut head, name.as_str(), value.as_bytes());
         }
         match self.framing {
             Framing::Absent => {}
-            // Writing to a `Vec` cannot fail.
-            Framing::Length(length) => drop(write!(head, "content-length: {length}\r\n")),
-            Framing::Open => write_header(&mut head, "transfer-encoding", b"chunked"),
+            Framing::Length(length) => {
+                self.case.write_name(&mut head, "content-length");
+                // Writing to a `Vec` cannot fail.
+                let _ = write!(head, "{length}\r\n");
+            }
+            Framing::Open => self.case.write(&mut head, "transfer-encoding", b"chunked"),
         }
         if let Some(names) = &self.trailers {
-            write_header(&mut head, "trailer", names.as_bytes());
+            self.case.write(&mut head, "trailer", names.as_bytes());
         }
         if let Some(protocols) = &self.upgrade {
-            write_header(&mut head, "connection", b"Upgrade");
-            write_header(&mut head, "upgrade", protocols.as_bytes());
+            self.case.write(&mut head, "connection", b"Upgrade");
+            self.case.write(&mut head, "upgrade", protocols.as_bytes());
         } else if self.is_last {
-            write_header(&mut head, "connection", b"close");
+            self.case.write(&mut head, "connection", b"close");
         }
         head.extend_from_slice(b"\r\n");
         head
@@ -263,15 +272,6 @@ impl ServiceRequest {
     }
 }
 
-/// Appends an HTTP/1 header line.
-#[inline]
-pub(super) fn write_header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
-    out.extend_from_slice(name.as_bytes());
-    out.extend_from_slice(b": ");
-    out.extend_from_slice(value);
-    out.extend_from_slice(b"\r\n");
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
@@ -310,10 +310,10 @@ mod tests {
         for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "BREW"] {
             let line = format!("{method} /a?b ");
             let is = |headers: &[(&str, &str)], ended| written(method, headers, ended).unwrap();
-            assert_eq!(is(&[], true), line.clone() + "host: me.example");
-            assert_eq!(is(&original, false), line.clone() + "content-length: 3 | host: me.example");
+            assert_eq!(is(&[], true), line.clone() + "Host: me.example");
+            assert_eq!(is(&original, false), line.clone() + "Content-Length: 3 | Host: me.example");
             assert_eq!(is(&original[2..], false), {
-                line.clone() + "host: me.example | trailer: x | transfer-encoding: chunked"
+                line.clone() + "Host: me.example | Trailer: x | Transfer-Encoding: chunked"
             });
             assert_eq!(written(method, &[("content-length", "3")], true), Err(BadFraming::Length));
         }
@@ -324,7 +324,7 @@ mod tests {
         let request =
             Request::builder().uri("/a").header("host", "me.example").header("host", "other.example");
         let head = ServiceRequest::parse(request.body(()).unwrap().into_parts().0, true).unwrap();
-        assert_eq!(encode(&head), "GET /a HTTP/1.1\r\nhost: me.example\r\n\r\n");
+        assert_eq!(encode(&head), "GET /a HTTP/1.1\r\nHost: me.example\r\n\r\n");
     }
 
     /// `http` keeps an empty path for a fragment-only target, which would be written as `GET  HTTP/1.1`.
@@ -342,7 +342,7 @@ mod tests {
         let upgrade = ("x-piko-upgrade", "websocket");
         assert_eq!(
             written("GET", &[upgrade, ("connection", "close")], false).unwrap(),
-            "GET /a?b connection: Upgrade | host: me.example | upgrade: websocket"
+            "GET /a?b Connection: Upgrade | Host: me.example | Upgrade: websocket"
         );
         assert_eq!(
             written("GET", &[upgrade, ("content-length", "30")], false),
@@ -352,7 +352,7 @@ mod tests {
         assert_eq!(written("GET", &[upgrade, announced], false), Err(BadFraming::UpgradeWithBody));
         assert_eq!(
             written("POST", &[("x-piko-upgrade", "tcp"), announced], false).unwrap(),
-            "POST /a?b connection: Upgrade | content-length: 30 | host: me.example | upgrade: tcp"
+            "POST /a?b Connection: Upgrade | Content-Length: 30 | Host: me.example | Upgrade: tcp"
         );
     }
 

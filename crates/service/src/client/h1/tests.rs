@@ -144,8 +144,8 @@ async fn body_that_differs_from_its_length_is_aborted() {
 async fn chunks_and_announced_trailers_survive_partial_writes() {
     let large = "x".repeat(20_000);
     let expected = format!(
-        "POST / HTTP/1.1\r\nhost: service\r\ntransfer-encoding: chunked\r\ntrailer: x-sum, authorization\r\n\r\n\
-         2\r\nab\r\n4E20\r\n{large}\r\n1\r\nc\r\n0\r\nx-sum: 1\r\n\r\n"
+        "POST / HTTP/1.1\r\nHost: service\r\nTransfer-Encoding: chunked\r\nTrailer: x-sum, authorization\r\n\r\n\
+         2\r\nab\r\n4E20\r\n{large}\r\n1\r\nc\r\n0\r\nX-Sum: 1\r\n\r\n"
     );
     for (capacity, held) in [(1, 0), (7, 0), (100, 64), (1 << 16, 1 << 16)] {
         let mut frames: VecDeque<_> =

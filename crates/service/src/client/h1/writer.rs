@@ -13,7 +13,8 @@ use piko_wire::headers;
 use super::transport::Transport;
 use crate::client::body::Body;
 use crate::client::error::UploadAborted;
-use crate::client::request::{ServiceRequest, write_header};
+use crate::client::header_case::HeaderCase;
+use crate::client::request::ServiceRequest;
 
 /// Chunks up to this size, in bytes, are copied, so that one write carries several. Larger ones are written in place.
 const MAX_COPIED_CHUNK: usize = 16 << 10;
@@ -35,13 +36,21 @@ pub(super) struct RequestWriter {
     framing: Framing,
     /// The request's `Trailer` header.
     announced: Option<HeaderValue>,
+    case: HeaderCase,
 }
 
 impl RequestWriter {
     /// `encoded` is the head of `request`.
     pub(super) fn new(encoded: Vec<u8>, request: &ServiceRequest, body: Body) -> RequestWriter {
         let (framing, announced) = (request.framing, request.trailers.clone());
-        RequestWriter { copied: encoded, body, framing, announced, ..RequestWriter::default() }
+        RequestWriter {
+            copied: encoded,
+            body,
+            framing,
+            announced,
+            case: request.case,
+            ..RequestWriter::default()
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -129,7 +138,7 @@ impl RequestWriter {
                 // Request controls are not allowed in trailers either (RFC 9110, section 6.5.1).
                 let is_control = matches!(*name, header::CACHE_CONTROL | header::MAX_FORWARDS);
                 if !is_control && headers::has_token(announced, name.as_str()) {
-                    write_header(&mut self.copied, name.as_str(), value.as_bytes());
+                    self.case.write(&mut self.copied, name.as_str(), value.as_bytes());
                 }
             }
         }

@@ -40,6 +40,7 @@ use super::error::{AgentFailure, ExchangeError, NoResponse};
 use super::h1::H1Connection;
 use super::h2::{self, SharedConnection};
 use super::head::{OnInformational, ResponseHead};
+use super::header_case::HeaderCase;
 use super::pinned::{PinGuard, PinnedConnections};
 use super::request::ServiceRequest;
 use super::sniff::ProtocolSniffer;
@@ -346,9 +347,15 @@ impl Pool {
     }
 
     /// HTTP health check: requests `path` on a dedicated connection and returns the status.
-    pub async fn probe(&self, path: PathAndQuery, host: &str) -> Result<StatusCode, String> {
+    pub async fn probe(
+        &self,
+        path: PathAndQuery,
+        host: &str,
+        case: HeaderCase,
+    ) -> Result<StatusCode, String> {
         let message = |failure: AgentFailure| failure.row().message.to_owned();
         let mut head = ServiceRequest::new(Method::GET, path, None, HeaderMap::new(), None);
+        head.case = case;
         head.headers.insert(header::HOST, HeaderValue::try_from(host).map_err(|e| e.to_string())?);
         head.headers.insert(header::USER_AGENT, HeaderValue::from_static("piko-health"));
         match self.send_on_new(Call { head: &head, on_informational: &|_, _| {} }, Body::default()).await {
