@@ -15,7 +15,7 @@ use piko_service::client::connect;
 use piko_service::client::error::{AgentFailure, NoResponse};
 use piko_service::client::head::ResponseHead;
 use piko_service::client::pool::Pool;
-use piko_service::client::request::ServiceRequest;
+use piko_service::client::request::{ServiceRequest, expects_body};
 use piko_service::client::response::{self, ResponseBody};
 use piko_service::relay::Direction;
 use piko_tunnel::stream::progress::Progress;
@@ -133,8 +133,7 @@ fn build_request(exchange: &CapturedExchange, edit: Edit) -> Result<(ServiceRequ
         }
         (None, None) => Bytes::from(exchange.up.kept.lock().clone()),
     };
-    // Methods that expect a body declare its length even if it is zero (RFC 9110, section 8.6).
-    let has_body = !body.is_empty() || [Method::POST, Method::PUT, Method::PATCH].contains(&method);
+    let has_body = !body.is_empty() || expects_body(&method);
     let service_request = ServiceRequest::new(
         method,
         path,

@@ -37,6 +37,9 @@ pub fn service_request(input: &[u8]) {
     let Some((request, ended)) = request(head) else { return };
     let Ok(head) = ServiceRequest::parse(request.into_parts().0, ended) else { return };
     let (method, framing, upgrade) = (head.method.clone(), head.framing, head.upgrade.is_some());
+    let declares_zero =
+        framing == Framing::Absent && !upgrade && crate::client::request::expects_body(&method);
+    let framing = if declares_zero { Framing::Length(0) } else { framing };
     // A body that does not match its declared length closes the connection; the pool's tests cover that.
     let body = match framing {
         Framing::Absent => Bytes::new(),

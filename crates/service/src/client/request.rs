@@ -209,6 +209,9 @@ impl ServiceRequest {
             self.case.write(&mut head, name.as_str(), value.as_bytes());
         }
         match self.framing {
+            Framing::Absent if expects_body(&self.method) && self.upgrade.is_none() => {
+                self.case.write(&mut head, "content-length", b"0");
+            }
             Framing::Absent => {}
             Framing::Length(length) => {
                 self.case.write_name(&mut head, "content-length");
@@ -272,6 +275,11 @@ impl ServiceRequest {
     }
 }
 
+/// Whether a request declares its length even if that is zero (RFC 9110, section 8.6). lighttpd responds 411 otherwise.
+pub fn expects_body(method: &Method) -> bool {
+    matches!(*method, Method::POST | Method::PUT | Method::PATCH)
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
@@ -310,7 +318,8 @@ mod tests {
         for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "BREW"] {
             let line = format!("{method} /a?b ");
             let is = |headers: &[(&str, &str)], ended| written(method, headers, ended).unwrap();
-            assert_eq!(is(&[], true), line.clone() + "Host: me.example");
+            let empty = if ["POST", "PUT", "PATCH"].contains(&method) { "Content-Length: 0 | " } else { "" };
+            assert_eq!(is(&[], true), line.clone() + empty + "Host: me.example");
             assert_eq!(is(&original, false), line.clone() + "Content-Length: 3 | Host: me.example");
             assert_eq!(is(&original[2..], false), {
                 line.clone() + "Host: me.example | Trailer: x | Transfer-Encoding: chunked"
