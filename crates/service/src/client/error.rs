@@ -69,6 +69,12 @@ impl From<AgentFailure> for ExchangeError {
 /// The client aborted its request body. Neither the request nor its response may be treated as complete.
 pub(crate) struct UploadAborted;
 
+/// Refuses a response, and logs why.
+pub(crate) fn bad_response(error: impl std::fmt::Display) -> AgentFailure {
+    tracing::debug!(%error, "service sent an invalid response head");
+    AgentFailure::BadResponse
+}
+
 /// Classifies a connect error.
 pub fn classify_connect(error: &io::Error) -> AgentFailure {
     match error.kind() {

@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, Version, header, response};
 use piko_wire::header_kind::{HeaderKind, HeaderKinds};
 use piko_wire::{framing, headers, ntlm};
 
-use super::error::AgentFailure;
+use super::error::{AgentFailure, bad_response};
 
 /// Receives informational (1xx) responses, such as 103 Early Hints (RFC 8297), while the final head is awaited.
 pub type OnInformational<'a> = &'a (dyn Fn(StatusCode, HeaderMap) + Sync);
@@ -35,8 +35,11 @@ pub(super) fn normalize_classified(
     coding: Coding,
 ) -> Result<Option<u64>, AgentFailure> {
     // Statuses above 599 are not valid (RFC 9110, section 15).
-    if parts.status.as_u16() > 599 || coding == Coding::Unsupported {
-        return Err(AgentFailure::BadResponse);
+    if parts.status.as_u16() > 599 {
+        return Err(bad_response(format_args!("status {} is above 599", parts.status.as_u16())));
+    }
+    if coding == Coding::Unsupported {
+        return Err(bad_response("Transfer-Encoding is repeated, or is not chunked"));
     }
     let headers = &mut parts.headers;
     if kinds.are_end_to_end() {
@@ -50,7 +53,7 @@ pub(super) fn normalize_classified(
     {
         return Ok(Some(length));
     }
-    let length = framing::content_length(headers).map_err(|_| AgentFailure::BadResponse)?;
+    let length = framing::content_length(headers).map_err(|_| bad_response("invalid Content-Length"))?;
     // Over HTTP/2, any body without a length may have trailers (RFC 9110, section 6.6.2).
     let has_trailers = coding == Coding::Chunked
         || coding == Coding::Absent && length.is_none() && parts.version == Version::HTTP_2;

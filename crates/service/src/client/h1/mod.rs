@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::body::Body;
-use super::error::{AgentFailure, ExchangeError, NoResponse, UploadAborted};
+use super::error::{AgentFailure, ExchangeError, NoResponse, UploadAborted, bad_response};
 use super::head::{Coding, OnInformational, ResponseHead, auth_challenge, normalize_classified};
 use super::pinned::PinGuard;
 use super::request::ServiceRequest;
@@ -126,7 +126,7 @@ impl H1Connection {
             _ if bodyless => Decoder::Done,
             // HTTP/1.0 has no transfer codings (RFC 9112, section 6.1).
             _ if coding != Coding::Absent && parts.version == Version::HTTP_10 => {
-                return Err(AgentFailure::BadResponse);
+                return Err(bad_response("an HTTP/1.0 response has Transfer-Encoding"));
             }
             (Coding::Chunked, _) => Decoder::chunked_response(),
             (_, Some(length)) => Decoder::new(Framing::Length(length)),

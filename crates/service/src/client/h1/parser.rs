@@ -10,9 +10,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version, re
 use httparse::{Header, ParserConfig, Status};
 use piko_wire::header_kind::{HeaderKind, HeaderKinds};
 use piko_wire::headers::has_token;
-use tracing::debug;
 
-use crate::client::error::{AgentFailure, is_http2, is_tls};
+use crate::client::error::{AgentFailure, bad_response, is_http2, is_tls};
 use crate::client::head::Coding;
 use crate::limits::{MAX_BUFFER, MAX_HEADERS};
 
@@ -80,14 +79,10 @@ fn parse<'a>(
         }
         Err(_) if is_http2(input) => return Err(AgentFailure::SpeaksHttp2),
         Err(_) if is_tls(input) => return Err(AgentFailure::SpeaksTls),
-        Err(error) => {
-            debug!(%error, "service sent an invalid response head");
-            return Err(AgentFailure::BadResponse);
-        }
+        Err(error) => return Err(bad_response(error)),
     };
     let (mut parts, ()) = Response::new(()).into_parts();
-    parts.status =
-        StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(|_| AgentFailure::BadResponse)?;
+    parts.status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(bad_response)?;
     parts.version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
     parts.headers = HeaderMap::with_capacity(parsed.headers.len());
     // The values share one copy of the head. HPACK retains some, which must not pin a body's buffer.
@@ -124,7 +119,7 @@ fn parse<'a>(
 fn header_value(shared: Bytes, raw: &[u8]) -> Result<HeaderValue, AgentFailure> {
     HeaderValue::from_maybe_shared(shared).or_else(|_| {
         let lines: Vec<_> = raw.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect();
-        HeaderValue::from_bytes(&lines.join(&b' ')).map_err(|_| AgentFailure::BadResponse)
+        HeaderValue::from_bytes(&lines.join(&b' ')).map_err(bad_response)
     })
 }
 
