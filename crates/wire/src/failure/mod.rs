@@ -205,7 +205,8 @@ impl AgentFailure {
                 bad_gateway,
                 "service_tls_failed",
                 "TLS with the service failed",
-                "check the service's log, that it speaks TLS, and whether it requires a client certificate (tls.cert)",
+                "check the service's log, that it speaks TLS, and whether it requires a server name (tls.server_name) or \
+                 a client certificate (tls.cert)",
             ),
             AgentFailure::SpeaksNoTls => row(
                 bad_gateway,

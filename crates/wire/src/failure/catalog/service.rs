@@ -88,8 +88,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         statuses: &[502],
         owner: Owner::Service,
         meaning: "The TLS handshake failed for a reason other than the service's certificate: there is no common \
-            protocol version, the service requires a client certificate, or it closed the connection.",
-        hint: "Check the service's log, and the listener's `tls.cert` and `tls.key`.",
+            protocol version, the service requires a client certificate or a server name (SNI), or it closed the connection.",
+        hint: "Check the service's log, and the listener's `tls.server_name`, `tls.cert` and `tls.key`.",
     },
     Entry {
         code: "service_speaks_no_tls",
