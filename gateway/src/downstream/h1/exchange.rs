@@ -201,6 +201,8 @@ impl State {
                 && match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
                     Ok(0) => true,
                     Ok(_) => continue,
+                    // A FIN without close_notify. The request's own framing shows whether it is complete.
+                    Err(error) if error.kind() == ErrorKind::UnexpectedEof => true,
                     Err(error) => return Poll::Ready(disconnect_error(&error)),
                 };
             self.half_closed = Some(Box::new(HalfClosedWatch::new(&self.io.conn, has_read_eof)));
