@@ -78,7 +78,7 @@ pub fn http2_frames(input: &[u8]) {
         for run in frames.chunk_by(|a, b| is_outbound(a) == is_outbound(b)) {
             for chunk in run.concat().chunks(step) {
                 match is_outbound(run[0]) {
-                    true => monitor.wrote(chunk),
+                    true => _ = monitor.wrote(chunk),
                     false => assert!(monitor.read(chunk).is_ok(), "reported as a flood"),
                 }
             }

@@ -40,6 +40,7 @@ const RST_STREAM: u8 = 3;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+const PROTOCOL_ERROR: u32 = 1;
 
 /// GOAWAY error codes (RFC 9113, section 7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +72,8 @@ struct Frame {
     kind: u8,
     flags: u8,
     stream: u32,
+    /// The next four bytes, if they came with the header. For RST_STREAM, that is the error code.
+    next: Option<u32>,
 }
 
 impl FrameMonitor {
@@ -129,14 +132,16 @@ impl FrameMonitor {
         result
     }
 
-    /// Processes bytes sent to the client.
-    pub(crate) fn wrote(&mut self, bytes: &[u8]) {
+    /// Processes bytes sent to the client. Returns whether they refuse a malformed request, which h2 does not report.
+    pub(crate) fn wrote(&mut self, bytes: &[u8]) -> bool {
+        let mut is_refusal = false;
         let FrameMonitor { outbound, control, resets, open, .. } = self;
         outbound.feed(bytes, |frame| {
             match frame.kind {
                 DATA if frame.len > 0 => control.refill(DATA_OUT_CREDIT),
                 // A response refunds one reset: the attack relies on resetting requests before their response.
                 HEADERS => resets.refill(1),
+                RST_STREAM => is_refusal |= frame.next == Some(PROTOCOL_ERROR),
                 _ => {}
             }
             let ends = matches!(frame.kind, DATA | HEADERS) && frame.flags & END_STREAM != 0;
@@ -144,6 +149,7 @@ impl FrameMonitor {
                 open.remove(&frame.stream);
             }
         });
+        is_refusal
     }
 
     /// Whether the client has sent any request.
@@ -205,7 +211,8 @@ impl FrameScanner {
                 let len = u32::from_be_bytes([0, l0, l1, l2]);
                 self.have = 0;
                 self.skip = len;
-                frame(Frame { len, kind, flags, stream: u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]) });
+                let next = bytes.first_chunk().copied().map(u32::from_be_bytes);
+                frame(Frame { next, len, kind, flags, stream: u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]) });
             }
         }
     }

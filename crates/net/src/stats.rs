@@ -99,6 +99,7 @@ pub struct Counts {
     accepted: AtomicU64,
     left: AtomicU64,
     reasons: [Row; Reason::ALL.len()],
+    malformed: Row,
 }
 
 #[derive(Default)]
@@ -119,6 +120,7 @@ impl Counts {
             accepted: AtomicU64::new(0),
             left: AtomicU64::new(0),
             reasons: std::array::from_fn(|_| Row::default()),
+            malformed: Row::default(),
         }
     }
 
@@ -165,13 +167,22 @@ impl Counts {
         }
     }
 
+    /// Logs that an HTTP/2 stream was reset as malformed, at most once a minute.
+    pub(crate) fn record_malformed(&self, client: std::net::SocketAddr) {
+        if let Some(count) = self.due(&self.malformed, self.malformed.count.fetch_add(1, Relaxed) + 1) {
+            let hint = "a common cause is a URL whose quotes or angle brackets are not percent-encoded";
+            warn!(port = self.port, count, last = %client, hint, "malformed HTTP/2 requests refused");
+        }
+    }
+
     /// Counts an event. If a log line is due, returns the number of events to report.
     fn count(&self, reason: Reason) -> Option<u64> {
         let row = self.row(reason);
         let count = row.count.fetch_add(1, Relaxed) + 1;
-        if reason.is_ordinary() {
-            return None;
-        }
+        if reason.is_ordinary() { None } else { self.due(row, count) }
+    }
+
+    fn due(&self, row: &Row, count: u64) -> Option<u64> {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
         let last = row.logged_at.load(Relaxed);
         let due = last == 0 || now.saturating_sub(last) >= LOG_EVERY.as_millis() as u64;

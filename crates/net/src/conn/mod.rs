@@ -274,7 +274,9 @@ impl Conn {
         let Some(http2) = &mut self.http2 else { return };
         for chunk in bytes {
             let part = &chunk[..sent.min(chunk.len())];
-            http2.wrote(part);
+            if http2.wrote(part) {
+                self.permit.counts().record_malformed(self.from);
+            }
             sent -= part.len();
         }
         // The reader was polled before this write and must be polled again to arm the idle timeout. Usually an existing
