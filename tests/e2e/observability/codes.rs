@@ -204,6 +204,12 @@ async fn each_code_is_seen_at_both_ends() {
         case("headers_too_large", 431, "GET / HTTP/1.1", &[host, one, &large]),
         case("connect_not_supported", 501, "CONNECT x.example:443 HTTP/1.1", &[host]),
         case("unsupported_http_version", 505, "GET / HTTP/1.7", &[host, one]),
+        case(
+            "loop_detected",
+            508,
+            "GET / HTTP/1.1",
+            &[host, one, "cdn-loop: piko, piko, piko, piko, piko, piko, piko, piko, piko, piko"],
+        ),
         case("underscore_header", 400, "GET / HTTP/1.1", &[host, one, "x_tenant: a"]),
         case(
             "unsupported_transfer_coding",

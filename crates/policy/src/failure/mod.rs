@@ -57,6 +57,8 @@ pub enum Failure {
     Version,
     /// A header name contains an underscore, and the node is configured to reject those.
     UnderscoreHeader,
+    /// The request has passed too many gateways.
+    Loop,
     /// A request for a WebSocket or a TCP connection has a body.
     UpgradeWithBody,
     /// The body of any other upgrade request exceeds the buffer limit.
@@ -171,6 +173,7 @@ impl Failure {
         Failure::Connect,
         Failure::Version,
         Failure::UnderscoreHeader,
+        Failure::Loop,
         Failure::UpgradeWithBody,
         Failure::UpgradeBodyTooLarge,
         Failure::TransferCoding,
@@ -261,6 +264,11 @@ impl Failure {
             Failure::UnderscoreHeader => {
                 (StatusCode::BAD_REQUEST, "underscore_header", "header names with an underscore are refused")
             }
+            Failure::Loop => (
+                StatusCode::LOOP_DETECTED,
+                "loop_detected",
+                "request loop: the endpoint's service address leads back to a proxy port",
+            ),
             Failure::UpgradeWithBody => {
                 (StatusCode::BAD_REQUEST, "upgrade_with_body", "a request for a WebSocket cannot have a body")
             }

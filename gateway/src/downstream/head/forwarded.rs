@@ -14,6 +14,7 @@ use pingora_http::RequestHeader;
 use pingora_proxy::Session;
 
 use super::connection::{Connection, address_value};
+use super::loops;
 use crate::config::TrustedProxies;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -34,6 +35,8 @@ pub(crate) struct ClientInfo {
     client: Option<IpAddr>,
     /// The scheme between the peer and this node: `http` or `https`.
     scheme: &'static str,
+    /// The request has forwarding headers, so it may have passed a node before.
+    is_proxied: bool,
 }
 
 impl ClientInfo {
@@ -45,16 +48,17 @@ impl ClientInfo {
         trusted: &TrustedProxies,
     ) -> ClientInfo {
         let from = peer.map(|peer| peer.ip());
+        let is_proxied = head.headers.keys().any(is_forwarding_header);
         if from.is_some_and(|from| trusted.contains(from)) {
             let client = from.and_then(|from| first_untrusted(&head.headers, from, trusted));
-            return ClientInfo { peer, trusted: true, client, scheme };
+            return ClientInfo { peer, trusted: true, client, scheme, is_proxied };
         }
-        if head.headers.keys().any(is_forwarding_header) {
+        if is_proxied {
             let names: Vec<_> =
                 head.headers.keys().filter(|name| is_forwarding_header(name)).cloned().collect();
             names.iter().for_each(|name| drop(head.remove_header(name)));
         }
-        ClientInfo { peer, trusted: false, client: from, scheme }
+        ClientInfo { peer, trusted: false, client: from, scheme, is_proxied }
     }
 
     /// The client address for logs. Includes the port if the client is the direct peer.
@@ -88,6 +92,9 @@ impl ClientInfo {
         });
         if let Some(peer) = &peer {
             extend(headers, FOR, peer);
+        }
+        if self.is_proxied {
+            extend(headers, loops::HEADER, &loops::MARK);
         }
         headers.entry(PROTO).or_insert_with(|| HeaderValue::from_static(self.scheme));
         if let Some(host) = host.and_then(|host| HeaderValue::from_bytes(host.as_bytes()).ok()) {
@@ -265,7 +272,8 @@ mod tests {
         assert_eq!(headers["x-forwarded-port"], "8443");
         assert_eq!(headers["x-real-ip"], "198.51.100.7");
         assert_eq!(headers["forwarded"], "for=198.51.100.7;host=\"shop.example:8443\";proto=http");
-        assert_eq!(headers.len(), 6, "{headers:?}");
+        assert_eq!(headers["cdn-loop"], "piko");
+        assert_eq!(headers.len(), 7, "{headers:?}");
         let (headers, _) = forwarded_headers("[2001:db8::7]:5000", &["10.0.0.0/8"], &[]);
         assert_eq!(headers["forwarded"], "for=\"[2001:db8::7]\";host=\"shop.example:8443\";proto=http");
         let (headers, _) = forwarded_headers("127.0.0.1:5000", &[], &SPOOFED);

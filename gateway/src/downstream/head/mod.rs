@@ -2,5 +2,6 @@
 
 pub(crate) mod connection;
 pub(crate) mod forwarded;
+pub(crate) mod loops;
 pub(crate) mod origin;
 pub(crate) mod parse;

@@ -10,6 +10,7 @@ use pingora_proxy::Session;
 use super::underscores;
 use crate::config::UnderscoreHeaders;
 use crate::downstream::client::Client;
+use crate::downstream::head::loops::is_looping;
 use crate::downstream::head::parse::ParsedHead;
 use crate::downstream::session::HeadFailure;
 use crate::proxy::context::RequestContext;
@@ -67,6 +68,9 @@ pub(crate) fn parse_head(
     ctx.request_size = ctx.head.header_bytes + head.uri.path().len();
     if ctx.head.header_bytes > gateway.max_header_bytes || head.headers.len() > MAX_HEADERS {
         return Err(Failure::HeadersTooLarge);
+    }
+    if is_looping(&head.headers) {
+        return Err(Failure::Loop);
     }
     Ok(())
 }

@@ -92,6 +92,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         hint: "Check the service's log, and the listener's `tls.server_name`, `tls.cert` and `tls.key`.",
     },
     Entry {
+        code: "loop_detected",
+        statuses: &[508],
+        owner: Owner::Service,
+        meaning: "The request keeps returning to a proxy port: its `CDN-Loop` header names Piko ten times. The client \
+            finds this code only in the body, because the earlier passes take the response for their service's.",
+        hint: "Point the listener at the service's own port. The proxy port of a node is 8000 by default.",
+    },
+    Entry {
         code: "service_speaks_no_tls",
         statuses: &[502],
         owner: Owner::Service,

@@ -1,0 +1,17 @@
+//! Loop detection with `CDN-Loop` (RFC 8586), for an agent whose service leads back to a proxy port.
+//!
+//! `Via` would turn off compression in NGINX. A request that has passed no proxy before gets no header.
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+pub(super) const HEADER: HeaderName = HeaderName::from_static("cdn-loop");
+pub(super) const MARK: HeaderValue = HeaderValue::from_static("piko");
+/// More than any intended chain of gateways adds.
+const MAX_MARKS: usize = 10;
+
+/// Whether the request has passed too many gateways.
+pub(crate) fn is_looping(headers: &HeaderMap) -> bool {
+    let items =
+        headers.get_all(HEADER).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    items.filter(|item| MARK == *item.trim_ascii()).count() >= MAX_MARKS
+}
