@@ -49,7 +49,7 @@ impl Default for TunnelConfig {
         TunnelConfig {
             stream_window: ByteSize(8 << 20),
             connection_window: ByteSize(32 << 20),
-            stall_timeout: HumanDuration::secs(60),
+            stall_timeout: HumanDuration::secs(300),
             ping_interval: HumanDuration::secs(DEFAULT_PING_INTERVAL.as_secs()),
             ping_timeout: HumanDuration::secs(5),
             session_timeout: HumanDuration::secs(120),

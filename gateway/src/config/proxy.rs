@@ -244,7 +244,7 @@ impl Default for HttpConfig {
         HttpConfig {
             read_header_timeout: HumanDuration::secs(10),
             read_timeout: HumanDuration::secs(0),
-            write_timeout: HumanDuration::secs(60),
+            write_timeout: HumanDuration::secs(300),
             idle_timeout: HumanDuration::secs(620),
             max_header_bytes: ByteSize(limits::MAX_MESSAGE_HEADERS as u64),
             underscore_headers: UnderscoreHeaders::default(),
