@@ -99,6 +99,8 @@ fn encode(username: &str, password: &str) -> String {
 /// The part of `registry` that a key of `config.json` stands for, which is empty for all of it.
 fn namespace<'a>(key: &'a str, registry: &str) -> Option<&'a str> {
     let (host, namespace) = match key.split_once("://") {
+        // Docker's web login stores its OAuth tokens beside the login.
+        Some(_) if key.ends_with("/access-token") || key.ends_with("/refresh-token") => return None,
         // The path of a URL is that of the API.
         Some((_, rest)) => (rest.split('/').next()?, ""),
         None => key.split_once('/').unwrap_or((key, "")),
@@ -134,6 +136,8 @@ mod tests {
         let config = json!({ "auths": {
             "example.com:5000": { "auth": "YTpi" },
             "https://index.docker.io/v1/": { "username": "c", "password": "d" },
+            "https://index.docker.io/v1/access-token": { "auth": "access" },
+            "https://index.docker.io/v1/refresh-token": { "auth": "refresh" },
             "helper.example.com": {},
         }});
         for (registry, expected) in [
