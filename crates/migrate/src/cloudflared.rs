@@ -155,7 +155,8 @@ pub(crate) fn translate(root: &Value, agent: &mut Agent) {
 
 fn translate_rules(rules: &[Value], tunnel: &str, defaults: &Origin, agent: &mut Agent) {
     let (mut all_paths, mut some_paths) = (Rules::default(), Rules::default());
-    let mut first_dropped: Option<String> = None;
+    // The host patterns and names of the rules that are not translated.
+    let mut dropped = Vec::<(String, String)>::new();
     let mut sites = Sites::default();
     // The targets of the rules that may take the remaining paths of a site, by the rule's name.
     let mut fallbacks = HashMap::<String, Target>::new();
@@ -173,13 +174,14 @@ fn translate_rules(rules: &[Value], tunnel: &str, defaults: &Origin, agent: &mut
         let url = rule.text("service").unwrap_or_default();
         let service = service(&url, &Origin::of_request(&request).or(defaults));
         let status = url.strip_prefix("http_status:").and_then(|status| status.parse().ok());
-        // The settings of a wildcard rule are not checked, so its service must not be published.
-        let target = service.clone().filter(|_| !host.starts_with("*.")).map(Target::Service);
+        // Only an HTTP listener gets its hosts.
+        let service = service.filter(|service| !host.starts_with("*.") || !service.has("protocol"));
+        let target = service.clone().map(Target::Service);
         let target = target.or(status.map(Target::Status));
         if let Some(pattern) = rule.text("path").filter(|path| !EVERY_PATH.contains(&path.as_str())) {
             let path = route_path(&pattern).filter(|_| !host.contains('*'));
             if status.is_some() || path.is_none() || target.is_none() {
-                first_dropped.get_or_insert_with(|| rule.name().to_owned());
+                dropped.push((host.clone(), rule.name().to_owned()));
             }
             let (Some(path), Some(target)) = (path, target) else {
                 some_paths.add(&host, &rule);
@@ -198,26 +200,28 @@ fn translate_rules(rules: &[Value], tunnel: &str, defaults: &Origin, agent: &mut
         fallbacks.extend(target.map(|target| (rule.name().to_owned(), target)));
         if sites.contains(&host) {
             if service.is_none() {
-                first_dropped.get_or_insert_with(|| rule.name().to_owned());
+                dropped.push((host.clone(), rule.name().to_owned()));
             }
             request.finish(agent, &ORIGIN);
             rule.finish(agent, &[]);
             continue;
         }
-        let Some(service) = service.filter(|_| !host.starts_with("*.")) else {
-            first_dropped.get_or_insert_with(|| rule.name().to_owned());
+        let Some(service) = service else {
+            dropped.push((host.clone(), rule.name().to_owned()));
             if host == "*" && url.starts_with("http_status:") {
                 skip(agent, "the nodes respond to unknown names with `endpoint_unknown`");
             } else if host.starts_with("*.") {
-                skip(agent, "an endpoint needs a name; `*.NAME` listens on every name below that one");
+                skip(agent, "a wildcard needs an HTTP service");
             } else {
                 agent.drop_route(&host, rule.name());
                 skip(agent, "this kind of service has no equivalent");
             }
             continue;
         };
-        // The rule for all other hosts only gets the requests that no earlier rule took.
-        let bypassed = if host == "*" { first_dropped.as_ref() } else { some_paths.covering(&host) };
+        // A wildcard only gets the requests that no earlier rule took.
+        let below =
+            host.strip_prefix('*').and_then(|domain| dropped.iter().find(|(host, _)| host.ends_with(domain)));
+        let bypassed = below.map(|(_, name)| name).or_else(|| some_paths.covering(&host));
         if let Some(earlier) = bypassed {
             let reason =
                 format!("is not translated, so its requests would reach the service of {}", rule.name());

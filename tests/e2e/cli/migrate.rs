@@ -270,3 +270,17 @@ fn control_characters_in_a_file_are_escaped() {
         assert!(!(stdout + &stderr).contains(['\u{1b}', '\u{9b}']) && !stderr.contains("\nforged"));
     }
 }
+
+#[test]
+fn a_cloudflared_wildcard_is_published_unless_it_bypasses_a_rule() {
+    let rule = "hostname: '*.example.org', service: 'http://localhost:1'";
+    let expected =
+        "[{endpoint_id: wildcard-example-org, addr: 'http://localhost:1', hosts: ['*.example.org']}]";
+    assert_listeners("config.yml", &format!("ingress: [{{{rule}}}]"), expected);
+    for earlier in ["hostname: admin.example.org", "hostname: '*.a.example.org'", "path: ^/admin"] {
+        let file = format!("ingress: [{{{earlier}, service: 'http_status:403'}}, {{{rule}}}]");
+        assert_guarded("config.yml", &file, "ingress[0]");
+    }
+    let access = format!("ingress: [{{{rule}, originRequest: {{access: {{required: true}}}}}}]");
+    assert_guarded("config.yml", &access, "ingress[0].originRequest.access");
+}
