@@ -20,18 +20,22 @@ const COMMANDS: [(&str, &str); 10] = [
 ];
 
 /// Unknown flags and their equivalents. All apply to agents and forwarders; the first two also apply to the server.
-const FLAGS: [(&str, &str); 10] = [
+const FLAGS: [(&str, &str); 13] = [
     ("-c", "--config.path FILE"),
     ("--config", "--config.path FILE"),
-    ("--url", "--connect.url URL, the address of the nodes"),
+    ("--url", "--connect.url URL for the address of the nodes, or --host NAME for a public host name"),
     ("--server", "--connect.url URL, the address of the nodes"),
     ("--token", "--connect.token-file FILE"),
     ("--authtoken", "--connect.token-file FILE"),
+    ("--password", PASSWORD),
+    ("--basic-auth", PASSWORD),
+    ("--auth", PASSWORD),
     ("--domain", NAME),
     ("--hostname", NAME),
     ("--subdomain", NAME),
     ("--name", NAME),
 ];
+const PASSWORD: &str = "PIKO_BASIC_AUTH=USER:PASSWORD in the environment, or --basic-auth-file FILE";
 const NAME: &str = "piko agent http NAME 8080, where NAME is the first label of the host";
 
 /// Replaces clap's suggestion in `error` if a better one is known.
@@ -50,7 +54,7 @@ pub(crate) fn with_suggestion(mut error: clap::Error, args: &[OsString]) -> clap
         ErrorKind::InvalidSubcommand => {
             let unknown = unknown(ContextKind::InvalidSubcommand);
             let kind = if is_misspelled { None } else { complete_command(&args, &unknown) };
-            kind.or_else(|| find(&COMMANDS, &unknown))
+            kind.or_else(|| under_agent(&args)).or_else(|| find(&COMMANDS, &unknown))
         }
         ErrorKind::UnknownArgument => flag(&args, &unknown(ContextKind::InvalidArg)),
         _ => None,
@@ -83,6 +87,12 @@ fn complete_command(args: &[&str], unknown: &str) -> Option<String> {
     Some([&["piko"][..], &before[1..], &[kind], after].concat().join(" "))
 }
 
+/// Completes `piko http 3000`. Flags are left out, since they are another tool's and may hold a password.
+fn under_agent(args: &[&str]) -> Option<String> {
+    let words: Vec<_> = args.iter().skip(1).copied().take_while(|word| !word.starts_with('-')).collect();
+    matches!(words[..], ["http" | "tcp" | "udp", _, ..]).then(|| format!("piko agent {}", words.join(" ")))
+}
+
 fn flag(args: &[&str], unknown: &str) -> Option<String> {
     let known = match args.get(1) {
         Some(&("agent" | "forward")) => &FLAGS[..],
@@ -107,6 +117,9 @@ mod tests {
         for (args, suggestion) in [
             ("piko http 8080", "tip: use piko agent http 8080\n"),
             ("piko tunnel --url http://localhost:8080", "tip: use piko agent http 8080\n"),
+            ("piko http 3000 --basic-auth a:b", "tip: use piko agent http 3000\n"),
+            ("piko agent http 3000 --url app.example.com", "--host NAME"),
+            ("piko agent http 3000 --password x", "tip: use PIKO_BASIC_AUTH"),
             ("piko bench http", "tip: use make bench"),
             ("piko agent 8080", "tip: use piko agent http 8080\n"),
             ("/bin/piko agent my-endpoint 8080", "tip: use piko agent http my-endpoint 8080\n"),
