@@ -45,6 +45,7 @@ pub fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, Con
                 let at = LineIndex::of(text).duplicate(&key).or(at);
                 return file_error(at, format!("{key}: is written twice; remove one of the two"));
             }
+            let at = no_break_space(text, at).or(at);
             let mut message = format!("not valid YAML: {message}{}", hint(text, at));
             if path.extension().is_some_and(|name| name == "toml") {
                 message += "; Piko's configuration is YAML (`piko migrate` translates frp's TOML)";
@@ -59,6 +60,17 @@ pub fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, Con
     Ok(root)
 }
 
+/// The last no-break space after a key, up to the line of an error. The parser reads on, and fails at a later key.
+fn no_break_space(text: &str, error: Option<Position>) -> Option<Position> {
+    let found = text.lines().take(error?.line).enumerate().filter_map(|(index, line)| {
+        let (key, _) = line.split_once(":\u{A0}")?;
+        let is_key =
+            key.trim_start_matches([' ', '-']).chars().all(|c| c.is_alphanumeric() || "_-.".contains(c));
+        is_key.then(|| Position { line: index + 1, column: key.chars().count() + 2 })
+    });
+    found.last()
+}
+
 /// A hint for common syntax errors that the parser's message does not explain.
 fn hint(text: &str, at: Option<Position>) -> &'static str {
     let line = at.and_then(|at| text.lines().nth(at.line.checked_sub(1)?)).unwrap_or_default();
@@ -71,5 +83,18 @@ fn hint(text: &str, at: Option<Position>) -> &'static str {
         " (text that begins with * needs quotes)"
     } else {
         ""
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_no_break_space_is_reported_on_its_own_line() {
+        let text = "proxy:\n  timeout:\u{A0}5s\n\n  bind_addr: ':1'\n";
+        let error =
+            parse_yaml(Path::new("a.yaml"), text, &Budget::default()).expect_err("invalid").to_string();
+        assert!(error.contains("a.yaml:2:11") && error.contains("no-break space"), "{error}");
     }
 }
