@@ -191,6 +191,8 @@ impl ConnectConfig {
     }
 }
 
+pub(super) const TOKEN_SOURCES: &[&str] = &["connect.token", "connect.token_file", "connect.token_command"];
+
 fn invalid_tunnels() -> Invalid {
     Invalid::new("connect.tunnels", format!("must be from 1 to {MAX_TUNNELS}"))
 }

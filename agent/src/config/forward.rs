@@ -238,6 +238,8 @@ pub(crate) fn parse_destination(key: &str, text: &str) -> Result<DestinationAddr
 }
 
 impl ConfigSpec for ForwardConfig {
+    const ALTERNATIVES: &'static [&'static str] = super::connect::TOKEN_SOURCES;
+
     fn validate(&self) -> Result<(), Invalid> {
         self.resolve()?;
         self.proxies.iter().enumerate().try_for_each(|(i, proxy)| proxy.resolve(i).map(drop))?;

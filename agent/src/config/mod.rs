@@ -148,6 +148,7 @@ impl AgentConfig {
 }
 
 impl ConfigSpec for AgentConfig {
+    const ALTERNATIVES: &'static [&'static str] = connect::TOKEN_SOURCES;
     const ALIASES: &'static [(&'static str, &'static str)] = &[
         ("server.url", "connect.url"),
         ("admin.bind_addr", "server.bind_addr"),

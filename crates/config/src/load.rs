@@ -64,10 +64,16 @@ impl Overrides {
         flags: Option<&Flags<T>>,
     ) -> Result<Overrides, ConfigError> {
         let mut overrides = Overrides::default();
-        for key in keys::of::<T>() {
+        let (all, typed) =
+            (keys::of::<T>(), |key: &Key| flags.map(|flags| from_flags(flags, key)).unwrap_or_default());
+        let is_alternative = |key: &&Key| T::ALTERNATIVES.contains(&key.path.as_str());
+        let is_chosen = all.iter().filter(is_alternative).flat_map(typed).any(|flag| !flag.text().is_empty());
+        for key in all {
             let mut below = in_file(root, positions, &key);
-            let typed = flags.map(|flags| from_flags(flags, &key)).unwrap_or_default();
-            for layer in [from_env::<T>(&key), typed] {
+            let mut variables = from_env::<T>(&key);
+            // An empty variable still clears the file's value.
+            variables.retain(|variable| !(is_chosen && is_alternative(&&key)) || variable.text().is_empty());
+            for layer in [variables, typed(&key)] {
                 let Some(setting) = agreed(layer)? else { continue };
                 refuse_clearing(&setting, below.as_ref())?;
                 let replaces_value = empty::has_value(root, &key.path);

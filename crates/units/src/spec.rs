@@ -12,6 +12,9 @@ pub trait ConfigSpec: Serialize + DeserializeOwned + JsonSchema + Default {
     /// Keys that are accepted but have no effect, each with a hint that names its replacement.
     const REMOVED: &'static [(&'static str, &'static str)] = &[];
 
+    /// Keys that exclude each other. A flag for one of them overrides the environment variables of all.
+    const ALTERNATIVES: &'static [&'static str] = &[];
+
     /// Checks the constraints that serde cannot, on single values and their combinations.
     fn validate(&self) -> Result<(), Invalid>;
 
