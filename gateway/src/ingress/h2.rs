@@ -71,7 +71,7 @@ pub(crate) async fn serve(
     limit_unsent(conn.io().tcp());
     let info = conn::ConnInfo::of(&conn);
     conn.watch_http2();
-    let io = BufferedIo::new(LingeringConnection::new(conn, tasks));
+    let io = BufferedIo::for_client(LingeringConnection::new(conn, tasks));
     let mut builder = h2::server::Builder::new();
     builder
         .max_concurrent_streams(MAX_STREAMS)

@@ -35,6 +35,8 @@ use crate::limits::{MAX_OVERFLOW, SMALL_FRAME};
 /// Maximum bytes to batch. A full DATA frame of a large body exceeds this, as copying it would cost more than the write
 /// that it saves.
 const MAX_BUFFERED: usize = 16 << 10;
+/// The same for a client, whose frames have only 16 KiB. Three are copied, and go out with a fourth.
+const MAX_BUFFERED_FOR_CLIENT: usize = 56 << 10;
 /// Slices per vectored write: the buffered bytes, plus a frame's header and payload.
 const SLICES: usize = 4;
 
@@ -50,6 +52,7 @@ struct State<I> {
     budget: PollBudget,
     /// Bytes accepted but not yet written. Freed when empty, since there can be many idle tunnels.
     out: Vec<u8>,
+    max_buffered: usize,
     phase: Phase,
     /// h2 was left with something to write in the last turn. Batching would then only lengthen the queue.
     was_blocked: bool,
@@ -85,12 +88,20 @@ impl<I: Io> BufferedIo<I> {
             ahead,
             budget,
             out: Vec::new(),
+            max_buffered: MAX_BUFFERED,
             phase: Phase::Outside,
             was_blocked: false,
             is_blocked: false,
             failed: None,
         };
         BufferedIo { state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Like [`BufferedIo::new`], but also batches the full DATA frames of a peer with the default frame size.
+    pub fn for_client(io: I) -> Self {
+        let buffered = BufferedIo::new(io);
+        buffered.state.lock().max_buffered = MAX_BUFFERED_FOR_CLIENT;
+        buffered
     }
 
     /// Writes a frame between two turns, unless others are still waiting.
@@ -162,7 +173,7 @@ impl<I: Io> State<I> {
         if self.failed.is_some() {
             return Poll::Ready(Ok(len));
         }
-        let max = if self.was_blocked { SMALL_FRAME } else { MAX_BUFFERED };
+        let max = if self.was_blocked { SMALL_FRAME } else { self.max_buffered };
         if self.phase == Phase::Outside || self.out.len() + len > max {
             let written = self.poll_through(cx, data, len);
             let may_overflow = self.phase == Phase::Reading && self.out.len() + len <= MAX_OVERFLOW;
@@ -170,8 +181,9 @@ impl<I: Io> State<I> {
                 return written;
             }
         }
-        if self.out.capacity() == 0 {
-            self.out.reserve_exact(MAX_BUFFERED);
+        if self.out.len() + len > self.out.capacity() {
+            let capacity = if self.out.len() + len > MAX_BUFFERED { self.max_buffered } else { MAX_BUFFERED };
+            self.out.reserve_exact(capacity.saturating_sub(self.out.len()));
         }
         data.iter().for_each(|slice| self.out.extend_from_slice(slice));
         Poll::Ready(Ok(len))
@@ -423,5 +435,12 @@ mod tests {
         buffered.state.lock().fail(ErrorKind::TimedOut.into(), &cx);
         let read = Pin::new(&mut buffered).poll_read(&mut cx, &mut ReadBuf::new(&mut [0]));
         assert!(matches!(read, Poll::Ready(Err(error)) if error.kind() == ErrorKind::TimedOut));
+    }
+
+    #[test]
+    fn four_full_frames_for_a_client_share_a_write() {
+        let mut buffered = BufferedIo::for_client(MockIo { writes: Vec::new(), space: usize::MAX });
+        turn(&mut buffered, |buffered| (0..5).all(|_| write(buffered, &[0; 9], &[1; 16_384]).is_ready()));
+        assert_eq!(writes(&buffered), [4 * 16_393, 16_393]);
     }
 }
