@@ -125,6 +125,16 @@ impl Agent {
         if config.discovery.is_enabled() { Ok(agent) } else { agent.with_listeners() }
     }
 
+    /// Makes the agent warn if another agent serves its endpoint. For `piko agent`; not part of the stable API.
+    #[doc(hidden)]
+    pub fn warn_if_shared(&self) {
+        for entry in
+            self.listeners.iter().filter_map(|listener| self.registry.get(listener.endpoint.as_str()))
+        {
+            entry.status.send_modify(|status| status.is_name_implied = true);
+        }
+    }
+
     /// Without a handle, an agent cannot get listeners later.
     fn with_listeners(self) -> Result<Agent, AgentError> {
         if self.listeners.is_empty() { Err(AgentError::NoListeners) } else { Ok(self) }

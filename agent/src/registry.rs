@@ -48,6 +48,10 @@ pub(crate) struct Status {
     /// The host and the endpoint that the last refusal named.
     pub(crate) needs_endpoint: Option<(String, String)>,
     pub(crate) removed: bool,
+    /// The warnings that have been logged.
+    pub(crate) warnings: Vec<String>,
+    /// The user did not type the endpoint, and so does not mean to share it.
+    pub(crate) is_name_implied: bool,
 }
 
 impl Registry {
@@ -205,5 +209,9 @@ impl Follower {
     /// The listeners as of the last update.
     pub(crate) fn known(&self) -> impl ExactSizeIterator<Item = &Arc<Entry>> {
         self.known.values()
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<&Arc<Entry>> {
+        self.known.get(&id)
     }
 }

@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
+use piko_tunnel::control::ENDPOINT_SHARED;
 use piko_units::HumanDuration;
 use tracing::{info, warn};
 
 use crate::config::AgentConfig;
-use crate::public_url::Public;
+use crate::public_url::{Public, printable};
 use crate::registry::Entry;
 use crate::service::{IN_PROCESS, Service, Target};
 
 const NO_REASON: &str =
     "the node reports none; check its proxy.public_url, and that the name can be a subdomain";
+/// Maximum warnings of the nodes that are kept per listener.
+pub(super) const MAX_WARNINGS: usize = 16;
 
 /// Logs where clients reach the listener, or why they cannot.
 pub(super) fn urls(entry: &Entry, public: &Public) {
@@ -43,4 +46,23 @@ pub(super) fn check_timeout(service: &Service, node_ms: u64) {
             HumanDuration::millis(node_ms)
         );
     }
+}
+
+/// Logs a node's warning, once for all tunnels.
+pub(super) fn warning(entry: &Entry, code: &str, message: &str) {
+    let (endpoint, message) = (entry.service.endpoint.as_str(), printable(message));
+    entry.status.send_if_modified(|status| {
+        if entry.service.is_closed || status.warnings.len() >= MAX_WARNINGS || status.warnings.contains(&message) {
+            return false;
+        }
+        if code != ENDPOINT_SHARED {
+            warn!(endpoint, code = printable(code), "{message}");
+        } else if status.is_name_implied {
+            warn!(endpoint, code, "{message}; the name came from the token, so another service needs a name and a token of its own");
+        } else {
+            return false;
+        }
+        status.warnings.push(message);
+        false
+    });
 }

@@ -5,16 +5,18 @@ use piko_tunnel::control::{ControlStream, Message};
 use piko_tunnel::session::agent::AgentSession;
 use tokio::time::timeout;
 
+use super::announce::MAX_WARNINGS;
 use super::register::LISTEN_TIMEOUT;
 use super::register::hold_streams;
 use super::registrations::Registrations;
 use crate::agent::Agent;
 use crate::config::ResolvedListener;
 use crate::error::AgentError;
+use crate::public_url::printable;
 use crate::registry::Registry;
 
-/// A node's decision on each listener, in order.
-type Decisions = Vec<Result<(), AgentError>>;
+/// A node's decision on each listener, in order. An accepted one comes with its warnings.
+type Decisions = Vec<Result<Vec<String>, AgentError>>;
 
 /// Returns what a node would respond to `listeners`, or `None` if it has no dry run. Their endpoints must be distinct.
 ///
@@ -52,10 +54,13 @@ async fn exchange(mut control: ControlStream, requests: &[Message]) -> Result<De
         Ok::<_, SessionError>(())
     };
     let receive = async {
-        let mut decisions = Vec::new();
+        let (mut decisions, mut warnings) = (Vec::new(), Vec::new());
         while decisions.len() < requests.len() {
             match receiver.recv().await?.ok_or(SessionError::Closed)? {
-                Message::Acceptable { .. } => decisions.push(Ok(())),
+                Message::Warning { message, .. } if warnings.len() < MAX_WARNINGS => {
+                    warnings.push(printable(&message))
+                }
+                Message::Acceptable { .. } => decisions.push(Ok(std::mem::take(&mut warnings))),
                 Message::Refused { code, message, .. } => {
                     decisions.push(Err(AgentError::Refused { code, message }))
                 }

@@ -17,8 +17,8 @@ use crate::error::AgentError;
 
 /// How long a node may take to respond to the next listener. Thousands of them take longer in all on a slow line.
 pub(super) const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node responds to each listener with up to two messages.
-const MAX_READ_AHEAD: usize = 2 * piko_tunnel::limits::MAX_LISTENERS;
+/// A node responds to each listener with up to two messages, and may add a few warnings.
+const MAX_READ_AHEAD: usize = 5 * piko_tunnel::limits::MAX_LISTENERS;
 
 /// Registers every listener and waits for the node's responses.
 pub(super) async fn listen(

@@ -240,6 +240,12 @@ impl Registrations {
                 }
                 Ok(None)
             }
+            Message::Warning { id, code, message } => {
+                if let Some(entry) = self.listeners.get(id) {
+                    announce::warning(entry, &code, &message);
+                }
+                Ok(None)
+            }
             _ => Ok(None),
         }
     }

@@ -24,6 +24,12 @@ pub const HOST_UNAVAILABLE: &str = "host_unavailable";
 pub const PORT_UNAVAILABLE: &str = "port_unavailable";
 /// The code of [`Message::Refused`] for a listener that a plugin could not check. See [`Message::Features`].
 pub const PLUGIN_FAILED: &str = "plugin_failed";
+/// The code of [`Message::Warning`] for a host of the listener that has no certificate.
+pub const NO_CERTIFICATE: &str = "no_certificate";
+/// The code of [`Message::Warning`] for an endpoint that another agent serves too, which is usually intended.
+pub const ENDPOINT_SHARED: &str = "endpoint_shared";
+/// The code of [`Message::Warning`] for an endpoint that another agent serves with other guards.
+pub const GUARDS_DIFFER: &str = "guards_differ";
 
 /// Access rules that a listener asks its node to enforce, in addition to the node's own.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -222,6 +228,15 @@ pub enum Message {
     },
     /// Node: more about the listener of the next [`Message::Listening`] or [`Message::Refused`].
     Details(Box<ListenerDetails>),
+    /// Node: a listener may not work as its user expects. In a dry run, this precedes [`Message::Acceptable`].
+    Warning {
+        /// The listener ID from [`Message::Listen`].
+        id: u64,
+        /// Stable code, such as [`GUARDS_DIFFER`].
+        code: String,
+        /// Human-readable reason, for the agent's log.
+        message: String,
+    },
     /// A message type from a later version. Ignored.
     #[serde(other)]
     Unknown,

@@ -252,6 +252,7 @@ impl Node {
             dynamic: dynamic.clone(),
             revocations: revocations.clone(),
             reservations: shared.reservations.clone(),
+            certificates: Some(state.proxy_certificates.clone()),
             rebalance: config.upstream.rebalance.clone(),
             workers: shared.workers.clone(),
             max_endpoints: config.cluster.max_endpoints_per_node,

@@ -30,7 +30,9 @@ use crate::runtime::tls::{Acceptor, NodeTls};
 use crate::runtime::watchdog::{Heartbeat, Watchdog};
 use crate::runtime::workers::Workers;
 use crate::snapshot::Current;
-use crate::upstream::{Tunnels, UpstreamOptions, UpstreamParts, UpstreamPort, replaced, serve_relayed};
+use crate::upstream::{
+    Tunnels, UpstreamOptions, UpstreamParts, UpstreamPort, replaced, serve_relayed, siblings,
+};
 
 /// The router and its sources of upstreams.
 pub(super) struct Routing {
@@ -142,6 +144,7 @@ impl Shared {
                 let internal = peer::sync::respond(&method, &path, query, &state.table)
                     .or_else(|| peer::goodbye::respond(&method, &path, query, &state.table))
                     .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels))
+                    .or_else(|| siblings::handle_peer_request(&method, &path, query, &state.registry))
                     .or_else(|| {
                         peer::refresh::respond(&method, &path, query, &state.snapshot.load().policies)
                     })

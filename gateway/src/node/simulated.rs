@@ -134,6 +134,7 @@ impl SimulatedNode {
             dynamic: None,
             revocations: revocations.clone(),
             reservations: shared.reservations.clone(),
+            certificates: None,
             rebalance: config.upstream.rebalance.clone(),
             workers: shared.workers.clone(),
             max_endpoints: config.cluster.max_endpoints_per_node,

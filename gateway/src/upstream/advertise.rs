@@ -50,3 +50,9 @@ pub(super) fn listener(
     details.timeout_ms = timeout.filter(|_| !is_tcp).map(|timeout| timeout.as_millis() as u64);
     (public, details)
 }
+
+/// The hosts of a listener that may need a certificate: those that it claims, or else that of its URL.
+pub(super) fn tls_hosts(url: Option<&str>, claimed: &[String]) -> Vec<String> {
+    let own = url.and_then(|url| url.strip_prefix("https://")?.split([':', '/']).next());
+    if claimed.is_empty() { Vec::from_iter(own.map(str::to_owned)) } else { claimed.to_vec() }
+}

@@ -21,6 +21,7 @@ mod reports;
 mod resume;
 mod serve;
 mod shared;
+pub(crate) mod siblings;
 mod suspended;
 mod timer;
 mod traffic;

@@ -94,6 +94,7 @@ impl UpstreamPort {
             abort: CancellationToken::new(),
             tunnels: TaskTracker::new(),
             replaced: Reporter::new(links.clone()),
+            sibling_queries: tokio::sync::Semaphore::new(super::siblings::MAX_QUERIES),
             links,
             cluster_size: tokio::sync::watch::Sender::new(1),
             reloads: Arc::default(),

@@ -16,6 +16,7 @@ use crate::config::RebalanceConfig;
 use crate::dynamic::Dynamic;
 use crate::events::Events;
 use crate::metrics::Metrics;
+use crate::replicated::certificates::Certificates;
 use crate::replicated::reservations::{Refusal, Reservations};
 use crate::replicated::revocation::Revocations;
 use crate::route::registry::Registry;
@@ -41,6 +42,8 @@ pub(crate) struct UpstreamOptions {
     pub(crate) revocations: Arc<Revocations>,
     /// The custom domains and public ports.
     pub(crate) reservations: Arc<Reservations>,
+    /// The certificates of the proxy port. A simulated node has none.
+    pub(crate) certificates: Option<Arc<Certificates>>,
     /// Rebalancing settings.
     pub rebalance: RebalanceConfig,
     /// The workers that tunnels are assigned to.
@@ -68,6 +71,7 @@ pub(super) struct Shared {
     pub(super) abort: CancellationToken,
     pub(super) tunnels: TaskTracker,
     pub(super) replaced: Reporter,
+    pub(super) sibling_queries: tokio::sync::Semaphore,
     pub(super) cluster_size: tokio::sync::watch::Sender<usize>,
     /// Notified when the configuration or the plugins have changed.
     pub(super) reloads: Arc<Reloads>,

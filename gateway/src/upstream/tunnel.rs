@@ -4,6 +4,7 @@ mod checks;
 mod control;
 mod dry_run;
 mod listeners;
+mod warnings;
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::record::Resumption;
 use super::shared::Shared;
 use listeners::Listeners;
 
-pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, resumption: Option<Resumption>, shared: &Shared) {
+pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, resumption: Option<Resumption>, shared: &Arc<Shared>) {
     let handshake = node::handshake(io, &shared.options.tunnel);
     let (opener, driver, control) = tokio::select! {
         done = handshake => match done {

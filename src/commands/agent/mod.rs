@@ -213,9 +213,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         checks::reject_unused_basic_auth(&config)?;
     }
     process::init(&config.log, &flags, &config);
-    let qr = matches!(&args.command, Some(Command::Http(http)) if http.qr);
     let file = has_file.then_some(ConfigFile { flags, started_with });
-    process::block_on_current_thread(serve(config, file, qr, process::threads()?))?
+    process::block_on_current_thread(serve(config, file, args.command.as_ref(), process::threads()?))?
         .map_err(|error| if has_address { name::with_hint(error) } else { error })
 }
 
@@ -236,6 +235,16 @@ fn endpoint_and_addr(
         ([_, _, _, ..], None) => bail!("too many arguments: expected [ENDPOINT] ADDR"),
         ([], None) => unreachable!("clap requires one"),
     })
+}
+
+impl Command {
+    fn omits_endpoint(&self) -> bool {
+        match self {
+            Command::Http(http) => http.what.len() + usize::from(http.serve.is_some()) == 1,
+            Command::Tcp { what, .. } | Command::Udp { what, .. } => what.len() == 1,
+            Command::Start(_) => false,
+        }
+    }
 }
 
 impl ListenerArgs {
@@ -290,7 +299,7 @@ impl HttpArgs {
 async fn serve(
     config: AgentConfig,
     file: Option<ConfigFile>,
-    qr: bool,
+    command: Option<&Command>,
     threads: NonZero<usize>,
 ) -> anyhow::Result<ExitCode> {
     let (signals, reload_requests) = match file {
@@ -306,6 +315,10 @@ async fn serve(
     let (to_directory, incoming) = mpsc::channel(1);
     let agent =
         Agent::with_file_server(config, threads, &traces, to_directory).context("failed to run agent")?;
+    if command.is_some_and(Command::omits_endpoint) {
+        agent.warn_if_shared();
+    }
+    let qr = matches!(command, Some(Command::Http(http)) if http.qr);
     let instance = format!("{:016x}", rand::random::<u64>());
     let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-agent", &instance));
     let screen = RefCell::new(Screen::new(lines, url, agent.inspector(), qr));

@@ -31,7 +31,12 @@ pub(super) async fn check(
     for (listener, decision) in listeners.iter().zip(decisions) {
         let name = format!("listener {}", listener.endpoint);
         match decision {
-            Ok(()) => report.good(&name, "the node would register it".to_owned()),
+            Ok(warnings) if warnings.is_empty() => {
+                report.good(&name, "the node would register it".to_owned())
+            }
+            Ok(warnings) => {
+                report.problem(&name, warnings.join("; "), "see `piko status certificates` on the node")
+            }
             Err(e) => {
                 report.problem(&name, e.to_string(), if e.is_not_permitted() { TOKEN_HINT } else { "" })
             }

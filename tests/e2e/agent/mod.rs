@@ -13,3 +13,4 @@ mod library_services;
 mod reload;
 mod service_connect;
 mod services;
+pub(crate) mod warnings;

@@ -318,3 +318,24 @@ async fn the_first_order_uses_a_challenge_that_is_offered() {
     site.valid(&site.start().await, "one.test").await;
     assert_eq!(site.requests(NEW_ORDER).len(), 1);
 }
+
+#[tokio::test]
+async fn an_agent_and_its_doctor_learn_why_their_url_has_no_certificate() {
+    require!("curl", "pebble");
+    let mut site = Site::new(json!({}), |path, _, _| {
+        problem(429, "rateLimited", "too many certificates", 86_400).filter(|_| path == NEW_ORDER)
+    })
+    .await;
+    site.config["proxy"]["domains"] = json!(["piko.test"]);
+    site.config["proxy"]["public_url"] = "https://*.piko.test".into();
+    let node = site.start().await;
+    let running = agent(piko(), node.upstream, "app/1", &[]);
+    for text in ["app.piko.test has no certificate", "too many certificates"] {
+        crate::agent::warnings::logs(&running, text).await;
+    }
+    let report = run(
+        piko(),
+        &["doctor", "agent", "--endpoints=app/1", &format!("--connect.url=http://{}", node.upstream)],
+    );
+    assert!(String::from_utf8_lossy(&report.stdout).contains("too many certificates"), "{report:?}");
+}

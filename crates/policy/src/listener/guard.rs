@@ -1,9 +1,12 @@
 //! The policy that an agent has attached to a listener. It can only narrow access.
 
+use std::collections::BTreeSet;
+
 use http::{HeaderMap, HeaderValue};
 use piko_tunnel::control::ListenerPolicy;
 use piko_wire::headers::{FORWARD, listener_tag};
 use piko_wire::{DestinationAddr, Protocol, RouteKey};
+use sha2::{Digest as _, Sha256};
 
 use super::as_sent::AsSent;
 use crate::auth::denial::Denial;
@@ -32,6 +35,7 @@ pub struct ListenerGuard {
     /// Clients name an address behind the listener.
     has_destinations: bool,
     tag: HeaderValue,
+    digest: Option<[u8; 8]>,
 }
 
 /// The result of a listener's policy, not yet applied to the request.
@@ -88,6 +92,7 @@ impl ListenerGuard {
             logins: Vec::new(),
             has_destinations: policy.destinations,
             tag: listener_tag(id),
+            digest: None,
         };
         if !policy.allow_ips.is_empty() {
             guard.allow_ips = Some(Networks::parse(&policy.allow_ips)?);
@@ -103,7 +108,18 @@ impl ListenerGuard {
             let claims = (!emails.is_empty()).then(|| ("email".to_owned(), emails));
             guard.logins.push((login.name.clone(), ClaimRules::new(&claims.into_iter().collect())));
         }
+        if guard.allow_ips.is_some() || !guard.logins.is_empty() {
+            let logins =
+                policy.logins.iter().map(|login| (&login.name, BTreeSet::from_iter(&login.allow_emails)));
+            let rules = (guard.allow_ips.as_ref().map(Networks::canonical), BTreeSet::from_iter(logins));
+            guard.digest = Sha256::digest(serde_json::json!(rules).to_string()).first_chunk().copied();
+        }
         Ok(guard)
+    }
+
+    /// Identifies its access rules on every node, whatever their order. `None` if it has none.
+    pub fn digest(&self) -> Option<[u8; 8]> {
+        self.digest
     }
 
     /// Whether clients name an address behind the listener.

@@ -23,6 +23,11 @@ impl Networks {
         Ok(Networks(networks))
     }
 
+    /// The networks, in the same form for every spelling of the list.
+    pub(crate) fn canonical(&self) -> Vec<String> {
+        self.0.iter().map(IpNet::to_string).collect()
+    }
+
     /// Whether it has all of IPv4 or all of IPv6.
     pub(crate) fn is_universal(&self) -> bool {
         // 2000::/3 has every global unicast address (RFC 3587).

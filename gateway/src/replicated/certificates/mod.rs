@@ -5,6 +5,7 @@
 //! the failed `orders` to the other nodes.
 
 mod authority;
+mod availability;
 mod backoff;
 mod challenges;
 mod directory;
@@ -27,5 +28,6 @@ mod transport;
 mod turns;
 
 pub use authority::check_acme_directory;
+pub(crate) use availability::Availability;
 pub(crate) use service::{CertificateParts, Certificates};
 pub(crate) use source::CertificateSource;

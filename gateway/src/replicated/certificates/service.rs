@@ -14,6 +14,7 @@ use prometheus::Registry;
 use tracing::warn;
 
 use super::authority::{Authority, Registrar};
+use super::availability::Lookup;
 use super::challenges::Challenges;
 use super::names::Names;
 use super::orders::Orders;
@@ -208,6 +209,11 @@ impl Certificates {
         let mut all = self.source.tls.as_ref().map(status::of_files).unwrap_or_default();
         all.extend(self.acme.load().as_deref().map(status::of_acme).unwrap_or_default());
         all
+    }
+
+    /// Looks up the certificates of hosts. `None` without ACME.
+    pub(crate) fn lookup(&self) -> Option<Lookup> {
+        Some(Lookup { scheduler: self.acme.load_full()?, tls: self.source.tls.clone()?, paused: None })
     }
 
     /// Updates the metrics for a scrape, and returns the validity periods of the certificates in use.

@@ -1,6 +1,7 @@
 //! The registry of local upstreams by endpoint, including their ejections.
 
 mod last_resort;
+pub(crate) mod siblings;
 pub(crate) mod view;
 
 use std::sync::atomic::Ordering::Relaxed;

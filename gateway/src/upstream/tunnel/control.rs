@@ -67,6 +67,7 @@ pub(super) async fn serve(
             }
             Ok(()) = cluster_size.changed() => Some(Message::Cluster { nodes: *cluster_size.borrow() }),
             count = tunnel.target.bulk.wanted() => Some(Message::BulkLanes { count }),
+            warning = listeners.warnings.next(shared) => Some(warning),
         };
         if let Some(reply) = reply
             && let Err(e) = sender.send(&reply).await

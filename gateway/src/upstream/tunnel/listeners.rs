@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use piko_tunnel::SessionError;
 use piko_tunnel::control::{ControlSender, ListenerDetails, Message, PLUGIN_FAILED};
@@ -11,6 +12,7 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::checks::{Accepted, Checks};
+use super::warnings::Warnings;
 use crate::config::Public;
 use crate::replicated::reservations::{Lease, Permissions, Refusal, ReservationRequest};
 use crate::route::registry::Registration;
@@ -30,12 +32,13 @@ const MAX_LOGGED_NAMES: usize = 8;
 /// Dropping this unregisters their upstreams.
 pub(super) struct Listeners<'a> {
     pub(super) tunnel: &'a Tunnel,
-    pub(super) shared: &'a Shared,
+    pub(super) shared: &'a Arc<Shared>,
     pub(super) open: HashMap<u64, Registration>,
     /// The listeners with hosts, a port or UDP. Separate, so that the others need no memory for it.
     claimed: HashMap<u64, Claimed>,
     /// Boxed to keep the tunnel's task in its size class.
     pub(super) reports: Box<Reports>,
+    pub(super) warnings: Box<Warnings>,
     pub(super) changes: Changes,
     pub(super) handover: Handover,
     /// See [`Message::Features`].
@@ -55,13 +58,14 @@ struct Claimed {
 }
 
 impl<'a> Listeners<'a> {
-    pub(super) fn new(tunnel: &'a Tunnel, shared: &'a Shared) -> Listeners<'a> {
+    pub(super) fn new(tunnel: &'a Tunnel, shared: &'a Arc<Shared>) -> Listeners<'a> {
         Listeners {
             tunnel,
             shared,
             open: HashMap::new(),
             claimed: HashMap::new(),
             reports: Box::default(),
+            warnings: Box::default(),
             changes: Changes::default(),
             handover: Handover::default(),
             retries_admission: false,
@@ -270,7 +274,11 @@ impl<'a> Listeners<'a> {
         let address = port.and_then(|port| snapshot.addresses.port(&endpoint, port));
         debug!(%endpoint, protocol = route.protocol_name(), agent.addr = %self.tunnel.agent.addr, "registered endpoint");
         self.changes.count(Instant::now());
-        self.open.insert(id, self.shared.registry.register(route, self.tunnel.target.clone(), options));
+        let registration = self.shared.registry.register(route, self.tunnel.target.clone(), options);
+        if self.reads_details {
+            self.warnings.add(id, registration.downgrade(), advertise::tls_hosts(url.as_deref(), &hosts));
+        }
+        self.open.insert(id, registration);
         self.tunnel.set_listeners(self.open.len());
         Ok(Message::Listening {
             id,

@@ -1,0 +1,74 @@
+//! A listener's siblings: the listeners of other agents on the same route.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use piko_wire::RouteId;
+use serde::{Deserialize, Serialize};
+
+use super::{Registration, Registry};
+use crate::cluster::RemoteNode;
+use crate::route::upstream::{LAST_RESORT, Upstream};
+
+/// Maximum upstreams that one comparison reads on a node. Thousands of agents may join one endpoint at once.
+const MAX_COMPARED: usize = 256;
+
+/// What a node knows about a listener's guards. The password itself stays with the agent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Guards {
+    policy: Option<[u8; 8]>,
+    basic_auth: bool,
+}
+
+/// A summary of siblings, which nodes exchange as JSON.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Siblings {
+    pub(crate) guards: BTreeSet<Guards>,
+    /// One of them is not about to leave.
+    pub(crate) is_serving: bool,
+}
+
+/// A listener, for as long as it is registered.
+pub(crate) struct WeakListener(Weak<Upstream>);
+
+fn guards(upstream: &Upstream) -> Guards {
+    Guards {
+        policy: upstream.policy.as_ref().and_then(|policy| policy.digest()),
+        basic_auth: upstream.has_basic_auth(),
+    }
+}
+
+impl Registration {
+    pub(crate) fn downgrade(&self) -> WeakListener {
+        WeakListener(Arc::downgrade(&self.upstream))
+    }
+}
+
+impl WeakListener {
+    /// Its route, its agent's key and its guards.
+    pub(crate) fn describe(&self) -> Option<(RouteId, u32, Guards)> {
+        let upstream = self.0.upgrade()?;
+        Some((upstream.route.clone(), upstream.target.kind().agent_key()?, guards(&upstream)))
+    }
+}
+
+impl Registry {
+    /// The siblings on this node.
+    pub(crate) fn siblings(&self, route: &RouteId, agent: u32) -> Siblings {
+        let all = self.lookup(route).unwrap_or_default();
+        let mut others =
+            all.iter().take(MAX_COMPARED).filter(|other| other.target.kind().agent_key() != Some(agent));
+        Siblings {
+            guards: others.clone().map(|other| guards(other)).collect(),
+            is_serving: others.any(|other| other.priority < LAST_RESORT),
+        }
+    }
+
+    /// The other nodes that may have siblings.
+    pub(crate) fn sibling_nodes(&self, route: &RouteId, agent: u32) -> Vec<Arc<RemoteNode>> {
+        let all = self.table.remote(route).unwrap_or_default();
+        let others =
+            all.iter().filter(|peer| peer.listed.upstreams > 1 || !peer.listed.agents.contains(&agent));
+        others.map(|peer| peer.node.clone()).collect()
+    }
+}

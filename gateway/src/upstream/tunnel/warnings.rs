@@ -1,0 +1,138 @@
+//! The checks behind [`Message::Warning`]. They run after a listener's registration, and never delay it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use piko_tunnel::control::{ENDPOINT_SHARED, GUARDS_DIFFER, Message, NO_CERTIFICATE};
+use tokio::task::coop::consume_budget;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+
+use crate::replicated::certificates::Availability;
+use crate::route::registry::siblings::{Guards, WeakListener};
+use crate::upstream::shared::Shared;
+use crate::upstream::siblings;
+
+/// Time before each round. It also lets [`Message::BasicAuth`] arrive.
+const INTERVAL: Duration = Duration::from_millis(750);
+/// A listener is compared in its first round, and again in this one, when gossip has brought any agent that started at
+/// the same time.
+const LAST_COMPARISON: u16 = 4;
+/// A pending certificate is watched for about ten minutes.
+const MAX_ROUNDS: u16 = 800;
+
+/// The listeners of one tunnel that are still being checked.
+#[derive(Default)]
+pub(super) struct Warnings {
+    waiting: Vec<Check>,
+    /// A task, so that a tunnel that is blocked on its agent holds no permit for queries.
+    round: Option<AbortOnDropHandle<(Vec<Check>, Vec<Message>)>>,
+    ready: Vec<Message>,
+}
+
+struct Check {
+    id: u64,
+    listener: WeakListener,
+    /// Those whose certificates are pending.
+    hosts: Vec<String>,
+    rounds: u16,
+    is_shared: bool,
+    guards_differ: bool,
+}
+
+impl Warnings {
+    pub(super) fn add(&mut self, id: u64, listener: WeakListener, hosts: Vec<String>) {
+        if self.waiting.len() < piko_tunnel::limits::MAX_LISTENERS {
+            self.waiting.push(Check {
+                id,
+                listener,
+                hosts,
+                rounds: 0,
+                is_shared: false,
+                guards_differ: false,
+            });
+        }
+    }
+
+    /// Waits for the next warning. Cancel safe.
+    pub(super) async fn next(&mut self, shared: &Arc<Shared>) -> Message {
+        loop {
+            if let Some(warning) = self.ready.pop() {
+                return warning;
+            }
+            if let Some(round) = &mut self.round {
+                let (unfinished, ready) = round.await.unwrap_or_default();
+                self.waiting.extend(unfinished);
+                (self.round, self.ready) = (None, ready);
+            } else if self.waiting.is_empty() {
+                *self = Warnings::default();
+                return std::future::pending().await;
+            } else {
+                let task = tokio::spawn(round(std::mem::take(&mut self.waiting), shared.clone()));
+                self.round = Some(AbortOnDropHandle::new(task));
+            }
+        }
+    }
+}
+
+/// Returns the unfinished checks, and the warnings.
+async fn round(checks: Vec<Check>, shared: Arc<Shared>) -> (Vec<Check>, Vec<Message>) {
+    tokio::time::sleep(INTERVAL).await;
+    let (mut unfinished, mut warnings) = (Vec::new(), Vec::new());
+    let mut availability = availability(&shared);
+    for mut check in checks {
+        consume_budget().await;
+        let Some((route, agent, guards)) = check.listener.describe() else { continue };
+        let mut report = |code: &str, message: &str| {
+            warnings.push(Message::Warning { id: check.id, code: code.into(), message: message.into() });
+        };
+        if matches!(check.rounds, 0 | LAST_COMPARISON) && !check.guards_differ {
+            let siblings = siblings::find(&shared, &route, agent).await;
+            if siblings.is_serving && !std::mem::replace(&mut check.is_shared, true) {
+                report(
+                    ENDPOINT_SHARED,
+                    "another agent serves this endpoint too, and gets some of its requests",
+                );
+            }
+            // An open listener comes first.
+            if let Some(other) = siblings.guards.into_iter().find(|other| *other != guards) {
+                check.guards_differ = true;
+                warn!(endpoint = %route, "the agents of this endpoint differ in basic_auth, allow_ips or logins");
+                report(GUARDS_DIFFER, difference(guards, other));
+            }
+        }
+        check.hosts.retain(|host| match availability(host) {
+            Availability::Valid => false,
+            // The scheduler takes a moment to notice a name.
+            Availability::Unmanaged => check.rounds < 2 * LAST_COMPARISON,
+            Availability::Pending => check.rounds < MAX_ROUNDS,
+            Availability::Failed(message) => {
+                report(NO_CERTIFICATE, &message);
+                false
+            }
+        });
+        if check.rounds < LAST_COMPARISON || !check.hosts.is_empty() {
+            unfinished.push(Check { rounds: check.rounds + 1, ..check });
+        }
+    }
+    (unfinished, warnings)
+}
+
+/// Looks up the certificates of hosts.
+pub(super) fn availability(shared: &Shared) -> impl FnMut(&str) -> Availability + use<> {
+    let mut lookup = shared.options.certificates.as_ref().and_then(|all| all.lookup());
+    move |host| lookup.as_mut().map_or(Availability::Valid, |lookup| lookup.of(host))
+}
+
+fn difference(own: Guards, other: Guards) -> &'static str {
+    if other == Guards::default() {
+        "another agent serves this endpoint without basic_auth, allow_ips or logins, so its requests bypass this \
+         agent's guards; stop that agent, or give it the same guards"
+    } else if own == Guards::default() {
+        "another agent guards this endpoint with basic_auth, allow_ips or logins, and requests to this agent bypass \
+         those guards; give both agents the same"
+    } else {
+        "another agent serves this endpoint with other guards (basic_auth, allow_ips, logins), and a request meets \
+         only those of one agent; give both agents the same"
+    }
+}
