@@ -36,6 +36,10 @@ impl LostEndpoints {
         self.at.get(endpoint).copied()
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&EndpointKey, &Time)> {
+        self.at.iter()
+    }
+
     fn evict(&mut self) {
         let mut times: Vec<Time> = self.at.values().copied().collect();
         let middle = times.len() / 2;

@@ -4,6 +4,7 @@
 //! priority over busier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::uri::Authority;
@@ -26,6 +27,9 @@ use crate::config::Addresses;
 
 /// Maximum endpoint rows and tunnel rows. The busiest are kept.
 const MAX_ROWS: usize = 500;
+/// How many endpoints without upstreams stay listed, and for how long.
+const MAX_OFFLINE: usize = 50;
+const OFFLINE_RETENTION: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Serialize)]
 pub(super) struct Overview {
@@ -89,7 +93,10 @@ pub(super) async fn collect(state: &State, query: Option<&str>, host: Option<&st
     let nodes = state.table.expected_nodes();
     let reports = join_all(nodes.iter().map(|node| fetch_stats(state, node, query))).await;
     let snapshot = state.snapshot.load_full();
-    let exposures = exposure::collect(&snapshot, &nodes, &reports, &config_status::digest(state));
+    let mut exposures = exposure::collect(&snapshot, &nodes, &reports, &config_status::digest(state));
+    for endpoint in state.table.offline(OFFLINE_RETENTION, MAX_OFFLINE) {
+        exposures.entry(endpoint.to_string()).or_default();
+    }
     let mut overview = merge(
         state.table.local_id(),
         snapshot.guards.operators.requires_token(),
@@ -138,7 +145,9 @@ fn merge(
         plugins: Vec::new(),
         errors: Vec::new(),
     };
-    let mut endpoints = BTreeMap::<String, EndpointRow>::new();
+    let empty_row =
+        |name: &String| (name.clone(), EndpointRow { upstreams: Some(0), ..EndpointRow::default() });
+    let mut endpoints: BTreeMap<_, _> = exposures.keys().map(empty_row).collect();
     let mut errors = BTreeMap::<String, (Failures, BTreeSet<String>)>::new();
     for (node, node_stats) in nodes.iter().zip(reports) {
         let id = &node.identity.id;
@@ -164,7 +173,7 @@ fn merge(
         let per_s = rates.values().fold(0.0, |sum, rate| sum + rate.per_s);
         let failed_per_s = rates.values().fold(0.0, |sum, rate| sum + rate.failed_per_s);
         for (name, rate) in rates {
-            // Show an endpoint without upstreams only while it has traffic, since those requests fail.
+            // Show any other endpoint only while it has traffic, since those requests fail.
             if !endpoints.contains_key(&name) && rate.per_s == 0.0 && rate.in_flight == 0 {
                 continue;
             }

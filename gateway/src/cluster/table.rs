@@ -106,6 +106,11 @@ impl Table {
         self.read(|state| state.is_unreachable(route))
     }
 
+    /// The last `max` endpoints that have lost all their upstreams `within` this time.
+    pub(crate) fn offline(&self, within: Duration, max: usize) -> Vec<EndpointKey> {
+        self.read(|state| state.offline(self.start.elapsed().saturating_sub(within), max))
+    }
+
     /// The time since the endpoint disappeared from all tables, or `None` if there is no record of it.
     pub(crate) fn gone_for(&self, endpoint: &EndpointKey) -> Option<Duration> {
         let since = self.read(|state| state.gone_since(endpoint))?;

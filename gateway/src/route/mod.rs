@@ -311,6 +311,11 @@ impl Router {
         all.filter_map(|endpoint| self.table.gone_for(&endpoint)).min()
     }
 
+    /// Whether a listener of exactly this name has been lost.
+    pub(crate) fn has_served(&self, endpoint: &EndpointKey) -> bool {
+        self.table.gone_for(endpoint).is_some()
+    }
+
     /// The outlier detection settings for local upstreams.
     pub(crate) fn rules(&self) -> arc_swap::Guard<Arc<OutlierConfig>> {
         self.registry.rules()

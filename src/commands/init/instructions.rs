@@ -47,6 +47,8 @@ On this server, as the user who ran this command:
 
 List the endpoints:
    piko status endpoints --token-file {admin}
+See the cluster page, and sign in with {ADMIN_TOKEN} (from elsewhere, use ssh -L 8002:127.0.0.1:8002):
+   http://127.0.0.1:8002/ui
 Create another token:
    piko token new --key-file {key} --endpoints 'dev-*' --ports auto --expires {TOKEN_DAYS}d --out dev.token
 Revoke a token, and disconnect its agents:

@@ -244,3 +244,21 @@ async fn agent_without_a_tunnel_is_live_but_not_ready() {
         eventually("the agent's port responds", || async { get(own, "/health", &[]).await.ok() }).await;
     assert_eq!((alive.status, get(own, "/ready", &[]).await.unwrap().status), (200, 503));
 }
+
+#[tokio::test]
+async fn the_overview_keeps_an_endpoint_that_went_offline() {
+    let node = Node::start(piko(), &[], &[]);
+    node.ready().await;
+    let mut gone = agent(piko(), node.upstream, "gone/1", &["--grace-period=100ms"]);
+    node.upstreams(1).await;
+    gone.signal("TERM");
+    gone.ended("the agent exits").await;
+    node.upstreams(0).await;
+    let row = node.status("/status/overview").await["endpoints"][0].take();
+    assert!(row["endpoint"] == "gone" && row["upstreams"] == 0, "{row}");
+    node.routes("gone", 502).await;
+    eventually("no_upstream names it", || async {
+        (node.status("/status/overview").await["errors"][0]["endpoints"][0] == "gone").then_some(())
+    })
+    .await;
+}

@@ -122,6 +122,15 @@ impl State {
         self.gone.since(endpoint)
     }
 
+    /// The last `max` endpoints that have lost all their upstreams since `start`.
+    pub fn offline(&self, start: Time, max: usize) -> Vec<EndpointKey> {
+        let mut lost: Vec<_> = self.gone.iter().filter(|(_, at)| **at >= start).collect();
+        lost.sort_unstable_by_key(|(_, at)| std::cmp::Reverse(**at));
+        let is_offline =
+            |endpoint: &&EndpointKey| !RouteId::all(endpoint).iter().any(|route| self.has_upstream(route));
+        lost.into_iter().map(|(endpoint, _)| endpoint).filter(is_offline).take(max).cloned().collect()
+    }
+
     /// Records that a member is up. Returns whether to pull its table.
     pub(crate) fn member_up(&mut self, addr: SocketAddr, identity: Identity) -> bool {
         if identity.id == self.identity.id || Some(addr) == self.own {

@@ -64,7 +64,8 @@ const size = (bytes) => {
 const known = (value) => value ?? "no response";
 const number = (title, text, look) => ({ title, text, look, class: "number" });
 const protectionOf = (one) => one.upstreams ? (Object.hasOwn(PROTECTION, one.protection) ? one.protection : "unknown") : null;
-const isFailing = (one) => one.failed_per_s > 0 || one.aside > 0 || one.upstreams === 0;
+const isFailing = (one) => one.failed_per_s > 0 || one.aside > 0 || one.upstreams === 0 && one.per_s + one.in_flight > 0;
+const isPast = (error) => error.per_minute === 0;
 const listOf = (names, max, more = 0) => {
   const rest = Math.max(0, names.length - max) + more;
   return names.slice(0, max).join(", ") + (rest ? ` and ${rest.toLocaleString("en")} more` : "");
@@ -104,8 +105,8 @@ const PARTS = {
       { title: "Last seen on", text: (error) => listOf(error.endpoints ?? [], 5), class: "wrap" },
       number("Per minute", (error) => rate(error.per_minute)),
       number("Since start", (error) => error.total),
-      { title: "Meaning", text: (error) => error.means ?? "", class: "wrap" },
-      { title: "Suggested fix", text: (error) => error.helps ?? "", class: "wrap" },
+      { title: "Meaning", text: (error) => error.means ?? "", class: "wrap", folded: isPast },
+      { title: "Suggested fix", text: (error) => error.helps ?? "", class: "wrap", folded: isPast },
     ],
     none: "No request has failed since the nodes started.",
   },
@@ -117,7 +118,7 @@ const PARTS = {
       { title: "Protocol", text: (one) => (one.protocols ?? []).join(", ").toUpperCase() },
       { title: "Protection", look: protectionOf, badge: (one) => PROTECTION[protectionOf(one)]?.[1],
         text: (one) => [PROTECTION[protectionOf(one)]?.[0], one.guards?.join(", ")].filter(Boolean).join(": ") },
-      number("Upstreams", (one) => one.upstreams ?? "–", (one) => one.upstreams === 0 ? "worst" : ""),
+      number("Upstreams", (one) => one.upstreams === 0 ? "offline" : one.upstreams ?? "–", (one) => one.upstreams === 0 ? "worst" : ""),
       number("Ejected", (one) => one.aside || "", (one) => one.aside ? "bad" : ""),
       number("Requests/s", (one) => rate(one.per_s)),
       number("Failed/s", (one) => one.failed_per_s ? rate(one.failed_per_s) : "", (one) => one.failed_per_s ? "worst" : ""),
@@ -246,6 +247,7 @@ function draw(id, more) {
         const target = href?.startsWith("#") ? "_self" : "_blank";
         cell.replaceChildren(href ? el("a", { href, target, rel: "noreferrer" }, text) : title ? el("span", { class: "badge", title }, text) : text);
       }
+      if (column.folded) fold(cell, text, column.folded(one));
       cell.className = `${column.class ?? ""} ${column.look?.(one) ?? ""}`.trim();
       cell.classList.toggle("long", /\S{40}/.test(text) || text.length > 40 && !column.class);
     });
@@ -257,6 +259,12 @@ function draw(id, more) {
   const count = (shown.length + (wanted ? 0 : more ?? 0)).toLocaleString("en");
   $(id).querySelector(".count").textContent = count + (wanted && more && shown.length >= MANY ? "+" : "");
   $(id).querySelector(".hint").textContent = hint(part, overview[id].length, shown.length, more, wanted);
+}
+
+/** Shows only the first line of a text until it is opened. */
+function fold(cell, text, isFolded) {
+  if (isFolded === Boolean(cell.firstElementChild) || !text) return;
+  cell.replaceChildren(isFolded ? el("details", { class: "folded" }, el("summary", {}, text)) : text);
 }
 
 function hideEmptyColumns(table) {

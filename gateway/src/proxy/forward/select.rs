@@ -60,6 +60,10 @@ pub(super) async fn select_upstream(
         }
         let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.attempts.excluded);
         ctx.gone = gone;
+        // Below a lost wildcard, the client chooses the name.
+        if gone.is_some() && gateway.router.has_served(&route.endpoint) {
+            ctx.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
+        }
         // A draining node has sent its agents to other nodes.
         let moved =
             matches!(failure, Failure::NoUpstream | Failure::NodeUnreachable) && gateway.is_draining();
