@@ -1,5 +1,6 @@
 //! HTTP from a client to a service.
 
+mod applications;
 mod bodies;
 mod custom_domains;
 mod edge;
