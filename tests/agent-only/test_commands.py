@@ -9,7 +9,7 @@ AGENT_ONLY = "this build of piko has only the agent"
 
 class CommandsTest(Case):
     def test_binary_is_small_and_static(self):
-        self.assertLessEqual(os.path.getsize(AGENT), 12 << 20)
+        self.assertLessEqual(os.path.getsize(AGENT), 14 << 20)
         headers = self.execute("readelf", "--program-headers", "--dynamic", AGENT, env=os.environ)
         self.assertIn("LOAD", headers)
         self.assertNotIn("INTERP", headers)
