@@ -56,7 +56,7 @@ lint: ## Check formatting, Clippy, dependencies, imports, scripts, links and bui
 test: ## Run the tests, or one SUITE=NAME
 	tests/run $(SUITE)
 
-bench: piko ## Compare with NGINX and other tunnels, or run one SUITE=NAME
+bench: piko ## Compare with NGINX and HAProxy, or run one SUITE=NAME
 	tools/bench/run $(SUITE)
 
 fuzz: ## Fuzz every parser for FUZZ_SECONDS (60)

@@ -27,7 +27,7 @@ class BenchTest(unittest.TestCase):
 
     def test_results_of_other_builds_are_not_published(self) -> None:
         env = {**os.environ, "PIKO": "target/pgo/release/piko"}
-        for script in ("compare.py", "networks.py"):
+        for script in ("main.py", "compare.py", "networks.py"):
             command = [sys.executable, BENCH / script, "--write"]
             result = subprocess.run(command, env=env, capture_output=True, text=True)
             self.assertEqual(result.returncode, 2)

@@ -6,7 +6,7 @@ from charts import Panel, bar_chart
 from report import table
 from results import BYTE_FORWARDERS, NGINX, PIKO, Load, Metric, Results, goals, ratio, value
 
-BEGIN, END = "<!-- begin: written by make bench -->\n", "<!-- end: written by make bench -->\n"
+BEGIN, END = (f"<!-- {edge}: written by make bench SUITE=tunnels -->\n" for edge in ("begin", "end"))
 HIGHLIGHTED = {PIKO}
 
 
@@ -59,7 +59,7 @@ def summary(results: Results) -> list[str]:
     if results["skipped"]:
         notes.append(f"Not measured: {'; '.join(results['skipped'])}.")
     return [
-        "## Summary",
+        "## Other tunnels",
         "",
         f"Piko {results['versions'][PIKO]}, {build}, on {results['hardware']}. Measured on {results['date']}.",
         "",
@@ -85,7 +85,7 @@ def small(loads: dict[str, Load]) -> tuple[list[str], str]:
     counts = sorted({len(samples) for samples in some["samples"].values()}, reverse=True)
     others = f", and {counts[1]} for the others" if len(counts) > 1 else ""
     lines = [
-        "## Small GET",
+        "### Small GET",
         "",
         f"{counts[0]} rounds of {some['seconds']:g} s for Piko and NGINX{others}. "
         "CPU time is at 64 connections, and latency at one.",
@@ -109,7 +109,7 @@ def realistic(loads: dict[str, Load]) -> tuple[list[str], str]:
         for system, cpu in values(peak, "cpu").items()
     ]
     lines = [
-        "## Realistic request",
+        "### Realistic request",
         "",
         f"{peak['connections']} connections. {len(peak['samples'][PIKO])} rounds of {peak['seconds']:g} s at peak, "
         f"and {len(fixed['samples'][PIKO])} {at_rate}, of which every system completed at least "
@@ -132,7 +132,7 @@ def configurations(results: Results) -> list[str]:
     rows = [(system, *(load["chosen"][system] for load in loads.values())) for system in calibrated]
     versions = ", ".join(f"{name} {version}" for name, version in results["versions"].items() if name != PIKO)
     intro = f"Versions: {versions}. Calibration chose these settings:"
-    return ["## Configurations", "", intro, "", *table(("System", *loads), rows)]
+    return ["### Configurations", "", intro, "", *table(("System", *loads), rows)]
 
 
 def label(system: str) -> str:

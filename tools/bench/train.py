@@ -11,6 +11,8 @@ from closed_loop import saturate
 from load import flags, h2load, transfer, wrk
 from parts import API_KEY, Node, agent, certificate, children, free_port, get, start, traced, wait_for
 from measure import serves_all
+from production import guards, loads
+from production.rounds import Options
 from systems import start_piko
 
 #: One that has not ended by then has no counts, and the profile would be of something else.
@@ -39,6 +41,9 @@ def realistic():
 
 def main():
     parts.PIKO = Path(sys.argv[1]).resolve()
+    for rows, seconds in ((loads.rows, 1.5), (guards.rows, 1)):
+        list(rows(Options(1, seconds, is_training=True)))
+    list(loads.rows(Options(1, 5, ("1 kB, HTTP/2",), is_training=True)))
     origin = free_port()
     service = start("origin", parts.PIKO, "bench", "origin", "--bind", f"127.0.0.1:{origin}")
     cert, key = certificate()
@@ -61,14 +66,12 @@ def main():
     wrk(w.proxy, 5)
     guarded(origin)
     realistic()
-    wrk(t.proxy, 2, tls=True)
     for size in (500, 10_000):
         wrk(a.proxy, 2, post=size)
     for size in (1 << 10, 64 << 10):
         wrk(a.proxy, 2, path=f"/bytes/{size}")
     for clients, streams in ((10, 10), (64, 1)):
         h2load(a.proxy, 2, clients, streams)
-    subprocess.run(["h2load", "-c10", "-m10", "-D3", *flags(), f"https://127.0.0.1:{t.proxy}/"], check=True, capture_output=True)
     for url in (f"http://127.0.0.1:{a.proxy}/", f"https://127.0.0.1:{t.proxy}/"):
         subprocess.run(["wrk", "-t1", "-c16", "-d2s", "-H", "Connection: close", *flags(), url], check=True, capture_output=True)
     tcp, _ = parts.forwarded(a, origin)
