@@ -11,7 +11,7 @@ help: ## List the targets and suites
 
 demo: ## Run a local cluster until Ctrl-C
 	tools/setup demo
-	cargo run --profile demo --no-default-features --features server --bin piko -- demo
+	cargo run --profile demo --no-default-features --features server,aws-lc-rs --bin piko -- demo
 
 agent: ## Build the agent-only binary bin/piko-agent, which is static on Linux
 	tools/setup build
