@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use piko_net::tls::ClientCas;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256, digest};
 use tracing::debug;
 use wildmatch::WildMatch;
 use x509_parser::extensions::GeneralName;
@@ -65,9 +65,12 @@ impl ClientCert {
     }
 
     fn cached_verdict(&self, chain: &[Vec<u8>]) -> Verdict {
-        let append =
-            |hash: Sha256, der: &Vec<u8>| hash.chain_update(der.len().to_le_bytes()).chain_update(der);
-        let key: [u8; 32] = chain.iter().fold(Sha256::new(), append).finalize().into();
+        let mut hash = Context::new(&SHA256);
+        for der in chain {
+            hash.update(&der.len().to_le_bytes());
+            hash.update(der);
+        }
+        let Some(&key) = hash.finish().as_ref().first_chunk() else { return Verdict::Untrusted };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs().cast_signed());
         if let Some(cached) = self.cache.lock().get(&key).filter(|cached| now < cached.expires) {
             return cached.verdict.clone();
@@ -108,7 +111,7 @@ impl ClientCert {
         }
         let user = match names.first() {
             Some(name) => (*name).to_owned(),
-            None => hex::encode(Sha256::digest(chain.first()?)),
+            None => hex::encode(digest(&SHA256, chain.first()?)),
         };
         Some(Verdict::Allowed { user, email: email.filter(|email| is_printable(email)).map(str::to_owned) })
     }
