@@ -107,7 +107,7 @@ tunnel:
   connection_window: 32MiB
   # A stream is reset if its buffered data is not read for this long. Idle streams are not affected.
   # TCP connections and WebSockets get ten times as long. 0: no limit.
-  stall_timeout: 1m
+  stall_timeout: 5m
   # Interval between keepalive PINGs. A node adopts an agent's longer one, up to 10m, unless its own is
   # below the default.
   ping_interval: 10s

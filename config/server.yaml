@@ -82,7 +82,7 @@ proxy:
     # How long pending response data may wait for a client that is not reading. An idle event stream is not affected.
     # TCP connections and WebSockets get ten times as long. 0: no limit, so a stalled client holds its connection
     # indefinitely.
-    write_timeout: 1m
+    write_timeout: 5m
     # Keep-alive timeout between requests. Keep it above the load balancer's idle timeout (Google Cloud: 600s), or
     # clients will see sporadic 502s.
     idle_timeout: 10m20s
@@ -491,7 +491,7 @@ tunnel:
   connection_window: 32MiB
   # A stream is reset if its buffered data is not read for this long. Idle streams are not affected.
   # TCP connections and WebSockets get ten times as long. 0: no limit.
-  stall_timeout: 1m
+  stall_timeout: 5m
   # Interval between keepalive PINGs. A node adopts an agent's longer one, up to 10m, unless its own is
   # below the default.
   ping_interval: 10s
