@@ -8,8 +8,9 @@ use piko_units::Secret;
 use piko_wire::EndpointKey;
 use serde_json::Value;
 
-use super::jwks::key_set::{self, MIN_RSA_BITS, rsa_bits};
+use super::jwks::key_set::{self, MIN_RSA_BITS};
 use super::{AuthConfig, Claims, Denied, Verifier};
+use crate::signature::rsa_bits;
 
 const SECRET: &str = "a secret of thirty-two bytes, and some";
 

@@ -7,8 +7,8 @@ use rcgen::KeyPair;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::jwks::key_set::{MIN_RSA_BITS, rsa_bits};
-use super::signature::{self, public_key, rsa_components};
+use super::jwks::key_set::MIN_RSA_BITS;
+use super::signature::{self, public_key, rsa_bits, rsa_components};
 use super::token::Token;
 use super::verifier::MIN_SECRET_LEN;
 
@@ -22,7 +22,7 @@ pub enum SignError {
     /// The input is not a supported key.
     #[error(
         "no usable key: expected a secret of {MIN_SECRET_LEN} bytes or more, or a PEM-encoded private key \
-         (-----BEGIN PRIVATE KEY-----): RSA, P-256, P-384 or Ed25519"
+         (-----BEGIN PRIVATE KEY-----): RSA, P-256, P-384 or Ed25519; `openssl pkey -in FILE` converts other PEM formats"
     )]
     NoKey,
     /// The secret is short enough to brute-force from a single token.
@@ -127,7 +127,8 @@ impl Signer {
         header.kid = kid.or_else(|| self.thumbprint());
         let input =
             [json!(header), json!(claims)].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        let tag = signature::sign(self.algorithm, &self.key, input.as_bytes()).ok_or(SignError::NoKey)?;
+        let tag = signature::sign(self.algorithm, &self.key, input.as_bytes())
+            .ok_or_else(|| SignError::Sign("an RSA key must have two primes and at most 8192 bits".into()))?;
         Ok(format!("{input}.{}", URL_SAFE_NO_PAD.encode(tag)))
     }
 

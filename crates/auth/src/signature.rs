@@ -16,7 +16,8 @@ use rsa::pkcs1::der::Decode as _;
 use rsa::{BigUint, Pkcs1v15Sign, Pss, RsaPublicKey};
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
-use crate::jwks::key_set::{MIN_RSA_BITS, rsa_bits};
+/// The smallest key of the `RSA_*_2048_8192_*` algorithms.
+const MIN_NATIVE_RSA_BITS: usize = 2048;
 
 /// Whether `key` made the signature `tag` of `message`. A key of another algorithm's family verifies nothing.
 pub(crate) fn verify(algorithm: Algorithm, key: &DecodingKey, message: &[u8], tag: &[u8]) -> bool {
@@ -25,7 +26,7 @@ pub(crate) fn verify(algorithm: Algorithm, key: &DecodingKey, message: &[u8], ta
         UnparsedPublicKey::new(scheme, key.as_bytes()).verify(message, tag).is_ok()
     };
     let rsa = |scheme: &'static RsaParameters| match rsa_components(key) {
-        Some((n, e)) if rsa_bits(key) < MIN_RSA_BITS => {
+        Some((n, e)) if rsa_bits(key) < MIN_NATIVE_RSA_BITS => {
             verify_weak_rsa(algorithm, (n, e), message, tag).is_ok()
         }
         Some((n, e)) => RsaPublicKeyComponents { n, e }.verify(scheme, message, tag).is_ok(),
@@ -79,6 +80,12 @@ pub(crate) fn rsa_components(key: &DecodingKey) -> Option<(&[u8], &[u8])> {
             Some((key.modulus.as_bytes(), key.public_exponent.as_bytes()))
         }
     }
+}
+
+/// The length of an RSA key's modulus. Returns 0 for any other key.
+pub(crate) fn rsa_bits(key: &DecodingKey) -> usize {
+    let (significant, _) = rsa_components(key).unwrap_or_default();
+    significant.first().map_or(0, |first| significant.len() * 8 - first.leading_zeros() as usize)
 }
 
 /// Signs `message`. Returns `None` if the key does not fit the algorithm.

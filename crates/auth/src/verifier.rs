@@ -13,9 +13,10 @@ use super::config::{AuthConfig, KeyError};
 use super::denied::Denied;
 use super::jwks::Jwks;
 use super::jwks::key_set::{
-    JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, MIN_WEAK_RSA_BITS, key_hash, parse, rsa_bits,
+    JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, MIN_WEAK_RSA_BITS, key_hash, parse,
 };
 use super::jwks::source::parse_endpoint;
+use super::signature::rsa_bits;
 use super::token::{Header, Token, Validation};
 
 /// Tolerance for `nbf` unless `leeway` is set.

@@ -8,7 +8,7 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, K
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
 use sha2::{Digest as _, Sha256};
 
-use crate::signature::rsa_components;
+use crate::signature::{rsa_bits, rsa_components};
 
 /// Minimum RSA key size in bits (RFC 7518, sections 3.3 and 3.5).
 pub(crate) const MIN_RSA_BITS: usize = 2048;
@@ -141,12 +141,6 @@ impl JwksKey {
 /// Compares by name: jsonwebtoken has separate types for the `alg` of keys and tokens (RFC 7518, section 3.1).
 fn same_algorithm(key: KeyAlgorithm, token: Algorithm) -> bool {
     key.to_string() == format!("{token:?}")
-}
-
-/// The length of an RSA key's modulus. Returns 0 for any other key.
-pub(crate) fn rsa_bits(key: &DecodingKey) -> usize {
-    let (significant, _) = rsa_components(key).unwrap_or_default();
-    significant.first().map_or(0, |first| significant.len() * 8 - first.leading_zeros() as usize)
 }
 
 /// Identifies a key within this process, whether it came from PEM or from a JWK.
