@@ -32,7 +32,9 @@ async fn serve(service: &TcpListener, response: &str) -> String {
 
 #[tokio::test]
 async fn header_names_are_capitalized_unless_the_listener_objects() {
-    for (lowercase, host, own) in [(false, "\nHost:", "\nX-Api-Key:"), (true, "\nhost:", "\nx-api-key:")] {
+    for (lowercase, host, own) in
+        [(false, "\nHost:", "\nSec-WebSocket-Protocol:"), (true, "\nhost:", "\nsec-websocket-protocol:")]
+    {
         let (node, dir) = (cluster(piko(), 1, &[]).await.remove(0), tempfile::tempdir().unwrap());
         let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listener = json!({
@@ -43,7 +45,7 @@ async fn header_names_are_capitalized_unless_the_listener_objects() {
         let _agent = Program::start(piko(), &["agent".into(), config(&dir, "agent.yaml", &file)]);
         assert!(serve(&service, "HTTP/1.1 200 OK").await.contains(host), "the health check");
         node.upstreams(1).await;
-        let headers = [("x-piko-endpoint", "app"), ("x-api-key", "k"), ("x-piko-note", "n")];
+        let headers = [("x-piko-endpoint", "app"), ("sec-websocket-protocol", "p"), ("x-piko-note", "n")];
         let (head, _) = tokio::join!(serve(&service, "HTTP/1.1 200 OK"), get(node.proxy, "/", &headers));
         assert!([host, own, "\nx-piko-note:"].iter().all(|name| head.contains(name)), "{head}");
     }
