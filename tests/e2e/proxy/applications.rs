@@ -39,7 +39,7 @@ async fn header_names_are_capitalized_unless_the_listener_objects() {
         let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listener = json!({
             "endpoint_id": "app", "addr": service.local_addr().unwrap(), "lowercase_headers": lowercase,
-            "health": {"path": "/", "interval": "10m", "timeout": "1m"},
+            "health": {"http": {"path": "/"}, "interval": "10m", "timeout": "1m"},
         });
         let file = json!({"connect": {"url": format!("http://{}", node.upstream)}, "listeners": [listener]});
         let _agent = Program::start(piko(), &["agent".into(), config(&dir, "agent.yaml", &file)]);
@@ -84,6 +84,23 @@ async fn a_loop_ends_and_a_chain_of_gateways_does_not() {
     assert_eq!(get(outer.proxy, "/", &[("host", "chain.example.com")]).await.unwrap().status, 200);
     let looped = get(outer.proxy, "/", &[("host", "loop.example.com")]).await.unwrap();
     assert!(looped.status == 508 && looped.text().contains("loop_detected"), "{}", looped.text());
+}
+
+#[tokio::test]
+async fn retries_and_fallbacks_do_not_multiply_a_loop() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plugins/actor.wasm");
+    let file = json!({"plugins": [{"name": "f", "path": path, "timeout": "1s", "config": "f"}]});
+    let dir = tempfile::tempdir().unwrap();
+    let node = cluster(piko(), 1, &[&config(&dir, "server.yaml", &file)]).await.remove(0);
+    let _agent = agent(piko(), node.upstream, &format!("app/{0},standby/{0}", node.proxy), &[]);
+    node.upstreams(2).await;
+    for script in [("x-f", "set-fallbacks standby"), ("x-f-retry", "with-body")] {
+        let response = get(node.proxy, "/", &[("host", "app.example.com"), script]).await.unwrap();
+        assert_eq!(response.status, 508);
+    }
+    // Only the first two passes reroute: two attempts each with a fallback, and five with retries.
+    let ends = node.metric(r#"piko_proxy_errors_total{code="loop_detected"}"#).await;
+    assert!((2.0..=29.0).contains(&ends), "{ends}");
 }
 
 #[tokio::test]

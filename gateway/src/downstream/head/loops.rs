@@ -11,7 +11,12 @@ const MAX_MARKS: usize = 10;
 
 /// Whether the request has passed too many gateways.
 pub(crate) fn is_looping(headers: &HeaderMap) -> bool {
+    marks(headers) >= MAX_MARKS
+}
+
+/// The number of gateways that have marked the request.
+pub(crate) fn marks(headers: &HeaderMap) -> usize {
     let items =
         headers.get_all(HEADER).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    items.filter(|item| MARK == *item.trim_ascii()).count() >= MAX_MARKS
+    items.filter(|item| MARK == *item.trim_ascii()).count()
 }

@@ -28,7 +28,7 @@ pub(super) async fn relay(
     last_hop::check_response(attempt, &head.headers)?;
     if let Some(reroutes) = &mut attempt.ctx.reroutes {
         reroutes.note_response(head.status, &head.headers);
-        if !is_denial(head.status, &head.headers) {
+        if !is_denial(head.status, &head.headers) && !reroutes.ends_loop(head.status) {
             attempt.ctx.allow_retries(attempt.client, &attempt.gateway.phase);
         }
     }

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use self::checkpoint::{Checkpoint, Purpose, Replay};
 use crate::downstream::client::Client;
+use crate::downstream::head::loops;
 use crate::proxy::admitted::Identified;
 use crate::proxy::local_reply::LocalReply;
 use crate::runtime::phase::Phase;
@@ -24,6 +25,8 @@ const MAX_RETRIES: usize = 4;
 
 /// Exists once a request has passed a plugin that can retry, or that has set fallbacks.
 pub(in crate::proxy) struct Reroutes {
+    /// The request has passed a gateway before.
+    may_loop: bool,
     pub(in crate::proxy) client: Identified,
     /// In the order of admission.
     pub(in crate::proxy) checkpoints: Vec<Checkpoint>,
@@ -61,8 +64,9 @@ pub(in crate::proxy) struct Upload {
 }
 
 impl Reroutes {
-    pub(in crate::proxy) fn new(client: Identified) -> Reroutes {
+    pub(in crate::proxy) fn new(client: Identified, request: &HeaderMap) -> Reroutes {
         Reroutes {
+            may_loop: loops::marks(request) > 0,
             client,
             checkpoints: Vec::new(),
             undone: Vec::new(),
@@ -99,7 +103,12 @@ impl Reroutes {
 
     /// Whether this response is a reason to try the next fallback: a 5xx, or a fallback's denial by its listener.
     pub(in crate::proxy) fn calls_for_fallback(&self, status: StatusCode, headers: &HeaderMap) -> bool {
-        status.is_server_error() || self.is_fallback && is_denial(status, headers)
+        status.is_server_error() && !self.ends_loop(status) || self.is_fallback && is_denial(status, headers)
+    }
+
+    /// Whether this response is final, because a reroute at each pass of a loop would multiply the request.
+    pub(in crate::proxy) fn ends_loop(&self, status: StatusCode) -> bool {
+        self.may_loop && status == StatusCode::LOOP_DETECTED
     }
 
     /// What `request.retry` may do. `None` if no plugin can call it, or the request has reached its limit.

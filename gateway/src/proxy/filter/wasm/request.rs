@@ -145,7 +145,9 @@ fn save(
 ) {
     let retrier = if let Purpose::Retry { plugin, .. } = purpose { Some(plugin) } else { None };
     let (request, plugins) = (ctx.save(session.req_header()), exchange.checkpoint(retrier));
-    let reroutes = ctx.reroutes.get_or_insert_with(|| Box::new(Reroutes::new(pending.client.clone())));
+    let reroutes = ctx.reroutes.get_or_insert_with(|| {
+        Box::new(Reroutes::new(pending.client.clone(), &session.req_header().headers))
+    });
     reroutes.checkpoints.push(Checkpoint { purpose, request, plugins, body: SavedBody::Unedited });
 }
 
