@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -72,7 +72,13 @@ pub struct ServerTls {
     /// Whether certificates are added at run time, by ACME.
     is_managed: bool,
     clients: Option<Arc<LiveClientVerifier>>,
-    requests_client_certs: Arc<AtomicBool>,
+    optional_certs: Arc<OptionalCerts>,
+}
+
+#[derive(Debug, Default)]
+struct OptionalCerts {
+    is_requested: AtomicBool,
+    generation: AtomicU64,
 }
 
 /// The acceptor of a port, which follows [`ServerTls::request_client_certs`]. Cheap to clone.
@@ -82,16 +88,19 @@ pub struct ServerAcceptor {
     pub(super) anonymous: Arc<ServerConfig>,
     sessions: Arc<ClientSessions>,
     pub(super) clients: Option<Arc<LiveClientVerifier>>,
-    requests_client_certs: Arc<AtomicBool>,
+    optional_certs: Arc<OptionalCerts>,
 }
 
 impl ServerAcceptor {
     /// The acceptor for one connection.
     pub fn current(&self) -> TlsAcceptor {
-        if self.clients.is_none() && !self.requests_client_certs.load(Relaxed) {
+        if self.clients.is_none() && !self.optional_certs.is_requested.load(Relaxed) {
             return self.anonymous.clone().into();
         }
-        let generation = self.clients.as_ref().map_or(0, |clients| *clients.generation.borrow());
+        let generation = self
+            .clients
+            .as_ref()
+            .map_or(self.optional_certs.generation.load(Relaxed), |clients| *clients.generation.borrow());
         Arc::new(self.sessions.config(&self.anonymous, generation)).into()
     }
 
@@ -141,7 +150,7 @@ impl ServerTls {
             files: Arc::new(Mutex::new(files)),
             is_managed,
             clients: clients.map(Arc::new),
-            requests_client_certs: Arc::default(),
+            optional_certs: Arc::default(),
         }))
     }
 
@@ -182,14 +191,16 @@ impl ServerTls {
             anonymous: Arc::new(config),
             sessions: ClientSessions::new(builder, verifier)?,
             clients: self.clients.clone(),
-            requests_client_certs: self.requests_client_certs.clone(),
+            optional_certs: self.optional_certs.clone(),
         })
     }
 
     /// Sets whether new handshakes of a [`ServerAcceptor`] request an optional client certificate. They check only that
-    /// the client holds its key. Has no effect with `client_cas`.
+    /// the client holds its key. Their earlier sessions end, since the rules may now want another certificate. Has no effect
+    /// with `client_cas`.
     pub fn request_client_certs(&self, on: bool) {
-        self.requests_client_certs.store(on, Relaxed);
+        self.optional_certs.generation.fetch_add(1, Relaxed);
+        self.optional_certs.is_requested.store(on, Relaxed);
     }
 
     /// The current default certificate, with its chain. A port without certificate files has none.

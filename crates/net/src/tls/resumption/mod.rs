@@ -23,6 +23,10 @@ use rustls::{
 use super::crypto::ticketer;
 use super::x509::Fields;
 
+/// Where certificates are optional, a session ends this many seconds after its full handshake. Its client may have got
+/// the certificate that an endpoint wants since, and can present that only in a full handshake.
+const MAX_OPTIONAL_AGE: u64 = 300;
+
 /// Builds a configuration for each handshake that requests a certificate.
 #[derive(Debug)]
 pub(super) struct ClientSessions {
@@ -37,9 +41,11 @@ pub(super) struct ClientSessions {
 struct Handshake {
     port: Arc<ClientSessions>,
     clock: Arc<dyn TimeProvider>,
-    /// The version of the CA file when the handshake began.
+    /// The version of the CA file, or of the endpoints' rules, when the handshake began.
     generation: u64,
-    /// The Unix time at which the first certificate of the client's chain expires.
+    /// The Unix time at which a new session ends at the latest.
+    deadline: u64,
+    /// When this session ends.
     not_after: AtomicU64,
 }
 
@@ -54,8 +60,17 @@ impl ClientSessions {
     /// The certificates and protocols are those of `base`.
     pub(super) fn config(self: &Arc<Self>, base: &ServerConfig, generation: u64) -> ServerConfig {
         let clock = base.time_provider.clone();
-        let handshake =
-            Arc::new(Handshake { port: self.clone(), clock, generation, not_after: u64::MAX.into() });
+        let deadline = match self.verifier.client_auth_mandatory() {
+            true => u64::MAX,
+            false => clock.current_time().map_or(0, |now| now.as_secs() + MAX_OPTIONAL_AGE),
+        };
+        let handshake = Arc::new(Handshake {
+            port: self.clone(),
+            clock,
+            generation,
+            deadline,
+            not_after: deadline.into(),
+        });
         let builder = self.builder.clone().with_client_cert_verifier(handshake.clone());
         let mut config = builder.with_cert_resolver(base.cert_resolver.clone());
         config.alpn_protocols.clone_from(&base.alpn_protocols);
@@ -100,7 +115,7 @@ impl ClientCertVerifier for Handshake {
     ) -> Result<ClientCertVerified, Error> {
         let expiries =
             chain.iter().chain([cert]).map(|cert| u64::try_from(Fields::parse(cert)?.not_after).ok());
-        self.not_after.store(expiries.min().flatten().unwrap_or_default(), Relaxed);
+        self.not_after.store(expiries.min().flatten().unwrap_or_default().min(self.deadline), Relaxed);
         self.port.verifier.verify_client_cert(cert, chain, now)
     }
 

@@ -20,6 +20,16 @@ struct Port {
     acceptor: ServerAcceptor,
 }
 
+/// A clock that is this many seconds ahead.
+#[derive(Debug)]
+struct Ahead(u64);
+
+impl TimeProvider for Ahead {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs() + self.0)))
+    }
+}
+
 fn pair() -> rcgen::CertifiedKey<rcgen::KeyPair> {
     rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap()
 }
@@ -105,20 +115,27 @@ async fn a_session_ends_with_its_ca() {
 
 #[tokio::test]
 async fn new_tickets_do_not_outlive_the_certificate() {
-    #[derive(Debug)]
-    struct FarFuture;
-    impl TimeProvider for FarFuture {
-        fn current_time(&self) -> Option<UnixTime> {
-            Some(UnixTime::since_unix_epoch(Duration::from_secs(1 << 40)))
-        }
-    }
     for version in [&TLS12, &TLS13] {
         let mut port = Port::new(true);
         let client = port.client(version);
         for kind in [Full, Resumed, Resumed] {
             assert_eq!(port.visit(&client).await, Some((kind, true)));
         }
-        Arc::make_mut(&mut port.acceptor.anonymous).time_provider = Arc::new(FarFuture);
+        Arc::make_mut(&mut port.acceptor.anonymous).time_provider = Arc::new(Ahead(1 << 40));
         assert_eq!(port.visit(&client).await, Some((Full, true)));
+    }
+}
+
+#[tokio::test]
+async fn an_optional_certificate_is_requested_again_after_a_reload_and_after_a_while() {
+    let mut port = Port::new(false);
+    let client = port.client(&TLS13);
+    for _reload in 0..2 {
+        port.tls.request_client_certs(true);
+        assert_eq!(port.visit(&client).await, Some((Full, true)));
+    }
+    for (seconds, kind) in [(MAX_OPTIONAL_AGE / 2, Resumed), (MAX_OPTIONAL_AGE, Full)] {
+        Arc::make_mut(&mut port.acceptor.anonymous).time_provider = Arc::new(Ahead(seconds));
+        assert_eq!(port.visit(&client).await, Some((kind, true)));
     }
 }
