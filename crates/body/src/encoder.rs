@@ -4,6 +4,8 @@ use std::io::{self, Write as _};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use flate2::write::GzEncoder;
+use libdeflater::{CompressionLvl, Compressor};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::filter::{BodyFilter, Chunk, FilterError, Filtered, MAX_CHUNK};
@@ -17,6 +19,8 @@ const WINDOW_LOG: u32 = 18;
 const ZSTD_LEVEL: i32 = 3;
 const BROTLI_QUALITY: u32 = 4;
 const GZIP_LEVEL: u32 = 4;
+/// The level of libdeflate with about the same output size.
+const WHOLE_GZIP_LEVEL: i32 = 3;
 
 /// Compresses a body as it streams.
 pub struct Encoder {
@@ -28,7 +32,8 @@ pub struct Encoder {
 enum Format {
     Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
     Brotli(Box<brotli::CompressorWriter<Vec<u8>>>),
-    Gzip(flate2::write::GzEncoder<Vec<u8>>),
+    /// `None` until the body turns out to have several chunks.
+    Gzip(Option<GzEncoder<Vec<u8>>>),
 }
 
 impl Encoder {
@@ -47,9 +52,7 @@ impl Encoder {
                 BROTLI_QUALITY,
                 WINDOW_LOG,
             ))),
-            "gzip" => {
-                Format::Gzip(flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL)))
-            }
+            "gzip" => Format::Gzip(None),
             _ => return None,
         };
         Some(Encoder { format: Some(format), _permit })
@@ -80,6 +83,8 @@ impl Format {
                 encoder.write_all(chunk).and_then(|()| encoder.flush()).map(|()| encoder.get_mut())
             }
             Format::Gzip(encoder) => {
+                let encoder = encoder
+                    .get_or_insert_with(|| GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL)));
                 encoder.write_all(chunk).and_then(|()| encoder.flush()).map(|()| encoder.get_mut())
             }
         };
@@ -90,8 +95,17 @@ impl Format {
         let output = match self {
             Format::Zstd(mut encoder) => encoder.write_all(chunk).and_then(|()| encoder.finish()),
             Format::Brotli(mut encoder) => encoder.write_all(chunk).map(|()| encoder.into_inner()),
-            Format::Gzip(mut encoder) => encoder.write_all(chunk).and_then(|()| encoder.finish()),
+            Format::Gzip(None) => gzip_whole(chunk),
+            Format::Gzip(Some(mut encoder)) => encoder.write_all(chunk).and_then(|()| encoder.finish()),
         };
         output.map(Bytes::from)
     }
+}
+
+fn gzip_whole(body: &[u8]) -> io::Result<Vec<u8>> {
+    let mut compressor = Compressor::new(CompressionLvl::new(WHOLE_GZIP_LEVEL).unwrap_or_default());
+    let mut output = vec![0; compressor.gzip_compress_bound(body.len())];
+    let length = compressor.gzip_compress(body, &mut output).map_err(io::Error::other)?;
+    output.truncate(length);
+    Ok(output)
 }

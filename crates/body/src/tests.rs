@@ -57,3 +57,14 @@ fn a_large_buffer_stays_in_place() {
     let whole = stream.take_data();
     assert!(starts[10..].iter().all(|start| *start == whole.as_ptr()));
 }
+
+#[tokio::test]
+async fn a_body_that_arrives_whole_is_valid_gzip() {
+    for length in [0, 1, MAX_CHUNK, MAX_CHUNK + 1] {
+        let body: Bytes = (0..length).map(|at| (at * at / 7) as u8).collect();
+        let mut stream = BodyStream::complete(body.clone());
+        stream.transform(Encoder::new("gzip").unwrap());
+        while stream.run_filters().await.unwrap() {}
+        assert_eq!(filter(Decoder::new("gzip").unwrap(), stream.ready(), 100).await.unwrap().concat(), body);
+    }
+}

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
-use piko_body::{BodyStream, FilterError};
+use piko_body::{BodyStream, FilterError, MAX_CHUNK};
 use piko_tunnel::stream::receive::{ReceiveError, Receiver, StallWatch};
 use piko_wire::headers;
 
@@ -121,23 +121,43 @@ impl ResponseBody {
             let source = self.source.as_mut().ok_or(FilterError::Internal)?;
             let next = chain.idle(source.read()).await?.map_err(BodyError::Receive)?;
             self.push(next);
+            self.gather_start();
         }
         Ok(())
     }
 
     /// Filters what has arrived with the head, so that an empty body or a failure is known before the head is sent.
     pub(crate) async fn prefetch(&mut self) -> Result<(), BodyError> {
-        if let Some(source) = &mut self.source {
-            match source.read().now_or_never() {
-                Some(Ok(next)) => self.push(next),
-                Some(Err(error)) => source.error = Some(error),
-                None => {}
-            }
+        if self.push_ready() {
+            self.gather_start();
         }
         if self.chain().is_transformed() && self.chain().ready().is_empty() {
             self.chain().run_filters().await?;
         }
         Ok(())
+    }
+
+    /// Adds what else has arrived of a body's start, since an encoder is much faster on a whole body. It never waits.
+    fn gather_start(&mut self) {
+        for _ in 0..MAX_CHUNK / SMALL_CHUNK {
+            let chain = self.chain();
+            if !chain.is_transformed() || chain.received() >= MAX_CHUNK as u64 || !self.push_ready() {
+                break;
+            }
+        }
+    }
+
+    /// Pushes the upstream's next item. Returns `false` if none is ready.
+    fn push_ready(&mut self) -> bool {
+        let Some(source) = &mut self.source else { return false };
+        match source.read().now_or_never() {
+            Some(Ok(next)) => self.push(next),
+            failed => {
+                source.error = failed.and_then(Result::err);
+                return false;
+            }
+        }
+        true
     }
 
     fn push(&mut self, next: Next) {
