@@ -348,7 +348,7 @@ const fetchAgents = (find) => fetchOptional(`status/cluster/agents?${new URLSear
 /** Failing endpoints come first, then open ones. In a long list, traffic counts too, but coarsely, so that rows stay put. */
 function sortEndpoints() {
   const traffic = (one) => overview.endpoints.length > FIRST_ROWS ? Math.ceil(Math.log10(1 + one.per_s)) : 0;
-  const strength = (one) => Object.keys(PROTECTION).indexOf(protectionOf(one));
+  const strength = (one) => one.upstreams === 0 ? Object.keys(PROTECTION).length : Object.keys(PROTECTION).indexOf(protectionOf(one));
   overview.endpoints.sort((a, b) => isFailing(b) - isFailing(a) || traffic(b) - traffic(a) || strength(a) - strength(b));
 }
 
