@@ -261,19 +261,22 @@ async fn agent_prints_the_public_url_from_its_node() {
 async fn connect_errors_include_a_hint() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
-    let stderr_for = |url: String| {
-        let output = run(piko(), &["agent", "http", "a", "1", "--connect.timeout=1s", "--connect.url", &url]);
-        assert!(!output.status.success());
-        String::from_utf8_lossy(&output.stderr).into_owned()
+    let agent = |url: String| {
+        Program::start(piko(), &["agent", "http", "a", "1", "--connect.url", &url].map(str::to_owned))
     };
-    for (url, hint) in [
-        (format!("http://{}", node.proxy), "that port is for clients"),
-        (format!("http://{}", node.admin), "that port does not accept agents"),
-        (format!("https://{}", node.upstream), "the port does not speak TLS: use http://"),
-    ] {
-        let printed = stderr_for(url.clone());
-        assert!(printed.contains(hint), "{url}: {printed}");
+    for (port, hint) in
+        [(node.proxy, "that port is for clients"), (node.admin, "that port does not accept agents")]
+    {
+        let mut refused = agent(format!("http://{port}"));
+        assert!(!refused.ended("the agent gives up").await.success());
+        assert!(refused.log().contains(hint), "{port}: {}", refused.log());
     }
+    // A failed handshake is retried.
+    let retrying = agent(format!("https://{}", node.upstream));
+    eventually("the hint is logged", || async {
+        retrying.log().contains("the port does not speak TLS: use http://").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
