@@ -68,6 +68,11 @@ fn verify_weak_rsa(
     }
 }
 
+/// Whether this is an elliptic curve key in compressed form (SEC 1, section 2.3.3), and the library cannot read that.
+pub(crate) fn is_unreadable_point(key: &DecodingKey) -> bool {
+    !cfg!(feature = "aws-lc-rs") && matches!(key.as_bytes(), [2 | 3, ..])
+}
+
 /// The modulus and the exponent of an RSA key, without the leading zeros that some issuers publish.
 pub(crate) fn rsa_components(key: &DecodingKey) -> Option<(&[u8], &[u8])> {
     fn trimmed(number: &[u8]) -> &[u8] {

@@ -98,6 +98,19 @@ async fn a_token_does_not_choose_its_algorithm() {
     verifier.verify(&good).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_compressed_public_key_verifies_or_is_refused() {
+    let public = include_str!("testdata/ec-public-compressed.pem");
+    let config = AuthConfig { ecdsa_public_key: public.to_owned(), ..AuthConfig::default() };
+    if cfg!(feature = "aws-lc-rs") {
+        let key = EncodingKey::from_ec_pem(include_bytes!("testdata/ec-private.pem")).unwrap();
+        let good = jsonwebtoken::encode(&Header::new(Algorithm::ES256), &json!({}), &key).unwrap();
+        verifier(config).verify(&good).await.unwrap();
+    } else {
+        assert!(config.validate("auth").unwrap_err().message.contains("-conv_form uncompressed"));
+    }
+}
+
 fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
     pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
 }

@@ -16,7 +16,7 @@ use super::jwks::key_set::{
     JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, MIN_WEAK_RSA_BITS, key_hash, parse,
 };
 use super::jwks::source::parse_endpoint;
-use super::signature::rsa_bits;
+use super::signature::{is_unreadable_point, rsa_bits};
 use super::token::{Header, Token, Validation};
 
 /// Tolerance for `nbf` unless `leeway` is set.
@@ -157,6 +157,11 @@ impl Keys {
             return Err(KeyError::new("rsa_public_key", message));
         }
         let ecdsa = pem("ecdsa_public_key", &config.ecdsa_public_key, DecodingKey::from_ec_pem)?;
+        if ecdsa.as_deref().is_some_and(is_unreadable_point) {
+            let message = "is a compressed point, which a build without the feature aws-lc-rs cannot read; \
+                           convert it with `openssl ec -pubin -conv_form uncompressed`";
+            return Err(KeyError::new("ecdsa_public_key", message));
+        }
         let any_static = hmac.is_some() || rsa.is_some() || ecdsa.is_some();
         if config.jwks.endpoint.is_empty() {
             return Ok(any_static.then_some(Keys::Static { hmac, rsa, ecdsa }));
