@@ -10,6 +10,7 @@ use super::warnings::availability;
 use crate::replicated::certificates::Availability;
 use crate::replicated::reservations::{Permissions, PlannedClaims, Refusal};
 use crate::upstream::advertise;
+use crate::upstream::shared::Shared;
 
 /// What the accepted listeners would hold, which counts against the later ones.
 #[derive(Default)]
@@ -24,49 +25,52 @@ pub(super) async fn dry_run(
     sender: &mut ControlSender,
     receiver: &mut ControlReceiver,
 ) -> SessionError {
-    let (mut plan, mut reply) = (Plan::default(), Message::DryRun);
+    let (mut plan, mut replies) = (Plan::default(), vec![Message::DryRun]);
     for _ in 0..=MAX_LISTENERS {
-        if let Err(e) = sender.send(&reply).await {
-            return e;
+        for reply in &replies {
+            if let Err(e) = sender.send(reply).await {
+                return e;
+            }
         }
         let Ok(Some(listen @ Message::Listen { id, .. })) = receiver.recv().await else { break };
-        reply = match plan.add(listeners, listen).await {
-            Ok(hosts) => {
-                for availability in
-                    hosts.iter().map(String::as_str).map(availability(listeners.shared)).collect::<Vec<_>>()
-                {
-                    if let Availability::Failed(message) = availability
-                        && let Err(e) =
-                            sender.send(&Message::Warning { id, code: NO_CERTIFICATE.into(), message }).await
-                    {
-                        return e;
-                    }
-                }
-                Message::Acceptable { id }
-            }
-            Err((code, message)) => Message::Refused { id, code: code.into(), message },
+        replies = match plan.add(listeners, listen).await {
+            Ok(hosts) => certificate_warnings(listeners.shared, id, &hosts)
+                .chain([Message::Acceptable { id }])
+                .collect(),
+            Err((code, message)) => vec![Message::Refused { id, code: code.into(), message }],
         };
         tokio::task::yield_now().await;
     }
     SessionError::Closed
 }
 
+fn certificate_warnings(shared: &Shared, id: u64, hosts: &[String]) -> impl Iterator<Item = Message> {
+    let mut availability = availability(shared);
+    hosts.iter().filter_map(move |host| match availability(host) {
+        Availability::Failed(message) => Some(Message::Warning { id, code: NO_CERTIFICATE.into(), message }),
+        _ => None,
+    })
+}
+
 impl Plan {
     /// Returns the hosts that may need a certificate.
-    async fn add(
-        &mut self,
-        &Listeners { tunnel, shared, .. }: &Listeners<'_>,
-        listen: Message,
-    ) -> Result<Vec<String>, Refusal> {
+    async fn add(&mut self, listeners: &Listeners<'_>, listen: Message) -> Result<Vec<String>, Refusal> {
+        let &Listeners { tunnel, shared, .. } = listeners;
         let checks = Checks { tunnel, shared, is_duplicate: false, planned_endpoints: self.endpoints };
-        let Accepted { route, request, plugin_allowed, .. } = checks.decide(listen).await?;
+        let Accepted { route, request, policy, plugin_allowed, .. } = checks.decide(listen).await?;
         if !request.is_empty() {
             let token = tunnel.agent.admitted.claims();
             let permissions = Permissions { token: token.as_deref(), plugin_allowed };
             shared.options.reservations.plan(&route.endpoint, &request, permissions, &mut self.claims)?;
         }
         self.endpoints += usize::from(!shared.registry.contains(&route));
-        let public = shared.snapshot.load().addresses.urls(&route.endpoint, route.protocol, &request.hosts);
+        let (public, _) = advertise::listener(
+            &shared.snapshot.load(),
+            None,
+            (&route.endpoint, route.protocol),
+            &request.hosts,
+            policy.as_deref(),
+        );
         Ok(advertise::tls_hosts(public.url.as_deref(), &request.hosts))
     }
 }
