@@ -23,6 +23,7 @@ def client_context() -> ssl.SSLContext:
 
 @dataclass(frozen=True)
 class Chain:
+    system: str
     port: int
     #: The processes whose CPU time counts.
     processes: list[Process]
@@ -69,7 +70,7 @@ def piko(
     wait_for("the agent listens", lambda: nodes[0].tunnels() >= len(listeners))
     if hops > 2:
         nodes.append(Node(f"relay-{name}", join=nodes[0], config=config))
-    chain = Chain(nodes[-1].proxy, [*(node.process for node in nodes), behind])
+    chain = Chain("Piko", nodes[-1].proxy, [*(node.process for node in nodes), behind])
     wait_for("the endpoint is routed", lambda: chain.get("/1k")[0] < 500)
     return chain
 
@@ -89,7 +90,7 @@ def nginx_hops(hops: int = 2, key: str = "ec", gzip_level: int = 0) -> Chain:
     proxy_buffer_size 64k; proxy_buffers 4 64k; client_body_buffer_size 64k;
     {f"gzip on; gzip_comp_level {gzip_level};" if gzip_level else ""} {routes}
   }}"""
-    return Chain(port, nginx(port, http, workers=2) + (inner.processes if inner else []))
+    return Chain("NGINX", port, nginx(port, http, workers=2) + (inner.processes if inner else []))
 
 
 def haproxy_hops(hops: int = 2, key: str = "ec") -> Chain:
@@ -103,4 +104,4 @@ def haproxy_hops(hops: int = 2, key: str = "ec") -> Chain:
         lines += [f"server {name} 127.0.0.1:{port} weight {int(name == 'app')}" for name, port in services().items()]
     bind = f"ssl crt {key_pair(key)['cert']} alpn h2,http/1.1"
     port, process = haproxy("\n  ".join(lines), "tune.h2.initial-window-size 1048576", bind)
-    return Chain(port, [process, *(inner.processes if inner else [])])
+    return Chain("HAProxy", port, [process, *(inner.processes if inner else [])])

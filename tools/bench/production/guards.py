@@ -4,7 +4,7 @@ import base64
 import itertools
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from closed_loop import saturate
@@ -44,7 +44,7 @@ def measure(chain: Chain, credentials: list[str], is_tls: bool, seconds: float) 
 def behind_tls_client(chain: Chain) -> Chain:
     """Put a plaintext port in front, whose connections present a client certificate. wrk cannot."""
     server = f"server node 127.0.0.1:{chain.port} ssl verify none crt {key_pair()['cert']}"
-    return Chain(haproxy(server, "nbthread 1\n  ssl-load-extra-files key", mode="tcp")[0], chain.processes)
+    return replace(chain, port=haproxy(server, "nbthread 1\n  ssl-load-extra-files key", mode="tcp")[0])
 
 
 def with_method(method: Settings, proxy: Mapping[str, object] = {}) -> Chain:

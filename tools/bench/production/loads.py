@@ -37,7 +37,7 @@ class Load:
         output = run("h2load", *length, *self.flags, endpoint, f"https://127.0.0.1:{chain.port}/{self.path}")
         used, done = sum(map(cpu, chain.processes)) - before, int(capture(r"(\d+) succeeded", output)[1])
         if not done or " 0 failed, 0 errored" not in output or " 0 3xx, 0 4xx, 0 5xx" not in output:
-            sys.exit(f"{self.name}: requests failed; logs are in {scratch}\n{output}")
+            sys.exit(f"{self.name}: requests through {chain.system} failed; logs are in {scratch}\n{output}")
         return float(capture(r"([\d.]+) req/s", output)[1]), used / done * 1e6
 
 
