@@ -131,8 +131,7 @@ impl Acceptor {
     /// Opens the connection. Returns `None`, after recording the failure, if the client sends nothing or TLS fails.
     /// Also returns `None` for an ACME validation, which ends with the handshake (RFC 8737, section 3).
     pub(crate) async fn open(&self, accepted: AcceptedConnection, limits: ConnLimits) -> Option<Conn> {
-        let mut conn =
-            Conn::open(accepted, self.0.as_ref().map(ServerAcceptor::current).as_ref(), limits).await?;
+        let mut conn = Conn::open(accepted, self.0.as_ref(), limits).await?;
         if matches!(conn.io(), Io::Tls(tls) if tls.get_ref().1.alpn_protocol() == Some(ACME_TLS_ALPN)) {
             return None;
         }

@@ -102,14 +102,16 @@ impl Front {
     }
 
     async fn serve(self: Arc<Self>, listener: TcpListener, tls: ServerTls) {
-        let (acceptor, mut connections) = (tls.acceptor(&[]).unwrap().current(), JoinSet::new());
+        let (acceptor, mut connections) = (tls.acceptor(&[]).unwrap(), JoinSet::new());
         loop {
-            let (accept, front) = (acceptor.accept(listener.accept().await.unwrap().0), self.clone());
+            let (stream, acceptor, front) =
+                (listener.accept().await.unwrap().0, acceptor.clone(), self.clone());
             connections.spawn(async move {
                 let service = service_fn(|request| async {
                     Ok::<_, hyper::Error>(front.respond(request).await.map(Full::new))
                 });
-                http1::Builder::new().serve_connection(TokioIo::new(accept.await.ok()?), service).await.ok()
+                let stream = acceptor.accept(stream).await.ok()?;
+                http1::Builder::new().serve_connection(TokioIo::new(stream), service).await.ok()
             });
         }
     }

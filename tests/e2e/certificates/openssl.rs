@@ -111,6 +111,36 @@ async fn trust_options_control_certificate_verification() {
     }
 }
 
+/// A client sends a key share for its first group only, so any other choice costs it a round trip.
+#[tokio::test]
+async fn a_client_gets_its_first_curve() {
+    require!("openssl");
+    let pki = Pki::new();
+    pki.self_signed("node", "rsa:2048", "");
+    let (cert, key) = (pki.path("node.pem"), pki.path("node.key"));
+    let mut flags = vec![format!("--upstream.tls.client-cas={cert}")];
+    for port in ["proxy", "upstream"] {
+        flags.extend([format!("--{port}.tls.cert={cert}"), format!("--{port}.tls.key={key}")]);
+    }
+    let node = Node::start(piko(), &[], &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    node.ready().await;
+    for (groups, expected) in [
+        ("X25519:P-256:P-384", "X25519"),
+        ("P-256:P-384", "prime256v1"),
+        ("P-384:P-256", "secp384r1"),
+        ("P-384", "secp384r1"),
+    ] {
+        for (port, version) in [(node.proxy, "-tls1_3"), (node.upstream, "-tls1_3"), (node.proxy, "-tls1_2")]
+        {
+            let args = format!("s_client -connect {port} {version} -groups {groups} -cert {cert} -key {key}");
+            let output = run(&installed("openssl"), &args.split(' ').collect::<Vec<_>>());
+            let printed = String::from_utf8_lossy(&output.stdout);
+            let chosen = printed.lines().find(|line| line.contains("Temp Key")).unwrap_or_default();
+            assert!(chosen.contains(expected), "{args}: {printed}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn self_signed_certificates_work_for_mutual_tls() {
     require!("openssl");

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio::time::{Instant, Sleep};
-use tokio_rustls::TlsAcceptor;
 
 use crate::http2::{self, Code, PREFACE};
 use crate::limiter::{ConnState, Permit, StateHandle};
@@ -100,7 +99,7 @@ impl Conn {
     /// returns `None`.
     pub async fn open(
         accepted: AcceptedConnection,
-        acceptor: Option<&TlsAcceptor>,
+        acceptor: Option<&tls::ServerAcceptor>,
         limits: ConnLimits,
     ) -> Option<Conn> {
         let AcceptedConnection { stream, from, permit } = accepted;

@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+
+use super::ServerAcceptor;
 
 /// Time limit for a TLS handshake, which needs only two round trips and a signature.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,14 +44,14 @@ pub async fn first_byte(stream: &TcpStream, within: Duration) -> io::Result<u8> 
 ///
 /// # Errors
 /// [`io::ErrorKind::TimedOut`] on timeout, or the handshake error. A plaintext client gets a 400 response first.
-pub async fn accept(acceptor: Option<&TlsAcceptor>, stream: TcpStream, limit: Duration) -> io::Result<Io> {
+pub async fn accept(acceptor: Option<&ServerAcceptor>, stream: TcpStream, limit: Duration) -> io::Result<Io> {
     let Some(acceptor) = acceptor else { return Ok(Io::Plain(stream)) };
     let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
     // Boxed: the handshake future is larger than the state of an established connection.
     timeout(limit, Box::pin(handshake(acceptor, stream))).await.map_err(|_| timed_out())?
 }
 
-async fn handshake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<Io> {
+async fn handshake(acceptor: &ServerAcceptor, mut stream: TcpStream) -> io::Result<Io> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE {
         // The same response as Go's net/http, for users who type http:// instead of https://.

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use rustls::NamedGroup::{self, X25519, secp256r1, secp384r1};
 use rustls::crypto::CryptoProvider;
 #[cfg(feature = "aws-lc-rs")]
 use rustls::crypto::aws_lc_rs as native;
@@ -13,7 +14,23 @@ use rustls::server::ProducesTickets;
 
 /// The provider of every TLS configuration that Piko builds. The process's default is neither read nor set.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(native::default_provider())
+    let mut provider = native::default_provider();
+    // A client sends a key share for its first group, and P-384 takes several times the CPU time of X25519.
+    provider.kx_groups.sort_by_key(|group| group.name() == secp384r1);
+    Arc::new(provider)
+}
+
+/// For a client that does not [prefer P-384](prefers_p384). A rustls server selects that curve whenever a client without
+/// post-quantum groups lists it, which costs most such clients a HelloRetryRequest (RFC 8446, section 4.1.4).
+pub(super) fn provider_without_p384() -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(provider());
+    provider.kx_groups.retain(|group| group.name() != secp384r1);
+    Arc::new(provider)
+}
+
+/// Whether P-384 is the first of a client's groups among the curves that the provider supports.
+pub(super) fn prefers_p384(groups: &[NamedGroup]) -> bool {
+    groups.iter().find(|group| matches!(group, X25519 | secp256r1 | secp384r1)) == Some(&secp384r1)
 }
 
 /// Random session ticket keys, which rotate every six hours and never leave the process.

@@ -1,5 +1,6 @@
 //! Server-side TLS. Renewed certificates are picked up without a restart.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -7,14 +8,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_units::Invalid;
-use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{Acceptor, NoServerSessionStorage};
 use rustls::sign::CertifiedKey;
+use rustls::{NamedGroup, ServerConfig};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tokio_rustls::TlsAcceptor;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::accept::Io;
@@ -22,7 +25,7 @@ use super::cert_files::{CertFiles, LoadedCertFiles};
 use super::cert_store::{ACME_TLS_ALPN, CertStore};
 use super::client_auth::LiveClientVerifier;
 use super::client_trust::VerifiedClient;
-use super::crypto::ticketer;
+use super::crypto::{prefers_p384, provider_without_p384, ticketer};
 use super::files::{TlsError, reject_empty_paths};
 use super::optional_client_auth::ProofOfPossession;
 use super::provider;
@@ -86,22 +89,35 @@ struct OptionalCerts {
 pub struct ServerAcceptor {
     /// For handshakes that request no certificate.
     pub(super) anonymous: Arc<ServerConfig>,
+    /// The same for a client that prefers P-384.
+    anonymous_p384: Arc<ServerConfig>,
     sessions: Arc<ClientSessions>,
     pub(super) clients: Option<Arc<LiveClientVerifier>>,
     optional_certs: Arc<OptionalCerts>,
 }
 
 impl ServerAcceptor {
-    /// The acceptor for one connection.
-    pub fn current(&self) -> TlsAcceptor {
+    /// Performs the handshake of one connection.
+    ///
+    /// # Errors
+    /// If the handshake fails.
+    pub async fn accept<T: AsyncRead + AsyncWrite + Unpin>(&self, io: T) -> io::Result<TlsStream<T>> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
+        let config = self.config(start.client_hello().named_groups().unwrap_or_default());
+        start.into_stream(config.map_err(io::Error::other)?).await
+    }
+
+    /// The configuration for a client that offers these key exchange groups.
+    pub(super) fn config(&self, groups: &[NamedGroup]) -> Result<Arc<ServerConfig>, rustls::Error> {
+        let base = if prefers_p384(groups) { &self.anonymous_p384 } else { &self.anonymous };
         if self.clients.is_none() && !self.optional_certs.is_requested.load(Relaxed) {
-            return self.anonymous.clone().into();
+            return Ok(base.clone());
         }
         let generation = self
             .clients
             .as_ref()
             .map_or(self.optional_certs.generation.load(Relaxed), |clients| *clients.generation.borrow());
-        Arc::new(self.sessions.config(&self.anonymous, generation)).into()
+        self.sessions.config(base, generation).map(Arc::new)
     }
 
     /// Whether handshakes verify client certificates against `client_cas`. If not, a certificate may be from anyone.
@@ -175,21 +191,26 @@ impl ServerTls {
     /// # Errors
     /// If the system's random number generator fails.
     pub fn acceptor(&self, protocols: &[&str]) -> Result<ServerAcceptor, TlsError> {
-        let builder =
-            ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        let mut config = builder.clone().with_no_client_auth().with_cert_resolver(self.store.clone());
-        config.ticketer = ticketer()?;
-        config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+        let mut alpn: Vec<_> = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
         // With any protocol in the list, rustls rejects the clients that offer only others.
         let validates = self.is_managed && !protocols.is_empty();
-        config.alpn_protocols.extend(validates.then(|| ACME_TLS_ALPN.to_vec()));
+        alpn.extend(validates.then(|| ACME_TLS_ALPN.to_vec()));
+        let ticketer = ticketer()?;
+        let anonymous = |provider| {
+            let builder =
+                ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+            let mut config = builder.with_no_client_auth().with_cert_resolver(self.store.clone());
+            (config.ticketer, config.alpn_protocols) = (ticketer.clone(), alpn.clone());
+            Ok::<_, TlsError>(Arc::new(config))
+        };
         let verifier: Arc<dyn ClientCertVerifier> = match &self.clients {
             Some(clients) => clients.clone(),
             None => Arc::new(ProofOfPossession::default()),
         };
         Ok(ServerAcceptor {
-            anonymous: Arc::new(config),
-            sessions: ClientSessions::new(builder, verifier)?,
+            anonymous: anonymous(provider_without_p384())?,
+            anonymous_p384: anonymous(provider())?,
+            sessions: ClientSessions::new(verifier)?,
             clients: self.clients.clone(),
             optional_certs: self.optional_certs.clone(),
         })
@@ -274,7 +295,8 @@ mod tests {
     #[test]
     fn acme_adds_its_protocol_only_where_others_are_negotiated() {
         let tls = ServerTls::load_all(&ServerTlsConfig::default(), Vec::new(), true).unwrap().unwrap();
-        let offered = |protocols| tls.acceptor(protocols).unwrap().current().config().alpn_protocols.clone();
+        let offered =
+            |protocols| tls.acceptor(protocols).unwrap().config(&[]).unwrap().alpn_protocols.clone();
         assert_eq!(offered(&["h2"]), [b"h2", ACME_TLS_ALPN]);
         assert!(offered(&[]).is_empty());
     }

@@ -15,10 +15,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ProducesTickets};
 use rustls::time_provider::TimeProvider;
-use rustls::{
-    ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
-    WantsVerifier,
-};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 
 use super::crypto::ticketer;
 use super::x509::Fields;
@@ -30,7 +27,6 @@ const MAX_OPTIONAL_AGE: u64 = 300;
 /// Builds a configuration for each handshake that requests a certificate.
 #[derive(Debug)]
 pub(super) struct ClientSessions {
-    builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     verifier: Arc<dyn ClientCertVerifier>,
     /// Not those of other handshakes, whose sessions would leave a client without its certificate.
     keys: Arc<dyn ProducesTickets>,
@@ -50,15 +46,16 @@ struct Handshake {
 }
 
 impl ClientSessions {
-    pub(super) fn new(
-        builder: ConfigBuilder<ServerConfig, WantsVerifier>,
-        verifier: Arc<dyn ClientCertVerifier>,
-    ) -> Result<Arc<ClientSessions>, Error> {
-        Ok(Arc::new(ClientSessions { builder, verifier, keys: ticketer()? }))
+    pub(super) fn new(verifier: Arc<dyn ClientCertVerifier>) -> Result<Arc<ClientSessions>, Error> {
+        Ok(Arc::new(ClientSessions { verifier, keys: ticketer()? }))
     }
 
-    /// The certificates and protocols are those of `base`.
-    pub(super) fn config(self: &Arc<Self>, base: &ServerConfig, generation: u64) -> ServerConfig {
+    /// The provider, the certificates and the protocols are those of `base`.
+    pub(super) fn config(
+        self: &Arc<Self>,
+        base: &ServerConfig,
+        generation: u64,
+    ) -> Result<ServerConfig, Error> {
         let clock = base.time_provider.clone();
         let deadline = match self.verifier.client_auth_mandatory() {
             true => u64::MAX,
@@ -71,12 +68,14 @@ impl ClientSessions {
             deadline,
             not_after: deadline.into(),
         });
-        let builder = self.builder.clone().with_client_cert_verifier(handshake.clone());
+        let builder = ServerConfig::builder_with_provider(base.crypto_provider().clone());
+        let builder =
+            builder.with_safe_default_protocol_versions()?.with_client_cert_verifier(handshake.clone());
         let mut config = builder.with_cert_resolver(base.cert_resolver.clone());
         config.alpn_protocols.clone_from(&base.alpn_protocols);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.ticketer = handshake;
-        config
+        Ok(config)
     }
 }
 

@@ -58,7 +58,11 @@ impl Port {
     }
 
     async fn visit(&self, client: &TlsConnector) -> Option<(HandshakeKind, bool)> {
-        handshake(self.acceptor.current(), client).await
+        handshake(self.current(), client).await
+    }
+
+    fn current(&self) -> TlsAcceptor {
+        self.acceptor.config(&[]).unwrap().into()
     }
 }
 
@@ -105,7 +109,7 @@ async fn a_session_ends_with_its_ca() {
         let port = Port::new(true);
         let client = port.client(version);
         assert_eq!(port.visit(&client).await, Some((Full, true)));
-        let in_progress = port.acceptor.current();
+        let in_progress = port.current();
         rewrite(&port.dir.path().join("cas"), &pair().cert.pem());
         port.acceptor.clients.as_ref().unwrap().reload();
         assert_eq!(handshake(in_progress, &client).await, Some((Resumed, true)));
