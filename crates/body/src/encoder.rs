@@ -57,6 +57,11 @@ impl Encoder {
         };
         Some(Encoder { format: Some(format), _permit })
     }
+
+    /// Whether a body of this length takes much less CPU time as one chunk than as several.
+    pub fn prefers_whole(&self, length: u64) -> bool {
+        matches!(self.format, Some(Format::Gzip(None))) && length <= MAX_CHUNK as u64
+    }
 }
 
 impl BodyFilter for Encoder {

@@ -74,6 +74,10 @@ fn text(headers: &HeaderMap, name: HeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
+pub(crate) fn declared_length(headers: &HeaderMap) -> Option<u64> {
+    text(headers, header::CONTENT_LENGTH).parse().ok()
+}
+
 fn forbids_transform(headers: &HeaderMap) -> bool {
     headers.get_all(header::CACHE_CONTROL).iter().any(|value| has_token(value, "no-transform"))
 }
@@ -90,10 +94,10 @@ fn may_vary(settings: &CompressSettings, response: &ResponseHeader) -> bool {
         }
         None => pattern.eq_ignore_ascii_case(&media_type),
     };
-    let (length, status) = (text(headers, header::CONTENT_LENGTH).parse::<u64>(), response.status.as_u16());
+    let (length, status) = (declared_length(headers), response.status.as_u16());
     !matches!(status, 100..200 | 204 | 205)
         && metadata::coding(headers).is_none()
-        && (matches!(status, 206 | 304) || !length.is_ok_and(|length| length < settings.min_size.0.max(1)))
+        && (matches!(status, 206 | 304) || length.is_none_or(|length| length >= settings.min_size.0.max(1)))
         && !forbids_transform(headers)
         && (status == 304 && media_type.is_empty() || settings.types.iter().any(matches))
 }

@@ -99,9 +99,12 @@ async fn every_coding_decodes_and_no_stream_is_delayed() {
                 "{head}"
             );
         }
-        for (endpoint, kind, is_compressed) in
-            [("site", "plain", true), ("site", "event-stream", false), ("events", "event-stream", true)]
-        {
+        for (endpoint, kind, is_compressed) in [
+            ("site", "plain", true),
+            ("site", "plain&content-length=2000", true),
+            ("site", "event-stream", false),
+            ("events", "event-stream", true),
+        ] {
             let path = format!("/?content-type=text/{kind}&endless=first-event");
             let mut child = curl(&node, endpoint, coding, &path).stdout(Stdio::piped()).spawn().unwrap();
             let (mut stdout, mut seen) = (child.stdout.take().unwrap(), String::new());

@@ -1,11 +1,14 @@
 //! Response body reader for a tunnel stream.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
 use piko_body::{BodyStream, FilterError, MAX_CHUNK};
 use piko_tunnel::stream::receive::{ReceiveError, Receiver, StallWatch};
 use piko_wire::headers;
+use tokio::time::timeout;
 
 use crate::route::transport::is_graceful_end;
 use piko_policy::Failure;
@@ -14,6 +17,8 @@ use piko_policy::Failure;
 pub(crate) const SMALL_CHUNK: usize = 1 << 10;
 /// Approximate size of a coalesced chunk, in bytes: one HTTP/2 frame.
 pub(crate) const COALESCED_CHUNK: usize = 16 << 10;
+/// How long an encoder waits for the rest of a small body. A busy agent sends it within a few of its polls.
+const GATHER_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A response body. A chunk's window is released when the next one is requested, so a slow client applies backpressure
 /// to the service and no buffer grows in between.
@@ -135,6 +140,24 @@ impl ResponseBody {
             self.chain().run_filters().await?;
         }
         Ok(())
+    }
+
+    /// Waits briefly for the rest of an unfiltered body, up to [`MAX_CHUNK`] bytes. The next read reports any error.
+    pub(crate) async fn gather(&mut self) {
+        if self.chain().has_filters() || self.chain().is_complete() {
+            return;
+        }
+        let rest = async {
+            while self.chain().received() <= MAX_CHUNK as u64
+                && let Some(source) = &mut self.source
+            {
+                match source.read().await {
+                    Ok(next) => self.push(next),
+                    Err(error) => return source.error = Some(error),
+                }
+            }
+        };
+        let _ = timeout(GATHER_TIMEOUT, rest).await;
     }
 
     /// Adds what else has arrived of a body's start, since an encoder is much faster on a whole body. It never waits.
