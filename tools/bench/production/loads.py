@@ -1,14 +1,17 @@
 """Open endpoints, beside NGINX and HAProxy."""
 
+import re
 import socket
 import ssl
+import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 
 from parts import cpu, scratch
-from plugins import capture, run
+from plugins import capture
 
 from production.chains import HOST, Chain, client_context, haproxy_hops, nginx_hops, piko, scope
 from production.rounds import Options, interleave
@@ -19,6 +22,8 @@ HEAD = ("Load", "Requests/s", "CPU µs", *(f"{what} ÷ {peer}" for peer in PEERS
 HTTP1, HTTP2 = ("--h1", "-c32"), ("-c8", "-m8")
 #: Loads at a fixed rate take longer, and vary less.
 PACED_ROUNDS = 3
+#: h2load abandons its last requests, so NGINX starts each round with TLS handshakes between its hops.
+WARM_UP_MS = 500
 
 
 @dataclass(frozen=True)
@@ -31,14 +36,27 @@ class Load:
     is_paced: bool = False
 
     def measure(self, chain: Chain, seconds: float) -> tuple[float, float]:
-        length = [] if self.is_paced else [f"-D{round(seconds * 1000)}ms"]
+        def sample() -> tuple[float, float]:
+            return sum(map(cpu, chain.processes)), time.monotonic()
+
+        length = [] if self.is_paced else [f"--warm-up-time={WARM_UP_MS}ms", f"-D{round(seconds * 1000)}ms"]
         endpoint = f"-Hx-piko-endpoint:{self.path if self.path in services() else 'app'}"
-        before = sum(map(cpu, chain.processes))
-        output = run("h2load", *length, *self.flags, endpoint, f"https://127.0.0.1:{chain.port}/{self.path}")
-        used, done = sum(map(cpu, chain.processes)) - before, int(capture(r"(\d+) succeeded", output)[1])
-        if not done or " 0 failed, 0 errored" not in output or " 0 3xx, 0 4xx, 0 5xx" not in output:
+        args = ["h2load", *length, *self.flags, endpoint, f"https://127.0.0.1:{chain.port}/{self.path}"]
+        before = sample()
+        with subprocess.Popen(args, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as h2load:
+            if self.is_paced:
+                output, after = h2load.communicate()[0], sample()
+            else:
+                time.sleep(WARM_UP_MS / 1000)
+                before = sample()
+                time.sleep(seconds)
+                after, output = sample(), h2load.communicate()[0]
+        if not re.search(r"[1-9]\d* succeeded, 0 failed, 0 errored.*\n.* 0 3xx, 0 4xx, 0 5xx", output):
             sys.exit(f"{self.name}: requests through {chain.system} failed; logs are in {scratch}\n{output}")
-        return float(capture(r"([\d.]+) req/s", output)[1]), used / done * 1e6
+        used, elapsed = (end - start for start, end in zip(before, after, strict=True))
+        rate = float(capture(r"([\d.]+) req/s", output)[1])
+        done = int(capture(r"(\d+) succeeded", output)[1]) if self.is_paced else rate * elapsed
+        return rate, used / done * 1e6
 
 
 COMMON = [
