@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 
 use crate::commands::support::{process, secrets};
@@ -97,7 +97,7 @@ fn file(dir: &Path, name: &str) -> String {
 }
 
 fn new_ca(dir: &Path) -> anyhow::Result<()> {
-    let key = KeyPair::generate().context("generate a key")?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("generate a key")?;
     let cert = ca_params().self_signed(&key).context("create a certificate")?;
     secrets::write_all_new(&[
         (&dir.join("ca-key.pem"), &key.serialize_pem(), true),
@@ -160,7 +160,7 @@ fn new(dir: &Path, args: &NewArgs) -> anyhow::Result<String> {
         bail!("--expires: must be greater than 0, such as 90d");
     }
     set_validity(&mut params, args.expires);
-    let key = KeyPair::generate().context("generate a key")?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("generate a key")?;
     let cert = params.signed_by(&key, &issuer).context("create a certificate")?;
     let (cert_file, key_file) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")));
     secrets::write_all_new(&[(&key_file, &key.serialize_pem(), true), (&cert_file, &cert.pem(), false)])?;

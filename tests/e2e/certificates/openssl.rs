@@ -141,6 +141,20 @@ async fn a_client_gets_its_first_curve() {
     }
 }
 
+/// A TLS 1.2 client cannot use a certificate on a curve that it lacks, and P-256 is the one that all have.
+#[test]
+fn generated_keys_are_on_p256() {
+    require!("openssl");
+    let pki = Pki::new();
+    assert!(
+        run(piko(), &["cert", "new", "node", "--host=localhost", "--dir", &pki.path("")]).status.success()
+    );
+    for file in ["ca.pem", "node.pem"] {
+        let output = run(&installed("openssl"), &["x509", "-text", "-in", &pki.path(file)]);
+        assert!(String::from_utf8_lossy(&output.stdout).contains("NIST CURVE: P-256"), "{output:?}");
+    }
+}
+
 #[tokio::test]
 async fn self_signed_certificates_work_for_mutual_tls() {
     require!("openssl");

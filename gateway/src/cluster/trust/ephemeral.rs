@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use piko_net::tls::{AnyCertificate, provider};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio_rustls::rustls::version::TLS13;
@@ -29,13 +30,14 @@ impl Ephemeral {
     /// # Errors
     /// Returns an error if the system's random number generator fails.
     pub(super) fn generate() -> Result<Ephemeral, rustls::Error> {
-        let pair = rcgen::generate_simple_self_signed([NAME.to_owned()]);
-        let pair = pair.map_err(|e| rustls::Error::General(format!("generate a certificate: {e}")))?;
-        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.signing_key.serialize_der()));
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+            .and_then(|key| Ok((CertificateParams::new([NAME.to_owned()])?.self_signed(&key)?, key)));
+        let (cert, key) = pair.map_err(|e| rustls::Error::General(format!("generate a certificate: {e}")))?;
+        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .with_no_client_auth()
-            .with_single_cert(vec![pair.cert.der().clone()], key)?;
+            .with_single_cert(vec![cert.der().clone()], key)?;
         // Links are long-lived, so session resumption gains nothing.
         server.send_tls13_tickets = 0;
         let mut client = ClientConfig::builder_with_provider(provider())

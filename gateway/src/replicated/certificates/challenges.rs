@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use piko_net::tls::{ServerTls, provider};
-use rcgen::{CertificateParams, CustomExtension, KeyPair};
+use rcgen::{CertificateParams, CustomExtension, KeyPair, PKCS_ECDSA_P256_SHA256};
 use sha2::{Digest as _, Sha256};
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::rustls::sign::CertifiedKey;
@@ -60,7 +60,7 @@ impl Challenges {
 
 /// The self-signed certificate of RFC 8737, section 3.
 fn certificate(name: &str, key_authorization: &str) -> Result<CertifiedKey, String> {
-    let key = KeyPair::generate().map_err(|error| error.to_string())?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())?;
     let mut params = CertificateParams::new([name.to_owned()]).map_err(|error| error.to_string())?;
     params.custom_extensions.push(CustomExtension::new_acme_identifier(&Sha256::digest(key_authorization)));
     let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;

@@ -9,7 +9,7 @@ use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewOrder, Order,
     OrderStatus, RetryPolicy,
 };
-use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -117,7 +117,7 @@ impl Attempt<'_> {
             account: account.id().to_owned(),
             profile: config.profile.clone(),
             challenge: self.challenge,
-            key: KeyPair::generate()?.serialize_pem(),
+            key: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem(),
             version,
             created: now(),
         };
