@@ -32,6 +32,17 @@ async fn a_guard_beside_an_open_agent_is_reported_on_any_node() {
 }
 
 #[tokio::test]
+async fn a_guarded_agent_learns_of_an_open_one_that_joins_later() {
+    let nodes = cluster(piko(), 2, &[]).await;
+    let guarded = agent(&nodes[0], "app 1 --allow-ip=10.0.0.1", &[]);
+    nodes[0].upstreams(1).await;
+    // Outlasts the comparisons of a new listener.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    let _open = agent(&nodes[1], "app 2", &[]);
+    logs(&guarded, "bypass this agent's guards").await;
+}
+
+#[tokio::test]
 async fn a_name_from_the_token_is_reported_if_shared_and_equal_guards_are_not() {
     let nodes = cluster(piko(), 2, &[]).await;
     let token = [("PIKO_CONNECT_TOKEN", token_for(&["blog"]))];

@@ -1,10 +1,12 @@
 //! The checks behind [`Message::Warning`]. They run after a listener's registration, and never delay it.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use piko_tunnel::control::{ENDPOINT_SHARED, GUARDS_DIFFER, Message, NO_CERTIFICATE};
 use tokio::task::coop::consume_budget;
+use tokio::time::{Sleep, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
@@ -20,11 +22,16 @@ const INTERVAL: Duration = Duration::from_millis(750);
 const LAST_COMPARISON: u16 = 4;
 /// A pending certificate is watched for about ten minutes.
 const MAX_ROUNDS: u16 = 800;
+/// How often a listener with guards looks for a change of its endpoint's agents, which starts another comparison.
+const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The listeners of one tunnel that are still being checked.
 #[derive(Default)]
 pub(super) struct Warnings {
     waiting: Vec<Check>,
+    /// Those with guards, which a later agent could bypass.
+    watched: Vec<Check>,
+    next_watch: Option<Pin<Box<Sleep>>>,
     /// A task, so that a tunnel that is blocked on its agent holds no permit for queries.
     round: Option<AbortOnDropHandle<(Vec<Check>, Vec<Message>)>>,
     ready: Vec<Message>,
@@ -36,18 +43,21 @@ struct Check {
     /// Those whose certificates are pending.
     hosts: Vec<String>,
     rounds: u16,
+    /// Of the endpoint's agents, at the last comparison.
+    checksum: u32,
     is_shared: bool,
     guards_differ: bool,
 }
 
 impl Warnings {
     pub(super) fn add(&mut self, id: u64, listener: WeakListener, hosts: Vec<String>) {
-        if self.waiting.len() < piko_tunnel::limits::MAX_LISTENERS {
+        if self.waiting.len() + self.watched.len() < piko_tunnel::limits::MAX_LISTENERS {
             self.waiting.push(Check {
                 id,
                 listener,
                 hosts,
                 rounds: 0,
+                checksum: 0,
                 is_shared: false,
                 guards_differ: false,
             });
@@ -62,22 +72,38 @@ impl Warnings {
             }
             if let Some(round) = &mut self.round {
                 let (unfinished, ready) = round.await.unwrap_or_default();
-                self.waiting.extend(unfinished);
+                for check in unfinished {
+                    let is_waiting = check.rounds <= LAST_COMPARISON || !check.hosts.is_empty();
+                    if is_waiting { self.waiting.push(check) } else { self.watched.push(check) }
+                }
                 (self.round, self.ready) = (None, ready);
-            } else if self.waiting.is_empty() {
+            } else if self.waiting.is_empty() && self.watched.is_empty() {
                 *self = Warnings::default();
                 return std::future::pending().await;
+            } else if self.waiting.is_empty() {
+                self.next_watch.get_or_insert_with(|| Box::pin(sleep(WATCH_INTERVAL))).await;
+                self.next_watch = None;
+                self.requeue_changed(shared);
             } else {
                 let task = tokio::spawn(round(std::mem::take(&mut self.waiting), shared.clone()));
                 self.round = Some(AbortOnDropHandle::new(task));
             }
         }
     }
+
+    fn requeue_changed(&mut self, shared: &Shared) {
+        let has_changed = |check: &mut Check| {
+            let listener = check.listener.describe();
+            listener.is_none_or(|(route, ..)| shared.registry.agents_checksum(&route) != check.checksum)
+        };
+        let changed = self.watched.extract_if(.., has_changed);
+        self.waiting.extend(changed.map(|check| Check { rounds: LAST_COMPARISON, ..check }));
+    }
 }
 
 /// Returns the unfinished checks, and the warnings.
 async fn round(checks: Vec<Check>, shared: Arc<Shared>) -> (Vec<Check>, Vec<Message>) {
-    tokio::time::sleep(INTERVAL).await;
+    sleep(INTERVAL).await;
     let (mut unfinished, mut warnings) = (Vec::new(), Vec::new());
     let mut availability = availability(&shared);
     for mut check in checks {
@@ -87,6 +113,7 @@ async fn round(checks: Vec<Check>, shared: Arc<Shared>) -> (Vec<Check>, Vec<Mess
             warnings.push(Message::Warning { id: check.id, code: code.into(), message: message.into() });
         };
         if matches!(check.rounds, 0 | LAST_COMPARISON) && !check.guards_differ {
+            check.checksum = shared.registry.agents_checksum(&route);
             let siblings = siblings::find(&shared, &route, agent).await;
             if siblings.is_serving && !std::mem::replace(&mut check.is_shared, true) {
                 report(
@@ -111,7 +138,8 @@ async fn round(checks: Vec<Check>, shared: Arc<Shared>) -> (Vec<Check>, Vec<Mess
                 false
             }
         });
-        if check.rounds < LAST_COMPARISON || !check.hosts.is_empty() {
+        let is_watched = guards != Guards::default() && !check.guards_differ;
+        if check.rounds < LAST_COMPARISON || !check.hosts.is_empty() || is_watched {
             unfinished.push(Check { rounds: check.rounds + 1, ..check });
         }
     }
