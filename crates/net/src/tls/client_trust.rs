@@ -5,16 +5,30 @@ use std::sync::Arc;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
 
+use super::accept::Io;
 use super::client_auth::LiveClientVerifier;
+use super::server::ServerAcceptor;
 
 /// The certificate chain with which a client has passed a handshake.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct VerifiedClient {
-    pub(super) verifier: Arc<LiveClientVerifier>,
-    pub(super) chain: Vec<CertificateDer<'static>>,
+    verifier: Arc<LiveClientVerifier>,
+    chain: Vec<CertificateDer<'static>>,
     /// The time of the handshake. A connection outlives its certificate, also if the file changes.
-    pub(super) at: UnixTime,
+    at: UnixTime,
+}
+
+impl ServerAcceptor {
+    /// The client of a connection that was just accepted. `None` without `client_cas`.
+    pub fn client(&self, io: &Io) -> Option<VerifiedClient> {
+        let (verifier, Io::Tls(tls)) = (self.clients.clone()?, io) else { return None };
+        Some(VerifiedClient {
+            verifier,
+            chain: tls.get_ref().1.peer_certificates()?.to_vec(),
+            at: UnixTime::now(),
+        })
+    }
 }
 
 impl VerifiedClient {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_units::Invalid;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, NoServerSessionStorage};
 use rustls::sign::CertifiedKey;
@@ -20,11 +20,9 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-use super::accept::Io;
 use super::cert_files::{CertFiles, LoadedCertFiles};
 use super::cert_store::{ACME_TLS_ALPN, CertStore};
 use super::client_auth::LiveClientVerifier;
-use super::client_trust::VerifiedClient;
 use super::crypto::{prefers_p384, provider_without_p384, ticketer};
 use super::files::{TlsError, reject_empty_paths};
 use super::optional_client_auth::ProofOfPossession;
@@ -123,16 +121,6 @@ impl ServerAcceptor {
     /// Whether handshakes verify client certificates against `client_cas`. If not, a certificate may be from anyone.
     pub fn verifies_clients(&self) -> bool {
         self.clients.is_some()
-    }
-
-    /// The client of a connection that was just accepted. `None` without `client_cas`.
-    pub fn client(&self, io: &Io) -> Option<VerifiedClient> {
-        let (verifier, Io::Tls(tls)) = (self.clients.clone()?, io) else { return None };
-        Some(VerifiedClient {
-            verifier,
-            chain: tls.get_ref().1.peer_certificates()?.to_vec(),
-            at: UnixTime::now(),
-        })
     }
 }
 
