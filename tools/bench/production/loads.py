@@ -41,7 +41,8 @@ class Load:
 
         length = [] if self.is_paced else [f"--warm-up-time={WARM_UP_MS}ms", f"-D{round(seconds * 1000)}ms"]
         endpoint = f"-Hx-piko-endpoint:{self.path if self.path in services() else 'app'}"
-        args = ["h2load", *length, *self.flags, endpoint, f"https://127.0.0.1:{chain.port}/{self.path}"]
+        url = f"https://127.0.0.1:{chain.port}/{self.path}"
+        args = ["timeout", "--foreground", "120", "h2load", *length, *self.flags, endpoint, url]
         before = sample()
         with subprocess.Popen(args, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as h2load:
             if self.is_paced:
@@ -51,7 +52,8 @@ class Load:
                 before = sample()
                 time.sleep(seconds)
                 after, output = sample(), h2load.communicate()[0]
-        if not re.search(r"[1-9]\d* succeeded, 0 failed, 0 errored.*\n.* 0 3xx, 0 4xx, 0 5xx", output):
+        all_succeeded = re.search(r"[1-9]\d* succeeded, 0 failed, 0 errored.*\n.* 0 3xx, 0 4xx, 0 5xx", output)
+        if h2load.returncode or not all_succeeded:
             sys.exit(f"{self.name}: requests through {chain.system} failed; logs are in {scratch}\n{output}")
         used, elapsed = (end - start for start, end in zip(before, after, strict=True))
         rate = float(capture(r"([\d.]+) req/s", output)[1])
