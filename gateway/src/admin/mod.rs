@@ -1,38 +1,16 @@
 //! The admin port: health checks, metrics, status API, events, admin commands and the cluster page.
 
-mod agents;
-mod authorize;
-mod clocks;
-mod command;
-mod commands;
-mod config_api;
-mod config_status;
-mod endpoint;
-mod event_stream;
+mod access;
+mod control;
 mod events;
-mod explain;
 mod explainer;
-mod exposure;
-mod forward;
-mod hints;
-mod hosts;
-mod joining;
-mod key_sets;
+mod message;
 mod overview;
 mod page;
-mod peers;
-mod query;
-mod rates;
-mod reload;
-mod requests;
-mod response;
-mod restore;
-mod revocations;
+mod remote;
 mod routes;
-mod scrape;
 mod state;
-mod stats;
-mod view;
+mod status;
 
 use std::io;
 use std::net::TcpListener;
@@ -48,12 +26,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::runtime::tls::Acceptor;
-pub(crate) use command::channel;
-pub use command::{AdminCommand, ReloadReport, ReloadResult};
 pub(crate) use explainer::Explainer;
-pub(crate) use hosts::Hosts;
-pub(crate) use rates::History;
 pub(crate) use routes::handle_peer_request;
+pub(crate) use state::command::channel;
+pub use state::command::{AdminCommand, ReloadReport, ReloadResult};
+pub(crate) use state::hosts::Hosts;
+pub(crate) use state::rates::History;
 pub(crate) use state::{State, Subscribers};
 
 /// Short timeouts, because admin clients send and read promptly.
@@ -122,7 +100,11 @@ async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
             let response = routes::handle(request, &state, probes_only, &stop).await;
             // From here on, a client that does not read may be evicted: see `Limiter`. Event streams have their own
             // limit.
-            watch.set(if event_stream::is_stream(&response) { ConnState::Busy } else { ConnState::Idle });
+            watch.set(if events::event_stream::is_stream(&response) {
+                ConnState::Busy
+            } else {
+                ConnState::Idle
+            });
             Ok::<_, std::convert::Infallible>(response)
         }
     });

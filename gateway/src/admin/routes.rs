@@ -8,14 +8,17 @@ use hyper::body::Incoming;
 use piko_wire::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use super::joining::{self, Diagnostic};
-use super::query::value;
-use super::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
+use super::access::authorize;
+use super::access::joining::{self, Diagnostic};
+use super::control::{commands, config_api};
+use super::events::{self, event_stream};
+use super::message::query::value;
+use super::message::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
+use super::overview::{self, endpoint, stats};
+use super::page;
+use super::remote::{forward, requests};
 use super::state::State;
-use super::{
-    agents, authorize, commands, config_api, config_status, endpoint, event_stream, events, explain, forward,
-    overview, page, requests, scrape, stats, view,
-};
+use super::status::{agents, clocks, config_status, explain, scrape, view};
 use crate::dynamic::WriteError;
 use crate::events::LOCAL_PATH;
 
@@ -151,7 +154,7 @@ pub(crate) async fn handle_peer_request(
         return json(&synced);
     }
     if path == crate::peer::query::CLOCK_PATH {
-        return json(&super::clocks::now());
+        return json(&clocks::now());
     }
     match requests::parse(method, path, query) {
         Some(_) if !state.links_authenticated => commands::open_links(),
@@ -207,7 +210,7 @@ fn local(path: &str, state: &State) -> Option<AdminResponse> {
         "/status/upstream/tunnels" => json(&view::tunnels(state)),
         "/status/upstream/health" => json(&view::ejected(&state.registry)),
         "/status/proxy/endpoints" => json(&view::endpoint_addresses(&state.registry)),
-        "/status/revocations" => super::revocations::list(state),
+        "/status/revocations" => crate::admin::control::revocations::list(state),
         config_status::PATH => json(&config_status::local(state)),
         "/status/claims" => json(&state.reservations.local.status()),
         "/status/certificates" => json(&state.proxy_certificates.status()),

@@ -116,8 +116,11 @@ fn every_route_is_described() {
             && text.bytes().all(|byte| byte.is_ascii_lowercase() || b"/._-".contains(&byte))
     };
     let mut found = 0;
-    for file in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/src/admin")).unwrap() {
-        let file = file.unwrap().path();
+    let mut pending = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/src/admin")];
+    while let Some(file) = pending.pop() {
+        if file.is_dir() {
+            pending.extend(std::fs::read_dir(&file).unwrap().map(|entry| entry.unwrap().path()));
+        }
         if file.extension().is_none_or(|extension| extension != "rs") {
             continue;
         }

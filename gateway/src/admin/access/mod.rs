@@ -1,0 +1,4 @@
+//! Authorization of admin requests.
+
+pub(crate) mod authorize;
+pub(crate) mod joining;
