@@ -98,7 +98,7 @@ impl Reconciler {
         {
             for endpoint in endpoints {
                 let (service, change) = match state.applied.get(&endpoint) {
-                    Some(listener) if listener.is_closed => (None, "closed"),
+                    Some(listener) if !listener.is_serving() => (None, "closed"),
                     listener => (listener.map(ResolvedListener::shown_addr), change),
                 };
                 info!(source = source.as_str(), %endpoint, service, "discovery: listener {change}");
@@ -123,7 +123,7 @@ impl Reconciler {
 
     /// Whether any listener is not closed.
     pub(crate) fn is_serving(&self) -> bool {
-        self.0.lock().applied.values().any(|listener| !listener.is_closed)
+        self.0.lock().applied.values().any(ResolvedListener::is_serving)
     }
 
     /// Whether every source has been read, a node has responded to their first listeners, and none is stale.

@@ -188,7 +188,7 @@ impl ServiceFactory {
             basic_auth: listener.basic_auth.as_ref().map(|basic_auth| BasicAuth::new(basic_auth.expose())),
             policy: policy_for_nodes(&listener.allow_ips, &listener.logins, listener.allowed.is_some())
                 .map(Box::new),
-            priority: listener.priority,
+            priority: listener.registered_priority(),
             udp: listener.udp,
             hosts: listener.hosts.clone(),
             remote_port: listener.remote_port,
@@ -196,7 +196,7 @@ impl ServiceFactory {
             host_rule: listener.host_rule.clone(),
             rules,
             health: listener.health.clone(),
-            is_closed: listener.is_closed,
+            is_closed: !listener.is_serving(),
             host_owners: listener.host_owners.clone(),
             inspect: self.ring.clone(),
             target,

@@ -41,7 +41,7 @@ impl HostOwners {
 }
 
 impl Claim {
-    /// The claims of a listener. The first is its endpoint.
+    /// The claims of a listener, for the names that it has set.
     pub fn of(config: &ListenerConfig) -> Vec<Claim> {
         Claim::all(&config.endpoint_id, &config.hosts, config.remote_port.parse().ok(), config.udp)
     }
@@ -49,7 +49,8 @@ impl Claim {
     pub(crate) fn all(endpoint: &str, hosts: &[String], port: Option<u16>, udp: bool) -> Vec<Claim> {
         let hosts = hosts.iter().map(|host| Claim::host(host));
         let port = port.filter(|port| *port != 0).map(if udp { Claim::UdpPort } else { Claim::TcpPort });
-        [Claim::Endpoint(endpoint.to_ascii_lowercase())].into_iter().chain(hosts).chain(port).collect()
+        let endpoint = (!endpoint.is_empty()).then(|| Claim::Endpoint(endpoint.to_ascii_lowercase()));
+        endpoint.into_iter().chain(hosts).chain(port).collect()
     }
 
     pub(crate) fn host(name: &str) -> Claim {

@@ -44,11 +44,8 @@ pub(super) fn resolve(key: &str, config: &ListenerConfig) -> Result<(Destination
     })?;
     let host = list.only_host().map(|host| host.to_bare_string());
     let service = match (config.protocol, host.or_else(|| items.is_empty().then(|| "localhost".to_owned()))) {
-        (Protocol::Tcp, _) => ServiceAddr::Tcp(Address::Tcp { host: "*".into(), port: 0 }),
-        (Protocol::Http, Some(host)) => {
-            let place = Address::Tcp { host, port: 0 };
-            ServiceAddr::Http(HttpAddr { scheme: HttpScheme::Http, place, prefix: String::new() })
-        }
+        (Protocol::Tcp, _) => unspecified(Protocol::Tcp, "*".into()),
+        (Protocol::Http, Some(host)) => unspecified(Protocol::Http, host),
         (Protocol::Http, None) => {
             let message =
                 "must have one host for HTTP, as in localhost:3000-9999; for several, set protocol: tcp";
@@ -56,4 +53,15 @@ pub(super) fn resolve(key: &str, config: &ListenerConfig) -> Result<(Destination
         }
     };
     Ok((list, service))
+}
+
+/// The value of the frozen [`super::Listener::service`] for a listener without an address of its own.
+pub(super) fn unspecified(protocol: Protocol, host: String) -> ServiceAddr {
+    let place = Address::Tcp { host, port: 0 };
+    match protocol {
+        Protocol::Tcp => ServiceAddr::Tcp(place),
+        Protocol::Http => {
+            ServiceAddr::Http(HttpAddr { scheme: HttpScheme::Http, place, prefix: String::new() })
+        }
+    }
 }

@@ -56,6 +56,7 @@ pub use policy::LoginConfig;
 pub(crate) use policy::for_nodes as policy_for_nodes;
 pub(crate) use proxy_port::ProxyAddr;
 pub use proxy_port::ProxyPortConfig;
+pub(crate) use resolved::Availability;
 pub use resolved::ResolvedListener;
 pub use route::{Route, RouteConfig};
 pub(crate) use rules::Rules;

@@ -12,7 +12,7 @@ use piko_wire::EndpointId;
 use super::address::{Protocol, ServiceAddr, directory, parse_addr};
 use super::listener::{HostHeader, Listener, ListenerConfig};
 use super::policy::{self, check_basic_auth};
-use super::resolved::ResolvedListener;
+use super::resolved::{Availability, ResolvedListener};
 use super::{AgentConfig, destinations, exposure, route};
 
 impl AgentConfig {
@@ -63,7 +63,21 @@ impl AgentConfig {
     pub(crate) fn resolve_listener(
         &self,
         key: &str,
+        config: ListenerConfig,
+    ) -> Result<ResolvedListener, Invalid> {
+        self.resolve_as(key, config, Availability::Serving)
+    }
+
+    /// Validates a listener that refuses every stream, and so needs no address.
+    pub(crate) fn resolve_closed(&self, config: ListenerConfig) -> Result<ResolvedListener, Invalid> {
+        self.resolve_as("", config, Availability::Closed)
+    }
+
+    fn resolve_as(
+        &self,
+        key: &str,
         mut config: ListenerConfig,
+        availability: Availability,
     ) -> Result<ResolvedListener, Invalid> {
         let endpoint: EndpointId = config.endpoint_id.parse().map_err(|e| {
             Invalid::new(format!("{key}.endpoint_id"), format!("{:?}: {e}", config.endpoint_id))
@@ -73,6 +87,9 @@ impl AgentConfig {
             config.destinations.clear();
         }
         let (allowed, service) = match config.destinations.is_empty() {
+            true if availability == Availability::Closed && config.addr.is_empty() => {
+                (None, destinations::unspecified(config.protocol, "localhost".into()))
+            }
             true => (None, service(&config).map_err(|message| Invalid::new(format!("{key}.addr"), message))?),
             false => {
                 destinations::resolve(key, &config).map(|(list, service)| (Some(Arc::new(list)), service))?
@@ -134,7 +151,7 @@ impl AgentConfig {
             rules: None,
             host_rule: Default::default(),
             is_virtual: false,
-            is_closed: false,
+            availability,
             host_owners: Default::default(),
             header_case: if config.lowercase_headers { HeaderCase::Lower } else { HeaderCase::Capitalized },
         })

@@ -25,13 +25,36 @@ pub struct ResolvedListener {
     pub(crate) host_rule: HostRule,
     /// If set, nothing goes to the listener's own service.
     pub(crate) rules: Option<Rules<Arc<ResolvedListener>>>,
-    /// It only keeps its names, and refuses every stream.
-    pub(crate) is_closed: bool,
+    pub(crate) availability: Availability,
     pub(crate) host_owners: HostOwners,
     pub(crate) header_case: HeaderCase,
 }
 
+/// Whether a listener accepts streams. Only a discovered one may not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Availability {
+    Serving,
+    /// It is valid, but none of its replicas is ready.
+    Unready,
+    /// It only keeps the names of an object that is not served.
+    Closed,
+}
+
 impl ResolvedListener {
+    /// Whether it accepts streams.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.availability == Availability::Serving
+    }
+
+    /// The priority that the nodes get. A closed listener is the last standby, so that it takes no requests from
+    /// another agent that serves the endpoint.
+    pub(crate) fn registered_priority(&self) -> u8 {
+        match self.availability {
+            Availability::Serving | Availability::Unready => self.priority,
+            Availability::Closed => u8::MAX,
+        }
+    }
+
     /// See [`super::ListenerConfig::destinations`].
     pub fn destinations(&self) -> &[String] {
         &self.destinations

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 
 use serde_json::{Map, Value, json};
 
-use super::listing::Discovered;
 use crate::config::{ListenerConfig, Protocol, deserialize_listeners};
 
 /// Maximum size of a value, in bytes. As much as a listener's policy may have.
@@ -99,9 +98,9 @@ impl Syntax {
         Ok(Labels { prefix: self.prefix, values })
     }
 
-    /// The endpoint, hosts and port that labels name, however invalid they are otherwise: see [`Discovered::closed`].
+    /// The endpoint, hosts and port that labels name, however invalid they are otherwise: see [`Closed`](super::Closed).
     pub fn names<'a>(self, all: impl IntoIterator<Item = (&'a String, &'a String)>) -> ListenerConfig {
-        let mut config = ListenerConfig::new("", Discovered::NO_ADDR, Protocol::Http);
+        let mut config = ListenerConfig::new("", "", Protocol::Http);
         for (name, value) in
             all.into_iter().filter(|(name, value)| is_for_piko(name) && value.len() <= MAX_VALUE)
         {

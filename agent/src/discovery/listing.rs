@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::closed::Closed;
 use crate::config::claim::Claim;
-use crate::config::{AgentConfig, HostRule, ListenerConfig, PathRule, ResolvedListener, Rules};
+use crate::config::{AgentConfig, Availability, HostRule, ListenerConfig, PathRule, ResolvedListener, Rules};
 use crate::public_url::{Public, printable};
 
 /// A source of listeners. An earlier one wins a conflict.
@@ -46,11 +47,8 @@ pub struct Discovered {
     /// If not empty, the rules that route its requests in place of `config.addr`. Each backend has its own keys, of
     /// which the agent enforces `allow_ips` too.
     pub paths: Vec<PathRule<Arc<Discovered>>>,
-    /// Why it is not served. It keeps its endpoint, hosts and port from later listeners and from wildcards, and its
-    /// requests get 503. The same happens to one that is invalid or in conflict.
-    pub closed: Option<String>,
-    /// It is closed only briefly. It is not registered, so that nodes hold its requests for `proxy.endpoint_grace`.
-    pub is_restarting: bool,
+    /// Why its source does not serve it. One that turns out invalid or in conflict is [`Closed::Unavailable`] too.
+    pub closed: Option<Closed>,
     /// The names that it has even against an earlier listener, because it had them before.
     pub(crate) held: Vec<Claim>,
 }
@@ -135,9 +133,6 @@ impl Listing {
 }
 
 impl Discovered {
-    /// The `addr` of a closed listener that has none. It is never dialed.
-    pub const NO_ADDR: &str = "closed.invalid:80";
-
     /// Creates a listener with one address.
     pub fn new(origin: String, config: ListenerConfig) -> Discovered {
         Discovered {
@@ -148,18 +143,35 @@ impl Discovered {
             host_rule: HostRule::Any,
             paths: Vec::new(),
             closed: None,
-            is_restarting: false,
             held: Vec::new(),
         }
     }
 
     /// Creates a closed listener. Only the names in `config` matter, and they may be invalid.
-    pub fn closed(origin: String, config: ListenerConfig, reason: String) -> Discovered {
-        Discovered { closed: Some(reason), ..Discovered::new(origin, config) }
+    pub fn closed(origin: String, config: ListenerConfig, closed: Closed) -> Discovered {
+        Discovered { closed: Some(closed), ..Discovered::new(origin, config) }
+    }
+
+    pub(super) fn is_restarting(&self) -> bool {
+        matches!(self.closed, Some(Closed::Restarting(_)))
+    }
+
+    /// The names that it asks for.
+    pub(super) fn claims(&self) -> Vec<Claim> {
+        let mut claims = Claim::of(&self.config);
+        if matches!(self.closed, Some(Closed::Denied(_))) {
+            claims.retain(|claim| matches!(claim, Claim::Host(_)));
+        }
+        claims
+    }
+
+    /// Its claim to an endpoint, without which it is not registered.
+    pub(super) fn endpoint(&self) -> Option<Claim> {
+        self.claims().into_iter().find(|claim| matches!(claim, Claim::Endpoint(_)))
     }
 
     pub(super) fn problem(&self, reason: &str) -> Problem {
-        let severity = if self.is_restarting { Severity::Info } else { Severity::Error };
+        let severity = if self.is_restarting() { Severity::Info } else { Severity::Error };
         Problem::with_severity(severity, &self.origin, reason)
     }
 
@@ -185,7 +197,9 @@ impl Discovered {
         listener.replicas.clone_from(&self.replicas);
         listener.host_rule = self.host_rule.clone();
         listener.is_virtual = self.addressing == Addressing::Virtual;
-        listener.is_closed = self.addressing == Addressing::Unready;
+        if self.addressing == Addressing::Unready {
+            listener.availability = Availability::Unready;
+        }
         if !self.paths.is_empty() {
             listener.rules =
                 Some(Rules::new(&self.paths, |backend| backend.resolve(defaults).map(Arc::new))?);

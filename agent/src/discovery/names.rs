@@ -20,7 +20,7 @@ impl<'a> Names<'a> {
         });
         let mut names = Names(of_file.map(|claim| (claim, None)).collect());
         let held = all.clone().map(|found| (found, found.held.clone()));
-        for (found, claims) in held.chain(all.map(|found| (found, Claim::of(&found.config)))) {
+        for (found, claims) in held.chain(all.map(|found| (found, found.claims()))) {
             for claim in claims {
                 if names.wildcard_of_file(&claim).is_none() {
                     names.0.entry(claim).or_insert(Some(found));
@@ -44,11 +44,11 @@ impl<'a> Names<'a> {
         found: &Discovered,
         defaults: &AgentConfig,
     ) -> Result<ResolvedListener, String> {
-        if let Some(reason) = &found.closed {
-            return Err(reason.clone());
+        if let Some(closed) = &found.closed {
+            return Err(closed.to_string());
         }
         let mut listener = found.resolve(defaults)?;
-        if let Some(lost) = Claim::of(&found.config).into_iter().find(|claim| !self.owns(found, claim)) {
+        if let Some(lost) = found.claims().into_iter().find(|claim| !self.owns(found, claim)) {
             return Err(match self.0.get(&lost) {
                 Some(Some(owner)) => format!("{lost} belongs to {}", owner.origin),
                 _ => format!("{} belongs to the agent's file", self.wildcard_of_file(&lost).unwrap_or(lost)),
@@ -69,27 +69,25 @@ impl<'a> Names<'a> {
 
     /// The listener that keeps a closed object's names on the nodes. There is none without an endpoint.
     pub(super) fn close(&self, found: &Discovered, defaults: &AgentConfig) -> Option<ResolvedListener> {
-        let (config, claims) = (&found.config, Claim::of(&found.config));
+        let (config, claims) = (&found.config, found.claims());
         let is_covered = claims.iter().flat_map(Claim::wildcards).any(|claim| self.0.contains_key(&claim));
-        if !self.owns(found, &claims[0]) || (found.is_restarting && !is_covered) {
+        if !self.owns(found, &found.endpoint()?) || (found.is_restarting() && !is_covered) {
             return None;
         }
-        let bare = ListenerConfig::new(config.endpoint_id.clone(), Discovered::NO_ADDR, config.protocol);
+        let bare = ListenerConfig::new(config.endpoint_id.clone(), "", config.protocol);
         let bare = ListenerConfig { udp: config.udp, ..bare };
         let with_port = ListenerConfig { remote_port: config.remote_port.clone(), ..bare.clone() };
         let mut hosts = config.hosts.clone();
         hosts.retain(|host| is_host(host) && self.owns(found, &Claim::host(host)));
         // With as many of its keys as are valid, so that its policy and open streams stay.
         let mut closed = [config.clone(), with_port, bare].into_iter().find_map(|config| {
-            defaults.resolve_listener("", ListenerConfig { hosts: hosts.clone(), ..config }).ok()
+            defaults.resolve_closed(ListenerConfig { hosts: hosts.clone(), ..config }).ok()
         })?;
         let is_port = |claim: &&Claim| matches!(claim, Claim::TcpPort(_) | Claim::UdpPort(_));
         if claims.iter().filter(is_port).any(|port| !self.owns(found, port)) {
             closed.listener.remote_port = None;
         }
         closed.replicas.clone_from(&found.replicas);
-        // As the last standby, it takes no requests from another agent that serves the endpoint.
-        (closed.is_closed, closed.listener.priority) = (true, u8::MAX);
         Some(closed)
     }
 }

@@ -6,6 +6,7 @@ use piko_tunnel::limits::MAX_LISTENERS;
 use piko_wire::EndpointId;
 use tracing::{info, warn};
 
+use super::closed::Closed;
 use super::listing::{Listing, Problem, Severity, Source};
 use super::names::Names;
 use crate::config::{AgentConfig, ResolvedListener};
@@ -65,7 +66,7 @@ impl Sources {
         state.is_stale = true;
         state.error.get_or_insert_with(|| reason.to_owned());
         for found in state.listing.iter_mut().flat_map(|listing| &mut listing.listeners) {
-            found.closed.get_or_insert_with(|| reason.to_owned());
+            found.closed.get_or_insert_with(|| Closed::Unavailable(reason.to_owned()));
         }
     }
 

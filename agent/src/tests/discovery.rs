@@ -139,7 +139,8 @@ fn file_wins_and_a_bad_listener_affects_no_other() {
     let unchanged = registry.get("c").unwrap().id;
     let file = AgentConfig { listeners: vec![found("a", &["*.file.test"]).config], ..AgentConfig::default() };
     assert_eq!(reconciler.reload(&file).unwrap().removed.len(), 1);
-    assert!(registry.get("b").unwrap().service.is_closed);
+    let closed = registry.get("b").unwrap().service.clone();
+    assert_eq!((closed.is_closed, closed.priority), (true, u8::MAX));
     let by_file =
         ["endpoint a", "host *.file.test"].map(|claim| format!("{claim} belongs to the agent's file"));
     assert_eq!(refusals(), [&by_file[0], &by_file[1], "", taken]);

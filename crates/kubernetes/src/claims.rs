@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use piko_agent::discovery::Claim;
+use piko_agent::discovery::{Claim, Closed};
 
 use crate::plan::{Object, Plan, Planned, normal_host};
 
@@ -101,7 +101,7 @@ impl Claims {
             if let Some(reason) = refusal {
                 listener.objects.iter().for_each(|index| plan.objects[*index].problems.push(reason.clone()));
                 let mut closed = listener.clone();
-                closed.found.closed = Some(reason);
+                closed.found.closed = Some(Closed::Denied(reason));
                 refused.push(closed);
                 return false;
             }
@@ -110,11 +110,10 @@ impl Claims {
             next.0.extend(first.map(|claim| (claim.to_string(), holder.clone())));
             true
         });
-        // Without an endpoint they are not registered, but keep their hosts from the namespace's own wildcards.
+        // They keep their hosts from the namespace's own wildcards.
         for mut listener in refused {
             let (config, own) = (&mut listener.found.config, &plan.objects[listener.objects[0]].namespace);
             config.hosts.retain(|host| next.conflict(&Claim::Host(normal_host(host)), own).is_none());
-            (config.endpoint_id, config.remote_port) = (String::new(), String::new());
             plan.listeners.push(listener);
         }
         next

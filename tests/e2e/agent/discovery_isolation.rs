@@ -1,7 +1,7 @@
 //! A property of discovery: breaking one object opens nothing, and closes nothing of another.
 
 use piko_agent::config::{AgentConfig, ListenerConfig, Protocol};
-use piko_agent::discovery::{Discovered, Listing, Syntax, dry_run};
+use piko_agent::discovery::{Closed, Discovered, Listing, Syntax, dry_run};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -40,7 +40,9 @@ fn listings(objects: &[Keys]) -> [Listing; 2] {
         let config = syntax.parse(&labels).and_then(|labels| labels.listener(&keys[0].1, "127.0.0.1:1"));
         listings[i / 3].listeners.push(match config {
             Ok(config) => Discovered::new(i.to_string(), config),
-            Err(reason) => Discovered::closed(i.to_string(), syntax.names(&labels), reason),
+            Err(reason) => {
+                Discovered::closed(i.to_string(), syntax.names(&labels), Closed::Unavailable(reason))
+            }
         });
     }
     listings

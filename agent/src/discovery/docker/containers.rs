@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 use tokio::time::Instant;
 
 use crate::dial::network::source;
+use crate::discovery::closed::Closed;
 use crate::discovery::foreign::container::find_guard;
 use crate::discovery::labels::{Labels, Syntax, is_for_piko};
 use crate::discovery::listing::{Discovered, Problem, Severity};
@@ -166,14 +167,20 @@ impl Container {
             || SIGNALS.contains(&(own.trim_start_matches("SIG"), signal))
     }
 
-    /// Why it gets no traffic, and whether that is a step of a restart.
-    fn unready(&self) -> Option<(&'static str, bool)> {
+    /// Why it gets no traffic.
+    fn unready(&self) -> Option<Closed> {
         match self.state.as_str() {
-            "paused" => Some(("is paused", false)),
-            "restarting" => Some(("is restarting", true)),
-            state if state == "stopping" || self.signaled_at.is_some() => Some(("is stopping", true)),
-            _ if self.status.contains("(unhealthy)") => Some(("is unhealthy; see its health check", false)),
-            _ if self.status.contains("starting)") => Some(("has not passed its health check yet", true)),
+            "paused" => Some(Closed::Unavailable("is paused".into())),
+            "restarting" => Some(Closed::Restarting("is restarting".into())),
+            state if state == "stopping" || self.signaled_at.is_some() => {
+                Some(Closed::Restarting("is stopping".into()))
+            }
+            _ if self.status.contains("(unhealthy)") => {
+                Some(Closed::Unavailable("is unhealthy; see its health check".into()))
+            }
+            _ if self.status.contains("starting)") => {
+                Some(Closed::Restarting("has not passed its health check yet".into()))
+            }
             _ => None,
         }
     }
@@ -187,7 +194,8 @@ impl Container {
     ) -> Discovered {
         let origin = format!("container {}", self.name());
         self.listener(&origin, all, default_network, problems).unwrap_or_else(|reason| {
-            Discovered::closed(origin, Syntax::DOCKER.names(self.labels.iter().flatten()), reason)
+            let names = Syntax::DOCKER.names(self.labels.iter().flatten());
+            Discovered::closed(origin, names, Closed::Unavailable(reason))
         })
     }
 
@@ -200,15 +208,14 @@ impl Container {
     ) -> Result<Discovered, String> {
         let labels = Syntax::DOCKER.parse(self.labels.iter().flatten())?;
         let endpoint = labels.get("endpoint").ok_or("piko.endpoint: is missing; set the endpoint's name")?;
-        let close = |(reason, is_restarting): (&str, bool)| -> Result<Discovered, String> {
-            let config = labels.listener(endpoint, Discovered::NO_ADDR)?;
-            Ok(Discovered { is_restarting, ..Discovered::closed(origin.into(), config, reason.into()) })
+        let close = |closed: Closed| -> Result<Discovered, String> {
+            Ok(Discovered::closed(origin.into(), labels.listener(endpoint, "")?, closed))
         };
         if let Some(unready) = self.unready() {
             return close(unready);
         }
         let Some(address) = self.address(all, labels.get("network"), default_network)? else {
-            return close(("has no address; connect it to a network of the agent", true));
+            return close(Closed::Restarting("has no address; connect it to a network of the agent".into()));
         };
         // Not closed, since a router may lead there.
         if !is_shared(address) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::containers::Container;
-use crate::discovery::{Claim, Discovered, Listing, Problem, Severity, Syntax};
+use crate::discovery::{Claim, Closed, Discovered, Listing, Problem, Severity, Syntax};
 
 /// How long a Compose service keeps its names without a container, as between `down` and `up`.
 const COMPOSE_HOLD: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ impl Services {
         // An edited primary comes before its unchanged standby, and a replacement before a container that stops.
         let heir = heirs.min_by_key(|Service { found, labels, .. }| {
             let is_renamed = found.config.endpoint_id != previous.found.config.endpoint_id;
-            (is_renamed, found.config.priority, found.is_restarting, *labels != previous.labels)
+            (is_renamed, found.config.priority, found.is_restarting(), *labels != previous.labels)
         });
         if let Some(heir) = heir {
             if heir.project.is_some() && heir.labels == previous.labels {
@@ -92,9 +92,8 @@ impl Services {
         previous.gone_since = (!exists).then(|| previous.gone_since.unwrap_or(now));
         let hold = if previous.project.is_some() { COMPOSE_HOLD } else { HOLD };
         if previous.gone_since.is_none_or(|since| now < since + hold) && !previous.found.held.is_empty() {
-            previous.found.closed =
-                Some(format!("has stopped, and keeps its names until {hold:?} after it is gone"));
-            (previous.is_running, previous.found.is_restarting) = (false, true);
+            let reason = format!("has stopped, and keeps its names until {hold:?} after it is gone");
+            (previous.is_running, previous.found.closed) = (false, Some(Closed::Restarting(reason)));
             self.0.push(previous);
         }
     }
@@ -109,17 +108,18 @@ impl Services {
             holders.extend(found.held.iter().map(|claim| (claim.clone(), holder.clone())));
         }
         for Service { found, .. } in &mut self.0 {
-            let claims = Claim::of(&found.config);
-            for claim in &claims {
+            for claim in found.claims() {
                 holders.entry(claim.clone()).or_insert_with(|| {
-                    found.held.push(claim.clone());
+                    found.held.push(claim);
                     found.origin.clone()
                 });
             }
-            if !found.held.contains(&claims[0]) {
-                let (endpoint, holder) = (&claims[0], &holders[&claims[0]]);
+            if let Some(endpoint) = found.endpoint().filter(|endpoint| !found.held.contains(endpoint)) {
+                let holder = &holders[&endpoint];
                 let hint = "a replica needs the same Compose project and piko labels";
-                found.closed.get_or_insert(format!("{endpoint} belongs to {holder}; {hint}"));
+                found
+                    .closed
+                    .get_or_insert(Closed::Unavailable(format!("{endpoint} belongs to {holder}; {hint}")));
             }
         }
     }
@@ -134,7 +134,7 @@ impl Service {
         let mut found = each.remove(0);
         for other in each {
             match &other.closed {
-                Some(reason) => problems.push(other.problem(reason)),
+                Some(closed) => problems.push(other.problem(&closed.to_string())),
                 None if other.config.priority == found.config.priority => {
                     found.replicas.extend(other.replicas)
                 }

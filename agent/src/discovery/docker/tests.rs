@@ -37,7 +37,7 @@ fn shop(labels: Value, more: Value) -> Result<String, String> {
     let listing = list(&[container(1, all, more), container(2, Value::Null, json!({"Ports": null}))], "");
     let Some(found) = listing.listeners.first() else { return Ok(String::new()) };
     match &found.closed {
-        Some(reason) => Err(reason.clone()),
+        Some(closed) => Err(closed.to_string()),
         None => found.resolve(&AgentConfig::default()).map(|listener| listener.shown_addr()),
     }
 }

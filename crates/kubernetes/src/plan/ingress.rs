@@ -89,7 +89,7 @@ fn labels(ingress: &Ingress, sites: usize, object: &mut Object) -> Result<Labels
         return Err("piko/endpoint: applies only to an Ingress with one host".into());
     }
     // Validated here, with any address, so that an invalid value affects no other Ingress of the host.
-    let config = labels.listener(&object.endpoint(&labels, "any")?, Discovered::NO_ADDR)?;
+    let config = labels.listener(&object.endpoint(&labels, "any")?, "localhost:80")?;
     Discovered::new(String::new(), config).resolve(&AgentConfig::default())?;
     Ok(labels)
 }

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use kube::ResourceExt as _;
 use piko_agent::config::{AgentConfig, Protocol};
-use piko_agent::discovery::{Discovered, HostRule, Labels, Syntax};
+use piko_agent::discovery::{Closed, Discovered, HostRule, Labels, Syntax};
 
 use super::annotations::{self, SOURCE_RANGES};
 use super::backend;
@@ -54,7 +54,8 @@ fn closed(object: &Object, service: &Service) -> Vec<Discovered> {
             config.remote_port = port.port.to_string();
         }
         config.endpoint_id = object.endpoint_or(Some(&names.endpoint_id), &name);
-        Discovered::closed(object.to_string(), config, object.problems.last().cloned().unwrap_or_default())
+        let reason = object.problems.last().cloned().unwrap_or_default();
+        Discovered::closed(object.to_string(), config, Closed::Unavailable(reason))
     };
     ports(service).take(if is_http { 1 } else { usize::MAX }).map(listener).collect()
 }

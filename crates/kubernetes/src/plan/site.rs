@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use piko_agent::config::{ListenerConfig, Protocol};
-use piko_agent::discovery::{Discovered, HostRule, Labels};
+use piko_agent::discovery::{Closed, Discovered, HostRule, Labels};
 
 use super::paths::{self, Rule};
 use super::types::{Cluster, Plan, Planned, digest};
@@ -52,11 +52,9 @@ pub(super) fn add(plan: &mut Plan, cluster: &Cluster, site: &Site, mut parts: Ve
     let (Site::Host(name) | Site::Endpoint(name)) = site;
     let object = &plan.objects[first.object];
     let endpoint = object.endpoint_or(first.endpoint.as_deref(), &name.replace('*', "_"));
-    let mut found = Discovered::new(
-        object.to_string(),
-        ListenerConfig::new(endpoint, Discovered::NO_ADDR, Protocol::Http),
-    );
-    found.closed = served.is_empty().then(|| object.problems.first().cloned().unwrap_or_else(too_many_paths));
+    let mut found = Discovered::new(object.to_string(), ListenerConfig::new(endpoint, "", Protocol::Http));
+    let reason = || object.problems.first().cloned().unwrap_or_else(too_many_paths);
+    found.closed = served.is_empty().then(|| Closed::Unavailable(reason()));
     if let Site::Host(host) = site {
         (found.config.hosts, found.host_rule) = (vec![host.clone()], HostRule::OwnSingleLabel);
         plan.apply_alias(cluster, first.object, &mut found.config);
