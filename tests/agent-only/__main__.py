@@ -1,6 +1,6 @@
 """The agent-only build against a real node.
 
-Usage: python3 tests/agent-only AGENT PIKO [unittest arguments]
+Usage: tests/python tests/agent-only AGENT PIKO [unittest arguments]
 
 AGENT is the binary from `make agent`, and PIKO a full build. The image tests need root.
 """

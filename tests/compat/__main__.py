@@ -14,7 +14,6 @@ from pathlib import Path
 
 import access_log
 import aliases
-import commands
 import data_dirs
 import error_codes
 import exit_codes
@@ -29,7 +28,9 @@ import snapshot
 import traffic
 import withdrawals
 from deployment import Deployment
-from program import CheckError, Program
+from testkit.program import CheckError, Program
+
+import commands
 
 # How long a running deployment gets to show a recorded item, such as a log line still buffered.
 SETTLE_SECONDS = 20.0
@@ -93,7 +94,7 @@ def check_deployment(guard: Guard, piko: Program) -> list[str]:
 
 def main() -> int:
     """Run every check and return the exit code."""
-    parser = argparse.ArgumentParser(prog="python3 tests/compat", description=__doc__)
+    parser = argparse.ArgumentParser(prog="tests/python tests/compat", description=__doc__)
     parser.add_argument("binary", type=Path, help="the piko binary to check")
     parser.add_argument("--record", action="store_true", help="add new items to the snapshots")
     args = parser.parse_args()
@@ -121,7 +122,7 @@ def main() -> int:
         guard.check("deployment", partial(check_deployment, guard, piko))
 
     if guard.has_additions and not args.record:
-        print(f"\nNew items are not guarded yet. Record them: python3 tests/compat --record {args.binary}")
+        print(f"\nNew items are not guarded yet. Record them: tests/python tests/compat --record {args.binary}")
     if guard.failed:
         print("\nA released interface is missing or broken. See tests/compat/README.md.")
     return int(guard.failed)

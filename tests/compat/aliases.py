@@ -7,8 +7,9 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from program import HERE, Program
 from settings import effective, flag, flatten, variable
+from snapshot import HERE
+from testkit.program import Program
 
 RSA_KEY = (HERE / "fixtures/rsa-public.pem").read_text(encoding="ascii")
 EC_KEY = (HERE / "fixtures/ec-public.pem").read_text(encoding="ascii")

@@ -6,7 +6,7 @@ The completion script lists hidden commands, short flags and visible aliases, an
 import re
 from collections.abc import Iterator
 
-from program import Program
+from testkit.program import Program
 
 TRANSITION = re.compile(r'^\s+(\w+),([\w-]+)\)\n\s+cmd="(\w+)"', re.MULTILINE)
 STATE = re.compile(r'^\s+(\w+)\)\n\s+opts="([^"]*)"(.*?)\besac$', re.MULTILINE | re.DOTALL)

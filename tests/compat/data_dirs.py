@@ -1,6 +1,7 @@
 """The data directories that each release wrote, stored under `releases/`.
 
-To add those of a release, run `python3 tests/compat/data_dirs.py BINARY tests/compat/releases/COMMIT/data`. It needs
+To add those of a release, run
+`tests/python tests/compat/data_dirs.py BINARY tests/compat/releases/COMMIT/data`. It needs
 Pebble.
 """
 
@@ -17,9 +18,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from deployment import LOOPBACK, SECRET, Node, node_config, request, reserve_addr, sign, start_node, wait_for
-from program import TIMEOUT, Program
+from deployment import LOOPBACK, SECRET, Node, node_config, reserve_addr, sign, start_node, wait_for
 from released_files import RELEASES
+from testkit.client import request
+from testkit.program import TIMEOUT, Program
 
 CLUSTERS = {"with-secret": {"secret": SECRET}, "without-secret": {}}
 NAMES = ("one.test", "two.test")

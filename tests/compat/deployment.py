@@ -2,7 +2,6 @@
 
 import base64
 import hmac
-import http.client
 import http.server
 import json
 import socket
@@ -17,7 +16,9 @@ from typing import Any
 
 import snapshot
 import testkit
-from program import HERE, TIMEOUT, CheckError, Program
+from snapshot import HERE
+from testkit.client import Response, request
+from testkit.program import TIMEOUT, CheckError, Program
 
 LOOPBACK = "127.0.0.1"
 ANY_PORT = f"{LOOPBACK}:0"
@@ -42,32 +43,6 @@ def sign(claims: Mapping[str, Any], secret: str = SECRET) -> str:
 def admin_token() -> str:
     """Return a JWT that the nodes' admin ports accept."""
     return sign({"exp": 99999999999})
-
-
-@dataclass(frozen=True)
-class Response:
-    """A complete HTTP response."""
-
-    status: int
-    headers: http.client.HTTPMessage
-    body: bytes
-
-    def json(self) -> Any:
-        """Parse the body."""
-        return json.loads(self.body)
-
-
-def request(
-    addr: str, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes | None = None
-) -> Response:
-    """Send one request on a new connection."""
-    connection = http.client.HTTPConnection(addr, timeout=TIMEOUT)
-    try:
-        connection.request(method, target, body, dict(headers or {}))
-        response = connection.getresponse()
-        return Response(response.status, response.headers, response.read())
-    finally:
-        connection.close()
 
 
 @dataclass(frozen=True)

@@ -7,8 +7,8 @@ literal in non-test code. New codes are discovered from the headings of the erro
 import re
 
 import snapshot
-from program import ROOT
 from sources import rust_code
+from testkit.program import ROOT
 
 
 def _documented() -> set[str]:

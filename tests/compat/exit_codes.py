@@ -3,7 +3,7 @@
 import json
 
 from deployment import Deployment, admin_token
-from program import HERE
+from snapshot import HERE
 
 
 def collect(deployment: Deployment) -> set[str]:

@@ -4,8 +4,9 @@ import re
 from collections.abc import Iterator
 
 import snapshot
-from deployment import Deployment, request
+from deployment import Deployment
 from sources import rust_code
+from testkit.client import request
 
 TYPE = re.compile(r"^# TYPE (\w+) (\w+)$", re.MULTILINE)
 SAMPLE = re.compile(r"^(\w+)\{(.*)\} ", re.MULTILINE)

@@ -6,8 +6,9 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from program import HERE, Program
 from settings import KINDS, flag, flatten, is_scalar
+from snapshot import HERE
+from testkit.program import Program
 
 RELEASES = HERE / "releases"
 EXIT_USAGE = 2

@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 from typing import Any
 
-from deployment import Deployment, Response, request, wait_for
+from deployment import Deployment, wait_for
+from testkit.client import Response, request
 
 # Endpoint IDs and error codes of the deployment, which some responses use as object keys.
 DATA_KEYS = {

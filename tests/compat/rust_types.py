@@ -12,8 +12,8 @@ from functools import cache
 from pathlib import Path
 
 import snapshot
-from program import ROOT
 from sources import TEST_FILE, TEST_MODULE
+from testkit.program import ROOT
 
 LIBRARIES = ("piko_agent", "piko_gateway", "piko_plugin")
 MANIFESTS = ("*/Cargo.toml", "crates/*/Cargo.toml", "plugins/sdk/Cargo.toml")

@@ -1,6 +1,6 @@
 """The dynamic document, undelivered events and store keys that each release wrote, stored under `releases/`.
 
-To add those of a release, run `python3 tests/compat/saved_state.py BINARY tests/compat/releases/COMMIT/state`.
+To add those of a release, run `tests/python tests/compat/saved_state.py BINARY tests/compat/releases/COMMIT/state`.
 """
 
 import hashlib
@@ -15,21 +15,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from deployment import (
-    LOOPBACK,
-    SECRET,
-    Node,
-    Response,
-    admin_token,
-    node_config,
-    request,
-    reserve_addr,
-    serve_http,
-    start_node,
-    wait_for,
-)
-from program import ROOT, TIMEOUT, CheckError, Program
+from deployment import LOOPBACK, SECRET, Node, admin_token, node_config, reserve_addr, serve_http, start_node, wait_for
 from released_files import RELEASES
+from testkit.client import Response, request
+from testkit.program import ROOT, TIMEOUT, CheckError, Program
 
 PRIVATE = {"access": {"allow_ips": ["10.8.0.0/16"]}}
 RATE_PERIOD_SECONDS = 86_400

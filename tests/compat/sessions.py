@@ -1,6 +1,7 @@
 """The session cookies that each release issued, stored under `releases/`.
 
-To add those of a release, run `python3 tests/compat/sessions.py BINARY tests/compat/releases/COMMIT/sessions`. It needs
+To add those of a release, run
+`tests/python tests/compat/sessions.py BINARY tests/compat/releases/COMMIT/sessions`. It needs
 OpenSSL.
 """
 
@@ -16,9 +17,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
-from deployment import SECRET, Node, Response, base64url, node_config, request, reserve_addr, serve_http, start_node
-from program import ROOT, CheckError, Program
+from deployment import SECRET, Node, base64url, node_config, reserve_addr, serve_http, start_node
 from released_files import RELEASES
+from testkit.client import Response, request
+from testkit.program import ROOT, CheckError, Program
 
 # Fixed, because a session is bound to its issuer.
 PROVIDER = ("127.0.4.1", 10400)

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from program import Program
+from testkit.program import Program
 
 KINDS = ("server", "agent", "forward")
 YAML_LINE = re.compile(r"( *)(\w+):(?: +(.*?))?(?: +# .*)?")

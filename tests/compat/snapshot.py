@@ -1,7 +1,8 @@
 """Recorded surfaces: sorted text files with one item per line."""
 
-from program import HERE
+from pathlib import Path
 
+HERE = Path(__file__).resolve().parent
 DIRECTORY = HERE / "surface"
 
 

@@ -8,7 +8,7 @@ import re
 from functools import cache
 from pathlib import Path
 
-from program import ROOT
+from testkit.program import ROOT
 
 SKIPPED_DIRECTORIES = {"target", "tests", "benches", "examples", "node_modules"}
 TEST_FILE = re.compile(r"(\w+_)?tests\.rs|fuzz\.rs")

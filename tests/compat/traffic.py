@@ -2,7 +2,8 @@
 
 from functools import partial
 
-from deployment import Deployment, Node, request, wait_for
+from deployment import Deployment, Node, wait_for
+from testkit.client import request
 
 HEADERS = {
     "content-type": "text/plain",

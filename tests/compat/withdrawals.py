@@ -1,6 +1,7 @@
 """The blocked, revoked and deleted tenants that each release saved and exported, stored under `releases/`.
 
-To add those of a release, run `python3 tests/compat/withdrawals.py BINARY tests/compat/releases/COMMIT/withdrawals`.
+To add those of a release, run
+`tests/python tests/compat/withdrawals.py BINARY tests/compat/releases/COMMIT/withdrawals`.
 """
 
 import json
@@ -13,10 +14,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from deployment import LOOPBACK, SECRET, Node, admin_token, node_config, request, sign, start_node
-from program import Program
+from deployment import LOOPBACK, SECRET, Node, admin_token, node_config, sign, start_node
 from released_files import RELEASES
 from saved_state import PRIVATE, Redis
+from testkit.client import request
+from testkit.program import Program
 
 TENANTS = ("active", "blocked", "lifted", "revoked", "deleted")
 DOCUMENT = {

@@ -1,6 +1,6 @@
 """Real programs through destinations, to two customers' networks with the same subnet.
 
-Usage: python3 tests/destinations PIKO [unittest arguments]
+Usage: tests/python tests/destinations PIKO [unittest arguments]
 
 It follows docs/guides/customer-networks.md in private namespaces, and needs root.
 """

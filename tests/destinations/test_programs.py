@@ -1,12 +1,9 @@
 """Each program must reach the customer that its token names, through one node and through two."""
 
-import sys
 import unittest
 
 from network import NODES, PIKO, ROOT, ROUTES, WORK, eventually, sh, start, token
-
-sys.path.insert(0, str(ROOT / "tests/pages"))
-from browser import Browser
+from pages.browser import Browser
 
 SSH = "ssh -i ssh -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
 WIKI = "http://wiki.corp.example/"

@@ -1,6 +1,6 @@
-"""Follow docs/guides/compose.md with a real Docker engine: python3 tests/docker PIKO [SCENARIO...].
+"""Follow docs/guides/compose.md with a real Docker engine: tests/python tests/docker PIKO [SCENARIO...].
 
-It needs root, and runs in the sandbox of tests/kubernetes, which has an engine of its own and leaves nothing behind.
+It needs root, and runs in the sandbox of testkit, which has an engine of its own and leaves nothing behind.
 """
 
 import os
@@ -8,12 +8,10 @@ import sys
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "kubernetes"))
-
-import sandbox
 from host import PROGRAMS, Host
 from scenarios import SCENARIOS
-from support import CheckError
+from testkit import sandbox
+from testkit.program import CheckError
 
 
 def main():

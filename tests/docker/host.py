@@ -6,8 +6,10 @@ import shlex
 import shutil
 import time
 
-import sandbox
-from support import ROOT, Daemons, Program, check, request, run, wait_for
+from testkit import sandbox
+from testkit.client import request
+from testkit.daemons import Daemons, check, run, wait_for
+from testkit.program import ROOT, Program
 
 PROGRAMS = "dockerd docker docker-compose podman containerd runc iptables ip nginx busybox".split()
 # The node's address, which containers reach through their gateway.

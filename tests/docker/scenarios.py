@@ -9,7 +9,9 @@ import time
 
 from clients import steady
 from host import NODE_IP, guide_block
-from support import CheckError, check, request, wait_for
+from testkit.client import request
+from testkit.daemons import check, wait_for
+from testkit.program import CheckError
 
 HEALTH_CHECK = ["--health-cmd=test ! -e /tmp/ill", "--health-interval=200ms", "--health-retries=1"]
 

@@ -1,4 +1,4 @@
-"""Runs the examples of the manual: `python3 tests/docs PIKO [PAGE...]`. README.md describes the markers."""
+"""Runs the examples of the manual: `tests/python tests/docs PIKO [PAGE...]`. README.md describes the markers."""
 
 import argparse
 import os

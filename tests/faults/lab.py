@@ -5,6 +5,8 @@ import asyncio, atexit, base64, collections, hashlib, hmac, json, os, resource, 
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+# The simulated link, and the servers of tests/programs.
+sys.path += [str(ROOT / folder) for folder in ("tools/bench", "tests/programs", "tests/support")]
 PIKO = os.environ.get("PIKO", str(ROOT / "bin/piko"))
 # The namespace is ours alone: so are its ports. Outgoing connections take others, see `enter`.
 BASE = 40_000

@@ -3,13 +3,11 @@
 import asyncio
 import collections
 import contextlib
-import importlib
 import json
 import os
 import re
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 import types
@@ -17,11 +15,11 @@ from pathlib import Path
 
 import guards
 import lab
+import postgresql
+import ssh as openssh
 from cases import case, tally
 from load import Load, frame, websocket
-
-sys.path += [str(lab.ROOT / "tools/bench"), str(lab.ROOT / "tests/programs")]
-wan, postgresql, openssh = map(importlib.import_module, ("wan.link", "postgresql", "ssh"))
+from wan import link as wan
 
 OUTAGE = int(os.environ.get("OUTAGE_SECONDS", 60))
 #: TCP backs off exponentially, so its next retransmission can take as long again as the outage.

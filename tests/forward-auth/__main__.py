@@ -1,6 +1,6 @@
 """Forward authentication against a real oauth2-proxy, directly and behind a tunnel.
 
-Usage: python3 tests/forward-auth PIKO
+Usage: tests/python tests/forward-auth PIKO
 
 oauth2-proxy comes from OAUTH2_PROXY or PATH. Users sign in with its htpasswd form, so no provider is contacted.
 """

@@ -17,9 +17,10 @@ import lifecycle
 import outages
 import pods
 import public
-import sandbox
 from installation import Installation
-from support import ROOT, CheckError, run
+from testkit import sandbox
+from testkit.daemons import run
+from testkit.program import ROOT, CheckError
 
 SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
@@ -29,7 +30,7 @@ SCENARIOS = {
 
 
 def parse_arguments():
-    parser = argparse.ArgumentParser(prog="python3 tests/kubernetes", description=__doc__)
+    parser = argparse.ArgumentParser(prog="tests/python tests/kubernetes", description=__doc__)
     parser.add_argument("piko", type=Path, help="the binary to test")
     parser.add_argument("--only", type=lambda text: text.split(","), default=[*SCENARIOS], help=", ".join(SCENARIOS))
     parser.add_argument("--jobs", type=int, default=3, help="scenarios that run at once (default: 3)")

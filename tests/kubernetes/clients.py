@@ -9,7 +9,8 @@ import socket
 import threading
 import time
 
-from support import NETWORK_ERRORS, CheckError, check
+from testkit.daemons import NETWORK_ERRORS, check
+from testkit.program import CheckError
 
 HOST = "web.tunnel.example.com"
 INTERVAL = 0.1

@@ -9,9 +9,10 @@ import socket
 import ssl
 import urllib.request
 
-import sandbox
 from dns import ClusterDns
-from support import ROOT, TIMEOUT, Daemons, run, wait_for
+from testkit import sandbox
+from testkit.daemons import TIMEOUT, Daemons, run, wait_for
+from testkit.program import ROOT
 
 CNI_PLUGINS = "/usr/lib/cni"
 PROGRAMS = [

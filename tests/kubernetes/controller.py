@@ -5,7 +5,9 @@ import shutil
 import backend
 import guide
 from installation import AGENTS, SMALL, merge
-from support import ROOT, check, request, wait_for
+from testkit.client import request
+from testkit.daemons import check, wait_for
+from testkit.program import ROOT
 
 GUIDE = ROOT / "docs/guides/kubernetes-services.md"
 TRAEFIK_IMAGE = "docker.io/library/traefik:test"

@@ -9,7 +9,9 @@ from backend import ECHO_PORT, HTTP_PORT
 from clients import steady, tcp_echo, udp_echo
 from controller import GUIDE, Controller, ingress, load_balancer
 from namespace import Namespace
-from support import CheckError, check, request, wait_for
+from testkit.client import request
+from testkit.daemons import check, wait_for
+from testkit.program import CheckError
 
 
 def services_guide(piko):

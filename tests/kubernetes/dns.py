@@ -6,7 +6,7 @@ import socket
 import struct
 import threading
 
-from support import wait_for
+from testkit.daemons import wait_for
 
 SERVFAIL = 2
 

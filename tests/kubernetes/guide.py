@@ -2,7 +2,8 @@
 
 import re
 
-from support import ROOT, check
+from testkit.daemons import check
+from testkit.program import ROOT
 
 GUIDE = ROOT / "docs/guides/kubernetes.md"
 

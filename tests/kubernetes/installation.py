@@ -7,7 +7,9 @@ import time
 import guide
 from clients import HttpClient, steady
 from namespace import Namespace
-from support import Program, check, request, wait_for
+from testkit.client import request
+from testkit.daemons import check, wait_for
+from testkit.program import Program
 
 CHART = "deploy/helm/piko"
 NODES = "app.kubernetes.io/name=piko"

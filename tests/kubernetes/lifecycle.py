@@ -4,7 +4,8 @@ import time
 
 import guide
 from installation import AGENTS, CHART, KEYS, SMALL, merge
-from support import ROOT, check, run, wait_for
+from testkit.daemons import check, run, wait_for
+from testkit.program import ROOT
 
 # The last release, as in tests/versions.
 RELEASE, RELEASE_VERSION = "d9f24c05", "0.3.0"

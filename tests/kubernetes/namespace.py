@@ -4,7 +4,8 @@ import json
 import os
 
 from cluster import NODE_IP
-from support import ROOT, CheckError, run, wait_for
+from testkit.daemons import run, wait_for
+from testkit.program import ROOT, CheckError
 
 
 class Namespace:

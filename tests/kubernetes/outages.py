@@ -5,7 +5,7 @@ import time
 
 from clients import steady
 from installation import is_ready
-from support import check, run, wait_for
+from testkit.daemons import check, run, wait_for
 
 # Several readiness probes, and longer than any timeout after which a node could give up waiting for its peers.
 PAUSE = 25

@@ -4,7 +4,7 @@ import ssl
 import urllib.request
 
 from cluster import NODE_IP
-from support import wait_for
+from testkit.daemons import wait_for
 
 API, MANAGEMENT, DNS = f"{NODE_IP}:14000", f"{NODE_IP}:15000", "127.0.0.1:8053"
 

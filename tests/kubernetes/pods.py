@@ -8,7 +8,8 @@ from clients import steady
 from cluster import PAUSE_IMAGE
 from controller import Controller
 from installation import AGENTS
-from support import check, request, wait_for
+from testkit.client import request
+from testkit.daemons import check, wait_for
 
 # One kept-alive connection. `/unready` closes the port of the readiness probe, and `/slow` responds after SIGTERM.
 CONNECTION = r"""

@@ -9,7 +9,8 @@ from clients import HOST, TIMEOUT, tcp_echo, udp_echo
 from cluster import NODE_IP
 from lifecycle import install_released_chart
 from pebble import Pebble
-from support import check, request, wait_for
+from testkit.client import request
+from testkit.daemons import check, wait_for
 
 REQUESTED_PORT = 15000
 

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
 from testkit import free_port as free
 
 

@@ -4,7 +4,6 @@ import contextlib
 import http.client
 import json
 import os
-import subprocess
 import sys
 from pathlib import Path
 
@@ -16,13 +15,6 @@ PIKO = Path(os.environ.get("PIKO", ROOT / "bin/piko")).resolve()
 
 def equal(actual, expected):
     assert actual == expected, f"expected {expected!r:.200}, got {actual!r:.200}"
-
-
-def install(directory: str, *packages: str) -> None:
-    """Install packages from PyPI into a directory, and make them importable."""
-    options = ["--quiet", "--disable-pip-version-check", "--root-user-action=ignore", f"--target={directory}"]
-    subprocess.check_call([sys.executable, "-m", "pip", "install", *options, *packages])
-    sys.path.insert(0, directory)
 
 
 class Node(contextlib.ExitStack):

@@ -1,8 +1,7 @@
-"""Key pairs for the tests of signing. Needs the packages of `PYJWT`."""
+"""Key pairs for the tests of signing. Needs PyJWT with its `crypto` extra."""
 
 from typing import Any
 
-PYJWT = "pyjwt[crypto]==2.15.1"
 
 
 def generate(alg: str, rsa_bits: int = 2048) -> dict[str, Any]:

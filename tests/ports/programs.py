@@ -1,18 +1,14 @@
 """The programs: how each server starts, and what its clients must see. A check gets the address to connect to."""
 
 import hashlib
-import importlib
 import json
-import pathlib
 import shutil
 import socket
-import sys
 import types
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "programs"))
+import postgresql
+import ssh as openssh
 from common import pattern, sh
-
-postgresql, openssh = map(importlib.import_module, ("postgresql", "ssh"))
 
 
 def expect(seen, right):

@@ -24,6 +24,8 @@ import traceback
 import common
 from common import until
 from support import public_server
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
 from testkit import free_port
 
 HERE = pathlib.Path(__file__).resolve().parent

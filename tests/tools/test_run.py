@@ -15,7 +15,7 @@ class RunTest(unittest.TestCase):
         root = Path(self.enterContext(tempfile.TemporaryDirectory()))
         for directory in ("bin", "tools", "tests/go"):
             (root / directory).mkdir(parents=True)
-        for script in ("tests/run", "tests/skips", "tools/suites.sh"):
+        for script in ("tests/run", "tests/python", "tests/skips", "tools/suites.sh"):
             shutil.copy(ROOT / script, root / script)
         for stub in ("bin/cargo", "bin/python3", "tools/setup", "tests/go/run"):
             (root / stub).write_text(f'#!/bin/sh\necho {stub} "$@"\nexit {int(stub == failing)}\n')

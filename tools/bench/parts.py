@@ -2,6 +2,7 @@
 import ctypes, http.client, json, os, re, signal, subprocess, sys, tempfile, time
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 from testkit import free_port as free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent

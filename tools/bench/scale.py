@@ -21,10 +21,10 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
-import testkit
 from parts import HEADERS, PIKO, Node, agent, cpu, free_port, get, rss, scratch, start, stop, stop_all, wait_for
 from plugins import run
 from report import table
+from testkit import polling
 from workloads import certificate
 
 Row = tuple[str, str]
@@ -54,7 +54,7 @@ def metric(node: Node, name: str, label: str = "") -> float:
 
 def wait(what: str, is_done: Callable[[], bool], interval: float = 0.25) -> None:
     """Poll less often than `wait_for`, since a scrape costs the node CPU."""
-    testkit.wait_for(f"{what} (logs are in {scratch})", is_done, interval, TIMEOUT_SECONDS, ignore=(), error=SystemExit)
+    polling.wait_for(f"{what} (logs are in {scratch})", is_done, interval, TIMEOUT_SECONDS, ignore=(), error=SystemExit)
 
 
 def mib(process: Process) -> float:

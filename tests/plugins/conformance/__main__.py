@@ -1,6 +1,6 @@
 """Run the same jobs with every SDK, on a node with default limits.
 
-Usage: PYTHONPATH=tests/plugins python3 -m conformance [LANG...] [JOB...]
+Usage: PYTHONPATH=tests/plugins tests/python -m conformance [LANG...] [JOB...]
 
 PIKO               An optimized piko (bin/piko). A debug build takes minutes to compile each component.
 CONFORMANCE_CACHE  The directory for toolchains and built components (.cache/conformance).

@@ -1,4 +1,4 @@
-"""Ports, processes and polling for the Python suites, each of which has a symbolic link to this package."""
+"""What the Python suites share. `tests/python` puts this package on the search path."""
 
 from .plugin_cache import share_plugin_cache
 from .polling import wait_for

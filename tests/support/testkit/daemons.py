@@ -1,19 +1,12 @@
-"""Commands, background processes and polling. The HTTP client and the binary's wrapper come from tests/compat."""
+"""Commands, background processes and polling for the suites that run in the sandbox."""
 
 import http.client
 import json
 import subprocess
 import sys
-from pathlib import Path
 
-import testkit
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "compat"))
-
-from deployment import request
-from program import ROOT, CheckError, Program
-
-__all__ = ["NETWORK_ERRORS", "ROOT", "CheckError", "Daemons", "Program", "check", "request", "run", "wait_for"]
+from . import polling
+from .program import CheckError
 
 # An upper bound for any one step, far above what a loaded machine needs.
 TIMEOUT = 420
@@ -38,7 +31,7 @@ def run(*command, **options):
 
 def wait_for(what, probe, interval=0.5):
     """Polls until `probe` returns a true value. Its errors count as false."""
-    return testkit.wait_for(what, probe, interval, TIMEOUT, ignore=(CheckError, *NETWORK_ERRORS), error=CheckError)
+    return polling.wait_for(what, probe, interval, TIMEOUT, ignore=(CheckError, *NETWORK_ERRORS), error=CheckError)
 
 
 class Daemons:

@@ -6,10 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from testkit import share_plugin_cache
+from .plugin_cache import share_plugin_cache
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 # An upper bound for a hung process or request, far above anything a loaded machine needs.
 TIMEOUT = 120.0
 

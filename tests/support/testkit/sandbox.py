@@ -107,6 +107,7 @@ def supervise(cleanup):
     # Without the caller's kubeconfig, proxies and PIKO_ variables. Python must still find the user's packages.
     env = {"PATH": os.environ["PATH"], "HOME": home, "TMPDIR": home, SCRATCH_VARIABLE: home}
     env |= {"PYTHONUSERBASE": site.getuserbase(), "PYTHONDONTWRITEBYTECODE": "1"}
+    env["PYTHONPATH"] = str(Path(__file__).resolve().parents[1])
     env["SEED"] = os.environ.get("SEED", "1")
     # The shell is the namespace's first process: it reaps orphans, and its exit kills everything else.
     init = ["sh", "-c", '"$@"; exit $?', "sh"]

@@ -1,25 +1,21 @@
 """Check the ports, the open-loop client, the targets and the page of tools/bench/compare.py."""
 
 import http.server
-import importlib
 import shutil
-import sys
 import tempfile
 import threading
 import time
 import unittest
 from pathlib import Path
-from unittest import mock
 from xml.etree import ElementTree
 
-ROOT = Path(__file__).resolve().parents[2]
+import open_loop
+import page
+import parts
+import results
+import workloads
 
-# Private copies of the modules, because each import of `parts` owns a scratch directory.
-with mock.patch.object(sys, "path", [str(ROOT / "tools/bench"), *sys.path]), mock.patch.dict(sys.modules):
-    open_loop, page, parts, results, workloads = map(
-        importlib.import_module, ("open_loop", "page", "parts", "results", "workloads")
-    )
-shutil.rmtree(parts.scratch)
+ROOT = Path(__file__).resolve().parents[2]
 
 
 def run_with(rates):

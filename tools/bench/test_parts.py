@@ -1,6 +1,6 @@
 """Check that tools/bench publishes a fair comparison."""
 
-import importlib
+import atexit
 import os
 import re
 import shutil
@@ -10,14 +10,14 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-BENCH = Path(__file__).resolve().parents[2] / "tools/bench"
+import parts
+
+BENCH = Path(__file__).resolve().parent
+atexit.register(shutil.rmtree, parts.scratch, ignore_errors=True)
 
 
 class BenchTest(unittest.TestCase):
     def test_nginx_pool_covers_the_largest_connection_count(self) -> None:
-        with mock.patch.object(sys, "path", [str(BENCH), *sys.path]):
-            parts = importlib.import_module("parts")
-        self.addCleanup(shutil.rmtree, parts.scratch)
         with mock.patch.object(parts, "start"):
             parts.nginx("hop", 1, 2)
         config = (parts.scratch / "hop.conf").read_text()
@@ -35,8 +35,6 @@ class BenchTest(unittest.TestCase):
 
     def test_nodes_and_agents_run_the_binary_that_a_script_selects(self) -> None:
         """Otherwise the PGO training would run bin/piko, and leave the instrumented binary's profile empty."""
-        with mock.patch.object(sys, "path", [str(BENCH), *sys.path]):
-            parts = importlib.import_module("parts")
         with mock.patch.multiple(parts, PIKO="instrumented", start=mock.DEFAULT, wait_for=mock.DEFAULT) as mocks:
             parts.agent("agent", parts.Node("node").upstream)
         self.assertEqual([call.args[1] for call in mocks["start"].call_args_list], ["instrumented"] * 2)
