@@ -148,11 +148,14 @@ pub(crate) fn for_refusal(
             " (name one with --to HOST:PORT, or use `piko forward proxy`)"
         }
         401 if forwards && code == "missing_authorization" => {
-            " (set connect.token-file; if you did, the node has no proxy.auth to verify tokens: set that, or open a \
+            " (set --connect.token-file; if you did, the node has no proxy.auth to verify tokens: set that, or open a \
              public port with the agent's --remote-port auto)"
         }
         401 if code == "missing_authorization" => {
-            " (the node requires a token: set connect.token-file; to create one, see `piko token new -h`)"
+            " (the node requires a token: set --connect.token-file; to create one, see `piko token new -h`)"
+        }
+        401 if !forwards && code == "unknown_tenant" => {
+            " (the node has tenants: set --connect.tenant-id to one that exists and has not been deleted)"
         }
         401 if code == "revoked_token" => {
             " (create a new one; see `piko token new -h`. A block refuses those too, until it is lifted)"
@@ -163,6 +166,10 @@ pub(crate) fn for_refusal(
         421 => " (that is an admin port; agents connect to the upstream port, 8001 by default)",
         _ if !by_node && forwards && !status.is_server_error() => {
             " (rejected by a plugin on the node, or by an intermediary)"
+        }
+        // A TLS port's response to plain HTTP.
+        400 if !by_node => {
+            " (if the port uses TLS, use https://; otherwise check the address and any intermediary)"
         }
         _ if !by_node && !status.is_server_error() => {
             " (the response is not from a Piko node: check the address and any intermediary)"
@@ -214,8 +221,12 @@ mod tests {
         assert!(for_certificate(&tls(unknown)).contains("root-cas"));
         let refused = |status, code, by_node| for_refusal(status, Some(code), "", by_node, false);
         assert!(refused(StatusCode::BAD_REQUEST, "missing_endpoint", true).contains("8001"));
-        assert!(refused(StatusCode::UNAUTHORIZED, "missing_authorization", true).contains("token-file"));
+        assert!(
+            refused(StatusCode::UNAUTHORIZED, "missing_authorization", true).contains("--connect.token-file")
+        );
         assert_eq!(refused(StatusCode::SERVICE_UNAVAILABLE, "draining", true), "");
+        assert!(refused(StatusCode::UNAUTHORIZED, "unknown_tenant", true).contains("--connect.tenant-id"));
+        assert!(refused(StatusCode::BAD_REQUEST, "", false).contains("use https://"));
         assert!(refused(StatusCode::OK, "", false).contains("not from a Piko node"));
         // A forwarder must not be pointed at the upstream port.
         let by_plugin = for_refusal(StatusCode::UNAUTHORIZED, None, "unauthorized", false, true);
