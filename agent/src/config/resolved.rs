@@ -7,6 +7,7 @@ use std::sync::Arc;
 use piko_service::client::header_case::HeaderCase;
 use piko_wire::DestinationList;
 
+use super::address::ServiceAddr;
 use super::claim::HostOwners;
 use super::listener::Listener;
 use super::rules::{HostRule, Rules};
@@ -70,9 +71,13 @@ impl ResolvedListener {
 
     /// The service's address or the destinations, for display.
     pub fn shown_addr(&self) -> String {
+        let service = match &self.service {
+            ServiceAddr::Tcp(address) if self.udp => format!("udp://{address}"),
+            service => service.to_string(),
+        };
         match (&self.destinations[..], self.replicas.len()) {
-            ([], 0 | 1) => self.service.to_string(),
-            ([], count) => format!("{} and {} more", self.service, count - 1),
+            ([], 0 | 1) => service,
+            ([], count) => format!("{service} and {} more", count - 1),
             (destinations, _) => destinations.join(", "),
         }
     }

@@ -95,7 +95,7 @@ fn service_gets_ports_or_hosts() {
     let with = |annotations| lines(&[balancer("a/s", annotations, ports.clone())]);
     assert_eq!(
         with(json!({"piko/port": "53"})),
-        ["tcp-53.s.a tcp://10.0.0.1:53 public=53", "udp-53.s.a tcp://10.0.0.1:53 public=53"]
+        ["tcp-53.s.a tcp://10.0.0.1:53 public=53", "udp-53.s.a udp://10.0.0.1:53 public=53"]
     );
     assert_eq!(with(json!({"piko/remote_port": "auto"}))[2], "tcp-80.s.a tcp://10.0.0.1:80 public=0");
     assert_eq!(with(json!({"piko/port": "c", "piko/hosts": "a.test"})), ["s.a a.test http://10.0.0.1"]);

@@ -93,7 +93,7 @@ fn bad_label_is_named_and_fails_closed() {
 fn port_defaults_to_the_only_exposed_one() {
     let ports = |second: &str| json!({"Ports": [{"PrivatePort": 81, "Type": "tcp"}, {"PrivatePort": 53, "Type": second}]});
     assert_eq!(shop(json!({}), json!({})).unwrap(), "http://10.0.0.1");
-    assert_eq!(shop(json!({"piko.protocol": "udp"}), ports("udp")).unwrap(), "tcp://10.0.0.1:53");
+    assert_eq!(shop(json!({"piko.protocol": "udp"}), ports("udp")).unwrap(), "udp://10.0.0.1:53");
     assert_eq!(shop(json!({"piko.port": "8080"}), ports("tcp")).unwrap(), "http://10.0.0.1:8080");
     assert!(shop(json!({}), ports("tcp")).unwrap_err().contains("exposes 2 tcp ports"));
 }
