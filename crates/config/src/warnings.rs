@@ -85,7 +85,7 @@ fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Po
             let Some(resolved) = positions.find(key).filter(|resolved| resolved.is_present) else { continue };
             let value =
                 keys::lookup(&resolved.source.root, &resolved.key).and_then(serde_yaml::Value::as_str);
-            if value.is_some_and(|text| !expand::is_marked(text)) {
+            if value.is_some_and(|text| !expand::is_marked(text) && !is_bare_store_url(key, text)) {
                 all.extend(world_readable(&resolved.source.path).map(|hint| format!("{key}: {hint}")));
             }
         }
@@ -96,6 +96,11 @@ fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Po
         at.map_or(warning.clone(), |at| format!("{warning} ({at})"))
     }));
     all
+}
+
+/// Whether it is the URL of a store without credentials. Other URLs may have a secret in their path.
+fn is_bare_store_url(key: &str, text: &str) -> bool {
+    (key == "store.url" || key.starts_with("store.sentinels[")) && !text.contains(['@', '?'])
 }
 
 /// Warns about every `auth` section that accepts weak keys.

@@ -241,6 +241,18 @@ fn invalid_thread_count_is_reported() {
 }
 
 #[test]
+fn store_url_is_a_secret_only_with_credentials() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
+    for (url, is_secret) in [("redis://localhost:6379", false), ("redis://:hunter2@localhost:6379", true)] {
+        std::fs::write(&file, format!("store: {{url: \"{url}\"}}")).unwrap();
+        let output = run(piko(), &["config", "check", "--kind=server", file.path().to_str().unwrap()]);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(stderr_of(&output).contains("can read the secret"), is_secret, "{output:?}");
+    }
+}
+
+#[test]
 fn unreadable_file_is_reported() {
     let output = run(piko(), &["server", "--config.path", "/does/not/exist.yaml"]);
     assert_eq!(output.status.code(), Some(78));
