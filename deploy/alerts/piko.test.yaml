@@ -342,7 +342,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: piko}
             exp_annotations:
-              summary: Fewer than half as many agents are connected as 15 minutes ago
+              summary: Fewer than half as many tunnels are open as 15 minutes ago
               runbook: docs/operate/alerts.md#pikoagentsgone
       - eval_time: 15m
         alertname: PikoAgentDisconnected

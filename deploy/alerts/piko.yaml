@@ -259,7 +259,7 @@ groups:
         for: 3m
         labels: {severity: page}
         annotations:
-          summary: "Fewer than half as many agents are connected as 15 minutes ago"
+          summary: "Fewer than half as many tunnels are open as 15 minutes ago"
           runbook: docs/operate/alerts.md#pikoagentsgone
 
       - alert: PikoAgentDisconnected

@@ -134,7 +134,12 @@ impl HealthConfig {
             }
         }
         if timeout > interval {
-            return invalid("timeout", "must not be longer than the interval".into());
+            return invalid(
+                "timeout",
+                format!(
+                    "must not be longer than the interval, but is {timeout:?}; set it to at most {interval:?}"
+                ),
+            );
         }
         for (what, value) in
             [("healthy_after", self.healthy_after), ("unhealthy_after", self.unhealthy_after)]

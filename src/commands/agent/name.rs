@@ -60,7 +60,7 @@ pub(super) fn with_hint(error: anyhow::Error) -> anyhow::Error {
         return error;
     }
     let refusal = process::error_chain(&error);
-    NotPermitted(format!("{refusal}: name one of the token's endpoints before the address")).into()
+    NotPermitted(format!("{refusal}: name an endpoint that the token permits; see `piko token show`")).into()
 }
 
 /// Generates a name like `quiet-otter-x7k2`, one of 2^30.

@@ -148,7 +148,8 @@ fn summary(entry: &Value, nodes: &[Value], is_lift: bool) -> String {
     }
     let mut text = format!("revoked {target}\nclosed {closed}\n");
     if (kind, tenant, counts) == ("subject", "", [0, 0]) {
-        text += "for a subject of another tenant, add --tenant; `piko agents` shows each agent's\n";
+        text +=
+            "for a subject of another tenant, add --tenant; `piko agents` shows the tenant of each agent\n";
     }
     text + match kind {
         _ if entry["blocked"] == true => "new tokens are refused until you lift the block with --lift\n",

@@ -88,7 +88,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let read = sign::read(token)?;
     let description = show::describe(&read, std::time::SystemTime::now());
-    process::print(format!("valid: a node would accept this token\n\n{description}\n").as_bytes())?;
+    process::print(
+        format!("valid: a node would accept this token, unless it has been revoked\n\n{description}\n")
+            .as_bytes(),
+    )?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,4 +1,4 @@
-# line 7: must not be longer than the interval
+# line 7: must not be longer than the interval, but is
 listeners:
   - endpoint_id: a
     addr: 4000

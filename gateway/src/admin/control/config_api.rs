@@ -272,9 +272,11 @@ pub(crate) fn refusal(reason: WriteError) -> AdminResponse {
             "store_unavailable",
             &format!("{message}; repeat the request"),
         ),
-        WriteError::NoSuchEntry => {
-            error(StatusCode::NOT_FOUND, "no_such_entry", "there is no such dynamic entry; see GET /config")
-        }
+        WriteError::NoSuchEntry => error(
+            StatusCode::NOT_FOUND,
+            "no_such_entry",
+            "there is no such dynamic entry; see GET /config, which omits the entries of the node's file",
+        ),
         WriteError::PreconditionFailed => error(
             StatusCode::PRECONDITION_FAILED,
             "precondition_failed",
