@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -37,8 +38,16 @@ def run_step(step: Step, shell: Shell, directory: Path) -> None:
         shell.run(step)
 
 
+def compile_plugins(piko: Path, steps: list[Step]) -> None:
+    """Fill the shared cache, because a debug build on a busy machine can exceed a command's deadline to compile one."""
+    for plugin in {name for step in steps for name in re.findall(r"builtin:[a-z-]+", step.text)}:
+        subprocess.run([piko, "plugin", "check", plugin], check=True, stdout=subprocess.DEVNULL)
+
+
 def run_page(page: Path, steps: list[Step], piko: Path, isolated: bool) -> str | None:
     """Run the steps of one page in a fresh directory, and return the first failure."""
+    if isolated:
+        compile_plugins(piko, steps)
     with tempfile.TemporaryDirectory(prefix="piko-docs-") as temporary:
         home = Path(temporary)
         directory = home / "work"
