@@ -7,10 +7,10 @@ import http.client
 import socket
 import time
 
-from clients import steady
 from host import NODE_IP, guide_block
 from testkit.client import request
 from testkit.daemons import check, wait_for
+from testkit.load import steady
 from testkit.program import CheckError
 
 HEALTH_CHECK = ["--health-cmd=test ! -e /tmp/ill", "--health-interval=200ms", "--health-retries=1"]

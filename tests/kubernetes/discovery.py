@@ -6,11 +6,11 @@ import time
 
 import guide
 from backend import ECHO_PORT, HTTP_PORT
-from clients import steady, tcp_echo, udp_echo
 from controller import GUIDE, Controller, ingress, load_balancer
 from namespace import Namespace
 from testkit.client import request
 from testkit.daemons import check, wait_for
+from testkit.load import steady, tcp_echo, udp_echo
 from testkit.program import CheckError
 
 

@@ -5,10 +5,10 @@ import secrets
 import time
 
 import guide
-from clients import HttpClient, steady
 from namespace import Namespace
 from testkit.client import request
 from testkit.daemons import check, wait_for
+from testkit.load import HttpClient, steady
 from testkit.program import Program
 
 CHART = "deploy/helm/piko"

@@ -4,10 +4,10 @@ import copy
 import os
 import random
 
-from clients import steady
 from controller import Controller, load_balancer
 from namespace import Namespace
 from testkit.daemons import run, wait_for
+from testkit.load import steady
 
 NGINX = "nginx.ingress.kubernetes.io/"
 NOBODY, EVERYBODY = "192.0.2.1", "10.0.0.0/8"

@@ -3,9 +3,9 @@
 import contextlib
 import time
 
-from clients import steady
 from installation import is_ready
 from testkit.daemons import check, run, wait_for
+from testkit.load import steady
 
 # Several readiness probes, and longer than any timeout after which a node could give up waiting for its peers.
 PAUSE = 25

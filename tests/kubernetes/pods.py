@@ -4,12 +4,12 @@ import concurrent.futures
 import json
 import time
 
-from clients import steady
 from cluster import PAUSE_IMAGE
 from controller import Controller
 from installation import AGENTS
 from testkit.client import request
 from testkit.daemons import check, wait_for
+from testkit.load import steady
 
 # One kept-alive connection. `/unready` closes the port of the readiness probe, and `/slow` responds after SIGTERM.
 CONNECTION = r"""

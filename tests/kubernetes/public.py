@@ -5,12 +5,12 @@ import socket
 
 import guide
 from backend import ECHO_PORT
-from clients import HOST, TIMEOUT, tcp_echo, udp_echo
 from cluster import NODE_IP
 from lifecycle import install_released_chart
 from pebble import Pebble
 from testkit.client import request
 from testkit.daemons import check, wait_for
+from testkit.load import HOST, TIMEOUT, tcp_echo, udp_echo
 
 REQUESTED_PORT = 15000
 

@@ -9,8 +9,8 @@ import socket
 import threading
 import time
 
-from testkit.daemons import NETWORK_ERRORS, check
-from testkit.program import CheckError
+from .daemons import NETWORK_ERRORS, check
+from .program import CheckError
 
 HOST = "web.tunnel.example.com"
 INTERVAL = 0.1
