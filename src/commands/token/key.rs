@@ -7,6 +7,10 @@ use piko_auth::sign::{self, Signer};
 
 use crate::commands::support::{process, secrets};
 
+/// Introduces a snippet for `upstream.auth`.
+const FOR_AGENTS: &str = "Give each port its own key. The node configuration below makes this the key for agents.\n\
+                          For clients, replace `upstream` with `proxy`. For the admin API, replace it with `admin`.";
+
 /// Generate a token signing key, in a file readable only by its owner.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko token key agents.key\n\
@@ -26,7 +30,7 @@ pub(super) fn run(Args { file, algorithm }: &Args) -> anyhow::Result<ExitCode> {
         "HS256" => {
             secrets::write_new(Path::new(file), &(secrets::random()? + "\n"), true)?;
             format!(
-                "{file} is a secret: it both signs and verifies tokens. Node configuration (likewise proxy.auth, admin.auth):\n\n  \
+                "{file} is a secret: it both signs and verifies tokens.\n{FOR_AGENTS}\n\n  \
                  upstream:\n    auth:\n      hmac_secret_key: ${{PIKO_AGENTS_KEY}}\n\n  \
                  PIKO_AGENTS_KEY=\"$(cat {file})\" piko server --config.path server.yaml --config.expand-env\n"
             )
@@ -57,7 +61,7 @@ fn pair(file: &str, algorithm: &str) -> anyhow::Result<String> {
     };
     Ok(format!(
         "{file} signs tokens: keep it private, even from nodes. {public_file} and {set_file} verify them.\n\
-         Node configuration (likewise proxy.auth, admin.auth):\n\n  \
+         {FOR_AGENTS}\n\n  \
          upstream:\n    auth:\n      jwks: {{endpoint: \"file://{}\"}}\n\n{by_pem}",
         at.display()
     ))
