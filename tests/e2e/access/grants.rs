@@ -80,7 +80,7 @@ async fn omitted_name_comes_from_the_token() {
         eventually(expected, || async { node.program.log().contains(expected).then_some(()) }).await;
     }
     let output = refusal(&node, &["tcp", "1", &token_flag(&json!(["web", "ssh"]))]);
-    assert!(output.contains("permits web, ssh") && output.contains("name one"), "{output}");
+    assert!(output.contains("permits web, ssh") && output.contains("name an endpoint"), "{output}");
     let open = Node::start(piko(), &[], &[]);
     open.ready().await;
     let (url, flag) = (format!("--connect.url=http://{}", open.upstream), token_flag(&json!(["web", "ssh"])));
