@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::access::authorize;
 use super::access::joining::{self, Diagnostic};
-use super::control::{commands, config_api};
+use super::control::{commands, config_api, revocations};
 use super::events::{self, event_stream};
 use super::message::query::value;
 use super::message::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
@@ -210,7 +210,7 @@ fn local(path: &str, state: &State) -> Option<AdminResponse> {
         "/status/upstream/tunnels" => json(&view::tunnels(state)),
         "/status/upstream/health" => json(&view::ejected(&state.registry)),
         "/status/proxy/endpoints" => json(&view::endpoint_addresses(&state.registry)),
-        "/status/revocations" => crate::admin::control::revocations::list(state),
+        "/status/revocations" => revocations::list(state),
         config_status::PATH => json(&config_status::local(state)),
         "/status/claims" => json(&state.reservations.local.status()),
         "/status/certificates" => json(&state.proxy_certificates.status()),

@@ -19,7 +19,7 @@ use super::commands;
 use super::restore::Export;
 use crate::admin::access::authorize;
 use crate::admin::access::authorize::EXPORT_PATH;
-use crate::admin::message::response::{AdminResponse, error, json};
+use crate::admin::message::response::{AdminResponse, error, json, status};
 use crate::admin::state::State;
 use crate::dynamic::{self, Document, Edits, EntryError, EntryKey, MAX_DOCUMENT_BYTES, MAX_ENTRY_BYTES};
 use crate::dynamic::{Change, WriteError, WriteOptions, Written};
@@ -77,7 +77,7 @@ pub(crate) async fn handle(
         Resource::Entry(_) => "GET, HEAD, PUT, DELETE",
     };
     if !allowed.split(", ").any(|method| method == request.method()) {
-        let mut response = crate::admin::message::response::status(StatusCode::METHOD_NOT_ALLOWED);
+        let mut response = status(StatusCode::METHOD_NOT_ALLOWED);
         response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
         return response;
     }

@@ -11,6 +11,7 @@ use tracing::info;
 
 use crate::admin::message::response::{AdminResponse, error, json};
 use crate::admin::state::State;
+use crate::admin::status::clocks;
 use crate::events::Event;
 use crate::replicated::revocation::{MAX_REVOCATIONS, unix_time};
 use crate::tenants::Tenants;
@@ -50,7 +51,7 @@ pub(crate) async fn revoke(query: Option<&str>, state: &State) -> AdminResponse 
     state.reservations.local.refresh();
     let mut warnings = Vec::new();
     if entry.names_holder() {
-        warnings = crate::admin::status::clocks::warnings(state).await;
+        warnings = clocks::warnings(state).await;
         // `iat` has whole seconds. A token that the caller issues next must not count as revoked.
         sleep_until(next_second).await;
     }
