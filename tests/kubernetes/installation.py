@@ -134,8 +134,9 @@ class Installation(Namespace):
 
     def revoke(self):
         address = f"{self.cluster_ip(f'{self.release}-admin')}:8002"
-        # Each Service gets its endpoints on its own.
-        wait_for("the admin Service", lambda: request(address, "GET", "/ready", {}).status == 200)
+        # Each Service gets its endpoints on its own. With the chart of 0.3.0, `/ready` needs a token.
+        headers = {"authorization": f"Bearer {self.admin_token}"}
+        wait_for("the admin Service", lambda: request(address, "GET", "/ready", headers).status == 200)
         url = f"--server.url=http://{address}"
         token = self.piko.write("revoked.token", self.revoked_token)
         self.piko.output("token", "revoke", token, url, env={"PIKO_STATUS_TOKEN": self.admin_token})
