@@ -7,7 +7,7 @@ from installation import AGENTS, CHART, KEYS, SMALL, merge
 from testkit.daemons import check, run, wait_for
 from testkit.program import ROOT
 
-# The last release, as in tests/versions.
+# This chart has neither `admin.open_probes` nor a Service of its own for UDP, so an upgrade has much to change.
 RELEASE, RELEASE_VERSION = "d9f24c05", "0.3.0"
 
 
@@ -67,7 +67,7 @@ def upgrade(piko):
 
 
 def install_released_chart(piko, values, *flags):
-    """Installs the last release's chart with the current image, and revokes a token once the pods are one cluster."""
+    """Installs the chart of `RELEASE` with the current image, and revokes a token once the pods are one cluster."""
     run("git", "-c", "safe.directory=*", "archive", "--prefix=released/", f"--output={piko.dir}/released.tar",
         RELEASE, "deploy", cwd=ROOT)
     piko.run("tar", "xf", "released.tar")
