@@ -11,23 +11,26 @@ from testkit.client import request
 from testkit.daemons import check, wait_for
 from testkit.load import steady
 
-# One kept-alive connection. `/unready` closes the port of the readiness probe, and `/slow` responds after SIGTERM.
+# One kept-alive connection. `/unready` closes the port of the readiness probe, `/refuse` closes that of the service,
+# and `/slow` responds after SIGTERM.
 CONNECTION = r"""
 while read -r _ path _; do
   while read -r line && [ ${#line} -gt 1 ]; do :; done
   case $path in
     /unready) kill $PROBE ;;
+    /refuse) kill $PPID ;;
     /slow) : > /dev/shm/slow; until [ -e /dev/shm/stopping ]; do sleep 0.2; done; sleep 2 ;;
     /await-slow) until [ -e /dev/shm/slow ]; do sleep 0.2; done ;;
   esac
   printf 'HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s' ${#HOSTNAME} $HOSTNAME
 done
 """
-# Like most servers, it stops listening at SIGTERM and finishes its requests. It has no preStop delay.
+# It keeps listening after SIGTERM. Closing the port under load would reset the connections in its accept queue, and no
+# proxy may retry a POST that it has sent on one of them.
 SERVER = """
 nc -ll -p 8081 -e /busybox true & export PROBE=$!
 nc -ll -p 8080 -e /busybox sh -c "$CONNECTION" &
-trap 'kill $!; : > /dev/shm/stopping; sleep 8; exit' TERM
+trap ': > /dev/shm/stopping; sleep 8; exit' TERM
 wait
 """
 
@@ -92,7 +95,11 @@ def ready_pods(piko):
     wait_for("the probe", lambda: not piko.get(f"pods/{unready}")["status"]["containerStatuses"][0]["ready"], 0.05)
     expect_pods(nodes, "an unready pod", blue - {unready})
     clients = {method: lambda method=method: serving_pod(nodes, "/", method) for method in ("GET", "POST", "PATCH")}
+    refusing = serving_pod(nodes, "/refuse")
+    # The agents close their idle connections to it after 1.5 s.
+    time.sleep(3)
     with steady(clients, piko.report):
+        expect_pods(nodes, "a ready pod that refuses connections", blue - {unready, refusing})
         piko.kubectl("rollout", "restart", "deployment/blue")
         piko.kubectl("rollout", "status", "deployment/blue")
         wait_for("the old pods to stop", lambda: not blue & set(piko.pods("app=blue")))
