@@ -13,7 +13,8 @@ BASE = 40_000
 SERVICE = BASE + 5
 BAD_SERVICE = BASE + 6
 CLIENTS, AGENTS = BASE + 1, BASE + 2
-scratch = Path(tempfile.mkdtemp(prefix="piko-faults-"))
+#: Configuration and logs. `enter` creates it, because every service process imports this module too.
+scratch = Path(tempfile.gettempdir(), f"piko-faults-{os.urandom(6).hex()}")
 started = []
 #: The nodes' policies, plugins and public ports; guards.py writes it.
 CONFIG = scratch / "node.yaml"
@@ -24,6 +25,7 @@ proxy_ports = set()
 def enter():
     """Runs this program again in a network namespace of its own. Exits with a word where that is not permitted."""
     if os.environ.get("PIKO_FAULTS_NETNS"):
+        scratch.mkdir(mode=0o700)
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("10000 34900")
         return
