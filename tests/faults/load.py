@@ -53,7 +53,8 @@ class Load:
         number = self.ports[count % len(self.ports)]
         method = self.methods[count // len(self.ports) % len(self.methods)]
         idle, begun = self.idle[number], time.time()
-        connection = idle.pop() if self.keep and idle else Connection(number, self.address, self.guarded)
+        # The oldest first, so that none stays unused until the node's idle timeout closes it.
+        connection = idle.pop(0) if self.keep and idle else Connection(number, self.address, self.guarded)
         try:
             body = b"x" * 1000 if method == "POST" else b""
             status, data = await connection.ask(self.endpoint, method, self.path, body, self.limit)
@@ -64,7 +65,7 @@ class Load:
             came = "late" if isinstance(error, TimeoutError) else type(error).__name__
             connection.close()
         self.log.append((begun, time.time() - begun, came, method))
-        # What a burst has left over is closed: kept for minutes, it would outlive the node's idle time.
+        # What a burst has left over is closed, so that the node's descriptors return to their level.
         if self.keep and connection.writer and len(idle) < 8:
             idle.append(connection)
         else:
