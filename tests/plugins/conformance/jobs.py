@@ -4,6 +4,7 @@ import contextlib
 import gzip
 import json
 import re
+import select
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -199,15 +200,23 @@ def exhausted_memory(lang):
 @job
 def stalled_uploads(lang):
     """One client stalls uploads, and no request of another fails."""
-    with start(component(lang)) as client, contextlib.ExitStack() as held:
-        # In batches, so that the uploads wait for their bodies and not for an instance.
-        for _ in range(FLOOD // 50):
-            calls = client.metric("calls_total") + 50
-            for _ in range(50):
-                connection = held.enter_context(client.connect())
-                connection.request("POST", "/", b"{", {"x-piko-endpoint": "app", "content-length": "60000"})
-            wait_for("the uploads", lambda calls=calls: client.metric("calls_total") >= calls)
-        client.check_ordinary_requests()
+    # The node reads a short body of known length before it calls a plugin that may retry and transform, so only
+    # chunked uploads reach the plugin with every SDK.
+    framings = [({"content-length": "60000"}, b"{", 0), ({"transfer-encoding": "chunked"}, b"1\r\n{\r\n", 50)]
+    for framing, first_bytes, calls_per_batch in framings:
+        with start(component(lang)) as client, contextlib.ExitStack() as held:
+            # In batches, so that the uploads wait for their bodies and not for an instance.
+            for _ in range(FLOOD // 50):
+                calls = client.metric("calls_total") + calls_per_batch
+                for _ in range(50):
+                    connection = held.enter_context(client.connect())
+                    connection.request("POST", "/", first_bytes, {"x-piko-endpoint": "app", **framing})
+                wait_for("the uploads", lambda client=client, calls=calls: client.metric("calls_total") >= calls)
+                equal(client.post(1, source="127.0.0.2"), 0)
+            client.check_ordinary_requests()
+            responses = select.poll()
+            responses.register(connection.sock, select.POLLIN)
+            assert not responses.poll(0), "the last upload did not stall"
 
 
 @job
