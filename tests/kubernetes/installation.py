@@ -93,10 +93,12 @@ class Installation(Namespace):
     def pod_ids(self):
         return {pod["metadata"]["uid"] for pod in self.pods().values()}
 
+    def admin_get(self, address, path):
+        return request(address, "GET", path, {"authorization": f"Bearer {self.admin_token}"})
+
     def members(self, pod):
         """The IDs and statuses of the nodes that a pod knows."""
-        headers = {"authorization": f"Bearer {self.admin_token}"}
-        response = request(f"{pod['status']['podIP']}:8002", "GET", "/status/cluster/nodes", headers)
+        response = self.admin_get(f"{pod['status']['podIP']}:8002", "/status/cluster/nodes")
         check(response.status == 200, f"{pod['metadata']['name']}: {response.status} {response.body}")
         return [(node["id"], node["status"]) for node in response.json()]
 
@@ -135,8 +137,7 @@ class Installation(Namespace):
     def revoke(self):
         address = f"{self.cluster_ip(f'{self.release}-admin')}:8002"
         # Each Service gets its endpoints on its own. With the chart of 0.3.0, `/ready` needs a token.
-        headers = {"authorization": f"Bearer {self.admin_token}"}
-        wait_for("the admin Service", lambda: request(address, "GET", "/ready", headers).status == 200)
+        wait_for("the admin Service", lambda: self.admin_get(address, "/ready").status == 200)
         url = f"--server.url=http://{address}"
         token = self.piko.write("revoked.token", self.revoked_token)
         self.piko.output("token", "revoke", token, url, env={"PIKO_STATUS_TOKEN": self.admin_token})
