@@ -254,6 +254,7 @@ impl ConfigSpec for Config {
             .chain(self.events.warnings())
             .chain(self.dynamic.warning(self.data_dir().is_some()))
             .chain(warnings::of_policies(&self.proxy, &self.plugins))
+            .chain(warnings::of_routers(self))
             .collect()
     }
 }

@@ -9,6 +9,7 @@ use piko_auth::AuthConfig;
 use piko_plugin_host::PluginConfig;
 use tracing::warn;
 
+pub(super) use self::routers::of_routers;
 use super::hosts::parse_host;
 use super::proxy::ProxyConfig;
 use super::{AccessConfig, ClaimValue, ClaimsConfig, EndpointConfig, RateLimitKey, normal_domain};
@@ -48,9 +49,6 @@ pub(crate) fn of_entries(
     for (i, plugin) in plugins.iter().enumerate() {
         let misnamed = plugin.endpoints.iter().filter_map(|pattern| subdomain(pattern, &domains));
         warnings.extend(misnamed.map(|message| format!("plugins[{i}].endpoints: {message}")));
-        let messages = [routers::bypass(proxy, plugin), routers::early_key_check(plugin, &plugins[i + 1..])];
-        warnings
-            .extend(messages.into_iter().flatten().map(|message| format!("plugins[{i}].config: {message}")));
     }
     warnings
 }
@@ -123,8 +121,7 @@ impl ListenerTrustWarning {
 
 /// In a token, `dev-*` names endpoints of one tenant. In a policy, its `*` also matches the slash of `dev-co/web`.
 pub(crate) fn matched_tenants<'t>(pattern: &str, tenants: impl Iterator<Item = &'t str>) -> Option<String> {
-    let (prefix, _) =
-        pattern.split_once('*').filter(|(prefix, _)| !prefix.is_empty() && !pattern.contains('/'))?;
+    let prefix = tenant_prefix(pattern).filter(|prefix| !prefix.is_empty())?;
     let mut matched = tenants.filter(|id| id.starts_with(prefix));
     let first = matched.next()?;
     let others = match matched.count() {
@@ -135,6 +132,11 @@ pub(crate) fn matched_tenants<'t>(pattern: &str, tenants: impl Iterator<Item = &
         "proxy.endpoints.{pattern}: also matches endpoints of the tenant {first}{others}, since * matches a \
          slash; choose a prefix that no tenant's ID has"
     ))
+}
+
+/// If a pattern names no tenant but has a wildcard, the start of the IDs of the tenants that it also matches.
+fn tenant_prefix(pattern: &str) -> Option<&str> {
+    pattern.split_once('*').filter(|_| !pattern.contains('/')).map(|(prefix, _)| prefix)
 }
 
 fn without_tenant(pattern: &str) -> &str {

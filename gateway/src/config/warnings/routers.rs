@@ -8,10 +8,27 @@ use piko_units::fold_name;
 use serde_json::Value;
 use wildmatch::WildMatch;
 
-use crate::config::ProxyConfig;
+use super::tenant_prefix;
+use crate::config::{Config, ProxyConfig};
+
+/// Each warning starts with its key.
+pub(crate) fn of_routers(config: &Config) -> Vec<String> {
+    let Config { proxy, upstream, plugins, dynamic, .. } = config;
+    let declared = proxy.tenants.keys().chain(upstream.tenants.iter().map(|tenant| &tenant.id));
+    // A dynamic document can add any tenant.
+    let tenants: Vec<&str> =
+        declared.map(String::as_str).chain(dynamic.is_enabled().then_some("*")).collect();
+    let mut warnings = Vec::new();
+    for (i, plugin) in plugins.iter().enumerate() {
+        let messages = [bypass(proxy, &tenants, plugin), early_key_check(plugin, &plugins[i + 1..])];
+        warnings
+            .extend(messages.into_iter().flatten().map(|message| format!("plugins[{i}].config: {message}")));
+    }
+    warnings
+}
 
 /// One warning for all targets, since they have one fix.
-pub(super) fn bypass(proxy: &ProxyConfig, plugin: &PluginConfig) -> Option<String> {
+fn bypass(proxy: &ProxyConfig, tenants: &[&str], plugin: &PluginConfig) -> Option<String> {
     let (builtin, config) = builtin(plugin)?;
     let (targets, routes_all) = targets(builtin, &config)?;
     // Clients are meant to name an endpoint that the plugin lists.
@@ -20,24 +37,35 @@ pub(super) fn bypass(proxy: &ProxyConfig, plugin: &PluginConfig) -> Option<Strin
     };
     let is_internal =
         |name: &str| proxy.endpoints.iter().any(|(pattern, entry)| entry.internal && matches(pattern, name));
+    let is_exposed = |name: &String| !is_routed(name) && !is_internal(name);
+    // A target without a tenant is in the tenant of each request.
+    let in_tenants = |target: &str, from: &str| {
+        let prefix = tenant_prefix(from).filter(|_| !target.contains('/'))?;
+        let mut matched = tenants.iter().filter(|id| id.starts_with(prefix));
+        matched.any(|id| is_exposed(&format!("{id}/{target}"))).then(|| format!("{prefix}*/{target}"))
+    };
     let exposed: BTreeSet<String> = targets
         .into_iter()
         .chain([&config["default"]])
         .filter_map(Value::as_str)
-        .flat_map(|target| plugin.endpoints.iter().map(move |from| qualify(target, from)))
-        .filter(|name| !is_routed(name) && !is_internal(name))
+        .flat_map(|target| plugin.endpoints.iter().map(move |from| (target, from)))
+        .flat_map(|(target, from)| in_tenants(target, from).into_iter().chain([qualify(target, from)]))
+        .filter(is_exposed)
         .collect();
+    // The whole list, because setting `endpoints` replaces its default.
+    let listed = Value::from_iter(plugin.endpoints.iter().chain(&exposed).cloned());
     let names = Vec::from_iter(exposed).join(", ");
     (!names.is_empty()).then(|| {
         format!(
-            "clients can reach {names} by name, which bypasses this router and the guards of its endpoints; set \
-             proxy.endpoints.NAME.internal to true, or if that is intended, list NAME in the plugin's endpoints"
+            "clients can reach {names} by name, which bypasses this router and the guards of the endpoints that it \
+             routes from; set proxy.endpoints.NAME.internal to true for each, or if that is intended, set the \
+             plugin's endpoints to {listed}"
         )
     })
 }
 
 /// `api-key` checks a key's `endpoints` against the endpoint that it sees, which one of the `later` plugins may change.
-pub(super) fn early_key_check(plugin: &PluginConfig, later: &[PluginConfig]) -> Option<String> {
+fn early_key_check(plugin: &PluginConfig, later: &[PluginConfig]) -> Option<String> {
     let (_, config) = builtin(plugin).filter(|(name, _)| *name == "api-key")?;
     let is_restricted =
         |key: &Value| key["endpoints"].as_array().is_some_and(|list| list.iter().all(|name| name != "*"));
@@ -142,10 +170,44 @@ mod tests {
         ] {
             let yaml =
                 format!("{{name: p, path: 'builtin:{builtin}', endpoints: [{endpoints}], config: {config}}}");
-            let warning = bypass(&proxy, &serde_yaml::from_str(&yaml).unwrap()).unwrap_or_default();
-            let names =
-                warning.strip_prefix("clients can reach ").and_then(|rest| rest.split(" by name").next());
-            assert_eq!(names, expected, "{yaml}");
+            let warning = bypass(&proxy, &[], &serde_yaml::from_str(&yaml).unwrap()).unwrap_or_default();
+            assert_eq!(names(&warning), expected, "{yaml}");
         }
+    }
+
+    fn names(warning: &str) -> Option<&str> {
+        warning.split_once("clients can reach ")?.1.split(" by name").next()
+    }
+
+    fn warning(rest: &str, endpoints: &str) -> String {
+        let router = "name: p, path: 'builtin:path-router', config: {routes: [{path: /a, endpoint: a}]}";
+        let yaml = format!("{rest}\nplugins: [{{{router}, endpoints: {endpoints}}}]");
+        of_routers(&serde_yaml::from_str(&yaml).unwrap()).concat()
+    }
+
+    #[test]
+    fn a_wildcard_exposes_the_targets_of_tenants() {
+        let (acme, dynamic) = ("upstream: {tenants: [{id: acme}]}", "dynamic: {store: true}");
+        for (tenants, endpoints, internal, expected) in [
+            ("", "['*']", "other", None),
+            (acme, "['*']", "other", Some("*/a")),
+            (acme, "['*']", "acme/a", None),
+            (acme, "['*']", "*/a", None),
+            (acme, "['ac*']", "other", Some("ac*/a")),
+            (acme, "[app, 'app-*']", "other", None),
+            (dynamic, "['*']", "acme/a", Some("*/a")),
+            (dynamic, "['*']", "*/a", None),
+        ] {
+            let entries = format!("a: {{internal: true}}, '{internal}': {{internal: true}}");
+            let rest = format!("{tenants}\nproxy: {{endpoints: {{{entries}}}}}");
+            assert_eq!(names(&warning(&rest, endpoints)), expected, "{rest} {endpoints}");
+        }
+    }
+
+    #[test]
+    fn the_suggested_endpoints_keep_the_router_running() {
+        let (tenants, suggested) = ("proxy: {tenants: {acme: {}}}", r#"["*","*/a","a"]"#);
+        assert!(warning(tenants, "['*']").ends_with(suggested));
+        assert_eq!(warning(tenants, suggested), "");
     }
 }
