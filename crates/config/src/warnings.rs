@@ -150,7 +150,8 @@ fn world_readable(path: &Path) -> Option<String> {
     let meta = std::fs::metadata(path).ok()?;
     let path = path.display();
     (meta.is_file() && meta.mode() & 0o004 != 0)
-        .then(|| format!("every user of this machine can read the secret in {path}: chmod o= {path}"))
+        .then(|| format!("every user of this machine can read the secret in {path}: make sure that piko's user or group owns it, \
+             then run chmod o= {path}"))
 }
 
 /// Not checked on Windows, where files inherit the ACL of their directory.
@@ -254,7 +255,9 @@ mod tests {
             std::fs::set_permissions(file.path(), std::fs::Permissions::from_mode(mode)).unwrap();
             world_readable(file.path())
         };
-        assert!(mode(0o644).unwrap().ends_with(&format!("chmod o= {}", file.path().display())));
+        assert!(
+            mode(0o644).unwrap().ends_with(&format!("owns it, then run chmod o= {}", file.path().display()))
+        );
         assert_eq!(mode(0o640), None);
         assert_eq!(mode(0o600), None);
         assert_eq!(world_readable(Path::new("/does/not/exist")), None);
