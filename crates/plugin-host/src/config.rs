@@ -25,7 +25,7 @@ pub struct PluginConfig {
     /// SHA-256 of the component, in hexadecimal. Required for a URL; otherwise empty skips the check.
     #[serde(default)]
     pub sha256: String,
-    /// Endpoint patterns that the plugin applies to, matched after earlier plugins have run. `*` matches any text.
+    /// The plugin runs if a request passes through an endpoint that matches one of these patterns. `*` matches any text.
     #[serde(default = "default_endpoints")]
     pub endpoints: Vec<String>,
     /// Value passed to `init`: text unchanged, a mapping as JSON.
