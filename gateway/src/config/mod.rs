@@ -132,6 +132,12 @@ impl Default for Config {
 }
 
 impl Config {
+    /// The IDs of the declared tenants, and `*` if a dynamic document can add others.
+    fn tenant_ids(&self) -> Vec<&str> {
+        let declared = self.proxy.tenants.keys().chain(self.upstream.tenants.iter().map(|tenant| &tenant.id));
+        declared.map(String::as_str).chain(self.dynamic.is_enabled().then_some("*")).collect()
+    }
+
     pub(crate) fn data_dir(&self) -> Option<&Path> {
         self.data_dir.as_deref().filter(|path| !path.as_os_str().is_empty())
     }
@@ -254,7 +260,7 @@ impl ConfigSpec for Config {
             .chain(self.events.warnings())
             .chain(self.dynamic.warning(self.data_dir().is_some()))
             .chain(warnings::of_policies(&self.proxy, &self.plugins))
-            .chain(warnings::of_routers(self))
+            .chain(warnings::of_routers(&self.proxy, &self.tenant_ids(), &self.plugins))
             .collect()
     }
 }

@@ -1,5 +1,6 @@
 //! Warnings about policies that are valid, but probably do not do what their author expects.
 
+mod patterns;
 mod routers;
 
 use std::collections::HashSet;
@@ -9,6 +10,7 @@ use piko_auth::AuthConfig;
 use piko_plugin_host::PluginConfig;
 use tracing::warn;
 
+use self::patterns::{tenant_prefix, without_tenant};
 pub(super) use self::routers::of_routers;
 use super::hosts::parse_host;
 use super::proxy::ProxyConfig;
@@ -132,15 +134,6 @@ pub(crate) fn matched_tenants<'t>(pattern: &str, tenants: impl Iterator<Item = &
         "proxy.endpoints.{pattern}: also matches endpoints of the tenant {first}{others}, since * matches a \
          slash; choose a prefix that no tenant's ID has"
     ))
-}
-
-/// If a pattern names no tenant but has a wildcard, the start of the IDs of the tenants that it also matches.
-fn tenant_prefix(pattern: &str) -> Option<&str> {
-    pattern.split_once('*').filter(|_| !pattern.contains('/')).map(|(prefix, _)| prefix)
-}
-
-fn without_tenant(pattern: &str) -> &str {
-    pattern.split_once('/').map_or(pattern, |(_, name)| name)
 }
 
 fn own_host(pattern: &str, endpoint: &EndpointConfig) -> Option<String> {

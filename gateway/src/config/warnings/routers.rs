@@ -8,19 +8,14 @@ use piko_units::fold_name;
 use serde_json::Value;
 use wildmatch::WildMatch;
 
-use super::tenant_prefix;
-use crate::config::{Config, ProxyConfig};
+use super::patterns::tenant_prefix;
+use crate::config::ProxyConfig;
 
 /// Each warning starts with its key.
-pub(crate) fn of_routers(config: &Config) -> Vec<String> {
-    let Config { proxy, upstream, plugins, dynamic, .. } = config;
-    let declared = proxy.tenants.keys().chain(upstream.tenants.iter().map(|tenant| &tenant.id));
-    // A dynamic document can add any tenant.
-    let tenants: Vec<&str> =
-        declared.map(String::as_str).chain(dynamic.is_enabled().then_some("*")).collect();
+pub(crate) fn of_routers(proxy: &ProxyConfig, tenants: &[&str], plugins: &[PluginConfig]) -> Vec<String> {
     let mut warnings = Vec::new();
     for (i, plugin) in plugins.iter().enumerate() {
-        let messages = [bypass(proxy, &tenants, plugin), early_key_check(plugin, &plugins[i + 1..])];
+        let messages = [bypass(proxy, tenants, plugin), early_key_check(plugin, &plugins[i + 1..])];
         warnings
             .extend(messages.into_iter().flatten().map(|message| format!("plugins[{i}].config: {message}")));
     }
@@ -182,7 +177,8 @@ mod tests {
     fn warning(rest: &str, endpoints: &str) -> String {
         let router = "name: p, path: 'builtin:path-router', config: {routes: [{path: /a, endpoint: a}]}";
         let yaml = format!("{rest}\nplugins: [{{{router}, endpoints: {endpoints}}}]");
-        of_routers(&serde_yaml::from_str(&yaml).unwrap()).concat()
+        let config: crate::config::Config = serde_yaml::from_str(&yaml).unwrap();
+        of_routers(&config.proxy, &config.tenant_ids(), &config.plugins).concat()
     }
 
     #[test]
