@@ -132,10 +132,11 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The IDs of the declared tenants, and `*` if a dynamic document can add others.
-    fn tenant_ids(&self) -> Vec<&str> {
+    /// The IDs of the tenants that clients can select, or `None` if a dynamic document or tokens can add others.
+    fn tenant_ids(&self) -> Option<Vec<&str>> {
+        let has_shared_keys = self.upstream.auth.is_enabled() && self.proxy.auth.is_enabled();
         let declared = self.proxy.tenants.keys().chain(self.upstream.tenants.iter().map(|tenant| &tenant.id));
-        declared.map(String::as_str).chain(self.dynamic.is_enabled().then_some("*")).collect()
+        (!has_shared_keys && !self.dynamic.is_enabled()).then(|| declared.map(String::as_str).collect())
     }
 
     pub(crate) fn data_dir(&self) -> Option<&Path> {
@@ -260,7 +261,7 @@ impl ConfigSpec for Config {
             .chain(self.events.warnings())
             .chain(self.dynamic.warning(self.data_dir().is_some()))
             .chain(warnings::of_policies(&self.proxy, &self.plugins))
-            .chain(warnings::of_routers(&self.proxy, &self.tenant_ids(), &self.plugins))
+            .chain(warnings::of_routers(&self.proxy, self.tenant_ids().as_deref(), &self.plugins))
             .collect()
     }
 }

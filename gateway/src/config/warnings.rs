@@ -10,7 +10,7 @@ use piko_auth::AuthConfig;
 use piko_plugin_host::PluginConfig;
 use tracing::warn;
 
-use self::patterns::{tenant_prefix, without_tenant};
+use self::patterns::{matches_tenant, tenant_prefix, without_tenant};
 pub(super) use self::routers::of_routers;
 use super::hosts::parse_host;
 use super::proxy::ProxyConfig;
@@ -123,16 +123,16 @@ impl ListenerTrustWarning {
 
 /// In a token, `dev-*` names endpoints of one tenant. In a policy, its `*` also matches the slash of `dev-co/web`.
 pub(crate) fn matched_tenants<'t>(pattern: &str, tenants: impl Iterator<Item = &'t str>) -> Option<String> {
-    let prefix = tenant_prefix(pattern).filter(|prefix| !prefix.is_empty())?;
-    let mut matched = tenants.filter(|id| id.starts_with(prefix));
+    tenant_prefix(pattern).filter(|prefix| !prefix.is_empty())?;
+    let mut matched = tenants.filter(|id| matches_tenant(pattern, id));
     let first = matched.next()?;
     let others = match matched.count() {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
     Some(format!(
-        "proxy.endpoints.{pattern}: also matches endpoints of the tenant {first}{others}, since * matches a \
-         slash; choose a prefix that no tenant's ID has"
+        "proxy.endpoints.{pattern}: also matches endpoints of the tenant {first}{others}, since a wildcard \
+         matches a slash; choose a prefix that no tenant's ID has"
     ))
 }
 

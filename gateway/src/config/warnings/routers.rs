@@ -8,11 +8,15 @@ use piko_units::fold_name;
 use serde_json::Value;
 use wildmatch::WildMatch;
 
-use super::patterns::tenant_prefix;
+use super::patterns::{matches_tenant, tenant_prefix};
 use crate::config::ProxyConfig;
 
-/// Each warning starts with its key.
-pub(crate) fn of_routers(proxy: &ProxyConfig, tenants: &[&str], plugins: &[PluginConfig]) -> Vec<String> {
+/// Each warning starts with its key. `tenants` is `None` if any tenant may exist.
+pub(crate) fn of_routers(
+    proxy: &ProxyConfig,
+    tenants: Option<&[&str]>,
+    plugins: &[PluginConfig],
+) -> Vec<String> {
     let mut warnings = Vec::new();
     for (i, plugin) in plugins.iter().enumerate() {
         let messages = [bypass(proxy, tenants, plugin), early_key_check(plugin, &plugins[i + 1..])];
@@ -23,7 +27,7 @@ pub(crate) fn of_routers(proxy: &ProxyConfig, tenants: &[&str], plugins: &[Plugi
 }
 
 /// One warning for all targets, since they have one fix.
-fn bypass(proxy: &ProxyConfig, tenants: &[&str], plugin: &PluginConfig) -> Option<String> {
+fn bypass(proxy: &ProxyConfig, tenants: Option<&[&str]>, plugin: &PluginConfig) -> Option<String> {
     let (builtin, config) = builtin(plugin)?;
     let (targets, routes_all) = targets(builtin, &config)?;
     // Clients are meant to name an endpoint that the plugin lists.
@@ -35,9 +39,10 @@ fn bypass(proxy: &ProxyConfig, tenants: &[&str], plugin: &PluginConfig) -> Optio
     let is_exposed = |name: &String| !is_routed(name) && !is_internal(name);
     // A target without a tenant is in the tenant of each request.
     let in_tenants = |target: &str, from: &str| {
-        let prefix = tenant_prefix(from).filter(|_| !target.contains('/'))?;
-        let mut matched = tenants.iter().filter(|id| id.starts_with(prefix));
-        matched.any(|id| is_exposed(&format!("{id}/{target}"))).then(|| format!("{prefix}*/{target}"))
+        let from = fold_name(from);
+        let prefix = tenant_prefix(&from).filter(|_| !target.contains('/'))?;
+        let exposes = |id: &&str| matches_tenant(&from, id) && is_exposed(&format!("{id}/{target}"));
+        tenants.is_none_or(|ids| ids.iter().any(exposes)).then(|| format!("{prefix}*/{target}"))
     };
     let exposed: BTreeSet<String> = targets
         .into_iter()
@@ -165,7 +170,8 @@ mod tests {
         ] {
             let yaml =
                 format!("{{name: p, path: 'builtin:{builtin}', endpoints: [{endpoints}], config: {config}}}");
-            let warning = bypass(&proxy, &[], &serde_yaml::from_str(&yaml).unwrap()).unwrap_or_default();
+            let warning =
+                bypass(&proxy, Some(&[]), &serde_yaml::from_str(&yaml).unwrap()).unwrap_or_default();
             assert_eq!(names(&warning), expected, "{yaml}");
         }
     }
@@ -178,7 +184,7 @@ mod tests {
         let router = "name: p, path: 'builtin:path-router', config: {routes: [{path: /a, endpoint: a}]}";
         let yaml = format!("{rest}\nplugins: [{{{router}, endpoints: {endpoints}}}]");
         let config: crate::config::Config = serde_yaml::from_str(&yaml).unwrap();
-        of_routers(&config.proxy, &config.tenant_ids(), &config.plugins).concat()
+        of_routers(&config.proxy, config.tenant_ids().as_deref(), &config.plugins).concat()
     }
 
     #[test]
@@ -193,10 +199,25 @@ mod tests {
             (acme, "[app, 'app-*']", "other", None),
             (dynamic, "['*']", "acme/a", Some("*/a")),
             (dynamic, "['*']", "*/a", None),
+            (dynamic, "['dev-*']", "other", Some("dev-*/a")),
+            (dynamic, "['dev-*']", "*/a", None),
+            (dynamic, "['dev-?']", "other", None),
+            (acme, "['A?m*']", "other", Some("a*/a")),
+            (acme, "['acme?app']", "other", Some("acme*/a")),
+            (acme, "['a?x*', 'a?me']", "other", None),
         ] {
             let entries = format!("a: {{internal: true}}, '{internal}': {{internal: true}}");
             let rest = format!("{tenants}\nproxy: {{endpoints: {{{entries}}}}}");
             assert_eq!(names(&warning(&rest, endpoints)), expected, "{rest} {endpoints}");
+        }
+    }
+
+    #[test]
+    fn tokens_can_name_undeclared_tenants() {
+        let key = "{hmac_secret_key: key}";
+        for (agents, clients, expected) in [(key, key, "*/a, a"), (key, "{}", "a"), ("{}", key, "a")] {
+            let rest = format!("upstream: {{auth: {agents}}}\nproxy: {{auth: {clients}}}");
+            assert_eq!(names(&warning(&rest, "['*']")), Some(expected), "{rest}");
         }
     }
 
