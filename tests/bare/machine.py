@@ -38,7 +38,8 @@ def bootstrap(root: Path) -> None:
     toolchain = Path(subprocess.check_output(["rustc", "--print", "sysroot"], cwd=ROOT, text=True).strip())
     name = subprocess.check_output(["rustup", "show", "active-toolchain"], cwd=ROOT, text=True).split()[0]
     copy = home / ".rustup/toolchains" / name
-    shutil.copytree(toolchain, copy, symlinks=True, ignore=shutil.ignore_patterns("html"))
+    # A new installation lacks the WebAssembly targets, which other suites need on the host.
+    shutil.copytree(toolchain, copy, symlinks=True, ignore=shutil.ignore_patterns("html", "wasm32-*"))
     (home / ".cargo/bin").mkdir(parents=True)
     shutil.copy(shutil.which("rustup"), home / ".cargo/bin")
     for proxy in ("cargo", "rustc", "rustdoc"):
