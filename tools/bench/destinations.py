@@ -17,7 +17,7 @@ from parts import PIKO, Node, free_port, scratch, start, stop_all, wait_for
 from peers import is_listening
 from plugins import run
 from ports import Load, iperf3, measure, start_origin, steady_load, wrk
-from scale import SPARE_DESCRIPTORS, has_upstreams, wait
+from scale import SPARE_DESCRIPTORS, has_upstreams, start_agents, wait
 from targets import Row, printed_rows
 
 LISTENERS = 1_000
@@ -82,7 +82,7 @@ def measure_reloads() -> Iterator[Row]:
 def measure_inventory(count: int) -> Iterator[Row]:
     node = Node("node", flags=[f"--upstream.connections.max={AGENTS + SPARE_DESCRIPTORS // 4}"])
     other = Node("other", join=node)
-    start("agents", PIKO, "bench", "tunnels", "--url", f"http://127.0.0.1:{node.upstream}", "--tunnels", AGENTS)
+    start_agents(AGENTS, f"--url=http://127.0.0.1:{node.upstream}")
     wait("all agents are connected", partial(has_upstreams, node, AGENTS))
 
     def page() -> float:

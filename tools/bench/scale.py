@@ -220,6 +220,15 @@ def credentials() -> tuple[list[str], list[str]]:
     return auth + tls, [f"--root-cas={cert}", f"--token-file={token}"]
 
 
+def start_agents(count: int, *flags: str) -> list[Process]:
+    """Spread idle agents over several processes, since each agent needs two file descriptors."""
+    generators: list[Process] = []
+    for first in range(0, count, TUNNELS_PER_GENERATOR):
+        share = [f"--first={first}", f"--tunnels={min(TUNNELS_PER_GENERATOR, count - first)}"]
+        generators.append(start(f"agents-{first}", PIKO, "bench", "tunnels", *share, *flags))
+    return generators
+
+
 def measure_tunnels(count: int, is_secure: bool = False) -> Iterator[Row]:
     flags, agent_flags = credentials() if is_secure else ([], [])
     flags.append(f"--upstream.connections.max={count + SPARE_DESCRIPTORS // 4}")
@@ -228,10 +237,7 @@ def measure_tunnels(count: int, is_secure: bool = False) -> Iterator[Row]:
     balancer = Balancer(node, survivor, count)
     empty = mib(node.process)
     url = f"--url={'https' if is_secure else 'http'}://127.0.0.1:{balancer.port}"
-    generators: list[Process] = []
-    for first in range(0, count, TUNNELS_PER_GENERATOR):
-        share = [f"--first={first}", f"--tunnels={min(TUNNELS_PER_GENERATOR, count - first)}"]
-        generators.append(start(f"agents-{first}", PIKO, "bench", "tunnels", url, *share, *agent_flags))
+    generators = start_agents(count, url, *agent_flags)
 
     def are_connected() -> bool:
         if metric(node, "piko_port_cut_total", 'reason="full"'):
