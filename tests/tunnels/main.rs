@@ -18,12 +18,12 @@ mod world;
 use std::process::Command;
 use std::sync::Mutex;
 
-use run::Outcome;
+use run::{Mode, Outcome};
 use scenario::Scenario;
 
 const SEEDS: u64 = 200;
 /// Later seeds that have found a fault.
-const REGRESSIONS: &[u64] = &[1042, 2591, 2838, 3424, 5052, 6696, 8701];
+const REGRESSIONS: &[u64] = &[1042, 1602, 2591, 2838, 3424, 5052, 6696, 8701];
 /// By how many seconds keeping sessions may delay new work.
 const MAX_DELAY: f64 = 5.0;
 /// The seconds in which a node closes a silent connection that has requests. Behind a connection limit, a session may
@@ -44,16 +44,15 @@ impl Runner {
         Runner(dir)
     }
 
-    /// A `baseline` has `tunnel.session_timeout: 0`, and other jitter.
-    fn run(&self, seed: u64, baseline: Option<u64>) -> Outcome {
+    fn run(&self, seed: u64, mode: Mode, jitter: u64) -> Outcome {
         let clock = tempfile::NamedTempFile::new_in(&self.0).unwrap();
         let output = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "every_seed_obeys_the_rules", "--nocapture", "--test-threads=1"])
             .current_dir(&self.0)
             .env("LD_PRELOAD", "./deterministic.so")
             .env("SIMULATED_CLOCK", clock.path())
-            .env("SIMULATED_ENTROPY", (seed + baseline.unwrap_or_default()).to_string())
-            .env("SIMULATED_RUN", serde_json::json!([seed, baseline.is_none()]).to_string())
+            .env("SIMULATED_ENTROPY", (seed + jitter).to_string())
+            .env("SIMULATED_RUN", serde_json::json!([seed, mode]).to_string())
             .output()
             .unwrap();
         let printed = String::from_utf8_lossy(&output.stdout);
@@ -67,17 +66,21 @@ impl Runner {
     }
 
     fn failure(&self, seed: u64) -> Option<String> {
-        let Outcome { violation, recovery, trace } = self.run(seed, None);
+        let Outcome { violation, recovery, has_reconnected, trace } = self.run(seed, Mode::KeepsSessions, 0);
         let violation = violation.or_else(|| {
             let Scenario { limit, faults, has_standby, .. } = Scenario::new(seed);
             let allowed = MAX_DELAY + if limit.is_some() { DETECTION } else { 0.0 };
             let floor = if faults.len() > 1 || has_standby { DETECTION } else { 0.0 };
-            let (mut baselines, mut slowest) = (0..BASELINES, [floor; 2]);
+            // A baseline that reconnects later has no tunnel for the last fault to break, and so escapes it.
+            let modes = [Some(Mode::Baseline), has_reconnected.then_some(Mode::ConnectedBaseline)];
+            let mut baselines =
+                (0..BASELINES).flat_map(|jitter| modes.into_iter().flatten().map(move |mode| (mode, jitter)));
+            let mut slowest = [floor; 2];
             while (0..2).any(|kind| recovery[kind] > slowest[kind] + allowed) {
-                let Some(next) = baselines.next() else {
+                let Some((mode, jitter)) = baselines.next() else {
                     return Some(format!("rule 4: requests and flows are served after {recovery:?} s; without sessions, {slowest:?} s"));
                 };
-                let baseline = self.run(seed, Some(next)).recovery;
+                let baseline = self.run(seed, mode, jitter).recovery;
                 slowest = [0, 1].map(|kind| baseline[kind].max(slowest[kind]));
             }
             None
@@ -98,8 +101,8 @@ fn seeds() -> impl Iterator<Item = u64> {
 #[test]
 fn every_seed_obeys_the_rules() {
     if let Ok(arguments) = std::env::var("SIMULATED_RUN") {
-        let (seed, keeps_sessions) = serde_json::from_str(&arguments).unwrap();
-        return println!("\n{}", serde_json::json!(run::run(Scenario::new(seed), keeps_sessions)));
+        let (seed, mode) = serde_json::from_str(&arguments).unwrap();
+        return println!("\n{}", serde_json::json!(run::run(Scenario::new(seed), mode)));
     }
     let (runner, seeds, failed) = (Runner::new(), Mutex::new(seeds()), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
@@ -121,7 +124,7 @@ fn every_seed_obeys_the_rules() {
 fn a_seed_always_takes_the_same_course() {
     let runner = Runner::new();
     for seed in 0..3 {
-        let [first, second] = [(); 2].map(|()| runner.run(seed, None).trace);
+        let [first, second] = [(); 2].map(|()| runner.run(seed, Mode::KeepsSessions, 0).trace);
         assert!(first.contains("connected") && first == second, "{first}\n{second}");
     }
 }

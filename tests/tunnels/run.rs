@@ -26,15 +26,27 @@ const LONGEST_TIMEOUT: f64 = 150.0;
 /// Rule 5: the agents' current tunnels, and the most replaced ones.
 const MAX_TUNNELS: usize = 24;
 
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Mode {
+    KeepsSessions,
+    /// With `tunnel.session_timeout: 0`.
+    Baseline,
+    /// A baseline whose last fault waits until there is a tunnel to break.
+    ConnectedBaseline,
+}
+
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     pub(crate) violation: Option<String>,
     /// The seconds from the end of the last fault until requests, and UDP flows, no longer fail.
     pub(crate) recovery: [f64; 2],
+    /// Whether the nodes gained a tunnel between the last two faults.
+    pub(crate) has_reconnected: bool,
     pub(crate) trace: String,
 }
 
-pub(crate) fn run(scenario: Scenario, keeps_sessions: bool) -> Outcome {
+pub(crate) fn run(scenario: Scenario, mode: Mode) -> Outcome {
+    let keeps_sessions = mode == Mode::KeepsSessions;
     // A task that never yields, or never stops waking itself, also stops the simulated clock.
     let cpu_seconds = rustix::process::Rlimit { current: Some(30), maximum: Some(30) };
     rustix::process::setrlimit(rustix::process::Resource::Cpu, cpu_seconds).unwrap();
@@ -49,12 +61,12 @@ pub(crate) fn run(scenario: Scenario, keeps_sessions: bool) -> Outcome {
         sleep(1.5).await;
         let tasks = Handle::current().metrics().num_alive_tasks();
         connect(&world).await;
-        let recovery = suffer(&world).await;
+        let outcome = suffer(&world, mode).await;
         if keeps_sessions {
             finish(&world, tasks).await;
         }
         let (violation, trace) = trace::finish();
-        Outcome { violation, recovery, trace }
+        Outcome { violation, trace, ..outcome }
     })
 }
 
@@ -109,10 +121,10 @@ async fn connect(world: &Arc<World>) {
 }
 
 /// Injects the faults, and measures the recovery.
-async fn suffer(world: &Arc<World>) -> [f64; 2] {
+async fn suffer(world: &Arc<World>, mode: Mode) -> Outcome {
     let (failed_at, mut probes, mut faults) =
         (Arc::new(Mutex::new([0.0; 2])), JoinSet::new(), JoinSet::new());
-    let mut ended_at = 0.0;
+    let (mut ended_at, mut tunnels) = (0.0, Vec::new());
     let mut start_probes = || {
         probes.spawn(world.clone().flow());
         probes.spawn(probe(world.clone(), failed_at.clone()));
@@ -135,6 +147,10 @@ async fn suffer(world: &Arc<World>) -> [f64; 2] {
             world.clients.spawn(sleep(lead - 0.25).then(|()| request));
         }
         sleep(lead).await;
+        if mode == Mode::ConnectedBaseline && number + 1 == world.scenario.faults.len() {
+            within(LONGEST_TIMEOUT, || total(world, SimulatedNode::tunnels) > 0).await;
+        }
+        tunnels.push(total(world, SimulatedNode::tunnels));
         info!("FAULT {fault:?}");
         let (world, is_survivable) = (world.clone(), world.scenario.is_survivable);
         if !is_quiet {
@@ -158,7 +174,8 @@ async fn suffer(world: &Arc<World>) -> [f64; 2] {
     let is_served =
         within(LONGEST_TIMEOUT, || recovery().iter().all(|took| now() > ended_at + took + STABLE)).await;
     check(4, is_served, format_args!("new work is never served"));
-    recovery()
+    let has_reconnected = matches!(tunnels[..], [.., before, after] if after > before);
+    Outcome { recovery: recovery(), has_reconnected, ..Outcome::default() }
 }
 
 /// Writes that a node retries, and writes whose clients leave.
