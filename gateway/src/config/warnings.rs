@@ -10,7 +10,7 @@ use piko_auth::AuthConfig;
 use piko_plugin_host::PluginConfig;
 use tracing::warn;
 
-use self::patterns::{matches_tenant, tenant_prefix, without_tenant};
+use self::patterns::{matches_tenant, spellings, tenant_prefix, without_tenant};
 pub(super) use self::routers::of_routers;
 use super::hosts::parse_host;
 use super::proxy::ProxyConfig;
@@ -124,7 +124,8 @@ impl ListenerTrustWarning {
 /// In a token, `dev-*` names endpoints of one tenant. In a policy, its `*` also matches the slash of `dev-co/web`.
 pub(crate) fn matched_tenants<'t>(pattern: &str, tenants: impl Iterator<Item = &'t str>) -> Option<String> {
     tenant_prefix(pattern).filter(|prefix| !prefix.is_empty())?;
-    let mut matched = tenants.filter(|id| matches_tenant(pattern, id));
+    let spellings = spellings(pattern);
+    let mut matched = tenants.filter(|id| spellings.iter().any(|pattern| matches_tenant(pattern, id)));
     let first = matched.next()?;
     let others = match matched.count() {
         0 => String::new(),
@@ -232,6 +233,15 @@ mod tests {
             assert_eq!(warnings(&format!("{endpoints}\ntrusted_proxies: []")), [""; 0]);
         }
         assert_eq!(warnings("endpoints: {a: {rate_limit: {requests: 1, by: endpoint}}}"), [""; 0]);
+    }
+
+    #[test]
+    fn a_pattern_matches_tenants_as_written_and_in_lowercase() {
+        for (pattern, id, warns) in
+            [("Dev-*", "dev-co", true), ("Dev-*", "Dev-co", true), ("dev-*", "Dev-co", false)]
+        {
+            assert_eq!(matched_tenants(pattern, [id].into_iter()).is_some(), warns, "{pattern} {id}");
+        }
     }
 
     #[test]

@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use piko_plugin_host::{Builtin, PluginConfig};
 use piko_policy::config::qualify;
-use piko_units::fold_name;
 use serde_json::Value;
 use wildmatch::WildMatch;
 
-use super::patterns::{matches_tenant, tenant_prefix};
+use super::patterns::{matches_tenant, spellings, tenant_prefix};
 use crate::config::ProxyConfig;
 
 /// Each warning starts with its key. `tenants` is `None` if any tenant may exist.
@@ -39,16 +38,16 @@ fn bypass(proxy: &ProxyConfig, tenants: Option<&[&str]>, plugin: &PluginConfig) 
     let is_exposed = |name: &String| !is_routed(name) && !is_internal(name);
     // A target without a tenant is in the tenant of each request.
     let in_tenants = |target: &str, from: &str| {
-        let from = fold_name(from);
-        let prefix = tenant_prefix(&from).filter(|_| !target.contains('/'))?;
-        let exposes = |id: &&str| matches_tenant(&from, id) && is_exposed(&format!("{id}/{target}"));
+        let prefix = tenant_prefix(from).filter(|_| !target.contains('/'))?;
+        let exposes = |id: &&str| matches_tenant(from, id) && is_exposed(&format!("{id}/{target}"));
         tenants.is_none_or(|ids| ids.iter().any(exposes)).then(|| format!("{prefix}*/{target}"))
     };
+    let sources: Vec<_> = plugin.endpoints.iter().flat_map(|from| spellings(from)).collect();
     let exposed: BTreeSet<String> = targets
         .into_iter()
         .chain([&config["default"]])
         .filter_map(Value::as_str)
-        .flat_map(|target| plugin.endpoints.iter().map(move |from| (target, from)))
+        .flat_map(|target| sources.iter().map(move |from| (target, from)))
         .flat_map(|(target, from)| in_tenants(target, from).into_iter().chain([qualify(target, from)]))
         .filter(is_exposed)
         .collect();
@@ -123,7 +122,10 @@ fn is_catch_all(route: &Value) -> bool {
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
-    WildMatch::new(&fold_name(pattern)).matches(&fold_name(name))
+    spellings(pattern)
+        .iter()
+        .zip(spellings(name))
+        .any(|(pattern, name)| WildMatch::new(pattern).matches(&name))
 }
 
 #[cfg(test)]
@@ -203,6 +205,7 @@ mod tests {
             (dynamic, "['dev-*']", "*/a", None),
             (dynamic, "['dev-?']", "other", None),
             (acme, "['A?m*']", "other", Some("a*/a")),
+            ("upstream: {tenants: [{id: Acme}]}", "['Ac*']", "other", Some("Ac*/a")),
             (acme, "['acme?app']", "other", Some("acme*/a")),
             (acme, "['a?x*', 'a?me']", "other", None),
         ] {
