@@ -42,6 +42,11 @@ impl Session {
         (self.bytes_read)().is_some()
     }
 
+    /// Whether `line` is its own or its tunnel's.
+    pub(crate) fn is_part_of(&self, line: &Arc<Line>) -> bool {
+        self.tunnel.iter().chain([&self.line]).any(|own| Arc::ptr_eq(own, line))
+    }
+
     /// Whether it is a tunnel that serves again as soon as its backlog has passed, which makes a new one needless.
     fn is_about_to_serve(&self) -> bool {
         self.tunnel.is_none()

@@ -9,7 +9,9 @@ use std::time::Duration;
 use http::StatusCode;
 use piko_tunnel::liveness::lifecycle::{Event, PINGS_WITH_STREAMS, RESUME_TIMEOUT};
 use piko_tunnel::liveness::state::{CloseReason, Link, Role};
-use piko_tunnel::resume::handshake::{Greeting, RESUME_REFUSED, ResumeRequest, Ticket, UNKNOWN_TUNNEL};
+use piko_tunnel::resume::handshake::{
+    Greeting, RESUME_REFUSED, ResumeRequest, Ticket, UNKNOWN_OWNER, UNKNOWN_TUNNEL,
+};
 use piko_tunnel::resume::{Offsets, ResumeHandle};
 use piko_tunnel::{SessionError, Settings};
 use tokio::sync::mpsc;
@@ -111,11 +113,18 @@ impl Resumer {
             self.after_tunnel().await;
         }
         let (mut refused_since, mut reached) = (None, Some(Notice::Reached { is_resumed: false }));
-        let mut replace_at = Some(Instant::now() + REPLACE_AFTER);
+        let (began, mut is_owner_missing) = (Instant::now(), false);
+        let mut replace_at = Some(began + REPLACE_AFTER);
         loop {
             let mut changes = self.cluster.path_changes.subscribe();
+            // The agents of a lost node all dial at once. Its peers are then slow, and hedges would keep them overloaded.
+            let max_hedges = match self.handle.was_closed() {
+                _ if is_owner_missing || self.is_idle() => 0,
+                true => usize::from(began.elapsed() < node_timeout),
+                false => usize::MAX,
+            };
             let error = tokio::select! {
-                result = self.hedged(*attempt) => match result {
+                result = self.hedged(*attempt, max_hedges) => match result {
                     Ok(()) => return Ok(()),
                     Err(error) => error,
                 },
@@ -138,8 +147,11 @@ impl Resumer {
                 is_refused && refused_since.get_or_insert_with(Instant::now).elapsed() > node_timeout;
             let is_orphan = is_refused
                 && tunnel.as_ref().is_some_and(|tunnel| tunnel.link() == Link::Closed(CloseReason::Gone));
+            is_owner_missing = reports_missing_owner(&error);
+            // The owner has almost certainly exited, and no stream is left that would justify a retry.
+            let is_futile = is_owner_missing && self.handle.was_closed() && self.is_idle();
             // Only the owner knows that a silent connection will not recover.
-            if is_orphan || is_late && line.is_disconnected() {
+            if is_orphan || is_futile || is_late && line.is_disconnected() {
                 return Err(error);
             }
             match verdict {
@@ -162,6 +174,14 @@ impl Resumer {
                 }
             }
         }
+    }
+
+    /// Whether no stream waits for this resumption. Those of a tunnel's lanes count, since they depend on it.
+    fn is_idle(&self) -> bool {
+        !self
+            .cluster
+            .connections
+            .any(|session| session.has_streams() && session.is_part_of(&self.session.line))
     }
 
     /// Completes when an attempt is overdue and no other may start beside it: once at `deadline`, and after each change
@@ -190,16 +210,17 @@ impl Resumer {
         !tunnel.link().is_closed()
     }
 
-    /// Makes an attempt, and while that is overdue, others beside it.
-    async fn hedged(&self, attempt: u64) -> Result<(), AgentError> {
+    /// Makes an attempt, and while that is overdue, up to `max_hedges` others beside it. A change of the network always
+    /// starts one.
+    async fn hedged(&self, attempt: u64, max_hedges: usize) -> Result<(), AgentError> {
         // A silent connection has the session's permit.
         let spare = self.handle.is_connected().then(|| self.cluster.connections.spare()).flatten();
         if spare.is_none() {
             self.handle.release();
         }
         let hedges = async {
-            let mut delays = HEDGE_DELAYS.into_iter().cycle().map(Duration::from_secs);
-            let mut overdue = || Box::pin(self.overdue(delays.next().unwrap_or_default()));
+            let mut delays = HEDGE_DELAYS.into_iter().cycle().take(max_hedges).map(Duration::from_secs);
+            let mut overdue = || Box::pin(self.overdue(delays.next()));
             overdue().await;
             loop {
                 self.after_tunnel().await;
@@ -225,11 +246,11 @@ impl Resumer {
         }
     }
 
-    async fn overdue(&self, delay: Duration) {
+    async fn overdue(&self, delay: Option<Duration>) {
         let (handshake, mut changes) =
             (ROUND_TRIPS * self.session.line.min_rtt(), self.cluster.path_changes.subscribe());
         tokio::select! {
-            () = sleep(handshake + delay) => {}
+            () = sleep(handshake + delay.unwrap_or_default()), if delay.is_some() => {}
             _ = async { tokio::join!(changes.changed(), sleep(handshake + HEDGE_AFTER_CHANGE)) } => {}
         }
     }
@@ -251,6 +272,13 @@ impl Resumer {
         let resumed = self.handle.resume(connection.io, Offsets::new(attempt, received, request.received));
         resumed.map(drop).map_err(|_| SessionError::Closed.into())
     }
+}
+
+/// Whether another node has responded that it does not know the owner, or cannot reach it.
+fn reports_missing_owner(error: &AgentError) -> bool {
+    let AgentError::Dial(error) = error else { return false };
+    error.code() == UNKNOWN_OWNER
+        || matches!(error, DialError::Refused { by_node: true, status: StatusCode::BAD_GATEWAY, .. })
 }
 
 /// What a failed attempt says about the session.

@@ -10,6 +10,8 @@ use piko_test_support::line::Line;
 use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::{Service, pattern};
 use sha2::{Digest as _, Sha256};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::lines::{APP, QUICK, SUSPENDED, echoes, gauge, session};
@@ -141,6 +143,56 @@ async fn an_agent_gives_up_the_tunnel_of_a_killed_node() {
     site.nodes[1].routes("app", 200).await;
     eventually("the agent gives up", || async { agent.log().contains("cannot be resumed").then_some(()) })
         .await;
+}
+
+#[tokio::test]
+async fn an_idle_tunnel_of_a_killed_node_is_not_retried() {
+    let (mut site, agent) = Site::start(&[], &[]).await;
+    site.balancer.send_replace(site.nodes[1].upstream);
+    site.nodes[0].program.kill();
+    eventually("the agent gives up", || async { agent.log().contains("cannot be resumed").then_some(()) })
+        .await;
+    site.nodes[1].routes("app", 200).await;
+    // The attempt, the new tunnel, and at most the hedge that a new tunnel prompts.
+    let handshakes = site.nodes[1].metric("piko_upstream_handshakes_total").await;
+    assert!(handshakes <= 3.0, "{handshakes} handshakes");
+}
+
+/// Closes the tunnel's connection, and counts the hedges that an overloaded node gets until the first attempt times out.
+async fn count_hedges(site: &Site) -> usize {
+    let overloaded = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    site.balancer.send_replace(overloaded.local_addr().unwrap());
+    site.line.cut();
+    let mut dials = Vec::new();
+    let mut next_attempt = async || loop {
+        let mut lines = BufReader::new(overloaded.accept().await.unwrap().0).lines();
+        while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty()) {
+            if line.starts_with("x-piko-resume:") {
+                return lines;
+            }
+        }
+        dials.push(lines);
+    };
+    let (mut first, mut hedges) = (next_attempt().await, Vec::new());
+    tokio::select! {
+        biased;
+        () = async { while let Ok(Some(_)) = first.next_line().await {} } => {}
+        () = async { loop { hedges.push(next_attempt().await) } } => {}
+    }
+    hedges.len()
+}
+
+#[tokio::test]
+async fn an_idle_tunnel_is_not_hedged() {
+    let (site, _agent) = Site::start(&[], &[]).await;
+    assert_eq!(count_hedges(&site).await, 0);
+}
+
+#[tokio::test]
+async fn a_closed_tunnel_with_a_session_is_hedged_at_most_once() {
+    let (site, _agent) = Site::start(&[], &[]).await;
+    let _session = session(&site.nodes[0]).await;
+    assert!(count_hedges(&site).await <= 1);
 }
 
 #[cfg(target_os = "linux")]
