@@ -82,7 +82,7 @@ def measure_reloads() -> Iterator[Row]:
 def measure_inventory(count: int) -> Iterator[Row]:
     node = Node("node", flags=[f"--upstream.connections.max={AGENTS + SPARE_DESCRIPTORS // 4}"])
     other = Node("other", join=node)
-    start_agents(AGENTS, f"--url=http://127.0.0.1:{node.upstream}")
+    start_agents(AGENTS, [f"http://127.0.0.1:{node.upstream}"])
     wait("all agents are connected", partial(has_upstreams, node, AGENTS))
 
     def page() -> float:

@@ -31,8 +31,10 @@ Row = tuple[str, str]
 Process = subprocess.Popen[bytes]
 
 LISTENERS_PER_AGENT = 10_000
-#: HAProxy needs two descriptors per tunnel, and a source address has about 28,000 ports.
-TUNNELS_PER_BALANCER = 5_000
+#: HAProxy needs two descriptors per connection, and a source address has about 28,000 ports for each destination.
+TUNNELS_PER_BALANCER = 3_000
+#: After a node is lost: an attempt to resume the tunnel, a hedge of that attempt, and a new tunnel.
+CONNECTIONS_PER_TUNNEL = 3
 #: One process with more agents delays its own handshakes past the node's timeout.
 TUNNELS_PER_GENERATOR = 1_000
 SPARE_DESCRIPTORS = 2_000
@@ -160,21 +162,21 @@ def measure_endpoints(count: int) -> Iterator[Row]:
 
 
 class Balancer:
-    """HAProxy processes that share one port. They send new connections to the first node until `fail_over`."""
+    """HAProxy processes with a port each. They send new connections to the first node until `fail_over`."""
 
     def __init__(self, first: Node, second: Node, tunnels: int) -> None:
-        self.port: int = free_port()
         self.sockets = [scratch / f"haproxy-{n}.sock" for n in range(math.ceil(tunnels / TUNNELS_PER_BALANCER))]
+        self.ports: list[int] = [free_port() for _ in self.sockets]
         for n, path in enumerate(self.sockets):
             config = path.with_suffix(".cfg")
             config.write_text(f"""
 global
   nbthread 1
-  maxconn {min(tunnels, TUNNELS_PER_BALANCER) * 3 // 2}
+  maxconn {min(tunnels, TUNNELS_PER_BALANCER) * CONNECTIONS_PER_TUNNEL}
   stats socket {path} level admin
 listen nodes
   mode tcp
-  bind 127.0.0.1:{self.port}
+  bind 127.0.0.1:{self.ports[n]}
   source 127.0.0.{n + 2}
   timeout connect 10s
   timeout client 10m
@@ -220,11 +222,11 @@ def credentials() -> tuple[list[str], list[str]]:
     return auth + tls, [f"--root-cas={cert}", f"--token-file={token}"]
 
 
-def start_agents(count: int, *flags: str) -> list[Process]:
+def start_agents(count: int, urls: list[str], *flags: str) -> list[Process]:
     """Spread idle agents over several processes, since each agent needs two file descriptors."""
     generators: list[Process] = []
-    for first in range(0, count, TUNNELS_PER_GENERATOR):
-        share = [f"--first={first}", f"--tunnels={min(TUNNELS_PER_GENERATOR, count - first)}"]
+    for first, url in zip(range(0, count, TUNNELS_PER_GENERATOR), itertools.cycle(urls)):
+        share = [f"--url={url}", f"--first={first}", f"--tunnels={min(TUNNELS_PER_GENERATOR, count - first)}"]
         generators.append(start(f"agents-{first}", PIKO, "bench", "tunnels", *share, *flags))
     return generators
 
@@ -236,8 +238,8 @@ def measure_tunnels(count: int, is_secure: bool = False) -> Iterator[Row]:
     node = Node("node", join=survivor, flags=flags)
     balancer = Balancer(node, survivor, count)
     empty = mib(node.process)
-    url = f"--url={'https' if is_secure else 'http'}://127.0.0.1:{balancer.port}"
-    generators = start_agents(count, url, *agent_flags)
+    urls = [f"{'https' if is_secure else 'http'}://127.0.0.1:{port}" for port in balancer.ports]
+    generators = start_agents(count, urls, *agent_flags)
 
     def are_connected() -> bool:
         if metric(node, "piko_port_cut_total", 'reason="full"'):
@@ -320,7 +322,8 @@ def main() -> None:
     if {"tunnels", "tls"} & set(selected):
         if not HAPROXY:
             parser.error("haproxy is not installed; run `tools/setup bench`")
-        needed = max(options.tunnels, 3 * min(options.tunnels, TUNNELS_PER_BALANCER)) + SPARE_DESCRIPTORS
+        per_balancer = 2 * CONNECTIONS_PER_TUNNEL * min(options.tunnels, TUNNELS_PER_BALANCER)
+        needed = max(options.tunnels, per_balancer) + SPARE_DESCRIPTORS
         if descriptors < needed:
             parser.error(f"`ulimit -Hn` is {descriptors}; raise it to {needed} or lower --tunnels")
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
