@@ -8,7 +8,7 @@ use serde_json::Value;
 use wildmatch::WildMatch;
 
 use super::patterns::{matches_tenant, spellings, tenant_prefix};
-use crate::config::ProxyConfig;
+use crate::config::{ProxyConfig, weakened};
 
 /// Each warning starts with its key. `tenants` is `None` if any tenant may exist.
 pub(crate) fn of_routers(
@@ -31,10 +31,10 @@ fn bypass(proxy: &ProxyConfig, tenants: Option<&[&str]>, plugin: &PluginConfig) 
     let (targets, routes_all) = targets(builtin, &config)?;
     // Clients are meant to name an endpoint that the plugin lists.
     let is_routed = |name: &str| {
-        plugin.endpoints.iter().any(|pattern| pattern == name || routes_all && matches(pattern, name))
+        plugin.endpoints.iter().any(|pattern| pattern == name || routes_all && covers(pattern, name))
     };
     let is_internal =
-        |name: &str| proxy.endpoints.iter().any(|(pattern, entry)| entry.internal && matches(pattern, name));
+        |name: &str| proxy.endpoints.iter().any(|(pattern, entry)| entry.internal && covers(pattern, name));
     let is_exposed = |name: &String| !is_routed(name) && !is_internal(name);
     // A target without a tenant is in the tenant of each request.
     let in_tenants = |target: &str, from: &str| {
@@ -121,6 +121,14 @@ fn is_catch_all(route: &Value) -> bool {
         && route["only_if_live"].as_bool() != Some(true)
 }
 
+/// Whether `outer` matches all that `inner` does, which may be a pattern too.
+fn covers(outer: &str, inner: &str) -> bool {
+    spellings(outer)
+        .into_iter()
+        .zip(spellings(inner))
+        .any(|(outer, inner)| weakened::covers(&[outer.into()], &inner))
+}
+
 fn matches(pattern: &str, name: &str) -> bool {
     spellings(pattern)
         .iter()
@@ -197,6 +205,7 @@ mod tests {
             (acme, "['*']", "other", Some("*/a")),
             (acme, "['*']", "acme/a", None),
             (acme, "['*']", "*/a", None),
+            (acme, "['*/app']", "?/a", Some("*/a")),
             (acme, "['ac*']", "other", Some("ac*/a")),
             (acme, "[app, 'app-*']", "other", None),
             (dynamic, "['*']", "acme/a", Some("*/a")),

@@ -65,7 +65,7 @@ pub(super) fn includes(outer: &[String], inner: &[String]) -> bool {
 }
 
 /// Whether one of the globs in `outer` matches all that `inner` does.
-pub(super) fn covers(outer: &[String], inner: &str) -> bool {
+pub(crate) fn covers(outer: &[String], inner: &str) -> bool {
     // `?` would match the character `*`, which stands for any text.
     let is_comparable = |glob: &str| !(glob.contains('?') && inner.contains('*'));
     outer.iter().any(|glob| glob == inner || is_comparable(glob) && WildMatch::new(glob).matches(inner))

@@ -12,6 +12,7 @@ mod routes;
 mod tests;
 
 use super::Config;
+pub(super) use access::covers;
 pub(crate) use report::WeakenedGuard;
 
 /// Lists what `after` admits that `before` did not. Both are valid.
