@@ -113,18 +113,14 @@ impl Resumer {
             self.after_tunnel().await;
         }
         let (mut refused_since, mut reached) = (None, Some(Notice::Reached { is_resumed: false }));
-        let (began, mut is_owner_missing) = (Instant::now(), false);
-        let mut replace_at = Some(began + REPLACE_AFTER);
+        let mut is_owner_missing = false;
+        let mut replace_at = Some(Instant::now() + REPLACE_AFTER);
         loop {
             let mut changes = self.cluster.path_changes.subscribe();
             // The agents of a lost node all dial at once. Its peers are then slow, and hedges would keep them overloaded.
-            let max_hedges = match self.handle.was_closed() {
-                _ if is_owner_missing || self.is_idle() => 0,
-                true => usize::from(began.elapsed() < node_timeout),
-                false => usize::MAX,
-            };
+            let may_hedge = !is_owner_missing && !self.was_closed_while_idle();
             let error = tokio::select! {
-                result = self.hedged(*attempt, max_hedges) => match result {
+                result = self.hedged(*attempt, may_hedge) => match result {
                     Ok(()) => return Ok(()),
                     Err(error) => error,
                 },
@@ -149,7 +145,7 @@ impl Resumer {
                 && tunnel.as_ref().is_some_and(|tunnel| tunnel.link() == Link::Closed(CloseReason::Gone));
             is_owner_missing = reports_missing_owner(&error);
             // The owner has almost certainly exited, and no stream is left that would justify a retry.
-            let is_futile = is_owner_missing && self.handle.was_closed() && self.is_idle();
+            let is_futile = is_owner_missing && self.was_closed_while_idle();
             // Only the owner knows that a silent connection will not recover.
             if is_orphan || is_futile || is_late && line.is_disconnected() {
                 return Err(error);
@@ -176,12 +172,10 @@ impl Resumer {
         }
     }
 
-    /// Whether no stream waits for this resumption. Those of a tunnel's lanes count, since they depend on it.
-    fn is_idle(&self) -> bool {
-        !self
-            .cluster
-            .connections
-            .any(|session| session.has_streams() && session.is_part_of(&self.session.line))
+    /// Whether the peer has closed a connection on which no stream depends. A node keeps such a tunnel only briefly.
+    fn was_closed_while_idle(&self) -> bool {
+        let depends = |session: &Session| session.has_streams() && session.is_part_of(&self.session.line);
+        self.handle.was_closed() && !self.cluster.connections.any(depends)
     }
 
     /// Completes when an attempt is overdue and no other may start beside it: once at `deadline`, and after each change
@@ -210,17 +204,17 @@ impl Resumer {
         !tunnel.link().is_closed()
     }
 
-    /// Makes an attempt, and while that is overdue, up to `max_hedges` others beside it. A change of the network always
-    /// starts one.
-    async fn hedged(&self, attempt: u64, max_hedges: usize) -> Result<(), AgentError> {
+    /// Makes an attempt, and while that is overdue, others beside it. Without `may_hedge`, only a change of the network
+    /// makes it overdue.
+    async fn hedged(&self, attempt: u64, may_hedge: bool) -> Result<(), AgentError> {
         // A silent connection has the session's permit.
         let spare = self.handle.is_connected().then(|| self.cluster.connections.spare()).flatten();
         if spare.is_none() {
             self.handle.release();
         }
         let hedges = async {
-            let mut delays = HEDGE_DELAYS.into_iter().cycle().take(max_hedges).map(Duration::from_secs);
-            let mut overdue = || Box::pin(self.overdue(delays.next()));
+            let mut delays = HEDGE_DELAYS.into_iter().cycle().map(Duration::from_secs);
+            let mut overdue = || Box::pin(self.overdue(delays.next().filter(|_| may_hedge)));
             overdue().await;
             loop {
                 self.after_tunnel().await;

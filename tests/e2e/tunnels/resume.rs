@@ -183,16 +183,16 @@ async fn count_hedges(site: &Site) -> usize {
 }
 
 #[tokio::test]
-async fn an_idle_tunnel_is_not_hedged() {
+async fn an_idle_tunnel_that_was_closed_is_not_hedged() {
     let (site, _agent) = Site::start(&[], &[]).await;
     assert_eq!(count_hedges(&site).await, 0);
 }
 
 #[tokio::test]
-async fn a_closed_tunnel_with_a_session_is_hedged_at_most_once() {
+async fn a_tunnel_with_a_session_is_hedged_repeatedly() {
     let (site, _agent) = Site::start(&[], &[]).await;
     let _session = session(&site.nodes[0]).await;
-    assert!(count_hedges(&site).await <= 1);
+    assert!(count_hedges(&site).await > 1);
 }
 
 #[cfg(target_os = "linux")]
