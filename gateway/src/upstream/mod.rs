@@ -11,6 +11,7 @@ mod handover;
 mod handshake;
 mod lanes;
 mod outage;
+mod pacing;
 mod park;
 mod rebalance;
 mod record;

@@ -12,7 +12,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::limiter::StateHandle;
 use piko_net::tls::VerifiedClient;
-use piko_net::{AcceptedConnection, ConnLimits, Port};
+use piko_net::{AcceptedConnection, ConnLimits, Port, Reason};
 use piko_tunnel::agent_info::AgentInfo;
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, PARK, TRACES, YAMUX_PATH};
 use piko_tunnel::io::Io;
@@ -31,7 +31,7 @@ use super::lanes::{Lane, LaneRejection};
 use super::rebalance;
 use super::replaced::Reporter;
 use super::shared::{Shared, UpstreamOptions};
-use super::{cluster_size, park, resume, tunnel, yamux};
+use super::{cluster_size, pacing, park, resume, tunnel, yamux};
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
@@ -220,6 +220,10 @@ async fn serve_connection(accepted: AcceptedConnection, shared: Arc<Shared>) {
 
 /// Serves HTTP/1.1 until the connection is upgraded or rejected.
 async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: Arc<Shared>) {
+    let (_, accepted_at) = accepted.permit.state();
+    if !pacing::wait_for_turn(accepted_at).await {
+        return accepted.permit.counts().record(Reason::SlowHead, &"too many agents are connecting at once");
+    }
     let limits = ConnLimits { write: Some(shared.options.tunnel.max_outage()), ..LIMITS };
     let Some(conn) = tls.open(accepted, limits).await else { return };
     let (addr, watch) = (conn.from(), conn.watch());
