@@ -15,6 +15,11 @@ use tokio::time::timeout;
 use super::handshake::raw;
 use super::shared::Shared;
 
+/// Whether this node has a link to one that the agent lacks. The cluster's size still counts a node that has just crashed.
+pub(super) fn has_other_node(headers: &HeaderMap, shared: &Shared) -> bool {
+    shared.links.nodes().iter().any(|id| !handshake::is_known(headers, id.as_str()))
+}
+
 /// Returns the headers of the 101. A full port may still evict the connection.
 pub(super) fn accept(
     mut request: Request<Incoming>,

@@ -311,7 +311,7 @@ async fn handle_handshake(
     // Checked after authentication, so that unauthenticated peers cannot probe for node IDs.
     if handshake::is_known(request.headers(), shared.options.node_id.as_str()) {
         shared.metrics.upstream.handshake_refused("already_connected");
-        if request.headers().contains_key(PARK) {
+        if request.headers().contains_key(PARK) && park::has_other_node(request.headers(), &shared) {
             return switch_protocols(park::accept(request, kind, &watch, &shared));
         }
         return refuse(StatusCode::CONFLICT, "already_connected", "this agent has a tunnel to this node");

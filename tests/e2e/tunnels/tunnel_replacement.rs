@@ -93,3 +93,17 @@ async fn a_guessed_bundle_name_closes_nothing() {
     assert!(response.starts_with("HTTP/1.1 409 "), "{response}");
     assert!(!node.program.log().contains("replaced"));
 }
+
+#[tokio::test]
+async fn a_node_parks_connections_only_while_it_has_a_peer() {
+    let node = Node::start(piko(), &[], &["--cluster.node-id=known"]);
+    node.ready().await;
+    let mut peer = Node::start(piko(), &[node.gossip], &[]);
+    let search =
+        b"GET /piko/v1/tunnel HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: piko-tunnel\r\n\
+        x-piko-known-nodes: known\r\nx-piko-park: 1\r\n\r\n";
+    let responds = async |text: &str| raw(node.upstream, search).await.ok()?.contains(text).then_some(());
+    eventually("the connection is parked", || responds("parked")).await;
+    peer.program.kill();
+    eventually("the search is refused", || responds("already_connected")).await;
+}
