@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measure a million endpoints, 15,000 tunnels and 64 nodes. Prints a Markdown table in about four minutes.
+"""Measure a million endpoints, 15,000 tunnels and 64 nodes. Prints a Markdown table in about seven minutes.
 
 docs/operate/sizing.md describes the method. Set PIKO to measure a binary other than bin/piko. All traffic is on
 loopback. The tunnels need HAProxy.
@@ -37,6 +37,8 @@ TUNNELS_PER_BALANCER = 3_000
 CONNECTIONS_PER_TUNNEL = 3
 #: One process with more agents delays its own handshakes past the node's timeout.
 TUNNELS_PER_GENERATOR = 1_000
+#: Stands in for other machines. At equal priority, the many agents and balancers would leave the node little CPU.
+LOW_PRIORITY = "nice", "-n", "10"
 SPARE_DESCRIPTORS = 2_000
 #: Two rounds of PINGs and of memberlist's state exchange.
 IDLE_SECONDS = 20
@@ -184,7 +186,7 @@ listen nodes
   server first 127.0.0.1:{first.upstream}
   server second 127.0.0.1:{second.upstream} weight 0
 """)
-            start(path.stem, HAPROXY, "-db", "-f", config)
+            start(path.stem, *LOW_PRIORITY, HAPROXY, "-db", "-f", config)
             wait_for("HAProxy is ready", path.exists)
 
     def command(self, text: str) -> str:
@@ -227,7 +229,7 @@ def start_agents(count: int, urls: list[str], *flags: str) -> list[Process]:
     generators: list[Process] = []
     for first, url in zip(range(0, count, TUNNELS_PER_GENERATOR), itertools.cycle(urls)):
         share = [f"--url={url}", f"--first={first}", f"--tunnels={min(TUNNELS_PER_GENERATOR, count - first)}"]
-        generators.append(start(f"agents-{first}", PIKO, "bench", "tunnels", *share, *flags))
+        generators.append(start(f"agents-{first}", *LOW_PRIORITY, PIKO, "bench", "tunnels", *share, *flags))
     return generators
 
 
