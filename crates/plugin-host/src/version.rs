@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use piko_units::fold_name;
+use piko_units::{fold_name, spellings};
 use smol_str::SmolStr;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -88,7 +88,7 @@ impl Version {
             endpoints: config
                 .endpoints
                 .iter()
-                .map(|glob| [glob.as_str(), &*fold_name(glob)].map(WildMatch::new))
+                .map(|glob| spellings(glob).map(|glob| WildMatch::new(&glob)))
                 .collect(),
             config,
             shared,

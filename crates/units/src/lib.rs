@@ -12,6 +12,6 @@ mod types;
 
 pub use backoff::Backoff;
 pub use duration::HumanDuration;
-pub use name::fold_name;
+pub use name::{fold_name, spellings};
 pub use spec::{ConfigSpec, Invalid, InvalidValue};
 pub use types::{BindAddr, ByteSize, Secret, UnexpandedSecret, reference_in, text_or_number};

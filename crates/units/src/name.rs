@@ -13,6 +13,11 @@ pub fn fold_name(name: &str) -> Cow<'_, str> {
     }
 }
 
+/// A pattern applies both as written and folded. The two match different tenants, whose IDs are case-sensitive.
+pub fn spellings(pattern: &str) -> [Cow<'_, str>; 2] {
+    [pattern.into(), fold_name(pattern)]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use piko_auth::AuthConfig;
 use piko_plugin_host::PluginConfig;
+use piko_units::spellings;
 use tracing::warn;
 
-use self::patterns::{matches_tenant, spellings, tenant_prefix, without_tenant};
+use self::patterns::{matches_tenant, tenant_prefix, without_tenant};
 pub(super) use self::routers::of_routers;
 use super::hosts::parse_host;
 use super::proxy::ProxyConfig;

@@ -1,14 +1,5 @@
 //! The tenant's part of an endpoint pattern.
 
-use std::borrow::Cow;
-
-use piko_units::fold_name;
-
-/// A pattern applies both as written and in lowercase. The two match different tenants, whose IDs are case-sensitive.
-pub(super) fn spellings(pattern: &str) -> [Cow<'_, str>; 2] {
-    [pattern.into(), fold_name(pattern)]
-}
-
 /// If a pattern names no tenant but has a wildcard, the start of the IDs of the tenants that it also matches.
 pub(super) fn tenant_prefix(pattern: &str) -> Option<&str> {
     // A final `?` cannot match the slash, which a name must follow.

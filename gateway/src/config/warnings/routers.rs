@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use piko_plugin_host::{Builtin, PluginConfig};
 use piko_policy::config::qualify;
+use piko_units::spellings;
 use serde_json::Value;
 use wildmatch::WildMatch;
 
-use super::patterns::{matches_tenant, spellings, tenant_prefix};
+use super::patterns::{matches_tenant, tenant_prefix};
 use crate::config::{ProxyConfig, weakened};
 
 /// Each warning starts with its key. `tenants` is `None` if any tenant may exist.
@@ -123,17 +124,15 @@ fn is_catch_all(route: &Value) -> bool {
 
 /// Whether `outer` matches all that `inner` does, which may be a pattern too.
 fn covers(outer: &str, inner: &str) -> bool {
-    spellings(outer)
-        .into_iter()
-        .zip(spellings(inner))
-        .any(|(outer, inner)| weakened::covers(&[outer.into()], &inner))
+    in_any_spelling(outer, inner, |outer, inner| weakened::covers(&[outer.into()], inner))
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
-    spellings(pattern)
-        .iter()
-        .zip(spellings(name))
-        .any(|(pattern, name)| WildMatch::new(pattern).matches(&name))
+    in_any_spelling(pattern, name, |pattern, name| WildMatch::new(pattern).matches(name))
+}
+
+fn in_any_spelling(a: &str, b: &str, test: impl Fn(&str, &str) -> bool) -> bool {
+    spellings(a).iter().zip(spellings(b)).any(|(a, b)| test(a, &b))
 }
 
 #[cfg(test)]
