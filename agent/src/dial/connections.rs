@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use piko_tunnel::liveness::delivery::Delivery;
 use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::state::{CloseReason, Link, Role};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -34,6 +35,7 @@ pub(crate) struct Session {
     pub(crate) tunnel: Option<Arc<Line>>,
     /// See `AgentSession::watch_streams`.
     pub(crate) bytes_read: Box<dyn Fn() -> Option<u64> + Send + Sync>,
+    pub(crate) delivery: Delivery,
     pub(crate) _permit: Permit,
 }
 
@@ -179,10 +181,8 @@ mod tests {
             };
             let (line, node) = tokio::join!(agent, node::handshake(far, &settings));
             let _permit = connections.acquire().await;
-            (
-                connections.add(Session { line, tunnel: None, bytes_read: Box::new(|| Some(0)), _permit }),
-                node.unwrap(),
-            )
+            let (bytes_read, delivery) = (Box::new(|| Some(0)), Delivery::default());
+            (connections.add(Session { line, tunnel: None, bytes_read, delivery, _permit }), node.unwrap())
         };
         let tunnels = [open().await, open().await];
         tunnels[1].0.line.send(Event::ConnectionLost(Duration::from_secs(60)));

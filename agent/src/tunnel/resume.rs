@@ -174,7 +174,8 @@ impl Resumer {
 
     /// Whether the peer has closed a connection on which no stream depends. A node keeps such a tunnel only briefly.
     fn was_closed_while_idle(&self) -> bool {
-        let depends = |session: &Session| session.has_streams() && session.is_part_of(&self.session.line);
+        let depends =
+            |session: &Session| session.delivery.is_pending() && session.is_part_of(&self.session.line);
         self.handle.was_closed() && !self.cluster.connections.any(depends)
     }
 

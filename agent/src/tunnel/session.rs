@@ -154,6 +154,7 @@ impl Tunnel {
             line: session.line().clone(),
             tunnel,
             bytes_read: session.watch_streams(),
+            delivery: session.delivery(),
             _permit: permit,
         });
         let (notices, resumer_notices) = mpsc::channel(MAX_NOTICES);
@@ -371,6 +372,7 @@ mod tests {
                         line: session.line().clone(),
                         tunnel: None,
                         bytes_read: session.watch_streams(),
+                        delivery: session.delivery(),
                         _permit: Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap(),
                     }),
                     session,

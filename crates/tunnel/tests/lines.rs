@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, header};
 use piko_test_support::line::Line;
+use piko_tunnel::liveness::delivery::Delivery;
 use piko_tunnel::liveness::lifecycle::Event;
 use piko_tunnel::session::agent::{AgentSession, Incoming, Siblings};
 use piko_tunnel::session::bulk_lanes::BulkLanes;
@@ -18,7 +19,7 @@ use piko_tunnel::stream::send::Sender;
 use piko_tunnel::{SessionError, Settings, TunnelConfig};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -36,6 +37,7 @@ struct Tunnel {
     opener: Opener,
     incoming: mpsc::UnboundedReceiver<Incoming>,
     driver: JoinHandle<SessionError>,
+    delivery: oneshot::Receiver<Delivery>,
 }
 
 impl Tunnel {
@@ -45,15 +47,22 @@ impl Tunnel {
 
     async fn with(line: &Arc<Line>, node: Settings, agent: Settings) -> Tunnel {
         let ((near, far), (arrived, incoming)) = (line.pipe(), mpsc::unbounded_channel());
+        let (started, delivery) = oneshot::channel();
         tokio::spawn(async move {
             let (mut session, _control) = AgentSession::handshake(far, &agent).await.unwrap();
             SIBLINGS.with(|siblings| session.join(siblings));
+            let _ = started.send(session.delivery());
             while let Some(Ok(incoming)) = session.accept().await {
                 let _ = arrived.send(incoming);
             }
         });
         let (opener, driver, control) = node::handshake(near, &node).await.unwrap();
-        Tunnel { opener, incoming, driver: tokio::spawn(async move { (driver.run().await, control).0 }) }
+        Tunnel {
+            opener,
+            incoming,
+            delivery,
+            driver: tokio::spawn(async move { (driver.run().await, control).0 }),
+        }
     }
 
     /// Opens a stream, and returns both ends of its request body and of its response body.
@@ -150,6 +159,24 @@ async fn a_sender_behind_a_deep_buffer_is_not_suspended() {
     let mut tunnel = Tunnel::with(&Line::new(8_000), strict(), strict()).await;
     for direction in tunnel.stream(None).await {
         transfer(direction, 400_000, None).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn delivery_is_pending_until_the_node_has_the_last_byte() {
+    for (rate, length) in [(1 << 20, 1), (1_000, 60_000), (8_000, 400_000)] {
+        let mut tunnel = Tunnel::open(&Line::new(rate)).await;
+        let delivery = (&mut tunnel.delivery).await.unwrap();
+        assert!(!delivery.is_pending());
+        for _ in 0..2 {
+            let [up, down] = tunnel.stream(None).await;
+            transfer(up, 1, None).await.unwrap();
+            sleep(60 * SECOND).await;
+            transfer(down, length, None).await.unwrap();
+            assert!(delivery.is_pending(), "{length} bytes");
+            sleep(60 * SECOND).await;
+            assert!(!delivery.is_pending(), "{length} bytes");
+        }
     }
 }
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use piko_test_support::client::{get, send};
-use piko_test_support::eventually;
 use piko_test_support::line::Line;
 use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::{Service, pattern};
+use piko_test_support::{eventually, within};
 use sha2::{Digest as _, Sha256};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::net::TcpListener;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::lines::{APP, QUICK, SUSPENDED, echoes, gauge, session};
@@ -29,13 +29,24 @@ struct Site {
 
 impl Site {
     async fn start(node_flags: &[&str], agent_flags: &[&str]) -> (Site, Program) {
+        let (site, agent) = Site::idle(node_flags, agent_flags).await;
+        site.nodes[1].routes("app", 200).await;
+        (site, agent)
+    }
+
+    /// The tunnel has carried no request.
+    async fn idle(node_flags: &[&str], agent_flags: &[&str]) -> (Site, Program) {
+        let site = Site::without_agent(node_flags).await;
+        let agent = site.agent(agent_flags);
+        published(&agent).await;
+        (site, agent)
+    }
+
+    async fn without_agent(node_flags: &[&str]) -> Site {
         let (line, nodes) = (Line::new(400_000), cluster(piko(), 2, node_flags).await);
         let balancer = watch::Sender::new(nodes[0].upstream);
         let addr = line.to_current(balancer.subscribe()).await;
-        let site = Site { line, nodes, balancer, addr, service: Service::start("one").await };
-        let agent = site.agent(agent_flags);
-        site.nodes[1].routes("app", 200).await;
-        (site, agent)
+        Site { line, nodes, balancer, addr, service: Service::start("one").await }
     }
 
     fn agent(&self, flags: &[&str]) -> Program {
@@ -52,8 +63,35 @@ impl Site {
         self.line.cut();
     }
 
+    async fn cut_to_listener(&self) -> TcpListener {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        self.balancer.send_replace(listener.local_addr().unwrap());
+        self.line.cut();
+        listener
+    }
+
     async fn has_served(&self, count: usize) {
         eventually("the requests arrive", || async { (self.service.served() >= count).then_some(()) }).await;
+    }
+}
+
+async fn published(agent: &Program) {
+    eventually("the agent listens", || async { agent.log().contains("endpoint published").then_some(()) })
+        .await;
+}
+
+type Head = Lines<BufReader<TcpStream>>;
+
+/// Accepts the next request that has a line with `prefix` in its head. Those before it stay open in `others`.
+async fn accept_with_line(listener: &TcpListener, prefix: &str, others: &mut Vec<Head>) -> Head {
+    loop {
+        let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+        while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty()) {
+            if line.starts_with(prefix) {
+                return lines;
+            }
+        }
+        others.push(lines);
     }
 }
 
@@ -147,7 +185,7 @@ async fn an_agent_gives_up_the_tunnel_of_a_killed_node() {
 
 #[tokio::test]
 async fn an_idle_tunnel_of_a_killed_node_is_not_retried() {
-    let (mut site, agent) = Site::start(&[], &[]).await;
+    let (mut site, agent) = Site::idle(&[], &[]).await;
     site.balancer.send_replace(site.nodes[1].upstream);
     site.nodes[0].program.kill();
     eventually("the agent gives up", || async { agent.log().contains("cannot be resumed").then_some(()) })
@@ -160,19 +198,8 @@ async fn an_idle_tunnel_of_a_killed_node_is_not_retried() {
 
 /// Closes the tunnel's connection, and counts the hedges that an overloaded node gets until the first attempt times out.
 async fn count_hedges(site: &Site) -> usize {
-    let overloaded = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    site.balancer.send_replace(overloaded.local_addr().unwrap());
-    site.line.cut();
-    let mut dials = Vec::new();
-    let mut next_attempt = async || loop {
-        let mut lines = BufReader::new(overloaded.accept().await.unwrap().0).lines();
-        while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty()) {
-            if line.starts_with("x-piko-resume:") {
-                return lines;
-            }
-        }
-        dials.push(lines);
-    };
+    let (overloaded, mut dials) = (site.cut_to_listener().await, Vec::new());
+    let mut next_attempt = async || accept_with_line(&overloaded, "x-piko-resume:", &mut dials).await;
     let (mut first, mut hedges) = (next_attempt().await, Vec::new());
     tokio::select! {
         biased;
@@ -184,8 +211,34 @@ async fn count_hedges(site: &Site) -> usize {
 
 #[tokio::test]
 async fn an_idle_tunnel_that_was_closed_is_not_hedged() {
-    let (site, _agent) = Site::start(&[], &[]).await;
+    let (site, _agent) = Site::idle(&[], &[]).await;
     assert_eq!(count_hedges(&site).await, 0);
+}
+
+#[tokio::test]
+async fn a_finished_response_in_transit_outlives_an_attempt_that_hangs() {
+    // With this interval, the node gives up before the attempt times out.
+    let site = Site::without_agent(&["--tunnel.ping-interval=4s"]).await;
+    let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("app/{}", service.local_addr().unwrap());
+    let agent = agent(piko(), site.addr, &endpoint, &["--connect.tunnels=1"]);
+    published(&agent).await;
+    let fault = async {
+        let mut request = accept_with_line(&service, "GET /", &mut Vec::new()).await;
+        site.line.interrupt_open();
+        let response = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 4\r\n\r\ndone";
+        request.get_mut().write_all(response).await.unwrap();
+        while let Ok(Some(_)) = request.next_line().await {}
+        // A retry must not hide the loss.
+        drop(service);
+        let hanging = site.cut_to_listener().await;
+        // The attempt to resume, and the dial for a new tunnel.
+        let dials = [hanging.accept().await, hanging.accept().await];
+        site.balancer.send_replace(site.nodes[0].upstream);
+        dials
+    };
+    let (response, _dials) = tokio::join!(get(site.nodes[0].proxy, "/", &APP), within("the fault", fault));
+    assert_eq!(response.unwrap().text(), "done");
 }
 
 #[tokio::test]

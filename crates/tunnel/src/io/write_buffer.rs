@@ -104,10 +104,15 @@ impl<I: Io> BufferedIo<I> {
         buffered
     }
 
+    /// Whether the last turn wrote all that h2 had to send.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.state.lock().is_flushed()
+    }
+
     /// Writes a frame between two turns, unless others are still waiting.
     pub(crate) fn send_if_idle(&self, cx: &mut Context<'_>, frame: &[u8]) {
         let state = &mut *self.state.lock();
-        if !state.is_blocked && state.out.is_empty() && state.failed.is_none() {
+        if state.is_flushed() {
             state.out.extend_from_slice(frame);
             if let Poll::Ready(Err(error)) = state.poll_out(cx) {
                 state.fail(error, cx);
@@ -131,6 +136,10 @@ impl<I: Io> BufferedIo<I> {
 }
 
 impl<I: Io> State<I> {
+    fn is_flushed(&self) -> bool {
+        !self.is_blocked && self.out.is_empty() && self.failed.is_none()
+    }
+
     fn fail(&mut self, error: Error, cx: &Context<'_>) {
         self.failed = Some(error);
         self.out = Vec::new();

@@ -1,6 +1,7 @@
 //! The state of a connection, and failure detection by PING.
 
 pub(crate) mod backlog;
+pub mod delivery;
 pub(crate) mod heartbeat;
 pub mod lifecycle;
 pub mod line;

@@ -23,6 +23,7 @@ use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{DEFAULT_PING_INTERVAL, HANDSHAKE_TIMEOUT};
 use crate::liveness::backlog::Backlog;
+use crate::liveness::delivery::{Delivery, DeliveryTracker};
 use crate::liveness::lifecycle::Event;
 use crate::liveness::line::Line;
 use crate::liveness::load::Load;
@@ -38,6 +39,7 @@ pub struct AgentSession<I: Io> {
     maintenance: Box<Maintenance>,
     coalescer: Coalescer,
     acceptor: Box<Acceptor>,
+    delivery: Box<DeliveryTracker>,
     windows: Arc<Windows>,
     /// The session's own references to `windows`. Every stream holds another.
     own_references: usize,
@@ -86,7 +88,17 @@ impl<I: Io> AgentSession<I> {
         let maintenance = Box::new(Maintenance::new(windows.clone(), load, pings, settings));
         let coalescer = Coalescer::new(Instant::now());
         let own_references = Arc::strong_count(&windows);
-        Ok(AgentSession { connection, io, maintenance, coalescer, windows, own_references, acceptor })
+        let delivery = Box::default();
+        Ok(AgentSession {
+            connection,
+            io,
+            maintenance,
+            coalescer,
+            windows,
+            own_references,
+            acceptor,
+            delivery,
+        })
     }
 
     /// Lets transfers move between this connection and the others that have joined `siblings`.
@@ -120,6 +132,7 @@ impl<I: Io> AgentSession<I> {
                     Poll::Pending if self.maintenance.acknowledged.is_some() => continue,
                     Poll::Pending => return Poll::Pending,
                 };
+                self.delivery.stream_accepted();
                 if carrier::is_requested(&request) {
                     carrier::accept(request, respond, &self.windows, self.acceptor.siblings.as_ref());
                     continue;
@@ -174,11 +187,22 @@ impl<I: Io> AgentSession<I> {
         if let Poll::Ready(dead) = self.maintenance.poll(cx, now, &mut *self.connection) {
             return Poll::Ready(Some(Err(dead)));
         }
+        if let Some(ping) = &self.maintenance.acknowledged {
+            self.delivery.ping_acknowledged(ping.at);
+        }
         // One read can deliver hundreds of streams, and a flood never lets up. Without yielding, their tasks would
         // never run to see that most were reset, and would accumulate.
         let turn = ready!(poll_proceed(cx));
-        let Self { coalescer, io, connection, .. } = self;
-        let accepted = coalescer.poll(cx, now, |cx| io.turn(cx, |cx| connection.poll_accept(cx)));
+        // Before the poll, since another thread may queue a stream's last frames during it.
+        let had_streams = self.has_streams();
+        let Self { coalescer, io, connection, delivery, .. } = self;
+        let accepted = coalescer.poll(cx, now, |cx| {
+            let accepted = io.turn(cx, |cx| connection.poll_accept(cx));
+            if !had_streams && io.is_flushed() {
+                delivery.flushed(now);
+            }
+            accepted
+        });
         if accepted.is_ready() {
             turn.made_progress();
             // Accept a batch of streams without yielding: no response can be ready in between.
@@ -209,6 +233,11 @@ impl<I: Io> AgentSession<I> {
     pub fn watch_streams(&self) -> Box<dyn Fn() -> Option<u64> + Send + Sync> {
         let (windows, own_references) = (Arc::downgrade(&self.windows), self.own_references);
         Box::new(move || (windows.strong_count() > own_references).then_some(windows.upgrade()?.consumed()))
+    }
+
+    /// Returns a handle that tells whether the node has received all that the streams have sent.
+    pub fn delivery(&self) -> Delivery {
+        self.delivery.handle.clone()
     }
 
     /// Sends GOAWAY so that the node opens no more streams. Open streams finish, then `accept` returns `None`.
