@@ -40,7 +40,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn has_streams(&self) -> bool {
+    fn has_streams(&self) -> bool {
         (self.bytes_read)().is_some()
     }
 
@@ -137,7 +137,12 @@ impl Connections {
         }
         let candidates = self.open().into_iter().filter(|session| is_candidate(session));
         if let Some(session) = candidates.min_by_key(|session| {
-            (session.tunnel.is_none(), session.has_streams(), session.line.link().is_up())
+            (
+                session.tunnel.is_none(),
+                session.has_streams(),
+                session.delivery.is_pending(),
+                session.line.link().is_up(),
+            )
         }) {
             let kind = if session.tunnel.is_some() { "lane" } else { "tunnel" };
             tracing::warn!(
@@ -168,25 +173,34 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_tunnel_that_is_down_is_evicted_before_an_older_one() {
-        let (connections, settings) = (Connections::new(Some(2)), Settings::from(&TunnelConfig::default()));
+    #[tokio::test(start_paused = true)]
+    async fn eviction_prefers_a_tunnel_that_is_down_and_then_one_with_nothing_in_transit() {
+        let (connections, settings) = (Connections::new(Some(3)), Settings::from(&TunnelConfig::default()));
         let open = async || {
             let (near, far) = tokio::io::duplex(1 << 16);
             let agent = async {
                 let (mut session, control) = AgentSession::handshake(near, &settings).await.unwrap();
-                let line = session.line().clone();
-                tokio::spawn(async move { (session.accept().await.is_some(), control) });
-                line
+                let handles = (session.line().clone(), session.delivery());
+                tokio::spawn(async move {
+                    while let Some(Ok(_)) = session.accept().await {}
+                    drop(control);
+                });
+                handles
             };
-            let (line, node) = tokio::join!(agent, node::handshake(far, &settings));
-            let _permit = connections.acquire().await;
-            let (bytes_read, delivery) = (Box::new(|| Some(0)), Delivery::default());
-            (connections.add(Session { line, tunnel: None, bytes_read, delivery, _permit }), node.unwrap())
+            let ((line, delivery), node) = tokio::join!(agent, node::handshake(far, &settings));
+            let (opener, driver, control) = node.unwrap();
+            tokio::spawn(async move { (driver.run().await, control) });
+            let (bytes_read, _permit) = (Box::new(|| None), connections.acquire().await);
+            (connections.add(Session { line, tunnel: None, bytes_read, delivery, _permit }), opener)
         };
-        let tunnels = [open().await, open().await];
-        tunnels[1].0.line.send(Event::ConnectionLost(Duration::from_secs(60)));
-        connections.evict(|_| true);
-        assert_eq!(tunnels.each_ref().map(|(session, _)| session.line.link().is_closed()), [false, true]);
+        let tunnels = [open().await, open().await, open().await];
+        let request = http::Request::get("http://service/").body(()).unwrap();
+        let (response, _) = tunnels[0].1.ready().await.unwrap().send_request(request, true).unwrap();
+        assert!(response.await.is_err(), "the agent resets every stream");
+        tunnels[2].0.line.send(Event::ConnectionLost(Duration::from_secs(60)));
+        for closed in [[false, false, true], [false, true, true]] {
+            connections.evict(|_| true);
+            assert_eq!(tunnels.each_ref().map(|(session, _)| session.line.link().is_closed()), closed);
+        }
     }
 }

@@ -85,18 +85,18 @@ impl Resumer {
         }
     }
 
-    /// Pings while streams are open. Never returns.
+    /// Pings while streams are open, and until the node has their last bytes. Never returns.
     async fn ping(&self, interval: Duration) {
         let mut changes = self.cluster.path_changes.subscribe();
         let (mut bytes_read, mut read_at) = (0, Instant::now());
         loop {
             tokio::select! {
                 () = sleep(if read_at.elapsed() < INTERACTIVE { interval / 2 } else { interval }) => {
-                    if let Some(bytes) = (self.session.bytes_read)() {
+                    if self.session.delivery.is_pending() {
                         self.session.line.send(Event::Ping);
-                        if std::mem::replace(&mut bytes_read, bytes) != bytes {
-                            read_at = Instant::now();
-                        }
+                    }
+                    if let Some(bytes) = (self.session.bytes_read)().filter(|bytes| *bytes != bytes_read) {
+                        (bytes_read, read_at) = (bytes, Instant::now());
                     }
                 }
                 // The supervisor probes the tunnels.
@@ -109,7 +109,7 @@ impl Resumer {
     async fn resume(&self, attempt: &mut u64, node_timeout: Duration) -> Result<(), AgentError> {
         self.cluster.retries.reset();
         *attempt += 1;
-        if !self.session.has_streams() {
+        if !self.session.delivery.is_pending() {
             self.after_tunnel().await;
         }
         let (mut refused_since, mut reached) = (None, Some(Notice::Reached { is_resumed: false }));

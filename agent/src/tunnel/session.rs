@@ -283,8 +283,9 @@ async fn finish(
 ) -> SessionError {
     session.graceful_shutdown();
     let line = session.line().clone();
-    // What a finished stream has sent may still be in the replay buffer, so only a shutdown gives up on that.
-    let linger = if is_resumable && session.has_streams() { RESUME_TIMEOUT } else { Duration::ZERO };
+    // What a finished stream has sent may still be in the replay buffer, so a shutdown allows time to resume.
+    let linger =
+        if is_resumable && session.delivery().is_pending() { RESUME_TIMEOUT } else { Duration::ZERO };
     let unused = async {
         if is_resumable { &streams.tasks } else { &streams.open }.wait().await;
         stays_suspended(&line, linger).await;

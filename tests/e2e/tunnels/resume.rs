@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use piko_test_support::client::{get, send};
@@ -13,6 +14,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::lines::{APP, QUICK, SUSPENDED, echoes, gauge, session};
 use crate::piko;
@@ -215,13 +217,16 @@ async fn an_idle_tunnel_that_was_closed_is_not_hedged() {
     assert_eq!(count_hedges(&site).await, 0);
 }
 
-#[tokio::test]
-async fn a_finished_response_in_transit_outlives_an_attempt_that_hangs() {
-    // With this interval, the node gives up before the attempt times out.
-    let site = Site::without_agent(&["--tunnel.ping-interval=4s"]).await;
+/// Runs `fault` while the line holds back a response that the agent has finished, which must then arrive.
+async fn response_in_transit_outlives<T>(
+    node_flags: &[&str],
+    agent_flags: &[&str],
+    fault: impl AsyncFnOnce(&Site, &Program) -> T,
+) {
+    let site = Site::without_agent(node_flags).await;
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("app/{}", service.local_addr().unwrap());
-    let agent = agent(piko(), site.addr, &endpoint, &["--connect.tunnels=1"]);
+    let agent = agent(piko(), site.addr, &endpoint, &[agent_flags, &["--connect.tunnels=1"]].concat());
     published(&agent).await;
     let fault = async {
         let mut request = accept_with_line(&service, "GET /", &mut Vec::new()).await;
@@ -231,14 +236,44 @@ async fn a_finished_response_in_transit_outlives_an_attempt_that_hangs() {
         while let Ok(Some(_)) = request.next_line().await {}
         // A retry must not hide the loss.
         drop(service);
+        // Lets the line read the response. With unread bytes, a cut is a reset instead of an end of file.
+        sleep(Duration::from_millis(300)).await;
+        fault(&site, &agent).await
+    };
+    let (response, _guard) = tokio::join!(get(site.nodes[0].proxy, "/", &APP), within("the fault", fault));
+    assert_eq!(response.unwrap().text(), "done");
+}
+
+#[tokio::test]
+async fn a_response_in_transit_outlives_an_attempt_that_hangs() {
+    // With this interval, the node gives up before the attempt times out.
+    response_in_transit_outlives(&["--tunnel.ping-interval=4s"], &[], async |site, _| {
         let hanging = site.cut_to_listener().await;
         // The attempt to resume, and the dial for a new tunnel.
         let dials = [hanging.accept().await, hanging.accept().await];
         site.balancer.send_replace(site.nodes[0].upstream);
         dials
-    };
-    let (response, _dials) = tokio::join!(get(site.nodes[0].proxy, "/", &APP), within("the fault", fault));
-    assert_eq!(response.unwrap().text(), "done");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_response_in_transit_outlives_a_connection_that_goes_silent() {
+    // The node gives up before the PING of an idle agent is due.
+    let node_flags = [QUICK[0], QUICK[1], "--tunnel.session-timeout=14s"];
+    response_in_transit_outlives(&node_flags, &["--tunnel.ping-interval=24s", QUICK[1]], async |_, _| ())
+        .await;
+}
+
+#[tokio::test]
+async fn a_response_in_transit_outlives_a_cut_while_the_agent_drains() {
+    response_in_transit_outlives(&[], &[], async |site, agent| {
+        agent.signal("TERM");
+        eventually("the agent drains", || async { agent.log().contains("shutting down").then_some(()) })
+            .await;
+        site.line.cut();
+    })
+    .await;
 }
 
 #[tokio::test]
