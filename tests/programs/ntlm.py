@@ -27,7 +27,7 @@ LOST_LOGINS = {
     "who_is_logged_in_stays_so": [r'\[("(nobody|TEST\\\\anna)"(, )?){5}\]',
                                   "FAILED PermissionError: Access denied: Server did not respond with NTLM challenge token"],
     "a_login_in_a_browser": [r'\["ERR_INVALID_AUTH_CREDENTIALS"\]'],
-    "negotiate": [r'\[\[401, "nobody"\], \[401, "nobody"\]\]'],
+    "negotiate": [r'\[(\[401, "nobody"\](, )?){1,2}\]'],
 }
 REASONS = {(step, way): Difference(why, *results) for step, results in LOST_LOGINS.items() for way, why in WHY.items()}
 
@@ -131,7 +131,7 @@ def negotiate(way):
     connection = http.client.HTTPConnection(way.host, way.port, timeout=20)
     connection.sock = way.connect()
     seen, token = [], None
-    while not login.complete or token:
+    while token or not seen:
         token = login.step(token)
         connection.request("GET", "/negotiate", headers={"Authorization": "Negotiate " + base64.b64encode(token).decode()} if token else {})
         answer = connection.getresponse()
