@@ -17,6 +17,7 @@ ABORTED = (http.client.IncompleteRead, ConnectionError)
 class Client:
     def __init__(self, node, service):
         self.node, self.service = node, service
+        self.last_failure = None
 
     def connect(self, source="127.0.0.1", port=None):
         return contextlib.closing(http.client.HTTPConnection("127.0.0.1", port or self.node.proxy, 120, (source, 0)))
@@ -34,7 +35,10 @@ class Client:
         with self.connect(**options) as connection:
             for _ in range(count):
                 connection.request("POST", "/", body, {"x-piko-endpoint": "app"})
-                failures += connection.getresponse().read() != body
+                response = connection.getresponse()
+                if (received := response.read()) != body:
+                    failures += 1
+                    self.last_failure = f"{response.status} {received[:200]}"
         return failures
 
     def metric(self, name):

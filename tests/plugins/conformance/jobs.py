@@ -170,7 +170,7 @@ def requests(lang):
     """50,000 requests with 60 kB bodies."""
     with start(component(lang)) as client, ThreadPoolExecutor(2) as threads:
         failures = sum(threads.map(client.post, [25_000] * 2))
-        assert not failures, f"{failures} requests failed"
+        assert not failures, f"{failures} requests failed, the last with {client.last_failure}"
 
 
 @job
