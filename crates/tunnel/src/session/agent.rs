@@ -39,16 +39,16 @@ pub struct AgentSession<I: Io> {
     maintenance: Box<Maintenance>,
     coalescer: Coalescer,
     acceptor: Box<Acceptor>,
-    delivery: Box<DeliveryTracker>,
     windows: Arc<Windows>,
     /// The session's own references to `windows`. Every stream holds another.
     own_references: usize,
 }
 
-/// Where the streams go that [`AgentSession::accept`] does not return at once.
+/// Holds the streams that [`AgentSession::accept`] does not return at once, and tracks the delivery of all.
 struct Acceptor {
     backlog: Backlog<Incoming>,
     siblings: Option<Siblings>,
+    delivery: DeliveryTracker,
 }
 
 type Accepted = (Request<RecvStream>, SendResponse<Bytes>);
@@ -84,21 +84,15 @@ impl<I: Io> AgentSession<I> {
         let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), load: load.clone() });
         let mut connection = Box::new(settings.server().handshake::<_, Bytes>(io.clone()).await?);
         let pings = connection.ping_pong().expect("ping_pong is called only once");
-        let acceptor = Box::new(Acceptor { backlog: Backlog::new(Instant::now()), siblings: None });
+        let acceptor = Box::new(Acceptor {
+            backlog: Backlog::new(Instant::now()),
+            siblings: None,
+            delivery: DeliveryTracker::default(),
+        });
         let maintenance = Box::new(Maintenance::new(windows.clone(), load, pings, settings));
         let coalescer = Coalescer::new(Instant::now());
         let own_references = Arc::strong_count(&windows);
-        let delivery = Box::default();
-        Ok(AgentSession {
-            connection,
-            io,
-            maintenance,
-            coalescer,
-            windows,
-            own_references,
-            acceptor,
-            delivery,
-        })
+        Ok(AgentSession { connection, io, maintenance, coalescer, windows, own_references, acceptor })
     }
 
     /// Lets transfers move between this connection and the others that have joined `siblings`.
@@ -132,7 +126,7 @@ impl<I: Io> AgentSession<I> {
                     Poll::Pending if self.maintenance.acknowledged.is_some() => continue,
                     Poll::Pending => return Poll::Pending,
                 };
-                self.delivery.stream_accepted();
+                self.acceptor.delivery.stream_accepted();
                 if carrier::is_requested(&request) {
                     carrier::accept(request, respond, &self.windows, self.acceptor.siblings.as_ref());
                     continue;
@@ -188,18 +182,18 @@ impl<I: Io> AgentSession<I> {
             return Poll::Ready(Some(Err(dead)));
         }
         if let Some(ping) = &self.maintenance.acknowledged {
-            self.delivery.ping_acknowledged(ping.at);
+            self.acceptor.delivery.ping_acknowledged(ping.at);
         }
         // One read can deliver hundreds of streams, and a flood never lets up. Without yielding, their tasks would
         // never run to see that most were reset, and would accumulate.
         let turn = ready!(poll_proceed(cx));
         // Before the poll, since another thread may queue a stream's last frames during it.
         let had_streams = self.has_streams();
-        let Self { coalescer, io, connection, delivery, .. } = self;
+        let Self { coalescer, io, connection, acceptor, .. } = self;
         let accepted = coalescer.poll(cx, now, |cx| {
             let accepted = io.turn(cx, |cx| connection.poll_accept(cx));
             if !had_streams && io.is_flushed() {
-                delivery.flushed(now);
+                acceptor.delivery.flushed(now);
             }
             accepted
         });
@@ -237,7 +231,7 @@ impl<I: Io> AgentSession<I> {
 
     /// Returns a handle that tells whether the node has received all that the streams have sent.
     pub fn delivery(&self) -> Delivery {
-        self.delivery.handle.clone()
+        self.acceptor.delivery.handle.clone()
     }
 
     /// Sends GOAWAY so that the node opens no more streams. Open streams finish, then `accept` returns `None`.
