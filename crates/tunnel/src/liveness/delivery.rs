@@ -29,6 +29,10 @@ impl DeliveryTracker {
         self.flushed_at = None;
     }
 
+    pub(crate) fn awaits_flush(&self) -> bool {
+        self.flushed_at.is_none()
+    }
+
     /// Records that no stream is open, and that h2 has written all their frames.
     pub(crate) fn flushed(&mut self, now: Instant) {
         self.flushed_at.get_or_insert(now);

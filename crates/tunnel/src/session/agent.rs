@@ -192,7 +192,7 @@ impl<I: Io> AgentSession<I> {
         let Self { coalescer, io, connection, acceptor, .. } = self;
         let accepted = coalescer.poll(cx, now, |cx| {
             let accepted = io.turn(cx, |cx| connection.poll_accept(cx));
-            if !had_streams && io.is_flushed() {
+            if !had_streams && acceptor.delivery.awaits_flush() && io.is_flushed() {
                 acceptor.delivery.flushed(now);
             }
             accepted
