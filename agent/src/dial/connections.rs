@@ -147,6 +147,7 @@ impl Connections {
             let kind = if session.tunnel.is_some() { "lane" } else { "tunnel" };
             tracing::warn!(
                 has_streams = session.has_streams(),
+                delivery_pending = session.delivery.is_pending(),
                 "connection limit reached: closing an old {kind} for a new tunnel"
             );
             session.line.close(CloseReason::ConnectionLimit);
