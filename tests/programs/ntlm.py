@@ -27,9 +27,11 @@ LOST_LOGINS = {
     "who_is_logged_in_stays_so": [r'\[("(nobody|TEST\\\\anna)"(, )?){5}\]',
                                   "FAILED PermissionError: Access denied: Server did not respond with NTLM challenge token"],
     "a_login_in_a_browser": [r'\["ERR_INVALID_AUTH_CREDENTIALS"\]'],
-    "negotiate": [r'\[(\[401, "nobody"\](, )?){1,2}\]'],
+    "negotiate": [r'\[\[401, "nobody"\], \[401, "nobody"\]\]'],
 }
 REASONS = {(step, way): Difference(why, *results) for step, results in LOST_LOGINS.items() for way, why in WHY.items()}
+# On a shared connection, the first step can meet another client's unfinished login, and gets no challenge.
+REASONS |= {("negotiate", way): Difference(WHY[way], *LOST_LOGINS["negotiate"], r'\[\[401, "nobody"\]\]') for way in ("Caddy", "Envoy")}
 
 SERVER = r'''
 import base64, http.server, sys
