@@ -61,22 +61,12 @@ impl Shell {
     }
 }
 
-/// Waits for a whole line that has `text`.
-async fn line_with(program: &Program, text: &str) -> String {
-    eventually(text, || async {
-        let log = program.log();
-        let line = log.split_inclusive('\n').find(|line| line.contains(text) && line.ends_with('\n'));
-        line.map(|line| line.trim().to_owned())
-    })
-    .await
-}
-
 async fn suggestion(agent: &Program) -> String {
-    line_with(agent, "Try: ").await.replace("Try: ", "")
+    agent.line_with("Try: ").await.replace("Try: ", "")
 }
 
 async fn published(agent: &Program, field: &str) -> String {
-    let line: Value = serde_json::from_str(&line_with(agent, "endpoint published").await).unwrap();
+    let line: Value = serde_json::from_str(&agent.line_with("endpoint published").await).unwrap();
     line[field].as_str().unwrap().to_owned()
 }
 
@@ -163,7 +153,7 @@ async fn init_leads_to_shared_services_and_a_revoked_token() {
     shell.run(&admin("piko status ").replace("admin.token", "agent.token"), 77).await;
     shell.run(&command("piko token new "), 0).await;
     shell.run(&admin("piko token revoke "), 0).await;
-    line_with(&second, "revoked").await;
+    second.line_with("revoked").await;
     let refusal = shell.run(&share(" 3000"), 77).await;
     shell.run(refusal.rsplit('`').nth(1).unwrap(), 0).await;
     let other = shell.start(&format!("PIKO_CONNECT_TOKEN=$(cat dev.token) {}", share(" 4000")));
@@ -198,8 +188,8 @@ async fn agent_warns_about_a_closed_port_and_a_preempted_timeout() {
     let open = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = open.local_addr().unwrap();
     let agent = shell.start(&format!("piko agent http app {addr} --route /api={closed} --timeout 5m"));
-    assert!(line_with(&agent, "nothing is listening").await.contains(&closed.to_string()));
-    line_with(&agent, "504 after 1m").await;
+    assert!(agent.line_with("nothing is listening").await.contains(&closed.to_string()));
+    agent.line_with("504 after 1m").await;
     open.set_nonblocking(true).unwrap();
     assert!(open.accept().is_err(), "a listening service gets no probe");
 }
@@ -239,6 +229,6 @@ async fn url_from_a_domain_has_the_port() {
 async fn shared_address_is_probed_once() {
     let ((_node, shell), shared, last) = (local_node().await, free_addr(), free_addr());
     let agent = shell.start(&format!("piko agent --endpoints a/{shared},b/{shared},c/{last}"));
-    line_with(&agent, &format!("nothing is listening on {last}")).await;
+    agent.line_with(&format!("nothing is listening on {last}")).await;
     assert_eq!(agent.log().matches("nothing is listening").count(), 2);
 }

@@ -40,7 +40,7 @@ impl Site {
     async fn idle(node_flags: &[&str], agent_flags: &[&str]) -> (Site, Program) {
         let site = Site::without_agent(node_flags).await;
         let agent = site.agent(agent_flags);
-        published(&agent).await;
+        agent.line_with("endpoint published").await;
         (site, agent)
     }
 
@@ -75,11 +75,6 @@ impl Site {
     async fn has_served(&self, count: usize) {
         eventually("the requests arrive", || async { (self.service.served() >= count).then_some(()) }).await;
     }
-}
-
-async fn published(agent: &Program) {
-    eventually("the agent listens", || async { agent.log().contains("endpoint published").then_some(()) })
-        .await;
 }
 
 type Head = Lines<BufReader<TcpStream>>;
@@ -227,7 +222,7 @@ async fn response_in_transit_outlives<T>(
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("app/{}", service.local_addr().unwrap());
     let agent = agent(piko(), site.addr, &endpoint, &[agent_flags, &["--connect.tunnels=1"]].concat());
-    published(&agent).await;
+    agent.line_with("endpoint published").await;
     let fault = async {
         let mut request = accept_with_line(&service, "GET /", &mut Vec::new()).await;
         site.line.interrupt_open();

@@ -70,6 +70,16 @@ impl Program {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
+    /// Waits for a whole line of the log that contains `text`.
+    pub async fn line_with(&self, text: &str) -> String {
+        eventually(text, || async {
+            let log = self.log();
+            let line = log.split_inclusive('\n').find(|line| line.contains(text) && line.ends_with('\n'));
+            line.map(|line| line.trim().to_owned())
+        })
+        .await
+    }
+
     /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
