@@ -9,7 +9,9 @@ use piko_test_support::service::Service;
 
 use crate::piko;
 
-const CLIENTS: usize = 16;
+/// The ring depends on random agent IDs. With these counts, an agent gets no client on about one ring in a million.
+const CLIENTS: usize = 22;
+const CLIENTS_FOR_THREE_AGENTS: usize = 40;
 
 /// A set of clients, each identified by one header.
 struct Clients {
@@ -27,7 +29,7 @@ impl Clients {
     /// Returns each client's service, or `None` while nodes or repeated requests disagree.
     async fn services(&self, nodes: &[Node]) -> Option<Vec<String>> {
         let mut services = Vec::new();
-        for client in 0..CLIENTS {
+        for client in 0..self.headers.len() {
             let mut got = Vec::new();
             for node in nodes.iter().chain(nodes) {
                 let response = self.request(node, client).await;
@@ -151,11 +153,11 @@ async fn only_clients_of_an_ejected_agent_move() {
         [serve(&nodes, 0, &services[0]), serve(&nodes, 1, &services[1]), serve(&nodes, 1, &services[2])];
     nodes[0].upstreams(3).await;
     nodes[1].upstreams(6).await;
-    let headers = (0..CLIENTS).map(|n| ("x-user", format!("user-{n}"))).collect();
+    let headers = (0..CLIENTS_FOR_THREE_AGENTS).map(|n| ("x-user", format!("user-{n}"))).collect();
     let clients = Clients { endpoint: "by-header", headers };
     let used = |all: &[String], names: &[&str]| names.iter().all(|name| all.iter().any(|one| one == name));
     let before = eventually("all nodes agree, and all services are used", || async {
-        let services = clients.services(&nodes).await?;
+        let services = clients.stable_services(&nodes).await?;
         used(&services, &["one", "two", "three"]).then_some(services)
     })
     .await;
