@@ -17,8 +17,9 @@ REASONS = {
         replacing('"scheme": "http"', '"scheme": "https"')),
     ("upload_by_curl_with_expect", "HTTPS"): Difference("curl does not wait for 100 Continue over HTTP/2",
         replacing("true", "false")),
-    ("an_early_refusal_is_read", "HTTPS"): Difference("curl 7.88 sometimes treats RST_STREAM(NO_ERROR) after a complete response (RFC 9113, 8.1) as an error; also with NGINX",
-        r"FAILED RuntimeError: exit 92: (too large)?curl: \(92\) .*HTTP/2.*\n(too large)?(000|413)"),
+    ("an_early_refusal_is_read", "HTTPS"): Difference("curl 7.88 sometimes treats RST_STREAM(NO_ERROR) after a complete response (RFC 9113, 8.1) as an error, or ends its upload short of `Content-Length`; also with NGINX",
+        r"FAILED RuntimeError: exit 92: (too large)?curl: \(92\) .*HTTP/2.*\n(too large)?(000|413)",
+        r"FAILED RuntimeError: exit 18: curl: \(18\) transfer closed with 9 bytes remaining to read\n413"),
     ("a_body_that_breaks_off_is_seen", "Caddy"): Difference("Caddy 2.6 ends a truncated response as if it were complete; also without Piko",
         "false"),
 }
