@@ -3,7 +3,7 @@ import asyncio, collections, signal, time
 
 import guards, hosts, lab
 from lab import AGENTS, BAD_SERVICE, CLIENTS, SERVICE, active, agent, all_active, cluster, metric, nginx, node, port, ready, serving, until
-from load import Connection, Load, frame, websocket
+from load import Connection, Load, frame, read_frame, websocket
 
 #: Name, what is wanted, the function, in the order of the report.
 CASES = []
@@ -312,7 +312,7 @@ async def rolling():
                 sockets["opened"] += 1
                 while on:
                     writer.write(frame())
-                    told = await asyncio.wait_for(reader.read(100), 10)
+                    told = await asyncio.wait_for(read_frame(reader), 10)
                     if not told or told[0] & 15 == 8:
                         sockets[f"closed with {int.from_bytes(told[2:4], 'big')}" if told else "cut"] += 1
                         break

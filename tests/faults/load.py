@@ -120,6 +120,15 @@ async def websocket(number, endpoint="e"):
     return reader, writer
 
 
+async def read_frame(reader: asyncio.StreamReader) -> bytes:
+    """Read one short, unmasked frame. Return no bytes if the connection ends first."""
+    try:
+        header = await reader.readexactly(2)
+        return header + await reader.readexactly(header[1])
+    except asyncio.IncompleteReadError:
+        return b""
+
+
 def frame(text=b"hi"):
     """Masked by zeros."""
     return bytes([0x81, 0x80 | len(text)]) + bytes(4) + text
