@@ -11,7 +11,7 @@ from common import digest, pattern, python, sh, step
 from support.difference import Difference, replacing
 
 KIND = "http"
-NEEDS = ["curl"]
+NEEDS = ["curl", "nghttp"]
 REASONS = {
     ("each_method", "HTTPS"): Difference("Expected: `X-Forwarded-Proto` reports HTTPS",
         replacing('"scheme": "http"', '"scheme": "https"')),
@@ -162,6 +162,15 @@ def upload_by_curl_with_expect(way):
 def an_early_refusal_is_read(way):
     (way.work / "huge").write_bytes(bytes(5_000_000))
     return [curl(way, "/refuse", "-H", "Expect:", "--data-binary", f"@{way.work}/huge", "-w", "%{http_code}") for _ in range(5)]
+
+
+@step
+def an_early_response_is_complete(way):
+    # nghttp has neither of curl's faults over HTTP/2, so this step allows no difference.
+    upload = way.work / "huge"
+    if way.tls:
+        return [sh(["nghttp", "--data", upload, way.url("/refuse")]) for _ in range(20)]
+    return [curl(way, "/refuse", "-H", "Expect:", "--data-binary", f"@{upload}") for _ in range(20)]
 
 
 @step
