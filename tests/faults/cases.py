@@ -243,7 +243,7 @@ async def drain_with_streams():
     sockets = [await websocket(port(1, 0)) for _ in range(8)]
     for reader, writer in sockets:
         writer.write(frame())
-        await reader.read(10)
+        await read_frame(reader)
     begun, came = time.time(), collections.Counter()
     nodes[1].send_signal(signal.SIGTERM)
     async def post():
@@ -263,7 +263,7 @@ async def drain_with_streams():
     await asyncio.wait(tasks)
     codes = collections.Counter()
     for reader, _ in sockets:
-        last = await asyncio.wait_for(reader.read(100), 2)
+        last = await asyncio.wait_for(read_frame(reader), 2)
         codes[int.from_bytes(last[2:4], "big") if last[:1] == b"\x88" else "no close frame"] += 1
     said = ", ".join(f"{count} {what}" for what, count in came.items())
     return f"{said}; WebSockets: {', '.join(f'{count} × {code}' for code, count in codes.items())}", not came["cut"] and codes[1001] == 8
