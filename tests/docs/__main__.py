@@ -34,6 +34,8 @@ def run_step(step: Step, shell: Shell, directory: Path) -> None:
     elif isinstance(step, Config):
         (directory / "fragment.yaml").write_text(step.text)
         shell.run(Command(step.line, f"piko config check --kind {step.kind} fragment.yaml"), retry=False)
+    elif "-m http.server" in step.text and "--directory" not in step.text:
+        raise ExampleError("this publishes the reader's current directory: add --directory")
     else:
         shell.run(step)
 
