@@ -4,7 +4,7 @@ import asyncio, collections, os, sys, time
 
 import guards, lab, ports, probes
 from lab import agent, cluster, descriptors, port, rss, serving, threads
-from load import Connection, Load, frame, websocket
+from load import Connection, Load, frame, read_frame, websocket
 
 #: What the second half may add: resident memory, as a share and in KiB, whichever is more (an allocator keeps what a burst
 #: needed); descriptors, which move with the traffic; threads.
@@ -44,7 +44,8 @@ async def sockets(number, until, count):
             reader, writer = await websocket(number)
             for _ in range(20):
                 writer.write(frame())
-                await asyncio.wait_for(reader.read(100), 10)
+                if await asyncio.wait_for(read_frame(reader), 10) != b"\x81\x02hi":
+                    raise ConnectionError("no echo")
                 await asyncio.sleep(0.2)
             writer.close()
             count["WebSockets"] += 1
