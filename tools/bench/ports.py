@@ -21,16 +21,17 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from closed_loop import saturate
 from many_certificates import write_certificates
 from parts import PIKO, Node, certificate, cpu, free_port, get, scratch, start, stop_all, wait_for
 from peers import is_listening, start_rathole
 from plugins import capture, run
 from report import Rounds
 from targets import Row, compare, printed_rows
+from workloads import Target, Workload
 
 CONNECTIONS = 64
 CERTIFICATES = 10_000
-#: wrk sends the host of its URL as the server name, so that host must resolve to loopback.
 SERVER_NAME = "localhost"
 #: Returns one figure.
 Load = Callable[[], float]
@@ -105,6 +106,15 @@ def wrk(url: str, seconds: int, reconnect: bool = False) -> float:
     return rate or sys.exit(f"no request to {url} completed; use a release build, or raise --seconds")
 
 
+def tls_requests(port: int, seconds: int) -> float:
+    """Return requests per second after a warm-up, since wrk's handshakes can take most of a short round."""
+    workload = Workload(realistic=True, endpoints=(), body_bytes=len("ok"))
+    sample = saturate(Target(workload, port, [SERVER_NAME], []), CONNECTIONS, seconds)
+    if sample["failed"]:
+        sys.exit(f"{sample['failed']} requests to port {port} failed; logs are in {scratch}")
+    return sample["rate"]
+
+
 def iperf3(service: int, port: int, seconds: int, *flags: str) -> float:
     """Return the Gbit/s that the receiver saw. Each run has a new server, which no earlier run keeps busy."""
     server = start("iperf3", "iperf3", "--server", "--one-off", "--bind", "127.0.0.1", "--port", service)
@@ -156,7 +166,7 @@ def measure_passthrough(count: int, seconds: int) -> Iterator[Row]:
     node = Node("node", config={"proxy": {"tls": {"cert": str(cert), "key": str(key)}, "endpoints": endpoints}})
     start_agent(node, dict.fromkeys(endpoints, origin))
     ports = {"sni": node.proxy, "port": port}
-    loads: dict[str, Load] = {name: partial(wrk, f"https://{SERVER_NAME}:{at}/", seconds) for name, at in ports.items()}
+    loads: dict[str, Load] = {name: partial(tls_requests, at, seconds) for name, at in ports.items()}
     yield measure("SNI passthrough, against a TCP port (requests/s)", loads, count, ",.0f", "≥ 0.95")
 
 
