@@ -9,19 +9,35 @@ use http::header::{AUTHORIZATION, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_wire::headers::remove_values;
 
-use crate::head::remove_if;
+use crate::auth::request::FORWARDED_PREFIX;
+use crate::entry::Entry;
 use crate::resolve::destination::ResolvedEndpoint;
 use crate::set::PolicySet;
 use crate::state::PolicyState;
 use crate::step::Visit;
 use crate::steps::STEPS;
 
+/// What the earlier attempts of a request have left behind.
+#[derive(Clone, Default)]
+pub(crate) struct Earlier {
+    /// The entries of the endpoints that they have tried.
+    pub(crate) tried: Vec<Arc<Entry>>,
+    /// Every entry on their way.
+    visited: Vec<Arc<Entry>>,
+    /// The headers that their auth services have reserved after the checkpoint.
+    reserved: Vec<HeaderName>,
+}
+
 impl PolicyState {
     /// Continues from a checkpoint, whose request has these `headers`, after the attempt `abandoned`.
     pub fn follow_attempt(&mut self, abandoned: &PolicyState, headers: &mut HeaderMap) {
         self.keep_effects_of(abandoned);
         let served = abandoned.visits.iter().filter(|(_, visit)| visit.is_current).map(|(entry, _)| entry);
-        self.tried = abandoned.tried.iter().chain(served).cloned().collect();
+        let reserved = abandoned.effects.reserved.iter().filter(|name| !self.effects.reserved.contains(name));
+        self.earlier.clone_from(&abandoned.earlier);
+        self.earlier.tried.extend(served.cloned());
+        self.earlier.visited.extend(abandoned.visits.iter().map(|(entry, _)| entry.clone()));
+        self.earlier.reserved.extend(reserved.cloned());
         self.withhold_copied_headers(headers);
     }
 
@@ -52,7 +68,8 @@ impl PolicyState {
     /// Decides which entries are withheld at the current endpoint, and removes the headers of their auth services.
     pub(crate) fn withhold_copied_headers(&mut self, headers: &mut HeaderMap) {
         for (entry, visit) in &mut self.visits {
-            visit.is_withheld = !visit.is_current && self.tried.iter().any(|tried| Arc::ptr_eq(tried, entry));
+            visit.is_withheld =
+                !visit.is_current && self.earlier.tried.iter().any(|tried| Arc::ptr_eq(tried, entry));
             for copied in visit.copied.extract_if(.., |_| visit.is_withheld) {
                 remove_values(headers, &copied.0, |value| *value == copied.1);
                 self.effects.request_headers.retain(|header| *header != copied);
@@ -60,18 +77,29 @@ impl PolicyState {
         }
     }
 
-    /// Removes the headers that the withheld entries would have replaced, which clients still must not supply.
-    pub fn remove_replaced_headers(
-        &self,
-        headers: &mut HeaderMap,
-        is_from_plugin: impl Fn(&HeaderName) -> bool,
-    ) {
+    /// The headers that only the auth services of earlier attempts may set.
+    pub fn reserved_earlier(&self) -> &[HeaderName] {
+        &self.earlier.reserved
+    }
+
+    /// Those, and the ones among `headers` that entries of earlier attempts replace or remove, unless the entry also
+    /// edits this attempt.
+    pub fn replaced_earlier(&self, headers: &HeaderMap) -> Vec<HeaderName> {
+        let is_applied = |entry: &Arc<Entry>| {
+            self.visits.iter().any(|(own, visit)| Arc::ptr_eq(own, entry) && !visit.is_withheld)
+        };
         let mut rest = headers.clone();
-        for (step, _) in self.steps().filter(|(_, visit)| visit.is_withheld) {
-            step.edit_request(&Visit::default(), &mut rest);
+        for entry in self.earlier.visited.iter().filter(|entry| !is_applied(entry)) {
+            let steps = (0..STEPS.len()).filter_map(|at| entry.step(at));
+            steps.for_each(|step| step.edit_request(&Visit::default(), &mut rest));
         }
-        let is_copied =
-            |name: &HeaderName| self.effects.request_headers.iter().any(|(copied, _)| copied == name);
-        remove_if(headers, |name| !rest.contains_key(name) && !is_from_plugin(name) && !is_copied(name));
+        let edited = headers.keys().filter(|name| !rest.contains_key(*name));
+        edited.chain(&self.earlier.reserved).cloned().collect()
+    }
+
+    /// Whether an auth service or a route has set this header for the present attempt.
+    pub fn has_set(&self, name: &HeaderName) -> bool {
+        self.effects.request_headers.iter().any(|(copied, _)| copied == name)
+            || self.effects.restores_prefix && *name == FORWARDED_PREFIX
     }
 }

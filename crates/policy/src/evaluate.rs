@@ -141,7 +141,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let inherits = self.inherits(destination, origin, is_internal);
         self.state.visits.iter_mut().for_each(|(_, visit)| visit.is_current = false);
         let current: Vec<_> = entries.iter().map(|matched| self.visit(*matched, destination)).collect();
-        if !self.state.tried.is_empty() {
+        if !self.state.earlier.tried.is_empty() {
             edit_headers(self.request.head, |headers| self.state.withhold_copied_headers(headers));
         }
         let PolicyState { visits, effects, .. } = &mut *self.state;

@@ -8,6 +8,7 @@ use piko_wire::EndpointKey;
 use pingora_http::{RequestHeader, ResponseHeader};
 use smol_str::SmolStr;
 
+use crate::attempts::Earlier;
 use crate::auth::request::Identity;
 use crate::body::Body;
 use crate::config::CompressSettings;
@@ -27,8 +28,7 @@ pub struct PolicyState {
     pub(crate) checked: Option<(EndpointKey, Method)>,
     /// Also set for a request that named no endpoint.
     pub(crate) checked_target: Option<Uri>,
-    /// The entries of the endpoints that earlier attempts have tried.
-    pub(crate) tried: Vec<Arc<Entry>>,
+    pub(crate) earlier: Earlier,
 }
 
 impl PolicyState {

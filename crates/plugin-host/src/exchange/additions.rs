@@ -45,6 +45,8 @@ pub(super) struct Tried {
     endpoint: SmolStr,
     /// What its routers have chosen. Routes or a later router may have led on from there.
     choices: Vec<SmolStr>,
+    /// The headers that plugins have replaced or removed after the checkpoint, each with the plugin.
+    pub(super) replaced: Vec<(usize, HeaderName)>,
 }
 
 impl Tried {
@@ -78,6 +80,12 @@ enum Part {
     Secret,
 }
 
+/// Whether a header or query parameter of this name carries a credential.
+pub fn is_credential_name(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    CREDENTIAL_NAMES.split(' ').any(|end| name.ends_with(end))
+}
+
 fn parameters(target: &str) -> impl Iterator<Item = &str> {
     target.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'))
 }
@@ -97,8 +105,7 @@ impl Part {
             (_, Some((name, value))) => (name.as_str(), value.to_str().unwrap_or_default()),
             (part, None) => return matches!(part, Part::Secret),
         };
-        let name = name.to_ascii_lowercase();
-        CREDENTIAL_NAMES.split(' ').any(|end| name.ends_with(end))
+        is_credential_name(name)
             || CREDENTIAL_VALUES.iter().any(|start| value.starts_with(start))
             || plugin.redact(value) != value
     }
@@ -133,8 +140,12 @@ impl Additions {
     /// Those of a checkpoint, for the attempt after `abandoned`, which has gone to `endpoint`.
     pub(super) fn after(&self, owner: Owner, abandoned: &Additions, endpoint: &str) -> Additions {
         let choices = abandoned.routers.iter().map(|(_, choice)| choice.clone()).collect();
-        let tried =
-            abandoned.tried.iter().cloned().chain([Tried { endpoint: endpoint.into(), choices }]).collect();
+        let replaced = abandoned.list.iter().skip(self.list.len()).filter_map(|item| match &item.part {
+            Part::Header(Edit::Set(name, _) | Edit::Remove(name)) => Some((item.plugin, name.clone())),
+            _ => None,
+        });
+        let last = Tried { endpoint: endpoint.into(), choices, replaced: replaced.collect() };
+        let tried = abandoned.tried.iter().cloned().chain([last]).collect();
         Additions { earlier: self.list.len(), tried, owner: Some(owner), ..self.clone() }
     }
 

@@ -114,6 +114,23 @@ impl Exchange {
             && !self.chain.plugins[self.last].matches(endpoint)
     }
 
+    /// The headers that plugins have replaced or removed in earlier attempts, unless the plugin runs in this one too.
+    pub fn replaced_earlier(&self) -> impl Iterator<Item = &HeaderName> {
+        self.additions.tried.iter().flat_map(|tried| self.undone_edits(tried)).map(|(_, name)| name)
+    }
+
+    /// Those whose plugin is not about to run for `endpoint`, or for an endpoint to which it has led before.
+    pub fn replaced_away_from(&self, endpoint: &str) -> impl Iterator<Item = &HeaderName> {
+        let others =
+            self.additions.tried.iter().filter(move |tried| tried.names().all(|name| name != endpoint));
+        let edits = others.flat_map(|tried| self.undone_edits(tried));
+        edits.filter(move |(at, _)| !self.chain.plugins[*at].matches(Some(endpoint))).map(|(_, name)| name)
+    }
+
+    fn undone_edits<'a>(&self, tried: &'a Tried) -> impl Iterator<Item = &'a (usize, HeaderName)> {
+        tried.replaced.iter().filter(|(at, _)| self.matched & (1 << at) == 0)
+    }
+
     /// Whether a plugin has replaced this header, with a value that is not withheld.
     pub fn has_set(&self, name: &HeaderName) -> bool {
         self.additions.has_set(name)

@@ -122,7 +122,7 @@ pub fn is_identity_header(name: &HeaderName) -> bool {
 }
 
 /// Whether two names differ at most in `_` for `-`.
-pub(crate) fn is_same_header(a: &HeaderName, b: &HeaderName) -> bool {
+pub fn is_same_header(a: &HeaderName, b: &HeaderName) -> bool {
     let dashed = |byte: u8| if byte == b'_' { b'-' } else { byte };
     a.as_str().bytes().map(dashed).eq(b.as_str().bytes().map(dashed))
 }

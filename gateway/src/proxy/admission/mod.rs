@@ -2,6 +2,7 @@
 
 mod endpoints;
 pub(super) mod head;
+mod replaced;
 mod underscores;
 
 use http::Method;
@@ -114,6 +115,11 @@ impl<'a> Admission<'a> {
 
     /// Runs the policy steps and follows the routes.
     pub(super) async fn run_policy(&mut self) -> Result<(), Stop> {
+        if self.ctx.reroutes.is_some()
+            && let Some(destination) = &self.pending.destination
+        {
+            replaced::hide(self.ctx, &destination.endpoint, self.session.req_header_mut());
+        }
         if self.gateway.snapshot.policies.has_policies() { boxed(|| self.evaluate()).await } else { Ok(()) }
     }
 
@@ -188,12 +194,7 @@ impl<'a> Admission<'a> {
         if reroutes.is_fallback && !ctx.head.is_udp_flow() {
             self.gateway.router.check_protocol(&RouteId::new(destination.listener(), ctx.head.protocol()))?;
         }
-        if let Some((state, plugins)) = ctx.policy.as_ref().zip(ctx.plugins.as_ref()) {
-            let is_from_plugin = |name: &_| plugins.has_set(name);
-            edit_headers(self.session.req_header_mut(), |headers| {
-                state.remove_replaced_headers(headers, is_from_plugin)
-            });
-        }
+        replaced::remove(ctx, self.session.req_header_mut());
         // Some servers respond to these with 411 if a retry has left them without a length.
         let expects_body =
             matches!(self.session.req_header().method, Method::POST | Method::PUT | Method::PATCH);

@@ -91,6 +91,13 @@ impl Reroutes {
         self.checkpoints.iter().position(is_own)
     }
 
+    /// Whether a plugin's retries start at this endpoint.
+    pub(in crate::proxy) fn retries_from(&self, endpoint: &EndpointKey) -> bool {
+        self.checkpoints.iter().any(|checkpoint| {
+            matches!(&checkpoint.purpose, Purpose::Retry { destination: Some(from), .. } if from.endpoint == *endpoint)
+        })
+    }
+
     /// The checkpoint of the last plugin that has set fallbacks, if one of them is left, and its `any-method`.
     pub(in crate::proxy) fn fallbacks(&self) -> Option<(usize, bool)> {
         let mut all = self.checkpoints.iter().enumerate().rev();

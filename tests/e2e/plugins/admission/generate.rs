@@ -5,8 +5,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 
-use super::site::{ENDPOINTS, PASSWORD, Site, secret_of};
+use super::site::{ENDPOINTS, PASSWORD, Site, copied_header, secret_of};
 use crate::tokens::{KEY, bearer};
+
+/// The client's value for every header that a guard may set.
+pub(super) const FORGED: &str = "forged";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Guard {
@@ -189,6 +192,10 @@ impl Request {
             headers.push(("x-piko-authorization".to_owned(), bearer(json!({ "piko": claims }))));
         }
         headers.extend(self.has_password.then(|| ("authorization".to_owned(), PASSWORD.to_owned())));
+        for (at, endpoint) in ENDPOINTS.into_iter().enumerate() {
+            let names = [format!("x-key-{at}"), format!("x-p{at}-key"), copied_header(endpoint)];
+            headers.extend(names.map(|name| (name, FORGED.to_owned())));
+        }
         for (at, role) in self.roles.iter().enumerate() {
             let script = match role {
                 Role::Allow => "allow".to_owned(),

@@ -307,6 +307,42 @@ async fn a_fallback_gets_the_identity_but_no_key_of_the_first_endpoint() {
 }
 
 #[tokio::test]
+async fn headers_that_the_guards_of_a_routers_target_have_replaced_do_not_return() {
+    let site = Site::start().await;
+    let edits = json!({ "request": { "set": { "x-role": "customer" }, "remove": ["x-debug"] } });
+    let target = json!({ "access": site.forward_auth("c"), "headers": edits });
+    site.configure(json!({ "endpoints": { "c": target } }), &["a", "a", "c", "b"]).await;
+    let common = [
+        ("x-piko-endpoint", "a"),
+        ("x-p1", "set-endpoint c"),
+        ("x-p2", "remove-header x-api-key; set-header x-tenant acme; set-header accept text/xml"),
+        ("x-pass", "c"),
+        ("x-fail", "c"),
+    ];
+    let names = ["x-tenant", "x-copied-c", "x-api-key", "x-role", "x-debug", "accept"];
+    let seen = async |script: &[(&str, &str)]| {
+        let headers = [&common[..], script, &names.map(|name| (name, "client"))].concat();
+        let events = site.send(1, ("GET", "/"), &headers, b"").await.1;
+        move |party: Party| {
+            let last = events.iter().rfind(|event| event.party == party).unwrap();
+            names.map(|name| last.header(name).to_owned())
+        }
+    };
+    for script in [&RETRY[..], &[("x-p0", "set-fallbacks b")]] {
+        let seen_by = seen(script).await;
+        assert_eq!(seen_by(Party::Service), ["", "", "", "", "", "client"], "{script:?}");
+        // The next endpoint's guard can verify the key. A policy's edits are only for services.
+        assert_eq!(seen_by(Party::Plugin("p3".into())), ["", "", "client", "client", "client", "client"]);
+    }
+    let own = seen(&[("x-p0", "allow | set-endpoint b; set-header x-tenant own"), RETRY[1]]).await;
+    assert_eq!(own(Party::Service)[0], "own");
+    // A retry at the same endpoint repeats the first attempt.
+    let same = seen(&[RETRY[1]]).await;
+    assert_eq!(same(Party::Plugin("p1".into())), ["client"; 6]);
+    assert_eq!(same(Party::Service), ["acme", &secret_of("c"), "", "customer", "", "text/xml"]);
+}
+
+#[tokio::test]
 async fn a_key_goes_with_the_endpoint_that_its_plugin_has_chosen() {
     let site = site(json!({}), &["a", "*"]).await;
     let keys = async |headers: &[(&str, &str)]| {

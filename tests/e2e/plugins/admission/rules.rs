@@ -8,7 +8,7 @@ use piko_test_support::client::HttpResponse;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
-use super::generate::{Config, Guard, Request, Role, tenant_of};
+use super::generate::{Config, FORGED, Guard, Request, Role, tenant_of};
 use super::site::{ENDPOINTS, Event, PASSWORD, Party, Site, secret_of};
 
 const REQUESTS_PER_SEED: usize = 40;
@@ -150,6 +150,15 @@ impl Run<'_> {
         Some(("3: a key is lost", format!("{owner}'s {name} at {endpoint}")))
     }
 
+    /// Rule 3: a guard's header does not get the client's value back when an attempt is undone.
+    fn replaced_headers_stay_replaced(before: &[Event], service: &Event) -> Option<Violation> {
+        let mut forged = service.headers.iter().filter(|(_, value)| value.contains(FORGED));
+        let was_replaced =
+            |name: &str| Run::services(before).any(|tried| !tried.header(name).contains(FORGED));
+        let (name, _) = forged.find(|(name, _)| was_replaced(name))?;
+        Some(("3: a forged header returns", format!("{name} at {}", service.endpoint)))
+    }
+
     fn retry_stays_in_its_tenant(&self, before: &[Event], service: &Event) -> Option<Violation> {
         let last = Run::services(before).last()?;
         let may_fall_back = self.request.roles.iter().any(|role| matches!(role, Role::Fallbacks(_)));
@@ -181,6 +190,7 @@ impl Run<'_> {
                 Party::Service => {
                     found.extend(self.every_guard_has_allowed(before, event));
                     found.extend(self.own_keys_arrive(event));
+                    found.extend(Run::replaced_headers_stay_replaced(before, event));
                     found.extend(self.retry_stays_in_its_tenant(before, event));
                 }
             }

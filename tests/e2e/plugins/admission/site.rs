@@ -179,7 +179,7 @@ fn file_with(proxy: Value, plugins: Value) -> String {
     json!({ "upstream": upstream, "proxy": proxy, "plugins": plugins }).to_string()
 }
 
-fn copied_header(endpoint: &str) -> String {
+pub(super) fn copied_header(endpoint: &str) -> String {
     format!("x-copied-{}", endpoint.replace('/', "-"))
 }
 
