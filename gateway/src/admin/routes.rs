@@ -41,10 +41,15 @@ pub(super) async fn handle(
         return boxed(config_api::handle(resource, request, state).await);
     }
     let request = &request;
-    // Every node serves the events of the whole cluster, so these routes ignore `?forward=`.
+    // Every node serves these routes for the whole cluster, so they ignore `?forward=`.
     match (request.method(), request.uri().path()) {
         (&Method::GET, event_stream::PATH) => event_stream::open(request, state, stop),
         (&Method::GET, "/status/events") => boxed(events::list(request.uri().query(), state).await),
+        (&Method::GET, "/status/overview") => {
+            let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+            boxed(json(&overview::collect(state, request.uri().query(), host).await))
+        }
+        (&Method::GET, "/status/endpoint") => boxed(endpoint::handle(state, request.uri().query()).await),
         _ => boxed(dispatch(request, state).await),
     }
 }
@@ -121,19 +126,12 @@ async fn dispatch(request: &Request<Incoming>, state: &State) -> AdminResponse {
     if let Some(inspector_query) = inspected {
         return requests::handle(inspector_query, state).await;
     }
-    if request.method() == Method::GET && request.uri().path() == "/status/overview" {
-        let host = request.headers().get(http::header::HOST).and_then(|host| host.to_str().ok());
-        return json(&overview::collect(state, request.uri().query(), host).await);
-    }
     // With `?forward=` and this node's ID, only its own agents are listed, as for any other node.
     if request.uri().path() == agents::PATH && value(request.uri().query(), "forward").is_none() {
         return agents::collect(request.uri().query(), state).await;
     }
     if request.uri().path() == config_status::PATH && value(request.uri().query(), "forward").is_none() {
         return json(&config_status::collect(state).await);
-    }
-    if request.method() == Method::GET && request.uri().path() == "/status/endpoint" {
-        return endpoint::handle(state, request.uri().query()).await;
     }
     serve_status(request.method(), request.uri().path(), request.uri().query(), state).await
 }

@@ -50,6 +50,10 @@ async fn forward_queries_another_node() {
     assert!(addr.starts_with("127.0.0.1:"), "{addr}");
     let unknown = get(nodes[1].admin, "/status/proxy/endpoints?forward=unknown", &[]).await.unwrap();
     assert_eq!(unknown.status, 404);
+    for route in ["overview?", "endpoint?name=my-endpoint&"] {
+        let whole = get(nodes[1].admin, &format!("/status/{route}forward={first}"), &[]).await.unwrap();
+        assert!(whole.status == 200 && whole.text().contains("my-endpoint"), "{route}: {}", whole.text());
+    }
     // Forwarding to the local node does not loop.
     let own = nodes[1].status(&format!("/status/cluster/nodes/local?forward={second}")).await;
     assert_eq!(own["id"], json!(second));
