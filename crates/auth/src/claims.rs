@@ -164,6 +164,15 @@ impl Claims {
         named && self.allows_tenant(key.tenant.as_ref())
     }
 
+    /// Whether the endpoint has one of the token's prefixes, followed by a dot that the prefix does not cover.
+    pub fn has_dot_after_prefix(&self, key: &EndpointKey) -> bool {
+        let Endpoints::Listed { prefixes, .. } = &self.signed.endpoints else { return false };
+        prefixes.iter().any(|grant| {
+            matches!(grant, EndpointGrant::Prefix { prefix } if key.endpoint.as_str().starts_with(prefix))
+                && !grant.covers(&key.endpoint)
+        })
+    }
+
     /// Whether the token permits every endpoint of its tenant that has a single label, as `--endpoints '*'` does.
     pub fn permits_every_label(&self) -> bool {
         match &self.signed.endpoints {

@@ -39,7 +39,8 @@ async fn prefix_grants_names_within_one_label() {
     let _agent = agent(piko(), node.upstream, &format!("dev-a/{}", service.addr), &[&flag]);
     node.routes("dev-a", 200).await;
     for name in ["dev", "Dev-a", "my-dev-a", "dev-a.s3", "*.dev-a"] {
-        refusal(&node, &["tcp", name, "1", &flag]);
+        let output = refusal(&node, &["tcp", name, "1", &flag]);
+        assert_eq!(output.contains("does not match a dot"), name == "dev-a.s3", "{output}");
     }
 }
 

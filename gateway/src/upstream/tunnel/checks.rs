@@ -106,17 +106,13 @@ impl Checks<'_> {
 
     fn check_permitted(&self, endpoint: &EndpointKey) -> Result<(), Refusal> {
         if !self.tunnel.agent.admitted.permits(endpoint) {
-            let permitted = self
-                .tunnel
-                .agent
-                .admitted
-                .claims()
-                .map(|claims| claims.endpoint_summary())
-                .unwrap_or_default();
-            return Err((
-                NOT_PERMITTED,
-                format!("endpoint not permitted: {endpoint}; the token permits {permitted}"),
-            ));
+            let claims = self.tunnel.agent.admitted.claims();
+            let permitted = claims.as_ref().map(|claims| claims.endpoint_summary()).unwrap_or_default();
+            let mut message = format!("endpoint not permitted: {endpoint}; the token permits {permitted}");
+            if claims.is_some_and(|claims| claims.has_dot_after_prefix(endpoint)) {
+                message.push_str(" (a trailing * does not match a dot)");
+            }
+            return Err((NOT_PERMITTED, message));
         }
         Ok(())
     }
