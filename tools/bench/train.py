@@ -32,6 +32,18 @@ def guarded(origin):
     policies.wrk(node, [{"Host": "shop.example.com", "Authorization": f"Bearer {token.strip()}"}], 5)
 
 
+def transformed(origin):
+    """A body through a plugin. With only short header values in the profile, LLVM copies a plugin's output byte by byte."""
+    plugin = {"name": "a", "path": str(parts.ROOT / "tests/plugins/streams.wasm"), "config": "a"}
+    node = Node("node-transform", config={"plugins": [plugin], "plugin_cache_dir": f"{parts.scratch}/cache"})
+    agent("agent-transform", node.upstream, f"bench/127.0.0.1:{origin}")
+    wait_for("the endpoint is there", lambda: node.tunnels() >= 1)
+    size = 16 << 20
+    status, body = get(node.proxy, f"/bytes/{size}", {**parts.HEADERS, "x-a-response": "same"})
+    if (status, len(body)) != (200, size):
+        sys.exit(f"the transform responded with {status} and {len(body)} bytes; logs are in {parts.scratch}")
+
+
 def realistic():
     target = start_piko(parts.PIKO, workloads.REALISTIC)
     wait_for("every endpoint responds", lambda: serves_all(target), 60)
@@ -65,6 +77,7 @@ def main():
     wrk(p.proxy, 6)
     wrk(w.proxy, 5)
     guarded(origin)
+    transformed(origin)
     realistic()
     for size in (500, 10_000):
         wrk(a.proxy, 2, post=size)
