@@ -44,7 +44,6 @@ pub use contract::released::Hook;
 pub use contract::request_state::RequestState;
 pub use exchange::{
     BodyError, Checkpoint, Exchange, ForeignSecret, Outcome, ReadBody, Response, Retries, Retry, Rewrite,
-    is_credential_name,
 };
 pub use grants::config::{BackendConfig, SecretConfig};
 pub use host::status::PluginStatus;

@@ -9,24 +9,11 @@ use http::header::{AUTHORIZATION, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_wire::headers::remove_values;
 
-use crate::auth::request::FORWARDED_PREFIX;
-use crate::entry::Entry;
 use crate::resolve::destination::ResolvedEndpoint;
 use crate::set::PolicySet;
 use crate::state::PolicyState;
 use crate::step::Visit;
 use crate::steps::STEPS;
-
-/// What the earlier attempts of a request have left behind.
-#[derive(Clone, Default)]
-pub(crate) struct Earlier {
-    /// The entries of the endpoints that they have tried.
-    pub(crate) tried: Vec<Arc<Entry>>,
-    /// Every entry on their way.
-    visited: Vec<Arc<Entry>>,
-    /// The headers that their auth services have reserved after the checkpoint.
-    reserved: Vec<HeaderName>,
-}
 
 impl PolicyState {
     /// Continues from a checkpoint, whose request has these `headers`, after the attempt `abandoned`.
@@ -77,19 +64,11 @@ impl PolicyState {
         }
     }
 
-    /// The headers that only the auth services of earlier attempts may set.
-    pub fn reserved_earlier(&self) -> &[HeaderName] {
-        &self.earlier.reserved
-    }
-
-    /// Those, and the ones among `headers` that entries of earlier attempts replace or remove, unless the entry also
-    /// edits this attempt.
+    /// The headers that only the auth services of earlier attempts may set, and those among `headers` that their entries
+    /// replace or remove.
     pub fn replaced_earlier(&self, headers: &HeaderMap) -> Vec<HeaderName> {
-        let is_applied = |entry: &Arc<Entry>| {
-            self.visits.iter().any(|(own, visit)| Arc::ptr_eq(own, entry) && !visit.is_withheld)
-        };
         let mut rest = headers.clone();
-        for entry in self.earlier.visited.iter().filter(|entry| !is_applied(entry)) {
+        for entry in &self.earlier.visited {
             let steps = (0..STEPS.len()).filter_map(|at| entry.step(at));
             steps.for_each(|step| step.edit_request(&Visit::default(), &mut rest));
         }
@@ -97,9 +76,8 @@ impl PolicyState {
         edited.chain(&self.earlier.reserved).cloned().collect()
     }
 
-    /// Whether an auth service or a route has set this header for the present attempt.
-    pub fn has_set(&self, name: &HeaderName) -> bool {
-        self.effects.request_headers.iter().any(|(copied, _)| copied == name)
-            || self.effects.restores_prefix && *name == FORWARDED_PREFIX
+    /// Whether an auth service has set this value for the present attempt.
+    pub fn has_copied(&self, name: &HeaderName, value: &HeaderValue) -> bool {
+        self.effects.request_headers.iter().any(|copied| (&copied.0, &copied.1) == (name, value))
     }
 }

@@ -8,7 +8,6 @@ use piko_wire::EndpointKey;
 use pingora_http::{RequestHeader, ResponseHeader};
 use smol_str::SmolStr;
 
-use crate::attempts::Earlier;
 use crate::auth::request::Identity;
 use crate::body::Body;
 use crate::config::CompressSettings;
@@ -29,6 +28,17 @@ pub struct PolicyState {
     /// Also set for a request that named no endpoint.
     pub(crate) checked_target: Option<Uri>,
     pub(crate) earlier: Earlier,
+}
+
+/// What the earlier attempts of a request have left behind.
+#[derive(Clone, Default)]
+pub(crate) struct Earlier {
+    /// The entries of the endpoints that they have tried.
+    pub(crate) tried: Vec<Arc<Entry>>,
+    /// Every entry on their way.
+    pub(crate) visited: Vec<Arc<Entry>>,
+    /// The headers that their auth services have reserved after the checkpoint.
+    pub(crate) reserved: Vec<HeaderName>,
 }
 
 impl PolicyState {
@@ -55,6 +65,11 @@ impl PolicyState {
     /// Whether a method of `any_of` has verified the client.
     pub(crate) fn has_identity(&self) -> bool {
         self.effects.identity.is_some()
+    }
+
+    /// Whether a guard on the request's way has headers that only its auth service may set.
+    pub fn has_reserved_headers(&self) -> bool {
+        !self.effects.reserved.is_empty()
     }
 
     /// Whether the request is still the one that was last checked.

@@ -37,6 +37,7 @@ use super::forward::Forward;
 use super::gateway::Gateway;
 use super::local_reply::LocalReply;
 use super::readmission::Rerouted;
+use super::reroutes::replaced;
 use super::{access_log, trace};
 use crate::downstream::client::Client;
 use crate::downstream::head::connection;
@@ -174,6 +175,9 @@ impl ProxyHttp for Gateway {
         ctx: &mut Self::CTX,
     ) -> Result<()> {
         edit_headers(request, |headers| {
+            if let Some(reroutes) = &ctx.reroutes {
+                replaced::remove(ctx, headers, reroutes.password.as_ref());
+            }
             ctx.client_info.set_forwarded_headers(headers, ctx.head.host(), ctx.connection.as_deref());
             if ctx.head.protocol() == Protocol::Tcp {
                 ctx.client_info.set_real_ip(headers);

@@ -144,6 +144,7 @@ impl Forward<'_> {
             own.keep_effects_of(&skipped);
         }
         if let Some(skipped) = self.ctx.plugins.replace(Box::new(previous.exchange)) {
+            self.ctx.plugins.iter_mut().for_each(|own| own.keep_replaced_by(&skipped));
             skipped.abandon(stop.status());
         }
         let reroutes = reroutes(self.ctx)?;

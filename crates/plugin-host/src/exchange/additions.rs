@@ -35,6 +35,8 @@ pub(super) struct Additions {
     /// The plugins that have set the endpoint, each with its choice.
     routers: Vec<(usize, SmolStr)>,
     pub(super) tried: Vec<Tried>,
+    /// The headers that plugins have replaced or removed in other attempts, each with the plugin.
+    pub(super) replaced: HashSet<(usize, HeaderName)>,
     /// The plugin that has started this attempt.
     pub(super) owner: Option<Owner>,
 }
@@ -45,8 +47,6 @@ pub(super) struct Tried {
     endpoint: SmolStr,
     /// What its routers have chosen. Routes or a later router may have led on from there.
     choices: Vec<SmolStr>,
-    /// The headers that plugins have replaced or removed after the checkpoint, each with the plugin.
-    pub(super) replaced: Vec<(usize, HeaderName)>,
 }
 
 impl Tried {
@@ -80,12 +80,6 @@ enum Part {
     Secret,
 }
 
-/// Whether a header or query parameter of this name carries a credential.
-pub fn is_credential_name(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    CREDENTIAL_NAMES.split(' ').any(|end| name.ends_with(end))
-}
-
 fn parameters(target: &str) -> impl Iterator<Item = &str> {
     target.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'))
 }
@@ -105,7 +99,8 @@ impl Part {
             (_, Some((name, value))) => (name.as_str(), value.to_str().unwrap_or_default()),
             (part, None) => return matches!(part, Part::Secret),
         };
-        is_credential_name(name)
+        let name = name.to_ascii_lowercase();
+        CREDENTIAL_NAMES.split(' ').any(|end| name.ends_with(end))
             || CREDENTIAL_VALUES.iter().any(|start| value.starts_with(start))
             || plugin.redact(value) != value
     }
@@ -140,13 +135,19 @@ impl Additions {
     /// Those of a checkpoint, for the attempt after `abandoned`, which has gone to `endpoint`.
     pub(super) fn after(&self, owner: Owner, abandoned: &Additions, endpoint: &str) -> Additions {
         let choices = abandoned.routers.iter().map(|(_, choice)| choice.clone()).collect();
-        let replaced = abandoned.list.iter().skip(self.list.len()).filter_map(|item| match &item.part {
+        let tried =
+            abandoned.tried.iter().cloned().chain([Tried { endpoint: endpoint.into(), choices }]).collect();
+        let mut next = Additions { earlier: self.list.len(), tried, owner: Some(owner), ..self.clone() };
+        next.keep_replaced_by(abandoned);
+        next
+    }
+
+    pub(super) fn keep_replaced_by(&mut self, other: &Additions) {
+        let edits = other.list.iter().filter_map(|item| match &item.part {
             Part::Header(Edit::Set(name, _) | Edit::Remove(name)) => Some((item.plugin, name.clone())),
             _ => None,
         });
-        let last = Tried { endpoint: endpoint.into(), choices, replaced: replaced.collect() };
-        let tried = abandoned.tried.iter().cloned().chain([last]).collect();
-        Additions { earlier: self.list.len(), tried, owner: Some(owner), ..self.clone() }
+        self.replaced.extend(edits.chain(other.replaced.iter().cloned()));
     }
 
     fn is_foreign(&self, chain: &Chain, at: usize, endpoint: &str) -> bool {
@@ -209,6 +210,10 @@ impl Additions {
             let kept = Vec::from_iter(parameters(target).filter(|pair| !is_withheld(pair)));
             if kept.is_empty() { path.to_owned() } else { format!("{path}?{}", kept.join("&")) }
         }))
+    }
+
+    pub(super) fn has_added(&self, name: &HeaderName, value: &HeaderValue) -> bool {
+        self.list.iter().any(|item| !item.is_withheld && item.part.header() == Some((name, value)))
     }
 
     pub(super) fn has_set(&self, name: &HeaderName) -> bool {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::additions::{Additions, ForeignSecret, Owner, Tried};
 use super::retry::{Retries, Retry};
@@ -114,21 +114,19 @@ impl Exchange {
             && !self.chain.plugins[self.last].matches(endpoint)
     }
 
-    /// The headers that plugins have replaced or removed in earlier attempts, unless the plugin runs in this one too.
+    /// Remembers the headers that plugins have replaced or removed for a fallback that was then skipped.
+    pub fn keep_replaced_by(&mut self, skipped: &Exchange) {
+        self.additions.keep_replaced_by(&skipped.additions);
+    }
+
+    /// The headers that plugins have replaced or removed in other attempts, unless the plugin has seen this one too.
     pub fn replaced_earlier(&self) -> impl Iterator<Item = &HeaderName> {
-        self.additions.tried.iter().flat_map(|tried| self.undone_edits(tried)).map(|(_, name)| name)
+        self.additions.replaced.iter().filter(|(at, _)| self.visited & (1 << at) == 0).map(|(_, name)| name)
     }
 
-    /// Those whose plugin is not about to run for `endpoint`, or for an endpoint to which it has led before.
-    pub fn replaced_away_from(&self, endpoint: &str) -> impl Iterator<Item = &HeaderName> {
-        let others =
-            self.additions.tried.iter().filter(move |tried| tried.names().all(|name| name != endpoint));
-        let edits = others.flat_map(|tried| self.undone_edits(tried));
-        edits.filter(move |(at, _)| !self.chain.plugins[*at].matches(Some(endpoint))).map(|(_, name)| name)
-    }
-
-    fn undone_edits<'a>(&self, tried: &'a Tried) -> impl Iterator<Item = &'a (usize, HeaderName)> {
-        tried.replaced.iter().filter(|(at, _)| self.matched & (1 << at) == 0)
+    /// Whether a plugin has set or appended this value, and it is not withheld.
+    pub fn has_added(&self, name: &HeaderName, value: &HeaderValue) -> bool {
+        self.additions.has_added(name, value)
     }
 
     /// Whether a plugin has replaced this header, with a value that is not withheld.

@@ -12,7 +12,7 @@ mod retry;
 mod state;
 mod transform;
 
-pub use additions::{ForeignSecret, is_credential_name};
+pub use additions::ForeignSecret;
 pub use body::{BodyError, ReadBody};
 pub use checkpoint::Checkpoint;
 pub use request::{Outcome, Rewrite};

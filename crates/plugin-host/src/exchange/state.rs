@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use http::HeaderMap;
 use piko_body::BodyStream;
 use smol_str::SmolStr;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -133,6 +134,18 @@ impl Exchange {
             || !self.response_edits.is_empty()
             || self.wants_response()
             || !self.in_flight.is_empty()
+    }
+
+    /// Whether a later hook can read the request.
+    pub fn has_head(&self) -> bool {
+        self.head.is_some()
+    }
+
+    /// Replaces the request headers that those hooks read.
+    pub fn set_headers(&mut self, headers: HeaderMap) {
+        if let Some(head) = &mut self.head {
+            Arc::make_mut(head).headers = Arc::new(headers);
+        }
     }
 
     /// Whether any plugin that saw the request has a response hook.

@@ -2,7 +2,6 @@
 
 mod endpoints;
 pub(super) mod head;
-mod replaced;
 mod underscores;
 
 use http::Method;
@@ -22,6 +21,7 @@ use super::admitted::{Admitted, Identified, Pending, Progress};
 use super::context::RequestContext;
 use super::filter::{affinity, wasm};
 use super::gateway::Gateway;
+use super::reroutes::replaced;
 use crate::downstream::exchange;
 use crate::downstream::raw::PublicEndpoint;
 
@@ -115,11 +115,6 @@ impl<'a> Admission<'a> {
 
     /// Runs the policy steps and follows the routes.
     pub(super) async fn run_policy(&mut self) -> Result<(), Stop> {
-        if self.ctx.reroutes.is_some()
-            && let Some(destination) = &self.pending.destination
-        {
-            replaced::hide(self.ctx, &destination.endpoint, self.session.req_header_mut());
-        }
         if self.gateway.snapshot.policies.has_policies() { boxed(|| self.evaluate()).await } else { Ok(()) }
     }
 
@@ -150,6 +145,9 @@ impl<'a> Admission<'a> {
         }
         if self.ctx.reroutes.is_some() {
             self.prepare_later_attempt(&destination)?;
+        }
+        if self.has_plugins {
+            wasm::request::refresh_headers(self.gateway, self.session, self.ctx);
         }
         let Admission { gateway, session, ctx, pending: Pending { client, body, .. }, .. } = self;
         if client.port_owner.as_ref() != Some(&destination.endpoint) {
@@ -194,7 +192,10 @@ impl<'a> Admission<'a> {
         if reroutes.is_fallback && !ctx.head.is_udp_flow() {
             self.gateway.router.check_protocol(&RouteId::new(destination.listener(), ctx.head.protocol()))?;
         }
-        replaced::remove(ctx, self.session.req_header_mut());
+        let password = replaced::password(ctx, &self.session.req_header().headers);
+        if let Some(reroutes) = &mut ctx.reroutes {
+            reroutes.password = reroutes.password.take().or(password);
+        }
         // Some servers respond to these with 411 if a retry has left them without a length.
         let expects_body =
             matches!(self.session.req_header().method, Method::POST | Method::PUT | Method::PATCH);

@@ -1,6 +1,7 @@
 //! The retries and fallbacks of one request: where it can return to, what it has tried, and the limits on both.
 
 pub(super) mod checkpoint;
+pub(super) mod replaced;
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ pub(in crate::proxy) struct Reroutes {
     pub(in crate::proxy) cookies: Vec<HeaderValue>,
     /// Whether the attempt's response shows that its listener has accepted a password. `None` if it does not tell.
     pub(in crate::proxy) has_password: Option<bool>,
-    /// The `Authorization` of an earlier attempt whose listener checks one.
+    /// The `Authorization` of an earlier attempt whose listener checks one, or whose guards have replaced it.
     pub(in crate::proxy) password: Option<HeaderValue>,
     /// The node's error response, if it has passed `on-local-response` without a retry.
     pub(in crate::proxy) reply: Option<LocalReply>,
@@ -89,13 +90,6 @@ impl Reroutes {
         let is_own =
             |at: &Checkpoint| matches!(at.purpose, Purpose::Retry { plugin, .. } if plugin == retrier);
         self.checkpoints.iter().position(is_own)
-    }
-
-    /// Whether a plugin's retries start at this endpoint.
-    pub(in crate::proxy) fn retries_from(&self, endpoint: &EndpointKey) -> bool {
-        self.checkpoints.iter().any(|checkpoint| {
-            matches!(&checkpoint.purpose, Purpose::Retry { destination: Some(from), .. } if from.endpoint == *endpoint)
-        })
     }
 
     /// The checkpoint of the last plugin that has set fallbacks, if one of them is left, and its `any-method`.

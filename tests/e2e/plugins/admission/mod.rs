@@ -1,6 +1,7 @@
 //! Admission with routers, guards, fallbacks and retries together.
 
 mod generate;
+mod replaced;
 mod retries;
 mod rules;
 mod site;

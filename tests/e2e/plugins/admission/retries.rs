@@ -15,17 +15,17 @@ use crate::tokens::{KEY, bearer};
 use crate::tunnels::lines::gauge;
 
 /// Makes `p0` retry at `b`.
-const RETRY: [(&str, &str); 2] = [("x-p0", "allow | set-endpoint b"), ("x-p0-retry", "with-body")];
-const A_FAILS: (&str, &str) = ("x-fail", "a");
+pub(super) const RETRY: [(&str, &str); 2] = [("x-p0", "allow | set-endpoint b"), ("x-p0-retry", "with-body")];
+pub(super) const A_FAILS: (&str, &str) = ("x-fail", "a");
 
-async fn site(endpoints: Value, plugins: &[&str]) -> Site {
+pub(super) async fn site(endpoints: Value, plugins: &[&str]) -> Site {
     let site = Site::start().await;
     site.configure(json!({ "endpoints": endpoints }), plugins).await;
     site
 }
 
 /// Sends a request for `a` to the node without agents. Returns what the services got.
-async fn send(
+pub(super) async fn send(
     site: &Site,
     method: &str,
     headers: &[&[(&str, &str)]],
@@ -304,42 +304,6 @@ async fn a_fallback_gets_the_identity_but_no_key_of_the_first_endpoint() {
     };
     assert_eq!(seen(0), ["/?page=2&key=k&for=a", "acme", "k", "for-a", &secret_of("a"), ""]);
     assert_eq!(seen(1), ["/?page=2", "acme", "", "", "", ""]);
-}
-
-#[tokio::test]
-async fn headers_that_the_guards_of_a_routers_target_have_replaced_do_not_return() {
-    let site = Site::start().await;
-    let edits = json!({ "request": { "set": { "x-role": "customer" }, "remove": ["x-debug"] } });
-    let target = json!({ "access": site.forward_auth("c"), "headers": edits });
-    site.configure(json!({ "endpoints": { "c": target } }), &["a", "a", "c", "b"]).await;
-    let common = [
-        ("x-piko-endpoint", "a"),
-        ("x-p1", "set-endpoint c"),
-        ("x-p2", "remove-header x-api-key; set-header x-tenant acme; set-header accept text/xml"),
-        ("x-pass", "c"),
-        ("x-fail", "c"),
-    ];
-    let names = ["x-tenant", "x-copied-c", "x-api-key", "x-role", "x-debug", "accept"];
-    let seen = async |script: &[(&str, &str)]| {
-        let headers = [&common[..], script, &names.map(|name| (name, "client"))].concat();
-        let events = site.send(1, ("GET", "/"), &headers, b"").await.1;
-        move |party: Party| {
-            let last = events.iter().rfind(|event| event.party == party).unwrap();
-            names.map(|name| last.header(name).to_owned())
-        }
-    };
-    for script in [&RETRY[..], &[("x-p0", "set-fallbacks b")]] {
-        let seen_by = seen(script).await;
-        assert_eq!(seen_by(Party::Service), ["", "", "", "", "", "client"], "{script:?}");
-        // The next endpoint's guard can verify the key. A policy's edits are only for services.
-        assert_eq!(seen_by(Party::Plugin("p3".into())), ["", "", "client", "client", "client", "client"]);
-    }
-    let own = seen(&[("x-p0", "allow | set-endpoint b; set-header x-tenant own"), RETRY[1]]).await;
-    assert_eq!(own(Party::Service)[0], "own");
-    // A retry at the same endpoint repeats the first attempt.
-    let same = seen(&[RETRY[1]]).await;
-    assert_eq!(same(Party::Plugin("p1".into())), ["client"; 6]);
-    assert_eq!(same(Party::Service), ["acme", &secret_of("c"), "", "customer", "", "text/xml"]);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, TE};
-use http::{HeaderValue, Response};
+use http::{HeaderMap, HeaderValue, Response};
 use piko_auth::Claims;
 use piko_plugin_host::{BodyStream, Exchange, Fallbacks, LocalResponse, Outcome, RequestHead, Rewrite};
 use piko_policy::head::{edit_headers, set_target};
@@ -21,8 +21,8 @@ use super::head::{anonymous_head, scheme};
 use crate::proxy::admitted::{Pending, Progress};
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
-use crate::proxy::reroutes::Reroutes;
 use crate::proxy::reroutes::checkpoint::{Checkpoint, Purpose, SavedBody};
+use crate::proxy::reroutes::{Reroutes, replaced};
 use crate::proxy::trace;
 use crate::route::MAX_RETRY_BUFFER;
 
@@ -167,6 +167,26 @@ pub(in crate::proxy) fn withhold(
     set_target(head, target.try_into().map_err(|_| Failure::BadRequest)?).map(|()| true)
 }
 
+/// Gives the hooks that follow an admitted request the identity that its service gets. The headers that the last plugin
+/// saw may still have the client's own.
+pub(in crate::proxy) fn refresh_headers(gateway: &Gateway, session: &Session, ctx: &mut RequestContext) {
+    let Some(plugins) = ctx.plugins.as_ref().filter(|plugins| plugins.has_head()) else { return };
+    if plugins.follows_attempt() || ctx.policy.as_ref().is_some_and(|state| state.has_reserved_headers()) {
+        let mut headers = session.req_header().headers.clone();
+        prepare_headers(gateway, ctx, &mut headers);
+        replaced::remove(ctx, &mut headers, None);
+        if let Some(plugins) = &mut ctx.plugins {
+            plugins.set_headers(headers);
+        }
+    }
+}
+
+fn prepare_headers(gateway: &Gateway, ctx: &RequestContext, headers: &mut HeaderMap) {
+    ctx.policy.iter().for_each(|state| state.remove_credentials(&gateway.snapshot.policies, headers));
+    // As the service gets them (RFC 9113, section 8.2.3).
+    join_cookies(headers);
+}
+
 /// Runs the hooks and applies their header edits. Also returns the failure from reading the body, if any.
 async fn call(
     gateway: &Gateway,
@@ -179,9 +199,7 @@ async fn call(
     let (identity, scheme) = (&pending.client.token.admitted, scheme(session));
     // The session has no headers while the plugins borrow them. Do not return before they are put back.
     let mut borrowed = edit_headers(session.req_header_mut(), std::mem::take);
-    ctx.policy.iter().for_each(|state| state.remove_credentials(&gateway.snapshot.policies, &mut borrowed));
-    // As the service gets them (RFC 9113, section 8.2.3).
-    join_cookies(&mut borrowed);
+    prepare_headers(gateway, ctx, &mut borrowed);
     let borrowed = Arc::new(borrowed);
     let head = RequestHead {
         claims: identity.claims.as_deref().map(json),

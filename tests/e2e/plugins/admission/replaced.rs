@@ -1,0 +1,89 @@
+//! The client's headers that a guard has replaced or removed, in later attempts and later hooks.
+
+use serde_json::json;
+
+use super::retries::{A_FAILS, RETRY, send, site};
+use super::site::{PASSWORD, Party, Site, secret_of};
+
+#[tokio::test]
+async fn the_next_service_gets_no_header_that_the_guards_of_a_routers_target_have_replaced() {
+    let site = Site::start().await;
+    let edits = json!({ "request": { "set": { "x-role": "customer" }, "remove": ["x-debug"] } });
+    let target = json!({ "access": site.forward_auth("c"), "headers": edits });
+    site.configure(json!({ "endpoints": { "c": target } }), &["a", "a", "c", "b"]).await;
+    let common = [
+        ("x-piko-endpoint", "a"),
+        ("x-p1", "set-endpoint c"),
+        ("x-p2", "remove-header x-api-key; set-header x-tenant acme; set-header accept text/xml"),
+        ("x-pass", "c"),
+        ("x-fail", "c"),
+    ];
+    let names = ["x-tenant", "x-copied-c", "x-api-key", "x-role", "x-debug", "accept"];
+    let seen = async |script: &[(&str, &str)]| {
+        let headers = [&common[..], script, &names.map(|name| (name, "client"))].concat();
+        let events = site.send(1, ("GET", "/"), &headers, b"").await.1;
+        move |party: Party| {
+            let last = events.iter().rfind(|event| event.party == party).unwrap();
+            names.map(|name| last.header(name).to_owned())
+        }
+    };
+    for script in [&RETRY[..], &[("x-p0", "set-fallbacks b")]] {
+        let seen_by = seen(script).await;
+        assert_eq!(seen_by(Party::Service), ["", "", "", "", "", "client"], "{script:?}");
+        assert_eq!(seen_by(Party::Plugin("p3".into())), ["client"; 6], "as in a first attempt");
+    }
+    let own = seen(&[("x-p0", "allow | set-endpoint b; set-header x-tenant own"), RETRY[1]]).await;
+    assert_eq!(own(Party::Service)[0], "own");
+    // A retry at the same endpoint repeats the first attempt.
+    let same = seen(&[RETRY[1]]).await;
+    assert_eq!(same(Party::Plugin("p1".into())), ["client"; 6]);
+    assert_eq!(same(Party::Service), ["acme", &secret_of("c"), "", "customer", "", "text/xml"]);
+}
+
+#[tokio::test]
+async fn only_standard_headers_are_restored() {
+    let names = ["origin", "x-request-id", "x-forwarded-proto", "range-owner", "x-forwarded-user"];
+    let site = site(json!({ "a": { "headers": { "request": { "remove": names } } } }), &["*"]).await;
+    let sent = names.map(|name| (name, "https"));
+    let (response, events) = send(&site, "GET", &[&sent, &RETRY, &[A_FAILS]], b"").await;
+    assert_eq!(names.map(|name| events[1].header(name)), ["https", "https", "https", "", ""]);
+    assert_eq!(response.header("x-request-id"), "https");
+}
+
+#[tokio::test]
+async fn the_key_of_a_skipped_fallback_stays_with_its_guard() {
+    let site = site(json!({}), &["a", "b", "b"]).await;
+    let scripts = [("x-p0", "set-fallbacks b,c"), ("x-p1", "remove-header x-api-key"), ("x-p2", "deny")];
+    let (_, events) = send(&site, "GET", &[&scripts, &[("x-api-key", "k"), A_FAILS]], b"").await;
+    assert_eq!((events[1].endpoint.as_str(), events[1].header("x-api-key")), ("c", ""));
+}
+
+#[tokio::test]
+async fn a_replaced_password_reaches_only_an_agent_that_checks_it() {
+    let edits = json!({ "headers": { "request": { "set": { "authorization": secret_of("a") } } } });
+    let site = site(json!({ "a": edits }), &["*"]).await;
+    let _agent = site.listen(("", Some("alice:wonderland"))).await;
+    for (node, fallback) in [(0, "guarded"), (1, "guarded"), (0, "b"), (1, "b")] {
+        let script = format!("set-fallbacks {fallback}");
+        let headers = [("x-piko-endpoint", "a"), ("x-p0", &script), ("authorization", PASSWORD), A_FAILS];
+        let (response, events) = site.send(node, ("GET", "/"), &headers, b"").await;
+        assert_eq!((response.status, response.text()), (200, fallback.into()));
+        assert!(!events.last().unwrap().has(PASSWORD), "{fallback} through node {node}");
+    }
+}
+
+/// `p0` retries if its response hook sees `x-p0-retry`, which stands for a forged identity here.
+#[tokio::test]
+async fn response_hooks_do_not_see_a_replaced_header() {
+    let site = Site::start().await;
+    let mut access = site.forward_auth("d");
+    access["any_of"][0]["forward_auth"]["copy_headers"] = json!([RETRY[1].0]);
+    site.configure(json!({ "endpoints": { "d": { "access": access } } }), &["a", "a", "c"]).await;
+    let common = [RETRY[1], ("x-p2", "remove-header x-p0-retry"), ("x-pass", "d"), ("x-fail", "b,c,d")];
+    for (router, expected) in
+        [("set-endpoint d", &["d"][..]), ("set-endpoint c; set-fallbacks b", &["c", "b"])]
+    {
+        let (_, events) = send(&site, "GET", &[&common, &[("x-p1", router)]], b"").await;
+        assert_eq!(Vec::from_iter(events.iter().map(|event| event.endpoint.as_str())), expected);
+    }
+}
