@@ -11,12 +11,14 @@ TOOLS = Path(__file__).resolve().parents[2] / "tools"
 
 
 class SetupTest(unittest.TestCase):
-    def setup(self, target, present, failing=""):
+    def setup(self, target, present, failing="", statuses=""):
         root = Path(self.enterContext(tempfile.TemporaryDirectory()))
         (root / "apt").mkdir()
         shutil.copy(TOOLS / "setup", root)
         (root / "dirname").symlink_to(shutil.which("dirname"))
         stubs = dict.fromkeys(present.split(), "") | dict.fromkeys(failing.split(), "exit 1")
+        if statuses:
+            stubs["dpkg-query"] = f"echo '{statuses} '"
         for name, body in {"apt/install": 'echo "$@"', "sudo": '[ "$1" = -n ] || "$@"', **stubs}.items():
             (root / name).write_text(f"#!/bin/sh\n{body}\n")
             (root / name).chmod(0o755)
@@ -31,6 +33,10 @@ class SetupTest(unittest.TestCase):
     def test_a_compiler_without_headers_and_a_python_without_venv_are_completed(self):
         result = self.setup("sdks", "apt-get cargo make cmake node npm", failing="cc python3")
         self.assertEqual(result.stdout, "libc6-dev python3-venv\n")
+
+    def test_an_interrupted_installation_is_completed(self):
+        statuses = "installed:gcc unpacked:gcc-doc half-configured:make unpacked:cmake"
+        self.assertEqual(self.setup("build", "apt-get cargo cc make cmake", statuses=statuses).stdout, "make cmake\n")
 
     def test_a_failed_installation_stops_only_a_target_that_needs_it(self):
         self.assertEqual(self.setup("demo", "apt-get cargo cc make cmake", failing="apt/install").returncode, 0)
