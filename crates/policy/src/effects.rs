@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_wire::EndpointKey;
+use piko_wire::header_alias::is_same_header;
 use serde::Serialize;
 use smol_str::SmolStr;
 
-use crate::auth::request::{Identity, is_same_header};
+use crate::auth::request::Identity;
 use crate::cors::Cors;
 use crate::credentials::Credentials;
 use crate::head::remove_if;

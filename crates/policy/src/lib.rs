@@ -38,7 +38,7 @@ mod steps;
 mod tests;
 mod webdav;
 
-pub use auth::request::{is_identity_header, is_same_header, remove_identity};
+pub use auth::request::{is_identity_header, remove_identity};
 pub use authorize::authorize;
 pub use body::Body;
 pub use effects::Step;

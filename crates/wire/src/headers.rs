@@ -5,6 +5,7 @@ use http::header::{self, HeaderName, HeaderValue};
 
 pub use crate::LISTENER;
 use crate::TENANT_ID;
+use crate::header_alias::{has_prefix, is_same_header};
 pub use crate::header_kind::CONNECTION_ONLY;
 use crate::header_kind::{HeaderKind, HeaderKinds};
 
@@ -143,9 +144,9 @@ pub fn strip_trailers(trailers: &mut HeaderMap) {
     }
 }
 
-/// Whether the header describes the client's origin, as set by the operator's proxies.
-fn is_forwarding_header(name: &HeaderName) -> bool {
-    name.as_str().starts_with("x-forwarded-") || *name == REAL_IP
+/// Whether this is any spelling of `X-Forwarded-*` or `X-Real-IP`, which the operator's proxies set.
+pub fn is_forwarding_header(name: &HeaderName) -> bool {
+    has_prefix(name, "x-forwarded-") || is_same_header(name, "x-real-ip")
 }
 
 /// Removes the headers that must not be forwarded:

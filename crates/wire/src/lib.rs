@@ -20,6 +20,7 @@ mod endpoint;
 pub mod failure;
 pub mod framing;
 pub mod grpc;
+pub mod header_alias;
 pub mod header_kind;
 pub mod headers;
 pub mod http1;

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use piko_wire::header_alias::has_prefix;
 use pingora_http::RequestHeader;
 use serde_json::Value;
 
@@ -114,17 +115,9 @@ impl Identity {
     }
 }
 
-/// Whether a service could take this header for an identity header. CGI maps `_` and `-` to the same character.
+/// Whether a service could take this header for an identity header.
 pub fn is_identity_header(name: &HeaderName) -> bool {
-    let name = name.as_str().as_bytes();
-    let is_equal = |(byte, wanted): (&u8, u8)| *byte == wanted || *byte == b'_' && wanted == b'-';
-    name.len() > PREFIX.len() && name.iter().zip(PREFIX.bytes()).all(is_equal)
-}
-
-/// Whether two names differ at most in `_` for `-`.
-pub fn is_same_header(a: &HeaderName, b: &HeaderName) -> bool {
-    let dashed = |byte: u8| if byte == b'_' { b'-' } else { byte };
-    a.as_str().bytes().map(dashed).eq(b.as_str().bytes().map(dashed))
+    has_prefix(name, PREFIX)
 }
 
 /// Removes identity headers from a client's trailers, which some servers merge into the headers.

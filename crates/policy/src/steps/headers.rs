@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_units::{Invalid, Secret};
+use piko_wire::header_alias::{is_alias, is_removed_with};
 use pingora_http::ResponseHeader;
 
 use crate::config::HeaderEditsConfig;
+use crate::head::remove_if;
 use crate::rule::Rule;
 use crate::step::{Compile, PolicyStep, Source, Visit};
 
@@ -31,14 +33,16 @@ impl PolicyStep for Headers {
     }
 
     fn edit_request(&self, visit: &Visit, headers: &mut HeaderMap) {
-        match &self.request {
-            Some((_, edits)) if visit.is_exact => edits.apply(headers),
+        let Some((_, edits)) = &self.request else { return };
+        remove_if(headers, |name| {
+            edits.set.iter().any(|(set, _)| is_alias(name, set))
+                || edits.remove.iter().any(|removed| is_removed_with(name, removed))
+        });
+        if visit.is_exact {
+            edits.apply(headers);
+        } else {
             // The values may be credentials for the named endpoint. Its clients still must not supply their own.
-            Some((_, edits)) => {
-                let names = edits.remove.iter().chain(edits.set.iter().map(|(name, _)| name));
-                names.for_each(|name| drop(headers.remove(name)));
-            }
-            None => {}
+            edits.replaced().for_each(|name| drop(headers.remove(name)));
         }
     }
 
@@ -68,6 +72,10 @@ impl HeaderEdits {
         };
         let is_empty = edits.remove.is_empty() && edits.set.is_empty() && edits.add.is_empty();
         (!is_empty).then_some(edits)
+    }
+
+    fn replaced(&self) -> impl Iterator<Item = &HeaderName> {
+        self.remove.iter().chain(self.set.iter().map(|(name, _)| name))
     }
 
     fn apply(&self, headers: &mut HeaderMap) {

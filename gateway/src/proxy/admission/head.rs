@@ -75,11 +75,22 @@ pub(crate) fn parse_head(
     Ok(())
 }
 
-/// Removes identity headers and the destination, and applies the policy for underscores.
+/// Whether this is a spelling such as `x.real.ip`, which even a trusted proxy passes on from its client. Underscores
+/// have their own policy.
+fn is_forwarding_alias(name: &HeaderName) -> bool {
+    headers::is_forwarding_header(name)
+        && name.as_str().contains(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_')
+}
+
+/// Removes identity headers, forwarding aliases and the destination, and applies the policy for underscores.
 fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result<(), Failure> {
     let underscored = |name: &HeaderName| underscores::is_refused(name, policy);
-    let spoofed =
-        |name: &&HeaderName| underscored(name) || is_identity_header(name) || **name == headers::DESTINATION;
+    let spoofed = |name: &&HeaderName| {
+        underscored(name)
+            || is_identity_header(name)
+            || is_forwarding_alias(name)
+            || **name == headers::DESTINATION
+    };
     if !head.headers.keys().any(|name| spoofed(&name)) {
         return Ok(());
     }

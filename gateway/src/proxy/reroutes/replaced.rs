@@ -6,7 +6,7 @@
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use piko_policy::is_same_header;
+use piko_wire::header_alias::is_same_header;
 use piko_wire::headers::remove_values;
 
 use crate::proxy::context::RequestContext;

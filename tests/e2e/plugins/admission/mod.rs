@@ -1,5 +1,6 @@
 //! Admission with routers, guards, fallbacks and retries together.
 
+mod aliases;
 mod generate;
 mod replaced;
 mod retries;

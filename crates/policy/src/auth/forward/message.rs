@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use piko_wire::header_alias::{has_prefix, is_same_header};
 use piko_wire::headers;
 
-use crate::auth::request::{AuthRequest, Identity, is_same_header};
+use crate::auth::request::{AuthRequest, Identity};
 use crate::config::ForwardAuthSettings;
 use crate::head::remove_if;
 
@@ -61,11 +62,9 @@ fn is_withheld(name: &HeaderName, copied: &[HeaderName]) -> bool {
     if *name == AUTHORIZATION || *name == COOKIE {
         return false;
     }
-    // CGI-style servers do not distinguish underscores from dashes.
-    let dashed = name.as_str().replace('_', "-");
     copied.iter().any(|copied| is_same_header(name, copied))
-        || WITHHELD.contains(&dashed.as_str())
-        || WITHHELD_PREFIXES.iter().any(|prefix| dashed.starts_with(prefix))
+        || WITHHELD.iter().any(|withheld| is_same_header(name, withheld))
+        || WITHHELD_PREFIXES.iter().any(|prefix| has_prefix(name, prefix))
 }
 
 /// The identity in a 2xx response.

@@ -1,0 +1,55 @@
+//! Fields that a service could mistake for a header that the node or a guard sets.
+
+use serde_json::json;
+
+use super::retries::{A_FAILS, RETRY, send, site};
+use super::site::{Party, Site};
+
+const GUARDED: [&str; 8] = [
+    "x-tenant",
+    "x-api-key",
+    "x-copied-a",
+    "x-role",
+    "x-debug",
+    "x-piko-auth-groups",
+    "x-forwarded-user",
+    "x-real-ip",
+];
+const GUARD: (&str, &str) = ("x-p1", "remove-header x-api-key; set-header x-tenant acme");
+
+async fn guarded_site() -> Site {
+    let site = Site::start().await;
+    let edits = json!({ "request": { "set": { "x-role": "customer" }, "remove": ["x-debug"] } });
+    let policy = json!({ "access": site.forward_auth("a"), "headers": edits });
+    site.configure(json!({ "endpoints": { "a": policy } }), &["a", "a"]).await;
+    site
+}
+
+#[tokio::test]
+async fn no_spelling_of_a_guarded_header_reaches_a_service() {
+    let site = guarded_site().await;
+    let common = [("x-piko-endpoint", "a"), ("x-pass", "a"), ("app.version", "1"), GUARD, A_FAILS];
+    for punctuation in [".", "~"] {
+        let names = GUARDED.map(|name| name.replace('-', punctuation));
+        let headers = [&common[..], &RETRY, &names.each_ref().map(|name| (name.as_str(), "forged"))].concat();
+        let (response, events) = site.send(1, ("GET", "/"), &headers, b"").await;
+        assert_eq!(response.text(), "b");
+        for event in events {
+            match event.party {
+                Party::Service => assert!(!event.has("forged"), "{event:?}"),
+                Party::AuthService => assert_eq!([2, 5, 6].map(|at| event.header(&names[at])), [""; 3]),
+                Party::Plugin(_) => {}
+            }
+            assert_eq!(event.header("app.version"), "1");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_edit_can_set_two_spellings_or_remove_only_an_alias() {
+    let edits = json!({ "request": { "set": { "x-a": "1", "x_a": "1" }, "remove": ["x_b"] } });
+    let site = site(json!({ "a": { "headers": edits } }), &["a"]).await;
+    let script = ("x-p0", "set-header x-c 1; set-header x_c 1; remove-header x_d");
+    let (_, events) = send(&site, "GET", &[&[script, ("x-b", "1"), ("x-d", "1")]], b"").await;
+    assert_eq!(["x-a", "x_a", "x-b", "x-c", "x_c", "x-d"].map(|name| events[0].header(name)), ["1"; 6]);
+}
