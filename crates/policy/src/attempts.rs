@@ -12,7 +12,6 @@ use piko_wire::headers::remove_values;
 use crate::resolve::destination::ResolvedEndpoint;
 use crate::set::PolicySet;
 use crate::state::PolicyState;
-use crate::step::Visit;
 use crate::steps::STEPS;
 
 impl PolicyState {
@@ -20,17 +19,16 @@ impl PolicyState {
     pub fn follow_attempt(&mut self, abandoned: &PolicyState, headers: &mut HeaderMap) {
         self.keep_effects_of(abandoned);
         let served = abandoned.visits.iter().filter(|(_, visit)| visit.is_current).map(|(entry, _)| entry);
-        let reserved = abandoned.effects.reserved.iter().filter(|name| !self.effects.reserved.contains(name));
-        self.earlier.clone_from(&abandoned.earlier);
-        self.earlier.tried.extend(served.cloned());
-        self.earlier.visited.extend(abandoned.visits.iter().map(|(entry, _)| entry.clone()));
-        self.earlier.reserved.extend(reserved.cloned());
+        self.earlier.tried = abandoned.earlier.tried.iter().chain(served).cloned().collect();
         self.withhold_copied_headers(headers);
     }
 
-    /// Takes over what another attempt has done for good: it has renewed sessions, counted against rate limits, and
-    /// recognized a password.
+    /// Takes over what another attempt has done for good: it has renewed sessions, counted against rate limits,
+    /// recognized a password, and replaced the client's headers.
     pub fn keep_effects_of(&mut self, other: &PolicyState) {
+        let reserved = other.effects.reserved.iter().filter(|name| !self.effects.reserved.contains(name));
+        self.earlier.replaced = other.earlier.replaced.iter().chain(reserved).cloned().collect();
+        other.steps().for_each(|(step, _)| step.add_replaced_headers(&mut self.earlier.replaced));
         let (own, other) = (&mut self.effects, &other.effects);
         own.add_cookies(other.response_headers.iter().cloned());
         own.counted.clone_from(&other.counted);
@@ -64,16 +62,9 @@ impl PolicyState {
         }
     }
 
-    /// The headers that only the auth services of earlier attempts may set, and those among `headers` that their entries
-    /// replace or remove.
-    pub fn replaced_earlier(&self, headers: &HeaderMap) -> Vec<HeaderName> {
-        let mut rest = headers.clone();
-        for entry in &self.earlier.visited {
-            let steps = (0..STEPS.len()).filter_map(|at| entry.step(at));
-            steps.for_each(|step| step.edit_request(&Visit::default(), &mut rest));
-        }
-        let edited = headers.keys().filter(|name| !rest.contains_key(*name));
-        edited.chain(&self.earlier.reserved).cloned().collect()
+    /// The headers that the entries of other attempts replace or remove.
+    pub fn replaced_earlier(&self) -> &[HeaderName] {
+        &self.earlier.replaced
     }
 
     /// Whether an auth service has set this value for the present attempt.

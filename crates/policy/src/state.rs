@@ -35,10 +35,9 @@ pub struct PolicyState {
 pub(crate) struct Earlier {
     /// The entries of the endpoints that they have tried.
     pub(crate) tried: Vec<Arc<Entry>>,
-    /// Every entry on their way.
-    pub(crate) visited: Vec<Arc<Entry>>,
-    /// The headers that their auth services have reserved after the checkpoint.
-    pub(crate) reserved: Vec<HeaderName>,
+    /// The headers that their entries replace or remove, and that their auth services have reserved after the
+    /// checkpoint. A fallback that was skipped counts too.
+    pub(crate) replaced: Vec<HeaderName>,
 }
 
 impl PolicyState {

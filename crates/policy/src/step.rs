@@ -53,6 +53,9 @@ pub(crate) trait PolicyStep: Send + Sync {
     /// Edits the head of the upstream request.
     fn edit_request(&self, _: &Visit, _: &mut HeaderMap) {}
 
+    /// Adds the request headers that those edits replace or remove.
+    fn add_replaced_headers(&self, _: &mut Vec<HeaderName>) {}
+
     /// Edits the head of a response, also of one that the node generates.
     fn edit_response(&self, _: &mut ResponseHeader) {}
 

@@ -46,6 +46,10 @@ impl PolicyStep for Headers {
         }
     }
 
+    fn add_replaced_headers(&self, names: &mut Vec<HeaderName>) {
+        names.extend(self.request.iter().flat_map(|(_, edits)| edits.replaced()).cloned());
+    }
+
     fn edit_response(&self, response: &mut ResponseHeader) {
         self.response.iter().for_each(|(_, edits)| edits.apply_to_response(response));
     }

@@ -43,9 +43,9 @@ fn names(ctx: &RequestContext, headers: &HeaderMap) -> Vec<HeaderName> {
     let Some(plugins) = ctx.plugins.as_ref().filter(|plugins| plugins.follows_attempt()) else {
         return Vec::new();
     };
-    let by_policy = ctx.policy.as_ref().map(|policy| policy.replaced_earlier(headers)).unwrap_or_default();
+    let by_policy = ctx.policy.as_ref().map(|policy| policy.replaced_earlier()).unwrap_or_default();
     let is_replaced = |name: &&HeaderName| {
-        plugins.replaced_earlier().chain(&by_policy).any(|replaced| is_same_header(name, replaced))
+        plugins.replaced_earlier().chain(by_policy).any(|replaced| is_same_header(name, replaced))
             && !RESTORED.split(' ').any(|restored| *name == restored)
     };
     headers.keys().filter(is_replaced).cloned().collect()

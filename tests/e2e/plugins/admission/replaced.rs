@@ -87,3 +87,15 @@ async fn response_hooks_do_not_see_a_replaced_header() {
         assert_eq!(Vec::from_iter(events.iter().map(|event| event.endpoint.as_str())), expected);
     }
 }
+
+#[tokio::test]
+async fn the_policy_of_a_skipped_fallback_still_replaces_headers() {
+    let site = Site::start().await;
+    let policy =
+        json!({ "access": site.forward_auth("b"), "headers": { "request": { "remove": ["x-key"] } } });
+    site.configure(json!({ "endpoints": { "b": policy } }), &["a", "b"]).await;
+    let scripts = [("x-p0", "set-fallbacks b,c"), ("x-p1", "deny"), ("x-pass", "b"), A_FAILS];
+    let (_, events) =
+        send(&site, "GET", &[&scripts, &[("x-key", "forged"), ("x-copied-b", "forged")]], b"").await;
+    assert_eq!((events[1].endpoint.as_str(), events[1].has("forged")), ("c", false));
+}
