@@ -35,8 +35,8 @@ pub(super) struct Additions {
     /// The plugins that have set the endpoint, each with its choice.
     routers: Vec<(usize, SmolStr)>,
     pub(super) tried: Vec<Tried>,
-    /// The headers that plugins have replaced or removed in other attempts, each with the plugin.
-    pub(super) replaced: HashSet<(usize, HeaderName)>,
+    /// The headers that plugins have replaced or removed in other attempts.
+    replaced: HashSet<HeaderName>,
     /// The plugin that has started this attempt.
     pub(super) owner: Option<Owner>,
 }
@@ -92,6 +92,13 @@ impl Part {
         }
     }
 
+    fn replaced(&self) -> Option<&HeaderName> {
+        match self {
+            Part::Header(Edit::Set(name, _) | Edit::Remove(name)) => Some(name),
+            _ => None,
+        }
+    }
+
     /// By its name or form, or because it has one of the plugin's `secrets`.
     fn is_credential(&self, plugin: &Version) -> bool {
         let (name, value) = match (self, self.header()) {
@@ -143,11 +150,16 @@ impl Additions {
     }
 
     pub(super) fn keep_replaced_by(&mut self, other: &Additions) {
-        let edits = other.list.iter().filter_map(|item| match &item.part {
-            Part::Header(Edit::Set(name, _) | Edit::Remove(name)) => Some((item.plugin, name.clone())),
-            _ => None,
-        });
-        self.replaced.extend(edits.chain(other.replaced.iter().cloned()));
+        let edits = other.list.iter().filter_map(|item| item.part.replaced());
+        self.replaced.extend(edits.chain(&other.replaced).cloned());
+    }
+
+    pub(super) fn replaced_earlier(&self) -> impl Iterator<Item = &HeaderName> {
+        self.replaced.iter().filter(|name| self.replacements(name).next().is_none())
+    }
+
+    fn replacements(&self, name: &HeaderName) -> impl Iterator<Item = &Addition> {
+        self.list.iter().filter(move |item| item.part.replaced() == Some(name))
     }
 
     fn is_foreign(&self, chain: &Chain, at: usize, endpoint: &str) -> bool {

@@ -119,9 +119,9 @@ impl Exchange {
         self.additions.keep_replaced_by(&skipped.additions);
     }
 
-    /// The headers that plugins have replaced or removed in other attempts, unless the plugin has seen this one too.
+    /// The headers that plugins have replaced or removed in other attempts, but not in this one.
     pub fn replaced_earlier(&self) -> impl Iterator<Item = &HeaderName> {
-        self.additions.replaced.iter().filter(|(at, _)| self.visited & (1 << at) == 0).map(|(_, name)| name)
+        self.additions.replaced_earlier()
     }
 
     /// Whether a plugin has set or appended this value, and it is not withheld.

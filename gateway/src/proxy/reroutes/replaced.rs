@@ -44,8 +44,9 @@ fn names(ctx: &RequestContext, headers: &HeaderMap) -> Vec<HeaderName> {
         return Vec::new();
     };
     let by_policy = ctx.policy.as_ref().map(|policy| policy.replaced_earlier()).unwrap_or_default();
+    let replaced = Vec::from_iter(plugins.replaced_earlier().chain(by_policy));
     let is_replaced = |name: &&HeaderName| {
-        plugins.replaced_earlier().chain(by_policy).any(|replaced| is_same_header(name, replaced))
+        replaced.iter().any(|replaced| is_same_header(name, replaced))
             && !RESTORED.split(' ').any(|restored| *name == restored)
     };
     headers.keys().filter(is_replaced).cloned().collect()

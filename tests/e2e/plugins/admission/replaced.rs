@@ -99,3 +99,14 @@ async fn the_policy_of_a_skipped_fallback_still_replaces_headers() {
         send(&site, "GET", &[&scripts, &[("x-key", "forged"), ("x-copied-b", "forged")]], b"").await;
     assert_eq!((events[1].endpoint.as_str(), events[1].has("forged")), ("c", false));
 }
+
+#[tokio::test]
+async fn a_plugin_that_runs_again_must_set_a_replaced_header_to_pass_it_on() {
+    let site = site(json!({}), &["*"]).await;
+    let script = "set-header x-tenant acme; remove-header x-api-key; remove-header x-kept \
+                  | set-endpoint b; set-header x-kept client";
+    let names = ["x-tenant", "x-api-key", "x-kept"];
+    let sent = names.map(|name| (name, "client"));
+    let (_, events) = send(&site, "GET", &[&[("x-p0", script), RETRY[1], A_FAILS], &sent], b"").await;
+    assert_eq!(names.map(|name| events[1].header(name)), ["", "", "client"]);
+}
