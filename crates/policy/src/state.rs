@@ -71,6 +71,12 @@ impl PolicyState {
         !self.effects.reserved.is_empty()
     }
 
+    /// Adds the headers that the entries of any attempt replace or remove.
+    pub fn add_replaced_headers(&self, names: &mut Vec<HeaderName>) {
+        names.extend(self.effects.reserved.iter().chain(&self.earlier.replaced).cloned());
+        self.steps().for_each(|(step, _)| step.add_replaced_headers(names));
+    }
+
     /// Whether the request is still the one that was last checked.
     pub(crate) fn covers(&self, endpoint: &EndpointKey, head: &RequestHeader) -> bool {
         self.checked.as_ref().zip(self.checked_target.as_ref()).is_some_and(|((checked, method), uri)| {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_body::BodyStream;
+use piko_body::metadata::DIGESTS;
 use piko_plugin_host::Exchange;
 use piko_policy::config::CompressSettings;
 use piko_policy::share::Share;
@@ -53,6 +54,8 @@ pub(crate) struct RequestContext {
     pub(super) reroutes: Option<Box<Reroutes>>,
     /// The client's `Accept-Encoding`, if a plugin has edited it.
     pub(super) accept_encoding: Option<Box<HeaderMap>>,
+    /// The headers that plugins have replaced or removed in any attempt, if the request may have trailers.
+    pub(super) replaced_by_plugins: Vec<HeaderName>,
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
     /// The endpoint and its listener, for logs and metrics.
@@ -108,6 +111,7 @@ impl RequestContext {
             plugins: None,
             reroutes: None,
             accept_encoding: None,
+            replaced_by_plugins: Vec::new(),
             plugin: None,
             endpoint: None,
             listener: None,
@@ -180,6 +184,15 @@ impl RequestContext {
     /// A new chain of filters for one of the request's bodies, if it has any.
     pub(super) fn body_filters(&self, body: Body) -> Option<Box<BodyStream>> {
         self.policy.as_ref()?.body_filters(body)
+    }
+
+    /// The headers that guards have replaced or removed, which a service that merges trailers into the headers must not
+    /// get that way. A transform may send a new digest as a trailer.
+    pub(super) fn forbidden_trailers(&self) -> Vec<HeaderName> {
+        let mut names = self.replaced_by_plugins.clone();
+        self.policy.iter().for_each(|state| state.add_replaced_headers(&mut names));
+        names.retain(|name| !DIGESTS.contains(name));
+        names
     }
 
     pub(super) fn compression(&self) -> Option<&CompressSettings> {

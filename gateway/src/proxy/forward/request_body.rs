@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use piko_body::BodyStream;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
 use piko_wire::framing::{Framing, MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
+use piko_wire::header_alias::is_same_header;
 use piko_wire::headers;
 use tokio::task::yield_now;
 use tokio::time::sleep;
@@ -25,6 +26,7 @@ use crate::proxy::reroutes::Upload;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
 use piko_policy::Failure;
+use piko_policy::head::remove_if;
 use piko_policy::remove_identity;
 
 /// How long a chunk waits for the upstream before its client is watched, which costs a read-ahead buffer.
@@ -39,6 +41,7 @@ pub(crate) struct RequestBody {
     overflowed: bool,
     /// Set once the body has been read completely, with its trailers if any.
     ended: Option<Option<HeaderMap>>,
+    forbidden_trailers: Vec<HeaderName>,
     /// The chain of the current attempt.
     filters: Option<Box<BodyStream>>,
     /// The plugins that transform what the client sends, and the limit on that. The replay buffer has their output.
@@ -57,6 +60,7 @@ impl RequestBody {
             buffered_bytes: 0,
             overflowed: false,
             ended: empty.then_some(None),
+            forbidden_trailers: Vec::new(),
             filters: None,
             transformed: None,
             emptied: None,
@@ -72,6 +76,9 @@ impl RequestBody {
             }
             None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
         };
+        if !body.is_empty() {
+            body.forbidden_trailers = ctx.forbidden_trailers();
+        }
         if let Some(reroutes) = &ctx.reroutes {
             body.shared.insert(reroutes.upload.clone()).has_overflowed.store(false, Relaxed);
         }
@@ -228,6 +235,11 @@ impl RequestBody {
             }
         }
         progress.touch();
+        if let Some(Some(trailers)) = &mut self.ended {
+            remove_if(trailers, |name| {
+                self.forbidden_trailers.iter().any(|other| is_same_header(name, other))
+            });
+        }
         // If the upstream stopped reading, its response reports the cause.
         let _ = match self.ended.as_ref().and_then(Option::as_ref).filter(|trailers| !trailers.is_empty()) {
             Some(trailers) => stream.trailers(trailers.clone()),

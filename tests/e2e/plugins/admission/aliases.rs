@@ -1,5 +1,6 @@
 //! Fields that a service could mistake for a header that the node or a guard sets.
 
+use piko_test_support::client::raw;
 use serde_json::json;
 
 use super::retries::{A_FAILS, RETRY, send, site};
@@ -52,4 +53,25 @@ async fn an_edit_can_set_two_spellings_or_remove_only_an_alias() {
     let script = ("x-p0", "set-header x-c 1; set-header x_c 1; remove-header x_d");
     let (_, events) = send(&site, "GET", &[&[script, ("x-b", "1"), ("x-d", "1")]], b"").await;
     assert_eq!(["x-a", "x_a", "x-b", "x-c", "x_c", "x-d"].map(|name| events[0].header(name)), ["1"; 6]);
+}
+
+#[tokio::test]
+async fn a_guarded_header_does_not_reach_a_service_as_a_trailer() {
+    let site = guarded_site().await;
+    let names = [&GUARDED[..], &["x_tenant", "x.real.ip"]].concat();
+    let lines = |fields: &[(&str, &str)]| {
+        String::from_iter(fields.iter().flat_map(|(name, value)| [name, ": ", value, "\r\n"]))
+    };
+    let request = format!(
+        "POST / HTTP/1.1\r\nhost: a.example.com\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\
+         trailer: x-sum,{}\r\n{}\r\n1\r\na\r\n0\r\nx-sum: 1\r\n{}\r\n",
+        names.join(","),
+        lines(&[("x-pass", "a"), GUARD, A_FAILS, RETRY[0], RETRY[1]]),
+        lines(&Vec::from_iter(names.iter().map(|name| (*name, "forged")))),
+    );
+    raw(site.nodes[1].proxy, request.as_bytes()).await.unwrap();
+    let events = site.take_events();
+    let served = events.iter().filter(|event| event.party == Party::Service);
+    let seen = Vec::from_iter(served.map(|event| (event.header(":trailer:x-sum"), event.has("forged"))));
+    assert_eq!(seen, [("1", false); 2], "{events:?}");
 }

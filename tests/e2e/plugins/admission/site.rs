@@ -9,6 +9,7 @@ use axum::Router;
 use axum::extract::Request;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
+use http_body_util::BodyExt as _;
 use piko_test_support::client::{self, HttpResponse};
 use piko_test_support::eventually;
 use piko_test_support::program::{Node, Program, agent, cluster};
@@ -40,7 +41,7 @@ pub(super) enum Party {
 pub(super) struct Event {
     pub(super) party: Party,
     pub(super) endpoint: String,
-    /// For a service, also `:method` and `:path`.
+    /// For a service, also `:method`, `:path` and its trailers, as `:trailer:NAME`.
     pub(super) headers: BTreeMap<String, String>,
     /// `None` if it was truncated.
     pub(super) body: Option<Bytes>,
@@ -226,7 +227,10 @@ async fn respond(service: Option<&str>, events: Events, request: Request) -> (St
     };
     let (is_early, name) = (party == Party::Service && lists("x-refuse"), endpoint.clone());
     let recorded = tokio::spawn(async move {
-        let body = axum::body::to_bytes(body, usize::MAX).await.ok();
+        let body = body.collect().await.ok();
+        let trailers = body.iter().filter_map(|body| body.trailers()).flatten();
+        headers.extend(trailers.map(|(name, value)| (format!(":trailer:{name}"), text(value))));
+        let body = body.map(|body| body.to_bytes());
         events.lock().unwrap().push(Event { party, endpoint: name, headers, body });
     });
     if !is_early {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, TE};
 use http::{HeaderMap, HeaderValue, Response};
 use piko_auth::Claims;
-use piko_plugin_host::{BodyStream, Exchange, Fallbacks, LocalResponse, Outcome, RequestHead, Rewrite};
+use piko_plugin_host::{BodyStream, Edit, Exchange, Fallbacks, LocalResponse, Outcome, RequestHead, Rewrite};
 use piko_policy::head::{edit_headers, set_target};
 use piko_policy::{Failure, ResolvedEndpoint, Stop, authorize};
 use piko_wire::framing::Framing;
@@ -219,6 +219,10 @@ async fn call(
                 let sent =
                     headers.get_all(ACCEPT_ENCODING).iter().map(|value| (ACCEPT_ENCODING, value.clone()));
                 ctx.accept_encoding.get_or_insert_with(|| Box::new(sent.collect()));
+            }
+            if !matches!(ctx.head.body, Framing::Absent) {
+                let replacing = edits.iter().filter(|edit| !matches!(edit, Edit::Append(..)));
+                ctx.replaced_by_plugins.extend(replacing.map(|edit| edit.name().clone()));
             }
             edits.drain(..).for_each(|edit| edit.apply(headers));
             // A plugin may have made this a gRPC call, but cannot set a hop-by-hop header.
