@@ -67,6 +67,15 @@ impl PolicyState {
         &self.earlier.replaced
     }
 
+    /// Puts back the headers of this attempt's auth services, where a plugin's value that is withheld has replaced them.
+    pub fn restore_copied_headers(&self, headers: &mut HeaderMap, is_withheld: impl Fn(&HeaderName) -> bool) {
+        for (name, value) in self.effects.request_headers.iter().filter(|(name, _)| is_withheld(name)) {
+            if headers.get_all(name).iter().all(|present| present != value) {
+                headers.append(name, value.clone());
+            }
+        }
+    }
+
     /// Whether an auth service has set this value for the present attempt.
     pub fn has_copied(&self, name: &HeaderName, value: &HeaderValue) -> bool {
         self.effects.request_headers.iter().any(|copied| (&copied.0, &copied.1) == (name, value))

@@ -228,6 +228,10 @@ impl Additions {
         self.list.iter().any(|item| !item.is_withheld && item.part.header() == Some((name, value)))
     }
 
+    pub(super) fn has_withheld(&self, name: &HeaderName) -> bool {
+        self.replacements(name).next().is_some() && self.replacements(name).all(|item| item.is_withheld)
+    }
+
     pub(super) fn has_set(&self, name: &HeaderName) -> bool {
         let mut kept = self.list.iter().filter(|item| !item.is_withheld);
         kept.any(|item| matches!(&item.part, Part::Header(Edit::Set(set, _)) if set == name))

@@ -129,6 +129,11 @@ impl Exchange {
         self.additions.has_added(name, value)
     }
 
+    /// Whether plugins have replaced this header, but only with values that are withheld.
+    pub fn has_withheld(&self, name: &HeaderName) -> bool {
+        self.additions.has_withheld(name)
+    }
+
     /// Whether a plugin has replaced this header, with a value that is not withheld.
     pub fn has_set(&self, name: &HeaderName) -> bool {
         self.additions.has_set(name)

@@ -110,3 +110,14 @@ async fn a_plugin_that_runs_again_must_set_a_replaced_header_to_pass_it_on() {
     let (_, events) = send(&site, "GET", &[&[("x-p0", script), RETRY[1], A_FAILS], &sent], b"").await;
     assert_eq!(names.map(|name| events[1].header(name)), ["", "", "client"]);
 }
+
+#[tokio::test]
+async fn a_withheld_header_does_not_displace_the_identity_from_the_next_auth_service() {
+    let site = Site::start().await;
+    site.configure(json!({ "endpoints": { "b": { "access": site.forward_auth("b") } } }), &["a", "a"]).await;
+    let common = [("x-p1", "set-header x-copied-b of-a"), ("x-copied-b", "client"), ("x-pass", "b"), A_FAILS];
+    for script in [&RETRY[..], &[("x-p0", "set-fallbacks b")]] {
+        let (_, events) = send(&site, "GET", &[&common, script], b"").await;
+        assert_eq!(events[1].header("x-copied-b"), secret_of("b"), "{script:?}");
+    }
+}

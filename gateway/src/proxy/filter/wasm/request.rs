@@ -54,6 +54,10 @@ async fn advance(
     if ctx.reroutes.is_some() && withhold(exchange, session, pending)? {
         return Ok(Progress::More);
     }
+    if let Some(state) = ctx.policy.as_ref().filter(|_| exchange.follows_attempt()) {
+        let is_withheld = |name: &_| exchange.has_withheld(name);
+        edit_headers(session.req_header_mut(), |headers| state.restore_copied_headers(headers, is_withheld));
+    }
     if exchange.next_plugin().is_none() {
         // WSGI servers read no body without a length, so a small one is transformed before it is sent.
         if let Framing::Length(declared) = ctx.head.body
