@@ -99,6 +99,12 @@ impl Part {
         }
     }
 
+    /// A removal, or the record of a stripped prefix, since the edit of the path stays too.
+    fn always_stays(&self) -> bool {
+        matches!(self, Part::Header(Edit::Remove(_)))
+            || self.header().is_some_and(|(name, _)| name == "x-forwarded-prefix")
+    }
+
     /// By its name or form, or because it has one of the plugin's `secrets`.
     fn is_credential(&self, plugin: &Version) -> bool {
         let (name, value) = match (self, self.header()) {
@@ -203,7 +209,7 @@ impl Additions {
         let (Additions { list, earlier, .. }, mut changed) = (&mut *self, Vec::new());
         for (at, item) in list.iter_mut().enumerate() {
             let is_withheld = foreign[item.plugin]
-                && !matches!(item.part, Part::Header(Edit::Remove(_)))
+                && !item.part.always_stays()
                 && (at >= *earlier || item.part.is_credential(&chain.plugins[item.plugin]));
             if std::mem::replace(&mut item.is_withheld, is_withheld) != is_withheld {
                 changed.extend(item.part.header().map(|(name, _)| name.clone()));

@@ -121,3 +121,12 @@ async fn a_withheld_header_does_not_displace_the_identity_from_the_next_auth_ser
         assert_eq!(events[1].header("x-copied-b"), secret_of("b"), "{script:?}");
     }
 }
+
+#[tokio::test]
+async fn a_fallback_gets_the_prefix_that_a_later_router_has_stripped() {
+    let site = site(json!({}), &["a", "a"]).await;
+    let router = ("x-p1", "set-endpoint c; set-header x-forwarded-prefix /api");
+    let (_, events) =
+        send(&site, "GET", &[&[("x-p0", "set-fallbacks b"), router, ("x-fail", "c")]], b"").await;
+    assert_eq!((events[1].endpoint.as_str(), events[1].header("x-forwarded-prefix")), ("b", "/api"));
+}
