@@ -9,6 +9,7 @@
 mod access_log;
 mod admission;
 mod admitted;
+mod aliases;
 mod body_buffer;
 mod compress;
 mod context;

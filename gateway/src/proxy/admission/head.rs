@@ -7,12 +7,12 @@ use pingora_error::Result;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
 
-use super::underscores;
 use crate::config::UnderscoreHeaders;
 use crate::downstream::client::Client;
 use crate::downstream::head::loops::is_looping;
 use crate::downstream::head::parse::ParsedHead;
 use crate::downstream::session::HeadFailure;
+use crate::proxy::aliases;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 
@@ -84,7 +84,7 @@ fn is_forwarding_alias(name: &HeaderName) -> bool {
 
 /// Removes identity headers, forwarding aliases and the destination, and applies the policy for underscores.
 fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result<(), Failure> {
-    let underscored = |name: &HeaderName| underscores::is_refused(name, policy);
+    let underscored = |name: &HeaderName| aliases::is_refused(name, policy);
     let spoofed = |name: &&HeaderName| {
         underscored(name)
             || is_identity_header(name)
@@ -98,7 +98,7 @@ fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result
         return Err(Failure::UnderscoreHeader);
     }
     let names: Vec<HeaderName> = head.headers.keys().filter(spoofed).cloned().collect();
-    names.iter().filter(|name| underscored(name)).for_each(underscores::log_drop);
+    names.iter().filter(|name| underscored(name)).for_each(aliases::log_drop);
     for name in names {
         head.remove_header(&name);
     }

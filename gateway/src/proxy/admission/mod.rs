@@ -2,7 +2,6 @@
 
 mod endpoints;
 pub(super) mod head;
-mod underscores;
 
 use http::Method;
 use piko_body::BodyStream;
