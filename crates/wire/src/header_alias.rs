@@ -21,15 +21,3 @@ pub fn has_prefix(name: &HeaderName, prefix: &str) -> bool {
 pub fn is_same_header(name: &HeaderName, other: impl AsRef<str>) -> bool {
     name.as_str().len() == other.as_ref().len() && has_prefix(name, other.as_ref())
 }
-
-/// Whether `name` is another spelling of `original`.
-#[inline]
-pub fn is_alias(name: &HeaderName, original: &HeaderName) -> bool {
-    is_same_header(name, original) && name != original
-}
-
-/// Whether `name` is an alias that goes when `removed` does. Removing `x_tenant` keeps the real `x-tenant`.
-#[inline]
-pub fn is_removed_with(name: &HeaderName, removed: &HeaderName) -> bool {
-    is_alias(name, removed) && name.as_str().bytes().any(|byte| fold(byte) != byte)
-}

@@ -1,12 +1,17 @@
-//! Header names with an underscore. CGI, WSGI and PHP map `X_Tenant` and `X-Tenant` to one name, so a client could spoof a
-//! header that a plugin or this node sets.
+//! Fields that a service could mistake for a header that this node or a guard sets: other spellings of its name (see
+//! [`piko_wire::header_alias`]), and trailers, which some servers merge into the headers.
 
 use std::time::{Duration, Instant};
 
-use http::HeaderName;
+use http::{HeaderMap, HeaderName};
 use parking_lot::Mutex;
+use piko_body::metadata::DIGESTS;
+use piko_policy::head::remove_if;
+use piko_wire::header_alias::{has_prefix, is_same_header};
+use piko_wire::headers::{is_forwarding_header, is_not_forwarded};
 use tracing::warn;
 
+use super::context::RequestContext;
 use crate::config::UnderscoreHeaders;
 
 /// Object metadata of S3, Cloud Storage and Azure, whose names are the user's.
@@ -17,21 +22,67 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 static LOGGED: Mutex<Vec<(HeaderName, Instant)>> = Mutex::new(Vec::new());
 
-pub(super) fn is_refused(name: &HeaderName, policy: UnderscoreHeaders) -> bool {
+pub(super) fn is_refused_underscore(name: &HeaderName, policy: UnderscoreHeaders) -> bool {
     let name = name.as_str();
     policy != UnderscoreHeaders::Pass
         && name.contains('_')
         && (policy == UnderscoreHeaders::Reject || !METADATA.iter().any(|prefix| name.starts_with(prefix)))
 }
 
-pub(super) fn log_drop(name: &HeaderName) {
+/// Whether this is a spelling such as `x.real.ip`, which even a trusted proxy passes on from its client. Underscores
+/// have their own policy.
+pub(super) fn imitates_node(name: &HeaderName) -> bool {
+    is_set_by_node(name)
+        && name.as_str().contains(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_')
+}
+
+fn is_set_by_node(name: &HeaderName) -> bool {
+    is_forwarding_header(name) || has_prefix(name, "x-piko-") || is_same_header(name, "x-request-id")
+}
+
+/// Removes the client's other spellings of the `guarded` headers.
+pub(super) fn remove(ctx: &RequestContext, headers: &mut HeaderMap, guarded: &[HeaderName]) {
+    if guarded.is_empty() {
+        return;
+    }
+    let is_from_client = |name: &HeaderName, value| {
+        !(is_set_by_node(name) && !name.as_str().contains('_')
+            || is_not_forwarded(name)
+            || ctx.replaced_by_plugins.contains(name)
+            || ctx.policy.as_ref().is_some_and(|state| state.has_copied(name, value)))
+    };
+    let aliases = headers.iter().filter(|(name, value)| {
+        guarded.iter().any(|guarded| is_same_header(name, guarded) && name != guarded)
+            && is_from_client(name, value)
+    });
+    for name in Vec::from_iter(aliases.map(|(name, _)| name.clone())) {
+        log_alias(&name);
+        headers.remove(name);
+    }
+}
+
+/// Removes every spelling of the `guarded` headers, except for digests, which a transform may have recomputed.
+pub(super) fn remove_trailers(trailers: &mut HeaderMap, guarded: &[HeaderName]) {
+    let is_guarded = |name: &HeaderName| {
+        guarded.iter().any(|guarded| is_same_header(name, guarded)) && !DIGESTS.contains(name)
+    };
+    trailers.keys().filter(|name| is_guarded(name)).for_each(log_alias);
+    remove_if(trailers, is_guarded);
+}
+
+pub(super) fn log_underscore(name: &HeaderName) {
+    log_drop(name, "with an underscore; to allow it, set proxy.http.underscore_headers: pass");
+}
+
+pub(super) fn log_alias(name: &HeaderName) {
+    log_drop(name, "or trailer that a service could mistake for a guarded header");
+}
+
+fn log_drop(name: &HeaderName, reason: &str) {
     let (mut logged, now) = (LOGGED.lock(), Instant::now());
     logged.retain(|(_, at)| now - *at < LOG_INTERVAL);
     if logged.len() < MAX_LOGGED && logged.iter().all(|(other, _)| other != name) {
         logged.push((name.clone(), now));
-        warn!(
-            header = format!("{:.100}", name.as_str()),
-            "dropped a request header with an underscore; to allow it, set proxy.http.underscore_headers: pass"
-        );
+        warn!(header = format!("{:.100}", name.as_str()), "dropped a request header {reason}");
     }
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_body::BodyStream;
-use piko_body::metadata::DIGESTS;
 use piko_plugin_host::Exchange;
 use piko_policy::config::CompressSettings;
 use piko_policy::share::Share;
@@ -54,7 +53,7 @@ pub(crate) struct RequestContext {
     pub(super) reroutes: Option<Box<Reroutes>>,
     /// The client's `Accept-Encoding`, if a plugin has edited it.
     pub(super) accept_encoding: Option<Box<HeaderMap>>,
-    /// The headers that plugins have replaced or removed in any attempt, if the request may have trailers.
+    /// The headers that plugins have replaced or removed in any attempt.
     pub(super) replaced_by_plugins: Vec<HeaderName>,
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
@@ -186,12 +185,10 @@ impl RequestContext {
         self.policy.as_ref()?.body_filters(body)
     }
 
-    /// The headers that guards have replaced or removed, which a service that merges trailers into the headers must not
-    /// get that way. A transform may send a new digest as a trailer.
-    pub(super) fn forbidden_trailers(&self) -> Vec<HeaderName> {
+    /// The headers that plugins and policies replace or remove, in any attempt.
+    pub(super) fn guarded_headers(&self) -> Vec<HeaderName> {
         let mut names = self.replaced_by_plugins.clone();
         self.policy.iter().for_each(|state| state.add_replaced_headers(&mut names));
-        names.retain(|name| !DIGESTS.contains(name));
         names
     }
 

@@ -38,7 +38,7 @@ use super::gateway::Gateway;
 use super::local_reply::LocalReply;
 use super::readmission::Rerouted;
 use super::reroutes::replaced;
-use super::{access_log, trace};
+use super::{access_log, aliases, trace};
 use crate::downstream::client::Client;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::{self, ClientInfo};
@@ -177,6 +177,9 @@ impl ProxyHttp for Gateway {
         edit_headers(request, |headers| {
             if let Some(reroutes) = &ctx.reroutes {
                 replaced::remove(ctx, headers, reroutes.password.as_ref());
+            }
+            if ctx.policy.is_some() || ctx.reroutes.is_some() {
+                aliases::remove(ctx, headers, &ctx.guarded_headers());
             }
             ctx.client_info.set_forwarded_headers(headers, ctx.head.host(), ctx.connection.as_deref());
             if ctx.head.protocol() == Protocol::Tcp {

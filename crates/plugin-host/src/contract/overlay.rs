@@ -6,7 +6,6 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, StatusCode};
-use piko_wire::header_alias::{is_alias, is_removed_with};
 
 use crate::contract::bindings::api::types::{EditError, Header, Response};
 
@@ -124,17 +123,6 @@ impl HeaderOverlay {
         let mut headers = self.base.map(Arc::unwrap_or_clone).unwrap_or_default();
         self.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
         headers
-    }
-
-    /// The other spellings of the replaced and removed headers, which a service could read in their place.
-    pub(crate) fn aliases(&self) -> impl Iterator<Item = &HeaderName> {
-        self.base().keys().filter(|name| {
-            self.edits.iter().any(|edit| match edit {
-                Edit::Set(set, _) => is_alias(name, set),
-                Edit::Remove(removed) => is_removed_with(name, removed),
-                Edit::Append(..) => false,
-            }) && !is_reserved(name)
-        })
     }
 
     fn base(&self) -> &HeaderMap {

@@ -290,7 +290,6 @@ impl Pass<'_> {
                 subject.new_body().map_or(&[], |body| body),
             );
         }
-        self.edits.extend(subject.overlay.aliases().cloned().map(Edit::Remove));
         // Usually only one plugin makes edits, so its list can be moved.
         if self.edits.is_empty() {
             self.edits = subject.overlay.edits;

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_units::{Invalid, Secret};
-use piko_wire::header_alias::{is_alias, is_removed_with};
 use pingora_http::ResponseHeader;
 
 use crate::config::HeaderEditsConfig;
-use crate::head::remove_if;
 use crate::rule::Rule;
 use crate::step::{Compile, PolicyStep, Source, Visit};
 
@@ -34,10 +32,6 @@ impl PolicyStep for Headers {
 
     fn edit_request(&self, visit: &Visit, headers: &mut HeaderMap) {
         let Some((_, edits)) = &self.request else { return };
-        remove_if(headers, |name| {
-            edits.set.iter().any(|(set, _)| is_alias(name, set))
-                || edits.remove.iter().any(|removed| is_removed_with(name, removed))
-        });
         if visit.is_exact {
             edits.apply(headers);
         } else {

@@ -75,20 +75,13 @@ pub(crate) fn parse_head(
     Ok(())
 }
 
-/// Whether this is a spelling such as `x.real.ip`, which even a trusted proxy passes on from its client. Underscores
-/// have their own policy.
-fn is_forwarding_alias(name: &HeaderName) -> bool {
-    headers::is_forwarding_header(name)
-        && name.as_str().contains(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_')
-}
-
-/// Removes identity headers, forwarding aliases and the destination, and applies the policy for underscores.
+/// Removes identity headers, aliases of the node's own and the destination, and applies the policy for underscores.
 fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result<(), Failure> {
-    let underscored = |name: &HeaderName| aliases::is_refused(name, policy);
+    let underscored = |name: &HeaderName| aliases::is_refused_underscore(name, policy);
     let spoofed = |name: &&HeaderName| {
         underscored(name)
             || is_identity_header(name)
-            || is_forwarding_alias(name)
+            || aliases::imitates_node(name)
             || **name == headers::DESTINATION
     };
     if !head.headers.keys().any(|name| spoofed(&name)) {
@@ -98,7 +91,8 @@ fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result
         return Err(Failure::UnderscoreHeader);
     }
     let names: Vec<HeaderName> = head.headers.keys().filter(spoofed).cloned().collect();
-    names.iter().filter(|name| underscored(name)).for_each(aliases::log_drop);
+    names.iter().filter(|name| underscored(name)).for_each(aliases::log_underscore);
+    names.iter().filter(|name| aliases::imitates_node(name)).for_each(aliases::log_alias);
     for name in names {
         head.remove_header(&name);
     }

@@ -11,7 +11,6 @@ use piko_body::BodyStream;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
 use piko_wire::framing::{Framing, MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
-use piko_wire::header_alias::is_same_header;
 use piko_wire::headers;
 use tokio::task::yield_now;
 use tokio::time::sleep;
@@ -20,13 +19,13 @@ use super::error::AttemptError;
 use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
+use crate::proxy::aliases;
 use crate::proxy::body_buffer::{advance_request, check_received};
 use crate::proxy::context::RequestContext;
 use crate::proxy::reroutes::Upload;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
 use piko_policy::Failure;
-use piko_policy::head::remove_if;
 use piko_policy::remove_identity;
 
 /// How long a chunk waits for the upstream before its client is watched, which costs a read-ahead buffer.
@@ -77,7 +76,7 @@ impl RequestBody {
             None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
         };
         if !body.is_empty() {
-            body.forbidden_trailers = ctx.forbidden_trailers();
+            body.forbidden_trailers = ctx.guarded_headers();
         }
         if let Some(reroutes) = &ctx.reroutes {
             body.shared.insert(reroutes.upload.clone()).has_overflowed.store(false, Relaxed);
@@ -236,9 +235,7 @@ impl RequestBody {
         }
         progress.touch();
         if let Some(Some(trailers)) = &mut self.ended {
-            remove_if(trailers, |name| {
-                self.forbidden_trailers.iter().any(|other| is_same_header(name, other))
-            });
+            aliases::remove_trailers(trailers, &self.forbidden_trailers);
         }
         // If the upstream stopped reading, its response reports the cause.
         let _ = match self.ended.as_ref().and_then(Option::as_ref).filter(|trailers| !trailers.is_empty()) {

@@ -6,7 +6,6 @@
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use piko_wire::header_alias::is_same_header;
 use piko_wire::headers::remove_values;
 
 use crate::proxy::context::RequestContext;
@@ -46,8 +45,7 @@ fn names(ctx: &RequestContext, headers: &HeaderMap) -> Vec<HeaderName> {
     let by_policy = ctx.policy.as_ref().map(|policy| policy.replaced_earlier()).unwrap_or_default();
     let replaced = Vec::from_iter(plugins.replaced_earlier().chain(by_policy));
     let is_replaced = |name: &&HeaderName| {
-        replaced.iter().any(|replaced| is_same_header(name, replaced))
-            && !RESTORED.split(' ').any(|restored| *name == restored)
+        replaced.contains(name) && !RESTORED.split(' ').any(|restored| *name == restored)
     };
     headers.keys().filter(is_replaced).cloned().collect()
 }

@@ -1,9 +1,10 @@
 //! Fields that a service could mistake for a header that the node or a guard sets.
 
 use piko_test_support::client::raw;
+use piko_test_support::eventually;
 use serde_json::json;
 
-use super::retries::{A_FAILS, RETRY, send, site};
+use super::retries::{A_FAILS, RETRY, send};
 use super::site::{Party, Site};
 
 const GUARDED: [&str; 8] = [
@@ -47,12 +48,25 @@ async fn no_spelling_of_a_guarded_header_reaches_a_service() {
 }
 
 #[tokio::test]
-async fn an_edit_can_set_two_spellings_or_remove_only_an_alias() {
-    let edits = json!({ "request": { "set": { "x-a": "1", "x_a": "1" }, "remove": ["x_b"] } });
-    let site = site(json!({ "a": { "headers": edits } }), &["a"]).await;
-    let script = ("x-p0", "set-header x-c 1; set-header x_c 1; remove-header x_d");
-    let (_, events) = send(&site, "GET", &[&[script, ("x-b", "1"), ("x-d", "1")]], b"").await;
-    assert_eq!(["x-a", "x_a", "x-b", "x-c", "x_c", "x-d"].map(|name| events[0].header(name)), ["1"; 6]);
+async fn an_edit_displaces_only_the_clients_spellings() {
+    let site = Site::start().await;
+    let set = json!({ "x-a": "1", "x_a": "1", "content_length": "0", "x_piko_auth_method": "none" });
+    let edits = json!({ "request": { "set": set, "remove": ["x_b", "x.c", "x_copied_a", "x_real_ip"] } });
+    let policy = json!({ "access": site.forward_auth("a"), "headers": edits });
+    site.configure(json!({ "endpoints": { "a": policy } }), &["a", "a"]).await;
+    let scripts =
+        [("x-p0", "set-header x-c 1"), ("x-p1", "set-header x_c 1; remove-header x_d"), ("x-pass", "a")];
+    let forged = ["x-b", "x-d", "x.request.id", "x.piko.endpoint"].map(|name| (name, "forged"));
+    let (_, events) = send(&site, "POST", &[&scripts, &forged, &[("x-real-ip", "192.0.2.1")]], b"a").await;
+    assert!(!events[0].has("forged"), "{events:?}");
+    for name in "x-a x_a x-c x_c x-copied-a x-real-ip content-length x-piko-auth-method".split(' ') {
+        assert_ne!(events[0].header(name), "", "{name}");
+    }
+    let is_logged = |name| site.nodes[1].program.log().contains(&format!(r#""header":"{name}""#));
+    eventually("the drops are logged", || async {
+        forged.iter().all(|(name, _)| is_logged(name)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

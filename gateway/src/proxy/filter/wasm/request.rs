@@ -23,7 +23,7 @@ use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::proxy::reroutes::checkpoint::{Checkpoint, Purpose, SavedBody};
 use crate::proxy::reroutes::{Reroutes, replaced};
-use crate::proxy::trace;
+use crate::proxy::{aliases, trace};
 use crate::route::MAX_RETRY_BUFFER;
 
 const MAX_REPLAYED: u64 = MAX_RETRY_BUFFER as u64;
@@ -224,10 +224,11 @@ async fn call(
                     headers.get_all(ACCEPT_ENCODING).iter().map(|value| (ACCEPT_ENCODING, value.clone()));
                 ctx.accept_encoding.get_or_insert_with(|| Box::new(sent.collect()));
             }
-            if !matches!(ctx.head.body, Framing::Absent) {
-                let replacing = edits.iter().filter(|edit| !matches!(edit, Edit::Append(..)));
-                ctx.replaced_by_plugins.extend(replacing.map(|edit| edit.name().clone()));
-            }
+            let known = ctx.replaced_by_plugins.len();
+            let replacing = edits.iter().filter(|edit| !matches!(edit, Edit::Append(..)));
+            ctx.replaced_by_plugins.extend(replacing.map(|edit| edit.name().clone()));
+            // Now, because an auth service may trust these headers too.
+            aliases::remove(ctx, headers, &ctx.replaced_by_plugins[known..]);
             edits.drain(..).for_each(|edit| edit.apply(headers));
             // A plugin may have made this a gRPC call, but cannot set a hop-by-hop header.
             if grpc::content_type(headers).is_some() {
