@@ -102,7 +102,7 @@ async def soak(seconds, guard):
         await asyncio.sleep(min(15, seconds / 20))
     for load in [*loads.values(), nobody]:
         await load.stop()
-    await asyncio.wait(side, timeout=60)
+    await asyncio.wait_for(asyncio.gather(*side), 60)
     wrong = list(counts.grown(seconds / 2))
     for name, load in loads.items():
         print(f"{name}: {load.said()} lost, the longest took {load.longest():.2f} s")
