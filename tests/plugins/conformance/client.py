@@ -38,8 +38,12 @@ class Client:
                 response = connection.getresponse()
                 if (received := response.read()) != body:
                     failures += 1
-                    self.last_failure = f"{response.status} {received[:200]}"
+                    self.last_failure = f"{response.status} {received[:200]}; by cause: {self.failure_causes()}"
         return failures
+
+    def failure_causes(self):
+        text = self.node.send("/metrics", port=self.node.admin)[1]
+        return dict(re.findall(r'(?m)^piko_plugin_failures_total\S*cause="(\w+)"\S* ([1-9]\d*)$', text))
 
     def metric(self, name):
         text = self.node.send("/metrics", port=self.node.admin)[1]
