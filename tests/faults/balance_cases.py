@@ -45,6 +45,8 @@ async def rebalance(start_balancer):
         connect = f"--connect.url=http://127.0.0.1:{lab.AGENTS}", "--connect.tunnels=1"
         lab.start(f"agent{number}", lab.PIKO, "agent", f"--endpoints={endpoints}", *connect)
     await total_reaches(metric, total, [1])
+    # Until its first checks, HAProxy takes the two absent nodes for healthy, and can spend all its retries on them.
+    await asyncio.sleep(RISE)
     await lab.serving([lab.CLIENTS], "e0-1")
     loads = [Load([lab.CLIENTS], 5, MIXED, endpoint=f"e{number}-1") for number in range(len(LISTENERS))]
     for number in NODES[1:]:
