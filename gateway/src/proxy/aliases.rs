@@ -40,22 +40,30 @@ fn is_set_by_node(name: &HeaderName) -> bool {
     is_forwarding_header(name) || has_prefix(name, "x-piko-") || is_same_header(name, "x-request-id")
 }
 
+/// Whether `name` is another spelling of `guarded`, and not one that only the node sets.
+pub(super) fn is_alias(name: &HeaderName, guarded: &HeaderName) -> bool {
+    is_same_header(name, guarded)
+        && name != guarded
+        && !(is_set_by_node(name) && !name.as_str().contains('_') || is_not_forwarded(name))
+}
+
 /// Removes the client's other spellings of the `guarded` headers.
-pub(super) fn remove(ctx: &RequestContext, headers: &mut HeaderMap, guarded: &[HeaderName]) {
-    if guarded.is_empty() {
-        return;
-    }
-    let is_from_client = |name: &HeaderName, value| {
-        !(is_set_by_node(name) && !name.as_str().contains('_')
-            || is_not_forwarded(name)
-            || ctx.replaced_by_plugins.contains(name)
-            || ctx.policy.as_ref().is_some_and(|state| state.has_copied(name, value)))
+pub(super) fn remove<'a>(
+    ctx: &RequestContext,
+    headers: &mut HeaderMap,
+    guarded: impl IntoIterator<Item = &'a HeaderName>,
+) {
+    let is_from_client = |name, value| {
+        ctx.plugin_edits.iter().all(|edit| edit.added() != Some((name, value)))
+            && !ctx.policy.as_ref().is_some_and(|state| state.has_copied(name, value))
     };
-    let aliases = headers.iter().filter(|(name, value)| {
-        guarded.iter().any(|guarded| is_same_header(name, guarded) && name != guarded)
-            && is_from_client(name, value)
-    });
-    for name in Vec::from_iter(aliases.map(|(name, _)| name.clone())) {
+    let mut aliases = Vec::new();
+    for guarded in guarded {
+        let found =
+            headers.iter().filter(|(name, value)| is_alias(name, guarded) && is_from_client(*name, *value));
+        aliases.extend(found.map(|(name, _)| name.clone()));
+    }
+    for name in aliases {
         log_alias(&name);
         headers.remove(name);
     }

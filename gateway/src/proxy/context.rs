@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_body::BodyStream;
-use piko_plugin_host::Exchange;
+use piko_plugin_host::{Edit, Exchange};
 use piko_policy::config::CompressSettings;
 use piko_policy::share::Share;
 use piko_policy::{Body, PolicyState};
@@ -53,8 +53,8 @@ pub(crate) struct RequestContext {
     pub(super) reroutes: Option<Box<Reroutes>>,
     /// The client's `Accept-Encoding`, if a plugin has edited it.
     pub(super) accept_encoding: Option<Box<HeaderMap>>,
-    /// The headers that plugins have replaced or removed in any attempt.
-    pub(super) replaced_by_plugins: Vec<HeaderName>,
+    /// The plugins' edits of the request headers, in any attempt.
+    pub(super) plugin_edits: Vec<Edit>,
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
     /// The endpoint and its listener, for logs and metrics.
@@ -110,7 +110,7 @@ impl RequestContext {
             plugins: None,
             reroutes: None,
             accept_encoding: None,
-            replaced_by_plugins: Vec::new(),
+            plugin_edits: Vec::new(),
             plugin: None,
             endpoint: None,
             listener: None,
@@ -187,7 +187,7 @@ impl RequestContext {
 
     /// The headers that plugins and policies replace or remove, in any attempt.
     pub(super) fn guarded_headers(&self) -> Vec<HeaderName> {
-        let mut names = self.replaced_by_plugins.clone();
+        let mut names = Vec::from_iter(self.plugin_edits.iter().filter_map(Edit::replaced).cloned());
         self.policy.iter().for_each(|state| state.add_replaced_headers(&mut names));
         names
     }

@@ -223,7 +223,7 @@ impl Forward<'_> {
         if let Some(body) = request.into_body() {
             self.body = RequestBody::of(Some(body), self.ctx);
         }
-        admitted
+        admitted.inspect_err(|_| wasm::request::hide_replaced_headers(self.ctx))
     }
 
     /// Ends the previous attempt, whose response had this status, and releases its permit.

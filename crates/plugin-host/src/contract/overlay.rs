@@ -41,6 +41,19 @@ impl Edit {
         }
     }
 
+    /// The header and value that it adds, if any.
+    pub fn added(&self) -> Option<(&HeaderName, &HeaderValue)> {
+        match self {
+            Edit::Set(name, value) | Edit::Append(name, value) => Some((name, value)),
+            Edit::Remove(_) => None,
+        }
+    }
+
+    /// The header whose earlier values it discards, if any.
+    pub fn replaced(&self) -> Option<&HeaderName> {
+        (!matches!(self, Edit::Append(..))).then(|| self.name())
+    }
+
     /// Applies the edit, which was validated when the plugin made it.
     pub fn apply(self, headers: &mut HeaderMap) {
         match self {
@@ -140,7 +153,7 @@ impl HeaderOverlay {
     pub(crate) fn all(&self, name: &str) -> Vec<Vec<u8>> {
         let Ok(name) = HeaderName::try_from(name) else { return Vec::new() };
         let matching_edits = || self.edits.iter().filter(|edit| *edit.name() == name);
-        let replaced = matching_edits().any(|edit| !matches!(edit, Edit::Append(..)));
+        let replaced = matching_edits().any(|edit| edit.replaced().is_some());
         let base = (!replaced).then(|| self.base().get_all(&name)).into_iter().flatten();
         let mut values: Vec<_> = base.map(|value| value.as_bytes().to_vec()).collect();
         for edit in matching_edits() {

@@ -87,14 +87,14 @@ fn parameters(target: &str) -> impl Iterator<Item = &str> {
 impl Part {
     fn header(&self) -> Option<(&HeaderName, &HeaderValue)> {
         match self {
-            Part::Header(Edit::Set(name, value) | Edit::Append(name, value)) => Some((name, value)),
+            Part::Header(edit) => edit.added(),
             _ => None,
         }
     }
 
     fn replaced(&self) -> Option<&HeaderName> {
         match self {
-            Part::Header(Edit::Set(name, _) | Edit::Remove(name)) => Some(name),
+            Part::Header(edit) => edit.replaced(),
             _ => None,
         }
     }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::Method;
 use http::header::CONTENT_ENCODING;
 use http::uri::PathAndQuery;
+use http::{HeaderName, Method};
 use piko_body::metadata::DIGESTS;
 use smol_str::SmolStr;
 
@@ -24,6 +24,9 @@ use crate::instances::exports::handle;
 use crate::load::component::Contract;
 use crate::node::log_limit::truncate;
 use crate::version::Version;
+
+/// Whether replacing or removing the second header also hides the first from later hooks.
+type IsAlias = fn(&HeaderName, &HeaderName) -> bool;
 
 /// The chain's decision on a request.
 pub enum Outcome {
@@ -66,6 +69,7 @@ struct Pass<'a> {
     edits: Vec<Edit>,
     /// The number of `edits` that `head` includes. The headers are copied only when a later hook needs them.
     applied: usize,
+    is_alias: IsAlias,
     rewrite: Option<Box<Rewrite>>,
     /// A replacement for the whole body.
     body: Option<Bytes>,
@@ -90,13 +94,18 @@ impl Exchange {
     /// Runs the request hooks of all plugins that match the request's way. Each sees the changes of those before it.
     pub async fn on_request(&mut self, head: RequestHead, body: &mut impl ReadBody) -> Outcome {
         self.enter(head.endpoint.as_ref(), &head.via);
-        self.run_request_hooks(head, body, false).await
+        self.run_request_hooks(head, body, false, |_, _| false).await
     }
 
     /// Like [`Exchange::on_request`], after [`Exchange::enter`], but stops wherever the node has work to do: after a
     /// change that its policies must check, and before a plugin that needs a checkpoint.
-    pub fn advance(&mut self, head: RequestHead, body: &mut impl ReadBody) -> impl Future<Output = Outcome> {
-        self.run_request_hooks(head, body, true)
+    pub fn advance(
+        &mut self,
+        head: RequestHead,
+        body: &mut impl ReadBody,
+        is_alias: IsAlias,
+    ) -> impl Future<Output = Outcome> {
+        self.run_request_hooks(head, body, true, is_alias)
     }
 
     async fn run_request_hooks(
@@ -104,6 +113,7 @@ impl Exchange {
         mut head: RequestHead,
         body: &mut impl ReadBody,
         stops: bool,
+        is_alias: IsAlias,
     ) -> Outcome {
         let mut read_later = self.head.is_some() || self.chain.may_reroute;
         if let Some(earlier) = &self.head {
@@ -115,6 +125,7 @@ impl Exchange {
             head,
             edits: Vec::new(),
             applied: 0,
+            is_alias,
             rewrite: None,
             body: None,
             is_changed: false,
@@ -235,7 +246,16 @@ impl Pass<'_> {
     fn apply_edits(&mut self) {
         if self.applied < self.edits.len() {
             let headers = Arc::make_mut(&mut Arc::make_mut(&mut self.head).headers);
-            self.edits[self.applied..].iter().for_each(|edit| edit.clone().apply(headers));
+            let (earlier, new) = self.edits.split_at(self.applied);
+            for replaced in new.iter().filter_map(Edit::replaced) {
+                let is_hidden = |name: &&HeaderName| {
+                    (self.is_alias)(name, replaced) && earlier.iter().all(|edit| edit.name() != *name)
+                };
+                for alias in Vec::from_iter(headers.keys().filter(is_hidden).cloned()) {
+                    headers.remove(alias);
+                }
+            }
+            new.iter().for_each(|edit| edit.clone().apply(headers));
             self.applied = self.edits.len();
         }
     }

@@ -136,9 +136,9 @@ impl Exchange {
             || !self.in_flight.is_empty()
     }
 
-    /// Whether a later hook can read the request.
-    pub fn has_head(&self) -> bool {
-        self.head.is_some()
+    /// The request headers, if a later hook can read them.
+    pub fn headers(&self) -> Option<&HeaderMap> {
+        self.head.as_ref().map(|head| &*head.headers)
     }
 
     /// Replaces the request headers that those hooks read.

@@ -1,11 +1,14 @@
 //! Fields that a service could mistake for a header that the node or a guard sets.
 
-use piko_test_support::client::raw;
+use piko_test_support::client::{get, raw};
 use piko_test_support::eventually;
+use piko_test_support::program::cluster;
 use serde_json::json;
 
 use super::retries::{A_FAILS, RETRY, send};
 use super::site::{Party, Site};
+use crate::piko;
+use crate::plugins::probe::{Probe, RESPONDED};
 
 const GUARDED: [&str; 8] = [
     "x-tenant",
@@ -88,4 +91,62 @@ async fn a_guarded_header_does_not_reach_a_service_as_a_trailer() {
     let served = events.iter().filter(|event| event.party == Party::Service);
     let seen = Vec::from_iter(served.map(|event| (event.header(":trailer:x-sum"), event.has("forged"))));
     assert_eq!(seen, [("1", false); 2], "{events:?}");
+}
+
+/// A plugin may relay all headers to a backend, which could mistake them just as a service could. Unlike the actor,
+/// `api-key` cannot retry, so no checkpoint comes between the two plugins.
+#[tokio::test]
+async fn a_later_plugin_sees_no_spelling_of_a_replaced_header() {
+    let plugins =
+        [("first", "x-api-key"), ("second", "x.other"), ("third", "x.tenant")].map(|(name, header)| {
+            let config = json!({ "header": header, "keys": [{ "key": "k", "tenant": "acme" }] });
+            json!({ "name": name, "path": "builtin:api-key", "timeout": "5s", "config": config })
+        });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, json!({ "plugins": plugins }).to_string()).unwrap();
+    let nodes = cluster(piko(), 1, &[&format!("--config.path={}", file.path().display())]).await;
+    let headers = [("x-piko-endpoint", "a"), ("x-api-key", "k"), ("x.other", "k"), ("x.tenant", "k")];
+    let response = get(nodes[0].proxy, "/", &headers).await.unwrap();
+    assert_eq!((response.status, response.text().trim()), (401, "an API key is needed: x.tenant"));
+}
+
+#[tokio::test]
+async fn a_spelling_that_an_earlier_attempt_has_removed_is_still_the_clients() {
+    let site = Site::start().await;
+    site.configure(json!({}), &["a", "a", "c", "b", "b"]).await;
+    let scripts = [
+        ("x-p1", "set-endpoint c"),
+        ("x-p2", "remove-header x.tenant"),
+        ("x-p3", "set-header x-tenant acme"),
+        ("x-fail", "c"),
+    ];
+    let headers = [&scripts[..], &RETRY, &[("x-piko-endpoint", "a"), ("x.tenant", "forged")]].concat();
+    let (_, events) = site.send(1, ("GET", "/"), &headers, b"").await;
+    let last = events.iter().rfind(|event| event.party == Party::Plugin("p4".into())).unwrap();
+    assert_eq!((last.header("x-tenant"), last.has("forged")), ("acme", false));
+}
+
+/// `p0` retries if its response hook sees `x-p0-retry`, which is here the client's spelling of a guarded header.
+#[tokio::test]
+async fn response_hooks_see_no_spelling_of_a_replaced_header() {
+    let site = Site::start().await;
+    site.configure(json!({}), &["a", "a", "c"]).await;
+    let common = [RETRY[1], ("x-p2", "remove-header x.p0.retry"), ("x-fail", "b,c")];
+    for (router, expected) in
+        [("set-endpoint c", &["c"][..]), ("set-endpoint c; set-fallbacks b", &["c", "b"])]
+    {
+        let (_, events) = send(&site, "GET", &[&common, &[("x-p1", router)]], b"").await;
+        assert_eq!(Vec::from_iter(events.iter().map(|event| event.endpoint.as_str())), expected);
+    }
+}
+
+/// The probe takes the script of `on-request-body` from a header, which `on-request` has just replaced in another spelling.
+#[tokio::test]
+async fn a_plugins_own_body_hook_sees_no_spelling_of_a_replaced_header() {
+    let probe = Probe::start(json!({})).await;
+    for (script, status) in [("read-body", RESPONDED), ("set-header x.on.request.body none; read-body", 200)]
+    {
+        let headers = [("x-on-request", script), ("x-on-request-body", "respond")];
+        assert_eq!(probe.send("POST", "/echo", &headers, b"a").await.status, status, "{script}");
+    }
 }

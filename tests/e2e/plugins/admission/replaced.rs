@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::retries::{A_FAILS, RETRY, send, site};
+use super::retries::{A_FAILS, RETRY, logged, send, site};
 use super::site::{PASSWORD, Party, Site, secret_of};
 
 #[tokio::test]
@@ -129,4 +129,22 @@ async fn a_fallback_gets_the_prefix_that_a_later_router_has_stripped() {
     let (_, events) =
         send(&site, "GET", &[&[("x-p0", "set-fallbacks b"), router, ("x-fail", "c")]], b"").await;
     assert_eq!((events[1].endpoint.as_str(), events[1].header("x-forwarded-prefix")), ("b", "/api"));
+}
+
+#[tokio::test]
+async fn on_complete_does_not_see_a_replaced_header_after_a_denied_retry() {
+    let site = Site::start().await;
+    site.configure(json!({ "endpoints": { "b": { "access": site.forward_auth("b") } } }), &["a", "a", "a"])
+        .await;
+    // `p0` names the tag in the log, if it sees one.
+    for (guarded, forged) in [("x-tag", "exact"), ("x.tag", "alias")] {
+        let guard = format!("set-header {guarded} acme");
+        let scripts = [("x-p1", RETRY[0].1), ("x-p1-retry", "with-body"), ("x-p2", &guard), A_FAILS];
+        let (response, _) = send(&site, "GET", &[&scripts, &[("x-tag", forged)]], b"").await;
+        assert_eq!(response.status, 403);
+    }
+    send(&site, "GET", &[&[("x-tag", "last")]], b"").await;
+    logged(&site, "p0 completed last").await;
+    let log = site.nodes[1].program.log();
+    assert!(!log.contains("completed exact") && !log.contains("completed alias"), "{log}");
 }

@@ -50,7 +50,7 @@ fn bodies(events: &[Event]) -> Vec<String> {
 }
 
 /// The line of the node without agents that contains `text`.
-async fn logged(site: &Site, text: &str) -> Value {
+pub(super) async fn logged(site: &Site, text: &str) -> Value {
     eventually(&format!("the log has {text:?}"), || async {
         site.nodes[1].program.log().lines().find(|line| line.contains(text)).map(|line| line.parse().unwrap())
     })

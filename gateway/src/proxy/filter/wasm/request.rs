@@ -174,14 +174,26 @@ pub(in crate::proxy) fn withhold(
 /// Gives the hooks that follow an admitted request the identity that its service gets. The headers that the last plugin
 /// saw may still have the client's own.
 pub(in crate::proxy) fn refresh_headers(gateway: &Gateway, session: &Session, ctx: &mut RequestContext) {
-    let Some(plugins) = ctx.plugins.as_ref().filter(|plugins| plugins.has_head()) else { return };
+    let Some(plugins) = ctx.plugins.as_ref().filter(|plugins| plugins.headers().is_some()) else { return };
     if plugins.follows_attempt() || ctx.policy.as_ref().is_some_and(|state| state.has_reserved_headers()) {
         let mut headers = session.req_header().headers.clone();
         prepare_headers(gateway, ctx, &mut headers);
-        replaced::remove(ctx, &mut headers, None);
-        if let Some(plugins) = &mut ctx.plugins {
-            plugins.set_headers(headers);
-        }
+        show_to_hooks(ctx, headers);
+    }
+}
+
+/// Keeps a forged identity from the hooks that follow a denied attempt, whose guards may not have run again.
+pub(in crate::proxy) fn hide_replaced_headers(ctx: &mut RequestContext) {
+    if let Some(headers) = ctx.plugins.as_ref().and_then(|plugins| plugins.headers()).cloned() {
+        show_to_hooks(ctx, headers);
+    }
+}
+
+fn show_to_hooks(ctx: &mut RequestContext, mut headers: HeaderMap) {
+    replaced::remove(ctx, &mut headers, None);
+    aliases::remove(ctx, &mut headers, &ctx.guarded_headers());
+    if let Some(plugins) = &mut ctx.plugins {
+        plugins.set_headers(headers);
     }
 }
 
@@ -211,7 +223,7 @@ async fn call(
         ..anonymous_head(session, ctx, scheme, endpoint, borrowed.clone())
     };
     let mut body = ClientBody::new(gateway, session, ctx, &mut pending.body);
-    let mut outcome = exchange.advance(head, &mut body).await;
+    let mut outcome = exchange.advance(head, &mut body, aliases::is_alias).await;
     let body_failure = body.failure;
     edit_headers(session.req_header_mut(), |headers| {
         // Copies only if a later hook or a failed call still holds them.
@@ -224,12 +236,10 @@ async fn call(
                     headers.get_all(ACCEPT_ENCODING).iter().map(|value| (ACCEPT_ENCODING, value.clone()));
                 ctx.accept_encoding.get_or_insert_with(|| Box::new(sent.collect()));
             }
-            let known = ctx.replaced_by_plugins.len();
-            let replacing = edits.iter().filter(|edit| !matches!(edit, Edit::Append(..)));
-            ctx.replaced_by_plugins.extend(replacing.map(|edit| edit.name().clone()));
             // Now, because an auth service may trust these headers too.
-            aliases::remove(ctx, headers, &ctx.replaced_by_plugins[known..]);
-            edits.drain(..).for_each(|edit| edit.apply(headers));
+            aliases::remove(ctx, headers, edits.iter().filter_map(Edit::replaced));
+            edits.iter().for_each(|edit| edit.clone().apply(headers));
+            ctx.plugin_edits.append(edits);
             // A plugin may have made this a gRPC call, but cannot set a hop-by-hop header.
             if grpc::content_type(headers).is_some() {
                 headers.insert(TE, HeaderValue::from_static("trailers"));
