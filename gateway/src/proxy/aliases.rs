@@ -3,12 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use piko_body::metadata::DIGESTS;
+use piko_plugin_host::Edit;
 use piko_policy::head::remove_if;
 use piko_wire::header_alias::{has_prefix, is_same_header};
-use piko_wire::headers::{is_forwarding_header, is_not_forwarded};
+use piko_wire::headers::{is_forwarding_header, is_not_forwarded, remove_values};
 use tracing::warn;
 
 use super::context::RequestContext;
@@ -41,7 +42,7 @@ fn is_set_by_node(name: &HeaderName) -> bool {
 }
 
 /// Whether `name` is another spelling of `guarded`, and not one that only the node sets.
-pub(super) fn is_alias(name: &HeaderName, guarded: &HeaderName) -> bool {
+fn is_alias(name: &HeaderName, guarded: &HeaderName) -> bool {
     is_same_header(name, guarded)
         && name != guarded
         && !(is_set_by_node(name) && !name.as_str().contains('_') || is_not_forwarded(name))
@@ -53,19 +54,33 @@ pub(super) fn remove<'a>(
     headers: &mut HeaderMap,
     guarded: impl IntoIterator<Item = &'a HeaderName>,
 ) {
-    let is_from_client = |name, value| {
-        ctx.plugin_edits.iter().all(|edit| edit.added() != Some((name, value)))
-            && !ctx.policy.as_ref().is_some_and(|state| state.has_copied(name, value))
-    };
-    let mut aliases = Vec::new();
     for guarded in guarded {
-        let found =
-            headers.iter().filter(|(name, value)| is_alias(name, guarded) && is_from_client(*name, *value));
-        aliases.extend(found.map(|(name, _)| name.clone()));
+        remove_except(headers, guarded, |name, value| {
+            has_added(&ctx.plugin_edits, name, value)
+                || ctx.policy.as_ref().is_some_and(|state| state.has_copied(name, value))
+        });
     }
-    for name in aliases {
-        log_alias(&name);
-        headers.remove(name);
+}
+
+/// Does that between two request hooks, for a header that the first has replaced after the `earlier` edits.
+pub(super) fn remove_between_hooks(headers: &mut HeaderMap, replaced: &HeaderName, earlier: &[Edit]) {
+    remove_except(headers, replaced, |name, value| has_added(earlier, name, value));
+}
+
+fn has_added(edits: &[Edit], name: &HeaderName, value: &HeaderValue) -> bool {
+    edits.iter().any(|edit| edit.added() == Some((name, value)))
+}
+
+fn remove_except(
+    headers: &mut HeaderMap,
+    guarded: &HeaderName,
+    is_kept: impl Fn(&HeaderName, &HeaderValue) -> bool,
+) {
+    for name in Vec::from_iter(headers.keys().filter(|name| is_alias(name, guarded)).cloned()) {
+        if !headers.get_all(&name).iter().all(|value| is_kept(&name, value)) {
+            log_alias(&name);
+            remove_values(headers, &name, |value| !is_kept(&name, value));
+        }
     }
 }
 
@@ -92,5 +107,20 @@ fn log_drop(name: &HeaderName, reason: &str) {
     if logged.len() < MAX_LOGGED && logged.iter().all(|(other, _)| other != name) {
         logged.push((name.clone(), now));
         warn!(header = format!("{:.100}", name.as_str()), "dropped a request header {reason}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_appended_value_does_not_keep_the_clients() {
+        let alias = HeaderName::from_static("x.tenant");
+        let mut headers = HeaderMap::from_iter([(alias.clone(), HeaderValue::from_static("forged"))]);
+        let append = Edit::Append(alias.clone(), HeaderValue::from_static("acme"));
+        append.clone().apply(&mut headers);
+        remove_between_hooks(&mut headers, &HeaderName::from_static("x-tenant"), &[append]);
+        assert_eq!(Vec::from_iter(headers.get_all(alias)), ["acme"]);
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct RequestContext {
     pub(super) reroutes: Option<Box<Reroutes>>,
     /// The client's `Accept-Encoding`, if a plugin has edited it.
     pub(super) accept_encoding: Option<Box<HeaderMap>>,
-    /// The plugins' edits of the request headers, in any attempt.
+    /// The plugins' edits of the request headers, in the present attempt.
     pub(super) plugin_edits: Vec<Edit>,
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
@@ -147,6 +147,7 @@ impl RequestContext {
             framing: self.head.body,
             port: self.head.destination.clone(),
             accept_encoding: self.accept_encoding.clone(),
+            plugin_edits: self.plugin_edits.clone(),
             policy: self.policy.clone(),
             endpoint: None,
             listener: None,
@@ -161,6 +162,7 @@ impl RequestContext {
         swap(&mut saved.framing, &mut self.head.body);
         swap(&mut saved.port, &mut self.head.destination);
         swap(&mut saved.accept_encoding, &mut self.accept_encoding);
+        swap(&mut saved.plugin_edits, &mut self.plugin_edits);
         swap(&mut saved.policy, &mut self.policy);
         swap(&mut saved.endpoint, &mut self.endpoint);
         swap(&mut saved.listener, &mut self.listener);
@@ -187,7 +189,9 @@ impl RequestContext {
 
     /// The headers that plugins and policies replace or remove, in any attempt.
     pub(super) fn guarded_headers(&self) -> Vec<HeaderName> {
-        let mut names = Vec::from_iter(self.plugin_edits.iter().filter_map(Edit::replaced).cloned());
+        let earlier = self.plugins.iter().flat_map(|plugins| plugins.replaced_earlier());
+        let mut names =
+            Vec::from_iter(self.plugin_edits.iter().filter_map(Edit::replaced).chain(earlier).cloned());
         self.policy.iter().for_each(|state| state.add_replaced_headers(&mut names));
         names
     }

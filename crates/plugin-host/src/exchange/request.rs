@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::CONTENT_ENCODING;
 use http::uri::PathAndQuery;
-use http::{HeaderName, Method};
+use http::{HeaderMap, HeaderName, Method};
 use piko_body::metadata::DIGESTS;
 use smol_str::SmolStr;
 
@@ -25,8 +25,8 @@ use crate::load::component::Contract;
 use crate::node::log_limit::truncate;
 use crate::version::Version;
 
-/// Whether replacing or removing the second header also hides the first from later hooks.
-type IsAlias = fn(&HeaderName, &HeaderName) -> bool;
+/// Hides the client's other spellings of a replaced header from later hooks. What the given edits have added stays.
+type RemoveAliases = fn(&mut HeaderMap, &HeaderName, &[Edit]);
 
 /// The chain's decision on a request.
 pub enum Outcome {
@@ -69,7 +69,8 @@ struct Pass<'a> {
     edits: Vec<Edit>,
     /// The number of `edits` that `head` includes. The headers are copied only when a later hook needs them.
     applied: usize,
-    is_alias: IsAlias,
+    /// Set by [`Exchange::advance`], whose pass stops wherever the node has work to do.
+    remove_aliases: Option<RemoveAliases>,
     rewrite: Option<Box<Rewrite>>,
     /// A replacement for the whole body.
     body: Option<Bytes>,
@@ -94,7 +95,7 @@ impl Exchange {
     /// Runs the request hooks of all plugins that match the request's way. Each sees the changes of those before it.
     pub async fn on_request(&mut self, head: RequestHead, body: &mut impl ReadBody) -> Outcome {
         self.enter(head.endpoint.as_ref(), &head.via);
-        self.run_request_hooks(head, body, false, |_, _| false).await
+        self.run_request_hooks(head, body, None).await
     }
 
     /// Like [`Exchange::on_request`], after [`Exchange::enter`], but stops wherever the node has work to do: after a
@@ -103,17 +104,16 @@ impl Exchange {
         &mut self,
         head: RequestHead,
         body: &mut impl ReadBody,
-        is_alias: IsAlias,
+        remove_aliases: RemoveAliases,
     ) -> impl Future<Output = Outcome> {
-        self.run_request_hooks(head, body, true, is_alias)
+        self.run_request_hooks(head, body, Some(remove_aliases))
     }
 
     async fn run_request_hooks(
         &mut self,
         mut head: RequestHead,
         body: &mut impl ReadBody,
-        stops: bool,
-        is_alias: IsAlias,
+        remove_aliases: Option<RemoveAliases>,
     ) -> Outcome {
         let mut read_later = self.head.is_some() || self.chain.may_reroute;
         if let Some(earlier) = &self.head {
@@ -125,7 +125,7 @@ impl Exchange {
             head,
             edits: Vec::new(),
             applied: 0,
-            is_alias,
+            remove_aliases,
             rewrite: None,
             body: None,
             is_changed: false,
@@ -139,7 +139,7 @@ impl Exchange {
             read_later |= plugin.contract == Contract::V2 && plugin.hooks.sees_response()
                 || plugin.hooks.contains(Hook::LocalResponse);
             stopped = match pass.run(plugin, body).await {
-                Ok(None) if stops && pass.needs_node() => None,
+                Ok(None) if remove_aliases.is_some() && pass.needs_node() => None,
                 Ok(None) => {
                     if std::mem::take(&mut pass.is_changed) {
                         pass.exchange.enter(pass.head.endpoint.as_ref(), &[]);
@@ -247,13 +247,8 @@ impl Pass<'_> {
         if self.applied < self.edits.len() {
             let headers = Arc::make_mut(&mut Arc::make_mut(&mut self.head).headers);
             let (earlier, new) = self.edits.split_at(self.applied);
-            for replaced in new.iter().filter_map(Edit::replaced) {
-                let is_hidden = |name: &&HeaderName| {
-                    (self.is_alias)(name, replaced) && earlier.iter().all(|edit| edit.name() != *name)
-                };
-                for alias in Vec::from_iter(headers.keys().filter(is_hidden).cloned()) {
-                    headers.remove(alias);
-                }
+            if let Some(remove_aliases) = self.remove_aliases {
+                new.iter().filter_map(Edit::replaced).for_each(|name| remove_aliases(headers, name, earlier));
             }
             new.iter().for_each(|edit| edit.clone().apply(headers));
             self.applied = self.edits.len();

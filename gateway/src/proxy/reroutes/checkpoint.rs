@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use http::HeaderMap;
 use piko_body::BodyStream;
+use piko_plugin_host::Edit;
 use piko_policy::{PolicyState, ResolvedEndpoint};
 use piko_wire::framing::Framing;
 use piko_wire::{DestinationAddr, EndpointKey};
@@ -31,6 +32,7 @@ pub(in crate::proxy) struct SavedRequest {
     pub(in crate::proxy) framing: Framing,
     pub(in crate::proxy) port: Option<Box<DestinationAddr>>,
     pub(in crate::proxy) accept_encoding: Option<Box<HeaderMap>>,
+    pub(in crate::proxy) plugin_edits: Vec<Edit>,
     pub(in crate::proxy) policy: Option<Box<PolicyState>>,
     pub(in crate::proxy) endpoint: Option<EndpointKey>,
     pub(in crate::proxy) listener: Option<EndpointKey>,

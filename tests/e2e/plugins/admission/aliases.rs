@@ -111,19 +111,35 @@ async fn a_later_plugin_sees_no_spelling_of_a_replaced_header() {
 }
 
 #[tokio::test]
-async fn a_spelling_that_an_earlier_attempt_has_removed_is_still_the_clients() {
+async fn a_spelling_that_an_earlier_attempt_has_edited_is_still_the_clients() {
     let site = Site::start().await;
     site.configure(json!({}), &["a", "a", "c", "b", "b"]).await;
-    let scripts = [
-        ("x-p1", "set-endpoint c"),
-        ("x-p2", "remove-header x.tenant"),
-        ("x-p3", "set-header x-tenant acme"),
-        ("x-fail", "c"),
-    ];
-    let headers = [&scripts[..], &RETRY, &[("x-piko-endpoint", "a"), ("x.tenant", "forged")]].concat();
-    let (_, events) = site.send(1, ("GET", "/"), &headers, b"").await;
-    let last = events.iter().rfind(|event| event.party == Party::Plugin("p4".into())).unwrap();
-    assert_eq!((last.header("x-tenant"), last.has("forged")), ("acme", false));
+    for edit in ["remove-header x.tenant", "set-header x.tenant forged"] {
+        let scripts = [
+            ("x-p1", "set-endpoint c"),
+            ("x-p2", edit),
+            ("x-p3", "set-header x-tenant acme"),
+            ("x-fail", "c"),
+        ];
+        let headers = [&scripts[..], &RETRY, &[("x-piko-endpoint", "a"), ("x.tenant", "forged")]].concat();
+        let (_, events) = site.send(1, ("GET", "/"), &headers, b"").await;
+        let last = events.iter().rfind(|event| event.party == Party::Plugin("p4".into())).unwrap();
+        assert_eq!((last.header("x-tenant"), last.header("x.tenant")), ("acme", ""), "{edit}");
+    }
+}
+
+/// Only the first attempt passes the guard of `c`, but the next service may trust the same header.
+#[tokio::test]
+async fn a_header_stays_guarded_in_later_attempts() {
+    let site = Site::start().await;
+    site.configure(json!({}), &["a", "a", "c"]).await;
+    let forged = [("x-p2", "set-header x-tenant acme; set-header x.tenant bob"), ("x.tenant", "bob")];
+    let (retry, fallback) = ([("x-p1", "set-endpoint c")], [("x-p1", "set-endpoint c; set-fallbacks b")]);
+    for router in [[&retry[..], &RETRY].concat(), fallback.to_vec()] {
+        let (_, events) = send(&site, "GET", &[&router, &forged, &[("x-fail", "c")]], b"").await;
+        let seen = events.iter().map(|event| (event.endpoint.as_str(), event.header("x.tenant")));
+        assert_eq!(Vec::from_iter(seen), [("c", "bob"), ("b", "")], "{router:?}");
+    }
 }
 
 /// `p0` retries if its response hook sees `x-p0-retry`, which is here the client's spelling of a guarded header.

@@ -223,7 +223,7 @@ async fn call(
         ..anonymous_head(session, ctx, scheme, endpoint, borrowed.clone())
     };
     let mut body = ClientBody::new(gateway, session, ctx, &mut pending.body);
-    let mut outcome = exchange.advance(head, &mut body, aliases::is_alias).await;
+    let mut outcome = exchange.advance(head, &mut body, aliases::remove_between_hooks).await;
     let body_failure = body.failure;
     edit_headers(session.req_header_mut(), |headers| {
         // Copies only if a later hook or a failed call still holds them.
