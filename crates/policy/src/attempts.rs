@@ -76,8 +76,8 @@ impl PolicyState {
         }
     }
 
-    /// Whether an auth service has set this value for the present attempt.
-    pub fn has_copied(&self, name: &HeaderName, value: &HeaderValue) -> bool {
-        self.effects.request_headers.iter().any(|copied| (&copied.0, &copied.1) == (name, value))
+    /// The headers that auth services have set for the present attempt.
+    pub fn copied_headers(&self) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+        self.effects.request_headers.iter().map(|copied| (&copied.0, &copied.1))
     }
 }

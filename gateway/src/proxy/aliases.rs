@@ -55,31 +55,36 @@ pub(super) fn remove<'a>(
     guarded: impl IntoIterator<Item = &'a HeaderName>,
 ) {
     for guarded in guarded {
-        remove_except(headers, guarded, |name, value| {
-            has_added(&ctx.plugin_edits, name, value)
-                || ctx.policy.as_ref().is_some_and(|state| state.has_copied(name, value))
+        remove_except(headers, guarded, |field| added(ctx).any(|added| added == field));
+    }
+}
+
+/// Does that between the request hooks of one pass, which borrows `ctx`. The closure takes a header that a hook has
+/// replaced, and the pass's edits before that hook.
+pub(super) fn between_hooks(ctx: &RequestContext) -> impl Fn(&mut HeaderMap, &HeaderName, &[Edit]) + use<> {
+    let before = Vec::from_iter(added(ctx).map(|(name, value)| Edit::Append(name.clone(), value.clone())));
+    move |headers, replaced, earlier| {
+        remove_except(headers, replaced, |field| {
+            before.iter().chain(earlier).any(|edit| edit.added() == Some(field))
         });
     }
 }
 
-/// Does that between two request hooks, for a header that the first has replaced after the `earlier` edits.
-pub(super) fn remove_between_hooks(headers: &mut HeaderMap, replaced: &HeaderName, earlier: &[Edit]) {
-    remove_except(headers, replaced, |name, value| has_added(earlier, name, value));
-}
-
-fn has_added(edits: &[Edit], name: &HeaderName, value: &HeaderValue) -> bool {
-    edits.iter().any(|edit| edit.added() == Some((name, value)))
+/// What plugins and auth services have added in the present attempt.
+fn added(ctx: &RequestContext) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+    let copied = ctx.policy.iter().flat_map(|state| state.copied_headers());
+    ctx.plugin_edits.iter().filter_map(Edit::added).chain(copied)
 }
 
 fn remove_except(
     headers: &mut HeaderMap,
     guarded: &HeaderName,
-    is_kept: impl Fn(&HeaderName, &HeaderValue) -> bool,
+    is_kept: impl Fn((&HeaderName, &HeaderValue)) -> bool,
 ) {
     for name in Vec::from_iter(headers.keys().filter(|name| is_alias(name, guarded)).cloned()) {
-        if !headers.get_all(&name).iter().all(|value| is_kept(&name, value)) {
+        if !headers.get_all(&name).iter().all(|value| is_kept((&name, value))) {
             log_alias(&name);
-            remove_values(headers, &name, |value| !is_kept(&name, value));
+            remove_values(headers, &name, |value| !is_kept((&name, value)));
         }
     }
 }
@@ -120,7 +125,7 @@ mod tests {
         let mut headers = HeaderMap::from_iter([(alias.clone(), HeaderValue::from_static("forged"))]);
         let append = Edit::Append(alias.clone(), HeaderValue::from_static("acme"));
         append.clone().apply(&mut headers);
-        remove_between_hooks(&mut headers, &HeaderName::from_static("x-tenant"), &[append]);
+        between_hooks(&RequestContext::new(0))(&mut headers, &HeaderName::from_static("x-tenant"), &[append]);
         assert_eq!(Vec::from_iter(headers.get_all(alias)), ["acme"]);
     }
 }

@@ -26,7 +26,7 @@ use crate::node::log_limit::truncate;
 use crate::version::Version;
 
 /// Hides the client's other spellings of a replaced header from later hooks. What the given edits have added stays.
-type RemoveAliases = fn(&mut HeaderMap, &HeaderName, &[Edit]);
+type RemoveAliases = dyn Fn(&mut HeaderMap, &HeaderName, &[Edit]) + Sync;
 
 /// The chain's decision on a request.
 pub enum Outcome {
@@ -70,7 +70,7 @@ struct Pass<'a> {
     /// The number of `edits` that `head` includes. The headers are copied only when a later hook needs them.
     applied: usize,
     /// Set by [`Exchange::advance`], whose pass stops wherever the node has work to do.
-    remove_aliases: Option<RemoveAliases>,
+    remove_aliases: Option<&'a RemoveAliases>,
     rewrite: Option<Box<Rewrite>>,
     /// A replacement for the whole body.
     body: Option<Bytes>,
@@ -104,7 +104,7 @@ impl Exchange {
         &mut self,
         head: RequestHead,
         body: &mut impl ReadBody,
-        remove_aliases: RemoveAliases,
+        remove_aliases: &RemoveAliases,
     ) -> impl Future<Output = Outcome> {
         self.run_request_hooks(head, body, Some(remove_aliases))
     }
@@ -113,7 +113,7 @@ impl Exchange {
         &mut self,
         mut head: RequestHead,
         body: &mut impl ReadBody,
-        remove_aliases: Option<RemoveAliases>,
+        remove_aliases: Option<&RemoveAliases>,
     ) -> Outcome {
         let mut read_later = self.head.is_some() || self.chain.may_reroute;
         if let Some(earlier) = &self.head {

@@ -52,5 +52,8 @@ fn names(ctx: &RequestContext, headers: &HeaderMap) -> Vec<HeaderName> {
 
 fn is_from_client(ctx: &RequestContext, name: &HeaderName, value: &HeaderValue) -> bool {
     !ctx.plugins.as_ref().is_some_and(|plugins| plugins.has_added(name, value))
-        && !ctx.policy.as_ref().is_some_and(|policy| policy.has_copied(name, value))
+        && !ctx
+            .policy
+            .as_ref()
+            .is_some_and(|policy| policy.copied_headers().any(|copied| copied == (name, value)))
 }

@@ -96,18 +96,25 @@ async fn a_guarded_header_does_not_reach_a_service_as_a_trailer() {
 /// A plugin may relay all headers to a backend, which could mistake them just as a service could. Unlike the actor,
 /// `api-key` cannot retry, so no checkpoint comes between the two plugins.
 #[tokio::test]
-async fn a_later_plugin_sees_no_spelling_of_a_replaced_header() {
-    let plugins =
-        [("first", "x-api-key"), ("second", "x.other"), ("third", "x.tenant")].map(|(name, header)| {
-            let config = json!({ "header": header, "keys": [{ "key": "k", "tenant": "acme" }] });
-            json!({ "name": name, "path": "builtin:api-key", "timeout": "5s", "config": config })
-        });
+async fn a_later_plugin_sees_only_a_plugins_spelling_of_a_replaced_header() {
+    let probe = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plugins/probe.wasm");
+    let mut plugins = vec![json!({ "name": "probe", "path": probe, "timeout": "5s" })];
+    for (name, header) in [("first", "x-api-key"), ("second", "x.other"), ("third", "x.tenant")] {
+        let config = json!({ "header": header, "keys": [{ "key": "k", "tenant": "acme" }] });
+        plugins.push(json!({ "name": name, "path": "builtin:api-key", "timeout": "5s", "config": config }));
+    }
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, json!({ "plugins": plugins }).to_string()).unwrap();
     let nodes = cluster(piko(), 1, &[&format!("--config.path={}", file.path().display())]).await;
-    let headers = [("x-piko-endpoint", "a"), ("x-api-key", "k"), ("x.other", "k"), ("x.tenant", "k")];
-    let response = get(nodes[0].proxy, "/", &headers).await.unwrap();
+    let common = [("x-piko-endpoint", "a"), ("x-api-key", "k"), ("x.other", "k")];
+    let response = get(nodes[0].proxy, "/", &[&common[..], &[("x.tenant", "k")]].concat()).await.unwrap();
     assert_eq!((response.status, response.text().trim()), (401, "an API key is needed: x.tenant"));
+
+    // A new endpoint ends the pass. This one has no upstream.
+    for script in ["set-header x.tenant k", "set-header x.tenant k; set-endpoint b"] {
+        let headers = [&common[..], &[("x-on-request", script)]].concat();
+        assert_eq!(get(nodes[0].proxy, "/", &headers).await.unwrap().status, 502, "{script}");
+    }
 }
 
 #[tokio::test]

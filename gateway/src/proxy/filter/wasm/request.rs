@@ -222,8 +222,9 @@ async fn call(
         tenant: identity.tenant.as_ref().map(|tenant| tenant.as_str().into()),
         ..anonymous_head(session, ctx, scheme, endpoint, borrowed.clone())
     };
+    let remove_aliases = aliases::between_hooks(ctx);
     let mut body = ClientBody::new(gateway, session, ctx, &mut pending.body);
-    let mut outcome = exchange.advance(head, &mut body, aliases::remove_between_hooks).await;
+    let mut outcome = exchange.advance(head, &mut body, &remove_aliases).await;
     let body_failure = body.failure;
     edit_headers(session.req_header_mut(), |headers| {
         // Copies only if a later hook or a failed call still holds them.
