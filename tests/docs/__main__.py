@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from itertools import takewhile
 from pathlib import Path
 
 from examples import Command, Config, File, Step, parse
@@ -24,6 +25,11 @@ def has_namespaces() -> bool:
     if not shutil.which("unshare", path=SEARCH_PATH):
         return False
     return subprocess.run([*NAMESPACE, "true"], env={"PATH": SEARCH_PATH}, capture_output=True).returncode == 0
+
+
+def before_first_command(steps: list[Step]) -> list[Step]:
+    """Return the steps that need no namespace. Any later one may read a file that a command has written."""
+    return list(takewhile(lambda step: not isinstance(step, Command), steps))
 
 
 def run_step(step: Step, shell: Shell, directory: Path) -> None:
@@ -62,8 +68,6 @@ def run_page(page: Path, steps: list[Step], piko: Path, isolated: bool) -> str |
         env = {"PATH": f"{home}/bin:{SEARCH_PATH}", "HOME": str(home), "LC_ALL": "C.UTF-8"}
         with Shell(NAMESPACE if isolated else [], directory, home, env) as shell:
             for step in steps:
-                if isinstance(step, Command) and not isolated:
-                    continue
                 try:
                     run_step(step, shell, directory)
                 except ExampleError as error:
@@ -83,14 +87,16 @@ def main() -> None:
         sys.exit("no marked examples found")
 
     isolated = has_namespaces()
-    if not isolated:
-        print("SKIPPED the commands of tests/docs: needs `ip`, and root or user namespaces")
+    runnable = pages if isolated else {page: before_first_command(steps) for page, steps in pages.items()}
     with ThreadPoolExecutor(max_workers=4) as pool:
-        results = pool.map(lambda page: run_page(page, pages[page], piko, isolated), pages)
-        failures = [failure for failure in results if failure]
-    for failure in failures:
+        results = pool.map(lambda page: run_page(page, runnable[page], piko, isolated), pages)
+        failures = {page: failure for page, failure in zip(pages, results, strict=True) if failure}
+    for failure in failures.values():
         print(failure, end="\n\n")
-    print(f"{len(pages) - len(failures)} of {len(pages)} pages passed")
+    skipped = [page for page in pages if runnable[page] != pages[page] and page not in failures]
+    if skipped:
+        print(f"SKIPPED tests/docs: the commands of {len(skipped)} pages need `ip`, and root or user namespaces")
+    print(f"{len(pages) - len(failures) - len(skipped)} of {len(pages)} pages passed")
     sys.exit(1 if failures else 0)
 
 
