@@ -14,10 +14,12 @@ from pathlib import Path
 
 import access_log
 import aliases
+import contract
 import data_dirs
 import error_codes
 import exit_codes
 import metrics
+import owners
 import released_files
 import routes
 import rust_types
@@ -109,6 +111,7 @@ def main() -> int:
         guard.compare("keys", partial(settings.collect_keys, piko))
         guard.compare("variables", partial(settings.collect_variables, piko))
         guard.compare("error-codes", error_codes.collect)
+        guard.compare("contract", contract.collect)
         guard.check("former key names", partial(aliases.check, piko))
         guard.check("public Rust types", rust_types.check)
         guard.check("released files are unchanged", released_files.check_digests)
@@ -118,6 +121,7 @@ def main() -> int:
         guard.check("released data directories", partial(data_dirs.check, piko))
         guard.check("released documents, events and store keys", partial(saved_state.check, piko))
         guard.check("released blocks and exports", partial(withdrawals.check, piko))
+        guard.check("released claims and owners", partial(owners.check, piko))
         guard.check("released sessions", partial(sessions.check, piko))
         guard.check("deployment", partial(check_deployment, guard, piko))
 

@@ -130,8 +130,14 @@ def reserve_addr(stack: ExitStack, addr: tuple[str, int] = (LOOPBACK, 0)) -> str
     return f"{addr[0]}:{reservation.getsockname()[1]}"
 
 
-def _spawn(piko: Program, stack: ExitStack, name: str, command: list[str], config: dict[str, Any]) -> Process:
-    file = piko.write(f"{name}.yaml", json.dumps({**config, "log": {"format": "json"}}))
+def write_config(piko: Program, name: str, config: dict[str, Any]) -> str:
+    """Write the configuration file of a process, and return its path."""
+    return piko.write(f"{name}.yaml", json.dumps({**config, "log": {"format": "json"}}))
+
+
+def spawn(piko: Program, stack: ExitStack, name: str, command: list[str], config: dict[str, Any]) -> Process:
+    """Start a node or an agent that ends when `stack` closes."""
+    file = write_config(piko, name, config)
     log = piko.scratch / f"{name}.log"
     # A restarted node must not be found at the addresses in its previous log.
     log.write_bytes(b"")
@@ -151,7 +157,7 @@ def node_config() -> dict[str, Any]:
 
 def start_node(piko: Program, stack: ExitStack, name: str, config: dict[str, Any]) -> Node:
     """Start a node that ends when `stack` closes, and wait until it is ready."""
-    process = _spawn(piko, stack, name, ["server"], config)
+    process = spawn(piko, stack, name, ["server"], config)
 
     def started() -> dict[str, Any] | None:
         process.ensure_running()
@@ -233,7 +239,7 @@ class Deployment:
             "access_log": access_log,
             "tunnel": TUNNEL,
         }
-        process = _spawn(self.piko, self._stack, name, ["agent", "start"], config)
+        process = spawn(self.piko, self._stack, name, ["agent", "start"], config)
 
         def ready() -> bool:
             process.ensure_running()

@@ -26,6 +26,22 @@ HOOK_SIGNATURE = f"sha256={hmac.new(LINK_SECRET.encode(), b'{}', 'sha256').hexdi
 
 # Input for `piko plugin test`. A case without `status` expects the request to continue.
 PLUGIN_CASES: dict[str, dict[str, Any]] = {
+    # No built-in plugin retries, so 0.6.0 also stores this plugin of its tests.
+    "actor": {
+        "config": "router",
+        "cases": [
+            {
+                "request": "POST /",
+                "endpoint": "web",
+                "headers": {"x-router": "allow | set-endpoint standby", "x-router-retry": "with-body"},
+                "body": "order",
+                "responses": [
+                    {"request": {"endpoint": "web"}, "status": 503},
+                    {"request": {"endpoint": "standby", "body": "order"}, "status": 200},
+                ],
+            },
+        ],
+    },
     "admission": {
         "backends": {"policy": {"body": {"allow": False, "reason": "taken"}}},
         "cases": [{"listen": {"endpoint": "shop"}, "expect": {"allow": False, "reason": "taken"}}],

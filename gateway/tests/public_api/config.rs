@@ -112,6 +112,8 @@ fields! {
         abort_if_join_fails: bool,
         secret: Option<Secret>,
         secret_file: Option<PathBuf>,
+        accepted_secret: Option<Secret>,
+        accepted_secret_file: Option<PathBuf>,
         insecure: bool,
         max_nodes: usize,
         max_endpoints_per_node: usize,

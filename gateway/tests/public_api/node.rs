@@ -60,6 +60,7 @@ implements! {
 
 signatures! {
     Node::id => fn(&Node) -> &str;
+    Node::record_reload => fn(&Node, &ReloadResult);
     Node::local => fn(&Node) -> &LocalAddrs;
     StartError::is_config => fn(&StartError) -> bool;
     Workers::start => fn(NonZero<usize>) -> io::Result<Arc<Workers>>;
