@@ -16,6 +16,28 @@ pub(crate) enum Shape {
     Structs,
 }
 
+impl Shape {
+    /// The schema decides, because the default of an optional key does not show its type.
+    fn of(schema: &Json) -> Shape {
+        if takes(&schema["items"], "object") {
+            Shape::Structs
+        } else if takes(schema, "array") {
+            Shape::List
+        } else if takes(schema, "object") {
+            Shape::Structs
+        } else if takes(schema, "string") {
+            // Durations, sizes and addresses also take an integer, and parse it from text.
+            Shape::Text
+        } else if takes(schema, "boolean") {
+            Shape::Bool
+        } else if takes(schema, "integer") || takes(schema, "number") {
+            Shape::Number
+        } else {
+            Shape::Text
+        }
+    }
+}
+
 /// A key and the metadata for its flag, its variable and `piko config print`.
 #[derive(Debug, Clone)]
 pub(crate) struct Key {
@@ -66,15 +88,7 @@ fn walk(path: &str, default: &Json, schema: &Json, keys: &mut Vec<Key>) {
     // A map that is empty by default has user-defined keys, so it is a leaf.
     let Some(fields) = default.as_object().filter(|fields| !fields.is_empty()) else {
         let help = schema["description"].as_str().unwrap_or_default().to_owned();
-        let shape = match default {
-            Json::Bool(_) => Shape::Bool,
-            Json::Number(_) => Shape::Number,
-            Json::Array(_) if schema["items"]["properties"].is_object() => Shape::Structs,
-            Json::Array(_) => Shape::List,
-            Json::Object(_) => Shape::Structs,
-            Json::Null if schema["properties"].is_object() => Shape::Structs,
-            _ => Shape::Text,
-        };
+        let shape = Shape::of(schema);
         let schema = if shape == Shape::Structs { schema.clone() } else { Json::Null };
         keys.push(Key { path: path.to_owned(), help, default: default.clone(), shape, schema });
         return;
