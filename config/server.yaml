@@ -160,7 +160,7 @@ proxy:
       cache_ttl: 1h
       # How long cached keys stay valid beyond `cache_ttl` while fetches fail. 0: forever.
       stale_ttl: 72h
-      # Timeout for one fetch.
+      # Timeout for one fetch. 0: the default.
       timeout: 5s
       # Follow the endpoint's redirects.
       follow_redirects: true
@@ -275,7 +275,7 @@ upstream:
       cache_ttl: 1h
       # How long cached keys stay valid beyond `cache_ttl` while fetches fail. 0: forever.
       stale_ttl: 72h
-      # Timeout for one fetch.
+      # Timeout for one fetch. 0: the default.
       timeout: 5s
       # Follow the endpoint's redirects.
       follow_redirects: true
@@ -360,7 +360,7 @@ admin:
       cache_ttl: 1h
       # How long cached keys stay valid beyond `cache_ttl` while fetches fail. 0: forever.
       stale_ttl: 72h
-      # Timeout for one fetch.
+      # Timeout for one fetch. 0: the default.
       timeout: 5s
       # Follow the endpoint's redirects.
       follow_redirects: true

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use piko_net::tls::ClientTlsConfig;
 use piko_units::{HumanDuration, Secret};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Token authentication for a port. Without a key, the port is open to everyone.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -50,7 +50,8 @@ pub struct JwksConfig {
     pub cache_ttl: HumanDuration,
     /// How long cached keys stay valid beyond `cache_ttl` while fetches fail. 0: forever.
     pub stale_ttl: HumanDuration,
-    /// Timeout for one fetch.
+    /// Timeout for one fetch. 0: the default.
+    #[serde(deserialize_with = "timeout_or_default")]
     pub timeout: HumanDuration,
     /// Follow the endpoint's redirects.
     pub follow_redirects: bool,
@@ -73,6 +74,15 @@ impl Default for JwksConfig {
             tls: ClientTlsConfig::default(),
         }
     }
+}
+
+/// Reads a timeout of zero as the default, as Piko in Go does.
+fn timeout_or_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HumanDuration, D::Error> {
+    let timeout = HumanDuration::deserialize(deserializer)?;
+    if timeout.get().is_zero() {
+        return Ok(JwksConfig::default().timeout);
+    }
+    Ok(timeout)
 }
 
 /// An unusable configured key: unreadable, too weak, or in conflict with another.

@@ -1,6 +1,6 @@
 //! Switches of Piko in Go that have another form here: `access_log: false`, `tls.enabled`, and `""` for no file.
 
-use piko_units::{HumanDuration, Invalid};
+use piko_units::Invalid;
 use serde_json::Value as Json;
 use serde_yaml::{Mapping, Value};
 
@@ -26,10 +26,6 @@ pub(crate) fn translate(
             if has("cert") {
                 drop_empty_files(fields);
             }
-            if key.ends_with(".jwks") {
-                // In Go, a zero timeout means the default.
-                fields.retain(|name, value| name != "timeout" || !is_zero_duration(value));
-            }
             if has("client_cas") {
                 tls_enabled(fields, key, warnings)?;
             }
@@ -50,10 +46,6 @@ pub(crate) fn translate(
 
 fn as_bool(value: &Value) -> Option<bool> {
     scalars::boolean(&yaml::scalar_text(value)?)
-}
-
-fn is_zero_duration(value: &Value) -> bool {
-    yaml::scalar_text(value).is_some_and(|text| text.parse() == Ok(HumanDuration::secs(0)))
 }
 
 fn drop_empty_files(tls: &mut Mapping) {
