@@ -38,8 +38,7 @@ impl<T: DeserializeOwned> Fragment<T> {
             Some(parsed) => parsed.map_err(|limit| limit.to_string())?,
             None => yaml::parse(text, &Budget::default()).map_err(describe)?,
         };
-        yaml::merge(&mut value, "")
-            .map_err(|key| format!("{key}: must be a mapping or a list of mappings"))?;
+        yaml::merge(&mut value, "").map_err(|e| format!("{}: {}", e.key, e.message))?;
         scalars::coerce(&mut value, &self.schema);
         serde_json::to_value(value).map_err(|e| e.to_string())
     }

@@ -214,37 +214,41 @@ fn conflict(setting: &Setting, other: &Setting) -> ConfigError {
 
 /// Sets one key and checks its type at once, so that an error names the flag or variable.
 fn set<T: ConfigSpec>(root: &mut Value, key: &Key, setting: &Setting) -> Result<(), ConfigError> {
-    let value = parse_value(key, &setting.texts);
+    let with_origin = |Invalid { key: invalid_key, message }: Invalid| {
+        let message = if invalid_key == key.path { message } else { format!("{invalid_key}: {message}") };
+        ConfigError::Value { origin: setting.origin.clone(), message }
+    };
+    let value = parse_value(key, setting).map_err(with_origin)?;
     let mut alone = Value::Mapping(Mapping::new());
     keys::put(&mut alone, &key.path, value.clone());
-    if let Err(e) = deserialize::from_value::<T>(&alone, None) {
-        let Invalid { key: invalid_key, message } = messages::invalid::<T>(&e);
-        let message = if invalid_key == key.path { message } else { format!("{invalid_key}: {message}") };
-        return Err(ConfigError::Value { origin: setting.origin.clone(), message });
-    }
+    deserialize::from_value::<T>(&alone, None).map_err(|e| with_origin(messages::invalid::<T>(&e)))?;
     keys::put(root, &key.path, value);
     Ok(())
 }
 
-/// A flag's or a variable's text as a YAML value.
-fn parse_value(key: &Key, texts: &[String]) -> Value {
-    let scalar = |text: &str| match key.shape {
+/// A flag's or a variable's text as a YAML value. Invalid text stays text, which the key's type then rejects.
+fn parse_value(key: &Key, setting: &Setting) -> Result<Value, Invalid> {
+    let text = setting.text();
+    let value = match key.shape {
         Shape::Bool => scalars::switch(text).map_or_else(|| text.into(), Value::Bool),
         Shape::Number => serde_yaml::from_str(text).unwrap_or_else(|_| text.into()),
-        _ => Value::String(text.to_owned()),
-    };
-    match key.shape {
+        Shape::Text => text.into(),
         Shape::List => {
-            let items = texts.iter().flat_map(|text| text.split(','));
+            let items = setting.texts.iter().flat_map(|text| text.split(','));
             Value::Sequence(items.map(str::trim).filter(|s| !s.is_empty()).map(Value::from).collect())
         }
-        Shape::Structs => {
-            let text = texts.last().map_or("", String::as_str);
-            // Invalid YAML stays text, which the key's type rejects. An empty list could remove a plugin.
-            let mut value = yaml::parse(text, &Budget::default()).unwrap_or_else(|_| text.into());
-            scalars::coerce(&mut value, &key.schema);
-            value
-        }
-        _ => scalar(texts.last().map(String::as_str).unwrap_or_default()),
-    }
+        Shape::Structs => parse_structs(key, text)?,
+    };
+    Ok(value)
+}
+
+/// Reads the YAML of a structured variable as it would be read in a file.
+fn parse_structs(key: &Key, text: &str) -> Result<Value, Invalid> {
+    // Invalid YAML must not become an empty list, which could remove a plugin.
+    let mut value = yaml::parse(text, &Budget::default()).unwrap_or_else(|_| text.into());
+    yaml::merge(&mut value, &key.path)?;
+    // Only the TLS section of a port causes warnings, and no structured variable has one.
+    switches::translate(&mut value, &key.schema, &key.path, &mut Vec::new())?;
+    scalars::coerce(&mut value, &key.schema);
+    Ok(value)
 }

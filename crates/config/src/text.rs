@@ -53,10 +53,8 @@ pub fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, Con
             file_error(at, message)
         }
     })?;
-    yaml::merge(&mut root, "").map_err(|key| {
-        let message = format!("{key}: expected an alias of a mapping, such as `<<: *web` for `&web`");
-        file_error(LineIndex::of(text).nearest(&key), message)
-    })?;
+    yaml::merge(&mut root, "")
+        .map_err(|e| file_error(LineIndex::of(text).nearest(&e.key), format!("{}: {}", e.key, e.message)))?;
     Ok(root)
 }
 

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::fmt;
 
+use piko_units::Invalid;
 use serde::Deserialize;
 use serde::de::{self, DeserializeSeed, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess};
 use serde::de::{VariantAccess as _, Visitor};
@@ -76,8 +77,8 @@ pub fn scalar_text(value: &Value) -> Option<String> {
 /// Expands merge keys. Returns whether there were any.
 ///
 /// # Errors
-/// The path of a merge key whose value is not a mapping or a list of mappings.
-pub(crate) fn merge(value: &mut Value, path: &str) -> Result<bool, String> {
+/// If the value of a merge key is not a mapping or a list of mappings.
+pub(crate) fn merge(value: &mut Value, path: &str) -> Result<bool, Invalid> {
     // Children first, since `apply_merge` leaves the merge keys of what it inserts.
     let mut any = false;
     match value {
@@ -94,7 +95,8 @@ pub(crate) fn merge(value: &mut Value, path: &str) -> Result<bool, String> {
         _ => {}
     }
     if value.get(MERGE).is_some() {
-        value.apply_merge().map_err(|_| below(path, MERGE))?;
+        let message = "expected an alias of a mapping, such as `<<: *web` for `&web`";
+        value.apply_merge().map_err(|_| Invalid::new(below(path, MERGE), message))?;
         any = true;
     }
     Ok(any)
