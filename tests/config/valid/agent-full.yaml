@@ -58,6 +58,7 @@ server:
 traces:
   endpoint: http://127.0.0.1:4317
   sample_ratio: 1
+  headers: {x-api-key: my-key}
 log:
   level: info
   subsystems: []

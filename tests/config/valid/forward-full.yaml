@@ -4,6 +4,9 @@ ports:
     endpoint_id: my-endpoint
   - addr: 127.0.0.1:3001
     endpoint_id: my-database
+proxies:
+  - addr: 127.0.0.1:1080
+    endpoint_id: my-network
 connect:
   url: https://piko.example.com:8000
   token: my-token

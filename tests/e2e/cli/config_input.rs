@@ -38,8 +38,12 @@ impl WorkDir {
 
     /// Runs `piko` with `line` split at whitespace.
     pub(crate) fn run(&self, line: &str, env: &[(&str, &str)]) -> Outcome {
+        self.run_args(line.split_whitespace(), env)
+    }
+
+    pub(crate) fn run_args<'a>(&self, args: impl Iterator<Item = &'a str>, env: &[(&str, &str)]) -> Outcome {
         let mut command = Command::new(piko());
-        command.args(line.split_whitespace()).current_dir(self.path()).env("HOME", self.path());
+        command.args(args).current_dir(self.path()).env("HOME", self.path());
         let output = command.envs(env.iter().copied()).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         Outcome { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }

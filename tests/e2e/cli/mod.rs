@@ -3,6 +3,7 @@
 mod commands;
 mod config;
 pub(crate) mod config_input;
+mod config_sources;
 pub(crate) mod doctor;
 mod doctor_cluster;
 mod init_package;
