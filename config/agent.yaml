@@ -7,10 +7,10 @@ listeners:
 endpoints: []
 
 discovery:
-  # Publish containers that have `piko.*` labels, while they run and are healthy. Only in the file; `{}` for the defaults.
+  # Publish containers that have `piko.*` labels, while they run and are healthy. Write `{}` for the defaults.
   docker: null
   # Publish LoadBalancer Services and Ingresses of one class. The agent uses the kubeconfig if there is one,
-  # or else its pod's service account. Only in the file; `{}` for the defaults.
+  # or else its pod's service account. Write `{}` for the defaults.
   kubernetes: null
 
 connect:

@@ -8,9 +8,9 @@ proxy:
   # that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. 0: no limit.
   timeout: 1m
   # Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 10m}` or `"acme/*": {…}`.
-  # Configuration file only. See docs/reference/policies/README.md.
+  # See docs/reference/policies/README.md.
   endpoints: {}
-  # OpenID Connect and GitHub providers by name, for `access.any_of` and agents' listeners. Configuration file only. See
+  # OpenID Connect and GitHub providers by name, for `access.any_of` and agents' listeners. See
   # docs/guides/login.md.
   logins: {}
   # Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are
@@ -178,7 +178,7 @@ proxy:
         # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
         insecure_skip_verify: false
   # Per-tenant domains and client keys: `acme: {domains: [acme.example.com], auth: {…}}`. A tenant with `auth`
-  # accepts only its own tokens. Configuration file only.
+  # accepts only its own tokens.
   tenants: {}
   tls:
     # PEM file with the port's certificate, followed by its intermediates. Reloaded when it changes.
@@ -189,7 +189,7 @@ proxy:
     # it changes.
     client_cas: null
   # More certificates, selected by the name that the client requests (SNI): `[{cert: a.pem, key: a.key}]`. Other
-  # clients get `tls.cert`, or else the first of these. Configuration file only.
+  # clients get `tls.cert`, or else the first of these.
   certificates: []
   acme:
     # Contact address of the account. Setting it enables ACME and accepts the certificate authority's terms of
@@ -318,8 +318,7 @@ upstream:
     # Do not rebalance while this node has fewer upstreams (listeners of agents) than this.
     min_conns: 50
   # Tenants, each with its own keys and endpoint namespace: `{id, auth}`. If any are configured, every agent must
-  # set `connect.tenant_id`. Clients select a tenant through `proxy.tenants` or their token. Configuration file
-  # only.
+  # set `connect.tenant_id`. Clients select a tenant through `proxy.tenants` or their token.
   tenants: []
 
 admin:
@@ -525,8 +524,7 @@ health:
   max_time: 1m
   # Also count 500 and other 5xx responses as failures, except 501 and 505, which clients cause.
   eject_on_5xx: false
-# WebAssembly plugins, in the order they process a request. Configuration file only. See
-# docs/guides/write-a-plugin.md.
+# WebAssembly plugins, in the order they process a request. See docs/guides/write-a-plugin.md.
 plugins: []
 # Cache directory for compiled plugins. It must be accessible only to this user. Default: `piko/plugins` in the
 # user's cache directory.
@@ -590,7 +588,7 @@ dynamic:
   allowed_endpoints: []
 
 events:
-  # Receivers of signed events: `{url, secret_file}`. Use the same list on every node. Configuration file only.
+  # Receivers of signed events: `{url, secret_file}`. Use the same list on every node.
   webhooks: []
 
 metrics:

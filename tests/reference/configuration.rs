@@ -12,7 +12,8 @@ pub(crate) const KINDS: [(&str, &str); 3] =
 const INTRO: &str = "\
 Every key of `piko server`, `piko agent` and `piko forward`. A key such as `proxy.bind_addr` can also be set with a flag
 (`--proxy.bind-addr`) or an environment variable (`PIKO_PROXY_BIND_ADDR`). Flags override the environment, which overrides
-the file. Keys inside a list (`[]`) or under a name that you choose (`NAME`), and `include`, can be set only in the file.
+the file. A list of entries (`[]`), a map with names that you choose (`NAME`), `discovery.docker` and `discovery.kubernetes`
+have no flags. Each has one variable that holds all of its YAML, such as `PIKO_PLUGINS`. `include` works only in the file.
 
 See [Configuration files](config-files.md) for the file format. `piko config print` prints all defaults as YAML.";
 

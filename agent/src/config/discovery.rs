@@ -14,10 +14,10 @@ use super::address::{Protocol, ServiceAddr, parse_addr};
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct DiscoveryConfig {
-    /// Publish containers that have `piko.*` labels, while they run and are healthy. Only in the file; `{}` for the defaults.
+    /// Publish containers that have `piko.*` labels, while they run and are healthy. Write `{}` for the defaults.
     pub docker: Option<DockerConfig>,
     /// Publish LoadBalancer Services and Ingresses of one class. The agent uses the kubeconfig if there is one,
-    /// or else its pod's service account. Only in the file; `{}` for the defaults.
+    /// or else its pod's service account. Write `{}` for the defaults.
     pub kubernetes: Option<KubernetesConfig>,
 }
 

@@ -20,7 +20,7 @@ const PREFIX: &str = "whsec_";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct EventsConfig {
-    /// Receivers of signed events: `{url, secret_file}`. Use the same list on every node. Configuration file only.
+    /// Receivers of signed events: `{url, secret_file}`. Use the same list on every node.
     pub webhooks: Vec<WebhookConfig>,
 }
 

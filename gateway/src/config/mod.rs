@@ -79,8 +79,7 @@ pub struct Config {
     pub tunnel: TunnelConfig,
     /// Outlier detection, which ejects upstreams whose services fail.
     pub health: HealthConfig,
-    /// WebAssembly plugins, in the order they process a request. Configuration file only. See
-    /// docs/guides/write-a-plugin.md.
+    /// WebAssembly plugins, in the order they process a request. See docs/guides/write-a-plugin.md.
     pub plugins: Vec<PluginConfig>,
     /// Cache directory for compiled plugins. It must be accessible only to this user. Default: `piko/plugins` in the
     /// user's cache directory.

@@ -32,8 +32,7 @@ pub struct UpstreamConfig {
     /// Rebalancing, which moves agents to other nodes when this one has more than its share.
     pub rebalance: RebalanceConfig,
     /// Tenants, each with its own keys and endpoint namespace: `{id, auth}`. If any are configured, every agent must
-    /// set `connect.tenant_id`. Clients select a tenant through `proxy.tenants` or their token. Configuration file
-    /// only.
+    /// set `connect.tenant_id`. Clients select a tenant through `proxy.tenants` or their token.
     pub tenants: Vec<TenantConfig>,
 }
 

@@ -46,9 +46,9 @@ pub struct ProxyConfig {
     /// that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. 0: no limit.
     pub timeout: HumanDuration,
     /// Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 10m}` or `"acme/*": {…}`.
-    /// Configuration file only. See docs/reference/policies/README.md.
+    /// See docs/reference/policies/README.md.
     pub endpoints: BTreeMap<String, EndpointConfig>,
-    /// OpenID Connect and GitHub providers by name, for `access.any_of` and agents' listeners. Configuration file only. See
+    /// OpenID Connect and GitHub providers by name, for `access.any_of` and agents' listeners. See
     /// docs/guides/login.md.
     pub logins: BTreeMap<String, LoginConfig>,
     /// Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are
@@ -99,12 +99,12 @@ pub struct ProxyConfig {
     /// Client authentication. A token grants access to the endpoints it names.
     pub auth: AuthConfig,
     /// Per-tenant domains and client keys: `acme: {domains: [acme.example.com], auth: {…}}`. A tenant with `auth`
-    /// accepts only its own tokens. Configuration file only.
+    /// accepts only its own tokens.
     pub tenants: BTreeMap<String, ProxyTenantConfig>,
     /// TLS on this port. HTTP/2 is negotiated with ALPN.
     pub tls: ServerTlsConfig,
     /// More certificates, selected by the name that the client requests (SNI): `[{cert: a.pem, key: a.key}]`. Other
-    /// clients get `tls.cert`, or else the first of these. Configuration file only.
+    /// clients get `tls.cert`, or else the first of these.
     pub certificates: Vec<CertificateConfig>,
     /// Automatic certificates, for names that no certificate file covers.
     pub acme: AcmeConfig,
