@@ -11,6 +11,7 @@ use piko_units::{ConfigSpec, Invalid};
 use serde_yaml::Value;
 
 use crate::document::{self, Document};
+use crate::empty::token_key_owner;
 use crate::error::ConfigError;
 use crate::keys;
 use crate::load::{Overrides, Rejected, finish, located};
@@ -57,25 +58,29 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let positions = parsed.positions();
     let (loaded, search) = search(&positions, &parsed);
     let (config, paths) = loaded.unzip();
+    if let Some(config) = &config {
+        let mut all = file_warnings(&written, config);
+        all.retain(|warning| !search.has_changed_subject_of(warning));
+        warnings.extend(all);
+    }
     let independent =
         search.removed.into_iter().filter(|removal| removal.caused_by.is_none()).map(|removal| removal.error);
     let mut errors: Vec<_> = search.unresolved.into_iter().chain(independent).collect();
     sort(&mut errors, &positions);
     // The source text and the value tree may fail at different keys first, so an error can be found twice.
     errors.dedup_by_key(|error| error.to_string());
-    if let Some(config) = &config {
-        warnings.extend(file_warnings(&written, config));
-        if errors.is_empty() {
-            let (mut root, _) = parsed.merge(&positions);
-            // An invalid variable is not a fault of the file.
-            let overrides = Overrides::apply::<T>(&mut root, &positions, None).unwrap_or_default();
-            errors.extend(overrides.check_guards::<T>(&root).err());
-            let complete = |config: &T| config.validate_complete().map_err(|e| located(e, &positions));
-            environment_errors.extend(match overrides.keys.is_empty() {
-                true => complete(config).err(),
-                false => overrides.finish::<T>(&root, &positions).and_then(|config| complete(&config)).err(),
-            });
-        }
+    if let Some(config) = &config
+        && errors.is_empty()
+    {
+        let (mut root, _) = parsed.merge(&positions);
+        // An invalid variable is not a fault of the file.
+        let overrides = Overrides::apply::<T>(&mut root, &positions, None).unwrap_or_default();
+        errors.extend(overrides.check_guards::<T>(&root).err());
+        let complete = |config: &T| config.validate_complete().map_err(|e| located(e, &positions));
+        environment_errors.extend(match overrides.keys.is_empty() {
+            true => complete(config).err(),
+            false => overrides.finish::<T>(&root, &positions).and_then(|config| complete(&config)).err(),
+        });
     }
     let warnings = warnings.iter().map(|note| escape(note)).collect();
     CheckResult { config, errors, environment_errors, warnings, positions, paths: paths.unwrap_or_default() }
@@ -174,6 +179,13 @@ impl Search<'_> {
         })
     }
 
+    /// Whether a warning is about a section that has lost a valid key, because of an error elsewhere.
+    fn has_changed_subject_of(&self, warning: &str) -> bool {
+        let Some((key, _)) = warning.split_once(": ") else { return false };
+        let key = self.as_written(key);
+        self.removed.iter().any(|removal| removal.caused_by.is_some() && parent(&removal.key) == Some(&key))
+    }
+
     /// Maps list indexes in `key` back to the original document, accounting for removed items.
     fn as_written(&self, key: &str) -> String {
         let mut written = String::new();
@@ -203,10 +215,15 @@ fn item_of(removed: &str, list: &str) -> Option<usize> {
     removed.strip_prefix(list)?.strip_prefix('[')?.strip_suffix(']')?.parse().ok()
 }
 
-/// Whether the error message for `key` mentions the removed key.
+/// Whether the error message for `key` mentions the removed key, or asks for a token key where one was removed.
 fn mentions(message: &str, removed: &str, key: &str) -> bool {
     // A top-level key could match an ordinary word of the message.
-    removed != key && removed.contains('.') && message.contains(removed)
+    if removed == key || !removed.contains('.') {
+        return false;
+    }
+    let asks_for_key =
+        token_key_owner(removed).is_some_and(|port| message.ends_with(&format!("set {port}.auth")));
+    asks_for_key || message.contains(removed)
 }
 
 /// Returns the parent of a key: `a.b[1]` for `a.b[1].c`, then `a.b`. `None` for a top-level key.

@@ -55,9 +55,15 @@ pub(crate) fn has_value(root: &Value, key: &str) -> bool {
     }
 }
 
+/// The port or tenant that `key` holds a token key for: `proxy` for `proxy.auth.hmac_secret_key`.
+pub(crate) fn token_key_owner(key: &str) -> Option<&str> {
+    let (owner, name) = key.split_once(".auth.")?;
+    AUTH_KEYS.contains(&name).then_some(owner)
+}
+
 /// The port that `key` holds a token key for, if that port requires no token.
 pub(crate) fn open_port<'k>(root: &Value, key: &'k str) -> Option<&'k str> {
-    let (port, _) = key.split_once(".auth.").filter(|(_, name)| AUTH_KEYS.contains(name))?;
+    let port = token_key_owner(key)?;
     let has_key = AUTH_KEYS.iter().any(|name| has_value(root, &format!("{port}.auth.{name}")));
     // With tenants, only their keys verify agents.
     let has_tenants = port == "upstream" && has_value(root, "upstream.tenants");
@@ -69,7 +75,7 @@ pub(crate) fn open_port<'k>(root: &Value, key: &'k str) -> Option<&'k str> {
 pub(crate) fn check(root: &Value, overrides: &[EmptyOverride]) -> Result<(), ConfigError> {
     for EmptyOverride { key, origin, replaces_value } in overrides {
         let path = &key.path;
-        let is_token_key = path.split_once(".auth.").is_some_and(|(_, name)| AUTH_KEYS.contains(&name));
+        let is_token_key = token_key_owner(path).is_some();
         let message = match open_port(root, path) {
             Some(port) if *replaces_value => {
                 format!("is empty, so the {port} port would not require a token; set a key, or unset it")

@@ -9,6 +9,7 @@ use piko_test_support::eventually;
 use piko_test_support::program::{Node, Program, run};
 use tokio::io::AsyncReadExt as _;
 
+use super::config_input::WorkDir;
 use crate::piko;
 
 fn root() -> &'static Path {
@@ -117,6 +118,22 @@ adnim: {}
     // Follow-on errors are suppressed: the public gossip port is not also reported as lacking a secret.
     let errors = stderr.lines().filter(|line| line.starts_with("error: ")).count();
     assert!(stderr.ends_with(": 9 errors\n") && errors == 9, "{stderr}");
+}
+
+#[test]
+fn a_typo_hides_no_other_message() {
+    let text = "\
+proxy:
+  auth: {leway: 3s}
+  tenants: {dev-co: {domains: [a.test]}}
+  endpoints:
+    a: {access: {any_of: [token: {}]}}
+    'dev-*': {timeuot: 3s}
+";
+    let outcome = WorkDir::with(&[("server.yaml", text)]).run("config check server.yaml", &[]);
+    for expected in ["leway: unknown key", "token: needs keys", "timeuot: unknown key", "the tenant dev-co"] {
+        assert!(outcome.stderr.contains(expected), "{expected}: {outcome:?}");
+    }
 }
 
 /// Problems that depend on the local machine are warnings by default, and errors with `--live`.
