@@ -293,6 +293,14 @@ fn invalid_key_errors_name_the_config_key() {
     let ftp = check(AuthConfig { jwks: jwks("ftp://host/jwks"), ..AuthConfig::default() });
     assert_eq!(ftp.key, "proxy.auth.jwks.endpoint");
     assert!(ftp.message.contains("unsupported scheme: ftp"), "{ftp:?}");
+    for path in ["Keys.json", "./keys.json", "../my keys/set.json"] {
+        let missing = check(AuthConfig { jwks: jwks(&format!("file://{path}")), ..AuthConfig::default() });
+        assert!(missing.message.starts_with(&format!("cannot find the file {path};")), "{missing:?}");
+    }
+    for url in ["file://me:hunter2@host/keys", "file://host/keys?token=hunter2", "file://host/keys#hunter2"] {
+        let missing = check(AuthConfig { jwks: jwks(url), ..AuthConfig::default() });
+        assert!(missing.message.starts_with("cannot find the file that it names;"), "{missing:?}");
+    }
     let both = check(AuthConfig { jwks: jwks("file:///keys"), ..hmac() });
     assert!(both.message.contains("another key"), "{both:?}");
     let pem = check(AuthConfig { rsa_public_key: "no key".into(), ..AuthConfig::default() });

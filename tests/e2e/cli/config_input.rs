@@ -279,6 +279,38 @@ fn a_relative_path_is_found_in_the_working_directory_then_beside_its_file() {
 }
 
 #[test]
+fn a_missing_key_set_is_named_and_causes_no_other_message() {
+    let server = |endpoint: &str| {
+        format!(
+            "proxy:\n  auth: {{jwks: {{endpoint: '{endpoint}'}}}}\n  endpoints: {{shop: {{access: {{any_of: [token: {{}}]}}}}}}\n"
+        )
+    };
+    let dir = WorkDir::with(&[("server.yaml", &server("file://keys.json"))]);
+    let outcome = dir.run("config check server.yaml", &[]);
+    let messages: Vec<_> = outcome.stderr.lines().collect();
+    assert_eq!((outcome.code, messages.len()), (Some(78), 1), "{outcome:?}");
+    assert!(messages[0].contains("proxy.auth.jwks.endpoint: cannot find the file keys.json;"), "{outcome:?}");
+
+    // The check looks for the same file as the node.
+    dir.write("my keys.json", "");
+    let root = dir.path().display();
+    for (endpoint, is_missing) in [
+        (format!("file://{root}/my%20keys.json"), false),
+        (format!("file://localhost{root}/my keys.json"), false),
+        (format!("file:{root}/keys.json"), true),
+        ("file://".to_owned(), true),
+    ] {
+        dir.write("server.yaml", &server(&endpoint));
+        let outcome = dir.run("config check server.yaml", &[]);
+        assert_eq!(
+            (outcome.code, outcome.stderr.contains("cannot read")),
+            (Some(0), is_missing),
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
 fn service_install_names_paths_that_the_service_would_not_find() {
     let dir = WorkDir::with(&[("etc/beside", "t"), ("only-here", "t")]);
     for (path, warns) in [("beside", false), ("only-here", true), ("~/only-here", true)] {

@@ -26,6 +26,12 @@ pub(crate) fn parse_endpoint(endpoint: &str) -> Result<Url, KeyError> {
         let message = format!("{problem}; write it like https://host/jwks.json or file:///path/jwks.json");
         KeyError::new("jwks.endpoint", message)
     };
+    if let Some(path) = relative_path(endpoint) {
+        let may_have_credentials = path.contains([':', '@', '?', '#']);
+        let name = if may_have_credentials { "that it names" } else { path };
+        let message = format!("cannot find the file {name}; create it, or give its absolute path");
+        return Err(KeyError::new("jwks.endpoint", message));
+    }
     let url = Url::parse(endpoint).map_err(|e| invalid(format!("invalid URL ({e})")))?;
     match url.scheme() {
         "file" if url.to_file_path().is_err() => Err(invalid("invalid file path".into())),
@@ -33,6 +39,15 @@ pub(crate) fn parse_endpoint(endpoint: &str) -> Result<Url, KeyError> {
         "file" | "http" | "https" => Ok(url),
         scheme => Err(invalid(format!("unsupported scheme: {scheme}"))),
     }
+}
+
+/// Returns the path of a URL such as `file://keys.json`. Loading the configuration makes such a path absolute if the
+/// file exists, so one that is still relative names a missing file.
+fn relative_path(endpoint: &str) -> Option<&str> {
+    let path = endpoint.strip_prefix("file://")?;
+    let is_absolute =
+        path.starts_with('/') || Url::parse(endpoint).is_ok_and(|url| url.to_file_path().is_ok());
+    if is_absolute { None } else { Some(path) }
 }
 
 impl Source {

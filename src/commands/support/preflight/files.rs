@@ -24,6 +24,14 @@ pub(super) fn readable(key: &str, path: &Path) -> Option<Finding> {
     opened.err().map(|e| Finding::new(key, format!("cannot read {}: {e}", path.display())))
 }
 
+/// Like [`readable`], for a key that cannot name a directory.
+pub(super) fn regular(key: &str, path: &Path) -> Option<Finding> {
+    if path.is_dir() {
+        return Some(Finding::new(key, format!("cannot read {}: it is a directory", path.display())));
+    }
+    readable(key, path)
+}
+
 /// Checks a port's TLS files.
 pub(super) fn server(key: &str, tls: &ServerTlsConfig) -> Vec<Finding> {
     let files = [("cert", &tls.cert), ("key", &tls.key), ("client_cas", &tls.client_cas)];

@@ -26,6 +26,8 @@ use finding::Finding;
 pub(crate) struct Preflight {
     /// Files that are only checked for readability.
     files: Vec<(String, PathBuf)>,
+    /// Files of key sets.
+    key_sets: Vec<(String, PathBuf)>,
     /// Addresses to bind. The flag is set if UDP is bound too.
     ports: Vec<(String, BindAddr, bool)>,
     /// Addresses to bind for UDP only.
@@ -47,6 +49,7 @@ impl Preflight {
     pub(crate) fn findings(&self, live: bool) -> Vec<Finding> {
         let mut all = self.port_conflicts();
         all.extend(self.files.iter().filter_map(|(key, path)| files::readable(key, path)));
+        all.extend(self.key_sets.iter().filter_map(|(key, path)| files::regular(key, path)));
         all.extend(self.server_tls.iter().flat_map(|(key, tls)| files::server(key, tls)));
         all.extend(self.client_tls.iter().flat_map(|(key, tls)| files::client(key, tls)));
         all.extend(self.policies.iter().map(|invalid| Finding::new(&invalid.key, invalid.message.clone())));

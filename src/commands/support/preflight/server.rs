@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use piko_gateway::config::{Config, ProxyConfig};
 use piko_net::tls::ServerTlsConfig;
 use piko_units::BindAddr;
+use url::Url;
 
 use super::Preflight;
 
@@ -69,8 +70,9 @@ impl Preflight {
     }
 
     fn jwks(&mut self, key: String, endpoint: &str) {
-        let path = endpoint.strip_prefix("file://").map(PathBuf::from);
-        self.file(format!("{key}.jwks.endpoint"), path);
+        let url = Url::parse(endpoint).ok().filter(|url| url.scheme() == "file");
+        let path = url.and_then(|url| url.to_file_path().ok());
+        self.key_sets.extend(path.map(|path| (format!("{key}.jwks.endpoint"), path)));
     }
 
     fn certificates(&mut self, proxy: &ProxyConfig) {
