@@ -117,8 +117,9 @@ async fn only_hosts_under_the_configured_domains_name_endpoints() {
 
 #[tokio::test]
 async fn dual_stack_port_reports_ipv4_clients_as_ipv4() {
-    if std::net::TcpListener::bind("[::]:0").is_err() {
-        return piko_test_support::skip("this machine has no IPv6");
+    // A container without IPv6 can still bind `[::]`, but has no loopback address to connect to.
+    if std::net::TcpListener::bind("[::1]:0").is_err() {
+        return piko_test_support::skip("this machine has no IPv6 loopback address");
     }
     let v4 = free_addr();
     let mut path = Path::start(&[&format!("--proxy.bind-addr=[::]:{}", v4.port())]).await;
