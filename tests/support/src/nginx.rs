@@ -1,6 +1,7 @@
 //! NGINX, for example with `docs/demo/config/nginx.conf`, rewritten to use free ports.
 
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -55,6 +56,10 @@ impl NginxProcess {
         let mut head = format!("daemon off; pid {0}/pid; error_log {0}/error.log;\n", at.display());
         // Under root, workers would run as another user, who cannot write to this directory.
         head.push_str("master_process off;\n");
+        // As root, NGINX also gives its directories to that user, whom a container may lack or forbid.
+        if at.metadata().expect("read the directory's owner").uid() == 0 {
+            head.push_str("user root;\n");
+        }
         let mut temp_paths = String::new();
         for name in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"] {
             temp_paths.push_str(&format!("{name}_temp_path {}/{name};\n", at.display()));
