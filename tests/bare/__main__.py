@@ -16,7 +16,14 @@ from terminal import Terminal
 
 APT = "DEBIAN_FRONTEND=noninteractive apt-get -y -qq --no-install-recommends"
 # What an ordinary user of Debian 12 cannot run: the tests that need root, Go, Node.js 20, a Rust target or a release.
-EXPECTED_SKIPS = ["cluster::partition::", "tests/go", "sdk/node/tests", "wasm32-wasip2", "PIKO_LAST_RELEASE"]
+EXPECTED_SKIPS = [
+    "cluster::partition::",
+    "a_file_of_another_user",
+    "tests/go",
+    "sdk/node/tests",
+    "wasm32-wasip2",
+    "PIKO_LAST_RELEASE",
+]
 
 
 def assert_unchanged(machine: Machine, before: set[str], after_what: str) -> None:

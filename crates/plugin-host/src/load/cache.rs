@@ -158,6 +158,21 @@ mod tests {
     }
 
     #[test]
+    fn a_file_of_another_user_is_ignored() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cache = Cache::open(&dir.path().join("cache")).expect("opens");
+        let engine = Engine::default();
+        let component = Component::new(&engine, "(component)").expect("compiles");
+        cache.put(&engine, "d1", &component).expect("written");
+        assert!(cache.get(&engine, "d1").is_some());
+        let other_user = rustix::process::geteuid().as_raw() + 1;
+        if let Err(error) = std::os::unix::fs::chown(cache.path(&engine, "d1"), Some(other_user), None) {
+            return piko_test_support::skip(&format!("cannot give a file to another user: {error}"));
+        }
+        assert!(cache.get(&engine, "d1").is_none());
+    }
+
+    #[test]
     fn untrusted_files_are_ignored() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = Cache::open(&dir.path().join("cache")).expect("opens");
@@ -169,11 +184,6 @@ mod tests {
         assert!(cache.get(&engine, "d1").is_none(), "world-writable");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("chmod");
         assert!(cache.get(&engine, "d1").is_some());
-        if rustix::process::geteuid().is_root() {
-            std::os::unix::fs::chown(&path, Some(65534), None).expect("chown");
-            assert!(cache.get(&engine, "d1").is_none(), "owned by another user");
-            std::os::unix::fs::chown(&path, Some(0), None).expect("chown");
-        }
         let elsewhere = dir.path().join("elsewhere");
         fs::rename(&path, &elsewhere).expect("renamed");
         std::os::unix::fs::symlink(&elsewhere, &path).expect("linked");
