@@ -13,13 +13,13 @@ use serde_yaml::Value;
 use crate::document::{self, Document};
 use crate::empty::token_key_owner;
 use crate::error::ConfigError;
-use crate::keys;
 use crate::load::{Overrides, Rejected, finish, located};
 use crate::positions::Positions;
 use crate::references::{self, MAX_REPORTED};
 use crate::terminal::escape;
 use crate::typed::paths::PathSetting;
 use crate::warnings::file_warnings;
+use crate::{keys, structured};
 
 /// The result of checking a configuration file.
 pub struct CheckResult<T> {
@@ -75,6 +75,9 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
         let (mut root, _) = parsed.merge(&positions);
         // An invalid variable is not a fault of the file.
         let overrides = Overrides::apply::<T>(&mut root, &positions, None).unwrap_or_default();
+        if expand {
+            environment_errors.extend(structured::check_references::<T>().err());
+        }
         errors.extend(overrides.check_guards::<T>(&root).err());
         let complete = |config: &T| config.validate_complete().map_err(|e| located(e, &positions));
         environment_errors.extend(match overrides.keys.is_empty() {

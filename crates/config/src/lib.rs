@@ -32,6 +32,7 @@ mod misspelled;
 mod positions;
 mod print;
 mod references;
+mod structured;
 mod terminal;
 pub mod text;
 mod typed;

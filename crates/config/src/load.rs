@@ -11,13 +11,12 @@ use crate::compat::{aliases, switches};
 use crate::empty::{self, EmptyOverride};
 use crate::error::ConfigError;
 use crate::flags::Flags;
-use crate::input::limits::Budget;
 use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
 use crate::typed::paths::{self, PathSetting};
 use crate::typed::{deserialize, scalars};
-use crate::{document, messages, misspelled};
+use crate::{document, messages, misspelled, structured};
 
 /// The configuration of a command: file, then environment, then flags; validated.
 pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
@@ -40,6 +39,9 @@ pub(crate) fn layered<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys, P
     let file_keys = FileKeys::of(&root);
     let overrides = Overrides::apply(&mut root, &positions, Some(flags))?;
     overrides.check_guards::<T>(&root)?;
+    if flags.expands() {
+        structured::check_references::<T>()?;
+    }
     for (section, enabled) in flags.tls_switches() {
         keys::put(&mut root, &format!("{section}.enabled"), enabled.into());
         if let Some(Value::Mapping(tls)) = keys::lookup_mut(&mut root, &section) {
@@ -237,18 +239,7 @@ fn parse_value(key: &Key, setting: &Setting) -> Result<Value, Invalid> {
             let items = setting.texts.iter().flat_map(|text| text.split(','));
             Value::Sequence(items.map(str::trim).filter(|s| !s.is_empty()).map(Value::from).collect())
         }
-        Shape::Structs => parse_structs(key, text)?,
+        Shape::Structs => structured::parse(key, text)?,
     };
-    Ok(value)
-}
-
-/// Reads the YAML of a structured variable as it would be read in a file.
-fn parse_structs(key: &Key, text: &str) -> Result<Value, Invalid> {
-    // Invalid YAML must not become an empty list, which could remove a plugin.
-    let mut value = yaml::parse(text, &Budget::default()).unwrap_or_else(|_| text.into());
-    yaml::merge(&mut value, &key.path)?;
-    // Only the TLS section of a port causes warnings, and no structured variable has one.
-    switches::translate(&mut value, &key.schema, &key.path, &mut Vec::new())?;
-    scalars::coerce(&mut value, &key.schema);
     Ok(value)
 }

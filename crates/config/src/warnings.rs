@@ -12,7 +12,7 @@ use crate::flags::Flags;
 use crate::keys::{self, Key};
 use crate::positions::Positions;
 use crate::terminal::shown;
-use crate::{effective, expand, references};
+use crate::{effective, expand, references, structured};
 
 /// Suffixes of keys that name a file containing a secret.
 const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.client.key"];
@@ -37,6 +37,7 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     };
     let origin = |key: &Key| effective::origin(flags, None, key).or_else(|| by_reference(key));
     all.extend(empty_auth_keys(&json, &keys, origin));
+    all.extend(structured::warnings::<T>(&json));
     let files = || document.iter().flat_map(|document| &document.files);
     all.extend(files().flat_map(|file| references::warnings(file, flags.expands())));
     let references = files().flat_map(|file| &file.references);

@@ -4,6 +4,7 @@ mod commands;
 mod config;
 pub(crate) mod config_input;
 mod config_sources;
+mod config_variables;
 pub(crate) mod doctor;
 mod doctor_cluster;
 mod init_package;

@@ -1,0 +1,44 @@
+//! Mistakes that templates and shells leave in environment variables.
+
+use super::config_input::{Outcome, WorkDir};
+
+const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+fn load(kind: &str, env: &[(&str, &str)]) -> Outcome {
+    WorkDir::with(&[]).run(&format!("config print --effective {kind}"), env)
+}
+
+/// Returns what a node logs at startup. The missing secret file then ends it.
+fn startup_log(env: &[(&str, &str)]) -> String {
+    let ports = ["proxy", "upstream", "admin", "cluster.gossip", "cluster.peer"];
+    let ports = ports.map(|port| format!("--{port}.bind-addr=127.0.0.1:0")).join(" ");
+    let outcome = WorkDir::with(&[]).run(&format!("server {ports} --cluster.secret-file=none"), env);
+    assert!(outcome.stderr.contains("cluster.secret_file: none"), "{outcome:?}");
+    outcome.stderr
+}
+
+#[test]
+fn a_reference_in_a_structured_variable_is_not_taken_for_a_key() {
+    let plugins = (
+        "PIKO_PLUGINS",
+        "[{name: k, path: 'builtin:api-key', config: {keys: [{key: '${API_KEY}', tenant: a}]}}]",
+    );
+    let message = "PIKO_PLUGINS: plugins[0].config.keys[0].key: ${API_KEY} is not expanded";
+    let dir = WorkDir::with(&[("server.yaml", "{}")]);
+    let loaded = load("server", &[plugins, ("PIKO_CONFIG_EXPAND_ENV", "true"), ("API_KEY", KEY)]);
+    assert!(loaded.code == Some(78) && loaded.stderr.contains(message), "{loaded:?}");
+    let checked = dir.run("config check --kind server --expand-env server.yaml", &[plugins]);
+    assert!(checked.stderr.contains(message), "{checked:?}");
+    // Without expansion, a file gets a warning too.
+    assert!(startup_log(&[plugins]).contains(message));
+}
+
+#[test]
+fn an_empty_key_of_a_tenant_is_reported_if_no_other_applies() {
+    let message = "proxy.tenants.a.auth.hmac_secret_key: is empty (PIKO_PROXY_TENANTS)";
+    let empty = ("PIKO_PROXY_TENANTS", "{a: {domains: [a.test], auth: {hmac_secret_key: ''}}}");
+    assert!(startup_log(&[empty]).contains(message));
+    assert!(!startup_log(&[empty, ("PIKO_PROXY_AUTH_HMAC_SECRET_KEY", KEY)]).contains(message));
+    let with_key = empty.1.replace("''", KEY);
+    assert!(!startup_log(&[(empty.0, &with_key)]).contains(message));
+}
