@@ -233,7 +233,8 @@ fn parse_value(key: &Key, setting: &Setting) -> Result<Value, Invalid> {
     let text = setting.text();
     let value = match key.shape {
         Shape::Bool => scalars::switch(text).map_or_else(|| text.into(), Value::Bool),
-        Shape::Number => serde_yaml::from_str(text).unwrap_or_else(|_| text.into()),
+        // An empty variable must not pass for null, which would remove an optional limit of the file.
+        Shape::Number => serde_yaml::from_str(text).map_or_else(|_| text.into(), Value::Number),
         Shape::Text => text.into(),
         Shape::List => {
             let items = setting.texts.iter().flat_map(|text| text.split(','));

@@ -18,6 +18,15 @@ fn startup_log(env: &[(&str, &str)]) -> String {
 }
 
 #[test]
+fn an_empty_variable_cannot_remove_a_limit() {
+    let dir = WorkDir::with(&[("agent.yaml", "connect: {max_connections: 1}")]);
+    let line = "config print --effective agent -- --config.path=agent.yaml";
+    let empty = dir.run(line, &[("PIKO_CONNECT_MAX_CONNECTIONS", "")]);
+    assert_eq!(empty.code, Some(78), "{empty:?}");
+    assert!(empty.stderr.contains("PIKO_CONNECT_MAX_CONNECTIONS: expected a non-negative"), "{empty:?}");
+}
+
+#[test]
 fn a_reference_in_a_structured_variable_is_not_taken_for_a_key() {
     let plugins = (
         "PIKO_PLUGINS",
