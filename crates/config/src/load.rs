@@ -223,7 +223,14 @@ fn set<T: ConfigSpec>(root: &mut Value, key: &Key, setting: &Setting) -> Result<
     let value = parse_value(key, setting).map_err(with_origin)?;
     let mut alone = Value::Mapping(Mapping::new());
     keys::put(&mut alone, &key.path, value.clone());
-    deserialize::from_value::<T>(&alone, None).map_err(|e| with_origin(messages::invalid::<T>(&e)))?;
+    if let Err(e) = deserialize::from_value::<T>(&alone, None) {
+        if messages::is_unknown_key(&e) {
+            let message =
+                messages::without_fragment(messages::explain::<T>(&e), &messages::key_of(&e), setting.text());
+            return Err(ConfigError::Value { origin: setting.origin.clone(), message });
+        }
+        return Err(with_origin(messages::invalid::<T>(&e)));
+    }
     keys::put(root, &key.path, value);
     Ok(())
 }

@@ -7,8 +7,11 @@ use crate::keys::{self, Shape, below, scalar};
 use crate::typed::deserialize::TypeError;
 
 /// Replaces the message about an unknown key that `text` does not write as one. In `{secret: a,b}`, the key `b` is the
-/// rest of the secret.
+/// rest of the secret, and in `{secret:a}` the key holds all of it.
 pub(crate) fn without_fragment(message: String, key: &str, text: &str) -> String {
+    if let Some((key, _)) = key.split_once(':') {
+        return format!("{key}: needs a space after its colon");
+    }
     let (section, name) = key.rsplit_once('.').unwrap_or(("", key));
     let is_bare = |(at, _): (usize, &str)| {
         text[..at].trim_end().ends_with(',') && text[at + name.len()..].trim_start().starts_with([',', '}'])

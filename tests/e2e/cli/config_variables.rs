@@ -51,3 +51,20 @@ fn an_empty_key_of_a_tenant_is_reported_if_no_other_applies() {
     let with_key = empty.1.replace("''", KEY);
     assert!(!startup_log(&[(empty.0, &with_key)]).contains(message));
 }
+
+#[test]
+fn a_secret_that_is_read_as_a_key_is_not_shown() {
+    for (auth, hint) in [
+        ("{hmac_secret_key: pass,hunter2}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key:hunter2.hunter2}", "hmac_secret_key: needs a space after its colon"),
+    ] {
+        let tenants = format!("[{{id: a, auth: {auth}}}]");
+        let dir = WorkDir::with(&[("server.yaml", &format!("upstream: {{tenants: {tenants}}}"))]);
+        let from_variable = load("server", &[("PIKO_UPSTREAM_TENANTS", &tenants)]);
+        let from_file = dir.run("config print --effective server -- --config.path=server.yaml", &[]);
+        let checked = dir.run("config check server.yaml", &[]);
+        for outcome in [from_variable, from_file, checked] {
+            assert!(outcome.stderr.contains(hint) && !outcome.stderr.contains("hunter2"), "{outcome:?}");
+        }
+    }
+}
