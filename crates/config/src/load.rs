@@ -1,6 +1,7 @@
 //! Layering of file, environment and flags into one validated configuration.
 
 use std::cell::RefCell;
+use std::net::Ipv6Addr;
 use std::path::Path;
 
 use piko_units::{ConfigSpec, Invalid};
@@ -243,11 +244,25 @@ fn parse_value(key: &Key, setting: &Setting) -> Result<Value, Invalid> {
         // An empty variable must not pass for null, which would remove an optional limit of the file.
         Shape::Number => serde_yaml::from_str(text).map_or_else(|_| text.into(), Value::Number),
         Shape::Text => text.into(),
-        Shape::List => {
-            let items = setting.texts.iter().flat_map(|text| text.split(','));
-            Value::Sequence(items.map(str::trim).filter(|s| !s.is_empty()).map(Value::from).collect())
-        }
+        Shape::List => parse_list(key, &setting.texts.join(","))?,
         Shape::Structs => structured::parse(key, text)?,
     };
     Ok(value)
+}
+
+/// Splits a list at its commas.
+fn parse_list(key: &Key, text: &str) -> Result<Value, Invalid> {
+    // The brackets would become part of the items, so a list of headers to hide would hide none.
+    if is_yaml_list(text.trim()) {
+        return Err(Invalid::new(&key.path, "separate the items with commas, without brackets or quotes"));
+    }
+    let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+    Ok(Value::Sequence(items.map(Value::from).collect()))
+}
+
+/// Whether the text is written like `[a, b]`. An IPv6 address, such as `[::1]`, has brackets too.
+fn is_yaml_list(text: &str) -> bool {
+    let Some(items) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) else { return false };
+    let first = items.split([']', '%']).next().unwrap_or_default();
+    !items.is_empty() && first.parse::<Ipv6Addr>().is_err()
 }

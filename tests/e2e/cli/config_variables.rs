@@ -53,6 +53,21 @@ fn an_empty_key_of_a_tenant_is_reported_if_no_other_applies() {
 }
 
 #[test]
+fn a_list_in_brackets_is_refused() {
+    let variable = "PIKO_PROXY_ACCESS_LOG_REQUEST_HEADERS_BLOCK_LIST";
+    for list in [r#"["x-secret","x-key"]"#, "[x-secret, x-key]", "[x-secret]"] {
+        let outcome = load("server", &[(variable, list)]);
+        assert_eq!(outcome.code, Some(78), "{outcome:?}");
+        assert!(
+            outcome.stderr.contains(&format!("{variable}: separate the items with commas")),
+            "{outcome:?}"
+        );
+    }
+    let addresses = load("server", &[("PIKO_CLUSTER_JOIN", "[::1]:8003,[::1]")]);
+    assert!(addresses.stdout.contains(r#"join: ["[::1]:8003","[::1]"]"#), "{addresses:?}");
+}
+
+#[test]
 fn a_secret_that_is_read_as_a_key_is_not_shown() {
     for (auth, hint) in [
         ("{hmac_secret_key: pass,hunter2}", "a value with a comma needs quotes"),
