@@ -73,8 +73,14 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
         && errors.is_empty()
     {
         let (mut root, _) = parsed.merge(&positions);
-        // An invalid variable is not a fault of the file.
-        let overrides = Overrides::apply::<T>(&mut root, &positions, None).unwrap_or_default();
+        let overrides = match Overrides::apply::<T>(&mut root, &positions, None) {
+            Ok(overrides) => overrides,
+            Err(error) => {
+                // An invalid variable is not a fault of the file.
+                environment_errors.push(error);
+                Overrides::default()
+            }
+        };
         if expand {
             environment_errors.extend(structured::check_references::<T>().err());
         }

@@ -83,3 +83,16 @@ fn a_secret_that_is_read_as_a_key_is_not_shown() {
         }
     }
 }
+
+#[test]
+fn the_check_reports_an_invalid_variable() {
+    let dir = WorkDir::with(&[("agent.yaml", "endpoints: [a/1]\nconnect: {url: 'http://127.0.0.1:1'}")]);
+    for (line, code) in [("config check agent.yaml", 0), ("config check --live agent.yaml", 78)] {
+        let outcome = dir.run(line, &[("PIKO_CONNECT_TIMEOUT", "soon")]);
+        assert_eq!(outcome.code, Some(code), "{outcome:?}");
+        assert!(
+            outcome.stderr.contains("PIKO_CONNECT_TIMEOUT: \"soon\" is not a valid duration"),
+            "{outcome:?}"
+        );
+    }
+}
