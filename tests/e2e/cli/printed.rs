@@ -47,7 +47,7 @@ impl Shell {
     async fn run(&self, command: &str, code: i32) -> String {
         let mut program = self.start(command);
         assert_eq!(program.ended(command).await.code(), Some(code), "{command}");
-        program.log()
+        program.output()
     }
 
     /// Repeats the command until its output has `expected`.
@@ -55,7 +55,7 @@ impl Shell {
         eventually(command, || async {
             let mut program = self.start(command);
             program.ended(command).await;
-            program.log().contains(expected).then_some(())
+            program.output().contains(expected).then_some(())
         })
         .await;
     }

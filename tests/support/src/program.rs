@@ -66,15 +66,22 @@ impl Program {
     }
 
     /// Returns the output so far.
-    pub fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+    pub fn output(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.dir.path().join("log")).unwrap_or_default()).into_owned()
     }
 
-    /// Waits for a whole line of the log that contains `text`.
+    /// Returns the whole lines of the output. A read can see half of a line that the program is still writing.
+    pub fn log(&self) -> String {
+        let mut log = self.output();
+        log.truncate(log.rfind('\n').map_or(0, |newline| newline + 1));
+        log
+    }
+
+    /// Waits for a line of the log that contains `text`.
     pub async fn line_with(&self, text: &str) -> String {
         eventually(text, || async {
             let log = self.log();
-            let line = log.split_inclusive('\n').find(|line| line.contains(text) && line.ends_with('\n'));
+            let line = log.lines().find(|line| line.contains(text));
             line.map(|line| line.trim().to_owned())
         })
         .await
@@ -120,7 +127,7 @@ impl Drop for Program {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            let log = self.log();
+            let log = self.output();
             let first = log.lines().count().saturating_sub(LOG_TAIL);
             let tail: Vec<_> = log.lines().skip(first).collect();
             eprintln!("--- end of the log of process {} ---\n{}", self.pid(), tail.join("\n"));
