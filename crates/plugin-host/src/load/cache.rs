@@ -149,6 +149,16 @@ mod tests {
 
     use super::*;
 
+    /// Returns a cache that holds an empty component under this digest.
+    fn cache_with(digest: &str) -> (tempfile::TempDir, Cache, Engine, Component) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cache = Cache::open(&dir.path().join("cache")).expect("opens");
+        let engine = Engine::default();
+        let component = Component::new(&engine, "(component)").expect("compiles");
+        cache.put(&engine, digest, &component).expect("written");
+        (dir, cache, engine, component)
+    }
+
     #[test]
     fn a_directory_others_can_write_to_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -159,11 +169,7 @@ mod tests {
 
     #[test]
     fn a_file_of_another_user_is_ignored() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::open(&dir.path().join("cache")).expect("opens");
-        let engine = Engine::default();
-        let component = Component::new(&engine, "(component)").expect("compiles");
-        cache.put(&engine, "d1", &component).expect("written");
+        let (_dir, cache, engine, _) = cache_with("d1");
         assert!(cache.get(&engine, "d1").is_some());
         let other_user = rustix::process::geteuid().as_raw() + 1;
         if let Err(error) = std::os::unix::fs::chown(cache.path(&engine, "d1"), Some(other_user), None) {
@@ -174,11 +180,7 @@ mod tests {
 
     #[test]
     fn untrusted_files_are_ignored() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::open(&dir.path().join("cache")).expect("opens");
-        let engine = Engine::default();
-        let component = Component::new(&engine, "(component)").expect("compiles");
-        cache.put(&engine, "d1", &component).expect("written");
+        let (dir, cache, engine, component) = cache_with("d1");
         let path = cache.path(&engine, "d1");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).expect("chmod");
         assert!(cache.get(&engine, "d1").is_none(), "world-writable");
@@ -220,11 +222,7 @@ mod tests {
 
     #[test]
     fn corrupt_file_is_a_miss() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::open(&dir.path().join("cache")).expect("opens");
-        let engine = Engine::default();
-        let component = Component::new(&engine, "(component)").expect("compiles");
-        cache.put(&engine, "d1", &component).expect("written");
+        let (_dir, cache, engine, _) = cache_with("d1");
         assert!(cache.get(&engine, "d1").is_some());
         assert!(cache.get(&engine, "d2").is_none());
         let path = cache.path(&engine, "d1");
