@@ -28,7 +28,7 @@ pub(crate) fn parse(key: &Key, text: &str) -> Result<Value, Invalid> {
 /// Rejects a reference such as `${KEY}` in a guard. Call it if the file's references are expanded: the author then
 /// expects the same here, and the text of the reference could become a password that anyone can guess.
 pub(crate) fn check_references<T: ConfigSpec>() -> Result<(), ConfigError> {
-    for entry in entries::<T>() {
+    for entry in entries(&keys::of::<T>()) {
         let Some(reference) = reference_in(&entry.text) else { continue };
         if is_guard(&entry.key) && expand::quotable(reference).is_some() {
             let message = not_expanded(&entry.key, reference);
@@ -39,11 +39,11 @@ pub(crate) fn check_references<T: ConfigSpec>() -> Result<(), ConfigError> {
 }
 
 /// Warns about what a template may have left in a variable: a reference, or an empty key for a tenant's clients.
-pub(crate) fn warnings<T: ConfigSpec>(config: &Json) -> Vec<String> {
+pub(crate) fn warnings(keys: &[Key], config: &Json) -> Vec<String> {
     let root = serde_yaml::to_value(config).unwrap_or_default();
     let has_shared_key = open_port(&root, "proxy.auth.hmac_secret_key").is_none();
     let mut all = Vec::new();
-    for Entry { variable, key, text } in entries::<T>() {
+    for Entry { variable, key, text } in entries(keys) {
         if let Some(reference) = reference_in(&text) {
             all.push(format!("{variable}: {}", not_expanded(&key, reference)));
         }
@@ -70,9 +70,9 @@ struct Entry {
 }
 
 /// Returns the strings in the structured variables of this environment.
-fn entries<T: ConfigSpec>() -> Vec<Entry> {
+fn entries(keys: &[Key]) -> Vec<Entry> {
     let mut all = Vec::new();
-    for key in keys::of::<T>().iter().filter(|key| key.shape == Shape::Structs) {
+    for key in keys.iter().filter(|key| key.shape == Shape::Structs) {
         let variable = keys::env(&key.path);
         let Ok(text) = std::env::var(&variable) else { continue };
         // Loading reports an invalid variable.

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use crate::compat::removed;
 use crate::document::{self, Document};
-use crate::empty::AUTH_KEYS;
+use crate::empty::{AUTH_KEYS, token_key_owner};
 use crate::flags::Flags;
 use crate::keys::{self, Key};
 use crate::positions::Positions;
@@ -37,7 +37,7 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     };
     let origin = |key: &Key| effective::origin(flags, None, key).or_else(|| by_reference(key));
     all.extend(empty_auth_keys(&json, &keys, origin));
-    all.extend(structured::warnings::<T>(&json));
+    all.extend(structured::warnings(&keys, &json));
     let files = || document.iter().flat_map(|document| &document.files);
     all.extend(files().flat_map(|file| references::warnings(file, flags.expands())));
     let references = files().flat_map(|file| &file.references);
@@ -135,9 +135,8 @@ fn empty_auth_keys(json: &Json, keys: &[Key], origin: impl Fn(&Key) -> Option<St
     let given =
         |path: &str| json.pointer(&format!("/{}", path.replace('.', "/"))).is_some_and(|value| value != "");
     let describe = |key: &Key| {
-        let (port, name) = key.path.split_once(".auth.")?;
-        let is_open = AUTH_KEYS.contains(&name)
-            && !AUTH_KEYS.iter().any(|auth_key| given(&format!("{port}.auth.{auth_key}")));
+        let port = token_key_owner(&key.path)?;
+        let is_open = !AUTH_KEYS.iter().any(|auth_key| given(&format!("{port}.auth.{auth_key}")));
         let origin = origin(key).filter(|_| is_open)?;
         Some(format!("{}: is empty ({origin}), so the {port} port does not require a token", key.path))
     };
