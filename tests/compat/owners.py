@@ -52,19 +52,19 @@ def _config(data_dir: Path, keys: Keys, join: tuple[str, ...] = ()) -> dict[str,
     return config
 
 
-def _start_agent(piko: Program, stack: ExitStack, node: Node, tenant: str) -> Process:
-    """Start an agent that claims the host and the port, with a token that grants both."""
-    token = sign({"piko": {"endpoints": ["shop", "database"], "hosts": [HOST], "ports": [PORT]}}, SECRET + tenant)
+def _start_agent(piko: Program, stack: ExitStack, node: Node) -> Process:
+    """Start an agent of `acme` that claims the host and the port, with a token that grants both."""
+    token = sign({"piko": {"endpoints": ["shop", "database"], "hosts": [HOST], "ports": [PORT]}}, SECRET + "acme")
     service = reserve_addr(stack)
     config = {
-        "connect": {"url": f"http://{node.upstream}", "token": token, "tenant_id": tenant, "tunnels": 1},
+        "connect": {"url": f"http://{node.upstream}", "token": token, "tenant_id": "acme", "tunnels": 1},
         "listeners": [
             {"endpoint_id": "shop", "addr": service, "hosts": [HOST]},
             {"endpoint_id": "database", "addr": service, "protocol": "tcp", "remote_port": PORT},
         ],
         "inspect": {"disable": True},
     }
-    return spawn(piko, stack, f"owners-{tenant}", ["agent", "start"], config)
+    return spawn(piko, stack, "owners-agent", ["agent", "start"], config)
 
 
 def _has_claims(node: Node, state: str) -> bool:
@@ -88,7 +88,7 @@ def _check_claims(piko: Program, stack: ExitStack, released: Path) -> Iterator[s
     node = _start_from(piko, stack, released, KEYS[released.name])
     if not _has_claims(node, "reserved"):
         yield "the host and the port are not reserved"
-    agent = _start_agent(piko, stack, node, "acme")
+    agent = _start_agent(piko, stack, node)
 
     def has_returned() -> bool:
         agent.ensure_running()
@@ -126,7 +126,7 @@ def write(binary: Path, out: Path) -> None:
         current = start_node(piko, stack, "current", _config(out / "current", STALE_KEYS))
         config = _config(out / "stale", STALE_KEYS, (current.gossip,))
         stale = start_node(piko, stack, "stale", config)
-        _start_agent(piko, stack, current, "acme")
+        _start_agent(piko, stack, current)
         wait_for("the claims", lambda: _has_claims(stale, "active"))
         for keys in (_without(STALE_KEYS, "reused"), CURRENT_KEYS):
             write_config(piko, "current", _config(out / "current", keys))
