@@ -1,5 +1,8 @@
 //! Empty variables and flags that would disable a guard. Compose and shell scripts pass an unset variable on as empty.
 
+use std::collections::BTreeSet;
+
+use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::error::ConfigError;
@@ -68,6 +71,21 @@ pub(crate) fn open_port<'k>(root: &Value, key: &'k str) -> Option<&'k str> {
     // With tenants, only their keys verify agents.
     let has_tenants = port == "upstream" && has_value(root, "upstream.tenants");
     (!has_key && !has_tenants).then_some(port)
+}
+
+/// Returns the token keys of the tenants whose clients need no token, since neither they nor the proxy port have a key.
+pub(crate) fn keys_of_open_tenants(config: &Json) -> BTreeSet<String> {
+    let root = serde_yaml::to_value(config).unwrap_or_default();
+    if open_port(&root, "proxy.auth.hmac_secret_key").is_none() {
+        return BTreeSet::new();
+    }
+    let is_open = |key: &str, _: &str| key.starts_with("proxy.tenants.") && open_port(&root, key).is_some();
+    keys::strings(config, &is_open).into_iter().map(|(key, _)| key).collect()
+}
+
+/// The warning for one of the [`keys_of_open_tenants`] that someone has set to an empty value.
+pub(crate) fn open_tenant_warning(key: &str, origin: &str) -> String {
+    format!("{key}: is empty ({origin}), so the tenant's clients do not need a token")
 }
 
 /// Rejects the first override that disables a guard. `root` has all layers applied. An empty value that replaces

@@ -5,7 +5,7 @@ use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::compat::switches;
-use crate::empty::{is_guard, open_port};
+use crate::empty::{is_guard, keys_of_open_tenants, open_tenant_warning};
 use crate::error::ConfigError;
 use crate::expand;
 use crate::input::limits::Budget;
@@ -40,15 +40,14 @@ pub(crate) fn check_references<T: ConfigSpec>() -> Result<(), ConfigError> {
 
 /// Warns about what a template may have left in a variable: a reference, or an empty key for a tenant's clients.
 pub(crate) fn warnings(keys: &[Key], config: &Json) -> Vec<String> {
-    let root = serde_yaml::to_value(config).unwrap_or_default();
-    let has_shared_key = open_port(&root, "proxy.auth.hmac_secret_key").is_none();
+    let open_keys = keys_of_open_tenants(config);
     let mut all = Vec::new();
     for Entry { variable, key, text } in entries(keys) {
         if let Some(reference) = reference_in(&text) {
             all.push(format!("{variable}: {}", not_expanded(&key, reference)));
         }
-        if key.starts_with("proxy.tenants.") && !has_shared_key && open_port(&root, &key).is_some() {
-            all.push(format!("{key}: is empty ({variable}), so the tenant's clients do not need a token"));
+        if open_keys.contains(&key) {
+            all.push(open_tenant_warning(&key, &variable));
         }
     }
     all.truncate(MAX_REPORTED);

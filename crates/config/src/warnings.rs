@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use crate::compat::removed;
 use crate::document::{self, Document};
-use crate::empty::{AUTH_KEYS, token_key_owner};
+use crate::empty::{AUTH_KEYS, keys_of_open_tenants, open_tenant_warning, token_key_owner};
 use crate::flags::Flags;
 use crate::keys::{self, Key};
 use crate::positions::Positions;
@@ -78,6 +78,7 @@ fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Po
         all.extend(world_readable(Path::new(path)).map(|hint| format!("{key}: {hint}")));
     }
     if let Some(positions) = positions {
+        all.extend(empty_tenant_keys(json, positions));
         // Header values are redacted in case they are secret, but most are not.
         let is_secret = |key: &str, text: &str| {
             text == Secret::SHOWN && !(key.starts_with("proxy.endpoints.") && key.contains(".headers."))
@@ -97,6 +98,17 @@ fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Po
         at.map_or(warning.clone(), |at| format!("{warning} ({at})"))
     }));
     all
+}
+
+/// Warns about each empty key in the file that leaves a tenant open, as an unset value in a template does.
+fn empty_tenant_keys(json: &Json, positions: &Positions) -> Vec<String> {
+    let describe = |key: String| {
+        if !positions.find(&key)?.is_present {
+            return None;
+        }
+        Some(open_tenant_warning(&key, &positions.show(&key)?))
+    };
+    keys_of_open_tenants(json).into_iter().filter_map(describe).take(references::MAX_REPORTED).collect()
 }
 
 /// Whether it is the URL of a store without credentials. Other URLs may have a secret in their path.

@@ -121,6 +121,23 @@ adnim: {}
 }
 
 #[test]
+fn an_empty_key_that_leaves_a_tenant_open_is_reported() {
+    let key = "0123456789abcdef0123456789abcdef";
+    for (shared, own, warnings) in [
+        ("{}", "{hmac_secret_key: ''}", 1),
+        ("{}", "{}", 0),
+        ("{}", "{hmac_secret_key: KEY, rsa_public_key: ''}", 0),
+        ("{hmac_secret_key: KEY}", "{hmac_secret_key: ''}", 0),
+    ] {
+        let text = format!("proxy: {{auth: {shared}, tenants: {{a: {{domains: [a.test], auth: {own}}}}}}}");
+        let dir = WorkDir::with(&[("server.yaml", &text.replace("KEY", key))]);
+        let outcome = dir.run("config check server.yaml", &[]);
+        let found = outcome.stderr.matches("so the tenant's clients do not need a token").count();
+        assert_eq!((outcome.code, found), (Some(0), warnings), "{text}: {outcome:?}");
+    }
+}
+
+#[test]
 fn a_typo_hides_no_other_message() {
     let text = "\
 proxy:
