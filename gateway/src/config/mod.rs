@@ -20,6 +20,7 @@ mod proxy;
 mod public_ports;
 mod public_url;
 pub(crate) mod secret;
+mod trusted_proxies;
 mod values;
 pub(crate) mod warnings;
 pub(crate) mod weakened;
@@ -60,7 +61,7 @@ pub use ports::{AdminConfig, NodeTlsConfig, PeerConfig, RebalanceConfig, TenantC
 pub use proxy::{HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, UnderscoreHeaders};
 pub use public_ports::PublicPortsConfig;
 pub use public_url::{Public, PublicUrl};
-pub use values::TrustedProxies;
+pub use trusted_proxies::TrustedProxies;
 pub(crate) use warnings::ListenerTrustWarning;
 
 /// A node's configuration.

@@ -15,23 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use super::acme::{AcmeConfig, CertificateConfig};
 use super::ineffective::check_auth;
-use super::values::{TrustedProxies, bind, check_domain};
+use super::trusted_proxies::{TRUSTED, TrustedProxies};
+use super::values::{bind, check_domain};
 use super::{ConnectionsConfig, LimitsConfig, PublicPortsConfig, PublicUrl};
 use piko_policy::config::{AuthProviders, EndpointConfig};
 use piko_policy::normal_domain;
-
-/// Loopback, private, link-local, carrier-grade NAT and unique local networks (RFC 1918, 3927, 6598, 4193, 4291).
-const TRUSTED: [&str; 9] = [
-    "127.0.0.0/8",
-    "::1/128",
-    "10.0.0.0/8",
-    "172.16.0.0/12",
-    "192.168.0.0/16",
-    "169.254.0.0/16",
-    "fe80::/10",
-    "100.64.0.0/10",
-    "fc00::/7",
-];
 
 /// The proxy port.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]

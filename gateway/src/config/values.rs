@@ -1,31 +1,7 @@
-//! Value types specific to the node configuration: trusted proxy networks and domains.
+//! Value types specific to the node configuration: domains and listen addresses.
 
-use std::net::IpAddr;
-use std::sync::Arc;
-
-use piko_policy::{Networks, normal_domain};
+use piko_policy::normal_domain;
 use piko_units::{BindAddr, Invalid};
-
-/// The proxies trusted to report a client's address: `proxy.trusted_proxies`.
-#[derive(Debug, Clone, Default)]
-pub struct TrustedProxies(Arc<Networks>);
-
-impl TrustedProxies {
-    /// Parses networks such as `10.0.0.0/8` and single addresses.
-    ///
-    /// # Errors
-    /// Returns an error that names the invalid entry.
-    pub fn parse(networks: &[String]) -> Result<TrustedProxies, Invalid> {
-        let networks =
-            Networks::parse(networks).map_err(|message| Invalid::new("proxy.trusted_proxies", message))?;
-        Ok(TrustedProxies(Arc::new(networks)))
-    }
-
-    /// Whether `ip` is trusted. IPv4-mapped addresses (`::ffff:10.0.0.1`) are matched as IPv4.
-    pub fn contains(&self, ip: IpAddr) -> bool {
-        self.0.contains(ip)
-    }
-}
 
 /// Validates a domain.
 ///
