@@ -88,7 +88,7 @@ impl LocalListener {
         };
         let (port, cancel) =
             (Port::new(LIMITS, Arc::new(Counts::new("forward")), Rejections::default()), stop.clone());
-        let serve = move |AcceptedConnection { stream, from, permit }| {
+        let serve = move |AcceptedConnection { stream, from, permit, .. }| {
             let (serving, cancel) = (serve(AbortOnDrop::new(Box::new(stream))), cancel.clone());
             async move {
                 // A TCP connection may be silent for days, so it must never be evicted as idle.

@@ -54,7 +54,8 @@ pub(crate) fn challenge(
     method: &Method,
     request_id: Option<&HeaderValue>,
 ) -> StatusCode {
-    let body = Bytes::from(failure::body(LOGIN_REQUIRED.message, LOGIN_REQUIRED.code, None, request_id));
+    let fields = failure::BodyFields { request_id, ..failure::BodyFields::default() };
+    let body = Bytes::from(failure::body(LOGIN_REQUIRED.message, LOGIN_REQUIRED.code, fields));
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::UNAUTHORIZED;
     let out = response.headers_mut();

@@ -46,6 +46,8 @@ pub struct AcceptedConnection {
     pub stream: TcpStream,
     /// The socket's peer address, or the client address from [`AcceptedConnection::read_proxy_header`].
     pub from: SocketAddr,
+    /// The socket's peer, if it has replaced `from` with a PROXY protocol header.
+    pub proxy: Option<IpAddr>,
     /// Must be held for the lifetime of the connection.
     pub permit: Permit,
 }
@@ -260,7 +262,7 @@ impl Port {
         let task = if to.id() == Handle::current().id() {
             self.tasks.spawn(async move {
                 let _held = held;
-                serve(AcceptedConnection { stream, from, permit }).await;
+                serve(AcceptedConnection { stream, from, proxy: None, permit }).await;
             })
         } else {
             // Deregister from this thread's reactor, so that only the serving runtime polls the socket.
@@ -269,7 +271,7 @@ impl Port {
             let moved = async move {
                 let _held = held;
                 match stream.and_then(TcpStream::from_std) {
-                    Ok(stream) => serve(AcceptedConnection { stream, from, permit }).await,
+                    Ok(stream) => serve(AcceptedConnection { stream, from, proxy: None, permit }).await,
                     Err(e) => counts.record(Reason::AcceptFailed, &e),
                 }
             };

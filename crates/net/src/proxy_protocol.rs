@@ -85,7 +85,7 @@ impl AcceptedConnection {
             return Some(self);
         }
         let from = self.from;
-        Some(AcceptedConnection { from, ..self.read_proxy_header().await? })
+        Some(AcceptedConnection { from, proxy: None, ..self.read_proxy_header().await? })
     }
 
     /// Reads the load balancer's header and replaces the peer address with the client's. Without a valid header,
@@ -93,7 +93,10 @@ impl AcceptedConnection {
     pub async fn read_proxy_header(mut self) -> Option<AcceptedConnection> {
         let header = timeout(HEADER_TIMEOUT, read(&mut self.stream)).await;
         match header.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
-            Ok(client) => Some(AcceptedConnection { from: client.unwrap_or(self.from), ..self }),
+            Ok(Some(client)) => {
+                Some(AcceptedConnection { from: client, proxy: Some(self.from.ip()), ..self })
+            }
+            Ok(None) => Some(self),
             Err(e) => {
                 self.permit.counts().record(Reason::NoProxyHeader, &format_args!("{}: {e}", self.from.ip()));
                 None

@@ -9,6 +9,7 @@ use serde::Serialize;
 use smol_str::SmolStr;
 
 use crate::auth::request::Identity;
+use crate::client_address::Distrust;
 use crate::cors::Cors;
 use crate::credentials::Credentials;
 use crate::head::remove_if;
@@ -47,6 +48,8 @@ pub(crate) struct Effects {
     pub(crate) cors: Option<Arc<Cors>>,
     /// The rule for the access log: the one that denied or would have, or else the last that decided.
     pub(crate) rule: Option<(SmolStr, Decision)>,
+    /// Why a rule denied a request that has what the rule asks for.
+    pub(crate) distrust: Option<Distrust>,
     /// Every decision, in a simulation.
     pub(crate) trace: Option<Vec<Step>>,
 }

@@ -1,13 +1,12 @@
 //! A request as policies see it, and their reasons to stop it.
 
-use std::net::IpAddr;
-
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use piko_wire::Protocol;
 use pingora_http::RequestHeader;
 
 use crate::auth::request::AuthRequest;
+use crate::client_address::ClientAddress;
 use crate::failure::Failure;
 use crate::matcher::claims::Claims;
 use crate::resolve::Token;
@@ -21,8 +20,8 @@ pub struct PolicyRequest<'a> {
     pub host: &'a str,
     /// The client used TLS, to the node or to a trusted proxy.
     pub is_secure: bool,
-    /// The client's address, if it is known.
-    pub client: Option<IpAddr>,
+    /// The client's address.
+    pub client: &'a ClientAddress,
     /// HTTP, or a TCP connection.
     pub protocol: Protocol,
     /// The client's certificate chain.
@@ -70,6 +69,6 @@ impl From<Failure> for Stop {
 impl PolicyRequest<'_> {
     pub(crate) fn for_auth(&self) -> AuthRequest<'_> {
         let PolicyRequest { host, is_secure, client, certificates, .. } = *self;
-        AuthRequest { head: self.head, host, is_secure, client, certificates }
+        AuthRequest { head: self.head, host, is_secure, client: client.ip(), certificates }
     }
 }

@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 use smol_str::SmolStr;
 
 use crate::authorize::authorize;
+use crate::client_address::ClientAddress;
 use crate::effects::Step;
 use crate::evaluate::Evaluation;
 use crate::failure::Failure;
@@ -195,9 +196,10 @@ impl Simulation<'_> {
             map.remove(headers::DESTINATION);
             addr.iter().for_each(|addr| addr.write(map));
         });
+        let client = ClientAddress::new(request.client_ip);
         let result = bound.map_err(Stop::Fail).and_then(|(token, mut destination)| {
             if self.set.has_policies() {
-                let mut policy_request = self.request(&mut head, host, protocol, &token, request);
+                let mut policy_request = self.request(&mut head, host, protocol, &token, &client);
                 let mut evaluation = Evaluation::new(self.set, &mut policy_request, &mut state);
                 evaluation.assumed = Some(Assumed { via, claims: &request.claims });
                 destination = evaluation.start(destination).now_or_never().ok_or(Failure::Internal)??;
@@ -231,14 +233,14 @@ impl Simulation<'_> {
         host: Option<&'r str>,
         protocol: Protocol,
         token: &'r Token,
-        simulated: &SimulatedRequest,
+        client: &'r ClientAddress,
     ) -> PolicyRequest<'r> {
         PolicyRequest {
             body_length: framing::content_length(&head.headers).ok().flatten(),
             head,
             host: host.unwrap_or_default(),
             is_secure: true,
-            client: simulated.client_ip,
+            client,
             protocol,
             certificates: &[],
             token,

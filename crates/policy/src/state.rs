@@ -10,6 +10,7 @@ use smol_str::SmolStr;
 
 use crate::auth::request::Identity;
 use crate::body::Body;
+use crate::client_address::Distrust;
 use crate::config::CompressSettings;
 use crate::effects::Effects;
 use crate::entry::Entry;
@@ -54,6 +55,11 @@ impl PolicyState {
     /// The rule that denied the request or would have, or else the last that decided.
     pub fn rule(&self) -> Option<&(SmolStr, Decision)> {
         self.effects.rule.as_ref()
+    }
+
+    /// Why a rule denied the request, or would have, although the request has what the rule asks for.
+    pub fn distrust(&self) -> Option<Distrust> {
+        self.effects.distrust
     }
 
     /// Whether the request, as it is now, has been checked and may be served.
@@ -146,7 +152,12 @@ impl PolicyState {
     }
 
     /// Records that a listener's policy has denied the request. `cookies` renew a login session all the same.
-    pub fn deny_by_listener(&mut self, cookies: impl IntoIterator<Item = (HeaderName, HeaderValue)>) {
+    pub fn deny_by_listener(
+        &mut self,
+        distrust: Option<Distrust>,
+        cookies: impl IntoIterator<Item = (HeaderName, HeaderValue)>,
+    ) {
+        self.effects.distrust = distrust;
         self.effects.rule = Some(("listener".into(), Decision::Denied));
         self.effects.response_headers.extend(cookies);
     }

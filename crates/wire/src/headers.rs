@@ -45,6 +45,8 @@ pub const THROUGH: HeaderName = HeaderName::from_static("x-piko-through");
 pub const AFFINITY: HeaderName = HeaderName::from_static("x-piko-affinity");
 /// Node to node: no other candidate remains, so use an ejected upstream rather than refuse the request.
 pub const FINAL_ATTEMPT: HeaderName = HeaderName::from_static("x-piko-last-try");
+/// Node to node, on a listener's denial: the proxy whose report of the client's address the listener did not accept.
+pub const UNVOUCHED_PROXY: HeaderName = HeaderName::from_static("x-piko-unvouched-proxy");
 
 /// The `Upgrade` protocol for a raw TCP connection. WebSocket can carry one too.
 pub const TCP_UPGRADE_TOKEN: &str = "piko-tcp";

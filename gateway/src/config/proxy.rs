@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acme::{AcmeConfig, CertificateConfig};
 use super::ineffective::check_auth;
-use super::trusted_proxies::{TRUSTED, TrustedProxies};
+use super::trusted_proxies::{self, TrustedProxies};
 use super::values::{bind, check_domain};
 use super::{ConnectionsConfig, LimitsConfig, PublicPortsConfig, PublicUrl};
 use piko_policy::config::{AuthProviders, EndpointConfig};
@@ -41,7 +41,7 @@ pub struct ProxyConfig {
     pub logins: BTreeMap<String, LoginConfig>,
     /// Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are
     /// trusted. For all other clients, the node overwrites these headers. `[]`: trust none. Default: loopback and
-    /// private networks.
+    /// private networks, of which only loopback can report an address that passes an allow list.
     pub trusted_proxies: Vec<String>,
     /// Require a PROXY protocol header on connections from `trusted_proxies` (HAProxy: `send-proxy-v2`; AWS Network
     /// Load Balancer: `proxy_protocol_v2.enabled`). Their connections are closed if it is missing, so list only the
@@ -181,7 +181,7 @@ impl Default for ProxyConfig {
             timeout: HumanDuration::secs(60),
             endpoints: BTreeMap::new(),
             logins: BTreeMap::new(),
-            trusted_proxies: TRUSTED.map(str::to_owned).into(),
+            trusted_proxies: trusted_proxies::default_ranges(),
             proxy_protocol: false,
             domains: Vec::new(),
             public_url: String::new(),

@@ -1,6 +1,7 @@
 //! Transport-level helpers for client connections: Pingora's digest, ALPN and lingering close.
 
 use std::io::{self, IoSlice};
+use std::net::IpAddr;
 #[cfg(unix)]
 use std::os::fd::AsRawFd as _;
 #[cfg(windows)]
@@ -26,6 +27,8 @@ use super::tls_info;
 pub(crate) struct ConnInfo {
     pub(super) digest: Arc<Digest>,
     pub(super) tls: Option<Arc<TlsInfo>>,
+    /// The peer that reported the client's address in a PROXY protocol header.
+    pub(super) proxy: Option<IpAddr>,
     /// Only on the proxy port.
     pub(crate) share: Option<Arc<ConnectionShare>>,
 }
@@ -35,6 +38,7 @@ impl ConnInfo {
         ConnInfo {
             digest: digest(conn),
             tls: tls_info::of(conn).map(Arc::new),
+            proxy: conn.proxy(),
             share: Some(Arc::new(ConnectionShare::new(conn.watch()))),
         }
     }
@@ -49,6 +53,7 @@ impl ConnInfo {
         ConnInfo {
             digest: Arc::new(Digest { socket_digest: Some(Arc::new(socket)), ..Digest::default() }),
             tls: None,
+            proxy: None,
             share: None,
         }
     }

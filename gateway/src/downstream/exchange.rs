@@ -2,6 +2,7 @@
 //!
 //! Upload and download never wait for each other, so every method takes `&self` and locks for a single poll.
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
@@ -139,6 +140,7 @@ pub(crate) trait ClientExchange: Send + Sync + 'static {
 pub(super) struct Attached {
     pub(super) exchange: Arc<dyn ClientExchange>,
     pub(super) tls: Option<Arc<TlsInfo>>,
+    pub(super) proxy: Option<IpAddr>,
     pub(super) share: Option<Arc<ConnectionShare>>,
 }
 
@@ -150,6 +152,11 @@ pub(crate) fn of(head: &RequestHeader) -> Option<Arc<dyn ClientExchange>> {
 /// The share of a request's connection, if that is to the proxy port.
 pub(crate) fn share_of(head: &RequestHeader) -> Option<&ConnectionShare> {
     head.extensions.get::<Attached>()?.share.as_deref()
+}
+
+/// The peer that sent a PROXY protocol header on a request's connection.
+pub(crate) fn proxy_of(head: &RequestHeader) -> Option<IpAddr> {
+    head.extensions.get::<Attached>()?.proxy
 }
 
 /// The TLS handshake of a request's connection.

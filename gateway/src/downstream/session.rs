@@ -51,6 +51,7 @@ pub(crate) fn new(
     extensions.insert(Attached {
         exchange: exchange.clone(),
         tls: conn.tls.clone(),
+        proxy: conn.proxy,
         share: conn.share.clone(),
     });
     if let Some(failure) = refused {

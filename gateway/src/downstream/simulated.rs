@@ -65,7 +65,12 @@ pub(crate) fn open(request: Request<Bytes>) -> (Client, ServerSession) {
     let digest = Arc::new(Digest { socket_digest: Some(Arc::new(socket)), ..Digest::default() });
     (
         Client { send, receive },
-        session::new(head.into(), None, Arc::new(exchange), &ConnInfo { digest, tls: None, share: None }),
+        session::new(
+            head.into(),
+            None,
+            Arc::new(exchange),
+            &ConnInfo { digest, tls: None, proxy: None, share: None },
+        ),
     )
 }
 

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{HeaderName, HeaderValue, Response, header, request};
-use piko_policy::{AsSent, ListenerGuard, PolicySet, PolicyState, Stop};
+use piko_policy::{AsSent, Distrust, ListenerGuard, PolicySet, PolicyState, Stop};
+use piko_wire::failure::BodyFields;
 use piko_wire::{Protocol, headers};
 
 use crate::config::TrustedProxies;
-use crate::downstream::head::forwarded;
+use crate::downstream::head::connection::address_value;
+use crate::downstream::head::{client_chain, forwarded};
 
 /// The parts of the node's snapshot that a relayed request needs.
 pub(crate) struct LastHop {
@@ -26,38 +28,36 @@ pub(super) async fn admit(
     respond: &mut SendResponse<Bytes>,
 ) -> Option<Vec<(HeaderName, HeaderValue)>> {
     let as_sent = AsSent::read(head).unwrap_or_else(|| {
-        let client = forwarded::relayed_client(&head.headers, &last_hop.trusted_proxies);
+        let client = client_chain::relayed_client(&head.headers, &last_hop.trusted_proxies);
         AsSent::new(client, forwarded::is_forwarded_secure(&head.headers) == Some(true), Some(head))
     });
     let host = head.uri.authority().map_or("", |authority| authority.as_str());
     let decision = guard.check(&last_hop.policies, &as_sent, host, protocol).await;
     let mut state = PolicyState::default();
-    let (result, cookies) = (decision.apply(&mut head.headers, &mut state), state.into_cookies());
-    let Err(stop) = result else { return Some(cookies) };
-    deny(stop, cookies, head, respond);
+    let Err(stop) = decision.apply(&mut head.headers, &mut state) else { return Some(state.into_cookies()) };
+    deny(stop, state, head, respond);
     None
 }
 
 /// Sends the response to a request that the listener does not get.
-pub(super) fn deny(
-    stop: Stop,
-    cookies: Vec<(HeaderName, HeaderValue)>,
-    head: &request::Parts,
-    respond: &mut SendResponse<Bytes>,
-) {
+pub(super) fn deny(stop: Stop, state: PolicyState, head: &request::Parts, respond: &mut SendResponse<Bytes>) {
     let mut response = match stop {
         Stop::Respond(response) => *response,
         Stop::Fail(failure) => {
             let reply = failure.reply();
-            let mut response =
-                Response::new(Bytes::from(reply.body(None, head.headers.get(headers::REQUEST_ID))));
+            let fields =
+                BodyFields { request_id: head.headers.get(headers::REQUEST_ID), ..BodyFields::default() };
+            let mut response = Response::new(Bytes::from(reply.body(fields)));
             *response.status_mut() = reply.status;
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
             response.headers_mut().insert(headers::ERROR, HeaderValue::from_static(reply.code));
             response
         }
     };
-    for (name, value) in cookies {
+    if let Some(Distrust::UnvouchedProxy(proxy)) = state.distrust() {
+        response.headers_mut().insert(headers::UNVOUCHED_PROXY, address_value(proxy));
+    }
+    for (name, value) in state.into_cookies() {
         response.headers_mut().append(name, value);
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }

@@ -30,7 +30,7 @@ use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use crate::route::retry::{FailurePoint, RetryFacts};
 use crate::route::transport::{RequestSender, StreamError, Transport};
 use crate::route::{Criteria, InFlight, RemoteRetry, Router, fits_retry_buffer};
-use piko_policy::{AsSent, Failure, ListenerGuard};
+use piko_policy::{AsSent, Failure, ListenerGuard, PolicyState};
 
 /// In [`headers::FINAL_ATTEMPT`]: a node without an upstream has passed the request on, which happens at most once.
 const PASSED_ON: &str = "2";
@@ -200,7 +200,7 @@ impl Dispatch for Relay<'_> {
                 self.head = copy;
                 return Err(Failed { point: FailurePoint::NothingSent, error: Some(Reason::REFUSED_STREAM) });
             }
-            last_hop::deny(failure.into(), Vec::new(), &head, self.respond);
+            last_hop::deny(failure.into(), PolicyState::default(), &head, self.respond);
             return Ok(());
         }
         if self.last_hop.policies.has_logins() {

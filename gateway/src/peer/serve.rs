@@ -149,7 +149,7 @@ impl PeerPort {
 
 /// Authenticates and serves one inbound connection.
 async fn accept_link(accepted: AcceptedConnection, shared: Shared) {
-    let AcceptedConnection { stream, from: addr, permit } = accepted;
+    let AcceptedConnection { stream, from: addr, permit, .. } = accepted;
     if let Err(e) = first_byte(&stream, FIRST_BYTE_TIMEOUT).await {
         if e.kind() == std::io::ErrorKind::TimedOut {
             permit.counts().record(Reason::NoFirstByte, &addr.ip());

@@ -10,7 +10,8 @@ use piko_policy::Failure;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::shutdown::StreamTracker;
-use piko_wire::TenantId;
+use piko_wire::failure::BodyFields;
+use piko_wire::{TenantId, headers};
 use pingora_error::Result;
 use pingora_proxy::Session;
 use tokio::sync::watch;
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::compress;
 use super::context::RequestContext;
+use super::distrust;
 use super::filter::{request_id, wasm};
 use super::local_reply::{self, LocalReply};
 use crate::config::ProxyConfig;
@@ -106,7 +108,14 @@ impl Gateway {
         {
             reply.message = "endpoint serves only UDP datagrams";
         }
-        local_reply::for_failure(&reply, ctx.gone, session.req_header(), &self.snapshot.pages)
+        let request = session.req_header();
+        let hint = distrust::hint(failure, ctx);
+        let fields = BodyFields {
+            gone: ctx.gone,
+            hint: hint.as_deref(),
+            request_id: request.headers.get(headers::REQUEST_ID),
+        };
+        local_reply::for_failure(&reply, fields, request, &self.snapshot.pages)
     }
 
     /// Sends a response that this node generated.

@@ -38,7 +38,7 @@ use super::gateway::Gateway;
 use super::local_reply::LocalReply;
 use super::readmission::Rerouted;
 use super::reroutes::replaced;
-use super::{access_log, aliases, trace};
+use super::{access_log, aliases, distrust, trace};
 use crate::downstream::client::Client;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::{self, ClientInfo};
@@ -272,6 +272,7 @@ impl ProxyHttp for Gateway {
             endpoint.done(status, elapsed, received, sent);
         }
         ctx.plugins.iter_mut().for_each(|plugins| plugins.collect_state());
+        distrust::log(ctx);
         access_log::log(&self.access_log, session, ctx, status, code, elapsed);
         trace::finish(session, ctx, status, code);
         wasm::complete(session, ctx, status, code);

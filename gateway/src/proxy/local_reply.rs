@@ -1,9 +1,8 @@
 //! Local replies: responses that this node generates, as JSON, an HTML page or a gRPC status.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use http::{Response, StatusCode, Version, header};
+use piko_wire::failure::BodyFields;
 use piko_wire::{grpc, headers};
 use pingora_error::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
@@ -38,10 +37,10 @@ impl LocalReply {
     }
 }
 
-/// Builds the error response in the client's format. `gone` is the time since the endpoint's last upstream left.
+/// Builds the error response in the client's format. Only JSON has room for `fields`.
 pub(super) fn for_failure(
     reply: &Reply,
-    gone: Option<Duration>,
+    fields: BodyFields<'_>,
     request: &RequestHeader,
     pages: &Pages,
 ) -> Result<LocalReply> {
@@ -58,7 +57,7 @@ pub(super) fn for_failure(
     let body = match pages.of_node(reply, &request.headers) {
         Some(page) => page.render(&mut head, &request.headers)?,
         None => {
-            let body = Bytes::from(reply.body(gone, request.headers.get(headers::REQUEST_ID)));
+            let body = Bytes::from(reply.body(fields));
             head.insert_header(header::CONTENT_TYPE, "application/json")?;
             head.insert_header(header::CONTENT_LENGTH, body.len())?;
             head.insert_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")?;

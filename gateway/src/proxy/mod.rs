@@ -13,6 +13,7 @@ mod aliases;
 mod body_buffer;
 mod compress;
 mod context;
+mod distrust;
 mod filter;
 mod forward;
 #[cfg(any(test, fuzzing))]

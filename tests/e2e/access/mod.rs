@@ -1,5 +1,6 @@
 //! Tokens, tenants, logins and other guards.
 
+mod addresses;
 mod admission;
 mod admission_property;
 mod anonymous_forward;

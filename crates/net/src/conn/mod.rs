@@ -11,7 +11,7 @@ mod stream;
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -48,6 +48,7 @@ pub struct ConnLimits {
 pub struct Conn {
     io: Io,
     from: SocketAddr,
+    proxy: Option<IpAddr>,
     permit: Permit,
     limits: ConnLimits,
     ahead: ReadAhead,
@@ -102,7 +103,7 @@ impl Conn {
         acceptor: Option<&tls::ServerAcceptor>,
         limits: ConnLimits,
     ) -> Option<Conn> {
-        let AcceptedConnection { stream, from, permit } = accepted;
+        let AcceptedConnection { stream, from, proxy, permit } = accepted;
         if let Some(within) = limits.first_byte
             && let Err(e) = tls::first_byte(&stream, within).await
         {
@@ -112,7 +113,7 @@ impl Conn {
             return None;
         }
         match tls::accept(acceptor, stream, limits.tls).await {
-            Ok(io) => Some(Conn::new(io, from, permit, limits)),
+            Ok(io) => Some(Conn::new(io, from, proxy, permit, limits)),
             Err(e) => {
                 let timed_out = e.kind() == io::ErrorKind::TimedOut;
                 let reason = if timed_out { Reason::TlsTimeout } else { Reason::TlsFailed };
@@ -132,10 +133,11 @@ impl Conn {
         self.client_verified
     }
 
-    fn new(io: Io, from: SocketAddr, permit: Permit, limits: ConnLimits) -> Conn {
+    fn new(io: Io, from: SocketAddr, proxy: Option<IpAddr>, permit: Permit, limits: ConnLimits) -> Conn {
         Conn {
             io,
             from,
+            proxy,
             permit,
             limits,
             ahead: ReadAhead::default(),
@@ -158,6 +160,11 @@ impl Conn {
     /// The client's address, as it was when the connection was accepted.
     pub fn from(&self) -> SocketAddr {
         self.from
+    }
+
+    /// The peer that reported [`Conn::from`] in a PROXY protocol header, if one did.
+    pub fn proxy(&self) -> Option<IpAddr> {
+        self.proxy
     }
 
     /// The underlying TCP or TLS stream.
@@ -358,7 +365,10 @@ mod tests {
         let (stream, from) = listener.accept().await.unwrap();
         let max = LimiterConfig { max: 9, address_share: 1.0, reserve: 0 };
         let permit = Limiter::new(max, Arc::new(Counts::new("test"))).enter(from).unwrap();
-        (Conn::open(AcceptedConnection { stream, from, permit }, None, limits).await.unwrap(), client)
+        (
+            Conn::open(AcceptedConnection { stream, from, proxy: None, permit }, None, limits).await.unwrap(),
+            client,
+        )
     }
 
     fn count(conn: &Conn, reason: Reason) -> u64 {

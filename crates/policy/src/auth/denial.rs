@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response};
 
 use super::request::{AuthResult, Identity};
+use crate::client_address::Distrust;
 use crate::failure::Failure;
 use crate::request::Stop;
 
@@ -18,6 +19,8 @@ pub(crate) struct Denial {
     has_login_failed: bool,
     has_challenge: bool,
     pub(crate) unauthenticated: Option<Failure>,
+    /// Why a method did not accept what the request has.
+    pub(crate) distrust: Option<Distrust>,
     pub(crate) challenges: Vec<HeaderValue>,
     /// Appended to the response, whatever the outcome.
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
@@ -25,8 +28,8 @@ pub(crate) struct Denial {
 
 impl Denial {
     /// A denial that no credential can lift.
-    pub(crate) fn forbidden() -> Denial {
-        Denial { forbidden: true, ..Denial::default() }
+    pub(crate) fn forbidden(distrust: Option<Distrust>) -> Denial {
+        Denial { forbidden: true, distrust, ..Denial::default() }
     }
 
     /// Records a method's result, or returns the identity if it succeeded.
@@ -49,6 +52,7 @@ impl Denial {
             }
             AuthResult::Respond(_) | AuthResult::Login(..) => {}
             AuthResult::LoginFailed => self.has_login_failed = true,
+            AuthResult::Distrusted(distrust) => self.distrust = Some(distrust),
             AuthResult::Forbidden => self.forbidden = true,
             AuthResult::Renewed(result, mut cookies) => {
                 self.response_headers.append(&mut cookies);

@@ -8,6 +8,7 @@ use piko_wire::header_alias::has_prefix;
 use pingora_http::RequestHeader;
 use serde_json::Value;
 
+use crate::client_address::Distrust;
 use crate::failure::Failure;
 use crate::head::remove_if;
 use crate::matcher::claims::{Claims, as_list, claim};
@@ -57,6 +58,8 @@ pub(crate) enum AuthResult {
     Respond(Box<Response<Bytes>>),
     /// The credential is valid, but not sufficient.
     Forbidden,
+    /// The request has an address or a credential for the method, but the node does not accept it.
+    Distrusted(Distrust),
     Unavailable(Failure),
     /// The redirect that starts the login of this name.
     Login(String, Box<Response<Bytes>>),

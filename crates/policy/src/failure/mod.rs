@@ -4,10 +4,8 @@
 
 mod convert;
 
-use std::time::Duration;
-
-use http::{HeaderValue, StatusCode};
-use piko_wire::failure::AgentFailure;
+use http::StatusCode;
+use piko_wire::failure::{AgentFailure, BodyFields};
 use piko_wire::grpc;
 
 use piko_auth::Denied;
@@ -411,9 +409,9 @@ impl Failure {
 }
 
 impl Reply {
-    /// The JSON body, with a trailing newline as in Piko in Go. `gone` is how long the endpoint has had no upstream.
-    pub fn body(&self, gone: Option<Duration>, request_id: Option<&HeaderValue>) -> String {
-        piko_wire::failure::body(self.message, self.code, gone, request_id)
+    /// The JSON body, with a trailing newline as in Piko in Go.
+    pub fn body(&self, fields: BodyFields<'_>) -> String {
+        piko_wire::failure::body(self.message, self.code, fields)
     }
 }
 

@@ -1,26 +1,28 @@
 //! A request as the client sent it, before any route, plugin or header edit.
 //!
 //! Between nodes it travels in `x-piko-forward`, which every release drops from the requests of clients and withholds from
-//! services. The first value is `for=ADDRESS;proto=SCHEME`. Further ones restore what a login depends on, where the relayed
-//! request differs: `NAME=VALUE`, or `NAME` alone for a header that the client did not send.
-
-use std::net::IpAddr;
+//! services. The first value is `for=ADDRESS;proto=SCHEME`. Each proxy that reported the address without being vouched for
+//! follows as `unvouched=ADDRESS`. Further values restore what a login depends on, where the relayed request differs:
+//! `NAME=VALUE`, or `NAME` alone for a header that the client did not send.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, request};
 use piko_wire::headers::{FORWARD, REQUEST_ID};
 use pingora_http::RequestHeader;
 
 use crate::auth::request::FORWARDED_PREFIX;
+use crate::client_address::ClientAddress;
 use crate::head::edit_headers;
 use crate::state::PolicyState;
 
 const METHOD: &str = ":method";
 const TARGET: &str = ":path";
+/// A node of 0.6.0 or earlier takes this for the name of a header, which no login reads.
+const UNVOUCHED: &str = "unvouched=";
 
 /// What a listener's policy decides on.
 #[derive(Clone, Default)]
 pub struct AsSent {
-    pub(super) client: Option<IpAddr>,
+    pub(super) client: ClientAddress,
     pub(super) is_secure: bool,
     /// Only if the node has logins, and only with the headers that they depend on.
     pub(super) head: Option<Box<RequestHeader>>,
@@ -45,8 +47,13 @@ fn target(head: &request::Parts) -> &str {
 
 impl AsSent {
     /// Records a client's request. `head` is needed only if the node has logins.
-    pub fn new(client: Option<IpAddr>, is_secure: bool, head: Option<&request::Parts>) -> AsSent {
+    pub fn new(client: ClientAddress, is_secure: bool, head: Option<&request::Parts>) -> AsSent {
         AsSent { client, is_secure, head: head.map(|head| Box::new(login_head(head).into())) }
+    }
+
+    /// The client's address.
+    pub fn client(&self) -> &ClientAddress {
+        &self.client
     }
 
     /// Whether the client used TLS, to the node or to a trusted proxy.
@@ -67,11 +74,15 @@ impl AsSent {
     /// Adds itself to a request for another node.
     pub fn write(&self, relayed: &mut request::Parts) {
         let scheme = if self.is_secure { "https" } else { "http" };
-        let origin = match self.client {
-            Some(client) => format!("for={client};proto={scheme}"),
-            None => format!("for=unknown;proto={scheme}"),
+        // A listener has only an allow list, so an address that must not admit is withheld from it.
+        let origin = match self.client.ip() {
+            Some(client) if !self.client.is_for_foreign_page() => format!("for={client};proto={scheme}"),
+            _ => format!("for=unknown;proto={scheme}"),
         };
         let mut values = vec![origin.into_bytes()];
+        for proxy in self.client.unvouched_proxies() {
+            values.push(format!("{UNVOUCHED}{proxy}").into_bytes());
+        }
         if let Some(sent) = self.head.as_deref() {
             let pair = |name: &str, value: &[u8]| [name.as_bytes(), b"=", value].concat();
             values.extend(
@@ -95,13 +106,22 @@ impl AsSent {
 
     /// Reads it from another node's request. Returns `None` if that node is of a release that does not send it.
     pub fn read(relayed: &request::Parts) -> Option<AsSent> {
-        let mut values = relayed.headers.get_all(FORWARD).iter();
+        let mut values = relayed.headers.get_all(FORWARD).iter().peekable();
         let (client, scheme) = values.next()?.to_str().ok()?.strip_prefix("for=")?.split_once(";proto=")?;
+        let mut proxies = Vec::new();
+        while let Some(value) = values.next_if(|value| value.as_bytes().starts_with(UNVOUCHED.as_bytes())) {
+            proxies.push(value.to_str().ok().and_then(|text| text[UNVOUCHED.len()..].parse().ok()));
+        }
+        // A proxy that cannot be read leaves no address to admit the request with.
+        let client = match proxies.into_iter().collect() {
+            Some(proxies) => ClientAddress::reported(client.parse().ok(), proxies),
+            None => ClientAddress::default(),
+        };
         let mut head = login_head(relayed);
         // A value that cannot be read leaves no session to admit the request with.
         let is_restored = values.all(|value| restore(&mut head, value.as_bytes()).is_some());
         let head = is_restored.then(|| Box::new(head.into()));
-        Some(AsSent { client: client.parse().ok(), is_secure: scheme == "https", head })
+        Some(AsSent { client, is_secure: scheme == "https", head })
     }
 
     /// Removes it from a request for an agent.
@@ -138,9 +158,10 @@ mod tests {
         let edited = Request::post("/a").header("origin", "https://a").header("accept", "*/*");
         let mut relayed =
             edited.header("x-piko-forward", "for=10.0.0.1;proto=http").body(()).unwrap().into_parts().0;
-        AsSent::new("2001:db8::1".parse().ok(), true, Some(&sent)).write(&mut relayed);
+        let client = ClientAddress::reported("2001:db8::1".parse().ok(), vec!["10.0.0.9".parse().unwrap()]);
+        AsSent::new(client.clone(), true, Some(&sent)).write(&mut relayed);
         let read = AsSent::read(&relayed).unwrap();
-        assert_eq!((read.client, read.is_secure), ("2001:db8::1".parse().ok(), true));
+        assert_eq!((read.client, read.is_secure), (client, true));
         let head = read.head.unwrap();
         assert_eq!((&head.method, &head.uri, &head.headers), (&sent.method, &sent.uri, &sent.headers));
     }

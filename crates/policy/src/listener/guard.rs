@@ -163,9 +163,10 @@ impl ListenerGuard {
         host: &str,
         protocol: Protocol,
     ) -> ListenerDecision {
-        let is_listed = |allowed: &Networks| sent.client.is_some_and(|client| allowed.contains(client));
-        if !self.allow_ips.as_ref().is_none_or(is_listed) {
-            return ListenerDecision(Err(Denial::forbidden()));
+        if let Some(allowed) = &self.allow_ips
+            && let Err(denial) = sent.client.check_allow_list(allowed)
+        {
+            return ListenerDecision(Err(Denial::forbidden(denial.distrust())));
         }
         if self.logins.is_empty() {
             return ListenerDecision(Ok(None));
@@ -173,8 +174,13 @@ impl ListenerGuard {
         let mut denial = Denial::default();
         // A reload may have removed a login, which then admits nobody.
         if let (Some(logins), Some(head), Protocol::Http) = (&set.logins, &sent.head, protocol) {
-            let request =
-                AuthRequest { head, host, is_secure: sent.is_secure, client: sent.client, certificates: &[] };
+            let request = AuthRequest {
+                head,
+                host,
+                is_secure: sent.is_secure,
+                client: sent.client.ip(),
+                certificates: &[],
+            };
             for (name, rules) in self.logins.iter().filter(|(name, _)| logins.contains(name)) {
                 let result =
                     login::check(logins, name, rules, &request, stripped_prefix(&head.headers)).await;
@@ -201,7 +207,7 @@ impl ListenerDecision {
                 Ok(())
             }
             Err(mut denial) => {
-                state.deny_by_listener(std::mem::take(&mut denial.response_headers));
+                state.deny_by_listener(denial.distrust, std::mem::take(&mut denial.response_headers));
                 Err(denial.into_stop())
             }
         }

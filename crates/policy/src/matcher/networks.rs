@@ -29,10 +29,15 @@ impl Networks {
     }
 
     /// Whether it has all of IPv4 or all of IPv6.
-    pub(crate) fn is_universal(&self) -> bool {
+    pub fn is_universal(&self) -> bool {
         // 2000::/3 has every global unicast address (RFC 3587).
         let global = IpAddr::from([0x2000_u16, 0, 0, 0, 0, 0, 0, 0]);
         self.0.iter().any(|net| net.prefix_len() == 0 || net.prefix_len() <= 3 && net.contains(&global))
+    }
+
+    /// Whether it has every address of `other`.
+    pub fn includes(&self, other: &Networks) -> bool {
+        other.0.iter().all(|inner| self.0.iter().any(|outer| outer.contains(inner)))
     }
 
     /// Whether any network has the address. An IPv4-mapped address is matched as IPv4.

@@ -105,6 +105,7 @@ impl AnyOf {
         let challenges = denial.challenges.drain(..).filter(|_| self.enforce);
         cx.effects.error_headers.extend(challenges.map(|value| (http::header::WWW_AUTHENTICATE, value)));
         cx.effects.response_headers.append(&mut denial.response_headers);
+        cx.effects.distrust = denial.distrust;
         cx.violate(&self.rule, self.enforce, denial.into_stop())
     }
 
@@ -139,10 +140,10 @@ async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthR
     let restored = cx.effects.credentials.restore(request.head, first_headers);
     let auth = AuthRequest { head: restored.as_deref().unwrap_or(request.head), ..request.for_auth() };
     Some(match (method, cx.assumed) {
-        (Method::Ips(networks), _) => {
-            request.client.filter(|client| networks.contains(*client))?;
-            AuthResult::Allowed(Identity::default())
-        }
+        (Method::Ips(networks), _) => match request.client.check_allow_list(networks) {
+            Ok(()) => AuthResult::Allowed(Identity::default()),
+            Err(denial) => AuthResult::Distrusted(denial.distrust()?),
+        },
         (Method::Token(rules), _) => check_token(rules, cx),
         (Method::Login { .. }, _) if request.protocol != Protocol::Http => return None,
         (_, Some(assumed)) => assume(method, assumed),

@@ -50,12 +50,19 @@ impl IpLists {
     /// A client whose address is unknown passes neither list.
     fn check_client(&self, cx: &mut Context<'_>) -> Result<(), Stop> {
         for (rule, networks, must_contain) in &self.lists {
-            match cx.request.client {
-                Some(client) if networks.contains(client) == *must_contain => {
-                    cx.effects.trace(rule, "allowed")
+            let client = cx.request.client;
+            let result = if *must_contain {
+                client.check_allow_list(networks)
+            } else {
+                client.check_deny_list(networks)
+            };
+            match result {
+                Ok(()) => cx.effects.trace(rule, "allowed"),
+                Err(_) if client.ip().is_none() && cx.assumed.is_some() => cx.effects.trace(rule, "skipped"),
+                Err(denial) => {
+                    cx.effects.distrust = denial.distrust();
+                    cx.violate(rule, self.enforce, Failure::AccessDenied)?;
                 }
-                None if cx.assumed.is_some() => cx.effects.trace(rule, "skipped"),
-                _ => cx.violate(rule, self.enforce, Failure::AccessDenied)?,
             }
         }
         Ok(())

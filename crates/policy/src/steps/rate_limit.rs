@@ -84,7 +84,7 @@ impl<const IS_BY_ADDRESS: bool> RateLimit<IS_BY_ADDRESS> {
         let generation = endpoint.tenant.as_ref().and_then(|id| self.revocations.load().deleted_at(id));
         let decision = self
             .limiter
-            .check(RateSubject { endpoint, generation, client: request.client, user, headers })
+            .check(RateSubject { endpoint, generation, client: request.client.ip(), user, headers })
             .await;
         // A request that is denied here must be denied in a later attempt too.
         if matches!(decision, RateDecision::Allowed) || !self.enforce {

@@ -140,7 +140,7 @@ impl Fixture {
             head: &mut live.head,
             host: "app.example.com",
             is_secure: true,
-            client: "192.0.2.1".parse().ok(),
+            client: &crate::ClientAddress::new("192.0.2.1".parse().ok()),
             protocol: Protocol::Http,
             certificates: &[],
             body_length: None,

@@ -147,7 +147,8 @@ pub fn reply_with(
         let _ = respond.send_response(response, true);
         return row.status;
     }
-    let body = Bytes::from(failure::body(row.message, row.code, None, request_id));
+    let fields = failure::BodyFields { request_id, ..failure::BodyFields::default() };
+    let body = Bytes::from(failure::body(row.message, row.code, fields));
     let mut response = Response::new(());
     *response.status_mut() = row.status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

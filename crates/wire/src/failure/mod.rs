@@ -278,13 +278,26 @@ impl AgentFailure {
     }
 }
 
-/// The JSON body of an error response from a node or an agent. `gone` is how long the endpoint has had no upstream.
-/// `message` and `code` must not need escaping. The request ID comes from the client and is escaped.
-pub fn body(message: &str, code: &str, gone: Option<Duration>, request_id: Option<&HeaderValue>) -> String {
-    let gone = gone.map(|gone| format!(",\"gone_s\":{}", gone.as_secs())).unwrap_or_default();
-    let id = request_id.and_then(|id| id.to_str().ok());
-    let id = id.map(|id| format!(",\"request_id\":{}", serde_json::Value::from(id))).unwrap_or_default();
-    format!("{{\"error\":\"{message}\",\"code\":\"{code}\"{gone}{id}}}\n")
+/// The optional fields of an error's JSON body.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BodyFields<'a> {
+    /// How long the endpoint has had no upstream.
+    pub gone: Option<Duration>,
+    /// What would prevent the error.
+    pub hint: Option<&'a str>,
+    /// The request's ID, which the client may have chosen.
+    pub request_id: Option<&'a HeaderValue>,
+}
+
+/// The JSON body of an error response from a node or an agent. `message` and `code` must not need escaping.
+pub fn body(message: &str, code: &str, fields: BodyFields<'_>) -> String {
+    let text_field = |name: &str, text: Option<&str>| {
+        text.map(|text| format!(",\"{name}\":{}", serde_json::Value::from(text))).unwrap_or_default()
+    };
+    let gone = fields.gone.map(|gone| format!(",\"gone_s\":{}", gone.as_secs())).unwrap_or_default();
+    let hint = text_field("hint", fields.hint);
+    let id = text_field("request_id", fields.request_id.and_then(|id| id.to_str().ok()));
+    format!("{{\"error\":\"{message}\",\"code\":\"{code}\"{gone}{hint}{id}}}\n")
 }
 
 const fn row(status: StatusCode, code: &'static str, message: &'static str, hint: &'static str) -> Row {

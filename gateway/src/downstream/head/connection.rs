@@ -45,7 +45,7 @@ impl Connection {
     }
 }
 
-pub(super) fn address_value(address: IpAddr) -> HeaderValue {
+pub(crate) fn address_value(address: IpAddr) -> HeaderValue {
     HeaderValue::try_from(address.to_string()).expect("an IP address is a valid header value")
 }
 

@@ -1,38 +1,40 @@
-//! Client address resolution and forwarding headers.
+//! The forwarding headers of a request.
 //!
 //! Services rely on `X-Forwarded-*`, `X-Real-IP` and `Forwarded` (RFC 7239) for links, rate limits and access control,
 //! so only a trusted proxy may set them. For any other peer they are stripped before plugins run, and the node sets its
 //! own. HTTP/1 and HTTP/2 are treated alike.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use http::header::{Entry, FORWARDED, HeaderName};
 use http::{HeaderMap, HeaderValue};
+use piko_policy::ClientAddress;
 use piko_wire::headers::REAL_IP;
 use piko_wire::rewrite::forwarded_quote;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
 
+use super::client_chain::{self, FOR};
 use super::connection::{Connection, address_value};
 use super::loops;
 use crate::config::TrustedProxies;
+use crate::downstream::exchange;
 
-const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-/// Maximum `X-Forwarded-For` entries to examine. No legitimate chain is longer.
-const MAX_HOPS: usize = 64;
 
 /// The origin of a request.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ClientInfo {
     /// The connection's peer address.
     peer: Option<SocketAddr>,
     /// The peer is a trusted proxy.
     trusted: bool,
-    /// The nearest untrusted address in the chain, which is taken as the client. `None` if it cannot be read.
-    client: Option<IpAddr>,
+    /// The nearest untrusted address in the chain, which is taken as the client.
+    pub(crate) address: ClientAddress,
+    /// The trusted proxy sent `X-Forwarded-For`, so the node knows better than its other headers who the client is.
+    has_chain: bool,
     /// The scheme between the peer and this node: `http` or `https`.
     scheme: &'static str,
     /// The request has forwarding headers, so it may have passed a node before.
@@ -47,31 +49,48 @@ impl ClientInfo {
         scheme: &'static str,
         trusted: &TrustedProxies,
     ) -> ClientInfo {
-        let from = peer.map(|peer| peer.ip());
-        let is_proxied = head.headers.keys().any(is_forwarding_header);
-        if from.is_some_and(|from| trusted.contains(from)) {
-            let client = from.and_then(|from| first_untrusted(&head.headers, from, trusted));
-            return ClientInfo { peer, trusted: true, client, scheme, is_proxied };
-        }
-        if is_proxied {
+        let mut info = ClientInfo {
+            peer,
+            scheme,
+            trusted: peer.is_some_and(|peer| trusted.contains(peer.ip())),
+            is_proxied: head.headers.keys().any(is_forwarding_header),
+            ..ClientInfo::default()
+        };
+        if info.is_proxied && !info.trusted {
             let names: Vec<_> =
                 head.headers.keys().filter(|name| is_forwarding_header(name)).cloned().collect();
             names.iter().for_each(|name| drop(head.remove_header(name)));
         }
-        ClientInfo { peer, trusted: false, client: from, scheme, is_proxied }
+        if let Some(peer) = peer {
+            info.address = client_chain::resolve(&head.headers, peer.ip(), exchange::proxy_of(head), trusted);
+        }
+        info.has_chain = info.is_proxied && client_chain::has_entries(&head.headers);
+        if info.has_chain {
+            info.correct_address_headers(head);
+        }
+        info
+    }
+
+    /// Makes `X-Real-IP` and `Forwarded` agree with `X-Forwarded-For`. Many load balancers set only the last, and pass on
+    /// the other two from their client.
+    fn correct_address_headers(&self, head: &mut RequestHeader) {
+        if head.remove_header(&REAL_IP).is_some()
+            && let Some(client) = self.address.ip()
+        {
+            // It fails only on conversion, and both arguments are already parsed.
+            let _ = head.insert_header(REAL_IP, address_value(client));
+        }
+        if client_chain::forwarded_disagrees(&head.headers, self.address.ip()) {
+            head.remove_header(&FORWARDED);
+        }
     }
 
     /// The client address for logs. Includes the port if the client is the direct peer.
     pub(crate) fn client(&self) -> Option<String> {
-        match (self.peer, self.client) {
+        match (self.peer, self.address.ip()) {
             (Some(peer), client) if client.is_none_or(|client| peer.ip() == client) => Some(peer.to_string()),
             (_, client) => client.map(|client| client.to_string()),
         }
-    }
-
-    /// The client's address.
-    pub(crate) fn address(&self) -> Option<IpAddr> {
-        self.client.map(|client| client.to_canonical())
     }
 
     /// Whether the client used TLS, to this node or to a trusted proxy.
@@ -101,7 +120,12 @@ impl ClientInfo {
             headers.entry(HOST).or_insert(host);
         }
         if self.trusted {
-            // Leave `Forwarded` unchanged, and do not guess values that the proxy omitted.
+            if self.has_chain
+                && let Some(client) = self.address.ip()
+            {
+                headers.entry(REAL_IP).or_insert_with(|| address_value(client));
+            }
+            // The other values that the proxy omitted would be guesses.
             return;
         }
         // The client's own have been stripped, so any that are present are a plugin's.
@@ -133,38 +157,6 @@ fn is_forwarding_header(name: &HeaderName) -> bool {
 pub(crate) fn is_forwarded_secure(headers: &HeaderMap) -> Option<bool> {
     let first = headers.get(PROTO)?.as_bytes().split(|byte| *byte == b',').next()?.trim_ascii();
     Some(first.eq_ignore_ascii_case(b"https") || first.eq_ignore_ascii_case(b"wss"))
-}
-
-/// The client of a request that a node of release 0.3.0 or earlier relays, which has appended its own peer to `X-Forwarded-For`.
-pub(crate) fn relayed_client(headers: &HeaderMap, trusted: &TrustedProxies) -> Option<IpAddr> {
-    let last =
-        headers.get_all(FOR).into_iter().next_back()?.as_bytes().rsplit(|byte| *byte == b',').next()?;
-    first_untrusted(headers, address(last)?, trusted)
-}
-
-/// Walks `X-Forwarded-For` from right to left, up to the first untrusted address. If that one cannot be read, the client
-/// is unknown: the proxy that reported it must not take its place in IP rules.
-fn first_untrusted(headers: &HeaderMap, peer: IpAddr, trusted: &TrustedProxies) -> Option<IpAddr> {
-    let items =
-        headers.get_all(FOR).into_iter().rev().flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
-    let mut client = peer;
-    // Empty list elements do not count (RFC 9110, section 5.6.1.2).
-    for (hop, item) in items.filter(|item| !item.trim_ascii().is_empty()).enumerate() {
-        if !trusted.contains(client) {
-            break;
-        }
-        client = address(item).filter(|_| hop < MAX_HOPS)?;
-    }
-    Some(client)
-}
-
-/// `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1` or `[2001:db8::1]:80`.
-fn address(item: &[u8]) -> Option<IpAddr> {
-    let item = str::from_utf8(item).ok()?.trim();
-    let with_port = || item.parse::<SocketAddr>().map(|address| address.ip());
-    let in_brackets = || item.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
-    let address = item.parse().or_else(|_| with_port()).ok().or_else(in_brackets)?;
-    Some(IpAddr::to_canonical(&address))
 }
 
 /// One element of `Forwarded` (RFC 7239, section 4).
@@ -290,10 +282,26 @@ mod tests {
         assert_eq!(headers["x-forwarded-port"], "1");
         assert_eq!(headers["x-forwarded-prefix"], "/admin");
         assert_eq!(headers["x-real-ip"], "6.6.6.6");
-        let chain: Vec<_> = headers.get_all("forwarded").into_iter().collect();
-        assert_eq!(chain, ["for=6.6.6.6;proto=https", "for=7.7.7.7"], "unchanged");
+        assert!(!headers.contains_key("forwarded"), "it also names 7.7.7.7");
         let (headers, _) = forwarded_headers("10.0.0.9:5000", &["10.0.0.0/8"], &[]);
         assert_eq!(headers.len(), 3, "for, proto and host alone: {headers:?}");
+    }
+
+    #[test]
+    fn the_service_hears_one_address() {
+        let heard = |sent: &[(&str, &str)]| {
+            let (headers, _) = forwarded_headers("10.0.0.9:5000", &["10.0.0.0/8"], sent);
+            let values = headers.get_all("x-real-ip").iter().chain(headers.get_all("forwarded"));
+            values.map(|value| value.to_str().unwrap()).collect::<Vec<_>>().join(" ")
+        };
+        let chain = ("x-forwarded-for", "6.6.6.6, 198.51.100.7");
+        let real_ip = ("x-real-ip", "6.6.6.6");
+        let forwarded = ("forwarded", "for=6.6.6.6");
+        assert_eq!(heard(&[chain]), "198.51.100.7");
+        assert_eq!(heard(&[chain, real_ip, real_ip, forwarded]), "198.51.100.7");
+        assert_eq!(heard(&[chain, ("forwarded", "for=198.51.100.7")]), "198.51.100.7 for=198.51.100.7");
+        assert_eq!(heard(&[("x-forwarded-for", "unknown"), real_ip, forwarded]), "");
+        assert_eq!(heard(&[real_ip, forwarded]), "6.6.6.6 for=6.6.6.6", "the proxy sets only these");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Request head parsing: framing, authority, client address and upgrades.
 
+pub(crate) mod client_chain;
 pub(crate) mod connection;
 pub(crate) mod forwarded;
 pub(crate) mod loops;

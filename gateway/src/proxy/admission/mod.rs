@@ -77,8 +77,11 @@ impl<'a> Admission<'a> {
         let port = resolution.port;
         let (token, destination) = bound?;
         let is_secure = ctx.client_info.is_secure(&head.headers);
-        let as_sent =
-            AsSent::new(ctx.client_info.address(), is_secure, snapshot.policies.has_logins().then_some(head));
+        let as_sent = AsSent::new(
+            ctx.client_info.address.clone(),
+            is_secure,
+            snapshot.policies.has_logins().then_some(head),
+        );
         if let Some(name) = &token.admitted.consumed_header {
             session.req_header_mut().remove_header(name);
         }
@@ -218,7 +221,7 @@ impl<'a> Admission<'a> {
         let mut request = PolicyRequest {
             host: ctx.head.host().unwrap_or_default(),
             is_secure: client.as_sent.is_secure(),
-            client: ctx.client_info.address(),
+            client: client.as_sent.client(),
             protocol: ctx.head.protocol(),
             certificates: tls.as_ref().map_or(&[], |tls| &tls.chain),
             body_length: declared.or(body.as_ref().map(|body| body.received())),

@@ -15,7 +15,7 @@ pub(crate) fn assign(by: &Affinity, headers: &HeaderMap, ctx: &mut RequestContex
             headers.get(name).or_else(credential).map(|value| Key::of(value.as_bytes()))
         }
         Affinity::ClientIp => {
-            ctx.client_info.address().map(|address| Key::of(address.to_string().as_bytes()))
+            ctx.client_info.address.ip().map(|address| Key::of(address.to_string().as_bytes()))
         }
         Affinity::Cookie(name) => Some(cookie(headers, name).map(Key::of).unwrap_or_else(|| {
             // Random, so it reveals nothing about the agents.

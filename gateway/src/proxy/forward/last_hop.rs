@@ -1,7 +1,7 @@
 //! The policy of the listener that a request goes to, on this node or on another.
 
 use http::{HeaderMap, header};
-use piko_policy::{Failure, ListenerGuard, Stop};
+use piko_policy::{Distrust, Failure, ListenerGuard, Stop};
 use piko_wire::headers;
 
 use super::attempt::Attempt;
@@ -39,6 +39,7 @@ pub(super) fn check_response(attempt: &mut Attempt<'_>, response: &HeaderMap) ->
     };
     let cookies =
         response.get_all(header::SET_COOKIE).iter().map(|cookie| (header::SET_COOKIE, cookie.clone()));
-    attempt.ctx.policy.get_or_insert_default().deny_by_listener(cookies);
+    let proxy = response.get(headers::UNVOUCHED_PROXY).and_then(|proxy| proxy.to_str().ok()?.parse().ok());
+    attempt.ctx.policy.get_or_insert_default().deny_by_listener(proxy.map(Distrust::UnvouchedProxy), cookies);
     Err(AttemptError::fatal(failure))
 }

@@ -24,7 +24,7 @@ pub(super) fn anonymous_head(
         target: String::from_utf8_lossy(session.req_header().raw_path()).into(),
         authority: ctx.head.host().unwrap_or_default().into(),
         scheme: SmolStr::new_static(scheme),
-        client: ctx.client_info.address(),
+        client: ctx.client_info.address.ip(),
         connection: (ctx.head.protocol() == piko_wire::Protocol::Tcp).then_some(Protocol::Tcp),
         tls: exchange::tls_of(session.req_header()).cloned(),
         claims: None,
