@@ -105,12 +105,18 @@ impl Cors {
         names.split(", ").for_each(|name| add_vary(response, name));
     }
 
+    /// Whether a pattern other than a lone `*` matches the origin.
+    pub(crate) fn lists(&self, origin: &str) -> bool {
+        self.origins.iter().flatten().any(|pattern| pattern.matches(origin))
+    }
+
     /// The value of `Access-Control-Allow-Origin`, if the request's origin is allowed.
     fn allowed_origin(&self, request: &HeaderMap) -> Option<HeaderValue> {
-        let Some(patterns) = &self.origins else { return Some(HeaderValue::from_static("*")) };
+        if self.origins.is_none() {
+            return Some(HeaderValue::from_static("*"));
+        }
         let origin = request.get(header::ORIGIN)?;
-        let text = origin.to_str().ok()?;
-        patterns.iter().any(|pattern| pattern.matches(text)).then(|| origin.clone())
+        self.lists(origin.to_str().ok()?).then(|| origin.clone())
     }
 }
 

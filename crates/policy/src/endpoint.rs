@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use piko_units::HumanDuration;
+use piko_wire::EndpointKey;
 use serde::Serialize;
+use smol_str::ToSmolStr as _;
 
 use crate::config::Affinity;
 use crate::entry::Entry;
@@ -63,6 +65,21 @@ impl<'s> EndpointPolicy<'s> {
     /// Whether a request has anything to pass.
     pub fn has_rules(&self) -> bool {
         self.entries.iter().any(|matched| matched.entry.has_rules())
+    }
+
+    /// Whether the `cors` that applies names `origin`. A lone `*` names none, since it is for requests without credentials.
+    pub(crate) fn lists_origin(&self, origin: &str) -> bool {
+        let exact = self.entries.iter().rev().filter(|matched| matched.is_exact);
+        let cors = exact.flat_map(|matched| matched.entry.steps()).find_map(|step| step.cors());
+        cors.is_some_and(|cors| cors.lists(origin))
+    }
+
+    /// Whether the configuration knows the endpoint even without a listener: it has an entry of its own, or routes.
+    pub(crate) fn declares(&self, endpoint: &EndpointKey) -> bool {
+        let name = endpoint.to_smolstr();
+        self.entries.iter().any(|Matched { entry, .. }| {
+            entry.pattern.eq_ignore_ascii_case(&name) || !entry.route_targets.is_empty()
+        })
     }
 
     /// The rules of each entry, in the order of evaluation.

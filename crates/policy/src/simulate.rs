@@ -20,6 +20,7 @@ use crate::head::edit_headers;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::{Endpoints, ResolvedEndpoint};
 use crate::resolve::domains::{parse_name, parse_tcp_target};
+use crate::resolve::page::{Sites, withhold_from_page};
 use crate::resolve::{CustomDomains, RequestHead, Selector, Token, resolve};
 use crate::set::PolicySet;
 use crate::state::PolicyState;
@@ -189,6 +190,9 @@ impl Simulation<'_> {
             .map_or((&resolution.tenant, None), |(token, found)| (&token.admitted.tenant, found.clone()));
         let (selection, tenant) = (resolution.describe(&self.set.domains), asked.clone());
         let protocol = if is_tcp || public.is_some() { Protocol::Tcp } else { Protocol::Http };
+        let sites = Sites { set: self.set, hosts: self.hosts, endpoints: self.endpoints };
+        let is_foreign =
+            requested.as_ref().is_some_and(|to| resolution.is_from_foreign_page(&sites, to, true));
         let mut state = PolicyState::default();
         state.effects.trace = Some(Vec::new());
         let addr = addr.or(resolution.port);
@@ -196,7 +200,10 @@ impl Simulation<'_> {
             map.remove(headers::DESTINATION);
             addr.iter().for_each(|addr| addr.write(map));
         });
-        let client = ClientAddress::new(request.client_ip);
+        let mut client = ClientAddress::new(request.client_ip);
+        if is_foreign {
+            withhold_from_page(&mut head, &mut client);
+        }
         let result = bound.map_err(Stop::Fail).and_then(|(token, mut destination)| {
             if self.set.has_policies() {
                 let mut policy_request = self.request(&mut head, host, protocol, &token, &client);

@@ -162,6 +162,12 @@ impl PolicyState {
         self.effects.response_headers.extend(cookies);
     }
 
+    /// Records that the port's own guard does not admit the request.
+    pub fn deny_by_port(&mut self, distrust: Distrust) {
+        self.effects.rule = Some(("proxy.tls.client_cas".into(), Decision::Denied));
+        self.effects.distrust = Some(distrust);
+    }
+
     /// The cookies that renew login sessions.
     pub fn into_cookies(self) -> Vec<(HeaderName, HeaderValue)> {
         self.effects.response_headers

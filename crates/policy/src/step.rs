@@ -17,6 +17,7 @@ use prometheus::IntCounterVec;
 use crate::auth::method::Loaded;
 use crate::body::Body;
 use crate::config::EndpointConfig;
+use crate::cors::Cors;
 use crate::effects::Effects;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::ResolvedEndpoint;
@@ -64,6 +65,11 @@ pub(crate) trait PolicyStep: Send + Sync {
 
     /// The limit that [`PolicyStep::check_length`] enforces.
     fn max_length(&self) -> Option<u64> {
+        None
+    }
+
+    /// Its CORS policy, if it is that step.
+    fn cors(&self) -> Option<&Cors> {
         None
     }
 

@@ -74,6 +74,10 @@ impl Endpoints for Router {
     fn liveness(&self, listener: &EndpointKey) -> Liveness {
         self.listener_liveness(listener)
     }
+
+    fn is_known(&self, listener: &EndpointKey) -> bool {
+        self.listener_liveness(listener) != Liveness::Absent || self.gone_for(listener).is_some()
+    }
 }
 
 impl Dispatch for Subrequest<'_> {

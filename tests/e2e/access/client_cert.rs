@@ -16,6 +16,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use crate::certificates::tls::Files;
 use crate::piko;
 
+const FLEET_FROM_PAGE: &str = "x-piko-endpoint: fleet\r\nsec-fetch-site: same-origin\r\n";
+
 fn params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::new([format!("{name}.devices.example.com")]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -47,9 +49,14 @@ fn client(files: &Files, identity: Option<&Path>) -> TlsConnector {
 
 /// Returns the whole response, and whether the session was resumed.
 async fn request(node: &Node, client: &TlsConnector, endpoint: &str) -> (String, bool) {
+    request_with(node, client, endpoint, "").await
+}
+
+/// Sends the header `lines`, each of which ends in a line break.
+async fn request_with(node: &Node, client: &TlsConnector, endpoint: &str, lines: &str) -> (String, bool) {
     let stream = TcpStream::connect(node.proxy).await.unwrap();
     let mut stream = client.connect(ServerName::try_from("localhost").unwrap(), stream).await.unwrap();
-    let head = format!("GET / HTTP/1.1\r\nhost: {endpoint}.example.com\r\nconnection: close\r\n\r\n");
+    let head = format!("GET / HTTP/1.1\r\nhost: {endpoint}.example.com\r\n{lines}connection: close\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut response = Vec::new();
     let _ = within("the response ends", stream.read_to_end(&mut response)).await;
@@ -132,7 +139,33 @@ async fn each_endpoint_verifies_certificates_against_its_own_cas() {
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{name} to {endpoint}: {response}");
     }
 
+    let (response, _) = request_with(&node, &sensor, "open", FLEET_FROM_PAGE).await;
+    assert!(response.starts_with("HTTP/1.1 403 "), "the page of another endpoint: {response}");
+
     // Neither the resumed session nor the cached result outlives the CA.
     reload("stranger");
     wait_for(&node, &sensor, "fleet", "HTTP/1.1 401 ").await;
+}
+
+#[tokio::test]
+async fn a_page_cannot_use_the_certificate_that_the_port_requires() {
+    let files = Files::make();
+    let (root, root_pem) = authority("root", None);
+    std::fs::write(files.path("devices"), root_pem).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let cert = params("laptop").signed_by(&key, &root).unwrap().pem();
+    std::fs::write(files.path("identity"), format!("{cert}{}", key.serialize_pem())).unwrap();
+    let visitor = client(&files, Some(&files.path("identity")));
+    let flags = [("proxy.tls.cert", "cert"), ("proxy.tls.key", "key"), ("proxy.tls.client-cas", "devices")]
+        .map(|(flag, file)| files.flag(flag, file));
+    let node = Node::start(piko(), &[], &flags.each_ref().map(String::as_str));
+    node.ready().await;
+    let service = Service::start("one").await;
+    let _agent = agent(piko(), node.upstream, &format!("blog/{0},fleet/{0}", service.addr), &[]);
+    wait_for(&node, &visitor, "blog", "200 OK").await;
+    wait_for(&node, &visitor, "fleet", "200 OK").await;
+    for (page, status) in [("blog", 403), ("fleet", 200)] {
+        let (response, _) = request_with(&node, &visitor, page, FLEET_FROM_PAGE).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{page}: {response}");
+    }
 }

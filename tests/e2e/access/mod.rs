@@ -13,6 +13,7 @@ pub(crate) mod login_github;
 pub(crate) mod login_provider;
 mod login_providers;
 pub(crate) mod methods;
+mod pages;
 mod resume;
 mod revocation;
 mod tenants;

@@ -115,6 +115,11 @@ pub trait Endpoints: Sync {
     /// Whether the name has a listener.
     fn liveness(&self, listener: &EndpointKey) -> Liveness;
 
+    /// Whether the name has a listener, or has had one as far as this node remembers.
+    fn is_known(&self, listener: &EndpointKey) -> bool {
+        self.liveness(listener) != Liveness::Absent
+    }
+
     /// Sends a request to an endpoint on behalf of a client's, and buffers up to `max_body` bytes of the response.
     fn send<'a>(
         &'a self,

@@ -5,6 +5,7 @@
 
 pub(crate) mod destination;
 pub(crate) mod domains;
+pub(crate) mod page;
 
 use http::HeaderMap;
 use piko_auth::{AdmittedRequest, Denied};

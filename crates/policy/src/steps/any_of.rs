@@ -10,6 +10,7 @@ use crate::auth::denial::Denial;
 use crate::auth::login;
 use crate::auth::method::Method;
 use crate::auth::request::{AuthRequest, AuthResult, Identity};
+use crate::client_address::Distrust;
 use crate::failure::Failure;
 use crate::matcher::claims::ClaimRules;
 use crate::request::{Assumed, Stop};
@@ -145,6 +146,11 @@ async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthR
             Err(denial) => AuthResult::Distrusted(denial.distrust()?),
         },
         (Method::Token(rules), _) => check_token(rules, cx),
+        // The certificate is the visitor's, and an auth service may decide by the visitor's address.
+        (
+            Method::Forward(_) | Method::ClientCert(_) | Method::Unloaded("forward_auth" | "client_cert"),
+            _,
+        ) if request.client.is_for_foreign_page() => AuthResult::Distrusted(Distrust::ForeignPage),
         (Method::Login { .. }, _) if request.protocol != Protocol::Http => return None,
         (_, Some(assumed)) => assume(method, assumed),
         // Boxed because their slow paths would inflate the future of every method.

@@ -36,6 +36,10 @@ impl PolicyStep for SelectCors {
         Check::Ready(Ok(()))
     }
 
+    fn cors(&self) -> Option<&Cors> {
+        Some(&self.0)
+    }
+
     fn http_only(&self) -> Option<&'static str> {
         Some("cors")
     }

@@ -2,6 +2,7 @@
 
 mod endpoints;
 pub(super) mod head;
+mod page;
 
 use http::Method;
 use piko_body::BodyStream;
@@ -74,9 +75,15 @@ impl<'a> Admission<'a> {
         if bound.is_err() && snapshot.plugins.current().is_some() {
             ctx.requested = resolution.requested(&*gateway.router).map(|endpoint| endpoint.to_smolstr());
         }
-        let port = resolution.port;
         let (token, destination) = bound?;
         let is_secure = ctx.client_info.is_secure(&head.headers);
+        let is_from_foreign_page = resolution.is_named_by_browser()
+            && destination.as_ref().is_some_and(|to| page::is_foreign(gateway, &resolution, to, is_secure));
+        let port = resolution.port;
+        if is_from_foreign_page {
+            page::restrict(gateway, session, ctx)?;
+        }
+        let head = session.req_header();
         let as_sent = AsSent::new(
             ctx.client_info.address.clone(),
             is_secure,

@@ -40,6 +40,11 @@ pub(super) fn check_response(attempt: &mut Attempt<'_>, response: &HeaderMap) ->
     let cookies =
         response.get_all(header::SET_COOKIE).iter().map(|cookie| (header::SET_COOKIE, cookie.clone()));
     let proxy = response.get(headers::UNVOUCHED_PROXY).and_then(|proxy| proxy.to_str().ok()?.parse().ok());
-    attempt.ctx.policy.get_or_insert_default().deny_by_listener(proxy.map(Distrust::UnvouchedProxy), cookies);
+    let mut distrust = proxy.map(Distrust::UnvouchedProxy);
+    // The other node was not told the address of such a request, and so cannot give the reason.
+    if attempt.ctx.client_info.address.is_for_foreign_page() {
+        distrust = Some(Distrust::ForeignPage);
+    }
+    attempt.ctx.policy.get_or_insert_default().deny_by_listener(distrust, cookies);
     Err(AttemptError::fatal(failure))
 }

@@ -1,0 +1,36 @@
+//! The admission of a request that the page of another endpoint has caused.
+
+use piko_policy::{Distrust, Failure, Resolution, ResolvedEndpoint, Sites, withhold_from_page};
+use pingora_proxy::Session;
+
+use crate::downstream::exchange;
+use crate::proxy::context::RequestContext;
+use crate::proxy::gateway::Gateway;
+
+pub(super) fn is_foreign(
+    gateway: &Gateway,
+    resolution: &Resolution<'_>,
+    destination: &ResolvedEndpoint,
+    is_secure: bool,
+) -> bool {
+    let hosts = gateway.snapshot.reservations.load();
+    let sites = Sites { set: &gateway.snapshot.policies, hosts: &**hosts, endpoints: &*gateway.router };
+    resolution.is_from_foreign_page(&sites, destination, is_secure)
+}
+
+/// Withholds the visitor's own access from the request.
+///
+/// # Errors
+/// If the port requires a client certificate, which has let the request in already.
+pub(super) fn restrict(
+    gateway: &Gateway,
+    session: &mut Session,
+    ctx: &mut RequestContext,
+) -> Result<(), Failure> {
+    if gateway.config().tls.client_cas.is_some() && exchange::tls_of(session.req_header()).is_some() {
+        ctx.policy.get_or_insert_default().deny_by_port(Distrust::ForeignPage);
+        return Err(Failure::AccessDenied);
+    }
+    withhold_from_page(session.req_header_mut(), &mut ctx.client_info.address);
+    Ok(())
+}
