@@ -17,7 +17,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         owner: Owner::Client,
         meaning: "An IP list or a claim rule does not allow the client.",
         hint: "Check `rule` in the access log, or run `piko explain` with `--client-ip`. Behind a load \
-            balancer, check `proxy.trusted_proxies`.",
+            balancer, check `proxy.trusted_proxies`. If the node did not believe the client's address, the JSON body \
+            has a `hint` that says why.",
     },
     Entry {
         code: "login_failed",
