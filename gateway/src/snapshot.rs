@@ -33,7 +33,7 @@ pub(crate) struct Snapshot {
     pub(crate) trusted_proxies: TrustedProxies,
     /// The public addresses of listeners, for agents to display.
     pub(crate) addresses: Arc<Addresses>,
-    /// Logged when a listener's IP list depends on the default `proxy.trusted_proxies`.
+    /// Logged when a listener's IP list depends on a `proxy.trusted_proxies` that is too wide.
     pub(crate) trust_warning: Arc<ListenerTrustWarning>,
 }
 

@@ -42,22 +42,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let (config, seen) = process::load_with_keys(&flags)?;
     process::init(&config.log, &flags, &config);
-    if is_open_to_agents(&config) {
-        warn!(
-            "agents need no token, so anyone who reaches this node can register any endpoint; set upstream.auth, or see `piko init -h`"
-        );
-    }
     let workers = Workers::start(process::threads()?).context("failed to start threads")?;
     process::block_on(serve(config, workers, &flags, seen))?
-}
-
-/// Whether agents on other machines can connect without credentials.
-fn is_open_to_agents(Config { upstream, proxy, .. }: &Config) -> bool {
-    let is_reachable = !upstream.bind_addr.socket().ip().is_loopback() || !proxy.agent_host.is_empty();
-    is_reachable
-        && !upstream.auth.is_enabled()
-        && upstream.tenants.is_empty()
-        && upstream.tls.client_cas.is_none()
 }
 
 /// `seen` is the file at startup, so that a reload can report changed keys that need a restart.

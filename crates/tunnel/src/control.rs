@@ -30,6 +30,8 @@ pub const NO_CERTIFICATE: &str = "no_certificate";
 pub const ENDPOINT_SHARED: &str = "endpoint_shared";
 /// The code of [`Message::Warning`] for an endpoint that another agent serves with other guards.
 pub const GUARDS_DIFFER: &str = "guards_differ";
+/// The code of [`Message::Warning`] for an IP list on a node that lets too many peers report a client's address.
+pub const UNTRUSTED_ADDRESS: &str = "untrusted_address";
 
 /// Access rules that a listener asks its node to enforce, in addition to the node's own.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

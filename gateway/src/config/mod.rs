@@ -8,6 +8,7 @@ mod connections;
 mod dynamic;
 mod endpoint_addresses;
 mod events;
+pub(crate) mod exposure;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
@@ -45,6 +46,7 @@ pub use connections::ConnectionsConfig;
 pub use dynamic::DynamicConfig;
 pub(crate) use endpoint_addresses::AddressClaims;
 pub use events::{EventType, EventsConfig, WebhookConfig};
+pub(crate) use exposure::ListenerTrustWarning;
 pub use health::HealthConfig;
 pub use hosts::parse_host;
 pub use limits::LimitsConfig;
@@ -61,8 +63,8 @@ pub use ports::{AdminConfig, NodeTlsConfig, PeerConfig, RebalanceConfig, TenantC
 pub use proxy::{HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, UnderscoreHeaders};
 pub use public_ports::PublicPortsConfig;
 pub use public_url::{Public, PublicUrl};
+pub(crate) use trusted_proxies::TrustScope;
 pub use trusted_proxies::TrustedProxies;
-pub(crate) use warnings::ListenerTrustWarning;
 
 /// A node's configuration.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -251,13 +253,12 @@ impl ConfigSpec for Config {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let has_agent_keys = self.upstream.auth.is_enabled() || !self.upstream.tenants.is_empty();
-        let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning());
+        let warnings = exposure::findings(self).into_iter();
+        let warnings = warnings.chain(self.proxy.http.warning()).chain(self.cluster.warning());
         let keys =
             [("proxy", &self.proxy.auth), ("upstream", &self.upstream.auth), ("admin", &self.admin.auth)];
         let warnings = warnings.chain(keys.into_iter().filter_map(warnings::of_key));
         warnings
-            .chain(warnings::of_anonymous_forward(&self.proxy, has_agent_keys))
             .chain(self.events.warnings())
             .chain(self.dynamic.warning(self.data_dir().is_some()))
             .chain(warnings::of_policies(&self.proxy, &self.plugins))

@@ -31,6 +31,17 @@ struct Lists {
     vouching: Option<Networks>,
 }
 
+/// How many peers a list lets report an address that they may have made up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TrustScope {
+    /// It has only the proxies that the operator chose.
+    Chosen,
+    /// It has every private network.
+    Private,
+    /// It has the whole internet.
+    Everyone,
+}
+
 impl TrustedProxies {
     /// Parses networks such as `10.0.0.0/8` and single addresses.
     ///
@@ -54,6 +65,16 @@ impl TrustedProxies {
     /// to a client on the same network, or to a relay that passes on its clients' headers.
     pub(crate) fn vouches(&self, proxy: IpAddr) -> bool {
         self.0.vouching.as_ref().unwrap_or(&self.0.trusted).contains(proxy)
+    }
+
+    pub(crate) fn scope(&self) -> TrustScope {
+        if self.0.trusted.is_universal() {
+            TrustScope::Everyone
+        } else if self.0.vouching.is_some() {
+            TrustScope::Private
+        } else {
+            TrustScope::Chosen
+        }
     }
 }
 
@@ -104,6 +125,7 @@ mod tests {
         for proxy in ["10.0.0.6", "172.17.0.1", "192.168.1.1", "fd00::1", "100.64.0.1", "203.0.113.7"] {
             assert!(!vouches(&list, proxy), "{proxy}");
         }
+        assert_eq!(list.scope(), TrustScope::Private);
     }
 
     #[test]
@@ -111,7 +133,9 @@ mod tests {
         let list = TrustedProxies::parse(&default_ranges()[1..]).unwrap();
         assert!(vouches(&list, "10.0.0.6"));
         assert!(!vouches(&list, "127.0.0.1"));
+        assert_eq!(list.scope(), TrustScope::Chosen);
         let everyone = with_default(&["0.0.0.0/0"]);
         assert!(vouches(&everyone, "10.0.0.6"));
+        assert_eq!(everyone.scope(), TrustScope::Everyone);
     }
 }

@@ -4,23 +4,17 @@ mod patterns;
 mod routers;
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use piko_auth::AuthConfig;
 use piko_plugin_host::PluginConfig;
 use piko_units::spellings;
-use tracing::warn;
 
 use self::patterns::{matches_tenant, tenant_prefix, without_tenant};
 pub(super) use self::routers::of_routers;
 use super::hosts::parse_host;
 use super::proxy::ProxyConfig;
-use super::{AccessConfig, ClaimValue, ClaimsConfig, EndpointConfig, RateLimitKey, normal_domain};
+use super::{AccessConfig, ClaimValue, ClaimsConfig, EndpointConfig, normal_domain};
 use crate::names::parent_domains;
-
-const DEFAULT_TRUST: &str = "depends on the client's address, but with the default proxy.trusted_proxies any client on a \
-                             private network can choose its address with X-Forwarded-For; list only your load \
-                             balancers there, or [] if there are none";
 
 /// Each warning starts with its key.
 pub(super) fn of_policies(proxy: &ProxyConfig, plugins: &[PluginConfig]) -> Vec<String> {
@@ -34,7 +28,7 @@ pub(crate) fn of_entries(
     entries: &[(&str, &EndpointConfig)],
     plugins: &[PluginConfig],
 ) -> Vec<String> {
-    let mut warnings = Vec::from_iter(default_trust(proxy, entries));
+    let mut warnings = Vec::new();
     let domains = proxy.domains.iter().chain(proxy.tenants.values().flat_map(|tenant| &tenant.domains));
     let domains: HashSet<_> = domains.map(|domain| normal_domain(domain)).collect();
     for &(pattern, endpoint) in entries {
@@ -47,23 +41,12 @@ pub(crate) fn of_entries(
                 .push(format!("{key}.max_body: 0 refuses every request body; remove the key for no limit"));
         }
         warnings.extend(endpoint.access.iter().flat_map(|access| of_access(&key, access)));
-        warnings.extend(open_logins(proxy, &key, endpoint));
     }
     for (i, plugin) in plugins.iter().enumerate() {
         let misnamed = plugin.endpoints.iter().filter_map(|pattern| subdomain(pattern, &domains));
         warnings.extend(misnamed.map(|message| format!("plugins[{i}].endpoints: {message}")));
     }
     warnings
-}
-
-/// For a node with a public name and tokens for agents, as `piko init` sets up.
-pub(super) fn of_anonymous_forward(proxy: &ProxyConfig, has_agent_keys: bool) -> Option<String> {
-    let is_public = proxy.acme.is_enabled() || !proxy.agent_host.is_empty();
-    (is_public && has_agent_keys && proxy.anonymous_forward && !proxy.auth.is_enabled()).then(|| {
-        "proxy.anonymous_forward: anyone can reach TCP and UDP endpoints by name with `piko forward`; set it to \
-         false, or require tokens with proxy.auth"
-            .to_owned()
-    })
 }
 
 /// `piko token new` trims a key file, but a Kubernetes Secret passes its last newline on.
@@ -74,52 +57,6 @@ pub(super) fn of_key((port, auth): (&str, &AuthConfig)) -> Option<String> {
              `piko token new` are invalid; remove it, for example with --from-literal for a Kubernetes Secret"
         )
     })
-}
-
-fn has_default_trust(proxy: &ProxyConfig) -> bool {
-    proxy.trusted_proxies == ProxyConfig::default().trusted_proxies
-}
-
-/// One warning for all rules, since they have one fix.
-fn default_trust(proxy: &ProxyConfig, entries: &[(&str, &EndpointConfig)]) -> Option<String> {
-    let mut rules = entries.iter().filter_map(|(name, endpoint)| Some((name, address_rule(endpoint)?)));
-    let (name, rule) = rules.next().filter(|_| has_default_trust(proxy))?;
-    let others = match rules.count() {
-        0 => String::new(),
-        count => format!(" (and rules of {count} more entries)"),
-    };
-    Some(format!("proxy.endpoints.{name}.{rule}: this rule{others} {DEFAULT_TRUST}"))
-}
-
-/// The key of the first rule that reads the client's address.
-fn address_rule(endpoint: &EndpointConfig) -> Option<&'static str> {
-    let by_address = endpoint.rate_limit.as_ref().is_some_and(|limit| limit.by == RateLimitKey::Address);
-    match &endpoint.access {
-        Some(access) if access.allow_ips.is_some() => Some("access.allow_ips"),
-        Some(access) if !access.deny_ips.is_empty() => Some("access.deny_ips"),
-        Some(access) if access.any_of.iter().flatten().any(|method| method.ips.is_some()) => {
-            Some("access.any_of")
-        }
-        _ => by_address.then_some("rate_limit"),
-    }
-}
-
-/// The same warning for the `allow_ips` of agents' listeners, which the configuration does not show.
-pub(crate) struct ListenerTrustWarning {
-    is_due: AtomicBool,
-}
-
-impl ListenerTrustWarning {
-    pub(crate) fn new(proxy: &ProxyConfig) -> ListenerTrustWarning {
-        ListenerTrustWarning { is_due: AtomicBool::new(has_default_trust(proxy)) }
-    }
-
-    /// Logs it for the first listener that has an IP list.
-    pub(crate) fn log_once(&self, allow_ips: &[String]) {
-        if !allow_ips.is_empty() && self.is_due.swap(false, Relaxed) {
-            warn!("a listener's allow_ips {DEFAULT_TRUST}");
-        }
-    }
 }
 
 /// In a token, `dev-*` names endpoints of one tenant. In a policy, its `*` also matches the slash of `dev-co/web`.
@@ -178,20 +115,6 @@ fn of_access(key: &str, access: &AccessConfig) -> Vec<String> {
     warnings
 }
 
-/// Logins without a rule at a provider where anyone can create an account.
-fn open_logins(proxy: &ProxyConfig, key: &str, endpoint: &EndpointConfig) -> Vec<String> {
-    let methods = endpoint.access.iter().flat_map(|access| access.any_of.iter().flatten()).enumerate();
-    let rules = methods.filter_map(|(i, method)| Some((i, method.login.as_ref()?)));
-    let open = rules.filter(|(_, rule)| rule.claims.is_empty()).filter_map(|(i, rule)| {
-        let url = proxy.logins.get(&rule.name).filter(|login| login.is_public())?.provider_url();
-        Some(format!(
-            "{key}.access.any_of[{i}].login: admits anyone with an account at {url}; add claims, or \
-             `claims: {{sub: [\"*\"]}}` if that is intended"
-        ))
-    });
-    open.collect()
-}
-
 fn emails(claims: &ClaimsConfig) -> impl Iterator<Item = String> {
     claims.get("email").into_iter().flatten().filter_map(|value| {
         let ClaimValue::Text(text) = value else { return None };
@@ -218,25 +141,6 @@ mod tests {
     }
 
     #[test]
-    fn address_rules_warn_once_under_the_default_trust() {
-        for (rule, key) in [
-            ("access: {allow_ips: ['::1']}", "access.allow_ips"),
-            ("access: {deny_ips: ['::1']}", "access.deny_ips"),
-            ("access: {any_of: [{token: {}}, {ips: ['::1']}]}", "access.any_of"),
-            ("rate_limit: {requests: 1}", "rate_limit"),
-        ] {
-            let endpoints = format!("endpoints: {{a: {{{rule}}}, b: {{{rule}}}}}");
-            let found = warnings(&endpoints);
-            assert!(
-                found.len() == 1 && found[0].starts_with(&format!("proxy.endpoints.a.{key}: ")),
-                "{found:?}"
-            );
-            assert_eq!(warnings(&format!("{endpoints}\ntrusted_proxies: []")), [""; 0]);
-        }
-        assert_eq!(warnings("endpoints: {a: {rate_limit: {requests: 1, by: endpoint}}}"), [""; 0]);
-    }
-
-    #[test]
     fn a_pattern_matches_tenants_as_written_and_in_lowercase() {
         for (pattern, id, warns) in
             [("Dev-*", "dev-co", true), ("Dev-*", "Dev-co", true), ("dev-*", "Dev-co", false)]
@@ -260,7 +164,7 @@ mod tests {
         };
         let check = |entry: &str| {
             warnings(&format!(
-                "domains: ['*.example.test']\ntenants: {{acme: {{domains: [acme.test]}}}}\nlogins: {{hub: {{provider: github}}}}\nendpoints: {{{entry}}}"
+                "domains: ['*.example.test']\ntenants: {{acme: {{domains: [acme.test]}}}}\nendpoints: {{{entry}}}"
             ))
         };
         for (entry, fix) in [
@@ -270,7 +174,6 @@ mod tests {
             ("acme/a.acme.test: {internal: true}", "write \"acme/a\""),
             ("a: {max_body: 0}", "remove the key"),
             ("a: {access: {}}", "add allow_ips"),
-            ("a: {access: {any_of: [{login: {name: hub}}]}}", "add claims"),
             (&email("@example.com"), "\"*@example.com\""),
             (&email("example.com"), "\"*@example.com\""),
             (&email("*example.com"), "\"*@example.com\""),

@@ -8,7 +8,7 @@ use piko_policy::PolicyLoader;
 use tracing::warn;
 
 use super::error::{StartError, setting};
-use crate::config::{Addresses, ListenerTrustWarning, ProxyConfig, TrustedProxies};
+use crate::config::{Addresses, ProxyConfig, TrustedProxies};
 use crate::downstream::pages::Pages;
 use crate::dynamic::Overlay;
 use crate::metrics::Metrics;
@@ -53,7 +53,7 @@ impl Compiler {
             pages,
             trusted_proxies,
             addresses: Arc::new(Addresses::new(proxy)),
-            trust_warning: Arc::new(ListenerTrustWarning::new(proxy)),
+            trust_warning: Arc::default(),
             config: config.clone(),
             overlay,
         };

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use piko_units::Secret;
 use piko_wire::InvalidNode;
-use tracing::warn;
 
 use super::error::StartError;
 use super::sockets::LocalAddrs;
@@ -18,12 +17,6 @@ use crate::runtime::clock::unix_millis;
 /// Derives the cluster key from the configured secrets or their files.
 pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartError> {
     let cluster = &config.cluster;
-    if cluster.insecure && !cluster.has_secret() {
-        warn!(
-            "cluster.insecure: anyone who can reach the gossip or peer port can join the cluster, receive traffic \
-             and bypass proxy.auth"
-        );
-    }
     let key = derive("cluster.secret", cluster.inline_secret(), cluster.secret_file.as_deref()).await?;
     let file = cluster.accepted_secret_file.as_deref();
     let accepted = derive("cluster.accepted_secret", cluster.inline_accepted_secret(), file).await?;

@@ -76,7 +76,9 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         #[cfg(feature = "server")]
         Command::Server { idle, args: Args { json, flags } } => {
             let idle_time = idle.map(piko_units::HumanDuration::get);
-            (process::block_on(server::check(&process::load(&flags)?, idle_time))?, json)
+            let config = process::load(&flags)?;
+            let warnings = process::warnings(&flags, &config);
+            (process::block_on(server::check(&config, warnings, idle_time))?, json)
         }
     };
     let shown = match json {

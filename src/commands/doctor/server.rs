@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use piko_gateway::config::Config;
 use piko_net::tls::ClientTlsConfig;
-use piko_units::ConfigSpec as _;
 
 use super::report::Report;
 use super::{cluster, common, dynamic, hosts, join, logins, net, public};
@@ -13,8 +12,9 @@ use crate::commands::client::admin::Admin;
 use crate::commands::client::error::ClientError;
 use crate::commands::support::preflight::Preflight;
 
-/// Runs all checks for a node with this configuration. `idle_time` enables the idle timeout check.
-pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Report {
+/// Runs all checks for a node with this configuration, for which its start would log `warnings`. `idle_time`
+/// enables the idle timeout check.
+pub(super) async fn check(config: &Config, warnings: Vec<String>, idle_time: Option<Duration>) -> Report {
     let mut report = Report::default();
     let admin = admin(config);
     let result = admin.get("/status/cluster/nodes").await;
@@ -29,7 +29,7 @@ pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Repor
     };
     common::check(&mut report, &Preflight::for_server(config).with_ports_held(running), true);
     common::startup(&mut report, startup(config).await);
-    config.warnings().into_iter().for_each(|warning| report.warn("configuration", warning, ""));
+    warnings.into_iter().for_each(|warning| report.warn("configuration", warning, ""));
     match (&result, nodes) {
         (_, Some(nodes)) => {
             report.good("node", format!("running; its admin port at {} responds", admin.url));

@@ -109,11 +109,16 @@ pub(crate) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T)
     log::init(log, on_terminal());
     memory::protect_secrets();
     fd_limit::raise();
+    warnings(flags, config).iter().for_each(|message| warn!("{message}"));
+}
+
+/// Returns the warnings about a command's configuration, including those about its flags and variables.
+pub(crate) fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T) -> Vec<String> {
     // Several commands may share an environment, so do not warn about each other's variables.
     let mut known = [gateway::variables(), settings::variables::<AgentConfig>()].concat();
     known.extend(settings::variables::<ForwardConfig>());
     known.extend([TOKEN_VARIABLE, BASIC_AUTH_VARIABLE, KEY_VARIABLE].map(str::to_owned));
-    settings::warnings(flags, config, &known).iter().for_each(|message| warn!("{message}"));
+    settings::warnings(flags, config, &known)
 }
 
 /// Number of worker threads: `TOKIO_WORKER_THREADS`, or one per core.

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::stats::NodeStats;
 use crate::admin::message::query::Search;
 use crate::cluster::{NodeView, Status};
-use crate::config::Addresses;
+use crate::config::{Addresses, TrustScope};
 use crate::snapshot::Snapshot;
 
 #[derive(Default, Serialize)]
@@ -64,6 +64,10 @@ pub(crate) fn collect(
             row.protocols.insert(route.protocol_name());
             row.guards.extend(guards.into_iter().map(str::to_owned));
             row.guards.extend(own.flatten().into_iter().flatten().cloned());
+            // An IP list keeps nobody out if every client can choose its address.
+            if snapshot.trusted_proxies.scope() == TrustScope::Everyone && row.guards.contains("ips") {
+                row.protection = row.protection.min(Some(Protection::Unknown));
+            }
             if row.protection <= Some(Protection::Unknown) {
                 row.guards.clear();
             }

@@ -12,7 +12,7 @@ use super::claims::CLOSED_TENANT;
 use super::digest;
 use super::entry::{Checked, Endpoint};
 use super::scope::Scope;
-use crate::config::{Config, EndpointConfig, warnings};
+use crate::config::{Config, EndpointConfig, exposure, warnings};
 use crate::dynamic::document::{Document, EntryKey};
 use crate::dynamic::format::TenantEntry;
 use crate::replicated::reservations::ReservationTable;
@@ -131,7 +131,8 @@ impl Overlay {
         let (tenants, keys): (Vec<_>, Vec<_>) = keys.partition(|key| key.is_tenant());
         let entries: Vec<_> =
             keys.into_iter().filter_map(|key| Some((key.name(), self.entry(key)?))).collect();
-        let mut all = warnings::of_entries(&self.config.proxy, &entries, &[]);
+        let mut all = exposure::of_entries(&self.config.proxy, &entries);
+        all.extend(warnings::of_entries(&self.config.proxy, &entries, &[]));
         // A new tenant may fall under an earlier pattern.
         for (pattern, _) in self.entries().take_while(|_| !tenants.is_empty()) {
             let warning = warnings::matched_tenants(pattern, tenants.iter().map(|key| key.name()));

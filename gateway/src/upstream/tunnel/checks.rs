@@ -96,7 +96,6 @@ impl Checks<'_> {
         route: &RouteKey,
     ) -> Result<Option<Arc<ListenerGuard>>, Refusal> {
         let snapshot = self.shared.snapshot.load();
-        policy.inspect(|policy| snapshot.trust_warning.log_once(&policy.allow_ips));
         let compile = |policy| ListenerGuard::new(policy, id, route, &snapshot.policies);
         policy
             .map(|policy| compile(policy).map(Arc::new))

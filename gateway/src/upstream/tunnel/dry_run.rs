@@ -6,7 +6,7 @@ use piko_tunnel::limits::MAX_LISTENERS;
 
 use super::checks::{Accepted, Checks};
 use super::listeners::Listeners;
-use super::warnings::availability;
+use super::warnings::{address_warning, availability};
 use crate::replicated::certificates::Availability;
 use crate::replicated::reservations::{Permissions, PlannedClaims, Refusal};
 use crate::upstream::advertise;
@@ -33,10 +33,11 @@ pub(super) async fn dry_run(
             }
         }
         let Ok(Some(listen @ Message::Listen { id, .. })) = receiver.recv().await else { break };
-        replies = match plan.add(listeners, listen).await {
-            Ok(hosts) => certificate_warnings(listeners.shared, id, &hosts)
-                .chain([Message::Acceptable { id }])
-                .collect(),
+        replies = match plan.add(listeners, id, listen).await {
+            Ok(mut warnings) => {
+                warnings.push(Message::Acceptable { id });
+                warnings
+            }
             Err((code, message)) => vec![Message::Refused { id, code: code.into(), message }],
         };
         tokio::task::yield_now().await;
@@ -53,8 +54,13 @@ fn certificate_warnings(shared: &Shared, id: u64, hosts: &[String]) -> impl Iter
 }
 
 impl Plan {
-    /// Returns the hosts that may need a certificate.
-    async fn add(&mut self, listeners: &Listeners<'_>, listen: Message) -> Result<Vec<String>, Refusal> {
+    /// Returns the warnings that the listener `id` would get.
+    async fn add(
+        &mut self,
+        listeners: &Listeners<'_>,
+        id: u64,
+        listen: Message,
+    ) -> Result<Vec<Message>, Refusal> {
         let &Listeners { tunnel, shared, .. } = listeners;
         let checks = Checks { tunnel, shared, is_duplicate: false, planned_endpoints: self.endpoints };
         let Accepted { route, request, policy, plugin_allowed, .. } = checks.decide(listen).await?;
@@ -71,6 +77,9 @@ impl Plan {
             &request.hosts,
             policy.as_deref(),
         );
-        Ok(advertise::tls_hosts(public.url.as_deref(), &request.hosts))
+        let hosts = advertise::tls_hosts(public.url.as_deref(), &request.hosts);
+        let mut warnings: Vec<_> = certificate_warnings(shared, id, &hosts).collect();
+        warnings.extend(address_warning(&shared.snapshot.load(), id, policy.as_deref()));
+        Ok(warnings)
     }
 }

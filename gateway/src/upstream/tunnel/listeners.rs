@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::checks::{Accepted, Checks};
-use super::warnings::Warnings;
+use super::warnings::{Warnings, address_warning};
 use crate::config::Public;
 use crate::replicated::reservations::{Lease, Permissions, Refusal, ReservationRequest};
 use crate::route::registry::Registration;
@@ -275,8 +275,10 @@ impl<'a> Listeners<'a> {
         debug!(%endpoint, protocol = route.protocol_name(), agent.addr = %self.tunnel.agent.addr, "registered endpoint");
         self.changes.count(Instant::now());
         let registration = self.shared.registry.register(route, self.tunnel.target.clone(), options);
+        let address_warning = address_warning(&snapshot, id, policy);
         if self.reads_details {
             self.warnings.add(id, registration.downgrade(), advertise::tls_hosts(url.as_deref(), &hosts));
+            self.warnings.queue(address_warning);
         }
         self.open.insert(id, registration);
         self.tunnel.set_listeners(self.open.len());

@@ -4,14 +4,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_tunnel::control::{ENDPOINT_SHARED, GUARDS_DIFFER, Message, NO_CERTIFICATE};
+use piko_tunnel::control::{
+    ENDPOINT_SHARED, GUARDS_DIFFER, ListenerPolicy, Message, NO_CERTIFICATE, UNTRUSTED_ADDRESS,
+};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Sleep, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
+use crate::config::exposure::address_problem;
 use crate::replicated::certificates::Availability;
 use crate::route::registry::siblings::{Guards, WeakListener};
+use crate::snapshot::Snapshot;
 use crate::upstream::shared::Shared;
 use crate::upstream::siblings;
 
@@ -64,6 +68,13 @@ impl Warnings {
         }
     }
 
+    /// Adds a warning that needs no check.
+    pub(super) fn queue(&mut self, warning: Option<Message>) {
+        if self.ready.len() < piko_tunnel::limits::MAX_LISTENERS {
+            self.ready.extend(warning);
+        }
+    }
+
     /// Waits for the next warning. Cancel safe.
     pub(super) async fn next(&mut self, shared: &Arc<Shared>) -> Message {
         loop {
@@ -99,6 +110,21 @@ impl Warnings {
         let changed = self.watched.extract_if(.., has_changed);
         self.waiting.extend(changed.map(|check| Check { rounds: LAST_COMPARISON, ..check }));
     }
+}
+
+/// Returns the warning for a listener whose IP list the node may not be able to enforce, and logs the first one.
+pub(super) fn address_warning(
+    snapshot: &Snapshot,
+    id: u64,
+    policy: Option<&ListenerPolicy>,
+) -> Option<Message> {
+    if policy?.allow_ips.is_empty() {
+        return None;
+    }
+    let problem = address_problem(&snapshot.trusted_proxies)?;
+    snapshot.trust_warning.log_once(&problem);
+    let message = format!("on the node, allow_ips {problem}");
+    Some(Message::Warning { id, code: UNTRUSTED_ADDRESS.into(), message })
 }
 
 /// Returns the unfinished checks, and the warnings.
