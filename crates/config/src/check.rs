@@ -37,7 +37,8 @@ pub struct CheckResult<T> {
     pub paths: Vec<PathSetting>,
 }
 
-/// Checks a configuration as a command would, and reports all errors. The result has no environment overrides.
+/// Checks a configuration as a command would, and reports all errors. The warnings take the environment
+/// overrides into account, but the resulting configuration does not have them.
 pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let mut parsed = match document::parse::<T>(path, expand) {
         Ok(parsed) => parsed,
@@ -58,10 +59,10 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let positions = parsed.positions();
     let (loaded, search) = search(&positions, &parsed);
     let (config, paths) = loaded.unzip();
+    let mut config_warnings = Vec::new();
     if let Some(config) = &config {
-        let mut all = file_warnings(&written, config);
-        all.retain(|warning| !search.has_changed_subject_of(warning));
-        warnings.extend(all);
+        config_warnings = file_warnings(&written, config);
+        config_warnings.retain(|warning| !search.has_changed_subject_of(warning));
     }
     let independent =
         search.removed.into_iter().filter(|removal| removal.caused_by.is_none()).map(|removal| removal.error);
@@ -86,11 +87,22 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
         }
         errors.extend(overrides.check_guards::<T>(&root).err());
         let complete = |config: &T| config.validate_complete().map_err(|e| located(e, &positions));
-        environment_errors.extend(match overrides.keys.is_empty() {
-            true => complete(config).err(),
-            false => overrides.finish::<T>(&root, &positions).and_then(|config| complete(&config)).err(),
-        });
+        if overrides.keys.is_empty() {
+            environment_errors.extend(complete(config).err());
+        } else {
+            match overrides.finish::<T>(&root, &positions) {
+                Ok(overridden) => {
+                    environment_errors.extend(complete(&overridden).err());
+                    // A variable may open a port that the file closes, or supply the key that the file lacks.
+                    config_warnings = file_warnings(&written, &overridden);
+                    let json = serde_json::to_value(&overridden).unwrap_or_default();
+                    config_warnings.extend(structured::warnings(&keys::of::<T>(), &json));
+                }
+                Err(error) => environment_errors.push(error),
+            }
+        }
     }
+    warnings.extend(config_warnings);
     let warnings = warnings.iter().map(|note| escape(note)).collect();
     CheckResult { config, errors, environment_errors, warnings, positions, paths: paths.unwrap_or_default() }
 }

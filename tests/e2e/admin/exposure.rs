@@ -88,3 +88,13 @@ async fn protection_is_unknown_while_the_policies_of_nodes_differ() {
     let _unguarded = Node::start(piko(), &[node.gossip], &[]);
     shown_as(&node, "app", "unknown").await;
 }
+
+#[tokio::test]
+async fn an_ip_list_is_not_called_protection_if_anyone_can_choose_an_address() {
+    let dir = TempDir::new().unwrap();
+    let node = cluster(piko(), 1, &["--proxy.trusted-proxies=0.0.0.0/0"]).await.remove(0);
+    let listeners = json!([{"endpoint_id": "app", "addr": 1, "allow_ips": ["10.0.0.0/8"]}]);
+    let agent = start_agent(&dir, "agent.yaml", &node, listeners);
+    agent.line_with("lets anyone on the internet choose").await;
+    shown_as(&node, "app", "unknown").await;
+}

@@ -8,6 +8,9 @@ use tempfile::TempDir;
 use crate::piko;
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
+/// A node with these variables has no open port to warn about.
+const ON_LOOPBACK: [(&str, &str); 2] =
+    [("PIKO_UPSTREAM_BIND_ADDR", "127.0.0.1:8001"), ("PIKO_ADMIN_BIND_ADDR", "127.0.0.1:8002")];
 
 /// A working directory for `piko`, which is also its home.
 pub(crate) struct WorkDir(TempDir);
@@ -102,7 +105,7 @@ fn a_removed_key_is_accepted_and_names_its_replacement_if_it_is_set() {
         ),
         ("set.yaml", "admin:\n  tls:\n    client:\n      root_cas: ca.pem\n"),
     ]);
-    let unset = dir.run("config check unset.yaml", &[]);
+    let unset = dir.run("config check unset.yaml", &ON_LOOPBACK);
     assert_eq!((unset.code, unset.stderr.as_str()), (Some(0), ""));
     let names_replacement = |outcome: &Outcome, origin: &str| {
         let mut lines = outcome.stderr.lines();
@@ -282,7 +285,8 @@ fn a_relative_path_is_found_in_the_working_directory_then_beside_its_file() {
 fn a_missing_key_set_is_named_and_causes_no_other_message() {
     let server = |endpoint: &str| {
         format!(
-            "proxy:\n  auth: {{jwks: {{endpoint: '{endpoint}'}}}}\n  endpoints: {{shop: {{access: {{any_of: [token: {{}}]}}}}}}\n"
+            "proxy:\n  auth: {{jwks: {{endpoint: '{endpoint}'}}}}\n  endpoints: {{shop: {{access: {{any_of: [token: {{}}]}}}}}}\n\
+             upstream: {{bind_addr: '127.0.0.1:8001'}}\nadmin: {{bind_addr: '127.0.0.1:8002'}}\n"
         )
     };
     let dir = WorkDir::with(&[("server.yaml", &server("file://keys.json"))]);

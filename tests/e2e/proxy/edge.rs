@@ -98,7 +98,7 @@ async fn trusted_forwarding_headers_are_kept_and_logged() {
                 "{echoed_headers}"
             );
             assert_eq!(echoed_headers["x-forwarded-proto"], serde_json::json!(["https"]));
-            assert_eq!(echoed_headers["x-real-ip"], serde_json::json!(["1.2.3.4"]));
+            assert_eq!(echoed_headers["x-real-ip"], serde_json::json!(["198.51.100.7"]));
             assert_eq!(echoed_headers["forwarded"], serde_json::Value::Null);
         }
         eventually("the log has the client", || async {
