@@ -59,7 +59,7 @@ impl ClientAddress {
         self.ip
     }
 
-    /// Records that a page of another endpoint caused the request. The address can then only deny it.
+    /// Records that a page of another endpoint caused the request. The address then passes no IP rule.
     pub fn mark_foreign_page(&mut self) {
         self.is_for_foreign_page = true;
     }
@@ -78,10 +78,7 @@ impl ClientAddress {
         if !self.ip.is_some_and(|ip| allowed.contains(ip)) {
             return Err(IpDenial::Address);
         }
-        if self.is_for_foreign_page {
-            return Err(IpDenial::Distrusted(Distrust::ForeignPage));
-        }
-        self.check_proxies(|proxy| allowed.contains(proxy))
+        self.check_others(|proxy| allowed.contains(proxy))
     }
 
     /// Checks that a deny list has no address that the client could really have.
@@ -89,10 +86,14 @@ impl ClientAddress {
         if self.ip.is_none_or(|ip| denied.contains(ip)) {
             return Err(IpDenial::Address);
         }
-        self.check_proxies(|proxy| !denied.contains(proxy))
+        self.check_others(|proxy| !denied.contains(proxy))
     }
 
-    fn check_proxies(&self, passes: impl Fn(IpAddr) -> bool) -> Result<(), IpDenial> {
+    /// Checks the other parties that the request may really be from. The address of a page's author is unknown.
+    fn check_others(&self, passes: impl Fn(IpAddr) -> bool) -> Result<(), IpDenial> {
+        if self.is_for_foreign_page {
+            return Err(IpDenial::Distrusted(Distrust::ForeignPage));
+        }
         match self.unvouched_proxies.iter().find(|proxy| !passes(**proxy)) {
             Some(proxy) => Err(IpDenial::Distrusted(Distrust::UnvouchedProxy(*proxy))),
             None => Ok(()),
@@ -164,14 +165,14 @@ mod tests {
         assert_eq!(check("unknown", &[]), Err(IpDenial::Address));
     }
 
-    /// Any client can claim to be a page, so that claim must not hide it from a deny list.
     #[test]
-    fn the_address_of_a_foreign_page_only_denies() {
+    fn a_foreign_page_passes_neither_list() {
         let office = networks(&["203.0.113.0/24"]);
         let mut client = reported("203.0.113.7", &[]);
         client.mark_foreign_page();
         assert_eq!(client.check_allow_list(&office), Err(IpDenial::Distrusted(Distrust::ForeignPage)));
         assert_eq!(client.check_deny_list(&office), Err(IpDenial::Address));
-        assert_eq!(client.check_deny_list(&networks(&["10.0.0.0/8"])), Ok(()));
+        let guests = networks(&["10.0.0.0/8"]);
+        assert_eq!(client.check_deny_list(&guests), Err(IpDenial::Distrusted(Distrust::ForeignPage)));
     }
 }
