@@ -17,6 +17,13 @@ ACCESS = {
     "any-of": {"any_of": [{"ips": [VISITOR]}]},
     "certificate": {"any_of": [{"client_cert": {"ca_file": "staff/ca.pem", "names": ["visitor"]}}]},
 }
+RULES = {
+    "allow": "allow_ips",
+    "deny": "deny_ips",
+    "any-of": "ips in any_of",
+    "listener": "a listener's allow_ips",
+    "certificate": "client_cert",
+}
 
 
 class Browsers:
@@ -25,7 +32,7 @@ class Browsers:
     def __init__(self, number: int, random: Random):
         self.tls = number % 2 == 0
         self.has_domains = number % 3 != 2
-        self.guards = ["allow", "deny", "any-of", "listener", *(["certificate"] if self.tls else [])]
+        self.guards = [guard for guard in RULES if self.tls or guard != "certificate"]
         self.trusts_proxies = random.random() < 0.5
         # The page's author may get any `cors` for their own endpoint. The target's lists only some other origin.
         self.page_policy = random.choice([{}, {"cors": {"origins": ["*"]}}])
@@ -77,9 +84,8 @@ class Browsers:
             # A script can set these headers, which the node believes if the visitor has the address of a proxy.
             name, value = random.choice([("X-Forwarded-Host", visit.host), ("X-Forwarded-Proto", "https")])
             second = second.adding((name, value))
-        access = "certificate" if guard == "certificate" else "address"
         means = "/_piko" if protocol == "tcp" else "x-piko-endpoint"
-        return Pair(f"a page that uses its visitor's {access} through {means}", target, first, second, control)
+        return Pair(f"a page that passes {RULES[guard]} through {means}", target, first, second, control)
 
     def origin(self, host: str) -> str:
         return f"{'https' if self.tls else 'http'}://{host}"
