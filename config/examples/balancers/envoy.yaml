@@ -11,6 +11,15 @@ static_resources:
                 stat_prefix: clients
                 # Take the client's address from the connection, not from its X-Forwarded-For.
                 use_remote_address: true
+                # The nodes trust every forwarding header from here, so discard those of the client. Envoy then
+                # sets X-Forwarded-For and X-Forwarded-Proto, and the nodes set X-Forwarded-Host.
+                early_header_mutation_extensions:
+                  - name: envoy.http.early_header_mutation.header_mutation
+                    typed_config:
+                      "@type": type.googleapis.com/envoy.extensions.http.early_header_mutation.header_mutation.v3.HeaderMutation
+                      mutations:
+                        - remove_on_match: {key_matcher: {prefix: x-forwarded-}}
+                        - remove: forwarded
                 # 0 disables the timeout. Nodes and services have their own.
                 stream_idle_timeout: 0s
                 request_timeout: 0s
@@ -20,8 +29,11 @@ static_resources:
                 # Accept HTTP/1.0 clients and trailers.
                 http_protocol_options: {accept_http_10: true, enable_trailers: true}
                 # Unlisted upgrades get 403, so list all that your services use.
-                upgrade_configs: [{upgrade_type: websocket}, {upgrade_type: piko-tcp}]
+                upgrade_configs: [{upgrade_type: websocket}, {upgrade_type: piko-tcp}, {upgrade_type: piko-udp}]
                 route_config:
+                  request_headers_to_add:
+                    - header: {key: x-real-ip, value: "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"}
+                      append_action: OVERWRITE_IF_EXISTS_OR_ADD
                   virtual_hosts:
                     - name: proxy
                       domains: ["*"]
