@@ -1,5 +1,6 @@
 # Three nodes, a load balancer in front of them, Prometheus and Grafana.
 # `make image` at the root of the repository makes piko:latest.
+# The demo has no keys, so it publishes its ports only on loopback.
 x-node: &node
   image: piko:latest
   networks: [piko]
@@ -31,15 +32,19 @@ services:
 
   load-balancer:
     image: ${NGINX_IMAGE:-nginx:stable}
-    networks: [piko]
+    networks:
+      piko:
+        # The nodes trust only this address: see trusted_proxies in config/piko.yaml.
+        ipv4_address: 10.213.0.254
     # NGINX resolves the nodes' names only at startup.
     depends_on: [piko-1, piko-2, piko-3]
     volumes:
       - ./config/nginx.conf:/etc/nginx/nginx.conf:ro
+      - ./config/nginx-admin.conf:/etc/nginx/compose/admin.conf:ro
     ports:
-      - "${PROXY_PORT:-8000}:8000"
-      - "${UPSTREAM_PORT:-8001}:8001"
-      - "${ADMIN_PORT:-8002}:8002"
+      - "127.0.0.1:${PROXY_PORT:-8000}:8000"
+      - "127.0.0.1:${UPSTREAM_PORT:-8001}:8001"
+      - "127.0.0.1:${ADMIN_PORT:-8002}:8002"
 
   prometheus:
     image: ${PROMETHEUS_IMAGE:-prom/prometheus}
@@ -48,7 +53,7 @@ services:
       - ./config/prometheus.yaml:/etc/prometheus/prometheus.yml:ro
       - ../../deploy/alerts:/etc/prometheus/alerts:ro
     ports:
-      - "${PROMETHEUS_PORT:-9090}:9090"
+      - "127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"
 
   grafana:
     image: grafana/grafana
@@ -61,7 +66,11 @@ services:
       - ./config/grafana/dashboards:/etc/grafana/provisioning/dashboards:ro
       - ../../deploy/dashboards:/var/lib/grafana/dashboards:ro
     ports:
-      - "${GRAFANA_PORT:-3000}:3000"
+      - "127.0.0.1:${GRAFANA_PORT:-3000}:3000"
 
 networks:
   piko:
+    # A fixed address needs a fixed subnet. This one is outside the ranges that Docker assigns by itself.
+    ipam:
+      config:
+        - subnet: 10.213.0.0/24

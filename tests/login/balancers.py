@@ -13,7 +13,7 @@ def with_nodes(path, nodes):
 
 def nginx(folder, ports, nodes):
     text = with_nodes("docs/demo/config/nginx.conf", nodes)
-    text = re.sub(r"listen 800(\d);", lambda found: f"listen 127.0.0.1:{ports[int(found[1])]};", text)
+    text = re.sub(r"listen (?:127\.0\.0\.1:)?800(\d);", lambda found: f"listen 127.0.0.1:{ports[int(found[1])]};", text)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = "".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
     text = text.replace("\nhttp {", f"\nhttp {{ access_log off; {paths}")

@@ -135,7 +135,7 @@ def balancer(name, processes, work, ports):
     written = []
     for file, text in zip(files, texts):
         for port, free in own.items():
-            text = re.sub(rf"(listen )({port})\b|(bind )(:{port})\b", lambda m: f"{m[1] or m[3]}127.0.0.1:{free}", text)  # noqa: B023
+            text = re.sub(rf"(listen )((?:127\.0\.0\.1:)?{port})\b|(bind )(:{port})\b", lambda m: f"{m[1] or m[3]}127.0.0.1:{free}", text)  # noqa: B023
             text = text.replace(f"address: 0.0.0.0, port_value: {port}}}", f"address: 127.0.0.1, port_value: {free}}}")
             # Caddy: sites, and what is said of a listener.
             text = re.sub(rf"^:{port} ", f":{free} ", text, flags=re.M).replace(f"servers :{port} ", f"servers 127.0.0.1:{free} ")

@@ -8,3 +8,6 @@ cluster:
   # This secret is public. For a real cluster, use `piko cluster secret new` and secret_file.
   # Nodes on more than one machine do not start without a secret.
   secret: the-demo-has-a-secret-that-everyone-knows
+proxy:
+  # Only NGINX may report a client's address. docker-compose.yaml gives it this one.
+  trusted_proxies: [10.213.0.254]

@@ -23,7 +23,7 @@ pub struct Nginx {
 }
 
 impl Nginx {
-    /// Starts NGINX with `conf`, replacing `piko-N:800x` with the nodes' addresses and `listen 800x` with free ports.
+    /// Starts NGINX with `conf`, replacing `piko-N:800x` with the nodes' addresses and its own ports with free ones.
     pub async fn start(conf: &Path, nodes: &[Node]) -> Nginx {
         let [proxy, upstream, admin] = std::array::from_fn(|_| free_addr());
         let mut text = std::fs::read_to_string(conf).expect("read the example configuration");
@@ -35,8 +35,8 @@ impl Nginx {
             }
         }
         assert!(!text.contains("piko-"), "more servers in {} than nodes", conf.display());
-        for (port, addr) in [(8000, proxy), (8001, upstream), (8002, admin)] {
-            text = text.replace(&format!("listen {port};"), &format!("listen {addr};"));
+        for (shipped, addr) in [("8000", proxy), ("8001", upstream), ("127.0.0.1:8002", admin)] {
+            text = text.replace(&format!("listen {shipped};"), &format!("listen {addr};"));
         }
         Nginx { _process: NginxProcess::start(text, admin).await, proxy, upstream, admin }
     }
