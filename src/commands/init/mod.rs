@@ -20,7 +20,7 @@ use site::Site;
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko init --domain example.com --email ops@example.com\n\
                   Writes server.yaml, agents.key, agent.token, admin.key, admin.token and cluster.secret. Existing files are never replaced.\n\
-                  With the Debian package, pass --dir /etc/piko. That fills in the package's empty server.yaml, and its server.env.")]
+                  With the Debian package, pass --dir /etc/piko. That fills in the package's stock server.yaml, and its server.env.")]
 pub(crate) struct Args {
     /// Domain whose subdomains are the endpoints. Prompted for on a terminal.
     #[arg(long, value_name = "NAME", value_parser = input::domain)]

@@ -13,13 +13,22 @@ pub(super) const DATA_DIR: &str = "/var/lib/piko";
 pub(super) const ENVIRONMENT: &str = "server.env";
 /// How deploy/debian/server.yaml begins.
 const PLACEHOLDER: &str = "# Configuration of piko-server.service.";
+/// The lines of that file that are not comments.
+const SETTINGS: [&str; 4] =
+    ["proxy:", r#"  trusted_proxies: ["127.0.0.0/8", "::1/128"]"#, "admin:", "  bind_addr: 127.0.0.1:8002"];
 
-/// Whether the file is the package's configuration, and still has no setting.
+/// Whether the file is the package's configuration, and has no setting of the operator's.
 pub(super) fn is_placeholder(config: &Path) -> bool {
+    if !config.is_file() {
+        return false;
+    }
+    let Ok(text) = std::fs::read_to_string(config) else {
+        return false;
+    };
     let is_comment = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
-    config.is_file()
-        && std::fs::read_to_string(config)
-            .is_ok_and(|text| text.starts_with(PLACEHOLDER) && text.lines().all(is_comment))
+    let settings: Vec<&str> = text.lines().filter(|line| !is_comment(line)).collect();
+    // An upgrade keeps the file of an earlier package, which has only comments.
+    text.starts_with(PLACEHOLDER) && (settings.is_empty() || settings == SETTINGS)
 }
 
 /// Adds a cluster secret to the service's environment, unless it has one.

@@ -13,7 +13,7 @@ pub(super) struct Site {
     pub(super) email: String,
     pub(super) endpoint: EndpointId,
     pub(super) dir: PathBuf,
-    /// The directory has the Debian package's empty configuration, so the node will run as its service.
+    /// The directory has the Debian package's unedited configuration, so the node will run as its service.
     pub(super) is_packaged: bool,
     pub(super) acme_directory: Option<String>,
     pub(super) acme_ca: Option<PathBuf>,

@@ -43,12 +43,21 @@ fn the_service_needs_no_file_that_only_root_can_read() {
 }
 
 #[test]
+fn the_file_of_an_earlier_package_is_filled_in() {
+    let (dir, output) = init("# Configuration of piko-server.service.\n#\n# proxy:\n", ENVIRONMENT);
+    assert!(output.status.success(), "{output:?}");
+    assert!(read(&dir, "server.yaml").contains("agents.piko.test"));
+}
+
+#[test]
 fn settings_and_secrets_of_the_operator_are_kept() {
     let environment = "PIKO_CLUSTER_SECRET=the secret of this cluster\n";
     let (dir, output) = init(CONFIG, environment);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(read(&dir, "server.env"), environment);
-    for config in [format!("{CONFIG}log: {{level: debug}}\n"), "# My notes.\n".to_owned()] {
+    let added = format!("{CONFIG}log: {{level: debug}}\n");
+    let changed = CONFIG.replace("127.0.0.0/8", "192.0.2.1");
+    for config in [added, changed, "# My notes.\n".to_owned()] {
         let (dir, output) = init(&config, ENVIRONMENT);
         assert!(!output.status.success());
         assert_eq!((read(&dir, "server.yaml"), read(&dir, "server.env").as_str()), (config, ENVIRONMENT));
