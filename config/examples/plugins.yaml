@@ -1,4 +1,7 @@
 # Path routing and API keys on one node. Run it from the repository root, where the plugin paths resolve.
+proxy:
+  # No load balancer is in front of this node, so nobody may report a client's address.
+  trusted_proxies: []
 plugins:
   - name: routes
     path: builtin:path-router
