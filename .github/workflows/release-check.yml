@@ -10,7 +10,7 @@ env:
   # The first two need cgroup v1. The others need programs that Debian does not have.
   SKIP: >-
     docker kubernetes forward-auth go:GO_PIKO login:DEX login:KEYCLOAK
-    programs-all:code-server programs-all:gitea programs-all:s3-minio ${{ inputs.skip }}
+    balancers-all:Traefik programs-all:code-server programs-all:gitea programs-all:s3-minio ${{ inputs.skip }}
 # A hosted runner has 6 hours and 14 GB.
 jobs:
   dist:
