@@ -1,92 +1,18 @@
-//! The example load balancer configurations, each run with the real load balancer.
+//! The node's behavior toward load balancers. `tests/balancers` checks the example configurations.
 
-use std::net::SocketAddr;
-
-use bytes::Bytes;
-use piko_test_support::balancer::Balancer;
-use piko_test_support::client::{get, raw, send};
+use piko_test_support::client::{get, raw};
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, free_addr, installed, require, within};
-use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cli::walkthrough::{shipped, websocket_echoes};
+use crate::cli::walkthrough::shipped;
 use crate::piko;
 
 const ENDPOINT: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
-
-async fn assert_forwards_all_traffic(nodes: &[Node], proxy: SocketAddr, upstream: SocketAddr) {
-    let service = Service::start("one").await;
-    let _agent = agent(piko(), upstream, &format!("my-endpoint/{}", service.addr), &[]);
-    for node in nodes {
-        node.routes("my-endpoint", 200).await;
-    }
-    // Services build links and check origins from the Host header, including its port.
-    let host = format!("my-endpoint.localhost:{}", proxy.port());
-    let response = eventually("the load balancer has its nodes", || async {
-        get(proxy, "/", &[("host", &host), ("x-amz-meta-a_b", "1")])
-            .await
-            .ok()
-            .filter(|response| response.status == 200)
-    })
-    .await;
-    let echoed: Value = serde_json::from_slice(&response.body).unwrap();
-    assert_eq!(echoed["headers"]["host"], serde_json::json!([host]));
-    assert_eq!(echoed["headers"]["x-forwarded-host"], serde_json::json!([host]));
-    assert_eq!(echoed["headers"]["x-forwarded-proto"], serde_json::json!(["http"]));
-    assert_eq!(echoed["headers"]["x-amz-meta-a_b"], serde_json::json!(["1"]));
-    websocket_echoes(proxy, "my-endpoint").await;
-    // Above NGINX's default body limit and curl's threshold for `Expect`.
-    let five = Bytes::from(vec![b'x'; 5_000_000]);
-    let uploaded = send(proxy, "POST", "/upload", &[ENDPOINT], five).await.unwrap();
-    assert!(uploaded.text().contains("\"bytes\":5000000"), "{}", uploaded.text());
-    assert_eq!(get(proxy, "/bytes/3000000", &[ENDPOINT]).await.unwrap().body.len(), 3_000_000);
-    assert_first_event_arrives(proxy).await;
-}
-
-/// Asserts that an endless event stream is not buffered.
-async fn assert_first_event_arrives(proxy: SocketAddr) {
-    let mut stream = TcpStream::connect(proxy).await.unwrap();
-    let request = format!("GET /sse HTTP/1.1\r\nhost: x\r\n{}: {}\r\n\r\n", ENDPOINT.0, ENDPOINT.1);
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let (mut read, mut chunk) = (Vec::new(), [0; 4096]);
-    within("the first event", async {
-        while !read.windows(7).any(|bytes| bytes == b"data: 0") {
-            let n = stream.read(&mut chunk).await.unwrap();
-            assert!(n > 0, "{}", String::from_utf8_lossy(&read));
-            read.extend_from_slice(&chunk[..n]);
-        }
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn haproxy_example_forwards_all_traffic() {
-    require!("haproxy");
-    let nodes = cluster(piko(), 3, &[]).await;
-    let balancer = Balancer::haproxy(&shipped("config/examples/balancers/haproxy.cfg"), &nodes).await;
-    assert_forwards_all_traffic(&nodes, balancer.proxy, balancer.upstream).await;
-}
-
-#[tokio::test]
-async fn caddy_example_forwards_all_traffic() {
-    require!("caddy");
-    let nodes = cluster(piko(), 3, &[]).await;
-    let balancer = Balancer::caddy(&shipped("config/examples/balancers/Caddyfile"), &nodes).await;
-    assert_forwards_all_traffic(&nodes, balancer.proxy, balancer.upstream).await;
-}
-
-#[tokio::test]
-async fn nginx_example_forwards_all_traffic() {
-    require!("nginx");
-    let nodes = cluster(piko(), 3, &[]).await;
-    let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
-    assert_forwards_all_traffic(&nodes, nginx.proxy, nginx.upstream).await;
-}
 
 /// The service responds 413 early and does a lingering close. If the node closed with the body unread, NGINX would turn
 /// that into a 502.

@@ -1,16 +1,14 @@
 //! Writes whose clients leave during an outage, at each place where a request waits.
 
-use piko_test_support::balancer::Balancer;
 use piko_test_support::client::send;
 use piko_test_support::line::Line;
-use piko_test_support::program::{Node, agent, cluster};
+use piko_test_support::program::{Node, agent};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, require, within};
+use piko_test_support::within;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::lines::{APP, QUICK, SUSPENDED, gauge, session, site};
-use crate::cli::walkthrough::shipped;
 use crate::piko;
 
 const CLOSED: &str = "piko_proxy_errors_total{code=\"client_closed\"}";
@@ -121,22 +119,4 @@ async fn a_write_without_keep_alive_is_canceled_before_a_half_close_times_out() 
     line.restore();
     assert_eq!(send(nodes[0].proxy, "POST", "/", &APP, "v2".into()).await.unwrap().status, 200);
     assert_eq!(service.served(), served + 1);
-}
-
-#[tokio::test]
-async fn the_haproxy_example_passes_a_close_on() {
-    require!("haproxy");
-    let (nodes, service) = (cluster(piko(), 3, &PATIENT).await, Service::start("one").await);
-    let balancer = Balancer::haproxy(&shipped("config/examples/balancers/haproxy.cfg"), &nodes).await;
-    let _agent = agent(piko(), nodes[0].upstream, &format!("app/{}", service.addr), &["--timeout=10m"]);
-    for node in &nodes {
-        node.routes("app", 200).await;
-    }
-    let (served, mut client) = (service.served(), TcpStream::connect(balancer.proxy).await.unwrap());
-    client.write_all(b"DELETE /hold HTTP/1.1\r\nhost: app.x\r\n\r\n").await.unwrap();
-    eventually("the request arrives", || async { (service.served() > served).then_some(()) }).await;
-    drop(client);
-    for node in &nodes {
-        gauge(node, IN_FLIGHT, 0.0).await;
-    }
 }
