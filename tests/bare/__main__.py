@@ -19,6 +19,7 @@ APT = "DEBIAN_FRONTEND=noninteractive apt-get -y -qq --no-install-recommends"
 EXPECTED_SKIPS = [
     "cluster::partition::",
     "a_file_of_another_user",
+    "a_socket_of_another_user",
     "tests/go",
     "sdk/node/tests",
     "wasm32-wasip2",

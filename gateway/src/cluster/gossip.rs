@@ -27,6 +27,7 @@ use super::options::Options;
 use super::port::{Port, PortOptions};
 use super::table::Table;
 use super::transport::{self, Transport};
+use super::trust::LocalUser;
 use crate::metrics::GossipMetrics;
 
 type Void = VoidDelegate<SmolStr, SocketAddr>;
@@ -173,10 +174,11 @@ impl Gossip {
         let (members_tx, members) = mpsc::unbounded_channel();
         let (bind, advertise, max_packet) = (o.bind, o.advertise, o.max_packet_size);
         let (key, own_table) = (o.key.clone(), table.clone());
+        let insecure = o.insecure;
         // Open the port on the gossip runtime, so that its tasks run there.
         let opening = runtime.spawn(async move {
             let key = key.as_ref();
-            let o = PortOptions { bind, advertise, key, max_packet, metrics, queues: transport::queues() };
+            let o = PortOptions { bind, advertise, key, insecure, max_packet, metrics, queues: transport::queues() };
             Port::open(o, own_table).await
         });
         let port = opening.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
@@ -203,6 +205,10 @@ impl Gossip {
     /// This node's advertised gossip address.
     pub(super) fn addr(&self) -> SocketAddr {
         self.port.advertised
+    }
+
+    pub(super) fn local_user(&self) -> Option<Arc<LocalUser>> {
+        self.port.local_user.clone()
     }
 
     /// Joins a node. `Ok` does not mean that it accepted this one; only the membership event does.

@@ -42,6 +42,7 @@ pub(crate) use piko_cluster::{
     RemoteRoute, Status,
 };
 pub(crate) use table::Table;
+use trust::LocalUser;
 
 /// This node's cluster membership.
 pub(crate) struct Cluster {
@@ -146,6 +147,11 @@ impl Cluster {
         self.gossip.addr()
     }
 
+    /// The only user whose nodes may join, unless there is a secret or `cluster.insecure`.
+    pub(crate) fn local_user(&self) -> Option<Arc<LocalUser>> {
+        self.gossip.local_user()
+    }
+
     /// Announces that this node is leaving. Idempotent.
     pub(crate) async fn leave(&self, within: Duration) {
         if !self.stop.is_cancelled() {
@@ -195,6 +201,7 @@ mod tests {
             join_timeout: Duration::from_secs(5),
             abort_if_join_fails: true,
             key: Some(ClusterKey::derive("a secret of the tests").unwrap()),
+            insecure: false,
             max_nodes: 8,
             max_endpoints: 8,
             gossip_interval: Duration::from_millis(100),

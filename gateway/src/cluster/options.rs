@@ -25,6 +25,8 @@ pub(crate) struct Options {
     pub abort_if_join_fails: bool,
     /// The key that encrypts and authenticates gossip. Without one, gossip is plaintext.
     pub key: Option<ClusterKey>,
+    /// Whether anyone may join if there is no key. Otherwise, only nodes of the same local user may.
+    pub insecure: bool,
     /// Maximum number of other nodes.
     pub max_nodes: usize,
     /// Maximum number of endpoints per node.

@@ -24,12 +24,12 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::debug;
+use tracing::{debug, warn};
 
-use super::packet::{self, Kind, Sealer, Senders};
+use super::packet::{self, Kind, Packet, Sealer, Senders};
 use super::stream::Stream;
 use super::table::Table;
-use crate::cluster::trust::{ClusterKey, LinkAuth, Purpose};
+use crate::cluster::trust::{ClusterKey, LinkAuth, LocalUser, Purpose, Stranger};
 use crate::metrics::GossipMetrics;
 use crate::runtime::tls::LinkTls;
 
@@ -52,11 +52,14 @@ pub(super) struct Port {
     /// The advertised address, which is also this node's memberlist ID.
     pub(super) advertised: SocketAddr,
     pub(super) max_packet: usize,
+    bound: SocketAddr,
     udp: UdpSocket,
     sealer: RwLock<Sealer>,
     senders: Mutex<Senders>,
     pub(super) link_auth: LinkAuth,
     pub(super) authenticated: bool,
+    /// Set if only this user's nodes may join.
+    pub(super) local_user: Option<Arc<LocalUser>>,
     /// Whether the probe of [`Port::is_address_taken`] has arrived here.
     pub(super) is_probed: AtomicBool,
     /// The last running node that was dialed and has another secret.
@@ -74,6 +77,7 @@ pub(super) struct PortOptions<'o> {
     pub(super) bind: SocketAddr,
     pub(super) advertise: Option<SocketAddr>,
     pub(super) key: Option<&'o ClusterKey>,
+    pub(super) insecure: bool,
     pub(super) max_packet: u16,
     pub(super) metrics: GossipMetrics,
     pub(super) queues: Queues,
@@ -89,14 +93,18 @@ impl Port {
             _ => addr,
         });
         let (sealer, senders) = packet::halves(advertised, table.identity().epoch, o.key);
+        let local_user =
+            if o.key.is_some() || o.insecure { None } else { Some(Arc::new(LocalUser::of(bound)?)) };
         let port = Arc::new(Port {
             advertised,
             max_packet: packet::max_body(o.max_packet),
+            bound,
             udp,
             sealer: RwLock::new(sealer),
             senders: Mutex::new(senders),
-            link_auth: LinkAuth::new(Purpose::Gossip, o.key, LinkTls::default())?,
+            link_auth: LinkAuth::new(Purpose::Gossip, o.key, LinkTls::default())?.only_for(local_user.clone()),
             authenticated: o.key.is_some(),
+            local_user,
             is_probed: AtomicBool::new(false),
             rejected_by: Mutex::default(),
             table,
@@ -131,6 +139,12 @@ impl Port {
 
     /// Sends one UDP packet, which may be lost.
     pub(super) async fn send(&self, to: SocketAddr, kind: Kind, body: &[u8]) -> io::Result<usize> {
+        // Another user may have taken the port of a member that has stopped.
+        if let Some(user) = &self.local_user
+            && let Err(stranger @ Stranger::OtherUser { .. }) = user.check_packet(self.bound, to)
+        {
+            return Err(io::Error::other(stranger));
+        }
         let packet = self.sealer.read().seal(kind, body);
         self.udp.send_to(&packet, to).await
     }
@@ -161,6 +175,7 @@ impl Port {
     fn packet(&self, packet: &mut [u8], source: SocketAddr) {
         let mut senders = self.senders.lock();
         match senders.open(packet, source) {
+            Ok(packet) if !self.admits(&packet, source) => self.dropped("stranger"),
             Ok(packet) if packet.kind == Kind::Table => self.receive_message(packet.from, packet.body),
             Ok(packet) => {
                 let packet = MlPacket::new(source, Instant::now(), Bytes::copy_from_slice(packet.body));
@@ -169,6 +184,24 @@ impl Port {
                 }
             }
             Err(refused) => self.dropped(refused.as_str()),
+        }
+    }
+
+    /// Whether the packet's sender may be a member, as far as its user goes. Logs a refusal.
+    fn admits(&self, packet: &Packet<'_>, source: SocketAddr) -> bool {
+        let Some(user) = &self.local_user else { return true };
+        match user.check_packet(self.bound, source) {
+            Ok(()) => true,
+            // A node may have exited before its goodbye is read. A forged one only reports a stopped node as gone.
+            Err(Stranger::NoSocket) => {
+                packet.kind == Kind::Table && matches!(encoding::decode(packet.body), Some(Message::Bye { .. }))
+            }
+            Err(error) => {
+                if self.link_auth.should_log() {
+                    warn!(peer.addr = %source, %error, "refused a gossip packet");
+                }
+                false
+            }
         }
     }
 

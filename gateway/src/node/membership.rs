@@ -81,6 +81,7 @@ pub(super) fn options(
         join_timeout: c.join_timeout.into(),
         abort_if_join_fails: c.abort_if_join_fails,
         key,
+        insecure: c.insecure,
         max_nodes: c.max_nodes,
         max_endpoints: c.max_endpoints_per_node,
         gossip_interval: c.gossip.interval.into(),

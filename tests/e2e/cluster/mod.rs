@@ -2,6 +2,7 @@
 
 mod affinity;
 mod health;
+mod local_users;
 mod membership;
 mod partition;
 mod rebalance;

@@ -233,13 +233,13 @@ fn text(text: &str) -> Vec<u8> {
 }
 
 /// Builds a table message packet as a node without a secret would send it.
-fn forged(from: SocketAddr, epoch: u64, message: &[u8]) -> Vec<u8> {
+pub(super) fn forged(from: SocketAddr, epoch: u64, message: &[u8]) -> Vec<u8> {
     let SocketAddr::V4(addr) = from else { panic!("tests are on IPv4") };
     // Header: plaintext, table message, IPv4 address.
     [&[0, 1, 0][..], &addr.ip().octets(), &varint(addr.port().into()), &varint(epoch), message].concat()
 }
 
-fn heartbeat(id: &str, epoch: u64, port: u16) -> Vec<u8> {
+pub(super) fn heartbeat(id: &str, epoch: u64, port: u16) -> Vec<u8> {
     let addr = format!("127.0.0.1:{port}");
     [vec![2, 1], text(id), varint(epoch), text(&addr), text(&addr), text(&addr), varint(9), varint(9)]
         .concat()

@@ -20,6 +20,7 @@ use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use super::local_user::Stranger;
 use super::secret::ClusterKey;
 use crate::runtime::tls::Binding;
 
@@ -84,6 +85,9 @@ pub(crate) enum HandshakeError {
         "the other end expects TLS (check the port, and that both nodes or neither have a cluster secret)"
     )]
     ExpectsTls,
+    /// There is no secret, and the other end is not known to be this node's user.
+    #[error(transparent)]
+    Stranger(#[from] Stranger),
     /// Evicted because too many handshakes are pending.
     #[error("too many pending handshakes")]
     TooManyPending,

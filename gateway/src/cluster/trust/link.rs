@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::ephemeral::Ephemeral;
 use super::handshake::{self, HandshakeError, Purpose, Secret};
+use super::local_user::{LocalUser, Stranger};
 use super::secret::ClusterKey;
 use crate::runtime::tls::{self, Binding, Connector, LinkTls};
 
@@ -34,6 +35,8 @@ pub(crate) struct LinkAuth {
     acceptor: Option<TlsAcceptor>,
     connector: Option<Connector>,
     secret: Secret,
+    /// Set if only this user's processes may be at the other end.
+    local_user: Option<Arc<LocalUser>>,
     is_joining: Arc<AtomicBool>,
     waiting: Waiting,
     last_logged: Arc<Mutex<Option<Instant>>>,
@@ -55,10 +58,16 @@ impl LinkAuth {
             acceptor,
             connector,
             secret,
+            local_user: None,
             is_joining: Arc::default(),
             waiting: Waiting::default(),
             last_logged: Arc::default(),
         })
+    }
+
+    /// Refuses the processes of all users but `local_user`, if there is one.
+    pub(crate) fn only_for(self, local_user: Option<Arc<LocalUser>>) -> LinkAuth {
+        LinkAuth { local_user, ..self }
     }
 
     /// Sets whether a peer with another secret learns that this node serves nobody yet.
@@ -68,6 +77,24 @@ impl LinkAuth {
 
     /// Authenticates an outbound connection. `addr` is the address that was dialed.
     pub(crate) async fn dial(&self, addr: &str, stream: TcpStream) -> Result<BoxIo, HandshakeError> {
+        let Some(user) = &self.local_user else { return self.dial_handshake(addr, stream).await };
+        let own = stream.local_addr()?;
+        let other = stream.peer_addr()?;
+        // The other end has an owner only once it is accepted, so the handshake comes first. It reveals nothing.
+        match self.dial_handshake(addr, stream).await {
+            Ok(io) => {
+                user.check_connection(own, other)?;
+                Ok(io)
+            }
+            // A node of another user closes the connection without giving a reason.
+            Err(error) => match user.check_listener(other) {
+                Err(stranger @ Stranger::OtherUser { .. }) => Err(stranger.into()),
+                _ => Err(error),
+            },
+        }
+    }
+
+    async fn dial_handshake(&self, addr: &str, stream: TcpStream) -> Result<BoxIo, HandshakeError> {
         stream.set_nodelay(true)?;
         let exchange = async {
             let (mut io, binding) = match &self.connector {
@@ -82,6 +109,9 @@ impl LinkAuth {
 
     /// Authenticates an inbound connection.
     pub(crate) async fn accept(&self, stream: TcpStream) -> Result<BoxIo, HandshakeError> {
+        if let Some(user) = &self.local_user {
+            user.check_connection(stream.local_addr()?, stream.peer_addr()?)?;
+        }
         let slot = self.waiting.enter();
         let exchange = async {
             let (mut io, binding) = self.accept_tls(stream).await?;
