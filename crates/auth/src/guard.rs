@@ -84,6 +84,11 @@ impl Guard {
         Ok(guard)
     }
 
+    /// The verifiers of the port and of its tenants.
+    pub(super) fn verifiers(&self) -> impl Iterator<Item = &Verifier> {
+        self.default_verifier.iter().chain(self.tenants.values())
+    }
+
     /// Whether the port requires tokens.
     pub fn requires_token(&self) -> bool {
         self.default_verifier.is_some() || self.scope.tenants_only

@@ -1,6 +1,15 @@
 //! What a token may do on the admin port: the claim `piko.admin`.
+//!
+//! Admin tokens of earlier releases and of Piko in Go lack the claim. A token without it therefore has all rights,
+//! unless something shows that it was issued for another use.
 
 use serde_json::{Map, Value};
+
+use crate::claims::Claims;
+use crate::endpoints::EndpointGrant;
+use crate::guard::Guard;
+use crate::jwks::location::Location;
+use crate::verifier::Verifier;
 
 /// The rights of a token on the admin port. Each includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,8 +21,41 @@ pub enum AdminScope {
     Write,
 }
 
+/// The reason why a valid token has no rights on the admin port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotAdmin {
+    /// The claim has an unknown value.
+    #[error("piko.admin is neither read nor write")]
+    UnknownScope,
+    /// It is a token for agents or clients.
+    #[error(
+        "piko.admin is missing, and it grants endpoints under a key that another port shares; use a token from \
+         `piko token new --admin`, or give admin.auth a key of its own"
+    )]
+    GrantsEndpoints,
+    /// A provider has issued it for an application that may be any other.
+    #[error(
+        "piko.admin is missing, and a provider has issued it for an audience (aud) that the admin port does not name; \
+         set admin.auth.audience, or add piko.admin to the token"
+    )]
+    OtherAudience,
+}
+
 impl AdminScope {
-    /// The scope that a token's claims grant: all rights without `piko.admin`, and none if its value is unknown.
+    /// The rights of a token that `admin` has admitted, on a node whose other ports have the guards `others`.
+    ///
+    /// # Errors
+    /// If it has none.
+    pub fn granted(claims: &Claims, admin: &Guard, others: &[&Guard]) -> Result<AdminScope, NotAdmin> {
+        if claims.json().get("piko").and_then(|piko| piko.get("admin")).is_none() {
+            admin.verifiers().try_for_each(|admin| check_use(claims, admin, others))?;
+        }
+        AdminScope::of(claims.json()).ok_or(NotAdmin::UnknownScope)
+    }
+
+    /// The most that a token's claims grant: all rights without `piko.admin`, and none if its value is unknown. To
+    /// authorize a request, use [`AdminScope::granted`].
     pub fn of(claims: &Map<String, Value>) -> Option<AdminScope> {
         match claims.get("piko").and_then(|piko| piko.get("admin")) {
             None => Some(AdminScope::Write),
@@ -29,6 +71,37 @@ impl AdminScope {
             AdminScope::Read => "read",
             AdminScope::Write => "write",
         }
+    }
+}
+
+/// Checks that nothing shows a token without `piko.admin` to be for another use.
+fn check_use(claims: &Claims, admin: &Verifier, others: &[&Guard]) -> Result<(), NotAdmin> {
+    let names_audience = !admin.validation.audience.is_empty();
+    let lists_endpoints = !EndpointGrant::all(claims.json()).is_empty();
+    for other in others.iter().flat_map(|guard| guard.verifiers()) {
+        let grants_endpoints = if other.validation.check_parties(claims.json()).is_ok() {
+            lists_endpoints || other.allow_all_endpoints
+        } else {
+            // The admin port's own audience vouches for a token that the other port refuses.
+            lists_endpoints && !names_audience
+        };
+        if grants_endpoints && other.shares_key_of(claims, admin) {
+            return Err(NotAdmin::GrantsEndpoints);
+        }
+    }
+    let has_provider =
+        admin.key_set().is_some_and(|keys| matches!(keys.location(), Some(Location::Provider(_))));
+    if has_provider && !names_audience && has_audience(claims.json()) {
+        return Err(NotAdmin::OtherAudience);
+    }
+    Ok(())
+}
+
+fn has_audience(claims: &Map<String, Value>) -> bool {
+    match claims.get("aud") {
+        None | Some(Value::Null) => false,
+        Some(Value::Array(audiences)) => !audiences.is_empty(),
+        Some(audience) => audience != "",
     }
 }
 

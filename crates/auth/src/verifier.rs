@@ -38,11 +38,11 @@ const WEAK_KEY_HINT: &str =
 
 /// Verifies the tokens of one port or tenant.
 pub struct Verifier {
-    keys: Keys,
+    pub(super) keys: Keys,
     pub(super) cache: TokenCache,
-    validation: Validation,
+    pub(super) validation: Validation,
     disconnect_on_expiry: bool,
-    allow_all_endpoints: bool,
+    pub(super) allow_all_endpoints: bool,
     forward_authorization: bool,
 }
 
@@ -98,7 +98,7 @@ fn describe(error: &jsonwebtoken::errors::Error) -> String {
 }
 
 /// The source of verification keys.
-enum Keys {
+pub(super) enum Keys {
     /// Inline keys from the configuration, at most one per type.
     Static { hmac: Option<Arc<DecodingKey>>, rsa: Option<Arc<DecodingKey>>, ecdsa: Option<Arc<DecodingKey>> },
     /// A key set published by the issuer.
@@ -130,7 +130,7 @@ impl Keys {
     }
 
     /// Validates the whole configuration and returns the keys that it holds inline.
-    fn inline(config: &AuthConfig) -> Result<Option<Keys>, KeyError> {
+    pub(super) fn inline(config: &AuthConfig) -> Result<Option<Keys>, KeyError> {
         let pem = |key, text: &str, parse: fn(&[u8]) -> jsonwebtoken::errors::Result<DecodingKey>| {
             let given = (!text.is_empty()).then(|| parse(text.as_bytes()).map(Arc::new));
             given.transpose().map_err(|e| {

@@ -178,7 +178,15 @@ impl Gossip {
         // Open the port on the gossip runtime, so that its tasks run there.
         let opening = runtime.spawn(async move {
             let key = key.as_ref();
-            let o = PortOptions { bind, advertise, key, insecure, max_packet, metrics, queues: transport::queues() };
+            let o = PortOptions {
+                bind,
+                advertise,
+                key,
+                insecure,
+                max_packet,
+                metrics,
+                queues: transport::queues(),
+            };
             Port::open(o, own_table).await
         });
         let port = opening.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;

@@ -102,7 +102,8 @@ impl Port {
             udp,
             sealer: RwLock::new(sealer),
             senders: Mutex::new(senders),
-            link_auth: LinkAuth::new(Purpose::Gossip, o.key, LinkTls::default())?.only_for(local_user.clone()),
+            link_auth: LinkAuth::new(Purpose::Gossip, o.key, LinkTls::default())?
+                .only_for(local_user.clone()),
             authenticated: o.key.is_some(),
             local_user,
             is_probed: AtomicBool::new(false),
@@ -194,7 +195,8 @@ impl Port {
             Ok(()) => true,
             // A node may have exited before its goodbye is read. A forged one only reports a stopped node as gone.
             Err(Stranger::NoSocket) => {
-                packet.kind == Kind::Table && matches!(encoding::decode(packet.body), Some(Message::Bye { .. }))
+                packet.kind == Kind::Table
+                    && matches!(encoding::decode(packet.body), Some(Message::Bye { .. }))
             }
             Err(error) => {
                 if self.link_auth.should_log() {

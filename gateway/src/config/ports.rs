@@ -149,7 +149,7 @@ impl Default for AdminConfig {
 
 impl UpstreamConfig {
     /// The tenants with their parsed IDs.
-    pub(crate) fn tenants(&self) -> impl Iterator<Item = (TenantId, &AuthConfig)> {
+    pub fn tenants(&self) -> impl Iterator<Item = (TenantId, &AuthConfig)> {
         self.tenants.iter().filter_map(|tenant| Some((tenant.id.parse().ok()?, &tenant.auth)))
     }
 

@@ -312,7 +312,7 @@ impl ProxyConfig {
     }
 
     /// The tenants with their parsed IDs.
-    pub(crate) fn tenants(&self) -> impl Iterator<Item = (TenantId, &ProxyTenantConfig)> {
+    pub fn tenants(&self) -> impl Iterator<Item = (TenantId, &ProxyTenantConfig)> {
         self.tenants.iter().filter_map(|(id, tenant)| Some((id.parse().ok()?, tenant)))
     }
 

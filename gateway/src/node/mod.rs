@@ -130,7 +130,8 @@ impl Node {
         if key.is_some() {
             session_owners.connect(&cluster.table(), &routing.links);
         }
-        let link_auth = LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?.only_for(cluster.local_user());
+        let link_auth =
+            LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?.only_for(cluster.local_user());
         let stalled = metrics.targets.stalled.clone();
         let settings = Settings { stalled, ..Settings::from(&config.tunnel) };
         let events = Events::new(

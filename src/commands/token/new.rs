@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
 use piko_auth::sign::{ALGORITHMS, Signer};
-use piko_auth::{EndpointGrant, PortGrant};
+use piko_auth::{AdminScope, EndpointGrant, PortGrant};
 use piko_gateway::config::parse_host;
 use piko_wire::TenantId;
 use serde_json::{Map, Value, json};
@@ -115,14 +115,15 @@ fn claims(args: &Args) -> anyhow::Result<Map<String, Value>> {
     if endpoints.is_empty() && !args.admin && !claims.contains_key("piko") {
         bail!("the token would permit nothing: specify --endpoints or --admin");
     }
-    let scope = args.scope.clone();
-    if !endpoints.is_empty() || !tenants.is_empty() || tenant.is_some() || scope.is_some() {
+    if !endpoints.is_empty() || !tenants.is_empty() || tenant.is_some() || args.admin {
         let mut piko = claims.get("piko").and_then(Value::as_object).cloned().unwrap_or_default();
         if !endpoints.is_empty() || !piko.contains_key("endpoints") {
             piko.insert("endpoints".into(), json!(endpoints));
         }
-        if let Some(scope) = scope {
-            piko.insert("admin".into(), scope.into());
+        if let Some(scope) = &args.scope {
+            piko.insert("admin".into(), scope.as_str().into());
+        } else if args.admin {
+            piko.entry("admin").or_insert(AdminScope::Write.as_str().into());
         }
         if let Some(tenant) = tenant {
             piko.insert("tenant".into(), tenant.as_str().into());

@@ -9,6 +9,10 @@ use serde_json::Value;
 
 use crate::commands::support::{process, secrets};
 
+/// The rights of a token that has neither `piko.admin` nor endpoints.
+const UNSCOPED: &str =
+    "write (no scope), if its key is in admin.auth and no port with allow_all_endpoints accepts it";
+
 /// The token argument. It names a file, since other local users can see arguments.
 #[derive(clap::Args)]
 pub(crate) struct TokenArgs {
@@ -58,9 +62,11 @@ pub(super) fn describe(read: &Read, now: SystemTime) -> String {
         None => "never".into(),
     };
     let admin = match (piko.get("admin"), AdminScope::of(&read.claims)) {
-        (None, _) => {
-            list(&piko["endpoints"]).is_none().then(|| "write (no scope), if its key is in admin.auth".into())
+        (None, _) if list(&piko["endpoints"]).is_some() => None,
+        (None, _) if read.claims.contains_key("aud") => {
+            Some(format!("{UNSCOPED}; with a provider's keys, admin.auth must also name its audience"))
         }
+        (None, _) => Some(UNSCOPED.to_owned()),
         (Some(_), Some(scope)) => Some(scope.as_str().to_owned()),
         (Some(value), None) => Some(format!("none: {value} is neither read nor write")),
     };

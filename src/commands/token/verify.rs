@@ -2,11 +2,13 @@
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use piko_auth::{AdminScope, AuthConfig, Claims, Jwks, Verifier, VerifyError, sign};
+use piko_auth::{AdminScope, AuthConfig, Claims, Guard, Jwks, NotAdmin, Verifier, VerifyError, sign};
 use piko_gateway::config::Config;
 use piko_wire::{EndpointKey, TenantId};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::show::{self, TokenArgs};
@@ -75,8 +77,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     {
         return Err(NotPermitted(format!("refused: the tenant {claimed} has its own keys")).into());
     }
-    if args.port == "admin" && AdminScope::of(claims.json()).is_none() {
-        return Err(NotPermitted("refused: the token's piko.admin is neither read nor write".into()).into());
+    if let Some(file) = &args.config
+        && args.port == "admin"
+    {
+        check_admin_rights(file, &claims)?;
     }
     if let Some(endpoint) = args.endpoint {
         let endpoint = endpoint.parse().with_context(|| format!("--endpoint: {endpoint:?}"))?;
@@ -110,6 +114,32 @@ async fn check(verifier: &Verifier, token: &str) -> Result<Claims, VerifyError> 
         let _ = refresh_task.await;
     }
     checked
+}
+
+/// Checks that a valid token has rights on the admin port, which depends on the keys of the other ports.
+fn check_admin_rights(file: &str, claims: &Claims) -> anyhow::Result<()> {
+    let Config { proxy, upstream, admin, .. } = piko_config::check_file(Path::new(file), true)?;
+    let admin = Guard::new(&admin.auth)?;
+    let clients = Guard::for_clients(&proxy.auth, proxy.tenants().map(|(id, tenant)| (id, &tenant.auth)))?;
+    let agents = Guard::for_agents(&upstream.auth, upstream.tenants())?;
+    let granted = || AdminScope::granted(claims, &admin, &[&clients, &agents]);
+    // A key set counts as shared until it has been fetched.
+    if granted() == Err(NotAdmin::GrantsEndpoints) {
+        process::block_on(fetch(clients.key_sets().chain(agents.key_sets()).collect()))?;
+    }
+    granted().map_err(|reason| NotPermitted(format!("refused: the token's {reason}")))?;
+    Ok(())
+}
+
+/// Fetches each key set once.
+async fn fetch(sets: Vec<Arc<Jwks>>) {
+    let stop = CancellationToken::new();
+    let refresh_tasks: JoinSet<()> = sets.iter().map(|set| Jwks::keep(set.clone(), stop.clone())).collect();
+    for set in &sets {
+        set.fetched_once().await;
+    }
+    stop.cancel();
+    refresh_tasks.join_all().await;
 }
 
 /// Returns a port's authentication settings, and whether they are the tenant's own.

@@ -6,6 +6,7 @@ mod endpoint_view;
 mod events;
 mod explain;
 mod exposure;
+mod foreign_tokens;
 mod inventory;
 mod openapi;
 mod status;

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, LazyLock};
 
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
-use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use sha2::{Digest as _, Sha256};
 
 use crate::signature::{rsa_bits, rsa_components};
@@ -146,5 +146,20 @@ fn same_algorithm(key: KeyAlgorithm, token: Algorithm) -> bool {
 /// Identifies a key within this process, whether it came from PEM or from a JWK.
 pub(crate) fn key_hash(key: &DecodingKey) -> u64 {
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    if key.family() == AlgorithmFamily::Ec {
+        return HASHER.hash_one(compressed(key.as_bytes()));
+    }
     HASHER.hash_one(rsa_components(key).map_or_else(|| key.as_bytes(), |(modulus, _)| modulus))
+}
+
+/// A curve point in compressed form, whichever form it has (SEC 1, section 2.3.3).
+fn compressed(point: &[u8]) -> Vec<u8> {
+    match point {
+        [4, coordinates @ ..] => {
+            let (x, y) = coordinates.split_at(coordinates.len() / 2);
+            let parity = y.last().map_or(0, |byte| byte & 1);
+            [&[2 + parity], x].concat()
+        }
+        _ => point.to_vec(),
+    }
 }

@@ -4,6 +4,7 @@
 //! waits briefly for it.
 
 pub(crate) mod key_set;
+pub(super) mod location;
 pub(crate) mod source;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use tracing::{info, warn};
 use super::Denied;
 use super::config::{JwksConfig, KeyError};
 use key_set::{JwksKey, Keys, parse};
+use location::Location;
 use source::Source;
 
 /// Minimum time between fetches, since anyone can trigger one with a bogus `kid`.
@@ -56,6 +58,7 @@ pub struct Jwks {
     config: JwksConfig,
     min_rsa_bits: usize,
     source: Source,
+    location: Option<Location>,
     /// The source's name in logs, without the parts of a URL that may be secret.
     name: String,
     ttl: Duration,
@@ -81,6 +84,7 @@ impl Jwks {
             config: config.clone(),
             min_rsa_bits,
             source,
+            location: Location::of(&config.endpoint),
             name,
             ttl: config.cache_ttl.limit().unwrap_or(JwksConfig::default().cache_ttl.get()),
             stale_ttl: config.stale_ttl.limit(),
@@ -89,6 +93,15 @@ impl Jwks {
             state: watch::Sender::new(FetchState::Running),
             wanted: Notify::new(),
         }))
+    }
+
+    pub(super) fn location(&self) -> Option<&Location> {
+        self.location.as_ref()
+    }
+
+    /// The keys of the last successful fetch, even if they are stale.
+    pub(super) fn last_keys(&self) -> Option<Vec<Arc<JwksKey>>> {
+        self.fetched.load().as_ref().map(|fetched| fetched.keys.0.clone())
     }
 
     /// Returns the known set with an identical configuration, or else `self`. If a known set has the same endpoint,

@@ -12,7 +12,7 @@ use url::Url;
 use crate::config::{JwksConfig, KeyError};
 
 /// Maximum size of a key set, in bytes.
-const MAX_SIZE: usize = 1 << 20;
+pub(crate) const MAX_SIZE: usize = 1 << 20;
 
 pub(super) enum Source {
     File(PathBuf),

@@ -1,6 +1,6 @@
 //! Authorization of admin requests. The node that the client reached decides, also for `?forward=`.
 
-use http::{HeaderValue, Method, Request, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use piko_auth::{AdminScope, Denied};
 
 use crate::admin::message::query::value;
@@ -36,12 +36,18 @@ pub(crate) async fn refusal<B>(request: &Request<B>, auth: &AdminAuth) -> Option
         Err(denied) => return Some(unauthenticated(denied)),
     };
     let needed = if needs_write(request) { AdminScope::Write } else { AdminScope::Read };
-    let message = match AdminScope::of(claims.json()) {
-        Some(scope) if scope >= needed => return None,
-        Some(_) => "this token may only read; use one from `piko token new --admin write`",
-        None => "this token's piko.admin is neither read nor write",
+    let message = match auth.scope(&claims) {
+        Ok(scope) if scope >= needed => return None,
+        Ok(_) => "this token may only read; use one from `piko token new --admin write`".to_owned(),
+        Err(reason) => format!("this token's {reason}"),
     };
-    Some(error(StatusCode::FORBIDDEN, "insufficient_scope", message))
+    Some(error(StatusCode::FORBIDDEN, "insufficient_scope", &message))
+}
+
+/// Whether the request with these headers may still read.
+pub(crate) async fn may_read(headers: &HeaderMap, auth: &AdminAuth) -> bool {
+    let Ok(admitted) = auth.guard.admit(headers, None).await else { return false };
+    admitted.claims.is_none_or(|claims| auth.scope(&claims).is_ok())
 }
 
 fn unauthenticated(denied: Denied) -> AdminResponse {

@@ -13,12 +13,13 @@ use futures_util::stream;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
-use piko_auth::RevocationList;
+use piko_auth::{Guard, RevocationList};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{Batch, bad_query, collect, parse_selection};
+use crate::admin::access::authorize;
 use crate::admin::message::response::{BoxedResponse, boxed, error};
 use crate::admin::state::{MAX_SUBSCRIBERS, State};
 use crate::events::{CAPACITY, Cursor, Selection};
@@ -34,9 +35,10 @@ const LIFETIME: Duration = Duration::from_secs(300);
 struct Subscription {
     state: Arc<State>,
     selection: Selection,
-    /// The request's headers, and the revocations that its token was last checked against.
+    /// The request's headers, and the revocations and the guard that its token was last checked against.
     credentials: HeaderMap,
     revocations: Weak<RevocationList>,
+    guard: Weak<Guard>,
     deadline: Instant,
     stop: CancellationToken,
     is_started: bool,
@@ -64,6 +66,7 @@ pub(crate) fn open(
         selection,
         credentials: request.headers().clone(),
         revocations: Weak::new(),
+        guard: Weak::new(),
         deadline: Instant::now() + LIFETIME,
         stop: stop.clone(),
         is_started: false,
@@ -123,12 +126,15 @@ impl Subscription {
         None
     }
 
-    /// Verifies the token again whenever the revocations have changed.
+    /// Verifies the token again whenever the revocations or the configuration have changed.
     async fn is_authorized(&mut self) -> bool {
         let current = Arc::downgrade(&self.state.revocations.local.current());
-        let is_unchanged = current.ptr_eq(&self.revocations);
+        let auth = self.state.auth();
+        let guard = Arc::downgrade(&auth.guard);
+        let is_unchanged = current.ptr_eq(&self.revocations) && guard.ptr_eq(&self.guard);
         self.revocations = current;
-        is_unchanged || self.state.auth().guard.admit(&self.credentials, None).await.is_ok()
+        self.guard = guard;
+        is_unchanged || authorize::may_read(&self.credentials, &auth).await
     }
 }
 

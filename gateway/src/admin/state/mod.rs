@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_auth::Guard;
+use piko_auth::{AdminScope, Claims, Guard, NotAdmin};
 use piko_net::tls::ServerTls;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
@@ -99,7 +99,16 @@ pub(crate) struct State {
 /// The reloadable settings that decide who may use the port.
 pub(super) struct AdminAuth {
     pub(super) guard: Arc<Guard>,
+    /// The guards of the proxy and upstream ports, whose tokens are not for this one.
+    others: [Arc<Guard>; 2],
     pub(super) open_probes: bool,
+}
+
+impl AdminAuth {
+    /// The rights of a token that the guard has admitted.
+    pub(super) fn scope(&self, claims: &Claims) -> Result<AdminScope, NotAdmin> {
+        AdminScope::granted(claims, &self.guard, &self.others.each_ref().map(Arc::as_ref))
+    }
 }
 
 impl State {
@@ -121,7 +130,11 @@ impl State {
 
     pub(super) fn auth(&self) -> AdminAuth {
         let snapshot = self.snapshot.load();
-        AdminAuth { guard: snapshot.guards.operators.clone(), open_probes: snapshot.config.admin.open_probes }
+        AdminAuth {
+            guard: snapshot.guards.operators.clone(),
+            others: [snapshot.guards.clients.clone(), snapshot.guards.agents.clone()],
+            open_probes: snapshot.config.admin.open_probes,
+        }
     }
 }
 

@@ -29,7 +29,9 @@ pub(super) const ENTRIES: &[Entry] = &[
         statuses: &[403],
         owner: Owner::TokenIssuer,
         meaning: "The admin token has `piko.admin: read` and the request is a command or for an agent's inspector, or \
-            the claim has an unknown value.",
+            the claim has an unknown value. Or the token has no `piko.admin` and was issued for something else: it grants \
+            endpoints under a key that another port shares, or has an audience that a port with a provider's keys does \
+            not name.",
         hint: "Use a token from `piko token new --admin write`.",
     },
     Entry {
