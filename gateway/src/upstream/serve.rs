@@ -14,6 +14,7 @@ use piko_net::limiter::StateHandle;
 use piko_net::tls::VerifiedClient;
 use piko_net::{AcceptedConnection, ConnLimits, Port, Reason};
 use piko_tunnel::agent_info::AgentInfo;
+use piko_tunnel::control::NOT_PERMITTED;
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, PARK, TRACES, YAMUX_PATH};
 use piko_tunnel::io::Io;
 use piko_tunnel::limits;
@@ -282,6 +283,11 @@ async fn handle_handshake(
         shared.metrics.upstream.handshake_refused(code);
         refuse(status, code, &message)
     };
+    // Only browsers send `Origin`, and a page could listen on an open port that its visitor can reach. A matching `Host`
+    // proves nothing, since DNS rebinding lets the page choose both.
+    if request.headers().contains_key(header::ORIGIN) {
+        return reject(Rejection::new(StatusCode::FORBIDDEN, NOT_PERMITTED, "origin not permitted"));
+    }
     if request.uri().path().starts_with(YAMUX_PATH) {
         // Boxed to keep the future of other handshakes small.
         let accepted = Box::pin(yamux::accept(request, addr, watch, shared.clone())).await;

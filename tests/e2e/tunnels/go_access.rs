@@ -56,6 +56,28 @@ async fn refusals_precede_the_upgrade_and_expiry_closes_the_tunnel() {
     node.upstreams(0).await;
 }
 
+/// After DNS rebinding, a page's `Origin` and `Host` name the same site.
+#[tokio::test]
+async fn a_page_cannot_connect_as_either_kind_of_agent() {
+    let node = cluster(piko(), 1, &[]).await.remove(0);
+    for path in ["/piko/v1/upstream/app", piko_tunnel::handshake::TUNNEL_PATH] {
+        let headers = [
+            ("host", "rebound.test"),
+            ("origin", "http://rebound.test"),
+            ("connection", "upgrade"),
+            ("upgrade", "websocket"),
+            ("sec-websocket-version", "13"),
+            ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
+        ];
+        let response = get(node.upstream, path, &headers).await.unwrap();
+        assert_eq!(
+            (response.status, response.header("x-piko-error")),
+            (403, "endpoint_not_permitted"),
+            "{path}"
+        );
+    }
+}
+
 #[tokio::test]
 async fn a_tenant_has_its_own_endpoints_and_limit() {
     let (dir, service) = (tempfile::tempdir().unwrap(), Service::start("acme").await);

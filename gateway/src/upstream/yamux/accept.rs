@@ -18,7 +18,6 @@ use piko_yamux::Bridge;
 
 use super::listener::{self, Listener};
 use super::tunnel::Tunnel;
-use crate::downstream::head::origin::is_cross_origin;
 use crate::upstream::agent::Agent;
 use crate::upstream::handshake::{Rejection, authenticate, occupy, raw};
 use crate::upstream::shared::Shared;
@@ -89,10 +88,6 @@ fn requested<B>(request: &Request<B>) -> Result<EndpointId, Rejection> {
         && headers.contains_key(header::SEC_WEBSOCKET_KEY);
     if !is_websocket {
         return Err(refuse(Refusal::NoUpgrade, "expected a WebSocket"));
-    }
-    // Any web page could otherwise listen on an open port that its visitor can reach.
-    if is_cross_origin(headers, headers.get(header::HOST).and_then(|host| host.to_str().ok())) {
-        return Err(Rejection::new(StatusCode::FORBIDDEN, NOT_PERMITTED, "origin not permitted"));
     }
     let name = request.uri().path().strip_prefix(YAMUX_PATH).unwrap_or_default();
     let name = percent_decode_str(name).decode_utf8_lossy().parse::<EndpointId>();
