@@ -15,6 +15,7 @@ use x509_parser::extensions::GeneralName;
 
 use crate::auth::request::{AuthRequest, AuthResult, Identity};
 use crate::config::ClientCertConfig;
+use crate::matcher::claims::{is_ambiguous_address, is_for_domain};
 
 /// Maximum cached chains. The cache is cleared when it is full, which costs each client one verification.
 const MAX_CACHED: usize = 16_384;
@@ -97,7 +98,7 @@ impl ClientCert {
         for name in alt_names.iter().flat_map(|names| &names.value.general_names) {
             match *name {
                 GeneralName::DNSName(name) | GeneralName::URI(name) => names.push(name),
-                GeneralName::RFC822Name(address) => {
+                GeneralName::RFC822Name(address) if !is_ambiguous_address(address) => {
                     names.push(address);
                     email = email.or(Some(address));
                 }
@@ -105,7 +106,7 @@ impl ClientCert {
             }
         }
         names.retain(|name| is_printable(name));
-        let is_listed = |name: &&str| self.names.iter().any(|pattern| pattern.matches(name));
+        let is_listed = |name: &&str| self.names.iter().any(|pattern| accepts(pattern, name));
         if !self.names.is_empty() && !names.iter().any(is_listed) {
             return Some(Verdict::NameNotAllowed);
         }
@@ -115,6 +116,11 @@ impl ClientCert {
         };
         Some(Verdict::Allowed { user, email: email.filter(|email| is_printable(email)).map(str::to_owned) })
     }
+}
+
+/// A common name may be an email address too.
+fn accepts(pattern: &WildMatch, name: &str) -> bool {
+    pattern.matches(name) && !(is_for_domain(pattern) && is_ambiguous_address(name))
 }
 
 /// Whether the name can be a header value.

@@ -72,6 +72,12 @@ impl ClaimRules {
 
 fn accepts(name: &str, pattern: &WildMatch, value: &Value) -> bool {
     match value {
+        Value::String(text)
+            if is_ambiguous_address(text)
+                && (matches!(name, "email" | "emails") || is_for_domain(pattern)) =>
+        {
+            false
+        }
         // RFC 8693, section 4.2.
         Value::String(text) if matches!(name, "scope" | "scp") => {
             text.split(' ').any(|scope| pattern.matches(scope))
@@ -81,6 +87,16 @@ fn accepts(name: &str, pattern: &WildMatch, value: &Value) -> bool {
         Value::Bool(_) | Value::Number(_) => pattern.matches(&value.to_string()),
         _ => false,
     }
+}
+
+/// Whether programs may disagree about the domain of an email address, as in `eve@other.test@example.com`.
+pub(crate) fn is_ambiguous_address(text: &str) -> bool {
+    text.matches('@').nth(1).is_some()
+}
+
+/// Whether a pattern stands for the addresses of a domain, like `*@example.com`.
+pub(crate) fn is_for_domain(pattern: &WildMatch) -> bool {
+    pattern.pattern_chars().starts_with(&['*', '@'])
 }
 
 impl ClaimValue {
@@ -140,6 +156,23 @@ mod tests {
             ("{scope: [shop], groups: [other]}", false),
             ("{groups: [a]}", false),
             ("{missing: ['*']}", false),
+        ] {
+            let compiled = ClaimRules::new(&serde_yaml::from_str(rules).unwrap());
+            assert_eq!(compiled.allows(claims.as_object().unwrap()), allowed, "{rules}");
+        }
+    }
+
+    #[test]
+    fn an_address_with_two_at_signs_is_of_no_domain() {
+        let address = "eve@other.test@example.com";
+        let claims =
+            json!({ "email": address, "emails": [address], "upn": address, "ref": "a.yml@tags/b@1" });
+        for (rules, allowed) in [
+            ("{email: ['*@example.com']}", false),
+            ("{email: ['eve@*']}", false),
+            ("{emails: ['*@example.com']}", false),
+            ("{upn: ['*@example.com']}", false),
+            ("{ref: ['a.yml@*']}", true),
         ] {
             let compiled = ClaimRules::new(&serde_yaml::from_str(rules).unwrap());
             assert_eq!(compiled.allows(claims.as_object().unwrap()), allowed, "{rules}");
