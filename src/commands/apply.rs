@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use hyper::Method;
 use piko_auth::Revocation;
 use piko_config::limits::MAX_BYTES;
-use piko_config::{Fragment, escape};
+use piko_config::{Fragment, escape, reject_paths_as_secrets};
 use piko_gateway::config::Config;
 use serde_json::Value;
 
@@ -39,7 +39,14 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (document, entries) = match &args.file[..] {
-        [file] => (mark_export(read(file)?), None),
+        [file] => {
+            let text = mark_export(read(file)?);
+            // The node reports a file that cannot be parsed.
+            if let Ok(part) = Fragment::<Config>::default().parse(text.as_bytes()) {
+                check_secrets(&part, file)?;
+            }
+            (text, None)
+        }
         files => {
             let (mut document, tenants) = read_all(files)?;
             let text = document.to_string();
@@ -146,11 +153,27 @@ fn read_all(files: &[String]) -> anyhow::Result<(Value, Vec<Value>)> {
                     .map(|tenant| tenant["id"].clone()),
             );
         }
+        if let Ok(part) = &part {
+            check_secrets(part, file)?;
+        }
         if let Err(message) = part.and_then(|part| merge(&mut document, part, &[])) {
             bail!("{}: {}", escape(file), escape(&message));
         }
     }
     Ok((document, tenants))
+}
+
+/// Rejects a path in place of a tenant's secret. The node cannot, since the path is one of this machine.
+fn check_secrets(part: &Value, file: &str) -> anyhow::Result<()> {
+    // An export must restore what was in effect.
+    if part.get("revocations").is_some() {
+        return Ok(());
+    }
+    let root = serde_yaml::to_value(part)?;
+    if let Err(invalid) = reject_paths_as_secrets(&root, |_| Some(Path::new(file))) {
+        bail!(escape(&format!("{file}: {}: {}", invalid.key, invalid.message)));
+    }
+    Ok(())
 }
 
 /// The node would take these tenants for part of the export, and undo their predecessors' deletions.

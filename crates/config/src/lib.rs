@@ -22,6 +22,7 @@ mod fragment;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod include;
+mod inline_secrets;
 mod input;
 mod keys;
 mod line_index;
@@ -45,6 +46,7 @@ pub use effective::{effective, redact_urls, redacted};
 pub use error::ConfigError;
 pub use flags::Flags;
 pub use fragment::Fragment;
+pub use inline_secrets::{no_file_hint, reject_paths_as_secrets};
 pub use input::limits;
 pub use input::yaml::scalar_text;
 pub use line_index::Position;

@@ -12,6 +12,7 @@ use crate::compat::{aliases, switches};
 use crate::empty::{self, EmptyOverride};
 use crate::error::ConfigError;
 use crate::flags::Flags;
+use crate::inline_secrets::reject_paths_as_secrets;
 use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
@@ -148,7 +149,9 @@ pub(crate) fn finish<'p, T: ConfigSpec>(
         invalid: messages::invalid::<T>(&e),
         is_unknown_key: messages::is_unknown_key(&e),
     })?;
-    config.validate().map_err(|invalid| Rejected { invalid, is_unknown_key: false })?;
+    reject_paths_as_secrets(root, &file_of)
+        .and_then(|()| config.validate())
+        .map_err(|invalid| Rejected { invalid, is_unknown_key: false })?;
     Ok((config, settings.into_inner()))
 }
 

@@ -3,6 +3,7 @@
 use piko_units::{ConfigSpec, Invalid};
 use serde_json::Value as Json;
 
+use crate::inline_secrets::no_file_hint;
 use crate::keys::{self, Shape, below, scalar};
 use crate::typed::deserialize::TypeError;
 
@@ -93,9 +94,18 @@ pub(crate) fn type_error(error: &serde_yaml::Error) -> TypeError {
 /// Suggests the closest of the names that serde lists in backticks, or lists all if none is close.
 fn nearest(unknown: &str, listed: &str) -> String {
     let known: Vec<_> = listed.split('`').skip(1).step_by(2).collect();
+    // `secret_path` is closer to `secret`, which would take the path for the secret.
+    let stem = ["_path", "_filename", "file", "path"].iter().find_map(|end| unknown.strip_suffix(end));
+    if let Some(for_file) =
+        stem.map(|stem| format!("{stem}_file")).filter(|name| known.contains(&name.as_str()))
+    {
+        return format!("did you mean `{for_file}`?");
+    }
     let near = |known: &str| strsim::jaro_winkler(known, unknown);
     match known.iter().max_by(|a, b| near(a).total_cmp(&near(b))) {
-        Some(known) if near(known) > 0.7 => format!("did you mean `{known}`?"),
+        Some(known) if near(known) > 0.7 => {
+            no_file_hint(unknown, known).unwrap_or_else(|| format!("did you mean `{known}`?"))
+        }
         _ => format!("expected one of: {}", known.join(", ")),
     }
 }

@@ -5,6 +5,7 @@ use serde_yaml::Value;
 
 use crate::empty::open_port;
 use crate::error::ConfigError;
+use crate::inline_secrets::no_file_hint;
 use crate::keys;
 use crate::variables::variables;
 
@@ -28,9 +29,8 @@ pub(crate) fn check<T: ConfigSpec>(root: &Value) -> Result<(), ConfigError> {
         let resembles =
             |name: &&String| name.starts_with(&stem) || strsim::levenshtein(name, &expected) <= MAX_TYPOS;
         if let Some(name) = unknown.iter().find(resembles) {
-            let message = format!(
-                "unknown variable, and the {port} port would not require a token; did you mean {expected}?"
-            );
+            let hint = no_file_hint(name, &expected).unwrap_or_else(|| format!("did you mean {expected}?"));
+            let message = format!("unknown variable, and the {port} port would not require a token; {hint}");
             return Err(ConfigError::Value { origin: name.clone(), message });
         }
     }

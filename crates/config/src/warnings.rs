@@ -9,6 +9,7 @@ use crate::compat::removed;
 use crate::document::{self, Document};
 use crate::empty::{AUTH_KEYS, keys_of_open_tenants, open_tenant_warning, token_key_owner};
 use crate::flags::Flags;
+use crate::inline_secrets::no_file_hint;
 use crate::keys::{self, Key};
 use crate::positions::Positions;
 use crate::terminal::shown;
@@ -186,7 +187,8 @@ fn unknown_variables(variables: &[(String, String)], known: &[String], named: &[
         let nearest = known.iter().max_by(|a, b| near(a).total_cmp(&near(b)));
         match nearest {
             Some(known) if near(&known) > 0.85 => {
-                format!("{name}: unknown variable, ignored; did you mean {known}?")
+                let hint = no_file_hint(name, known).unwrap_or_else(|| format!("did you mean {known}?"));
+                format!("{name}: unknown variable, ignored; {hint}")
             }
             _ => format!("{name}: unknown variable, ignored"),
         }

@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use piko_config::no_file_hint;
 
 /// Unknown subcommands and their equivalents.
 const COMMANDS: [(&str, &str); 10] = [
@@ -59,13 +60,11 @@ pub(crate) fn with_suggestion(mut error: clap::Error, args: &[OsString]) -> clap
         ErrorKind::UnknownArgument => flag(&args, &unknown(ContextKind::InvalidArg)),
         _ => None,
     };
-    if let Some(suggestion) = suggestion {
+    let no_file = || no_file_hint(&unknown(ContextKind::InvalidArg), &unknown(ContextKind::SuggestedArg));
+    if let Some(tip) = suggestion.map(|suggestion| format!("use {suggestion}")).or_else(no_file) {
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::SuggestedArg);
-        error.insert(
-            ContextKind::Suggested,
-            ContextValue::StyledStrs(vec![format!("use {suggestion}").into()]),
-        );
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
 }

@@ -13,4 +13,5 @@ mod migrate_defaults;
 mod migrate_go;
 mod migrate_policies;
 mod printed;
+mod secret_paths;
 pub(crate) mod walkthrough;

@@ -1,0 +1,121 @@
+//! Keys that hold a secret itself, and the mistake of giving them its path. The text of the path would become the secret,
+//! which anyone can guess.
+
+use std::path::Path;
+
+use piko_units::Invalid;
+use serde_yaml::Value;
+
+use crate::input::yaml;
+use crate::keys::below;
+use crate::typed::paths;
+
+const USE_VARIABLE: &str = "pass the secret itself in a variable, or use a public key set with jwks.endpoint";
+
+/// The keys, in which `*` is any entry or item, each with the way to keep its secret out of the configuration.
+const SECRETS: [(&str, &str); 11] = [
+    ("*.auth.hmac_secret_key", USE_VARIABLE),
+    ("proxy.tenants.*.auth.hmac_secret_key", USE_VARIABLE),
+    ("upstream.tenants.*.auth.hmac_secret_key", USE_VARIABLE),
+    ("cluster.secret", "use secret_file"),
+    ("cluster.accepted_secret", "use accepted_secret_file"),
+    ("cluster.previous_secret", "use previous_secret_file"),
+    ("connect.token", "use token_file"),
+    ("events.webhooks.*.secret", "use secret_file"),
+    ("plugins.*.secrets.*.value", "use file in place of value"),
+    ("proxy.acme.external_account.hmac_key", "use hmac_key_file"),
+    ("proxy.logins.*.client_secret", "use client_secret_file"),
+];
+
+/// The keys that have no counterpart for a file, each with the alternative.
+const WITHOUT_FILE: [(&str, &str); 4] = [
+    ("hmac_secret_key", USE_VARIABLE),
+    ("rsa_public_key", "pass the PEM text in a variable, or use a key set with jwks.endpoint"),
+    ("ecdsa_public_key", "pass the PEM text in a variable, or use a key set with jwks.endpoint"),
+    ("basic_auth", "pass the logins in a variable"),
+];
+
+/// Rejects a secret that is a path. `file_of` returns the file that sets a key.
+///
+/// # Errors
+/// For the first such secret. The error does not quote it.
+pub fn reject_paths_as_secrets<'p>(
+    root: &Value,
+    file_of: impl Fn(&str) -> Option<&'p Path>,
+) -> Result<(), Invalid> {
+    for (pattern, hint) in SECRETS {
+        for (key, value) in select(root, pattern) {
+            if value.as_str().is_some_and(|text| is_path(text, file_of(&key))) {
+                let message =
+                    format!("is a path, whose text would become a secret that anyone can guess; {hint}");
+                return Err(Invalid::new(key, message));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The hint for an unknown key, flag or variable that asks for a file, if the `nearest` known one takes no path.
+/// Suggesting that one would invite the mistake.
+pub fn no_file_hint(unknown: &str, nearest: &str) -> Option<String> {
+    let as_key = |name: &str| name.to_ascii_lowercase().replace('-', "_");
+    if !["file", "path"].iter().any(|end| as_key(unknown).ends_with(end)) {
+        return None;
+    }
+    let (_, hint) = WITHOUT_FILE.iter().find(|(name, _)| as_key(nearest).ends_with(name))?;
+    Some(format!("{nearest} takes no path, and has no counterpart for a file; {hint}"))
+}
+
+/// The values that a pattern names, with their keys.
+fn select<'v>(root: &'v Value, pattern: &str) -> Vec<(String, &'v Value)> {
+    let mut found = vec![(String::new(), root)];
+    for part in pattern.split('.') {
+        found = found.iter().flat_map(|(key, value)| children(key, value, part)).collect();
+    }
+    found
+}
+
+fn children<'v>(key: &str, value: &'v Value, part: &str) -> Vec<(String, &'v Value)> {
+    match (part, value) {
+        ("*", Value::Sequence(items)) => {
+            items.iter().enumerate().map(|(index, item)| (format!("{key}[{index}]"), item)).collect()
+        }
+        ("*", Value::Mapping(entries)) => entries
+            .iter()
+            .filter_map(|(name, entry)| Some((below(key, &yaml::scalar_text(name)?), entry)))
+            .collect(),
+        _ => value.get(part).map(|child| (below(key, part), child)).into_iter().collect(),
+    }
+}
+
+/// Whether the text names a file, or something below a top-level directory. The file may be missing or out of reach.
+/// A random secret in base64 can start with a slash too, but hardly with the name of such a directory.
+fn is_path(text: &str, file: Option<&Path>) -> bool {
+    let text = text.trim();
+    let written = text.strip_prefix("file://").unwrap_or(text);
+    if paths::resolve(written, file).metadata().is_ok_and(|metadata| !metadata.is_dir()) {
+        return true;
+    }
+    let top = Path::new(written).ancestors().skip(1).find(|dir| dir.parent() == Some(Path::new("/")));
+    top.is_some_and(Path::is_dir)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_told_from_secrets() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("signing.key"), "").unwrap();
+        std::fs::create_dir(dir.path().join("folder")).unwrap();
+        let config = dir.path().join("server.yaml");
+        for path in ["signing.key", "./signing.key\n", "file://signing.key", "/dev/missing/signing.key"] {
+            assert!(is_path(path, Some(&config)), "{path}");
+        }
+        for secret in ["", "-", "folder", "/q3Zx/Jd0sLr8+Vb1mYc5Tn7Hk2Pw9Ee4Ua6Gi0Of/A=", "//q3Zx", "a\0b"] {
+            assert!(!is_path(secret, Some(&config)), "{secret}");
+        }
+    }
+}
