@@ -4,13 +4,15 @@
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
+use piko_units::ConfigSpec;
 use piko_units::file::expand_home;
 use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::error::ConfigError;
 use crate::expand;
-use crate::file::File;
+use crate::file::{Context, File};
+use crate::flags::Flags;
 use crate::input::limits::MAX_INCLUDES;
 use crate::keys;
 
@@ -19,13 +21,7 @@ pub(crate) const KEY: &str = "include";
 
 /// Removes `include` from a file and returns the files it names, in list order. A directory's files are sorted by name.
 pub(crate) fn take(file: &mut File) -> Result<Vec<PathBuf>, ConfigError> {
-    let Some(mut named) = keys::take(&mut file.root, KEY) else { return Ok(Vec::new()) };
-    expand::fill(&mut named, None, &Json::Null, &file.references);
-    let named = match named {
-        Value::Null => Vec::new(),
-        Value::Sequence(items) => items,
-        one => vec![one],
-    };
+    let named = take_entries(file);
     let dir = file.path.parent().unwrap_or(Path::new(""));
     let (mut paths, mut seen) = (Vec::new(), HashSet::new());
     for (at, name) in named.iter().enumerate() {
@@ -54,6 +50,38 @@ pub(crate) fn take(file: &mut File) -> Result<Vec<PathBuf>, ConfigError> {
         }
     }
     Ok(paths)
+}
+
+/// The configuration file of a command, and the files and directories that it includes, even if they are invalid.
+pub fn sources<T: ConfigSpec>(flags: &Flags<T>) -> Vec<PathBuf> {
+    let Some(path) = flags.path().map(PathBuf::from) else { return Vec::new() };
+    let Ok(mut file) = File::parse::<T>(&path, &Context::new::<T>(flags.expands())) else {
+        return vec![path];
+    };
+    let entries = take_entries(&mut file);
+    let dir = file.path.parent().unwrap_or(Path::new(""));
+    let included =
+        entries.iter().filter_map(Value::as_str).map(|name| dir.join(expand_home(Path::new(name))));
+    included.chain([file.path.clone()]).collect()
+}
+
+/// The files that one of [`sources`] stands for at present.
+///
+/// # Errors
+/// If it is a directory that cannot be listed.
+pub fn files_of_source(source: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if source.is_dir() { yaml_files_in(source) } else { Ok(vec![source.to_owned()]) }
+}
+
+/// Removes `include` from a file and returns its entries, with variables expanded.
+fn take_entries(file: &mut File) -> Vec<Value> {
+    let Some(mut named) = keys::take(&mut file.root, KEY) else { return Vec::new() };
+    expand::fill(&mut named, None, &Json::Null, &file.references);
+    match named {
+        Value::Null => Vec::new(),
+        Value::Sequence(items) => items,
+        one => vec![one],
+    }
 }
 
 /// Lists the `.yaml` and `.yml` files of a directory, skipping hidden files and editor backups.

@@ -46,6 +46,7 @@ pub use effective::{effective, redact_urls, redacted};
 pub use error::ConfigError;
 pub use flags::Flags;
 pub use fragment::Fragment;
+pub use include::{files_of_source, sources};
 pub use inline_secrets::{no_file_hint, reject_paths_as_secrets};
 pub use input::limits;
 pub use input::yaml::scalar_text;

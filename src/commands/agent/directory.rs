@@ -15,6 +15,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tracing::debug;
 
 use super::file;
+use super::own_files::OwnFiles;
 
 /// Further connections wait in the accept queue. Each may hold an open file and its buffers.
 const MAX_CONNECTIONS: usize = 1024;
@@ -30,16 +31,21 @@ pub(super) fn check(origin: &str, path: &Path) -> anyhow::Result<()> {
 }
 
 /// Serves the connections from `incoming`, each from its directory, until dropped.
-pub(super) async fn serve(mut incoming: mpsc::Receiver<(PathBuf, DuplexStream)>) -> Infallible {
+pub(super) async fn serve(
+    mut incoming: mpsc::Receiver<(PathBuf, DuplexStream)>,
+    own_files: OwnFiles,
+) -> Infallible {
     let mut connections = JoinSet::new();
     while let Some((root, stream)) = incoming.recv().await {
         while connections.try_join_next().is_some() {}
         if connections.len() >= MAX_CONNECTIONS {
             connections.join_next().await;
         }
+        let own_files = own_files.clone();
         let service = service_fn(move |request: Request<Incoming>| {
             let (root, (request, _)) = (root.clone(), request.into_parts());
-            spawn_blocking(move || file::respond(&root, &request))
+            let own_files = own_files.clone();
+            spawn_blocking(move || file::respond(&root, &own_files, &request))
         });
         connections.spawn(async move {
             if let Err(e) = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await {

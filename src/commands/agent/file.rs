@@ -20,6 +20,7 @@ use tokio_util::io::poll_read_buf;
 use tracing::debug;
 
 use super::lookup::{self, Entry};
+use super::own_files::OwnFiles;
 use super::validators::Validators;
 
 /// Bytes per read, and how much of a text file is checked for UTF-8.
@@ -28,7 +29,7 @@ const CHUNK: usize = 64 << 10;
 type Body = Either<FileBody, String>;
 
 /// Responds to a request for something below `root`. Blocks on the file system.
-pub(super) fn respond(root: &Path, request: &Parts) -> Response<Body> {
+pub(super) fn respond(root: &Path, own_files: &OwnFiles, request: &Parts) -> Response<Body> {
     let found = match lookup::find(root, request.uri.path()) {
         None => Err(io::ErrorKind::NotFound.into()),
         Some(_) if !matches!(request.method, Method::GET | Method::HEAD) => {
@@ -41,7 +42,7 @@ pub(super) fn respond(root: &Path, request: &Parts) -> Response<Body> {
             Ok(empty(StatusCode::TEMPORARY_REDIRECT, header::LOCATION, &format!("/{path}/{query}")))
         }
         Some(Entry::File { path, name }) => {
-            File::open(path).and_then(|file| send(file, &name, &request.headers))
+            open(&path, own_files).and_then(|file| send(file, &name, &request.headers))
         }
     };
     found.unwrap_or_else(|error| {
@@ -58,6 +59,15 @@ pub(super) fn respond(root: &Path, request: &Parts) -> Response<Body> {
         empty(status, header::CONTENT_TYPE, "text/plain; charset=utf-8")
             .map(|_| Either::Right(message.into()))
     })
+}
+
+/// Opens a file, unless it is one of the agent's own.
+fn open(path: &Path, own_files: &OwnFiles) -> io::Result<File> {
+    let file = File::open(path)?;
+    if own_files.contains(path, &file.metadata()?)? {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    Ok(file)
 }
 
 fn empty(status: StatusCode, name: header::HeaderName, value: &str) -> Response<Body> {
@@ -160,7 +170,8 @@ mod tests {
     async fn get(root: &Path, path: &str, headers: &[(&str, &str)]) -> Response<Bytes> {
         let request =
             headers.iter().fold(Request::get(path), |request, (name, value)| request.header(*name, *value));
-        let (head, body) = respond(root, &request.body(()).unwrap().into_parts().0).into_parts();
+        let (head, body) =
+            respond(root, &OwnFiles::default(), &request.body(()).unwrap().into_parts().0).into_parts();
         Response::from_parts(head, body.collect().await.unwrap().to_bytes())
     }
 

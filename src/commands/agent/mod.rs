@@ -10,6 +10,7 @@ mod file;
 #[cfg(unix)]
 mod lookup;
 pub(super) mod name;
+mod own_files;
 mod probe;
 mod reload;
 mod screen;
@@ -36,6 +37,7 @@ use tracing::warn;
 use crate::commands::support::process::BASIC_AUTH_VARIABLE;
 use crate::commands::support::{process, secrets};
 use crate::{signal, traces};
+use own_files::OwnFiles;
 use reload::ConfigFile;
 use screen::{Line, Screen};
 
@@ -128,7 +130,8 @@ struct HttpArgs {
     #[command(flatten)]
     flags: Flags<AgentConfig>,
     /// Serve the files in a directory (index.html, no listings) instead of a service at ADDR. Hidden files (`.git`,
-    /// `.env`) other than `.well-known` are not served, nor are symlinks that lead out of the directory.
+    /// `.env`) other than `.well-known` are not served, nor are symlinks that lead out of the directory, or the agent's own
+    /// configuration and secrets.
     #[arg(long, value_name = "DIR")]
     serve: Option<String>,
     /// Require HTTP basic authentication, with one USER:PASSWORD per line read from this file; `-` is standard input.
@@ -174,6 +177,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         ) => flags.with_parent(&args.flags),
     };
     let (mut config, started_with) = process::load_with_keys(&flags)?;
+    let own_files = OwnFiles::default();
+    own_files.add_sources(&flags);
+    own_files.add_secrets(&config);
     let listener = match &args.command {
         None | Some(Command::Start(_)) => None,
         Some(Command::Tcp { what, proxy_protocol, remote_port, host, listener, .. }) => {
@@ -193,6 +199,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         Some(Command::Http(http)) => {
             http.serve.iter().try_for_each(|path| directory::check("--serve", path.as_ref()))?;
+            http.basic_auth_file.iter().for_each(|path| own_files.add(path.as_ref()));
             config
                 .inspect
                 .bind_addr
@@ -213,9 +220,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         checks::reject_unused_basic_auth(&config)?;
     }
     process::init(&config.log, &flags, &config);
-    let file = has_file.then_some(ConfigFile { flags, started_with });
-    process::block_on_current_thread(serve(config, file, args.command.as_ref(), process::threads()?))?
-        .map_err(|error| if has_address { name::with_hint(error) } else { error })
+    let file = has_file.then_some(ConfigFile { flags, started_with, own_files: own_files.clone() });
+    process::block_on_current_thread(serve(
+        config,
+        file,
+        own_files,
+        args.command.as_ref(),
+        process::threads()?,
+    ))?
+    .map_err(|error| if has_address { name::with_hint(error) } else { error })
 }
 
 /// Resolves the positional arguments. The endpoint name is chosen if omitted, and `--serve` replaces the address.
@@ -299,6 +312,7 @@ impl HttpArgs {
 async fn serve(
     config: AgentConfig,
     file: Option<ConfigFile>,
+    own_files: OwnFiles,
     command: Option<&Command>,
     threads: NonZero<usize>,
 ) -> anyhow::Result<ExitCode> {
@@ -361,7 +375,7 @@ async fn serve(
         () = shutdown_notice => {}
         () = reloads => {}
         reason = sources.follow(&reconciler) => anyhow::bail!(reason),
-        never = directory::serve(incoming) => match never {},
+        never = directory::serve(incoming, own_files) => match never {},
         () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
     }
     if let Some(export) = export {

@@ -7,6 +7,7 @@ use piko_config::{FileKeys, Flags};
 use tracing::{info, warn};
 
 use super::checks;
+use super::own_files::OwnFiles;
 use crate::commands::support::process;
 use crate::log;
 
@@ -20,6 +21,7 @@ const MAX_LOGGED_NAMES: usize = 8;
 pub(super) struct ConfigFile {
     pub(super) flags: Flags<AgentConfig>,
     pub(super) started_with: FileKeys,
+    pub(super) own_files: OwnFiles,
 }
 
 impl ConfigFile {
@@ -32,7 +34,9 @@ impl ConfigFile {
     }
 
     fn try_reload(&self, reconciler: &Reconciler) -> anyhow::Result<Vec<ResolvedListener>> {
+        self.own_files.add_sources(&self.flags);
         let (config, now) = process::load_with_keys(&self.flags)?;
+        self.own_files.add_secrets(&config);
         // It may be due to a full disk or a write in progress.
         ensure!(
             !now.is_empty() || self.started_with.is_empty(),

@@ -11,6 +11,7 @@ mod inspect;
 pub(crate) mod library;
 mod library_services;
 mod reload;
+mod served_secrets;
 mod service_connect;
 mod services;
 pub(crate) mod warnings;
