@@ -165,8 +165,8 @@ fn permission_hint(error: &anyhow::Error, is_service: bool) -> &'static str {
     // Released error types keep only the text of the operating system's error.
     match is_service && !is_about_port && format!("{error:#}").contains("Permission denied") {
         true => {
-            " (this service runs as its own user: pass the file with LoadCredential= in its unit; see \
-                docs/guides/systemd.md)"
+            " (this service runs as its own user: pass the file with LoadCredential= in its unit, which for a \
+                cluster secret is done by running `piko service install server` again; see docs/guides/systemd.md)"
         }
         false => "",
     }

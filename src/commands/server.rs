@@ -12,7 +12,7 @@ use piko_units::file::read_secret;
 use tracing::{info, warn};
 
 use crate::commands::status;
-use crate::commands::support::process;
+use crate::commands::support::{pinned, process};
 use crate::{log, signal, traces};
 
 /// Run a node.
@@ -42,6 +42,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let (config, seen) = process::load_with_keys(&flags)?;
     process::init(&config.log, &flags, &config);
+    pinned::check(&flags, &config)?;
     let workers = Workers::start(process::threads()?).context("failed to start threads")?;
     process::block_on(serve(config, workers, &flags, seen))?
 }

@@ -1,12 +1,13 @@
 //! The `piko service` command, which installs the hardened systemd units.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command as Process, ExitCode};
 
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use piko_agent::config::AgentConfig;
-use piko_config::{PathSetting, check_all, escape};
+use piko_config::{PathSetting, check_all, credential_name, escape};
 use piko_units::ConfigSpec;
 use piko_units::file::expand_home;
 
@@ -16,7 +17,7 @@ use crate::commands::support::gateway::{self, Config};
 use crate::commands::support::process;
 use crate::commands::support::sandbox::{check_visible, is_private};
 
-/// The units from the Debian package. Only the paths of the program, the configuration and the cluster secret differ.
+/// The units from the Debian package. Only the paths of the program, the configuration and the cluster secrets differ.
 const SERVER: &str = include_str!("../../deploy/systemd/piko-server.service");
 const AGENT: &str = include_str!("../../deploy/systemd/piko-agent.service");
 /// The program path in the units.
@@ -24,8 +25,15 @@ const PROGRAM: &str = "/usr/local/bin/piko";
 /// Directory for locally installed units (systemd.unit(5)).
 const UNITS: &str = "/etc/systemd/system";
 
-/// The key of the cluster secret's file. The node reads it only at startup, so a copy made then never gets stale.
-const SECRET_KEY: &str = "cluster.secret_file";
+/// The keys of the cluster secrets' files. The node reads them only at startup, so a copy made then never gets stale.
+const SECRET_KEYS: [&str; 3] =
+    ["cluster.secret_file", "cluster.accepted_secret_file", "cluster.previous_secret_file"];
+/// Where systemd keeps the credentials of running services.
+const CREDENTIALS: &str = "/run/credentials";
+/// The name of a credential is a file name.
+const MAX_CREDENTIAL_NAME: usize = 255;
+/// The data directory that the node's unit sets.
+const DATA_DIR: &str = "/var/lib/piko";
 
 /// Run a node or an agent as a systemd service.
 #[derive(Subcommand)]
@@ -84,7 +92,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
             let program = std::env::current_exe().context("find this program")?;
             let mut text = unit_for(&unit.kind, &program, &config)?;
             if unit.kind == "server" {
-                text = with_secret(text, &config)?;
+                text = with_secrets(text, &config)?;
             }
             if print {
                 text
@@ -147,26 +155,38 @@ fn check_path(PathSetting { key, written, resolved }: &PathSetting) -> anyhow::R
     Err(BadConfig(escape(&format!("{key}: {}: {reason}; {hint}", written.display()))).into())
 }
 
-/// Passes the cluster secret to the node as a credential (systemd.exec(5)), if the node could not read its file.
-fn with_secret(unit: String, config: &Path) -> anyhow::Result<String> {
+/// Whether the unit passes a file as a credential (systemd.exec(5)): it is a cluster secret that the node could not read.
+fn is_passed(path: &PathSetting) -> bool {
+    SECRET_KEYS.contains(&path.key.as_str())
+        && is_private(&path.resolved)
+        && !path.resolved.starts_with(CREDENTIALS)
+}
+
+/// Adds the credentials to the node's unit. It sets no variable for them, which would override later edits of the file.
+fn with_secrets(unit: String, config: &Path) -> anyhow::Result<String> {
     let paths = check_all::<Config>(config, true).paths;
-    let Some(secret) = paths.iter().find(|path| path.key == SECRET_KEY && is_private(&path.resolved)) else {
+    let lines = paths.iter().filter(|path| is_passed(path)).map(load_credential);
+    let lines = lines.collect::<anyhow::Result<BTreeSet<_>>>()?;
+    if lines.is_empty() {
         return Ok(unit);
-    };
-    let path = std::path::absolute(&secret.resolved).context("find the cluster secret")?;
+    }
+    let comment = "# The service's user cannot read these cluster secrets, so systemd passes copies, which the node finds by\n\
+                   # their names. After the configuration names other files, run `piko service install server` again.";
+    Ok(unit.replacen("\nExecStart=", &format!("\n{comment}\n{}ExecStart=", String::from_iter(lines)), 1))
+}
+
+fn load_credential(PathSetting { key, written, resolved }: &PathSetting) -> anyhow::Result<String> {
+    let path = std::path::absolute(resolved).with_context(|| format!("find {key}"))?;
+    let name = credential_name(written);
     // The setting takes the rest of its line, without quoting.
     let is_plain =
         |text: &&str| !text.contains(|c: char| c.is_control() || c == '\\') && text.trim() == *text;
-    let Some(path) = path.to_str().filter(is_plain) else {
-        bail!("{SECRET_KEY}: a unit cannot name {path:?}; move the file to a plainer path");
-    };
-    let lines = format!(
-        "# The service's user cannot read the cluster secret, so systemd passes a copy.\n\
-         LoadCredential=cluster.secret:{}\n\
-         Environment=PIKO_CLUSTER_SECRET_FILE=/run/credentials/piko-server.service/cluster.secret\n",
-        path.replace('%', "%%")
-    );
-    Ok(unit.replacen("\nExecStart=", &format!("\n{lines}ExecStart="), 1))
+    match path.to_str().filter(is_plain) {
+        Some(path) if name.len() <= MAX_CREDENTIAL_NAME => {
+            Ok(format!("LoadCredential={name}:{}\n", path.replace('%', "%%")))
+        }
+        _ => bail!("{key}: a unit cannot name {path:?}; move the file to a plainer, shorter path"),
+    }
 }
 
 fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
@@ -201,14 +221,21 @@ fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
         }
         if is_private(&path.resolved) {
             let (key, file) = (&path.key, path.resolved.display());
-            notes += &escape(&match key.as_str() {
-                SECRET_KEY => format!("{key}: the unit passes {file} as a credential"),
-                _ => format!(
+            notes += &escape(&if is_passed(path) {
+                format!("{key}: the unit passes {file} as a credential")
+            } else {
+                format!(
                     "warning: {key}: the service runs as its own user, which cannot read {file}; pass it with \
                      LoadCredential= (see docs/guides/systemd.md)"
-                ),
+                )
             });
             notes.push('\n');
+        }
+        if path.key == "data_dir" && path.resolved != Path::new(DATA_DIR) {
+            notes += &format!(
+                "warning: data_dir: has no effect, because the unit sets PIKO_DATA_DIR to {DATA_DIR}; set that variable \
+                 in server.env, and add the directory to ReadWritePaths (see docs/guides/systemd.md)\n"
+            );
         }
     }
     let shown = unit.path();
@@ -291,11 +318,11 @@ mod tests {
         let (config, secret) = (dir.path().join("server.yaml"), dir.path().join("100% secret"));
         let unit = |yaml: &str| {
             std::fs::write(&config, yaml).unwrap();
-            with_secret(SERVER.to_owned(), &config).unwrap()
+            with_secrets(SERVER.to_owned(), &config).unwrap()
         };
         assert_eq!(unit("{}"), SERVER);
         crate::commands::support::secrets::write_new(&secret, &"s".repeat(32), true).unwrap();
-        let line = format!("\nLoadCredential=cluster.secret:{}/100%% secret\n", dir.path().display());
+        let line = format!("\nLoadCredential=path-100+25+20secret:{}/100%% secret\n", dir.path().display());
         assert!(unit("cluster: {secret_file: 100% secret}").contains(&line));
     }
 

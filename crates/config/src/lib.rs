@@ -56,6 +56,7 @@ pub use migrate::{MigratedFile, migrated, validated};
 pub use positions::Positions;
 pub use print::{commented, schema};
 pub use terminal::escape;
+pub use typed::credentials::credential_name;
 pub use typed::paths::PathSetting;
 pub use typed::scalars::switch;
 pub use variables::{DUMPABLE, variables};

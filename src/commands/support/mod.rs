@@ -7,6 +7,8 @@ pub(crate) mod exit;
 #[cfg_attr(not(feature = "server"), path = "no_gateway.rs")]
 pub(crate) mod gateway;
 pub(crate) mod help;
+#[cfg(feature = "server")]
+pub(crate) mod pinned;
 pub(crate) mod preflight;
 pub(crate) mod process;
 pub(crate) mod raw_path;

@@ -14,4 +14,5 @@ mod migrate_go;
 mod migrate_policies;
 mod printed;
 mod secret_paths;
+mod service_unit;
 pub(crate) mod walkthrough;

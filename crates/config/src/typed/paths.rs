@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use piko_units::file::expand_home;
 
+use super::credentials;
+
 /// A path-valued key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathSetting {
@@ -21,6 +23,9 @@ pub struct PathSetting {
 /// The path to open for `written`. `file` is the configuration file that names it; flags and variables have none.
 pub(crate) fn resolve(written: &str, file: Option<&Path>) -> PathBuf {
     let path = Path::new(written);
+    if let Some(copy) = credentials::copy_of(path) {
+        return copy;
+    }
     // `-` is standard input, and validation rejects an empty path.
     if matches!(written, "" | "-") || path.is_absolute() || path.exists() {
         return path.to_owned();
