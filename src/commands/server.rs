@@ -59,6 +59,7 @@ async fn serve(
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
     let secrets = secret_files(&config);
+    let mut applied = seen.clone();
     // Startup may wait for plugins to compile.
     let starting = Node::start(config, workers, traces.clone());
     let Some(node) = signals.first.run_until_cancelled(starting).await else {
@@ -93,7 +94,7 @@ async fn serve(
             AdminCommand::Reload(reply) = node.next_command() => Some(reply),
         };
         // Compiling a plugin may take longer than the shutdown grace period.
-        let reload = reload(&node, &traces, flags, &seen, &secrets);
+        let reload = reload(&node, &traces, flags, &seen, &mut applied, &secrets);
         let Some(result) = signals.first.run_until_cancelled(reload).await else { break };
         node.record_reload(&result);
         match &result {
@@ -127,16 +128,15 @@ async fn reload(
     traces: &Traces,
     flags: &Flags<Config>,
     started_with: &FileKeys,
+    applied: &mut FileKeys,
     secrets: &[SecretFile],
 ) -> ReloadResult {
     let (config, now) = process::load_with_keys(flags).map_err(|e| process::error_chain(&e))?;
-    // An empty file may be due to a full disk or a write in progress, and the defaults disable authentication.
-    if now.is_empty() && !started_with.is_empty() {
-        return Err("the configuration file is now empty; if that is intended, restart the node".to_owned());
-    }
+    now.check_not_emptied(applied).map_err(|e| e.to_string())?;
     let (log, ratio) = (config.log.clone(), traces::sample_ratio(&config.traces));
     let new_secrets = secret_files(&config).into_iter().filter(|file| !secrets.contains(file));
     let result = node.reload(config).await.map_err(|e| e.to_string())?;
+    applied.clone_from(&now);
     log::set(&log);
     traces.set_ratio(ratio);
     info!(loaded = result.loaded, plugins = result.total, log.level = log.level, "reloaded");

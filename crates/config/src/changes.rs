@@ -1,30 +1,58 @@
 //! Detection of keys that changed in the file while the process was running.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
+use piko_units::Invalid;
 use serde_yaml::Value;
 
+use crate::blank::Contents;
+use crate::error::ConfigError;
+use crate::include;
 use crate::keys::below;
+use crate::positions::Positions;
 
 /// A snapshot of a file's keys and values. It contains secrets, so values are never exposed.
-pub struct FileKeys(BTreeMap<String, Value>);
+#[derive(Clone)]
+pub struct FileKeys {
+    values: BTreeMap<String, Value>,
+    /// The main file and those that it includes.
+    files: BTreeMap<PathBuf, Contents>,
+}
 
 impl FileKeys {
-    pub(crate) fn of(root: &Value) -> FileKeys {
-        let mut all = BTreeMap::new();
-        leaves("", root, &mut all);
-        FileKeys(all)
+    pub(crate) fn of(root: &Value, positions: &Positions) -> FileKeys {
+        let mut values = BTreeMap::new();
+        leaves("", root, &mut values);
+        let files = positions.files.iter().map(|file| (file.path.clone(), file.contents)).collect();
+        FileKeys { values, files }
     }
 
-    /// Whether the file was empty or absent.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    /// Checks that a reload loses no settings by accident. `applied` is the snapshot that is in effect.
+    ///
+    /// # Errors
+    /// If a file had settings and is now blank, or if all settings are gone and no file says `{}`.
+    pub fn check_not_emptied(&self, applied: &FileKeys) -> Result<(), ConfigError> {
+        for (path, contents) in &self.files {
+            if *contents == Contents::Blank && applied.files.get(path) == Some(&Contents::Settings) {
+                let message = "the configuration file is now empty; restore it, or write `{}` in it if that is intended";
+                return Err(ConfigError::File { path: path.clone(), at: None, message: message.to_owned() });
+            }
+        }
+        // The files of an included directory can vanish without any of them being blank.
+        let is_deliberate = self.files.values().any(|contents| *contents == Contents::DeliberatelyEmpty);
+        if self.values.is_empty() && !applied.values.is_empty() && !is_deliberate {
+            let message =
+                "no settings are left; restore the files, or include one with `{}` if that is intended";
+            return Err(ConfigError::Invalid(Invalid::new(include::KEY, message)));
+        }
+        Ok(())
     }
 
     /// Returns the keys that were changed, added or removed. A list counts as one key.
     pub fn changed(&self, now: &FileKeys) -> Vec<String> {
-        let either = self.0.keys().chain(now.0.keys()).collect::<std::collections::BTreeSet<_>>();
-        either.into_iter().filter(|key| self.0.get(*key) != now.0.get(*key)).cloned().collect()
+        let either = self.values.keys().chain(now.values.keys()).collect::<BTreeSet<_>>();
+        either.into_iter().filter(|key| self.values.get(*key) != now.values.get(*key)).cloned().collect()
     }
 }
 
@@ -49,11 +77,7 @@ mod tests {
 
     #[test]
     fn detects_changed_added_and_removed_keys() {
-        let snapshot = |text: &str| {
-            let mut all = BTreeMap::new();
-            leaves("", &serde_yaml::from_str(text).unwrap(), &mut all);
-            FileKeys(all)
-        };
+        let snapshot = |text: &str| FileKeys::of(&serde_yaml::from_str(text).unwrap(), &Positions::default());
         let before = snapshot("a: {b: 1, c: [1, 2]}\nd: x\nsame: 1");
         let after = snapshot("a: {b: 2, c: [1]}\ne: {f: y}\nsame: 1");
         assert_eq!(before.changed(&after), ["a.b", "a.c", "d", "e.f"]);

@@ -18,7 +18,7 @@ use crate::positions::Positions;
 use crate::references::{self, MAX_REPORTED};
 use crate::terminal::escape;
 use crate::typed::paths::PathSetting;
-use crate::warnings::file_warnings;
+use crate::warnings::{blank_files, file_warnings};
 use crate::{keys, structured};
 
 /// The result of checking a configuration file.
@@ -55,6 +55,7 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let mut warnings: Vec<_> =
         parsed.files.iter().flat_map(|file| references::warnings(file, expand)).collect();
     warnings.extend(parsed.files.iter().flat_map(|file| file.warnings.clone()));
+    warnings.extend(blank_files(&parsed.files));
     parsed.fill();
     let positions = parsed.positions();
     let (loaded, search) = search(&positions, &parsed);

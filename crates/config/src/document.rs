@@ -66,6 +66,7 @@ impl Document {
             lines: file.lines.clone(),
             renamed: file.renamed.clone(),
             root: file.root.clone(),
+            contents: file.contents,
         };
         Positions::new(self.files.iter().map(source).collect())
     }

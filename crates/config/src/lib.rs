@@ -7,6 +7,7 @@
 //! A program that embeds an agent does not need this crate, clap or YAML.
 
 mod advice;
+mod blank;
 mod changes;
 mod check;
 mod compat;

@@ -38,7 +38,7 @@ pub(crate) fn layered<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys, P
         Some(path) => document::read::<T>(Path::new(&path), flags.expands())?,
         None => (Value::Mapping(Mapping::new()), Positions::default()),
     };
-    let file_keys = FileKeys::of(&root);
+    let file_keys = FileKeys::of(&root, &positions);
     let overrides = Overrides::apply(&mut root, &positions, Some(flags))?;
     overrides.check_guards::<T>(&root)?;
     if flags.expands() {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use piko_units::{Invalid, UnexpandedSecret, reference_in};
 use serde_yaml::Value;
 
+use crate::blank::Contents;
 use crate::compat::aliases::Alias;
 use crate::error::ConfigError;
 use crate::keys;
@@ -28,6 +29,7 @@ pub(crate) struct Source {
     pub(crate) renamed: Vec<Alias>,
     /// The content, in current spellings.
     pub(crate) root: Value,
+    pub(crate) contents: Contents,
 }
 
 /// A key, resolved to the file that contains it.
@@ -164,6 +166,7 @@ mod tests {
     #[test]
     fn a_key_is_found_in_the_file_that_has_it() {
         let file = |path: &str, text: &str| Source {
+            contents: Contents::Settings,
             text: String::new(),
             path: path.into(),
             lines: LineIndex::of(text),

@@ -5,9 +5,11 @@ use std::path::Path;
 use piko_units::{ConfigSpec, Secret};
 use serde_json::Value as Json;
 
+use crate::blank::Contents;
 use crate::compat::removed;
 use crate::document::{self, Document};
 use crate::empty::{AUTH_KEYS, keys_of_open_tenants, open_tenant_warning, token_key_owner};
+use crate::file::File;
 use crate::flags::Flags;
 use crate::inline_secrets::no_file_hint;
 use crate::keys::{self, Key};
@@ -45,8 +47,25 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     let named: Vec<&str> = references.map(|reference| reference.name.as_str()).collect();
     all.extend(unknown_variables(&variables, known, &named));
     all.extend(files().flat_map(|file| file.warnings.clone()));
+    all.extend(document.iter().flat_map(|document| blank_files(&document.files)));
     all.extend(removed_overrides(flags));
     all.iter().map(|warning| shown(warning)).collect()
+}
+
+/// A warning for each blank file. `files` starts with the main file.
+pub(crate) fn blank_files(files: &[File]) -> Vec<String> {
+    let mut all = Vec::new();
+    for (index, file) in files.iter().enumerate() {
+        // The packages install a main file that has only comments.
+        let is_template = index == 0 && !file.text.trim().is_empty();
+        if file.contents == Contents::Blank && !is_template {
+            let path = file.path.display();
+            all.push(format!(
+                "{path}: the file has no settings; restore it, or write `{{}}` in it if that is intended"
+            ));
+        }
+    }
+    all
 }
 
 /// Flags and variables that set a removed key.

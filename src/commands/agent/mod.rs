@@ -220,7 +220,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         checks::reject_unused_basic_auth(&config)?;
     }
     process::init(&config.log, &flags, &config);
-    let file = has_file.then_some(ConfigFile { flags, started_with, own_files: own_files.clone() });
+    let file = has_file.then(|| ConfigFile::new(flags, started_with, own_files.clone()));
     process::block_on_current_thread(serve(
         config,
         file,
@@ -311,7 +311,7 @@ impl HttpArgs {
 
 async fn serve(
     config: AgentConfig,
-    file: Option<ConfigFile>,
+    mut file: Option<ConfigFile>,
     own_files: OwnFiles,
     command: Option<&Command>,
     threads: NonZero<usize>,
@@ -343,7 +343,7 @@ async fn serve(
     let reloads = async {
         loop {
             reload_requests.notified().await;
-            if let Some(listeners) = file.as_ref().and_then(|file| file.reload(&reconciler)) {
+            if let Some(listeners) = file.as_mut().and_then(|file| file.reload(&reconciler)) {
                 probes.abort_all();
                 probes = probe::start(&listeners);
                 screen.borrow_mut().lines = listeners.iter().map(Line::new).collect();

@@ -1,6 +1,5 @@
 //! Reloading of the agent's configuration file, on SIGHUP.
 
-use anyhow::ensure;
 use piko_agent::config::{AgentConfig, ResolvedListener};
 use piko_agent::{EndpointId, ListenerChanges, Reconciler};
 use piko_config::{FileKeys, Flags};
@@ -19,32 +18,35 @@ const MAX_LOGGED_NAMES: usize = 8;
 
 /// The file that an agent was started with.
 pub(super) struct ConfigFile {
-    pub(super) flags: Flags<AgentConfig>,
-    pub(super) started_with: FileKeys,
-    pub(super) own_files: OwnFiles,
+    flags: Flags<AgentConfig>,
+    started_with: FileKeys,
+    /// The file as of the last reload that succeeded.
+    applied: FileKeys,
+    own_files: OwnFiles,
 }
 
 impl ConfigFile {
+    pub(super) fn new(flags: Flags<AgentConfig>, started_with: FileKeys, own_files: OwnFiles) -> ConfigFile {
+        ConfigFile { flags, applied: started_with.clone(), started_with, own_files }
+    }
+
     /// Rereads and applies the file, and logs the result. Returns the new listeners, or `None` if nothing has changed.
-    pub(super) fn reload(&self, reconciler: &Reconciler) -> Option<Vec<ResolvedListener>> {
+    pub(super) fn reload(&mut self, reconciler: &Reconciler) -> Option<Vec<ResolvedListener>> {
         let refused = |error: &_| {
             warn!("reload: configuration refused, nothing changed: {}", process::error_chain(error))
         };
         self.try_reload(reconciler).inspect_err(refused).ok()
     }
 
-    fn try_reload(&self, reconciler: &Reconciler) -> anyhow::Result<Vec<ResolvedListener>> {
+    fn try_reload(&mut self, reconciler: &Reconciler) -> anyhow::Result<Vec<ResolvedListener>> {
         self.own_files.add_sources(&self.flags);
         let (config, now) = process::load_with_keys(&self.flags)?;
         self.own_files.add_secrets(&config);
-        // It may be due to a full disk or a write in progress.
-        ensure!(
-            !now.is_empty() || self.started_with.is_empty(),
-            "the file is empty; to remove all listeners, write `listeners: []`"
-        );
+        now.check_not_emptied(&self.applied)?;
         checks::reject_unused_basic_auth(&config)?;
         let listeners = checks::listeners(&config)?;
         let ListenerChanges { added, changed, removed, .. } = reconciler.reload(&config)?;
+        self.applied.clone_from(&now);
         log::set(&config.log);
         info!(
             listeners = listeners.len(),

@@ -6,6 +6,7 @@ mod admission_property;
 mod anonymous_forward;
 pub(crate) mod auth;
 mod client_cert;
+mod damaged_files;
 mod forward_auth;
 mod grants;
 pub(crate) mod login;

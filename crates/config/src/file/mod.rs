@@ -7,6 +7,7 @@ use piko_units::file::expand_home;
 use serde_json::Value as Json;
 use serde_yaml::{Mapping, Value};
 
+use crate::blank::Contents;
 use crate::compat::aliases::{self, Alias};
 use crate::compat::{removed, switches};
 use crate::error::{ConfigError, position_suffix};
@@ -37,6 +38,7 @@ pub(crate) struct File {
     pub(crate) text: String,
     pub(crate) lines: LineIndex,
     pub(crate) root: Value,
+    pub(crate) contents: Contents,
     /// The same tree with numbers in place of references.
     pub(crate) plain: Option<Value>,
     pub(crate) references: Vec<Reference>,
@@ -67,6 +69,7 @@ impl File {
             (text, references) = expand::mark(&text, |name| std::env::var(name).ok());
         }
         let mut root = text::parse_yaml(path, &text, &context.budget)?;
+        let contents = Contents::of(&root);
         if root.is_null() {
             root = Value::Mapping(Mapping::new());
         }
@@ -92,7 +95,7 @@ impl File {
         scalars::coerce(&mut root, &context.schema);
         let warnings = ignored.iter().map(|(key, why)| format!("{}: {key}: {why}", position(key))).collect();
         let plain = unquoted::<T>(&text, &references);
-        Ok(File { path: path.clone(), text, lines, root, plain, references, renamed, warnings })
+        Ok(File { path: path.clone(), text, lines, root, contents, plain, references, renamed, warnings })
     }
 
     /// The first unknown key, or value that its type rejects.
