@@ -13,6 +13,7 @@ use crate::dynamic::LocalCopy;
 use crate::dynamic::Overlay;
 use crate::events::PreparedWebhooks;
 use crate::metrics::Metrics;
+use crate::replicated::reservations::SavedClaims;
 use crate::replicated::revocation::Revocations;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::tls::NodeTls;
@@ -36,6 +37,7 @@ impl Loaded {
         let dynamic = LocalCopy::load(&config.dynamic, data_dir).map_err(StartError::Setting)?;
         let overlay = Arc::new(Overlay::at_start(config.clone()).map_err(setting)?);
         let revocations = Arc::new(Revocations::load(data_dir)?);
+        data_dir.map(SavedClaims::check).transpose()?;
         let guards = Guards::new(&overlay, &[], &revocations)?;
         let key = membership::key(config).await?;
         let tls = NodeTls::load(config)?;

@@ -163,7 +163,7 @@ impl Node {
         background.spawn(successions.clone().run(background.stop.clone()));
         background.spawn(successions.clone().announce_changes(background.stop.clone()));
         if let Some(data_dir) = &data_dir {
-            let saved = SavedClaims::restore(data_dir, shared.reservations.clone());
+            let saved = SavedClaims::restore(data_dir, shared.reservations.clone())?;
             let successors = deletions.with_other_keys(&config);
             shared.reservations.release(|id| successors.contains(id));
             background.spawn(saved.run(background.stop.clone()));

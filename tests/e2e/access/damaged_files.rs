@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use piko_test_support::client::get;
 use piko_test_support::eventually;
-use piko_test_support::program::{Node, Program};
+use piko_test_support::program::{Node, Program, run};
 use piko_test_support::service::Service;
 use serde_json::json;
 use tempfile::TempDir;
@@ -102,4 +102,20 @@ async fn an_agent_refuses_an_included_file_that_has_become_blank() {
     dir.write("app.yaml", "# Generated.\n");
     assert!(reload(&agent).await.contains("app.yaml: the configuration file is now empty"));
     assert_eq!(status(&node).await, 200);
+}
+
+#[tokio::test]
+async fn damaged_claims_stop_the_start() {
+    let dir = Directory::new();
+    for contents in ["", r#"{"format":1,"data":[{"host":"shop.exa"#] {
+        let file = dir.write("data/claims.json", contents);
+        let config = dir.config(&json!({ "data_dir": file.parent() }).to_string());
+        let mut node = Node::start(piko(), &[], &[&config]);
+        assert_eq!(node.program.ended("the node exits").await.code(), Some(78));
+        assert!(node.program.log().contains("claims.json is corrupt"), "{}", node.program.log());
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), contents);
+
+        let checked = run(piko(), &["doctor", "server", &config]);
+        assert!(String::from_utf8_lossy(&checked.stdout).contains("claims.json is corrupt"), "{checked:?}");
+    }
 }

@@ -15,8 +15,9 @@ use super::claim::{Claim, Record};
 use super::state::{Local, MAX_CLAIMS, Remote};
 use super::store::{RESERVATION, Reservations};
 use crate::runtime::clock::unix_millis;
-use crate::runtime::data_dir::{DataDir, DataFile};
+use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
+const FILE_NAME: &str = "claims.json";
 const FORMAT: u32 = 1;
 /// Minimum time between two writes, which agents cause.
 const WRITE_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,15 +40,22 @@ pub(crate) struct SavedClaims {
 }
 
 impl SavedClaims {
-    /// Reserves the claims of the last run. They last only minutes, so a damaged file does not fail the start.
-    pub(crate) fn restore(data_dir: &DataDir, reservations: Arc<Reservations>) -> SavedClaims {
-        let file = data_dir.file::<Vec<Saved>>("claims.json", FORMAT);
-        match file.read() {
-            Ok(None) => {}
-            Ok(Some(all)) => reservations.restore(all),
-            Err(error) => warn!(%error, "cannot reserve the hosts and ports that agents held"),
+    /// Reserves the claims of the last run. Without them, another tenant could take a reserved host, so any failure is an
+    /// error.
+    pub(crate) fn restore(
+        data_dir: &DataDir,
+        reservations: Arc<Reservations>,
+    ) -> Result<SavedClaims, DataDirError> {
+        let file = data_dir.file::<Vec<Saved>>(FILE_NAME, FORMAT);
+        if let Some(all) = file.read()? {
+            reservations.restore(all);
         }
-        SavedClaims { file, reservations }
+        Ok(SavedClaims { file, reservations })
+    }
+
+    /// Checks that [`SavedClaims::restore`] would succeed.
+    pub(crate) fn check(data_dir: &DataDir) -> Result<(), DataDirError> {
+        data_dir.file::<Vec<Saved>>(FILE_NAME, FORMAT).read().map(drop)
     }
 
     /// Writes each change, until stopped.
