@@ -4,6 +4,7 @@ pub(crate) mod check;
 mod compat;
 mod compile;
 mod error;
+mod in_effect;
 mod membership;
 mod ports;
 pub(crate) mod reload;
@@ -268,6 +269,7 @@ impl Node {
         shared.events.resume();
         let reloader = Arc::new(Reloader {
             compiler: Mutex::new(compiler),
+            started_with: config.clone(),
             deletions,
             admin: state.clone(),
             router: shared.routing.router.clone(),

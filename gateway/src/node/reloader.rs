@@ -11,6 +11,7 @@ use tracing::{info, warn};
 
 use super::compile::Compiler;
 use super::error::{StartError, setting};
+use super::in_effect;
 use crate::admin;
 use crate::config::Config;
 use crate::config::weakened::weakened_guards;
@@ -28,6 +29,7 @@ const MAX_LOGGED_ERRORS: usize = 20;
 pub(super) struct Reloader {
     /// Held for the whole of a change.
     pub(super) compiler: Mutex<Compiler>,
+    pub(super) started_with: Arc<Config>,
     pub(super) admin: Arc<admin::State>,
     pub(super) router: Arc<Router>,
     pub(super) deletions: Deletions,
@@ -48,6 +50,7 @@ impl Reloader {
         if (&before.dynamic.url, before.dynamic.store) != (&config.dynamic.url, config.dynamic.store) {
             return Err(StartError::Setting("dynamic: a change of url or store needs a restart".into()));
         }
+        in_effect::validate(&self.started_with, &config)?;
         let overlay = Overlay::new(config.clone(), running.overlay.document.clone(), &compiler.policies);
         let overlay = Arc::new(overlay.map_err(setting)?);
         let known = running.guards.key_sets();
