@@ -28,6 +28,9 @@ pub(crate) struct Tenants {
     by_id: HashMap<TenantId, Tenant>,
     /// Those whose entry belongs to a former owner of the ID.
     pub(crate) closed: HashSet<TenantId>,
+    /// Those that a reload has deleted together with the key of their clients, who now need no token. Their agents may
+    /// still be connected to other nodes, so their endpoints stay closed until the ID returns.
+    unguarded: HashSet<TenantId>,
     /// Increases with each snapshot.
     pub(crate) generation: u64,
     /// Shared by all snapshots of a node.
@@ -69,6 +72,14 @@ impl Tenants {
         for id in superseded_tenants(overlay) {
             all.remove(&id);
         }
+        let mut unguarded = HashSet::new();
+        // With a dynamic source, `Overlay::known_tenants` closes them.
+        if !overlay.config.proxy.auth.is_enabled() && !overlay.config.dynamic.is_enabled() {
+            let guarded =
+                self.by_id.iter().filter(|(_, tenant)| tenant.keys[Holder::Client as usize].is_some());
+            let ids = guarded.map(|(id, _)| id).chain(&self.unguarded);
+            unguarded.extend(ids.filter(|id| !all.contains_key(*id)).cloned());
+        }
         let by_id = all.into_iter().map(|(id, configs)| {
             let mut keys = self.by_id.get(&id).map(|known| known.keys.clone()).unwrap_or_default();
             let mut version = self.version(Some(&id));
@@ -90,6 +101,7 @@ impl Tenants {
         Tenants {
             by_id: by_id.collect(),
             closed: self.closed.clone(),
+            unguarded,
             generation: self.generation + 1,
             changes: self.changes.clone(),
         }
@@ -104,6 +116,11 @@ impl Tenants {
         }
         closed.difference(&self.closed).for_each(|tenant| warn!(%tenant, "{CLOSED}"));
         self.closed = closed;
+    }
+
+    /// The tenants whose endpoints this node must not route to.
+    pub(crate) fn unroutable(&self) -> HashSet<TenantId> {
+        self.closed.union(&self.unguarded).cloned().collect()
     }
 
     pub(crate) fn contains(&self, id: &TenantId) -> bool {

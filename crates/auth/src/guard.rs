@@ -94,10 +94,9 @@ impl Guard {
         self.default_verifier.is_some() || self.scope.tenants_only
     }
 
-    /// Whether this guard admits requests without a token that needed one under `before`.
-    pub fn is_weaker_than(&self, before: &Guard) -> bool {
-        let freed = |tenant| !self.tenants.contains_key(tenant);
-        !self.requires_token() && (before.requires_token() || before.tenants.keys().any(freed))
+    /// The tenants that had keys of their own under `before`, and whose requests now need no token.
+    pub fn opened_tenants<'a>(&'a self, before: &'a Guard) -> impl Iterator<Item = &'a TenantId> {
+        before.tenants.keys().filter(|tenant| !self.requires_token() && !self.tenants.contains_key(*tenant))
     }
 
     /// The key sets in use, which may repeat. The caller must run [`Jwks::keep`] once for each.

@@ -14,6 +14,7 @@ use crate::dynamic::Overlay;
 use crate::replicated::revocation::Revocations;
 use crate::runtime::tasks::Tasks;
 use crate::snapshot::Guards;
+use crate::tenants::Tenants;
 
 /// Timeout for the first fetch of a newly configured key set.
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -99,19 +100,28 @@ impl Guards {
         })
     }
 
-    /// Checks that a reload does not disable authentication on a port. A truncated file, for example on a full disk,
-    /// could otherwise do so by accident.
-    ///
-    /// # Errors
-    /// Returns the name of the port.
-    pub(crate) fn check_auth_not_disabled(&self, before: &Guards) -> Result<(), &'static str> {
+    /// Checks that a reload does not disable authentication on a port, or for one of the `tenants` that remain. A truncated
+    /// file, for example on a full disk, could otherwise do so by accident.
+    pub(crate) fn check_auth_not_disabled(
+        &self,
+        before: &Guards,
+        tenants: &Tenants,
+    ) -> Result<(), StartError> {
         let ports = [
             ("proxy", &self.clients, &before.clients),
             ("upstream", &self.agents, &before.agents),
             ("admin", &self.operators, &before.operators),
         ];
-        match ports.into_iter().find(|(_, now, before)| now.is_weaker_than(before)) {
-            Some((port, ..)) => Err(port),
+        for (port, now, before) in ports {
+            if before.requires_token() && !now.requires_token() {
+                return Err(StartError::Opens(port));
+            }
+        }
+        match self.clients.opened_tenants(&before.clients).find(|id| tenants.contains(id)) {
+            Some(id) => Err(StartError::Setting(format!(
+                "proxy.tenants.{id}.auth no longer has a key, so the tenant's clients would need no token. To delete the \
+                 tenant, remove all of its entries, also from upstream.tenants; to open it, restart the node"
+            ))),
             None => Ok(()),
         }
     }
@@ -191,13 +201,16 @@ mod tests {
     /// A truncated file must not disable authentication.
     #[test]
     fn reload_cannot_disable_authentication() {
-        let guards = |yaml: &str| {
-            let config: Config = serde_yaml::from_str(yaml).expect("valid YAML");
-            Guards::new(&overlay(&config), &[], &Revocations::default()).expect("valid configuration")
+        let load = |yaml: &str| {
+            let overlay = overlay(&serde_yaml::from_str(yaml).expect("valid YAML"));
+            let guards = Guards::new(&overlay, &[], &Revocations::default()).expect("valid configuration");
+            (guards, Tenants::default().next(&overlay))
         };
         let key = "{hmac_secret_key: 0123456789abcdef0123456789abcdef}";
-        let opened =
-            |before: &str, after: &str| guards(after).check_auth_not_disabled(&guards(before)).is_err();
+        let opened = |before: &str, after: &str| {
+            let (guards, tenants) = load(after);
+            guards.check_auth_not_disabled(&load(before).0, &tenants).is_err()
+        };
         for port in ["proxy", "upstream", "admin"] {
             let closed = format!("{port}: {{auth: {key}}}");
             assert!(opened(&closed, "{}"), "{port}");
@@ -210,6 +223,8 @@ mod tests {
         let clients = format!("proxy: {{tenants: {{acme: {{auth: {key}}}}}}}");
         assert!(opened(&clients, "proxy: {tenants: {acme: {}}}"));
         assert!(!opened(&clients, &format!("proxy: {{auth: {key}}}")));
+        assert!(opened(&format!("{clients}\n{tenants}"), &tenants), "its agents remain");
+        assert!(!opened(&clients, "{}"), "the tenant is deleted");
     }
 
     /// Accepting it would make the port reject every request.

@@ -55,7 +55,7 @@ impl Reloader {
         let overlay = Arc::new(overlay.map_err(setting)?);
         let known = running.guards.key_sets();
         let guards = Guards::new(&overlay, &known, &self.admin.revocations.local)?;
-        guards.check_auth_not_disabled(&running.guards).map_err(StartError::Opens)?;
+        guards.check_auth_not_disabled(&running.guards, &running.guards.tenants.next(&overlay))?;
         let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         let store = self.store.load(&config.store).map_err(setting)?;
         let certificates =
@@ -82,7 +82,7 @@ impl Reloader {
         for id in before.lost_in(&tenants, &self.admin.revocations.local.current()) {
             self.router.owners.record(id, tenants.generation);
         }
-        self.router.owners.set_closed(tenants.closed.clone());
+        self.router.owners.set_closed(tenants.unroutable());
         self.admin.reservations.local.set_successions(self.deletions.successions.times());
         snapshot.guards.tenants = tenants.clone();
         let snapshot = Arc::new(snapshot);

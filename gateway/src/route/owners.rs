@@ -33,7 +33,7 @@ impl OwnerChanges {
         self.closed.store(tenants.into());
     }
 
-    /// Whether this node's entry for the endpoint's tenant is a former owner's.
+    /// Whether this node's entry for the endpoint's tenant is a former owner's, or was deleted together with its guard.
     pub(crate) fn is_closed(&self, endpoint: &EndpointKey) -> bool {
         endpoint.tenant.as_ref().is_some_and(|id| self.closed.load().contains(id))
     }

@@ -133,3 +133,31 @@ async fn a_block_ends_a_request_that_a_route_has_led_to_its_tenant() {
     call(&cluster.nodes[0], "POST /revocations?subject=alice&tenant=acme&block=true", "").await;
     assert!(read_until(&mut held, "\r\n").await.starts_with("HTTP/1.1 401"));
 }
+
+#[tokio::test]
+async fn a_reload_deletes_a_tenant_whose_clients_need_a_token() {
+    let agents = |id: &str| json!({ "id": id, "auth": { "hmac_secret_key": NEXT } });
+    let config = json!({
+        "upstream": { "tenants": [agents("other"), agents("acme")] },
+        "proxy": { "tenants": { "acme": keys(FORMER) }, "endpoints": { "acme/shop": { "hosts": ["shop.example"] } } },
+    });
+    let cluster = Cluster::start(2, config).await;
+    let _agent =
+        cluster.agent(&["shop"], &["--connect.tenant-id=acme", "--connect.token", &shop_token(NEXT)]);
+    let (near, far) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let bearer = format!("Bearer {}", shop_token(FORMER));
+    served(far, &[("host", "shop.example"), ("authorization", &bearer)]).await;
+
+    let refused = cluster.reload(1, |file| file["proxy"]["tenants"] = json!({})).await;
+    assert!(refused.text().contains("proxy.tenants.acme.auth no longer has a key"), "{}", refused.text());
+
+    let delete = |file: &mut Value| {
+        file["proxy"]["tenants"] = json!({});
+        file["upstream"]["tenants"] = json!([agents("other")]);
+    };
+    assert_eq!(cluster.reload(1, delete).await.status, 200);
+    // The agent is still connected to the other node, and this one no longer asks for a token.
+    assert_ne!(outcome_with(far, &[("host", "shop.example")]).await, "200");
+    assert_eq!(cluster.reload(0, delete).await.status, 200);
+    tunnel_closes(near).await;
+}
