@@ -30,6 +30,7 @@ mod simulator;
 mod snapshot;
 mod tenants;
 mod upstream;
+mod withdrawal;
 
 pub use admin::{AdminCommand, ReloadReport, ReloadResult};
 #[allow(deprecated, reason = "released names")]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use piko_auth::{Guard, KeyScope};
+use piko_auth::{AdminScope, Claims, Guard, KeyScope, NotAdmin};
 use piko_policy::{Domains, PolicySet, Settings};
 
 use crate::config::{Addresses, Config, ListenerTrustWarning, ProxyConfig, TrustedProxies};
@@ -13,6 +13,7 @@ use crate::dynamic::Overlay;
 use crate::plugins::LiveChain;
 use crate::replicated::reservations::ReservationTable;
 use crate::route::limiter::Limiter;
+use crate::runtime::recheck::{Holder, Rechecks};
 use crate::tenants::Tenants;
 
 /// A node's current snapshot.
@@ -45,6 +46,24 @@ pub(crate) struct Guards {
     pub(crate) operators: Arc<Guard>,
     /// Set when the snapshot takes effect, since it depends on the previous one.
     pub(crate) tenants: Arc<Tenants>,
+    /// The node's signal, for the tasks that watch key sets and CAs.
+    pub(crate) rechecks: Arc<Rechecks>,
+}
+
+impl Guards {
+    /// The guard of the port that `holder` connects to.
+    pub(crate) fn of(&self, holder: Holder) -> &Arc<Guard> {
+        match holder {
+            Holder::Agent => &self.agents,
+            Holder::Client => &self.clients,
+            Holder::Operator => &self.operators,
+        }
+    }
+
+    /// The rights of a token that the admin port's guard has admitted.
+    pub(crate) fn admin_scope(&self, claims: &Claims) -> Result<AdminScope, NotAdmin> {
+        AdminScope::granted(claims, &self.operators, &[&self.clients, &self.agents])
+    }
 }
 
 /// The part of the configuration that policies are compiled from.

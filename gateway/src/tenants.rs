@@ -4,7 +4,6 @@
 //! longer has the key that admitted it.
 
 pub(crate) mod deletion;
-mod withdrawal;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -13,11 +12,10 @@ use piko_auth::{AuthConfig, RevocationList};
 use piko_wire::TenantId;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use tokio::sync::watch;
 use tracing::warn;
 
 use crate::dynamic::{Overlay, UNKNOWN_KEY, superseded_tenants};
-use crate::replicated::revocation::Holder;
+use crate::runtime::recheck::Holder;
 
 pub(crate) const CLOSED: &str = "the tenant is closed on this node, because another node has deleted it and given its ID to a \
                                  successor; update this node's entry";
@@ -33,8 +31,6 @@ pub(crate) struct Tenants {
     unguarded: HashSet<TenantId>,
     /// Increases with each snapshot.
     pub(crate) generation: u64,
-    /// Shared by all snapshots of a node.
-    changes: watch::Sender<()>,
 }
 
 struct Tenant {
@@ -43,8 +39,10 @@ struct Tenant {
     revision: Option<u64>,
     /// Equal on the nodes that have the same entry.
     fingerprint: u64,
-    /// Its own keys, indexed by [`Holder`].
+    /// Its own keys for agents and for clients, indexed by [`Holder`].
     keys: [Option<Arc<AuthConfig>>; 2],
+    /// Whether its entry is invalid, so that `keys` has those of an earlier one.
+    has_unknown_keys: [bool; 2],
 }
 
 /// What a connection remembers of its tenant. The default is that of a tenant that only tokens name.
@@ -84,10 +82,11 @@ impl Tenants {
             let mut keys = self.by_id.get(&id).map(|known| known.keys.clone()).unwrap_or_default();
             let mut version = self.version(Some(&id));
             version.incarnation.get_or_insert_with(rand::random);
+            let has_unknown_keys = configs.map(|auth| auth == Some(&*UNKNOWN_KEY));
             for (holder, auth) in configs.into_iter().enumerate() {
                 let auth = auth.filter(|auth| auth.is_enabled());
-                // An invalid entry closes its endpoints. Its tunnels stay, or a typo would make its Go agents exit.
-                if auth != keys[holder].as_deref() && auth != Some(&*UNKNOWN_KEY) {
+                // An invalid entry closes its endpoints, but gives the ID no new owner.
+                if auth != keys[holder].as_deref() && !has_unknown_keys[holder] {
                     (keys[holder], version.keys[holder]) = (auth.cloned().map(Arc::new), rand::random());
                 }
             }
@@ -96,14 +95,13 @@ impl Tenants {
             let proxy = overlay.config.proxy.tenants.get(id.as_str());
             let fingerprint =
                 revision.unwrap_or_else(|| fingerprint(proxy.map_or(&[], |proxy| &proxy.domains), &keys));
-            (id, Tenant { version, revision, fingerprint, keys })
+            (id, Tenant { version, revision, fingerprint, keys, has_unknown_keys })
         });
         Tenants {
             by_id: by_id.collect(),
             closed: self.closed.clone(),
             unguarded,
             generation: self.generation + 1,
-            changes: self.changes.clone(),
         }
     }
 
@@ -161,22 +159,22 @@ impl Tenants {
     /// Whether the ID may belong to someone else than in `previous`.
     pub(crate) fn may_have_new_owner(&self, id: &TenantId, previous: &Tenants) -> bool {
         let (before, now) = (previous.version(Some(id)), self.version(Some(id)));
-        before.is_deleted_in(now) || before.has_other_keys_in(now, Holder::Agent)
+        before.is_deleted_in(now) || before.has_other_agent_keys_in(now)
     }
 
-    /// Has all connections check their tenant. Call it once this snapshot is in effect.
-    pub(crate) fn notify(&self) {
-        self.changes.send_replace(());
+    /// Whether the tenant's entry is invalid, so that the guard of `holder` does not have its keys.
+    pub(crate) fn has_unknown_keys(&self, id: &TenantId, holder: Holder) -> bool {
+        self.by_id.get(id).is_some_and(|tenant| tenant.has_unknown_keys.get(holder as usize) == Some(&true))
     }
 }
 
 impl TenantVersion {
-    fn is_deleted_in(self, now: TenantVersion) -> bool {
+    pub(crate) fn is_deleted_in(self, now: TenantVersion) -> bool {
         self.incarnation.is_some() && self.incarnation != now.incarnation
     }
 
-    fn has_other_keys_in(self, now: TenantVersion, holder: Holder) -> bool {
-        self.keys[holder as usize] != now.keys[holder as usize]
+    pub(crate) fn has_other_agent_keys_in(self, now: TenantVersion) -> bool {
+        self.keys[Holder::Agent as usize] != now.keys[Holder::Agent as usize]
     }
 }
 

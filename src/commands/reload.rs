@@ -26,6 +26,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         "" => "reloaded\n".to_owned(),
         keys => format!("reloaded; these keys need a restart: {keys}\n"),
     };
+    let [tunnels, connections] =
+        ["tunnels", "connections"].map(|key| response["closed"][key].as_u64().unwrap_or_default());
+    if tunnels + connections > 0 {
+        output += &format!(
+            "closed {}, whose tenant, key or CA was removed\n",
+            closed_summary(tunnels, connections)
+        );
+    }
+    for warning in response["key_set_warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        output += &format!("warning: {}\n", piko_config::escape(warning));
+    }
     for warning in weakened_guards(&response) {
         output += &piko_config::escape(&warning);
         output.push('\n');
@@ -39,6 +50,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     process::print(output.as_bytes())?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The counts of a response's `closed`, in words.
+pub(super) fn closed_summary(tunnels: u64, connections: u64) -> String {
+    format!("{} and {}", plural(tunnels, "tunnel"), plural(connections, "client connection"))
+}
+
+pub(super) fn plural(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// A warning for each guard that a response lists as weakened.

@@ -24,6 +24,8 @@ pub struct Claims {
     expires: Option<SystemTime>,
     /// Identifies the key that verified the token.
     pub(super) key_hash: u64,
+    /// Identifies the published set that had that key. 0 for any other key.
+    pub(super) key_set_id: u64,
     /// That key is the tenant's own.
     pub(super) has_own_key: bool,
 }
@@ -139,7 +141,7 @@ impl Payload {
         let has_id = all.get("jti").is_some_and(Value::is_string);
         let fingerprint = token.filter(|_| !has_id).map(|token| fingerprint(token).into());
         let signed = Arc::new(Signed { endpoints, hosts, ports, all, fingerprint });
-        Claims { signed, tenant, tenants, expires, key_hash: 0, has_own_key: false }
+        Claims { signed, tenant, tenants, expires, key_hash: 0, key_set_id: 0, has_own_key: false }
     }
 }
 
@@ -217,6 +219,11 @@ impl Claims {
     /// The token's tenant. `None` is the default tenant.
     pub fn tenant(&self) -> Option<&TenantId> {
         self.tenant.as_ref()
+    }
+
+    /// Whether it is signed with a key of its tenant, rather than with the port's.
+    pub fn has_own_key(&self) -> bool {
+        self.has_own_key
     }
 
     /// The token's ID (`jti`).

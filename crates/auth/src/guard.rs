@@ -104,10 +104,15 @@ impl Guard {
         self.default_verifier.iter().chain(self.tenants.values()).filter_map(Verifier::key_set)
     }
 
+    /// The key set of the port itself, rather than of a tenant.
+    pub fn shared_key_set(&self) -> Option<Arc<Jwks>> {
+        self.default_verifier.as_ref().and_then(Verifier::key_set)
+    }
+
     /// Waits until the port's shared keys are available. Tenant keys are not awaited, so one tenant's key server cannot
     /// block the others.
     pub async fn wait_for_keys(&self) {
-        if let Some(keys) = self.default_verifier.as_ref().and_then(Verifier::key_set) {
+        if let Some(keys) = self.shared_key_set() {
             keys.wait_for_keys().await;
         }
     }
@@ -124,12 +129,20 @@ impl Guard {
         self.revocations = revocations;
     }
 
-    /// Whether the key, issuer and audience of a token that an earlier guard admitted are still valid for `tenant`.
-    pub async fn trusts(&self, claims: &Claims, tenant: &TenantId) -> bool {
-        match self.tenants.get(tenant).or(self.default_verifier.as_ref()) {
-            Some(verifier) => verifier.trusts(claims).await,
-            None => false,
+    /// Whether the key, issuer and audience of a token that was admitted earlier are still valid for `tenant`.
+    pub fn trusts(&self, claims: &Claims, tenant: Option<&TenantId>) -> bool {
+        self.verifier_of(tenant).is_some_and(|verifier| verifier.trusts(claims))
+    }
+
+    /// Waits briefly if the key set of `tenant` is new. [`Guard::trusts`] finds no key in it before its first fetch.
+    pub async fn wait_for_first_fetch(&self, tenant: Option<&TenantId>) {
+        if let Some(keys) = self.verifier_of(tenant).and_then(Verifier::key_set) {
+            keys.wait_for_first_fetch().await;
         }
+    }
+
+    fn verifier_of(&self, tenant: Option<&TenantId>) -> Option<&Verifier> {
+        tenant.and_then(|tenant| self.tenants.get(tenant)).or(self.default_verifier.as_ref())
     }
 
     /// Authenticates a request. `domain` is the tenant that owns the requested domain.
@@ -145,8 +158,7 @@ impl Guard {
         if !selection.needs_token {
             return Ok(AdmittedRequest::anonymous(selection.tenant));
         }
-        let own = selection.tenant.as_ref().and_then(|tenant| self.tenants.get(tenant));
-        let verifier = own.or(self.default_verifier.as_ref()).ok_or(Denied::Invalid)?;
+        let verifier = self.verifier_of(selection.tenant.as_ref()).ok_or(Denied::Invalid)?;
         let Bearer { token, header } = bearer(headers)?;
         let claims = verifier.verify(token).await?;
         let mut admitted = self.scope.admit(selection, claims)?;

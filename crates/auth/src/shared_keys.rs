@@ -28,21 +28,15 @@ impl AuthConfig {
             let Ok(set) = parse(text.as_bytes(), MIN_WEAK_RSA_BITS) else { return Vec::new() };
             return set.0.iter().map(|key| key_hash(&key.key)).collect();
         }
-        let Ok(Some(Keys::Static { hmac, rsa, ecdsa })) = Keys::inline(self) else { return Vec::new() };
-        [hmac, rsa, ecdsa].iter().flatten().map(|key| key_hash(key)).collect()
+        let Ok(Some(keys)) = Keys::inline(self) else { return Vec::new() };
+        keys.hashes()
     }
 }
 
 impl Verifier {
     /// Whether this verifier also has the key with which `signer` has verified a token. Never waits for a key set.
     pub(crate) fn shares_key_of(&self, claims: &Claims, signer: &Verifier) -> bool {
-        let jwks = match &self.keys {
-            Keys::Static { hmac, rsa, ecdsa } => {
-                return [hmac, rsa, ecdsa].into_iter().flatten().any(|key| key_hash(key) == claims.key_hash);
-            }
-            Keys::Set(keys) => return keys.0.iter().any(|key| key_hash(&key.key) == claims.key_hash),
-            Keys::Jwks(jwks) => jwks,
-        };
+        let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.contains(&claims.key_hash) };
         // Two copies of one set are refreshed at different times, so a new key may be in only one of them.
         if signer.key_set().is_some_and(|theirs| theirs.location() == jwks.location()) {
             return true;

@@ -100,6 +100,11 @@ impl Validation {
         self.check_parties(claims)
     }
 
+    /// Whether [`Validation::check`] refuses the token because it has expired.
+    pub(super) fn has_expired(&self, claims: &Map<String, Value>, now: f64) -> bool {
+        self.check(claims, now).is_err_and(|error| matches!(error.kind(), ErrorKind::ExpiredSignature))
+    }
+
     /// Checks the issuer and the audience.
     pub(super) fn check_parties(&self, claims: &Map<String, Value>) -> Result<()> {
         expect(claims, "iss", &self.issuer, ErrorKind::InvalidIssuer)?;

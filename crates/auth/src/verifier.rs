@@ -39,6 +39,8 @@ const WEAK_KEY_HINT: &str =
 /// Verifies the tokens of one port or tenant.
 pub struct Verifier {
     pub(super) keys: Keys,
+    /// The hashes of `keys`, unless they come from a published set.
+    pub(super) key_hashes: Vec<u64>,
     pub(super) cache: TokenCache,
     pub(super) validation: Validation,
     disconnect_on_expiry: bool,
@@ -97,6 +99,10 @@ fn describe(error: &jsonwebtoken::errors::Error) -> String {
     }
 }
 
+fn unix_time() -> f64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()
+}
+
 /// The source of verification keys.
 pub(super) enum Keys {
     /// Inline keys from the configuration, at most one per type.
@@ -126,6 +132,16 @@ impl Keys {
                 Ok(Some(Keys::Jwks(Jwks::new(&config.jwks, config.min_rsa_bits())?)))
             }
             keys => Ok(keys),
+        }
+    }
+
+    pub(super) fn hashes(&self) -> Vec<u64> {
+        match self {
+            Keys::Static { hmac, rsa, ecdsa } => {
+                [hmac, rsa, ecdsa].into_iter().flatten().map(|key| key_hash(key)).collect()
+            }
+            Keys::Set(keys) => keys.0.iter().map(|key| key_hash(&key.key)).collect(),
+            Keys::Jwks(_) => Vec::new(),
         }
     }
 
@@ -195,6 +211,7 @@ impl Verifier {
 
     fn with(keys: Keys, config: &AuthConfig) -> Verifier {
         Verifier {
+            key_hashes: keys.hashes(),
             keys,
             cache: TokenCache::new(),
             validation: Validation {
@@ -243,7 +260,7 @@ impl Verifier {
     /// # Errors
     /// If the token is invalid.
     pub async fn check(&self, token: &str) -> Result<Claims, VerifyError> {
-        self.check_at(token, || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()).await
+        self.check_at(token, unix_time).await
     }
 
     /// `now` returns the Unix time in seconds.
@@ -317,14 +334,18 @@ impl Verifier {
     }
 
     /// See [`Guard::trusts`](super::Guard::trusts).
-    pub(super) async fn trusts(&self, claims: &Claims) -> bool {
-        let signed = |key: &Arc<DecodingKey>| key_hash(key) == claims.key_hash;
-        self.validation.check_parties(claims.json()).is_ok()
-            && match &self.keys {
-                Keys::Static { hmac, rsa, ecdsa } => [hmac, rsa, ecdsa].into_iter().flatten().any(signed),
-                Keys::Jwks(jwks) => jwks.all_keys().await.iter().any(|key| signed(&key.key)),
-                Keys::Set(keys) => keys.0.iter().any(|key| signed(&key.key)),
-            }
+    pub(super) fn trusts(&self, claims: &Claims) -> bool {
+        if self.validation.check_parties(claims.json()).is_err() {
+            return false;
+        }
+        let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.contains(&claims.key_hash) };
+        if jwks.has_key(claims.key_hash) {
+            return true;
+        }
+        // An issuer routinely drops a key once its tokens have expired, which must not end what that setting keeps.
+        !self.disconnect_on_expiry
+            && claims.key_set_id == jwks.id
+            && self.validation.has_expired(claims.json(), unix_time())
     }
 
     fn decode_with_any(
@@ -362,6 +383,7 @@ impl Verifier {
         let mut claims =
             payload.claims(Some(token.text), self.allow_all_endpoints, self.validation.exp_leeway);
         claims.key_hash = key_hash(key);
+        claims.key_set_id = self.key_set().map_or(0, |keys| keys.id);
         Ok(Arc::new(Verified {
             token: token.text.into(),
             header: header.clone(),

@@ -20,16 +20,19 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::limiter::ConnState;
+use piko_net::tls::VerifiedClient;
 use piko_net::{Conn, ConnLimits, Placement, Port, Reason};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::runtime::recheck::Holder;
 use crate::runtime::tls::Acceptor;
+use crate::withdrawal::Credentials;
 pub(crate) use explainer::Explainer;
 pub(crate) use routes::handle_peer_request;
-pub(crate) use state::command::channel;
 pub use state::command::{AdminCommand, ReloadReport, ReloadResult};
+pub(crate) use state::command::{ReloadEffects, channel};
 pub(crate) use state::hosts::Hosts;
 pub(crate) use state::rates::History;
 pub(crate) use state::{State, Subscribers};
@@ -73,7 +76,8 @@ impl Admin {
                 if let Some(accepted) = accepted.skip_proxy_header().await
                     && let Some(conn) = tls.open(accepted, LIMITS).await
                 {
-                    serve(conn, state, stop).await;
+                    let client = tls.client(&conn);
+                    serve(conn, client, state, stop).await;
                 }
             }
         })?;
@@ -87,11 +91,11 @@ impl Admin {
     }
 }
 
-async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
+async fn serve(conn: Conn, client: Option<VerifiedClient>, state: Arc<State>, stop: CancellationToken) {
     let (probes_only, watch) = (conn.permit().is_reserve(), conn.watch());
     let counts = conn.permit().counts().clone();
-    let stop_streams = stop.clone();
-    let service = service_fn(move |request| {
+    let stop_streams = stop.child_token();
+    let service = service_fn(|request| {
         let (state, watch, stop) = (state.clone(), watch.clone(), stop_streams.clone());
         async move {
             // A read-only request stays evictable. Otherwise clients that queue for `/metrics` could hold every
@@ -115,11 +119,14 @@ async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
         .max_buf_size(MAX_HEAD)
         .serve_connection(TokioIo::new(conn), service);
     tokio::pin!(connection);
+    let credentials = Credentials::new(Holder::Operator, None, client.as_ref());
     tokio::select! {
         // Client disconnects are not worth logging.
         _ = &mut connection => return,
         () = sleep(LIFETIME) => counts.record(Reason::Lifetime, &""),
         () = stop.cancelled() => {}
+        // A response in flight may finish, because it may be that of the reload that has removed the CA.
+        _ = credentials.withdrawn(&state.snapshot, &state.revocations.local), if client.is_some() => stop_streams.cancel(),
     }
     connection.as_mut().graceful_shutdown();
     let _ = timeout(STOP_TIMEOUT, connection).await;

@@ -43,7 +43,7 @@ pub(super) async fn handle(
     let request = &request;
     // Every node serves these routes for the whole cluster, so they ignore `?forward=`.
     match (request.method(), request.uri().path()) {
-        (&Method::GET, event_stream::PATH) => event_stream::open(request, state, stop),
+        (&Method::GET, event_stream::PATH) => event_stream::open(request, state, stop).await,
         (&Method::GET, "/status/events") => boxed(events::list(request.uri().query(), state).await),
         (&Method::GET, "/status/overview") => {
             let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
@@ -69,15 +69,15 @@ async fn early_response(
     let auth = state.auth();
     // The page's files contain no cluster data, so they need no token.
     let path = request.uri().path();
-    if let Some(page) = page::handle(request.method(), path, auth.guard.requires_token()) {
+    if let Some(page) = page::handle(request.method(), path, auth.guards.operators.requires_token()) {
         return Some(page);
     }
     // Until the join, the token may be revoked, and an export would lack the revocations.
     let diagnostic = Diagnostic::of(request, state);
-    if auth.guard.requires_token() && diagnostic.is_none() {
+    if auth.guards.operators.requires_token() && diagnostic.is_none() {
         state.wait_for_join().await;
     }
-    let is_too_early = auth.guard.requires_token() && state.is_joining();
+    let is_too_early = auth.guards.operators.requires_token() && state.is_joining();
     match authorize::refusal(request, &auth).await {
         None if is_too_early => Some(before_join(diagnostic, path, state).await),
         refusal => refusal,

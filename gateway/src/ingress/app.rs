@@ -1,6 +1,8 @@
 //! A worker's connection handler: dispatches by port, TLS server name and HTTP version.
 
+use futures_util::future::BoxFuture;
 use piko_net::Reason;
+use piko_net::tls::VerifiedClient;
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Port};
 use piko_wire::EndpointKey;
 use pingora_core::server::ShutdownWatch;
@@ -50,13 +52,15 @@ impl App {
                 () = self.close_idle.cancelled() => return,
             },
         };
+        let client = self.tls.client(&conn);
         // Boxed so that a connection only pays for the protocol it uses, and a silent client for neither.
-        if http2 {
+        let serving: BoxFuture<'_, ()> = if http2 {
             let tasks = self.port.tasks().clone();
-            Box::pin(h2::serve(conn, tasks, &self.worker, &self.stopping, self.phase.clone())).await;
+            Box::pin(h2::serve(conn, tasks, &self.worker, &self.stopping, self.phase.clone()))
         } else {
-            Box::pin(h1::serve(conn, &self.worker, &self.stopping, &self.close_idle)).await;
-        }
+            Box::pin(h1::serve(conn, &self.worker, &self.stopping, &self.close_idle))
+        };
+        self.while_trusted(client, serving).await;
     }
 
     /// Serves a connection to a public TCP port.
@@ -125,15 +129,28 @@ impl App {
             }
             _ => return Some(accepted),
         };
-        Box::pin(raw::serve(
+        let client = self.raw_tls.client(&conn);
+        let serving = Box::pin(raw::serve(
             conn,
             &endpoint,
             name,
             |table| Some(table.tls_endpoint(name)?.0),
             &self.worker,
             &self.stopping,
-        ))
-        .await;
+        ));
+        self.while_trusted(client, serving).await;
         None
+    }
+
+    /// Makes a connection end with the trust in its client certificate. One without a certificate pays nothing for that.
+    fn while_trusted<'a>(
+        &'a self,
+        client: Option<VerifiedClient>,
+        serving: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, ()> {
+        match client {
+            Some(client) => Box::pin(self.worker.while_trusted(client, serving)),
+            None => serving,
+        }
     }
 }

@@ -14,6 +14,7 @@ mod shutdown;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 mod sockets;
+mod trust_files;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -222,6 +223,7 @@ impl Node {
             hosts,
             snapshot: shared.snapshot.clone(),
             commands: command_sender,
+            last_reload: Default::default(),
             links: shared.routing.links.clone(),
             events: shared.events.clone(),
             subscribers: admin::Subscribers::default(),
@@ -416,10 +418,10 @@ impl Node {
     }
 
     /// Atomically applies the reloadable keys of `config` (see [`crate::is_reloadable`]). In-flight requests and open
-    /// tunnels are not affected. Each guard that it weakens is logged as a warning.
+    /// tunnels stay, unless their tenant, key or client CA is removed. Each guard that it weakens is logged as a warning.
     ///
     /// # Errors
-    /// Returns an error if a key, error page, policy or plugin is invalid. Nothing changes in that case.
+    /// Returns an error if a key, CA file, error page, policy or plugin is invalid. Nothing changes in that case.
     pub async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
         let counts = self.reloader.reload(config).await?;
         let has_document = !self.admin.snapshot.load().overlay.is_waiting();

@@ -97,6 +97,7 @@ impl Guards {
             agents: ready(agents.with_tenants(dynamic)?),
             operators: ready(Guard::new(&config.admin.auth)?),
             tenants: Arc::default(),
+            rechecks: revocations.rechecks.clone(),
         })
     }
 
@@ -137,7 +138,7 @@ impl Guards {
     pub(crate) fn refresh_new_keys(&self, known: &[Arc<Jwks>], background: &Tasks) -> Vec<Arc<Jwks>> {
         let is_new = |keys: &Arc<Jwks>| !known.iter().any(|known| Arc::ptr_eq(known, keys));
         let new: Vec<_> = self.key_sets().into_iter().filter(is_new).collect();
-        new.iter().for_each(|keys| background.refresh_keys(keys.clone()));
+        new.iter().for_each(|keys| background.refresh_keys(keys.clone(), &self.rechecks));
         new
     }
 

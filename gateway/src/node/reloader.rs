@@ -12,13 +12,15 @@ use tracing::{info, warn};
 use super::compile::Compiler;
 use super::error::{StartError, setting};
 use super::in_effect;
-use crate::admin;
+use super::trust_files::TrustFiles;
+use crate::admin::{self, ReloadEffects};
 use crate::config::Config;
 use crate::config::weakened::weakened_guards;
 use crate::dynamic::Overlay;
 use crate::dynamic::Publisher;
 use crate::events::PreparedWebhooks;
 use crate::route::Router;
+use crate::runtime::recheck::{Closed, Recheck};
 use crate::runtime::tasks::Tasks;
 use crate::snapshot::{Guards, Snapshot};
 use crate::tenants::deletion::Deletions;
@@ -60,26 +62,47 @@ impl Reloader {
         let store = self.store.load(&config.store).map_err(setting)?;
         let certificates =
             self.admin.proxy_certificates.prepare(&config.proxy).map_err(StartError::Setting)?;
-        guards.fetch_new_keys(&known, &self.background).await?;
+        let (trust_files, new_keys) = tokio::join!(
+            TrustFiles::read(&self.admin.certificates, &guards),
+            guards.fetch_new_keys(&known, &self.background)
+        );
+        new_keys?;
+        let trust_files = trust_files?;
         let (snapshot, counts) = compiler.compile(overlay, guards, Some(&running)).await?;
         self.store.replace(store);
-        let snapshot = self.switch(snapshot, &running);
-        snapshot.guards.key_sets().iter().for_each(|keys| keys.renew());
+        let key_set_warnings = trust_files.apply();
+        let (snapshot, recheck) = self.switch(snapshot, &running);
         self.admin.proxy_certificates.apply(&snapshot.config.proxy, certificates, &self.background);
         weakened_guards(before, &config).iter().for_each(|guard| guard.log("reload"));
         self.admin.events.reload(webhooks);
         self.deletions.save().await;
+        self.report(ReloadEffects { closed: recheck.closed().await, key_set_warnings });
         Ok(counts)
     }
 
-    /// Switches every port to a snapshot at once. The services that run beside requests then follow.
-    pub(super) fn switch(&self, mut snapshot: Snapshot, previous: &Snapshot) -> Arc<Snapshot> {
+    /// Logs what a reload has withdrawn, and keeps it for the response of the admin port.
+    fn report(&self, effects: ReloadEffects) {
+        for warning in &effects.key_set_warnings {
+            warn!("reload: {warning}");
+        }
+        if effects.closed != Closed::default() {
+            let Closed { tunnels, connections } = effects.closed;
+            info!(tunnels, connections, "reload: closed what a removed tenant, key or CA had opened");
+        }
+        *self.admin.last_reload.lock() = effects;
+    }
+
+    /// Switches every port to a snapshot at once. The services that run beside requests then follow, and the connections
+    /// that have lost their access close.
+    pub(super) fn switch(&self, mut snapshot: Snapshot, previous: &Snapshot) -> (Arc<Snapshot>, Recheck) {
         let before = &previous.guards.tenants;
         let mut tenants = before.next(&snapshot.overlay);
+        let revocations = &self.admin.revocations.local;
+        let revoked_before = revocations.current().digest();
         self.deletions.record(&tenants, &snapshot.overlay);
         tenants.close(self.deletions.successions.outdated());
         let tenants = Arc::new(tenants);
-        for id in before.lost_in(&tenants, &self.admin.revocations.local.current()) {
+        for id in before.lost_in(&tenants, &revocations.current()) {
             self.router.owners.record(id, tenants.generation);
         }
         self.router.owners.set_closed(tenants.unroutable());
@@ -87,7 +110,8 @@ impl Reloader {
         snapshot.guards.tenants = tenants.clone();
         let snapshot = Arc::new(snapshot);
         self.admin.snapshot.store(snapshot.clone());
-        if tenants.differs_from(before) {
+        let has_other_tenants = tenants.differs_from(before);
+        if has_other_tenants {
             self.router.tenancy.enable();
             self.admin.metrics.endpoints.forget(|id| tenants.is_deleted_since(id, before));
             // With the first document, every tenant and key is new.
@@ -95,8 +119,15 @@ impl Reloader {
                 self.admin.reservations.local.release(|id| tenants.may_have_new_owner(id, before));
                 self.deletions.warn_of_returned(&tenants, before);
             }
-            tenants.notify();
         }
+        // Most changes of the dynamic document withdraw nothing, and must not wake every connection.
+        let has_other_guards = !Arc::ptr_eq(&snapshot.guards.clients, &previous.guards.clients);
+        let has_revoked = revocations.current().digest() != revoked_before;
+        let recheck = if has_other_tenants || has_other_guards || has_revoked {
+            revocations.rechecks.start()
+        } else {
+            Recheck::default()
+        };
         self.router.set_rules((&snapshot.config.health).into());
         self.proxy_tls.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
         self.ports.iter().for_each(|notify| notify());
@@ -105,7 +136,7 @@ impl Reloader {
         for (entry, error) in new.take(MAX_LOGGED_ERRORS) {
             warn!(%entry, error = error.message, closed = error.closed, "dynamic: an entry is not in effect");
         }
-        snapshot
+        (snapshot, recheck)
     }
 
     /// Closes the tenants whose ID has changed hands on another node.

@@ -90,10 +90,11 @@ impl Shared {
         background.spawn(self.plugins.clone().watch(stop()));
         let (table, links) = (self.routing.table.clone(), self.routing.links.clone());
         background.spawn(EndpointWatcher::new(table, links, self.events.clone()).run(stop()));
+        let guards = &self.snapshot.load().guards;
         for (_, certificate) in tls.certificates() {
-            background.spawn(certificate.watch(stop()));
+            background.spawn(certificate.watch(stop(), guards.rechecks.trigger()));
         }
-        self.snapshot.load().guards.key_sets().into_iter().for_each(|keys| background.refresh_keys(keys));
+        guards.key_sets().into_iter().for_each(|keys| background.refresh_keys(keys, &guards.rechecks));
         background
     }
 

@@ -208,7 +208,8 @@ impl SimulatedNode {
 
     /// Revokes the tokens with this ID.
     pub fn revoke(&self, id: String) {
-        self.revocations.insert([Revocation::new(RevocationKind::Id, id, 1)]);
+        self.revocations.add(vec![Revocation::new(RevocationKind::Id, id, 1)]);
+        self.revocations.rechecks.start();
     }
 
     /// The number of open tunnels.

@@ -25,10 +25,12 @@ use super::local_reply::{self, LocalReply};
 use crate::config::ProxyConfig;
 use crate::downstream::client::Client;
 use crate::metrics::Metrics;
-use crate::replicated::revocation::{Holder, Revocations};
+use crate::replicated::revocation::Revocations;
 use crate::route::Router;
 use crate::runtime::phase::Phase;
+use crate::runtime::recheck::Holder;
 use crate::snapshot::{Current, Snapshot};
+use crate::withdrawal::{AdmittedToken, Credentials, Withdrawal};
 
 /// Per-request timeouts on the client side.
 #[derive(Debug, Clone, Copy)]
@@ -45,7 +47,7 @@ pub(crate) struct Gateway {
     pub(super) router: Arc<Router>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) snapshot: Arc<Snapshot>,
-    /// Only for ending a request whose tenant is gone.
+    /// Only for ending a request whose access is withdrawn.
     pub(super) current: Current,
     pub(super) revocations: Arc<Revocations>,
     pub(super) access_log: AccessLog,
@@ -86,11 +88,14 @@ impl Gateway {
         tenant: Option<&TenantId>,
         work: impl Future<Output = T>,
     ) -> Result<T, Denied> {
-        let version = self.snapshot.guards.tenants.version(tenant);
+        let token =
+            AdmittedToken { claims, tenant, tenant_version: self.snapshot.guards.tenants.version(tenant) };
+        let credentials = Credentials::new(Holder::Client, Some(token), None);
         tokio::select! {
             biased;
-            () = self.revocations.revoked(claims, tenant, Some(Holder::Client)) => Err(Denied::Revoked),
-            () = version.withdrawn(&self.current, claims, tenant, Holder::Client) => Err(Denied::Invalid),
+            withdrawal = credentials.withdrawn(&self.current, &self.revocations) => {
+                Err(if withdrawal == Withdrawal::Revoked { Denied::Revoked } else { Denied::Invalid })
+            }
             result = work => Ok(result),
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use piko_net::ConnLimits;
+use piko_net::tls::VerifiedClient;
 use piko_policy::Simulation;
 use piko_telemetry::access_log::{AccessLog, Side};
 use piko_telemetry::traces::Traces;
@@ -16,13 +17,16 @@ use pingora_core::server::configuration::ServerConf;
 use pingora_proxy::HttpProxy;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tracing::debug;
 
 use super::gateway::{Gateway, Timeouts};
 use crate::metrics::Metrics;
 use crate::replicated::revocation::Revocations;
 use crate::route::{Router, Tenancy};
 use crate::runtime::phase::Phase;
+use crate::runtime::recheck::Holder;
 use crate::snapshot::{Current, Snapshot};
+use crate::withdrawal::Credentials;
 
 /// Components that survive a reload.
 #[derive(Clone)]
@@ -73,6 +77,18 @@ impl WorkerProxy {
 
     pub(crate) fn tenancy(&self) -> &Tenancy {
         &self.parts.router.tenancy
+    }
+
+    /// Runs a connection until the CA of its client certificate is removed. That closes it, with all of its requests.
+    pub(crate) async fn while_trusted(&self, client: VerifiedClient, connection: impl Future<Output = ()>) {
+        let credentials = Credentials::new(Holder::Client, None, Some(&client));
+        tokio::select! {
+            biased;
+            _ = credentials.withdrawn(&self.parts.snapshot, &self.parts.revocations) => {
+                debug!("closing a client connection, because its CA was removed");
+            }
+            () = connection => {}
+        }
     }
 
     /// Whether the current policies let this client open a flow to an endpoint's public port. Consumes no quota.

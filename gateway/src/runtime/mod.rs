@@ -5,6 +5,7 @@ pub(crate) mod clock;
 pub(crate) mod data_dir;
 pub(crate) mod persistent;
 pub(crate) mod phase;
+pub(crate) mod recheck;
 pub(crate) mod tasks;
 pub mod tls;
 pub(crate) mod watchdog;

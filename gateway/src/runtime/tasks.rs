@@ -7,6 +7,8 @@ use piko_auth::Jwks;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::recheck::Rechecks;
+
 /// Tasks that run as long as the node.
 #[derive(Clone, Default)]
 pub(crate) struct Tasks {
@@ -21,8 +23,8 @@ impl Tasks {
     }
 
     /// Refreshes a key set for as long as a port uses it.
-    pub(crate) fn refresh_keys(&self, keys: Arc<Jwks>) {
-        self.spawn(keys.keep(self.stop.clone()));
+    pub(crate) fn refresh_keys(&self, keys: Arc<Jwks>, rechecks: &Arc<Rechecks>) {
+        self.spawn(keys.keep(self.stop.clone(), rechecks.trigger()));
     }
 
     pub(crate) async fn stop(self) {

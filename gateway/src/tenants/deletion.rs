@@ -51,7 +51,7 @@ impl Deletions {
     }
 
     /// Revokes the earlier tokens of the tenants that are gone. Call it before the snapshot takes
-    /// effect, since their guards go with it.
+    /// effect, since their guards go with it. The caller starts the recheck.
     pub(crate) fn record(&self, tenants: &Tenants, overlay: &Overlay) {
         // A tenant may have moved from the file to the document.
         let Some(document) = &overlay.document else { return };
@@ -81,7 +81,7 @@ impl Deletions {
             info!(%tenant, "refusing the earlier tokens of a deleted tenant");
         }
         if !entries.is_empty() {
-            self.revocations.insert(entries);
+            self.revocations.add(entries);
         }
         let known = self.revocations.current();
         let entries = tenants.by_id.iter().map(|(id, tenant)| (id, tenant.fingerprint, tenant.revision));

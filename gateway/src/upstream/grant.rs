@@ -1,10 +1,9 @@
-//! The authorization of a tunnel, which lasts until its token expires or is revoked, or its tenant is gone. The agent
-//! may replace the token.
+//! The authorization of a tunnel, which lasts until its token expires or its access is withdrawn. The agent may replace
+//! the token.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
 use http::{HeaderMap, HeaderValue, header};
 use piko_auth::{AdmittedRequest, Claims, Denied, Guard};
 use piko_net::tls::VerifiedClient;
@@ -18,9 +17,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::timer::sleep;
 use crate::replicated::reservations::Reservations;
-use crate::replicated::revocation::{Holder, Revocations};
+use crate::replicated::revocation::Revocations;
+use crate::runtime::recheck::Holder;
 use crate::snapshot::Current;
 use crate::tenants::{TenantVersion, Tenants};
+use crate::withdrawal::{AdmittedToken, Credentials, Withdrawal};
 
 /// How long before token expiry an agent is asked to reconnect. In-flight requests have this long to finish.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30);
@@ -46,6 +47,7 @@ pub(super) enum TokenEnd {
     Expired,
     Revoked,
     TenantGone,
+    KeyRemoved,
     ClientCaRemoved,
 }
 
@@ -55,6 +57,7 @@ impl TokenEnd {
             TokenEnd::Expired => "token expired",
             TokenEnd::Revoked => "token revoked",
             TokenEnd::TenantGone => "tenant deleted or its key removed",
+            TokenEnd::KeyRemoved => "token's key, issuer or audience removed",
             TokenEnd::ClientCaRemoved => "client CA removed",
         }
     }
@@ -111,12 +114,10 @@ impl Grant {
         Sha256::new().chain_update(self.principal()).chain_update(name).finalize().first_chunk().copied()
     }
 
-    /// Waits until the handshake's token is revoked.
-    pub(super) async fn revoked(&self, revocations: &Revocations) {
-        match self.claims() {
-            Some(claims) => revocations.revoked(&claims, self.tenant.as_ref(), None).await,
-            None => std::future::pending().await,
-        }
+    /// Waits until the handshake's token or certificate is withdrawn, for a connection that resumes a tunnel.
+    pub(super) async fn withdrawn(&self, snapshot: &Current, revocations: &Revocations) {
+        let token = self.token.as_ref().map(|token| token.borrow().clone());
+        self.credentials(token.as_ref()).uncounted().withdrawn(snapshot, revocations).await;
     }
 
     /// Whether the agent may listen on this endpoint.
@@ -162,24 +163,19 @@ impl Grant {
         revocations: &Revocations,
         line: Option<&Line>,
     ) -> TokenEnd {
-        if let Some(certificate) = &self.certificate {
-            return Box::pin(async move {
-                let token_end = self
-                    .token
-                    .as_ref()
-                    .map(|token| self.follow(token.subscribe(), snapshot, revocations, line));
-                tokio::select! {
-                    () = certificate.distrusted() => TokenEnd::ClientCaRemoved,
-                    Some(end) = OptionFuture::from(token_end) => end,
-                }
-            })
-            .await;
+        if let Some(end) = self.end.get() {
+            return *end;
         }
-        match &self.token {
-            // Boxed for the reason given in `timer.rs`.
-            Some(token) => Box::pin(self.follow(token.subscribe(), snapshot, revocations, line)).await,
-            None => std::future::pending().await,
-        }
+        // Boxed for the reason given in `timer.rs`.
+        let end = match (&self.token, &self.certificate) {
+            (Some(token), _) => Box::pin(self.follow(token.subscribe(), snapshot, revocations, line)).await,
+            (None, Some(_)) => {
+                Box::pin(async { self.credentials(None).withdrawn(snapshot, revocations).await }).await;
+                TokenEnd::ClientCaRemoved
+            }
+            (None, None) => std::future::pending().await,
+        };
+        *self.end.get_or_init(|| end)
     }
 
     /// Call it once the tunnel's listeners are closed. If their tenant is gone, nothing stays reserved for them.
@@ -196,25 +192,49 @@ impl Grant {
         revocations: &Revocations,
         line: Option<&Line>,
     ) -> TokenEnd {
-        let tenant = self.tenant.as_ref();
         loop {
-            if let Some(end) = self.end.get() {
-                return *end;
-            }
             let token = tokens.borrow_and_update().clone();
-            let is_deleted = |id| revocations.current().is_of_deleted_tenant(&token.claims, id);
-            let end = tokio::select! {
+            let credentials = self.credentials(Some(&token));
+            return tokio::select! {
                 biased;
                 Ok(()) = tokens.changed() => continue,
-                () = token.tenant_version.withdrawn(snapshot, &token.claims, tenant, Holder::Agent) => {
-                    TokenEnd::TenantGone
-                }
-                () = revocations.revoked(&token.claims, tenant, Some(Holder::Agent)) => {
-                    if tenant.is_some_and(is_deleted) { TokenEnd::TenantGone } else { TokenEnd::Revoked }
+                withdrawal = credentials.withdrawn(snapshot, revocations) => {
+                    self.classify(withdrawal, &token, snapshot, revocations)
                 }
                 () = expiry(&token, line) => TokenEnd::Expired,
             };
-            self.end.get_or_init(|| end);
+        }
+    }
+
+    fn credentials<'a>(&'a self, token: Option<&'a Token>) -> Credentials<'a> {
+        let token = token.map(|token| AdmittedToken {
+            claims: &token.claims,
+            tenant: self.tenant.as_ref(),
+            tenant_version: token.tenant_version,
+        });
+        Credentials::new(Holder::Agent, token, self.certificate.as_deref())
+    }
+
+    /// A deletion may show only as a revocation, or as other keys of the next tenant with the same ID.
+    fn classify(
+        &self,
+        withdrawal: Withdrawal,
+        token: &Token,
+        snapshot: &Current,
+        revocations: &Revocations,
+    ) -> TokenEnd {
+        let tenant = self.tenant.as_ref();
+        let is_deleted =
+            tenant.is_some_and(|id| revocations.current().is_of_deleted_tenant(&token.claims, id));
+        let has_other_keys =
+            token.tenant_version.has_other_agent_keys_in(snapshot.load().guards.tenants.version(tenant));
+        match withdrawal {
+            Withdrawal::TenantDeleted => TokenEnd::TenantGone,
+            Withdrawal::Revoked if is_deleted => TokenEnd::TenantGone,
+            Withdrawal::Revoked => TokenEnd::Revoked,
+            Withdrawal::KeyRemoved if has_other_keys => TokenEnd::TenantGone,
+            Withdrawal::KeyRemoved => TokenEnd::KeyRemoved,
+            Withdrawal::ClientCaRemoved => TokenEnd::ClientCaRemoved,
         }
     }
 }

@@ -10,6 +10,7 @@ use piko_auth::{fingerprint, sign};
 use serde_json::Value;
 
 use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::reload::{closed_summary, plural};
 use crate::commands::support::{process, secrets};
 
 /// Revoke tokens on all nodes, and close their tunnels.
@@ -133,12 +134,9 @@ fn summary(entry: &Value, nodes: &[Value], is_lift: bool) -> String {
     }
     let counts = ["tunnels", "connections"]
         .map(|key| nodes.iter().filter_map(|node| node["closed"][key].as_u64()).sum::<u64>());
-    let plural = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let mut closed = match counts {
         [0, 0] => "nothing: no tunnel or client connection had such a token".to_owned(),
-        [tunnels, clients] => {
-            format!("{} and {}", plural(tunnels, "tunnel"), plural(clients, "client connection"))
-        }
+        [tunnels, clients] => closed_summary(tunnels, clients),
     };
     let silent = nodes.iter().filter(|node| node["closed"].is_null()).count() as u64;
     if silent == nodes.len() as u64 {

@@ -103,7 +103,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn check(verifier: &Verifier, token: &str) -> Result<Claims, VerifyError> {
     let stop = CancellationToken::new();
     let set = verifier.key_set();
-    let refresh_task = set.clone().map(|set| tokio::spawn(Jwks::keep(set, stop.clone())));
+    let refresh_task = set.clone().map(|set| tokio::spawn(Jwks::keep(set, stop.clone(), || {})));
     if let Some(set) = set {
         set.fetched_once().await;
     }
@@ -134,7 +134,8 @@ fn check_admin_rights(file: &str, claims: &Claims) -> anyhow::Result<()> {
 /// Fetches each key set once.
 async fn fetch(sets: Vec<Arc<Jwks>>) {
     let stop = CancellationToken::new();
-    let refresh_tasks: JoinSet<()> = sets.iter().map(|set| Jwks::keep(set.clone(), stop.clone())).collect();
+    let refresh_tasks: JoinSet<()> =
+        sets.iter().map(|set| Jwks::keep(set.clone(), stop.clone(), || {})).collect();
     for set in &sets {
         set.fetched_once().await;
     }

@@ -333,11 +333,15 @@ async fn jwks_survives_an_outage_an_empty_set_and_a_rotation() {
     })
     .await;
     assert_eq!(request("one").await.0, 200, "an empty set keeps the cached keys");
+    node.program.signal("HUP");
+    node.program.line_with("configuration refused").await;
     keys.hang();
     eventually("the fetch times out", || async {
         node.program.log().contains("no complete response within").then_some(())
     })
     .await;
+    node.program.signal("HUP");
+    node.program.line_with("stay valid until a fetch succeeds").await;
     assert_eq!(request("one").await.0, 200);
     assert_eq!(request("made-up").await, (401, "invalid_token".into()));
     assert_eq!(request("one").await.0, 200);

@@ -15,6 +15,7 @@ pub(crate) mod login_provider;
 mod login_providers;
 pub(crate) mod methods;
 mod pages;
+mod removal;
 mod resume;
 mod revocation;
 mod tenants;

@@ -19,6 +19,8 @@ pub(crate) const MIN_WEAK_RSA_BITS: usize = 1024;
 /// A public key, and the algorithms it may be used with (RFC 8725, section 3.1).
 pub(crate) struct JwksKey {
     pub(crate) key: Arc<DecodingKey>,
+    /// See [`key_hash`].
+    hash: u64,
     kid: Option<String>,
     algorithms: Vec<Algorithm>,
 }
@@ -29,6 +31,16 @@ pub(crate) struct Keys(pub(crate) Vec<Arc<JwksKey>>);
 impl Keys {
     pub(crate) fn len(&self) -> usize {
         self.0.len()
+    }
+
+    /// Whether it has the key with this [`key_hash`].
+    pub(crate) fn contains(&self, hash: u64) -> bool {
+        self.0.iter().any(|key| key.hash == hash)
+    }
+
+    /// Whether it has every key of `other`.
+    pub(crate) fn contains_all(&self, other: &Keys) -> bool {
+        other.0.iter().all(|key| self.contains(key.hash))
     }
 
     /// A digest of the keys and their names, whatever their order. Nodes of different versions compare it.
@@ -129,7 +141,7 @@ impl JwksKey {
         let key = Arc::new(DecodingKey::from_jwk(jwk).ok()?);
         let short = matches!(jwk.algorithm, AlgorithmParameters::RSA(_)) && rsa_bits(&key) < min_rsa_bits;
         let kid = jwk.common.key_id.clone().filter(|kid| !kid.is_empty());
-        (!short && !algorithms.is_empty()).then_some(JwksKey { key, kid, algorithms })
+        (!short && !algorithms.is_empty()).then_some(JwksKey { hash: key_hash(&key), key, kid, algorithms })
     }
 
     /// Whether the key may verify tokens signed with `algorithm`.
@@ -145,11 +157,16 @@ fn same_algorithm(key: KeyAlgorithm, token: Algorithm) -> bool {
 
 /// Identifies a key within this process, whether it came from PEM or from a JWK.
 pub(crate) fn key_hash(key: &DecodingKey) -> u64 {
-    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     if key.family() == AlgorithmFamily::Ec {
-        return HASHER.hash_one(compressed(key.as_bytes()));
+        return hash(&compressed(key.as_bytes()));
     }
-    HASHER.hash_one(rsa_components(key).map_or_else(|| key.as_bytes(), |(modulus, _)| modulus))
+    hash(rsa_components(key).map_or_else(|| key.as_bytes(), |(modulus, _)| modulus))
+}
+
+/// A hash that is stable within this process.
+pub(super) fn hash(bytes: &[u8]) -> u64 {
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    HASHER.hash_one(bytes)
 }
 
 /// A curve point in compressed form, whichever form it has (SEC 1, section 2.3.3).

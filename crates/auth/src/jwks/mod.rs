@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use super::Denied;
 use super::config::{JwksConfig, KeyError};
-use key_set::{JwksKey, Keys, parse};
+use key_set::{JwksKey, KeySetError, Keys, parse};
 use location::Location;
 use source::Source;
 
@@ -48,9 +48,21 @@ pub(super) enum FetchState {
 }
 
 /// The result of a successful fetch.
-struct FetchedKeys {
+pub struct FetchedKeys {
     keys: Keys,
+    /// When the fetch started.
     at: Instant,
+}
+
+/// The reason a fetch failed.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    /// The file or the server could not be read.
+    #[error("{0}")]
+    Unavailable(String),
+    /// What it holds is not a usable key set.
+    #[error(transparent)]
+    Invalid(#[from] KeySetError),
 }
 
 /// A cached key set and the state of its refresh task.
@@ -61,6 +73,8 @@ pub struct Jwks {
     location: Option<Location>,
     /// The source's name in logs, without the parts of a URL that may be secret.
     name: String,
+    /// Identifies the endpoint within this process.
+    pub(super) id: u64,
     ttl: Duration,
     stale_ttl: Option<Duration>,
     timeout: Duration,
@@ -86,6 +100,7 @@ impl Jwks {
             source,
             location: Location::of(&config.endpoint),
             name,
+            id: key_set::hash(config.endpoint.as_bytes()),
             ttl: config.cache_ttl.limit().unwrap_or(JwksConfig::default().cache_ttl.get()),
             stale_ttl: config.stale_ttl.limit(),
             timeout: config.timeout.into(),
@@ -121,8 +136,8 @@ impl Jwks {
     }
 
     /// Refreshes the keys until stopped: when they expire, after a failed fetch, and on an unknown `kid`. Fetches are
-    /// at least `MIN_FETCH_INTERVAL` apart.
-    pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
+    /// at least `MIN_FETCH_INTERVAL` apart. Calls `on_removal` after a key has left the set.
+    pub async fn keep(self: Arc<Self>, stop: CancellationToken, on_removal: impl Fn()) {
         let min_interval = MIN_FETCH_INTERVAL.min(self.ttl);
         let mut failed = 0;
         let mut warned: Option<Instant> = None;
@@ -131,7 +146,11 @@ impl Jwks {
             let Some(fetched) = stop.run_until_cancelled(self.fetch()).await else { return };
             let at = Instant::now();
             let state = match fetched {
-                Ok(keys) => {
+                Ok(fetched) => {
+                    let keys = fetched.keys.len();
+                    if self.install(fetched) {
+                        on_removal();
+                    }
                     let name = &self.name;
                     info!(source = name, keys, "fetched the key set of auth.jwks");
                     (failed, warned) = (0, None);
@@ -147,7 +166,7 @@ impl Jwks {
                                 "failed to fetch the key set of auth.jwks; rejecting all tokens until a fetch succeeds"
                             }
                         };
-                        warn!(source = name, error, failed, "{message}");
+                        warn!(source = name, error = error.to_string(), failed, "{message}");
                         warned = Some(at);
                     }
                     FetchState::Failed { times: failed }
@@ -212,19 +231,25 @@ impl Jwks {
     /// # Errors
     /// If the file cannot be read or parsed.
     pub async fn check_file(&self) -> Result<(), KeyError> {
-        let Source::File(_) = self.source else { return Ok(()) };
+        if !self.is_file() {
+            return Ok(());
+        }
         self.fetch()
             .await
             .map(drop)
             .map_err(|e| KeyError::new("jwks.endpoint", format!("{}: {e}", self.name)))
     }
 
-    /// All keys, after a brief wait for the first fetch.
-    pub(super) async fn all_keys(&self) -> Vec<Arc<JwksKey>> {
-        if self.known().is_err() {
-            let _ = tokio::time::timeout(REFETCH_TIMEOUT, self.fetched_once()).await;
+    /// Whether the last successful fetch had the key with this hash. An outage withdraws no key, however long it lasts.
+    pub(super) fn has_key(&self, hash: u64) -> bool {
+        self.fetched.load().as_ref().is_some_and(|fetched| fetched.keys.contains(hash))
+    }
+
+    /// Waits briefly for the first fetch, unless there are keys already.
+    pub(super) async fn wait_for_first_fetch(&self) {
+        if self.fetched.load().is_none() {
+            let _ = timeout(REFETCH_TIMEOUT, self.fetched_once()).await;
         }
-        self.keys(None).await.unwrap_or_default()
     }
 
     /// The candidate keys for a token with that `kid`, or without one.
@@ -241,9 +266,14 @@ impl Jwks {
         self.known()?.keys.find(kid).ok_or(Denied::Invalid)
     }
 
-    #[cfg(test)]
-    pub(super) fn name(&self) -> &str {
+    /// The source's name, without the parts of a URL that may be secret.
+    pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Whether the source is a file.
+    pub fn is_file(&self) -> bool {
+        matches!(self.source, Source::File(_))
     }
 
     #[cfg(test)]
@@ -272,16 +302,29 @@ impl Jwks {
         let _ = timeout(REFETCH_TIMEOUT, ended).await;
     }
 
-    /// Fetches the set once and returns the number of usable keys.
-    async fn fetch(&self) -> Result<usize, String> {
+    /// Fetches the set once. Nothing changes until [`Jwks::install`].
+    ///
+    /// # Errors
+    /// If the source cannot be read, or has no usable key.
+    pub async fn fetch(&self) -> Result<FetchedKeys, FetchError> {
+        let at = Instant::now();
         let text = match timeout(self.timeout, self.source.fetch()).await {
             Ok(text) => text,
             Err(_) => Err(format!("no complete response within {:?}", self.timeout)),
         };
-        let keys = parse(&text?, self.min_rsa_bits).map_err(|e| e.to_string())?;
-        let count = keys.len();
-        self.fetched.store(Some(Arc::new(FetchedKeys { keys, at: Instant::now() })));
-        Ok(count)
+        let keys = parse(&text.map_err(FetchError::Unavailable)?, self.min_rsa_bits)?;
+        Ok(FetchedKeys { keys, at })
+    }
+
+    /// Puts fetched keys into effect, and returns whether that removed a key. A slow fetch does not replace the result of a
+    /// later one, which would bring a removed key back.
+    pub fn install(&self, fetched: FetchedKeys) -> bool {
+        let fetched = Arc::new(fetched);
+        let previous = self.fetched.rcu(|current| match current {
+            Some(later) if later.at > fetched.at => Some(later.clone()),
+            _ => Some(fetched.clone()),
+        });
+        previous.is_some_and(|previous| !fetched.keys.contains_all(&previous.keys))
     }
 }
 

@@ -58,7 +58,7 @@ impl KeySetFile {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("jwks.json");
         let verifier = Arc::new(Verifier::new(&config(&path)).unwrap().unwrap());
-        let refresh_task = tokio::spawn(verifier.key_set().unwrap().keep(CancellationToken::new()));
+        let refresh_task = tokio::spawn(verifier.key_set().unwrap().keep(CancellationToken::new(), || {}));
         let published =
             KeySetFile { _dir: dir, path, verifier, _refresh_task: AbortOnDropHandle::new(refresh_task) };
         if !keys.is_null() {
@@ -187,6 +187,47 @@ async fn cached_keys_survive_outage_until_stale() {
     assert_eq!(published.verify(&ec("one")).await, Err(Denied::KeysUnavailable), "stale keys expire");
     published.publish(json!([jwk("ec", "one", json!({}))]));
     published.wait_for(&ec("one"), Ok(()), 2 * jwks::MIN_FETCH_INTERVAL).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_successful_fetch_ends_the_trust_in_a_key() {
+    let published = KeySetFile::start(json!([jwk("ec", "one", json!({}))]));
+    published.wait_for(&ec("one"), Ok(()), Duration::from_secs(1)).await;
+    let claims = published.verifier.verify(&ec("one")).await.unwrap();
+    std::fs::remove_file(&published.path).unwrap();
+    tokio::time::sleep(Duration::from_secs(74 * 3600)).await;
+    assert_eq!(published.verify(&ec("one")).await, Err(Denied::KeysUnavailable));
+    assert!(published.verifier.trusts(&claims));
+    published.publish(json!([jwk("rsa", "two", json!({}))]));
+    published.wait_for(&ec("one"), Err(Denied::Invalid), Duration::from_secs(120)).await;
+    assert!(!published.verifier.trusts(&claims));
+}
+
+#[tokio::test]
+async fn an_expired_token_that_keeps_its_connection_outlives_its_key_in_the_set() {
+    let dir = tempfile::tempdir().unwrap();
+    let load = async |name: &str, key: &str, verifier: Option<Verifier>| {
+        let path = dir.path().join(name);
+        std::fs::write(&path, json!({ "keys": [jwk(key, "", json!({}))] }).to_string()).unwrap();
+        let config = AuthConfig { disable_disconnect_on_expiry: true, ..config(&path) };
+        let verifier = verifier.unwrap_or_else(|| Verifier::new(&config).unwrap().unwrap());
+        let keys = verifier.key_set().unwrap();
+        keys.install(keys.fetch().await.unwrap());
+        verifier
+    };
+    let verifier = load("keys.json", "ec", None).await;
+    let admit = async |exp: u64| {
+        let key = EncodingKey::from_ec_pem(EC).unwrap();
+        let token = jsonwebtoken::encode(&Header::new(Algorithm::ES256), &json!({ "exp": exp }), &key);
+        verifier.check_at(&token.unwrap(), || 0.0).await.unwrap()
+    };
+    let expired = admit(1).await;
+    let current = admit(u32::MAX.into()).await;
+
+    let rotated = load("keys.json", "rsa", Some(verifier)).await;
+    assert!(rotated.trusts(&expired));
+    assert!(!rotated.trusts(&current));
+    assert!(!load("other.json", "rsa", None).await.trusts(&expired), "the operator has replaced the set");
 }
 
 /// Every reload creates new guards, whether or not their configuration changed.

@@ -1,6 +1,8 @@
 //! Client certificate verification. Renewed CA certificates are picked up without a restart.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -9,7 +11,6 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::files::{TlsError, trust_store};
@@ -25,7 +26,7 @@ pub(super) struct LiveClientVerifier {
     watcher: Mutex<FileWatcher>,
     first: Version,
     /// The number of times that the file has changed.
-    pub(super) generation: watch::Sender<u64>,
+    generation: AtomicU64,
 }
 
 /// One loaded version of the file. Old versions are never freed, because handshakes borrow the root names from them.
@@ -85,29 +86,39 @@ impl ClientCas {
 impl LiveClientVerifier {
     pub(super) fn load(path: PathBuf) -> Result<LiveClientVerifier, TlsError> {
         let watcher = Mutex::new(FileWatcher::new([&path]));
-        Ok(LiveClientVerifier {
-            first: Version::read(&path)?,
-            path,
-            watcher,
-            generation: watch::Sender::new(0),
-        })
+        Ok(LiveClientVerifier { first: Version::read(&path)?, path, watcher, generation: AtomicU64::new(0) })
     }
 
-    /// Reloads the file if it changed. An invalid file is logged and ignored.
-    pub(super) fn reload(&self) {
+    /// Reloads the file if it changed, and returns whether it did. An invalid file is logged and ignored.
+    pub(super) fn reload(&self) -> bool {
         let path = self.path.display();
-        match self.watcher.lock().reload_if_changed(|| Version::read(&self.path)) {
-            None => {}
+        let mut watcher = self.watcher.lock();
+        match watcher.reload_if_changed(|| Version::read(&self.path)) {
+            None => false,
             Some(Ok(version)) => {
-                // Cannot fail: only the watcher task appends versions.
+                // Cannot fail: versions are appended only under the watcher's lock.
                 let _ = self.newest().next.set(Box::new(version));
-                self.generation.send_modify(|generation| *generation += 1);
+                self.generation.fetch_add(1, Release);
                 info!(%path, "client CA certificates renewed");
+                true
             }
             Some(Err(error)) => {
-                warn!(%path, %error, "renewed client CA certificates are invalid; keeping the previous ones")
+                warn!(%path, %error, "renewed client CA certificates are invalid; keeping the previous ones");
+                false
             }
         }
+    }
+
+    /// Checks that [`LiveClientVerifier::reload`] would not ignore a change.
+    pub(super) fn check(&self) -> Result<(), TlsError> {
+        if self.watcher.lock().has_changed() {
+            Version::read(&self.path)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
     }
 
     pub(super) fn certificates(&self) -> &[CertificateDer<'static>] {

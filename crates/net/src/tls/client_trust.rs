@@ -1,6 +1,8 @@
 //! The trust in a client after its handshake, which ends when its CA leaves `client_cas`.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
@@ -17,6 +19,8 @@ pub struct VerifiedClient {
     chain: Vec<CertificateDer<'static>>,
     /// The time of the handshake. A connection outlives its certificate, also if the file changes.
     at: UnixTime,
+    /// The latest generation of the file that is known to admit the chain.
+    trusted_in: AtomicU64,
 }
 
 impl ServerAcceptor {
@@ -27,22 +31,23 @@ impl ServerAcceptor {
             verifier,
             chain: tls.get_ref().1.peer_certificates()?.to_vec(),
             at: UnixTime::now(),
+            trusted_in: AtomicU64::new(0),
         })
     }
 }
 
 impl VerifiedClient {
-    /// Whether the current file would have admitted the client.
+    /// Whether the current file would have admitted the client. The chain is verified only if the file has changed.
     pub fn is_trusted(&self) -> bool {
-        let is_unchanged = *self.verifier.generation.borrow() == 0;
+        let generation = self.verifier.generation();
+        if self.trusted_in.load(Relaxed) == generation {
+            return true;
+        }
         let verifies = |(leaf, rest)| self.verifier.verify_client_cert(leaf, rest, self.at).is_ok();
-        is_unchanged || self.chain.split_first().is_some_and(verifies)
-    }
-
-    /// Waits until it would not.
-    pub async fn distrusted(&self) {
-        let mut changes = self.verifier.generation.subscribe();
-        // `changed` cannot fail: `self` owns the sender.
-        while self.is_trusted() && changes.changed().await.is_ok() {}
+        let is_trusted = self.chain.split_first().is_some_and(verifies);
+        if is_trusted {
+            self.trusted_in.store(generation, Relaxed);
+        }
+        is_trusted
     }
 }

@@ -26,14 +26,26 @@ impl FileWatcher {
         }
     }
 
+    /// Whether a file differs from its last successful load.
+    pub(super) fn has_changed(&self) -> bool {
+        self.current() != self.fingerprints
+    }
+
+    fn current(&self) -> Vec<Fingerprint> {
+        self.fingerprints
+            .iter()
+            .zip(&self.files)
+            .map(|(fingerprint, path)| fingerprint.refresh(path))
+            .collect()
+    }
+
     /// Calls `read` if a file has changed. A failed read is retried on every call, because a fix such as `chmod` does
     /// not change the content, but the same error is returned only once.
     pub(super) fn reload_if_changed<T>(
         &mut self,
         read: impl FnOnce() -> Result<T, TlsError>,
     ) -> Option<Result<T, TlsError>> {
-        let files = self.fingerprints.iter().zip(&self.files);
-        let current: Vec<_> = files.map(|(fingerprint, path)| fingerprint.refresh(path)).collect();
+        let current = self.current();
         if current == self.fingerprints {
             self.fingerprints = current;
             self.reported_error = None;

@@ -114,7 +114,7 @@ impl ServerAcceptor {
         let generation = self
             .clients
             .as_ref()
-            .map_or(self.optional_certs.generation.load(Relaxed), |clients| *clients.generation.borrow());
+            .map_or(self.optional_certs.generation.load(Relaxed), |clients| clients.generation());
         self.sessions.config(base, generation).map(Arc::new)
     }
 
@@ -249,13 +249,29 @@ impl ServerTls {
         self.store.challenges.write().set(name, cert);
     }
 
-    /// Reloads changed files until `stop` is canceled. Invalid files are logged and ignored.
-    pub async fn watch(self, stop: CancellationToken) {
+    /// Checks that the file of `client_cas` is unchanged or valid.
+    ///
+    /// # Errors
+    /// If [`ServerTls::reload_client_cas`] would ignore the file, and keep the previous CAs.
+    pub fn check_client_cas(&self) -> Result<(), TlsError> {
+        self.clients.as_ref().map_or(Ok(()), |clients| clients.check())
+    }
+
+    /// Reloads the file of `client_cas` if it has changed, and returns whether it did.
+    pub fn reload_client_cas(&self) -> bool {
+        self.clients.as_ref().is_some_and(|clients| clients.reload())
+    }
+
+    /// Reloads changed files until `stop` is canceled. Invalid files are logged and ignored. Calls `on_client_cas` after
+    /// those have changed.
+    pub async fn watch(self, stop: CancellationToken, on_client_cas: impl Fn()) {
         while stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_some() {
             // There may be thousands of files. This fails only if the runtime is shutting down.
             let (files, store) = (self.files.clone(), self.store.clone());
             let _ = tokio::task::spawn_blocking(move || files.lock().reload(&store)).await;
-            self.clients.iter().for_each(|clients| clients.reload());
+            if self.reload_client_cas() {
+                on_client_cas();
+            }
         }
     }
 }

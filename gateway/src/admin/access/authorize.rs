@@ -1,6 +1,6 @@
 //! Authorization of admin requests. The node that the client reached decides, also for `?forward=`.
 
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use http::{HeaderValue, Method, Request, StatusCode, header};
 use piko_auth::{AdminScope, Denied};
 
 use crate::admin::message::query::value;
@@ -29,25 +29,19 @@ pub(crate) async fn refusal<B>(request: &Request<B>, auth: &AdminAuth) -> Option
     if auth.open_probes && is_local_query && matches!(path, "/health" | "/ready") {
         return None;
     }
-    let claims = match auth.guard.admit(request.headers(), None).await {
+    let claims = match auth.guards.operators.admit(request.headers(), None).await {
         Ok(admitted) => admitted.claims?,
         // The token cannot be verified, but failing the liveness probe would restart the node and drop its clients.
         Err(Denied::KeysUnavailable) if is_local_query && path == "/health" => return None,
         Err(denied) => return Some(unauthenticated(denied)),
     };
     let needed = if needs_write(request) { AdminScope::Write } else { AdminScope::Read };
-    let message = match auth.scope(&claims) {
+    let message = match auth.guards.admin_scope(&claims) {
         Ok(scope) if scope >= needed => return None,
         Ok(_) => "this token may only read; use one from `piko token new --admin write`".to_owned(),
         Err(reason) => format!("this token's {reason}"),
     };
     Some(error(StatusCode::FORBIDDEN, "insufficient_scope", &message))
-}
-
-/// Whether the request with these headers may still read.
-pub(crate) async fn may_read(headers: &HeaderMap, auth: &AdminAuth) -> bool {
-    let Ok(admitted) = auth.guard.admit(headers, None).await else { return false };
-    admitted.claims.is_none_or(|claims| auth.scope(&claims).is_ok())
 }
 
 fn unauthenticated(denied: Denied) -> AdminResponse {

@@ -38,7 +38,7 @@ pub(crate) fn is_command(method: &Method, path: &str) -> bool {
 /// Returns the error response if commands and inspector queries are not allowed. `remote` is whether the request
 /// targets another node.
 pub(crate) fn refusal(state: &State, path: &str, remote: bool) -> Option<AdminResponse> {
-    if !state.auth().guard.requires_token() {
+    if !state.auth().guards.operators.requires_token() {
         let alternative = match path {
             "/reload" => ", or send the node SIGHUP",
             _ => "",

@@ -242,7 +242,7 @@ fn matches(headers: &HeaderMap, name: HeaderName, revision: Option<u64>) -> Opti
 }
 
 async fn subject(headers: &HeaderMap, state: &State) -> Option<String> {
-    let admitted = state.auth().guard.admit(headers, None).await.ok();
+    let admitted = state.auth().guards.operators.admit(headers, None).await.ok();
     admitted.and_then(|admitted| admitted.claims?.subject().map(str::to_owned))
 }
 

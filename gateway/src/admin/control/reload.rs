@@ -1,4 +1,4 @@
-//! `POST /reload`, and the report of the guards that a reload weakens.
+//! `POST /reload`, and the report of what a reload closes and of the guards that it weakens.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::admin::message::response::{AdminResponse, error, json};
 use crate::admin::state::State;
-use crate::admin::state::command::{AdminCommand, ReloadReport};
+use crate::admin::state::command::{AdminCommand, ReloadEffects, ReloadReport};
 use crate::config::weakened::{WeakenedGuard, weakened_guards};
 use crate::replicated::reservations::{Record, Reservations};
 use crate::runtime::phase::Phase;
@@ -22,6 +22,8 @@ const REOPEN_INTERVAL: Duration = Duration::from_millis(50);
 struct ReloadResponse {
     #[serde(flatten)]
     report: ReloadReport,
+    #[serde(flatten)]
+    effects: ReloadEffects,
     weakened_guards: Vec<WeakenedGuard>,
     /// The claims of the ports that could not be opened.
     port_errors: Vec<Record>,
@@ -45,11 +47,15 @@ pub(crate) async fn handle(state: &State) -> AdminResponse {
         () = leaving => None,
     };
     match done {
-        Some(Ok(report)) => json(&ReloadResponse {
-            report,
-            weakened_guards: weakened_guards(&before, state.snapshot.load().overlay.file()),
-            port_errors: port_errors(&state.reservations.local).await,
-        }),
+        Some(Ok(report)) => {
+            let effects = state.last_reload.lock().clone();
+            json(&ReloadResponse {
+                report,
+                effects,
+                weakened_guards: weakened_guards(&before, state.snapshot.load().overlay.file()),
+                port_errors: port_errors(&state.reservations.local).await,
+            })
+        }
         Some(Err(reason)) => error(StatusCode::UNPROCESSABLE_ENTITY, "configuration_refused", &reason),
         None => error(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is shutting down"),
     }

@@ -5,24 +5,26 @@
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
-use piko_auth::{Guard, RevocationList};
+use piko_auth::AdmittedRequest;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{Batch, bad_query, collect, parse_selection};
-use crate::admin::access::authorize;
 use crate::admin::message::response::{BoxedResponse, boxed, error};
 use crate::admin::state::{MAX_SUBSCRIBERS, State};
 use crate::events::{CAPACITY, Cursor, Selection};
+use crate::runtime::recheck::Holder;
+use crate::tenants::TenantVersion;
+use crate::withdrawal::{AdmittedToken, Credentials};
 
 pub(crate) const PATH: &str = "/status/events/stream";
 const CONTENT_TYPE: &str = "text/event-stream";
@@ -35,10 +37,7 @@ const LIFETIME: Duration = Duration::from_secs(300);
 struct Subscription {
     state: Arc<State>,
     selection: Selection,
-    /// The request's headers, and the revocations and the guard that its token was last checked against.
-    credentials: HeaderMap,
-    revocations: Weak<RevocationList>,
-    guard: Weak<Guard>,
+    admitted: Arc<AdmittedRequest>,
     deadline: Instant,
     stop: CancellationToken,
     is_started: bool,
@@ -46,7 +45,7 @@ struct Subscription {
 }
 
 /// Opens a stream, which ends at the latest with `stop`.
-pub(crate) fn open(
+pub(crate) async fn open(
     request: &Request<Incoming>,
     state: &Arc<State>,
     stop: &CancellationToken,
@@ -54,6 +53,10 @@ pub(crate) fn open(
     let selection = match resume_from(request) {
         Ok(selection) => selection,
         Err(message) => return boxed(bad_query(&message)),
+    };
+    let admitted = match state.auth().guards.operators.admit(request.headers(), None).await {
+        Ok(admitted) => Arc::new(admitted),
+        Err(denied) => return boxed(error(denied.status(), denied.code(), denied.message())),
     };
     let Some(permit) = state.subscribers.admit() else {
         let message = format!("this node already serves {MAX_SUBSCRIBERS} event streams");
@@ -64,17 +67,18 @@ pub(crate) fn open(
     let subscription = Subscription {
         state: state.clone(),
         selection,
-        credentials: request.headers().clone(),
-        revocations: Weak::new(),
-        guard: Weak::new(),
+        admitted,
         deadline: Instant::now() + LIFETIME,
         stop: stop.clone(),
         is_started: false,
         _permit: permit,
     };
     let frames = stream::unfold(subscription, |mut subscription| async move {
-        let stop = subscription.stop.clone();
-        let text = stop.run_until_cancelled(subscription.next_chunk()).await??;
+        let text = tokio::select! {
+            biased;
+            () = subscription.ended() => None,
+            text = subscription.next_chunk() => text,
+        }?;
         Some((Ok::<_, Infallible>(Frame::data(Bytes::from(text))), subscription))
     });
     let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
@@ -112,9 +116,6 @@ impl Subscription {
                 sleep(POLL_INTERVAL).await;
             }
             let batch = collect(&self.selection, &self.state).await;
-            if !self.is_authorized().await {
-                return None;
-            }
             let is_due = !self.is_started || batch.missed > 0 || Instant::now() >= keepalive;
             let text = (is_due || !batch.events.is_empty()).then(|| encode(&batch));
             self.selection.after = Some(batch.cursor);
@@ -126,15 +127,20 @@ impl Subscription {
         None
     }
 
-    /// Verifies the token again whenever the revocations or the configuration have changed.
-    async fn is_authorized(&mut self) -> bool {
-        let current = Arc::downgrade(&self.state.revocations.local.current());
-        let auth = self.state.auth();
-        let guard = Arc::downgrade(&auth.guard);
-        let is_unchanged = current.ptr_eq(&self.revocations) && guard.ptr_eq(&self.guard);
-        self.revocations = current;
-        self.guard = guard;
-        is_unchanged || authorize::may_read(&self.credentials, &auth).await
+    /// Completes when the stream is stopped, or its token's access is withdrawn.
+    fn ended(&self) -> impl Future<Output = ()> + use<> {
+        let state = self.state.clone();
+        let admitted = self.admitted.clone();
+        let stop = self.stop.clone();
+        async move {
+            let token = admitted.claims.as_deref().map(|claims| AdmittedToken {
+                claims,
+                tenant: admitted.tenant.as_ref(),
+                tenant_version: TenantVersion::default(),
+            });
+            let credentials = Credentials::new(Holder::Operator, token, None);
+            stop.run_until_cancelled(credentials.withdrawn(&state.snapshot, &state.revocations.local)).await;
+        }
     }
 }
 

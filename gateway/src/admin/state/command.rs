@@ -3,6 +3,8 @@
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::runtime::recheck::Closed;
+
 /// An admin command for the program that runs the node.
 #[derive(Debug)]
 pub enum AdminCommand {
@@ -20,6 +22,14 @@ pub struct ReloadReport {
     pub loaded_plugins: usize,
     /// Keys that have changed and need a restart.
     pub needs_restart: Vec<String>,
+}
+
+/// What a reload has withdrawn. It is apart from [`ReloadReport`], whose fields are fixed by its release.
+#[derive(Clone, Default, Serialize)]
+pub(crate) struct ReloadEffects {
+    pub(crate) closed: Closed,
+    /// The key sets that could not be fetched, and keep their previous keys.
+    pub(crate) key_set_warnings: Vec<String>,
 }
 
 /// Creates the command channel. A capacity of one is enough, because senders wait for the result.

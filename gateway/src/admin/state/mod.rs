@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_auth::{AdminScope, Claims, Guard, NotAdmin};
 use piko_net::tls::ServerTls;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
@@ -28,9 +27,9 @@ use crate::route::{Links, Registry};
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::watchdog::Watchdog;
 use crate::runtime::workers::Workers;
-use crate::snapshot::Current;
+use crate::snapshot::{Current, Guards};
 use crate::upstream::Tunnels;
-use command::AdminCommand;
+use command::{AdminCommand, ReloadEffects};
 use hosts::Hosts;
 use rates::History;
 
@@ -79,6 +78,7 @@ pub(crate) struct State {
     pub(crate) config_metrics: ConfigMetrics,
     /// Sends commands to the program that runs the node.
     pub(crate) commands: mpsc::Sender<AdminCommand>,
+    pub(crate) last_reload: parking_lot::Mutex<ReloadEffects>,
     /// The links to other nodes, for `?forward=`.
     pub links: Arc<Links>,
     /// Serves `/status/explain`.
@@ -98,17 +98,9 @@ pub(crate) struct State {
 
 /// The reloadable settings that decide who may use the port.
 pub(super) struct AdminAuth {
-    pub(super) guard: Arc<Guard>,
-    /// The guards of the proxy and upstream ports, whose tokens are not for this one.
-    others: [Arc<Guard>; 2],
+    /// The guards of all ports, since the tokens of the others are not for this one.
+    pub(super) guards: Guards,
     pub(super) open_probes: bool,
-}
-
-impl AdminAuth {
-    /// The rights of a token that the guard has admitted.
-    pub(super) fn scope(&self, claims: &Claims) -> Result<AdminScope, NotAdmin> {
-        AdminScope::granted(claims, &self.guard, &self.others.each_ref().map(Arc::as_ref))
-    }
 }
 
 impl State {
@@ -130,11 +122,7 @@ impl State {
 
     pub(super) fn auth(&self) -> AdminAuth {
         let snapshot = self.snapshot.load();
-        AdminAuth {
-            guard: snapshot.guards.operators.clone(),
-            others: [snapshot.guards.clients.clone(), snapshot.guards.agents.clone()],
-            open_probes: snapshot.config.admin.open_probes,
-        }
+        AdminAuth { guards: snapshot.guards.clone(), open_probes: snapshot.config.admin.open_probes }
     }
 }
 

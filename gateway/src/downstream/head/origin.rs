@@ -1,4 +1,4 @@
-//! Cross-origin check for TCP over WebSocket, and for Go agents' tunnels.
+//! Cross-origin check for TCP over WebSocket.
 //!
 //! Browsers let any page open a WebSocket to any reachable host, including localhost, and identify the page in `Origin`
 //! (RFC 6455, section 10.2). TCP services such as databases cannot check that header, so the node does.

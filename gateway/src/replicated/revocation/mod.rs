@@ -1,8 +1,6 @@
 //! Token revocation: this node's list, its file in `data_dir`, and its replication to the other nodes.
 
-mod closed;
 mod replicate;
 mod store;
 
-pub(crate) use closed::Holder;
 pub(crate) use store::{MAX_REVOCATIONS, Revocations, Storage, unix_time};

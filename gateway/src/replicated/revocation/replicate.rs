@@ -17,11 +17,11 @@ use piko_wire::NodeId;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::closed::Closed;
 use super::store::{Revocations, Storage};
 use crate::peer::query::{QueryError, QueryResponse};
 use crate::replicated::anti_entropy::{FANOUT, PeerResponse, Replica, Replicator, argument, status};
 use crate::replicated::peers::Peers;
+use crate::runtime::recheck::Closed;
 
 /// The result of a revocation on one node: either `storage` or `error`.
 #[derive(Serialize)]
@@ -108,7 +108,7 @@ impl Replicator<Revocations> {
         let merged = Revocations::merge(&self.local, vec![entry.clone()]);
         let json = serde_json::to_string(&Push { entry: entry.clone(), report: true }).unwrap_or_default();
         let (storage, closed, responses) =
-            tokio::join!(self.local.save(), merged.closed(), self.announce(Revocations::PATH, &json));
+            tokio::join!(self.local.save(), merged.recheck.closed(), self.announce(Revocations::PATH, &json));
         let mut results =
             vec![NodeResult::new(self.peers.local_id(), Ok(Confirmation::Report { storage, closed }))];
         for (id, response) in responses {
@@ -178,7 +178,7 @@ impl Replicator<Revocations> {
         if !merged.is_complete {
             return status(StatusCode::CONFLICT);
         }
-        let (storage, closed) = tokio::join!(self.local.save(), merged.closed());
+        let (storage, closed) = tokio::join!(self.local.save(), merged.recheck.closed());
         let confirmation =
             if report { Confirmation::Report { storage, closed } } else { Confirmation::Stored(storage) };
         Response::new(serde_json::to_vec(&confirmation).unwrap_or_default().into())

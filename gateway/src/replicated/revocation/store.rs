@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use super::closed::{Holder, Merged, Version};
 use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
+use crate::runtime::recheck::{Recheck, Rechecks};
 
 /// Entries above which the admin command is refused. The whole list has to fit in one peer response.
 pub(crate) const MAX_REVOCATIONS: usize = 40_000;
@@ -40,8 +40,23 @@ pub(crate) struct Revocations {
     list: Arc<ArcSwap<RevocationList>>,
     /// Serializes changes to `list`.
     update: Mutex<()>,
-    version: ArcSwap<watch::Sender<Version>>,
+    changes: watch::Sender<()>,
+    /// Ends the connections whose access is withdrawn, by a revocation or otherwise.
+    pub(crate) rechecks: Arc<Rechecks>,
     file: Option<Arc<Mutex<ListFile>>>,
+}
+
+/// The result of a merge.
+pub(super) struct Merged {
+    /// Whether all entries fit.
+    pub(super) is_complete: bool,
+    pub(super) recheck: Recheck,
+}
+
+/// The result of [`Revocations::add`].
+pub(crate) struct Added {
+    is_complete: bool,
+    has_changed: bool,
 }
 
 struct ListFile {
@@ -78,29 +93,25 @@ impl Revocations {
 
     /// Completes with the first change after this call.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
-        let current = self.version.load_full();
-        async move { drop(current.subscribe().wait_for(|version| version.is_replaced).await) }
+        let mut changes = self.changes.subscribe();
+        async move { drop(changes.changed().await) }
     }
 
-    /// Waits until the token, which acts for `tenant`, is revoked. The caller must then close its connection. It is reported as
-    /// closed if it has a `holder`.
-    pub(crate) async fn revoked(&self, claims: &Claims, tenant: Option<&TenantId>, holder: Option<Holder>) {
-        let mut previous: Option<watch::Receiver<Version>> = None;
-        loop {
-            let version = self.version.load().subscribe();
-            if self.list.load().revokes(claims, tenant) {
-                return previous
-                    .iter()
-                    .zip(holder)
-                    .for_each(|(version, holder)| version.borrow().record(holder));
-            }
-            // Cannot fail: a version is marked before its sender is dropped.
-            let _ = previous.insert(version).wait_for(|version| version.is_replaced).await;
-        }
+    /// Whether the token, which acts for `tenant`, is revoked.
+    pub(crate) fn revokes(&self, claims: &Claims, tenant: Option<&TenantId>) -> bool {
+        self.list.load().revokes(claims, tenant)
     }
 
-    /// Enforces the entries that are valid and not expired.
+    /// Enforces the entries that are valid and not expired, also on open connections.
     pub(super) fn merge(&self, entries: Vec<Revocation>) -> Merged {
+        let Added { is_complete, has_changed } = self.add(entries);
+        let recheck = if has_changed { self.rechecks.start() } else { Recheck::default() };
+        Merged { is_complete, recheck }
+    }
+
+    /// Like [`Revocations::merge`], for a caller that starts the recheck itself. The other nodes fetch the entries within
+    /// seconds.
+    pub(crate) fn add(&self, entries: Vec<Revocation>) -> Added {
         let _update = self.update.lock();
         let (before, now) = (self.current(), unix_time().as_secs());
         let mut list = RevocationList::clone(&before);
@@ -115,18 +126,12 @@ impl Revocations {
         if dropped > 0 {
             warn!(dropped, "the revocation list is full; rotate the signing key instead");
         }
-        let replaced = (list.digest() != before.digest()).then(|| {
+        let has_changed = list.digest() != before.digest();
+        if has_changed {
             self.list.store(Arc::new(list));
-            let version = self.version.swap(Arc::default());
-            version.send_modify(|version| version.is_replaced = true);
-            version
-        });
-        Merged { is_complete: dropped == 0, replaced }
-    }
-
-    /// Enforces entries on this node. The others fetch them within seconds.
-    pub(crate) fn insert(&self, entries: impl IntoIterator<Item = Revocation>) {
-        self.merge(entries.into_iter().collect());
+            self.changes.send_replace(());
+        }
+        Added { is_complete: dropped == 0, has_changed }
     }
 
     pub(super) fn remove_expired(&self) {

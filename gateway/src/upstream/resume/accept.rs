@@ -28,7 +28,7 @@ pub(in crate::upstream) async fn accept(
     watch: StateHandle,
     shared: Arc<Shared>,
 ) -> Result<HeaderMap, Rejection> {
-    let grant = verify(request.headers(), &shared).await?;
+    let grant = verify(request.headers(), &shared).await?.with_certificate_of(&request);
     let resume = ResumeRequest::read(request.headers()).ok_or_else(|| rejection(ResumeError::Closed))?;
     occupy(&watch, &grant, &shared)?;
     let is_relayed = resume.ticket.owner != shared.options.node_id.as_str();
@@ -47,20 +47,20 @@ pub(in crate::upstream) async fn accept(
     let connection = async move {
         let Ok(upgraded) = upgrade.await else { return };
         let io = raw(upgraded, kind, &shared.options.tunnel).await;
-        // The tunnel follows its own token, which may be another.
-        let revoked = grant.revoked(&shared.options.revocations);
+        // The tunnel follows its own token and certificate, which may be others.
+        let withdrawn = grant.withdrawn(&shared.snapshot, &shared.options.revocations);
         match owner {
             Owner::Local(mut permitted) => {
                 let Some(closed) = permitted.attach(io).await else { return };
                 tokio::select! {
                     _ = closed => {}
-                    () = revoked => permitted.disconnect(),
+                    () = withdrawn => permitted.disconnect(),
                 }
             }
             Owner::Remote(relay) => {
                 tokio::select! {
                     () = relay.run(io) => {}
-                    () = revoked => {}
+                    () = withdrawn => {}
                     // The agent resumes through another node.
                     () = shared.options.tunnels.until_draining() => {}
                 }

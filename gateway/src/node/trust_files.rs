@@ -1,0 +1,106 @@
+//! The key sets and client CAs that a reload reads again. The node also watches them, but ignores a version that it cannot
+//! use. A reload must not do so silently, since the operator may have just removed a leaked key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use piko_auth::{FetchError, FetchedKeys, Jwks, KeySetError};
+use piko_net::tls::ServerTls;
+use tokio::time::timeout;
+
+use super::error::StartError;
+use crate::snapshot::Guards;
+
+/// How long a reload waits for a key server.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Key sets that one reload warns about. Each tenant may have its own.
+const MAX_WARNINGS: usize = 20;
+
+/// What has been read, and is not in effect yet.
+pub(super) struct TrustFiles<'a> {
+    ports: &'a [(&'static str, ServerTls)],
+    fetched: Vec<(Arc<Jwks>, FetchedKeys)>,
+    /// The key sets that their own task must fetch.
+    missing: Vec<Arc<Jwks>>,
+    warnings: Vec<String>,
+}
+
+impl<'a> TrustFiles<'a> {
+    /// Reads the CAs of `ports` and the key sets of `guards`.
+    ///
+    /// # Errors
+    /// If a file is unusable, or a port's key server publishes no usable key. Any other failure of a server is only a
+    /// warning: an outage, or a tenant, must not block every reload.
+    pub(super) async fn read(
+        ports: &'a [(&'static str, ServerTls)],
+        guards: &Guards,
+    ) -> Result<TrustFiles<'a>, StartError> {
+        for (port, tls) in ports {
+            tls.check_client_cas().map_err(|error| {
+                StartError::Setting(format!(
+                    "client_cas of the {port} port is unusable, so its previous CAs stay trusted (to remove the last CA, \
+                     replace it with another): {error}"
+                ))
+            })?;
+        }
+        // A set without keys admits nobody, so it has nothing to withdraw.
+        let (in_use, missing): (Vec<_>, Vec<_>) =
+            guards.key_sets().into_iter().partition(|set| set.check().is_ok());
+        let results = join_all(in_use.iter().map(|set| fetch(set))).await;
+        let mut files = TrustFiles { ports, fetched: Vec::new(), missing, warnings: Vec::new() };
+        for (set, result) in in_use.into_iter().zip(results) {
+            match result {
+                Ok(keys) => files.fetched.push((set, keys)),
+                Err(error) => files.note_failure(set, &error, guards)?,
+            }
+        }
+        Ok(files)
+    }
+
+    /// Puts them into effect, and returns a warning for each key set that keeps its previous keys. The caller starts the
+    /// recheck.
+    pub(super) fn apply(self) -> Vec<String> {
+        for (_, tls) in self.ports {
+            tls.reload_client_cas();
+        }
+        for (set, keys) in self.fetched {
+            set.install(keys);
+        }
+        for set in self.missing {
+            set.renew();
+        }
+        self.warnings
+    }
+
+    fn note_failure(
+        &mut self,
+        set: Arc<Jwks>,
+        error: &FetchError,
+        guards: &Guards,
+    ) -> Result<(), StartError> {
+        let problem = format!("auth.jwks: {}: {error}. Its previous keys stay valid", set.name());
+        let is_emptied = matches!(error, FetchError::Invalid(KeySetError::NoUsableKey { .. }));
+        if set.is_file() || is_emptied && is_of_port(&set, guards) {
+            return Err(StartError::Setting(format!(
+                "{problem} until the set has a usable key; to remove the last key, replace it with another"
+            )));
+        }
+        if self.warnings.len() < MAX_WARNINGS {
+            self.warnings.push(format!("{problem} until a fetch succeeds, or for `stale_ttl`"));
+        }
+        self.missing.push(set);
+        Ok(())
+    }
+}
+
+async fn fetch(set: &Jwks) -> Result<FetchedKeys, FetchError> {
+    let timed_out = |_| FetchError::Unavailable(format!("no complete response within {FETCH_TIMEOUT:?}"));
+    timeout(FETCH_TIMEOUT, set.fetch()).await.map_err(timed_out)?
+}
+
+/// Whether a port uses the set, and not only a tenant.
+fn is_of_port(set: &Arc<Jwks>, guards: &Guards) -> bool {
+    let ports = [&guards.clients, &guards.agents, &guards.operators];
+    ports.into_iter().filter_map(|guard| guard.shared_key_set()).any(|shared| Arc::ptr_eq(&shared, set))
+}

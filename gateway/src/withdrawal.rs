@@ -1,0 +1,118 @@
+//! The end of an open connection's access, on any port: its token is revoked, its tenant is deleted, or the key or CA that
+//! vouched for it is removed.
+//!
+//! A connection waits in [`Credentials::withdrawn`]. Whatever changes the revocations, the tenants, the keys or the CAs then
+//! calls [`Rechecks::start`](crate::runtime::recheck::Rechecks::start).
+
+use piko_auth::Claims;
+use piko_net::tls::VerifiedClient;
+use piko_wire::TenantId;
+
+use crate::replicated::revocation::Revocations;
+use crate::runtime::recheck::{Holder, Subscription};
+use crate::snapshot::{Current, Guards};
+use crate::tenants::TenantVersion;
+
+/// What a connection was admitted with.
+pub(crate) struct Credentials<'a> {
+    holder: Holder,
+    token: Option<AdmittedToken<'a>>,
+    certificate: Option<&'a VerifiedClient>,
+    /// Whether the connection is reported as closed.
+    is_counted: bool,
+}
+
+/// A token, and the tenant that it acts for.
+pub(crate) struct AdmittedToken<'a> {
+    pub(crate) claims: &'a Claims,
+    pub(crate) tenant: Option<&'a TenantId>,
+    /// As of the admission.
+    pub(crate) tenant_version: TenantVersion,
+}
+
+/// Why a connection must close.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Withdrawal {
+    Revoked,
+    TenantDeleted,
+    /// The token's key, issuer or audience is no longer accepted.
+    KeyRemoved,
+    ClientCaRemoved,
+}
+
+impl<'a> Credentials<'a> {
+    pub(crate) fn new(
+        holder: Holder,
+        token: Option<AdmittedToken<'a>>,
+        certificate: Option<&'a VerifiedClient>,
+    ) -> Credentials<'a> {
+        Credentials { holder, token, certificate, is_counted: true }
+    }
+
+    /// Leaves the connection out of the count, because it carries a tunnel that counts itself.
+    pub(crate) fn uncounted(self) -> Credentials<'a> {
+        Credentials { is_counted: false, ..self }
+    }
+
+    /// Waits until the access is withdrawn. The caller must then close its connection.
+    pub(crate) async fn withdrawn(&self, current: &Current, revocations: &Revocations) -> Withdrawal {
+        let mut started: Option<Subscription> = None;
+        loop {
+            let next = revocations.rechecks.subscribe();
+            let mut withdrawal = self.check(current, revocations);
+            if withdrawal == Some(Withdrawal::KeyRemoved) {
+                // The key may have moved to a new key set. Boxed, because every connection holds this future.
+                Box::pin(self.wait_for_first_fetch(current)).await;
+                withdrawal = self.check(current, revocations);
+            }
+            let Some(withdrawal) = withdrawal else {
+                started.insert(next).started().await;
+                continue;
+            };
+            if self.is_counted
+                && let Some(recheck) = started
+            {
+                recheck.record(self.holder);
+            }
+            return withdrawal;
+        }
+    }
+
+    fn check(&self, current: &Current, revocations: &Revocations) -> Option<Withdrawal> {
+        if self.certificate.is_some_and(|certificate| !certificate.is_trusted()) {
+            return Some(Withdrawal::ClientCaRemoved);
+        }
+        let token = self.token.as_ref()?;
+        let guards = &current.load().guards;
+        if revocations.revokes(token.claims, token.tenant) {
+            Some(Withdrawal::Revoked)
+        } else if token.tenant_version.is_deleted_in(guards.tenants.version(token.tenant)) {
+            Some(Withdrawal::TenantDeleted)
+        } else if !token.is_trusted(guards, self.holder) {
+            Some(Withdrawal::KeyRemoved)
+        } else {
+            None
+        }
+    }
+
+    async fn wait_for_first_fetch(&self, current: &Current) {
+        let guard = current.load().guards.of(self.holder).clone();
+        guard.wait_for_first_fetch(self.token.as_ref().and_then(|token| token.tenant)).await;
+    }
+}
+
+impl AdmittedToken<'_> {
+    fn is_trusted(&self, guards: &Guards, holder: Holder) -> bool {
+        // A reload may have given the admin port's key to another port, whose tokens then look the same.
+        if matches!(holder, Holder::Operator) && guards.admin_scope(self.claims).is_err() {
+            return false;
+        }
+        let guard = guards.of(holder);
+        if guard.trusts(self.claims, self.tenant) {
+            return true;
+        }
+        // The keys of an invalid entry are unknown. Its connections stay, or a typo would make its Go agents exit.
+        let is_invalid = self.tenant.is_some_and(|id| guards.tenants.has_unknown_keys(id, holder));
+        is_invalid && (self.claims.has_own_key() || guard.trusts(self.claims, None))
+    }
+}
