@@ -34,8 +34,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             closed_summary(tunnels, connections)
         );
     }
-    for warning in response["key_set_warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-        output += &format!("warning: {}\n", piko_config::escape(warning));
+    for field in ["warnings", "key_set_warnings"] {
+        for warning in response[field].as_array().into_iter().flatten().filter_map(Value::as_str) {
+            output += &format!("warning: {}\n", piko_config::escape(warning));
+        }
     }
     for warning in weakened_guards(&response) {
         output += &piko_config::escape(&warning);

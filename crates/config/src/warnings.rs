@@ -112,7 +112,7 @@ fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Po
             }
         }
     }
-    all.extend(config.warnings().into_iter().chain(weak_keys(json)).map(|warning| {
+    all.extend(config.warnings().into_iter().map(|warning| {
         let at =
             warning.split_once(": ").zip(positions).and_then(|((key, _), positions)| positions.show(key));
         at.map_or(warning.clone(), |at| format!("{warning} ({at})"))
@@ -134,17 +134,6 @@ fn empty_tenant_keys(json: &Json, positions: &Positions) -> Vec<String> {
 /// Whether it is the URL of a store without credentials. Other URLs may have a secret in their path.
 fn is_bare_store_url(key: &str, text: &str) -> bool {
     (key == "store.url" || key.starts_with("store.sentinels[")) && !text.contains(['@', '?'])
-}
-
-/// Warns about every `auth` section that accepts weak keys.
-fn weak_keys(json: &Json) -> Vec<String> {
-    let enabled = keys::scalars(json, |key, value| {
-        let is_switch = key.ends_with(".auth.allow_weak_keys") && !key.starts_with("plugins[");
-        value.as_bool().filter(|is_set| *is_set && is_switch)
-    });
-    let message = "tokens for a short HMAC secret or a small RSA key can be forged; replace the key and its tokens, \
-                   then remove this setting";
-    enabled.into_iter().map(|(key, _)| format!("{key}: {message}")).collect()
 }
 
 /// Warns about secrets on the command line, which every local user can read.

@@ -21,8 +21,8 @@ pub(super) fn validate(started: &Config, next: &Config) -> Result<(), StartError
     )))
 }
 
-/// Restores the keys that need a restart and that a reloadable key is validated against.
-fn merge(started: &Config, next: &Config) -> Config {
+/// Restores the keys that need a restart, and that validation or the findings about exposure depend on.
+pub(super) fn merge(started: &Config, next: &Config) -> Config {
     let mut config = next.clone();
     config.proxy.bind_addr = started.proxy.bind_addr.clone();
     config.proxy.redirect_bind_addr = started.proxy.redirect_bind_addr.clone();
@@ -30,6 +30,7 @@ fn merge(started: &Config, next: &Config) -> Config {
     config.upstream.bind_addr = started.upstream.bind_addr.clone();
     config.upstream.tls = started.upstream.tls.clone();
     config.admin.bind_addr = started.admin.bind_addr.clone();
+    config.admin.tls = started.admin.tls.clone();
     config.cluster = started.cluster.clone();
     config.data_dir = started.data_dir.clone();
     // Certificates are reloadable, unless they turn TLS on or off, or need a data directory that the node lacks.

@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use piko_net::tls::ServerTls;
 use piko_plugin_host::ReloadCounts;
 use piko_store::StoreHandle;
+use piko_units::ConfigSpec as _;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
@@ -76,12 +77,16 @@ impl Reloader {
         weakened_guards(before, &config).iter().for_each(|guard| guard.log("reload"));
         self.admin.events.reload(webhooks);
         self.deletions.save().await;
-        self.report(ReloadEffects { closed: recheck.closed().await, key_set_warnings });
+        let warnings = in_effect::merge(&self.started_with, &config).warnings();
+        self.report(ReloadEffects { closed: recheck.closed().await, key_set_warnings, warnings });
         Ok(counts)
     }
 
-    /// Logs what a reload has withdrawn, and keeps it for the response of the admin port.
+    /// Logs what a reload has withdrawn and what it warns about, and keeps it for the response of the admin port.
     fn report(&self, effects: ReloadEffects) {
+        for warning in &effects.warnings {
+            warn!("{warning}");
+        }
         for warning in &effects.key_set_warnings {
             warn!("reload: {warning}");
         }

@@ -7,6 +7,7 @@ mod config_sources;
 mod config_variables;
 pub(crate) mod doctor;
 mod doctor_cluster;
+mod findings;
 mod init_package;
 pub(crate) mod migrate;
 mod migrate_defaults;

@@ -30,6 +30,8 @@ pub(crate) struct ReloadEffects {
     pub(crate) closed: Closed,
     /// The key sets that could not be fetched, and keep their previous keys.
     pub(crate) key_set_warnings: Vec<String>,
+    /// The warnings about the configuration that is now in effect, including what it exposes.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Creates the command channel. A capacity of one is enough, because senders wait for the result.

@@ -4,6 +4,7 @@
 //! the setting that fixes it.
 
 mod addresses;
+mod keys;
 mod ports;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ pub(crate) fn findings(config: &Config) -> Vec<String> {
     let proxy = &config.proxy;
     let entries: Vec<_> = proxy.endpoints.iter().map(|(name, entry)| (name.as_str(), entry)).collect();
     let mut findings = ports::findings(config);
+    findings.extend(keys::findings(config));
     findings.extend(addresses::finding(proxy, &entries, &config.plugins));
     findings.extend(open_logins(proxy, &entries));
     findings

@@ -78,3 +78,26 @@ fn a_login_at_a_public_provider_needs_claims() {
         findings_with(json!({"proxy": {"logins": {"hub": {"provider": "github"}}, "endpoints": endpoints}}));
     assert_one(&found, "proxy.endpoints.a.access.any_of[0].login");
 }
+
+#[test]
+fn a_key_for_two_ports_needs_an_audience() {
+    let auth = |audience: &str| json!({"hmac_secret_key": "k".repeat(32), "audience": audience});
+    let with_clients = |port: &str, audience: &str| {
+        findings_with(json!({"proxy": {"auth": auth("")}, port: {"auth": auth(audience)}}))
+    };
+    assert_one(&with_clients("upstream", ""), "proxy.auth");
+    assert_one(&with_clients("admin", ""), "admin.auth");
+    assert_eq!(with_clients("upstream", "agents"), [""; 0]);
+    assert_eq!(with_clients("admin", "operators"), [""; 0]);
+    let tenant = findings_with(json!({
+        "proxy": {"tenants": {"acme": {"auth": auth("")}}},
+        "upstream": {"tenants": [{"id": "acme", "auth": auth("")}]},
+    }));
+    assert_one(&tenant, "proxy.tenants.acme.auth");
+}
+
+#[test]
+fn weak_keys_are_reported() {
+    let auth = json!({"hmac_secret_key": "short", "allow_weak_keys": true});
+    assert_one(&findings_with(json!({"upstream": {"auth": auth}})), "upstream.auth.allow_weak_keys");
+}

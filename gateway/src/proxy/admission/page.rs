@@ -27,7 +27,10 @@ pub(super) fn restrict(
     session: &mut Session,
     ctx: &mut RequestContext,
 ) -> Result<(), Failure> {
-    if gateway.config().tls.client_cas.is_some() && exchange::tls_of(session.req_header()).is_some() {
+    // The connection counts too, since the port keeps its TLS settings if a reload removes them from the file.
+    if let Some(tls) = exchange::tls_of(session.req_header())
+        && (tls.certificate.is_some() || gateway.config().tls.client_cas.is_some())
+    {
         ctx.policy.get_or_insert_default().deny_by_port(Distrust::ForeignPage);
         return Err(Failure::AccessDenied);
     }

@@ -1,0 +1,76 @@
+//! Keys whose tokens can be forged, or used on a port that they were not issued for.
+
+use piko_auth::AuthConfig;
+
+use crate::config::Config;
+
+/// An `auth` section, and the path of its key.
+type Section<'a> = (String, &'a AuthConfig);
+
+pub(super) fn findings(config: &Config) -> Vec<String> {
+    let agents = agent_sections(config);
+    let clients = client_sections(config);
+    let admin = ("admin.auth".to_owned(), &config.admin.auth);
+    let mut findings = Vec::new();
+    if let Some((agent, client)) = shared_by_agents_and_clients(config) {
+        findings.push(format!(
+            "{client}: has the same key as {agent}, so a client's token can also listen on its endpoints and receive \
+             their traffic; give it a key of its own, or set {client}.audience and {agent}.audience to different values"
+        ));
+    }
+    let mut others = agents.iter().chain(&clients);
+    if let Some((other, _)) = others.find(|(_, auth)| accepts_tokens_of(admin.1, auth)) {
+        findings.push(format!(
+            "admin.auth: has the same key as {other}, so a token for that port may also run commands if it lists no \
+             endpoints; give it a key of its own, or set admin.auth.audience"
+        ));
+    }
+    for (key, auth) in clients.iter().chain(&agents).chain([&admin]) {
+        if auth.allow_weak_keys {
+            findings.push(format!(
+                "{key}.allow_weak_keys: tokens for a short HMAC secret or a small RSA key can be forged; replace the \
+                 key and its tokens, then remove this setting"
+            ));
+        }
+    }
+    findings
+}
+
+fn agent_sections(Config { upstream, .. }: &Config) -> Vec<Section<'_>> {
+    let mut sections = vec![("upstream.auth".to_owned(), &upstream.auth)];
+    for (i, tenant) in upstream.tenants.iter().enumerate() {
+        sections.push((format!("upstream.tenants[{i}].auth"), &tenant.auth));
+    }
+    sections
+}
+
+fn client_sections(Config { proxy, .. }: &Config) -> Vec<Section<'_>> {
+    let mut sections = vec![("proxy.auth".to_owned(), &proxy.auth)];
+    for (id, tenant) in &proxy.tenants {
+        sections.push((format!("proxy.tenants.{id}.auth"), &tenant.auth));
+    }
+    sections
+}
+
+/// Returns the first section for agents that accepts the tokens of the same endpoints' clients, and the clients' section.
+fn shared_by_agents_and_clients(config: &Config) -> Option<(String, String)> {
+    let Config { proxy, upstream, .. } = config;
+    if upstream.tenants.is_empty() {
+        let is_shared = accepts_tokens_of(&upstream.auth, &proxy.auth);
+        return is_shared.then(|| ("upstream.auth".to_owned(), "proxy.auth".to_owned()));
+    }
+    upstream.tenants.iter().enumerate().find_map(|(i, tenant)| {
+        let (key, clients) = match proxy.tenants.get(&tenant.id) {
+            Some(own) if own.auth.is_enabled() => (format!("proxy.tenants.{}.auth", tenant.id), &own.auth),
+            _ => ("proxy.auth".to_owned(), &proxy.auth),
+        };
+        accepts_tokens_of(&tenant.auth, clients).then(|| (format!("upstream.tenants[{i}].auth"), key))
+    })
+}
+
+/// Whether a token that was issued for `other` can pass `auth`. An audience or an issuer of its own prevents that.
+fn accepts_tokens_of(auth: &AuthConfig, other: &AuthConfig) -> bool {
+    let has_own_audience = !auth.audience.is_empty() && auth.audience != other.audience;
+    let has_own_issuer = !auth.issuer.is_empty() && !other.issuer.is_empty() && auth.issuer != other.issuer;
+    auth.is_enabled() && !has_own_audience && !has_own_issuer && auth.shares_key_with(other)
+}
