@@ -15,7 +15,7 @@ proxy:
   logins: {}
   # Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are
   # trusted. For all other clients, the node overwrites these headers. `[]`: trust none. Default: loopback and
-  # private networks.
+  # private networks, of which only loopback can report an address that passes an allow list.
   trusted_proxies: ["127.0.0.0/8","::1/128","10.0.0.0/8","172.16.0.0/12","192.168.0.0/16","169.254.0.0/16","fe80::/10","100.64.0.0/10","fc00::/7"]
   # Require a PROXY protocol header on connections from `trusted_proxies` (HAProxy: `send-proxy-v2`; AWS Network
   # Load Balancer: `proxy_protocol_v2.enabled`). Their connections are closed if it is missing, so list only the

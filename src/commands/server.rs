@@ -135,7 +135,12 @@ async fn reload(
     now.check_not_emptied(applied).map_err(|e| e.to_string())?;
     let (log, ratio) = (config.log.clone(), traces::sample_ratio(&config.traces));
     let new_secrets = secret_files(&config).into_iter().filter(|file| !secrets.contains(file));
+    // The node logs the other warnings, since it knows which settings wait for a restart.
+    let warnings = piko_config::source_warnings(flags, &config, &process::known_variables());
     let result = node.reload(config).await.map_err(|e| e.to_string())?;
+    for warning in warnings {
+        warn!("{warning}");
+    }
     applied.clone_from(&now);
     log::set(&log);
     traces.set_ratio(ratio);

@@ -61,4 +61,4 @@ pub use typed::credentials::credential_name;
 pub use typed::paths::PathSetting;
 pub use typed::scalars::switch;
 pub use variables::{DUMPABLE, variables};
-pub use warnings::warnings;
+pub use warnings::{source_warnings, warnings};

@@ -23,12 +23,35 @@ const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.cl
 /// Returns the warnings about a loaded configuration. `known` lists the variables of all commands, since several may
 /// share one environment.
 pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -> Vec<String> {
+    let document = read_document(flags);
+    let positions = document.as_ref().map(Document::positions);
+    let mut all: Vec<_> =
+        of_settings(config, positions.as_ref()).iter().map(|warning| shown(warning)).collect();
+    all.extend(of_sources(flags, config, document.as_ref(), known));
+    all
+}
+
+/// Returns only the warnings about the files, flags and variables, for a caller that reports [`ConfigSpec::warnings`]
+/// itself.
+pub fn source_warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -> Vec<String> {
+    of_sources(flags, config, read_document(flags).as_ref(), known)
+}
+
+fn read_document<T: ConfigSpec>(flags: &Flags<T>) -> Option<Document> {
+    document::parse::<T>(Path::new(&flags.path()?), flags.expands()).ok()
+}
+
+fn of_sources<T: ConfigSpec>(
+    flags: &Flags<T>,
+    config: &T,
+    document: Option<&Document>,
+    known: &[String],
+) -> Vec<String> {
     let keys = keys::of::<T>();
     let json = serde_json::to_value(config).unwrap_or(Json::Null);
-    let document = flags.path().and_then(|path| document::parse::<T>(Path::new(&path), flags.expands()).ok());
-    let positions = document.as_ref().map(Document::positions);
+    let positions = document.map(Document::positions);
     let mut all = secrets_in_arguments(flags, &json, &keys);
-    all.extend(config_warnings(config, &json, positions.as_ref()));
+    all.extend(of_files(&json, positions.as_ref()));
     let variables: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
         .collect();
@@ -85,10 +108,23 @@ fn removed_overrides<T: ConfigSpec>(flags: &Flags<T>) -> Vec<String> {
 
 /// Returns the warnings that do not depend on flags or the environment.
 pub(crate) fn file_warnings<T: ConfigSpec>(positions: &Positions, config: &T) -> Vec<String> {
-    config_warnings(config, &serde_json::to_value(config).unwrap_or(Json::Null), Some(positions))
+    let mut all = of_settings(config, Some(positions));
+    all.extend(of_files(&serde_json::to_value(config).unwrap_or(Json::Null), Some(positions)));
+    all
 }
 
-fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Positions>) -> Vec<String> {
+/// Returns the configuration's own warnings, each with the position of its key.
+fn of_settings<T: ConfigSpec>(config: &T, positions: Option<&Positions>) -> Vec<String> {
+    let locate = |warning: String| {
+        let at =
+            warning.split_once(": ").zip(positions).and_then(|((key, _), positions)| positions.show(key));
+        at.map_or(warning.clone(), |at| format!("{warning} ({at})"))
+    };
+    config.warnings().into_iter().map(locate).collect()
+}
+
+/// Warns about secrets that others can read, and about keys that a file leaves empty.
+fn of_files(json: &Json, positions: Option<&Positions>) -> Vec<String> {
     let mut all = Vec::new();
     // Plugins define the meaning of their own keys.
     let names_file = |key: &str, _: &str| {
@@ -112,11 +148,6 @@ fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Po
             }
         }
     }
-    all.extend(config.warnings().into_iter().map(|warning| {
-        let at =
-            warning.split_once(": ").zip(positions).and_then(|((key, _), positions)| positions.show(key));
-        at.map_or(warning.clone(), |at| format!("{warning} ({at})"))
-    }));
     all
 }
 

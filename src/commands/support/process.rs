@@ -114,11 +114,15 @@ pub(crate) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T)
 
 /// Returns the warnings about a command's configuration, including those about its flags and variables.
 pub(crate) fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T) -> Vec<String> {
-    // Several commands may share an environment, so do not warn about each other's variables.
+    settings::warnings(flags, config, &known_variables())
+}
+
+/// The variables of all commands. Several may share an environment, and must not warn about each other's.
+pub(crate) fn known_variables() -> Vec<String> {
     let mut known = [gateway::variables(), settings::variables::<AgentConfig>()].concat();
     known.extend(settings::variables::<ForwardConfig>());
     known.extend([TOKEN_VARIABLE, BASIC_AUTH_VARIABLE, KEY_VARIABLE].map(str::to_owned));
-    settings::warnings(flags, config, &known)
+    known
 }
 
 /// Number of worker threads: `TOKIO_WORKER_THREADS`, or one per core.
