@@ -1,11 +1,14 @@
-//! The end of an open connection's access, on any port: its token is revoked, its tenant is deleted, or the key or CA that
-//! vouched for it is removed.
+//! The end of an open connection's access, on any port: its token is revoked, its tenant is deleted, or the key, CA or
+//! password that vouched for it is removed.
 //!
 //! A connection waits in [`Credentials::withdrawn`]. Whatever changes the revocations, the tenants, the keys or the CAs then
 //! calls [`Rechecks::start`](crate::runtime::recheck::Rechecks::start).
 
+use std::sync::Arc;
+
 use piko_auth::Claims;
 use piko_net::tls::VerifiedClient;
+use piko_policy::FileCredential;
 use piko_wire::TenantId;
 
 use crate::replicated::revocation::Revocations;
@@ -18,6 +21,8 @@ pub(crate) struct Credentials<'a> {
     holder: Holder,
     token: Option<AdmittedToken<'a>>,
     certificate: Option<&'a VerifiedClient>,
+    /// What the policies of its endpoints have verified.
+    of_policies: &'a [Arc<FileCredential>],
     /// Whether the connection is reported as closed.
     is_counted: bool,
 }
@@ -38,6 +43,8 @@ pub(crate) enum Withdrawal {
     /// The token's key, issuer or audience is no longer accepted.
     KeyRemoved,
     ClientCaRemoved,
+    /// The CA or the user has left a file of `access.any_of`.
+    RemovedFromPolicy,
 }
 
 impl<'a> Credentials<'a> {
@@ -46,7 +53,12 @@ impl<'a> Credentials<'a> {
         token: Option<AdmittedToken<'a>>,
         certificate: Option<&'a VerifiedClient>,
     ) -> Credentials<'a> {
-        Credentials { holder, token, certificate, is_counted: true }
+        Credentials { holder, token, certificate, of_policies: &[], is_counted: true }
+    }
+
+    /// Adds the certificates and passwords that `access.any_of` has admitted a request with.
+    pub(crate) fn with_policies(self, of_policies: &'a [Arc<FileCredential>]) -> Credentials<'a> {
+        Credentials { of_policies, ..self }
     }
 
     /// Leaves the connection out of the count, because it carries a tunnel that counts itself.
@@ -81,6 +93,9 @@ impl<'a> Credentials<'a> {
     fn check(&self, current: &Current, revocations: &Revocations) -> Option<Withdrawal> {
         if self.certificate.is_some_and(|certificate| !certificate.is_trusted()) {
             return Some(Withdrawal::ClientCaRemoved);
+        }
+        if self.of_policies.iter().any(|credential| !current.load().policies.trusts(credential)) {
+            return Some(Withdrawal::RemovedFromPolicy);
         }
         let token = self.token.as_ref()?;
         let guards = &current.load().guards;

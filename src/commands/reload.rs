@@ -30,7 +30,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         ["tunnels", "connections"].map(|key| response["closed"][key].as_u64().unwrap_or_default());
     if tunnels + connections > 0 {
         output += &format!(
-            "closed {}, whose tenant, key or CA was removed\n",
+            "closed {}, whose tenant, key, CA or password was removed\n",
             closed_summary(tunnels, connections)
         );
     }

@@ -8,6 +8,7 @@ use piko_wire::header_alias::is_same_header;
 use serde::Serialize;
 use smol_str::SmolStr;
 
+use crate::auth::file_credential::FileCredential;
 use crate::auth::request::Identity;
 use crate::client_address::Distrust;
 use crate::cors::Cors;
@@ -34,6 +35,8 @@ pub(crate) struct Effects {
     pub(crate) depends_on_query: bool,
     /// The verified client, and the name of its method.
     pub(crate) identity: Option<(&'static str, Identity)>,
+    /// The certificates and passwords that have admitted the request.
+    pub(crate) file_credentials: Vec<Arc<FileCredential>>,
     /// The headers that only an auth service may set.
     pub(crate) reserved: Vec<HeaderName>,
     /// Headers from auth services, for the service.

@@ -39,6 +39,7 @@ mod steps;
 mod tests;
 mod webdav;
 
+pub use auth::file_credential::FileCredential;
 pub use auth::request::{is_identity_header, remove_identity};
 pub use authorize::authorize;
 pub use body::Body;

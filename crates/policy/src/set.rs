@@ -10,6 +10,7 @@ use piko_wire::{EndpointKey, TenantId};
 use prometheus::IntCounterVec;
 use smol_str::ToSmolStr as _;
 
+use crate::auth::file_credential::FileCredential;
 use crate::config::EndpointConfig;
 use crate::endpoint::{EndpointPolicy, Matched};
 use crate::entry::{DynamicEntry, Entry};
@@ -132,6 +133,27 @@ impl PolicySet {
         let has_any_of = |matched: &Matched<'_>| matched.entry.steps().any(|step| step.authenticates());
         self.keys.needs_token(endpoint.tenant.as_ref())
             || self.policy(endpoint).entries.iter().any(has_any_of)
+    }
+
+    /// Whether a file of the endpoint's policy still has the CA, or the user with the same password hash.
+    ///
+    /// The entry that has admitted the request decides, so that a wider entry cannot keep what it has removed. If that
+    /// entry has lost its `any_of`, the method may have moved to any other entry of the endpoint, so all must agree.
+    pub fn trusts(&self, credential: &FileCredential) -> bool {
+        let mut is_guarded = false;
+        let mut is_trusted_by_all = true;
+        for matched in self.policy_of(&credential.destination).entries {
+            let entry = matched.entry;
+            let Some(is_trusted) = entry.steps().find_map(|step| step.trusts(&credential.proof)) else {
+                continue;
+            };
+            if entry.pattern == credential.pattern && !entry.is_dynamic {
+                return is_trusted;
+            }
+            is_guarded |= entry.steps().any(|step| step.authenticates());
+            is_trusted_by_all &= is_trusted;
+        }
+        is_guarded && is_trusted_by_all
     }
 
     /// `proxy.logins`, unless it is empty or the set is for simulations.

@@ -8,6 +8,7 @@ use piko_wire::EndpointKey;
 use pingora_http::{RequestHeader, ResponseHeader};
 use smol_str::SmolStr;
 
+use crate::auth::file_credential::FileCredential;
 use crate::auth::request::Identity;
 use crate::body::Body;
 use crate::client_address::Distrust;
@@ -45,6 +46,11 @@ impl PolicyState {
     /// The verified user.
     pub fn user(&self) -> Option<&str> {
         self.effects.user()
+    }
+
+    /// The certificates and passwords that have admitted the request. It must end when one is no longer trusted.
+    pub fn file_credentials(&self) -> &[Arc<FileCredential>] {
+        &self.effects.file_credentials
     }
 
     /// The endpoints that routes led away from.

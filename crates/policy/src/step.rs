@@ -14,6 +14,7 @@ use piko_wire::EndpointKey;
 use pingora_http::ResponseHeader;
 use prometheus::IntCounterVec;
 
+use crate::auth::file_credential::Proof;
 use crate::auth::method::Loaded;
 use crate::body::Body;
 use crate::config::EndpointConfig;
@@ -49,6 +50,11 @@ pub(crate) trait PolicyStep: Send + Sync {
     /// Whether this `Authorization` value is meant for the step, and so for neither plugins nor services.
     fn owns(&self, _: &HeaderValue) -> bool {
         false
+    }
+
+    /// Whether a request that was admitted earlier with this proof may stay open. `None` if it is not that step.
+    fn trusts(&self, _: &Proof) -> Option<bool> {
+        None
     }
 
     /// Edits the head of the upstream request.

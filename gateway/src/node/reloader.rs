@@ -92,7 +92,10 @@ impl Reloader {
         }
         if effects.closed != Closed::default() {
             let Closed { tunnels, connections } = effects.closed;
-            info!(tunnels, connections, "reload: closed what a removed tenant, key or CA had opened");
+            info!(
+                tunnels,
+                connections, "reload: closed what a removed tenant, key, CA or password had opened"
+            );
         }
         *self.admin.last_reload.lock() = effects;
     }

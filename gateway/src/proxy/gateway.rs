@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::Method;
 use piko_auth::{Claims, Denied};
 use piko_body::BodyStream;
-use piko_policy::Failure;
+use piko_policy::{Failure, FileCredential};
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::shutdown::StreamTracker;
@@ -80,22 +80,31 @@ impl Gateway {
         }
     }
 
-    /// Runs `work` unless the access of the token, which acts for `tenant`, is withdrawn first. A request without a token
-    /// ends with its tenant's tunnel.
-    pub(super) async fn while_authorized<T>(
+    /// A client's token, which acts for `tenant`.
+    pub(super) fn admitted_token<'a>(
         &self,
-        claims: &Claims,
-        tenant: Option<&TenantId>,
-        work: impl Future<Output = T>,
-    ) -> Result<T, Denied> {
-        let token =
-            AdmittedToken { claims, tenant, tenant_version: self.snapshot.guards.tenants.version(tenant) };
-        let credentials = Credentials::new(Holder::Client, Some(token), None);
+        claims: &'a Claims,
+        tenant: Option<&'a TenantId>,
+    ) -> AdmittedToken<'a> {
+        AdmittedToken { claims, tenant, tenant_version: self.snapshot.guards.tenants.version(tenant) }
+    }
+
+    /// Runs `work` unless the access of the token, or of a credential of the policies, is withdrawn first. A request
+    /// without a token ends with its tenant's tunnel.
+    pub(super) async fn while_authorized(
+        &self,
+        token: Option<AdmittedToken<'_>>,
+        of_policies: &[Arc<FileCredential>],
+        work: impl Future<Output = Result<()>>,
+    ) -> Result<Result<()>, Failure> {
+        let credentials = Credentials::new(Holder::Client, token, None).with_policies(of_policies);
         tokio::select! {
             biased;
-            withdrawal = credentials.withdrawn(&self.current, &self.revocations) => {
-                Err(if withdrawal == Withdrawal::Revoked { Denied::Revoked } else { Denied::Invalid })
-            }
+            withdrawal = credentials.withdrawn(&self.current, &self.revocations) => Err(match withdrawal {
+                Withdrawal::Revoked => Failure::Denied(Denied::Revoked),
+                Withdrawal::RemovedFromPolicy => Failure::AccessDenied,
+                _ => Failure::Denied(Denied::Invalid),
+            }),
             result = work => Ok(result),
         }
     }

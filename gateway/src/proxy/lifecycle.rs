@@ -71,18 +71,10 @@ async fn forward(
 ) -> Result<()> {
     let mut request = Forward::new(gateway, session, ctx, admitted)?;
     loop {
-        // A route or a plugin may lead to another of the token's tenants, which can withdraw its access too.
-        let other = token.and_then(|(claims, own)| {
-            let tenant = request.ctx.listener.as_ref()?.tenant.as_ref();
-            Some((claims, tenant.filter(|_| tenant != own.as_ref() && claims.allows_tenant(tenant))?.clone()))
-        });
-        let sent = match &other {
-            Some((claims, tenant)) => {
-                boxed(|| gateway.while_authorized(claims, Some(tenant), request.send()))
-                    .await
-                    .map_err(|denied| Failure::Denied(denied).into_error())?
-            }
-            None => request.send().await,
+        let sent = if has_own_credentials(request.ctx, token) {
+            boxed(|| send_while_authorized(&mut request, token)).await.map_err(Failure::into_error)?
+        } else {
+            request.send().await
         };
         let Err(error) = sent else { break };
         if request.ctx.reroutes.is_none() {
@@ -98,6 +90,39 @@ async fn forward(
         Box::pin(request.client.drain_body()).await;
     }
     Ok(())
+}
+
+/// Whether the present attempt can lose its access while the client's token stays valid for its own tenant.
+fn has_own_credentials(ctx: &RequestContext, token: Option<&(Box<Claims>, Option<TenantId>)>) -> bool {
+    token.is_some_and(|(claims, own)| other_tenant(ctx, claims, own.as_ref()).is_some())
+        || ctx.policy.as_ref().is_some_and(|state| !state.file_credentials().is_empty())
+}
+
+/// Another of the token's tenants, to which a route or a plugin has led. It can withdraw the token's access too.
+fn other_tenant<'c>(
+    ctx: &'c RequestContext,
+    claims: &Claims,
+    own: Option<&TenantId>,
+) -> Option<&'c TenantId> {
+    let tenant = ctx.listener.as_ref()?.tenant.as_ref()?;
+    if Some(tenant) == own || !claims.allows_tenant(Some(tenant)) {
+        return None;
+    }
+    Some(tenant)
+}
+
+/// Sends an attempt that [`has_own_credentials`]. The outer error is their withdrawal, which no fallback may follow.
+async fn send_while_authorized(
+    request: &mut Forward<'_>,
+    token: Option<&(Box<Claims>, Option<TenantId>)>,
+) -> Result<Result<()>, Failure> {
+    let gateway = request.gateway;
+    let other = token
+        .and_then(|(claims, own)| Some((claims, other_tenant(request.ctx, claims, own.as_ref())?.clone())));
+    let token = other.as_ref().map(|(claims, tenant)| gateway.admitted_token(claims, Some(tenant)));
+    let of_policies =
+        request.ctx.policy.as_ref().map(|state| state.file_credentials().to_vec()).unwrap_or_default();
+    gateway.while_authorized(token, &of_policies, request.send()).await
 }
 
 #[async_trait]
@@ -155,9 +180,11 @@ impl ProxyHttp for Gateway {
             self.streams.track(forwarding).await.unwrap_or_else(|| Err(Failure::Draining.into_error()))
         };
         match &token {
-            Some((claims, tenant)) => boxed(|| self.while_authorized(claims, tenant.as_ref(), forwarding))
-                .await
-                .map_err(|denied| Failure::Denied(denied).into_error())??,
+            Some((claims, tenant)) => boxed(|| {
+                self.while_authorized(Some(self.admitted_token(claims, tenant.as_ref())), &[], forwarding)
+            })
+            .await
+            .map_err(Failure::into_error)??,
             None => forwarding.await?,
         }
         Ok(false)
@@ -228,7 +255,9 @@ impl ProxyHttp for Gateway {
         if response_head(session).is_some() {
             // A response that has started can only be aborted.
             match (failure, Client::of(&session.downstream_session)) {
-                (Failure::Draining | Failure::Denied(_), Ok(client)) => client.cancel(),
+                (Failure::Draining | Failure::Denied(_) | Failure::AccessDenied, Ok(client)) => {
+                    client.cancel()
+                }
                 (_, Ok(client)) => client.abort_response().await,
                 (_, Err(_)) => session.downstream_session.shutdown().await,
             }

@@ -234,7 +234,7 @@ impl Grant {
             Withdrawal::Revoked => TokenEnd::Revoked,
             Withdrawal::KeyRemoved if has_other_keys => TokenEnd::TenantGone,
             Withdrawal::KeyRemoved => TokenEnd::KeyRemoved,
-            Withdrawal::ClientCaRemoved => TokenEnd::ClientCaRemoved,
+            Withdrawal::ClientCaRemoved | Withdrawal::RemovedFromPolicy => TokenEnd::ClientCaRemoved,
         }
     }
 }

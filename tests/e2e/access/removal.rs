@@ -1,5 +1,7 @@
 //! The removal of a port's key or CA, which closes what it opened or fails aloud.
 
+mod policies;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -90,6 +92,21 @@ async fn open(addr: SocketAddr, head: &str, status: u16) -> TcpStream {
         (exchange(&mut stream, head).await? == status).then_some(stream)
     })
     .await
+}
+
+/// Reads up to the first occurrence of `end`.
+async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String {
+    let mut received = Vec::new();
+    while !received.ends_with(end.as_bytes()) {
+        received.push(within("more data arrives", stream.read_u8()).await.unwrap());
+    }
+    String::from_utf8_lossy(&received).into_owned()
+}
+
+async fn assert_echoes(websocket: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+    // This is a text frame whose mask is all zeros.
+    websocket.write_all(b"\x81\x84\0\0\0\0open").await.unwrap();
+    read_until(websocket, "open").await;
 }
 
 async fn closes(mut stream: impl AsyncRead + Unpin) {

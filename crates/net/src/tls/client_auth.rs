@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, OnceLock};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -77,9 +78,23 @@ impl ClientCas {
     /// # Errors
     /// If the chain is not trusted, not currently valid, or not meant for client authentication.
     pub fn verify(&self, chain: &[Vec<u8>]) -> Result<(), Error> {
+        self.verify_at(chain, SystemTime::now())
+    }
+
+    /// Like [`ClientCas::verify`], as of `time`.
+    ///
+    /// # Errors
+    /// If the chain is not trusted, not valid at that time, or not meant for client authentication.
+    pub fn verify_at(&self, chain: &[Vec<u8>], time: SystemTime) -> Result<(), Error> {
+        let time = UnixTime::since_unix_epoch(time.duration_since(UNIX_EPOCH).unwrap_or_default());
         let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
         let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        self.0.verify(leaf, intermediates, UnixTime::now()).map(|_| ())
+        self.0.verify(leaf, intermediates, time).map(|_| ())
+    }
+
+    /// Whether both hold the same certificates, and so trust the same chains.
+    pub fn has_same_certificates(&self, other: &ClientCas) -> bool {
+        self.0.pins.0 == other.0.pins.0
     }
 }
 

@@ -65,6 +65,13 @@ impl ClientCert {
         }
     }
 
+    /// Whether these CAs trust a chain that `earlier` has allowed at that time. It is verified only if the CAs differ.
+    pub(crate) fn still_trusts(&self, earlier: &ClientCert, chain: &[Vec<u8>], at: SystemTime) -> bool {
+        std::ptr::eq(self, earlier)
+            || self.cas.has_same_certificates(&earlier.cas)
+            || self.cas.verify_at(chain, at).is_ok()
+    }
+
     fn cached_verdict(&self, chain: &[Vec<u8>]) -> Verdict {
         let mut hash = Context::new(&SHA256);
         for der in chain {

@@ -3,6 +3,7 @@
 pub(crate) mod basic;
 pub(crate) mod client_cert;
 pub(crate) mod denial;
+pub(crate) mod file_credential;
 pub(crate) mod forward;
 pub(crate) mod login;
 pub(crate) mod method;

@@ -1,12 +1,16 @@
 //! `access.any_of`: the first method that succeeds admits the request.
 
+use std::sync::Arc;
+
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
 use piko_auth::Denied;
 use piko_units::Invalid;
 use piko_wire::Protocol;
+use smol_str::SmolStr;
 
 use crate::auth::denial::Denial;
+use crate::auth::file_credential::{FileCredential, Proof};
 use crate::auth::login;
 use crate::auth::method::Method;
 use crate::auth::request::{AuthRequest, AuthResult, Identity};
@@ -18,6 +22,8 @@ use crate::rule::{Decision, Rule};
 use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
 
 pub(super) struct AnyOf {
+    /// The pattern of its entry.
+    pattern: SmolStr,
     /// Named in a denial, for which no single method is responsible.
     rule: Rule,
     methods: Vec<(Rule, Method)>,
@@ -38,7 +44,7 @@ impl Compile for AnyOf {
         }
         let names: Vec<_> = methods.iter().map(|(_, method)| method.name()).collect();
         let rule = source.rule("access.any_of", format!("one of: {}", names.join(", ")));
-        Ok(Some(AnyOf { rule, methods, enforce: access.enforce }))
+        Ok(Some(AnyOf { pattern: source.pattern.into(), rule, methods, enforce: access.enforce }))
     }
 }
 
@@ -68,6 +74,10 @@ impl PolicyStep for AnyOf {
 
     fn owns(&self, authorization: &HeaderValue) -> bool {
         self.enforce && self.methods.iter().any(|(_, method)| method.owns(authorization))
+    }
+
+    fn trusts(&self, proof: &Proof) -> Option<bool> {
+        Some(!self.enforce || self.methods.iter().any(|(_, method)| proof.is_trusted_by(method)))
     }
 
     fn guards(&self) -> Vec<&'static str> {
@@ -127,6 +137,12 @@ impl AnyOf {
         }
         if !self.enforce {
             identity.headers.retain(|(name, _)| name != AUTHORIZATION);
+        }
+        if self.enforce
+            && let Some(credential) =
+                FileCredential::new(&self.pattern, method, &identity, cx.request.certificates, cx.destination)
+        {
+            cx.effects.file_credentials.push(Arc::new(credential));
         }
         visit.copied.clone_from(&identity.headers);
         cx.effects.admit(method.name(), identity);

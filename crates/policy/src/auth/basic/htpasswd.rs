@@ -17,6 +17,7 @@ const MAX_ARGON2_ITERATIONS: u32 = 64;
 const REMEDY: &str = "set the password again with `htpasswd -B FILE USER`";
 
 /// A well-formed password hash.
+#[derive(PartialEq, Eq)]
 pub(super) enum Hash {
     Bcrypt(String),
     Argon2(String),

@@ -45,6 +45,12 @@ impl BasicAuth {
         credentials(authorization).is_some_and(|(user, _)| self.verifier.knows(&user))
     }
 
+    /// Whether a user that `earlier` has allowed has the same hash here. Comparing passwords instead would mean keeping
+    /// them, and hashing once for each open connection.
+    pub(crate) fn still_trusts(&self, earlier: &BasicAuth, user: &str) -> bool {
+        self.verifier.hash_of(user).is_some_and(|hash| earlier.verifier.hash_of(user) == Some(hash))
+    }
+
     pub(crate) async fn check(&self, request: &AuthRequest<'_>) -> AuthResult {
         let challenge = || AuthResult::Unauthenticated(Some(self.challenge.clone()));
         let Some((user, password)) = request.head.headers.get(AUTHORIZATION).and_then(credentials) else {

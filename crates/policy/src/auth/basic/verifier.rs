@@ -47,7 +47,12 @@ struct State {
 
 impl Verifier {
     pub(super) fn knows(&self, user: &str) -> bool {
-        self.users.binary_search_by(|(name, _)| name.as_str().cmp(user)).is_ok()
+        self.hash_of(user).is_some()
+    }
+
+    pub(super) fn hash_of(&self, user: &str) -> Option<&Hash> {
+        let index = self.users.binary_search_by(|(name, _)| name.as_str().cmp(user)).ok()?;
+        Some(&self.users[index].1)
     }
 
     pub(super) fn new(users: BTreeMap<String, Hash>) -> Verifier {
