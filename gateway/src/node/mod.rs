@@ -148,6 +148,7 @@ impl Node {
             metrics,
             snapshot,
             link_auth,
+            peer_cas: peer::PeerCas::new(&tls, revocations.rechecks.clone()),
             settings,
             workers,
             traces,
@@ -277,6 +278,7 @@ impl Node {
             router: shared.routing.router.clone(),
             store,
             proxy_tls: tls.proxy.clone(),
+            peer_roots: tls.peer_roots.clone(),
             background: background.clone(),
             ports: [upstream.reloader(), proxy.reloader()],
         });

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use piko_net::tls::ServerTls;
+use piko_net::tls::{RootCas, ServerTls};
 use piko_plugin_host::ReloadCounts;
 use piko_store::StoreHandle;
 use piko_units::ConfigSpec as _;
@@ -38,6 +38,8 @@ pub(super) struct Reloader {
     pub(super) deletions: Deletions,
     pub(super) store: Arc<StoreHandle>,
     pub(super) proxy_tls: Option<ServerTls>,
+    /// `cluster.peer.tls.client.root_cas`, if links use it.
+    pub(super) peer_roots: Option<Arc<RootCas>>,
     pub(super) background: Tasks,
     /// Tell the upstream and proxy ports of a new snapshot.
     pub(super) ports: [Box<dyn Fn() + Send + Sync>; 2],
@@ -64,7 +66,7 @@ impl Reloader {
         let certificates =
             self.admin.proxy_certificates.prepare(&config.proxy).map_err(StartError::Setting)?;
         let (trust_files, new_keys) = tokio::join!(
-            TrustFiles::read(&self.admin.certificates, &guards),
+            TrustFiles::read(&self.admin.certificates, self.peer_roots.as_deref(), &guards),
             guards.fetch_new_keys(&known, &self.background)
         );
         new_keys?;

@@ -17,7 +17,7 @@ use crate::events::{EndpointWatcher, Events, Handover};
 use crate::ingress::{ClientDescriptors, Proxy, ProxyParts};
 use crate::metrics::Metrics;
 use crate::peer::query::QueryHandler;
-use crate::peer::{self, Connector, Dialer, LastHop, PeerParts, PeerPort};
+use crate::peer::{self, Connector, Dialer, LastHop, PeerCas, PeerParts, PeerPort};
 use crate::plugins::Plugins;
 use crate::proxy::worker;
 use crate::replicated::reservations::Reservations;
@@ -66,6 +66,7 @@ pub(super) struct Shared {
     pub(super) snapshot: Current,
     /// Authenticates connections between nodes.
     pub(super) link_auth: LinkAuth,
+    pub(super) peer_cas: PeerCas,
     pub(super) settings: Settings,
     pub(super) workers: Arc<Workers>,
     pub(super) traces: Traces,
@@ -82,7 +83,11 @@ impl Shared {
             links: self.routing.links.clone(),
             table: self.routing.table.clone(),
             targets: self.routing.targets.clone(),
-            connector: Arc::new(Connector { dial, settings: self.settings.clone() }),
+            connector: Arc::new(Connector {
+                dial,
+                cas: self.peer_cas.clone(),
+                settings: self.settings.clone(),
+            }),
             workers: self.workers.clone(),
         });
         background.spawn(dialer.run(stop()));
@@ -93,6 +98,9 @@ impl Shared {
         let guards = &self.snapshot.load().guards;
         for (_, certificate) in tls.certificates() {
             background.spawn(certificate.watch(stop(), guards.rechecks.trigger()));
+        }
+        if let Some(roots) = tls.peer_roots.clone() {
+            background.spawn(roots.watch(stop(), guards.rechecks.trigger()));
         }
         guards.key_sets().into_iter().for_each(|keys| background.refresh_keys(keys, &guards.rechecks));
         background
@@ -178,6 +186,7 @@ impl Shared {
             traces: self.traces.clone(),
             query_handler,
             link_auth: self.link_auth.clone(),
+            cas: self.peer_cas.clone(),
             settings: self.settings.clone(),
         }
     }

@@ -115,6 +115,7 @@ impl SimulatedNode {
             routing: Routing::new(&config, table.clone(), &metrics),
             snapshot: Arc::new(ArcSwap::from_pointee(compiler.compile(overlay, guards, None).await?.0)),
             link_auth: LinkAuth::new(Purpose::Peer, None, tls.between_nodes()?)?,
+            peer_cas: peer::PeerCas::new(&tls, revocations.rechecks.clone()),
             settings: Settings::from(&config.tunnel),
             workers: Workers::simulated(WORKERS),
             traces: Traces::default(),

@@ -1,4 +1,4 @@
-//! The key sets and client CAs that a reload reads again. The node also watches them, but ignores a version that it cannot
+//! The key sets and CAs that a reload reads again. The node also watches them, but ignores a version that it cannot
 //! use. A reload must not do so silently, since the operator may have just removed a leaked key.
 
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use piko_auth::{FetchError, FetchedKeys, Jwks, KeySetError};
-use piko_net::tls::ServerTls;
+use piko_net::tls::{RootCas, ServerTls};
 use tokio::time::timeout;
 
 use super::error::StartError;
@@ -20,6 +20,7 @@ const MAX_WARNINGS: usize = 20;
 /// What has been read, and is not in effect yet.
 pub(super) struct TrustFiles<'a> {
     ports: &'a [(&'static str, ServerTls)],
+    peer_roots: Option<&'a RootCas>,
     fetched: Vec<(Arc<Jwks>, FetchedKeys)>,
     /// The key sets that their own task must fetch.
     missing: Vec<Arc<Jwks>>,
@@ -27,13 +28,14 @@ pub(super) struct TrustFiles<'a> {
 }
 
 impl<'a> TrustFiles<'a> {
-    /// Reads the CAs of `ports` and the key sets of `guards`.
+    /// Reads the CAs of `ports`, those that verify other nodes, and the key sets of `guards`.
     ///
     /// # Errors
     /// If a file is unusable, or a port's key server publishes no usable key. Any other failure of a server is only a
     /// warning: an outage, or a tenant, must not block every reload.
     pub(super) async fn read(
         ports: &'a [(&'static str, ServerTls)],
+        peer_roots: Option<&'a RootCas>,
         guards: &Guards,
     ) -> Result<TrustFiles<'a>, StartError> {
         for (port, tls) in ports {
@@ -44,11 +46,17 @@ impl<'a> TrustFiles<'a> {
                 ))
             })?;
         }
+        if let Some(Err(error)) = peer_roots.map(RootCas::check) {
+            return Err(StartError::Setting(format!(
+                "cluster.peer.tls.client.root_cas is unusable, so its previous CAs stay trusted (to remove the last CA, \
+                 replace it with another): {error}"
+            )));
+        }
         // A set without keys admits nobody, so it has nothing to withdraw.
         let (in_use, missing): (Vec<_>, Vec<_>) =
             guards.key_sets().into_iter().partition(|set| set.check().is_ok());
         let results = join_all(in_use.iter().map(|set| fetch(set))).await;
-        let mut files = TrustFiles { ports, fetched: Vec::new(), missing, warnings: Vec::new() };
+        let mut files = TrustFiles { ports, peer_roots, fetched: Vec::new(), missing, warnings: Vec::new() };
         for (set, result) in in_use.into_iter().zip(results) {
             match result {
                 Ok(keys) => files.fetched.push((set, keys)),
@@ -63,6 +71,9 @@ impl<'a> TrustFiles<'a> {
     pub(super) fn apply(self) -> Vec<String> {
         for (_, tls) in self.ports {
             tls.reload_client_cas();
+        }
+        if let Some(roots) = self.peer_roots {
+            roots.reload();
         }
         for (set, keys) in self.fetched {
             set.install(keys);

@@ -10,11 +10,14 @@ use piko_tunnel::io::{BoxIo, socket};
 use piko_tunnel::session::node;
 use piko_tunnel::session::node::{Driver, Opener};
 use piko_tunnel::{ByteCounters, SessionError, Settings};
+use piko_wire::NodeId;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::query::QueryError;
 use super::sync;
+use super::trust::{LinkTrust, PeerCas};
 use crate::cluster::RemoteNode;
 use crate::cluster::trust::{HandshakeError, LinkAuth};
 
@@ -52,6 +55,7 @@ pub(crate) fn dial_tcp(link_auth: LinkAuth) -> Dial {
 
 pub(crate) struct Connector {
     pub(crate) dial: Dial,
+    pub(crate) cas: PeerCas,
     pub(crate) settings: Settings,
 }
 
@@ -69,16 +73,31 @@ impl Connector {
         node: &RemoteNode,
         byte_counters: &Arc<ByteCounters>,
     ) -> Result<Connection, LinkError> {
-        let io = (self.dial)(node.peer_addr.to_string()).await?;
+        let addr = node.peer_addr.to_string();
+        let io = (self.dial)(addr.clone()).await?;
+        let trust = self.cas.outbound(&addr, &*io)?;
         let io: BoxIo = Box::new(self.settings.tune(io, |io| socket(&**io)));
         let settings = Settings { moved: byte_counters.clone(), ..self.settings.clone() };
         let (opener, driver, control): (_, Driver<BoxIo>, _) = node::handshake(io, &settings).await?;
-        let mut connection = Connection { opener, driver: Box::pin(driver.run()), control };
+        let driver = Box::pin(drive_while_trusted(driver, trust, node.id.clone()));
+        let mut connection = Connection { opener, driver, control };
         let expected = tokio::select! {
             // The connection must be driven for the query to be sent.
             ended = &mut connection.driver => return Err(ended.into()),
             expected = sync::is_expected_process(&connection.opener, node) => expected?,
         };
         if expected { Ok(connection) } else { Err(LinkError::WrongProcess) }
+    }
+}
+
+/// Performs a connection's I/O until it closes, or the CA of the other node is removed.
+async fn drive_while_trusted(driver: Driver<BoxIo>, trust: LinkTrust, node: NodeId) -> SessionError {
+    tokio::select! {
+        biased;
+        () = trust.withdrawn() => {
+            warn!(node.id = %node, "closing a link to a peer, because its CA was removed from root_cas");
+            SessionError::Http2(h2::Reason::INADEQUATE_SECURITY.into())
+        }
+        ended = driver.run() => ended,
     }
 }

@@ -19,9 +19,11 @@ mod relay;
 pub(crate) mod rendezvous;
 mod serve;
 pub(crate) mod sync;
+mod trust;
 mod worker_balance;
 
 pub(crate) use connect::{Connector, Dial, dial_tcp};
 pub(crate) use dial::Dialer;
 pub(crate) use last_hop::LastHop;
 pub(crate) use serve::{PeerParts, PeerPort};
+pub(crate) use trust::PeerCas;

@@ -19,12 +19,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::last_hop::LastHop;
 use super::query;
 use super::query::QueryHandler;
 use super::relay::{relay, start_span};
+use super::trust::PeerCas;
 use super::worker_balance::WorkerBalancer;
 use crate::cluster::trust::LinkAuth;
 use crate::route::Router;
@@ -62,6 +63,7 @@ struct Shared {
     /// As many for detours, which wait for another node and must not hold up this one's responses.
     detour_permits: Arc<Semaphore>,
     link_auth: LinkAuth,
+    cas: PeerCas,
     settings: Settings,
     /// All links, since the port cannot tell which belong together.
     siblings: Siblings,
@@ -80,6 +82,7 @@ pub(crate) struct PeerParts {
     pub(crate) query_handler: QueryHandler,
     pub(crate) resume_handler: ResumeHandler,
     pub(crate) link_auth: LinkAuth,
+    pub(crate) cas: PeerCas,
     pub(crate) settings: Settings,
 }
 
@@ -91,7 +94,7 @@ impl PeerPort {
         parts: PeerParts,
         workers: Arc<Workers>,
     ) -> std::io::Result<PeerPort> {
-        let PeerParts { router, last_hop, traces, query_handler, resume_handler, link_auth, settings } =
+        let PeerParts { router, last_hop, traces, query_handler, resume_handler, link_auth, cas, settings } =
             parts;
         let shared = Shared {
             router,
@@ -102,6 +105,7 @@ impl PeerPort {
             query_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
             detour_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
             link_auth,
+            cas,
             settings,
             siblings: Siblings::default(),
             leaving: CancellationToken::new(),
@@ -165,8 +169,15 @@ async fn accept_link(accepted: AcceptedConnection, shared: Shared) {
     };
     // The peer is authenticated, so the connection can no longer be evicted.
     permit.set(ConnState::Busy);
+    let trust = shared.cas.inbound(&*io);
     let io: BoxIo = Box::new(shared.settings.tune(io, |io| socket(&**io)));
-    serve_link(io, addr, shared).await;
+    tokio::select! {
+        biased;
+        () = trust.withdrawn() => {
+            warn!(peer.addr = %addr, "closing a link from a peer, because its CA was removed from client_cas");
+        }
+        () = serve_link(io, addr, shared) => {}
+    }
 }
 
 async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {

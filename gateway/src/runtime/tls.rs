@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use piko_net::tls::{
-    ACME_TLS_ALPN, ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, ServerAcceptor, ServerTls,
-    ServerTlsConfig, TlsError, VerifiedClient,
+    ACME_TLS_ALPN, ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, RootCas, ServerAcceptor,
+    ServerTls, ServerTlsConfig, TlsError, VerifiedClient,
 };
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Io};
 use piko_tunnel::io::BoxIo;
@@ -36,6 +36,8 @@ pub(crate) struct NodeTls {
     pub(crate) peer: Option<ServerTls>,
     /// Client for other nodes' peer ports, if their certificates are verified.
     pub(crate) to_peer: Option<Connector>,
+    /// The `root_cas` of that client, for the links that are already open.
+    pub(crate) peer_roots: Option<Arc<RootCas>>,
 }
 
 /// Server and client TLS for links between nodes that have certificates.
@@ -78,13 +80,16 @@ impl NodeTls {
         }
         let peer = server("cluster.peer.tls", &peer)?;
         let admin = server("admin.tls", &config.admin.tls)?;
-        Ok(NodeTls {
-            proxy,
-            upstream: server("upstream.tls", &config.upstream.tls)?,
-            to_peer: client("cluster.peer.tls.client", peer.is_some() && !by_secret, &between.client)?,
-            admin,
-            peer,
-        })
+        let upstream = server("upstream.tls", &config.upstream.tls)?;
+        let key = "cluster.peer.tls.client";
+        let to_peer = client(key, peer.is_some() && !by_secret, &between.client)?;
+        let mut peer_roots = None;
+        if to_peer.is_some()
+            && let Some(path) = &between.client.root_cas
+        {
+            peer_roots = Some(Arc::new(RootCas::load(path).map_err(|source| PortTlsError { key, source })?));
+        }
+        Ok(NodeTls { proxy, upstream, admin, peer, to_peer, peer_roots })
     }
 
     /// TLS for links to and from other nodes.
@@ -169,20 +174,22 @@ impl Connector {
         Connector(Arc::new(ClientTls { config, server_name: None }.into()))
     }
 
-    /// Performs the TLS handshake and returns the stream with its channel binding. The certificate must match the host
-    /// of `addr`, unless a server name is configured.
+    /// The name that the certificate at `addr` must match: its host, unless a server name is configured.
+    pub(crate) fn server_name(&self, addr: &str) -> io::Result<ServerName<'static>> {
+        let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
+        match self.0.current().server_name {
+            Some(name) => Ok(name),
+            None => ServerName::try_from(host.to_owned()).map_err(io::Error::other),
+        }
+    }
+
+    /// Performs the TLS handshake and returns the stream with its channel binding.
     pub(crate) async fn connect_bound(
         &self,
         addr: &str,
         stream: TcpStream,
     ) -> io::Result<(BoxIo, Option<Binding>)> {
-        let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
-        let tls = self.0.current();
-        let name = match tls.server_name {
-            Some(name) => name,
-            None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
-        };
-        let connect = TlsConnector::from(tls.config).connect(name, stream);
+        let connect = TlsConnector::from(self.0.current().config).connect(self.server_name(addr)?, stream);
         let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
         let stream = timeout(HANDSHAKE_TIMEOUT, connect).await.map_err(|_| timed_out())??;
         let binding = binding(stream.get_ref().1)?;

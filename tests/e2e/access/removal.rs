@@ -1,5 +1,6 @@
 //! The removal of a port's key or CA, which closes what it opened or fails aloud.
 
+mod links;
 mod policies;
 
 use std::net::SocketAddr;

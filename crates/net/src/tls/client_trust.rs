@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use rustls::ServerConnection;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
 
 use super::accept::Io;
 use super::client_auth::LiveClientVerifier;
-use super::server::ServerAcceptor;
+use super::server::{ServerAcceptor, ServerTls};
 
 /// The certificate chain with which a client has passed a handshake.
 #[derive(Debug)]
@@ -26,17 +27,28 @@ pub struct VerifiedClient {
 impl ServerAcceptor {
     /// The client of a connection that was just accepted. `None` without `client_cas`.
     pub fn client(&self, io: &Io) -> Option<VerifiedClient> {
-        let (verifier, Io::Tls(tls)) = (self.clients.clone()?, io) else { return None };
-        Some(VerifiedClient {
-            verifier,
-            chain: tls.get_ref().1.peer_certificates()?.to_vec(),
-            at: UnixTime::now(),
-            trusted_in: AtomicU64::new(0),
-        })
+        let Io::Tls(tls) = io else { return None };
+        VerifiedClient::new(self.clients.clone()?, tls.get_ref().1)
+    }
+}
+
+impl ServerTls {
+    /// The client of a connection that was just accepted with [`ServerTls::config`]. `None` without `client_cas`.
+    pub fn client(&self, connection: &ServerConnection) -> Option<VerifiedClient> {
+        VerifiedClient::new(self.clients.clone()?, connection)
     }
 }
 
 impl VerifiedClient {
+    fn new(verifier: Arc<LiveClientVerifier>, connection: &ServerConnection) -> Option<VerifiedClient> {
+        Some(VerifiedClient {
+            verifier,
+            chain: connection.peer_certificates()?.to_vec(),
+            at: UnixTime::now(),
+            trusted_in: AtomicU64::new(0),
+        })
+    }
+
     /// Whether the current file would have admitted the client. The chain is verified only if the file has changed.
     pub fn is_trusted(&self) -> bool {
         let generation = self.verifier.generation();

@@ -18,6 +18,7 @@ mod pinned;
 mod reload;
 mod resumption;
 mod server;
+mod server_trust;
 mod verifier;
 mod x509;
 
@@ -34,4 +35,5 @@ pub use hints::describe;
 pub use https::{Connector, LiveConnector};
 pub use live::LiveClientTls;
 pub use server::{ServerAcceptor, ServerTls, ServerTlsConfig};
+pub use server_trust::{RootCas, VerifiedServer};
 pub use verifier::AnyCertificate;

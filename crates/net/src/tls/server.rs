@@ -30,7 +30,7 @@ use super::provider;
 use super::resumption::ClientSessions;
 
 /// The interval at which the files are checked for changes.
-const WATCH_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// TLS for a port. Disabled unless a certificate is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -72,7 +72,7 @@ pub struct ServerTls {
     files: Arc<Mutex<CertFiles>>,
     /// Whether certificates are added at run time, by ACME.
     is_managed: bool,
-    clients: Option<Arc<LiveClientVerifier>>,
+    pub(super) clients: Option<Arc<LiveClientVerifier>>,
     optional_certs: Arc<OptionalCerts>,
 }
 
