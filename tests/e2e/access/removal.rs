@@ -2,6 +2,7 @@
 
 mod links;
 mod policies;
+mod tunnels;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

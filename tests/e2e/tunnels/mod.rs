@@ -12,4 +12,4 @@ mod resume;
 mod stream_close;
 pub(crate) mod tcp;
 mod tunnel_replacement;
-mod udp;
+pub(crate) mod udp;

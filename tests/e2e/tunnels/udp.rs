@@ -20,7 +20,7 @@ const WHO: &[u8] = b"who";
 const RESEND: Duration = Duration::from_millis(200);
 
 /// Starts a service that echoes every datagram but [`WHO`].
-async fn echo(addr: SocketAddr) -> AbortOnDropHandle<()> {
+pub(crate) async fn echo(addr: SocketAddr) -> AbortOnDropHandle<()> {
     let socket = UdpSocket::bind(addr).await.unwrap();
     AbortOnDropHandle::new(tokio::spawn(async move {
         let mut buffer = vec![0; 65_536];
@@ -31,7 +31,7 @@ async fn echo(addr: SocketAddr) -> AbortOnDropHandle<()> {
     }))
 }
 
-async fn client(addr: SocketAddr) -> UdpSocket {
+pub(crate) async fn client(addr: SocketAddr) -> UdpSocket {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.connect(addr).await.unwrap();
     socket
@@ -53,7 +53,7 @@ async fn exchange(socket: &UdpSocket, payload: &[u8], expected: impl Fn(&[u8]) -
 }
 
 /// The address from which the service sees a client's flow.
-async fn source(socket: &UdpSocket) -> Vec<u8> {
+pub(crate) async fn source(socket: &UdpSocket) -> Vec<u8> {
     exchange(socket, WHO, |response| response.starts_with(b"from ")).await
 }
 
