@@ -141,6 +141,12 @@ impl Config {
         (!has_shared_keys && !self.dynamic.is_enabled()).then(|| declared.map(String::as_str).collect())
     }
 
+    /// What it exposes to people who may not belong there.
+    fn findings(&self) -> Vec<String> {
+        let Config { proxy, upstream, admin, cluster, plugins, .. } = self;
+        exposure::findings(&exposure::Sections { proxy, upstream, admin, cluster, plugins })
+    }
+
     pub(crate) fn data_dir(&self) -> Option<&Path> {
         self.data_dir.as_deref().filter(|path| !path.as_os_str().is_empty())
     }
@@ -253,7 +259,7 @@ impl ConfigSpec for Config {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let warnings = exposure::findings(self).into_iter();
+        let warnings = self.findings().into_iter();
         let warnings = warnings.chain(self.proxy.http.warning()).chain(self.cluster.warning());
         let keys =
             [("proxy", &self.proxy.auth), ("upstream", &self.upstream.auth), ("admin", &self.admin.auth)];

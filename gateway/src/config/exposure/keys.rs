@@ -2,14 +2,15 @@
 
 use piko_auth::AuthConfig;
 
-use crate::config::Config;
+use super::sections::Sections;
+use crate::config::{ProxyConfig, UpstreamConfig};
 
 /// An `auth` section, and the path of its key.
-type Section<'a> = (String, &'a AuthConfig);
+type NamedAuth<'a> = (String, &'a AuthConfig);
 
-pub(super) fn findings(config: &Config) -> Vec<String> {
-    let agents = agent_sections(config);
-    let clients = client_sections(config);
+pub(super) fn findings(config: &Sections<'_>) -> Vec<String> {
+    let agents = agent_auths(config.upstream);
+    let clients = client_auths(config.proxy);
     let admin = ("admin.auth".to_owned(), &config.admin.auth);
     let mut findings = Vec::new();
     if let Some((agent, client)) = shared_by_agents_and_clients(config) {
@@ -36,7 +37,7 @@ pub(super) fn findings(config: &Config) -> Vec<String> {
     findings
 }
 
-fn agent_sections(Config { upstream, .. }: &Config) -> Vec<Section<'_>> {
+fn agent_auths(upstream: &UpstreamConfig) -> Vec<NamedAuth<'_>> {
     let mut sections = vec![("upstream.auth".to_owned(), &upstream.auth)];
     for (i, tenant) in upstream.tenants.iter().enumerate() {
         sections.push((format!("upstream.tenants[{i}].auth"), &tenant.auth));
@@ -44,7 +45,7 @@ fn agent_sections(Config { upstream, .. }: &Config) -> Vec<Section<'_>> {
     sections
 }
 
-fn client_sections(Config { proxy, .. }: &Config) -> Vec<Section<'_>> {
+fn client_auths(proxy: &ProxyConfig) -> Vec<NamedAuth<'_>> {
     let mut sections = vec![("proxy.auth".to_owned(), &proxy.auth)];
     for (id, tenant) in &proxy.tenants {
         sections.push((format!("proxy.tenants.{id}.auth"), &tenant.auth));
@@ -53,8 +54,8 @@ fn client_sections(Config { proxy, .. }: &Config) -> Vec<Section<'_>> {
 }
 
 /// Returns the first section for agents that accepts the tokens of the same endpoints' clients, and the clients' section.
-fn shared_by_agents_and_clients(config: &Config) -> Option<(String, String)> {
-    let Config { proxy, upstream, .. } = config;
+fn shared_by_agents_and_clients(config: &Sections<'_>) -> Option<(String, String)> {
+    let Sections { proxy, upstream, .. } = config;
     if upstream.tenants.is_empty() {
         let is_shared = accepts_tokens_of(&upstream.auth, &proxy.auth);
         return is_shared.then(|| ("upstream.auth".to_owned(), "proxy.auth".to_owned()));

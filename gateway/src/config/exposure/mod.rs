@@ -6,19 +6,21 @@
 mod addresses;
 mod keys;
 mod ports;
+mod sections;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::addresses::{ListenerTrustWarning, address_problem};
-use super::{Config, EndpointConfig, ProxyConfig};
+pub(super) use self::sections::Sections;
+use super::{EndpointConfig, ProxyConfig};
 
 /// Returns everything that the configuration exposes, gravest first.
-pub(crate) fn findings(config: &Config) -> Vec<String> {
-    let proxy = &config.proxy;
+pub(super) fn findings(config: &Sections<'_>) -> Vec<String> {
+    let proxy = config.proxy;
     let entries: Vec<_> = proxy.endpoints.iter().map(|(name, entry)| (name.as_str(), entry)).collect();
     let mut findings = ports::findings(config);
     findings.extend(keys::findings(config));
-    findings.extend(addresses::finding(proxy, &entries, &config.plugins));
+    findings.extend(addresses::finding(proxy, &entries, config.plugins));
     findings.extend(open_logins(proxy, &entries));
     findings
 }

@@ -2,15 +2,15 @@
 
 use piko_units::BindAddr;
 
-use crate::config::Config;
+use super::sections::Sections;
 
-pub(super) fn findings(config: &Config) -> Vec<String> {
+pub(super) fn findings(config: &Sections<'_>) -> Vec<String> {
     let findings = [open_ports(config), insecure_cluster(config), anonymous_forward(config)];
     findings.into_iter().flatten().map(str::to_owned).collect()
 }
 
 /// A node without any configuration has both ports open, and gets a single notice.
-fn open_ports(config: &Config) -> Option<&'static str> {
+fn open_ports(config: &Sections<'_>) -> Option<&'static str> {
     match (is_open_to_agents(config), is_admin_open(config)) {
         (true, true) => Some(
             "upstream.auth: agents need no token, so anyone who reaches this node can register any endpoint and read \
@@ -28,16 +28,16 @@ fn open_ports(config: &Config) -> Option<&'static str> {
     }
 }
 
-fn is_open_to_agents(config: &Config) -> bool {
+fn is_open_to_agents(config: &Sections<'_>) -> bool {
     let is_reachable = is_reachable(&config.upstream.bind_addr) || !config.proxy.agent_host.is_empty();
     is_reachable && !has_agent_keys(config) && config.upstream.tls.client_cas.is_none()
 }
 
-fn is_admin_open(Config { admin, .. }: &Config) -> bool {
+fn is_admin_open(Sections { admin, .. }: &Sections<'_>) -> bool {
     is_reachable(&admin.bind_addr) && !admin.auth.is_enabled() && admin.tls.client_cas.is_none()
 }
 
-fn insecure_cluster(Config { cluster, .. }: &Config) -> Option<&'static str> {
+fn insecure_cluster(Sections { cluster, .. }: &Sections<'_>) -> Option<&'static str> {
     (cluster.insecure && !cluster.has_secret()).then_some(
         "cluster.insecure: anyone who can reach the gossip or peer port can join the cluster, receive traffic and \
          bypass proxy.auth; set cluster.secret_file to a file from `piko cluster secret new`",
@@ -45,8 +45,8 @@ fn insecure_cluster(Config { cluster, .. }: &Config) -> Option<&'static str> {
 }
 
 /// It is for a node with a public name and tokens for agents, as `piko init` sets up.
-fn anonymous_forward(config: &Config) -> Option<&'static str> {
-    let proxy = &config.proxy;
+fn anonymous_forward(config: &Sections<'_>) -> Option<&'static str> {
+    let proxy = config.proxy;
     let is_public = proxy.acme.is_enabled() || !proxy.agent_host.is_empty();
     (is_public && has_agent_keys(config) && proxy.anonymous_forward && !proxy.auth.is_enabled()).then_some(
         "proxy.anonymous_forward: anyone can reach TCP and UDP endpoints by name with `piko forward`; set it to \
@@ -54,7 +54,7 @@ fn anonymous_forward(config: &Config) -> Option<&'static str> {
     )
 }
 
-fn has_agent_keys(Config { upstream, .. }: &Config) -> bool {
+fn has_agent_keys(Sections { upstream, .. }: &Sections<'_>) -> bool {
     upstream.auth.is_enabled() || !upstream.tenants.is_empty()
 }
 

@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::*;
+use crate::config::{Config, ProxyConfig};
 
 /// Returns the findings of a node whose ports are on loopback, unless `changes` says otherwise.
 fn findings_with(changes: Value) -> Vec<String> {
     let mut config =
         json!({"upstream": {"bind_addr": "127.0.0.1:8001"}, "admin": {"bind_addr": "[::1]:8002"}});
     config.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-    findings(&serde_yaml::from_str(&config.to_string()).unwrap())
+    serde_yaml::from_str::<Config>(&config.to_string()).unwrap().findings()
 }
 
 #[track_caller]
@@ -19,7 +19,7 @@ fn assert_one(found: &[String], key: &str) {
 
 #[test]
 fn a_default_node_gets_one_notice_for_both_ports() {
-    let found = findings(&Config::default());
+    let found = Config::default().findings();
     assert_one(&found, "upstream.auth");
     assert!(found[0].contains("admin.auth"), "{found:?}");
 }
