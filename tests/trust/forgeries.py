@@ -14,7 +14,8 @@ PIKO_HEADERS = tuple(
     affinity agent agent-id agent-info agent-version auth-email auth-groups auth-groups-truncated auth-method auth-user
     authorization bulk bundle client destination endpoint error forward inspect-token instance known-nodes lanes
     last-try length listener lost-tunnels moved node-epoch node-id node-version nodes park ping-interval resumable
-    resume sent started suspended-tunnels synchronized tenant-id through traces upgrade upgrade-body upgraded
+    resume sent started suspended-tunnels synchronized tenant-id through traces unvouched-proxy upgrade
+    upgrade-body upgraded
     """.split()
 )
 ADDRESS_HEADERS = ("x-real-ip", "x-client-ip", "true-client-ip", "cf-connecting-ip", "x-envoy-external-address")

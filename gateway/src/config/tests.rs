@@ -115,7 +115,8 @@ fn a_header_limit_above_the_tunnels_is_capped() {
         let mut config = Config::default();
         config.proxy.http.max_header_bytes = piko_units::ByteSize(configured);
         assert_eq!(config.validate(), Ok(()));
-        assert_eq!((config.proxy.http.header_limit(), !config.warnings().is_empty()), (limit, warns));
+        let is_warned = config.warnings().iter().any(|warning| warning.starts_with("proxy.http."));
+        assert_eq!((config.proxy.http.header_limit(), is_warned), (limit, warns));
     }
 }
 

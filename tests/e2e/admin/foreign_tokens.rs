@@ -33,7 +33,12 @@ impl Site {
     async fn status(&self, token: &str) -> u16 {
         let bearer = format!("Bearer {token}");
         let headers = [("authorization", bearer.as_str())];
-        send(self.node.admin, "DELETE", "/drain", &headers, Bytes::new()).await.unwrap().status
+        // A node is ready before it has fetched the admin port's keys.
+        eventually("the node has its keys", || async {
+            let response = send(self.node.admin, "DELETE", "/drain", &headers, Bytes::new()).await.unwrap();
+            (response.status != 503).then_some(response.status)
+        })
+        .await
     }
 
     /// Whether the token may run a command. `piko token verify` must agree with the node.
