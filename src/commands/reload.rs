@@ -1,5 +1,6 @@
 //! The `piko reload` command.
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use hyper::Method;
@@ -34,11 +35,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             closed_summary(tunnels, connections)
         );
     }
-    for field in ["warnings", "key_set_warnings"] {
-        for warning in response[field].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            output += &format!("warning: {}\n", piko_config::escape(warning));
-        }
-    }
+    output += &warning_lines(&response["key_set_warnings"]);
     for warning in weakened_guards(&response) {
         output += &piko_config::escape(&warning);
         output.push('\n');
@@ -51,7 +48,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         output.push('\n');
     }
     process::print(output.as_bytes())?;
+    // These say nothing about what this reload has changed, so they go to stderr, as in `piko config check`. If that is
+    // closed, the node's log still has them.
+    let _ = std::io::stderr().write_all(warning_lines(&response["warnings"]).as_bytes());
     Ok(ExitCode::SUCCESS)
+}
+
+fn warning_lines(warnings: &Value) -> String {
+    let warnings = warnings.as_array().into_iter().flatten().filter_map(Value::as_str);
+    warnings.map(|warning| format!("warning: {}\n", piko_config::escape(warning))).collect()
 }
 
 /// The counts of a response's `closed`, in words.

@@ -79,16 +79,18 @@ impl Reloader {
         weakened_guards(before, &config).iter().for_each(|guard| guard.log("reload"));
         self.admin.events.reload(webhooks);
         self.deletions.save().await;
-        let warnings = in_effect::merge(&self.started_with, &config).warnings();
+        let mut warnings = in_effect::merge(&self.started_with, &config).warnings();
+        for warning in &warnings {
+            warn!("{warning}");
+        }
+        // The compiler has logged those of the dynamic entries.
+        warnings.extend(snapshot.overlay.warnings(snapshot.overlay.keys()));
         self.report(ReloadEffects { closed: recheck.closed().await, key_set_warnings, warnings });
         Ok(counts)
     }
 
-    /// Logs what a reload has withdrawn and what it warns about, and keeps it for the response of the admin port.
+    /// Logs what a reload has withdrawn, and keeps it for the response of the admin port.
     fn report(&self, effects: ReloadEffects) {
-        for warning in &effects.warnings {
-            warn!("{warning}");
-        }
         for warning in &effects.key_set_warnings {
             warn!("reload: {warning}");
         }

@@ -33,7 +33,7 @@ async fn all_four_report_the_same_findings() {
     let after_reload = node.program.log()[at_startup.len()..].to_owned();
     let check = dir.run("config check server.yaml", &[]);
     let doctor = dir.run(&format!("doctor server {file} --admin.bind-addr={}", node.admin), &variables);
-    for output in [at_startup, after_reload, reload.stdout, check.stderr, doctor.stdout] {
+    for output in [at_startup, after_reload, reload.stderr, check.stderr, doctor.stdout] {
         for finding in FINDINGS {
             assert!(output.contains(finding), "{finding}: {output}");
         }
