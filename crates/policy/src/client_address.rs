@@ -42,16 +42,12 @@ pub enum Distrust {
 impl ClientAddress {
     /// An address that the node has seen itself, or that only vouched proxies have reported.
     pub fn new(ip: Option<IpAddr>) -> ClientAddress {
-        ClientAddress::reported(ip, Vec::new())
+        ClientAddress { ip: ip.map(|ip| ip.to_canonical()), ..ClientAddress::default() }
     }
 
     /// An address that came through `unvouched_proxies`, of which the nearest is the first.
     pub fn reported(ip: Option<IpAddr>, unvouched_proxies: Vec<IpAddr>) -> ClientAddress {
-        ClientAddress {
-            ip: ip.map(|ip| ip.to_canonical()),
-            unvouched_proxies: unvouched_proxies.into_boxed_slice(),
-            is_for_foreign_page: false,
-        }
+        ClientAddress { unvouched_proxies: unvouched_proxies.into_boxed_slice(), ..ClientAddress::new(ip) }
     }
 
     /// The address for logs, limits, plugins and services. It may be forged, so it must not admit a request.

@@ -31,7 +31,8 @@ impl Resolution<'_> {
         let is_named = matches!(self.name, Ok(RequestedName::Exact(_)))
             && !self.is_custom_domain
             && !matches!(selector, Selector::Public(_));
-        is_named && (headers.contains_key(ORIGIN) || headers.contains_key(FETCH_SITE))
+        // With the few headers of a client that is no browser, one pass costs less than two lookups.
+        is_named && headers.keys().any(|name| name == ORIGIN || name == FETCH_SITE)
     }
 
     /// Whether a browser asks one endpoint's host for `destination`, whose `cors` does not list the page's origin.

@@ -61,9 +61,13 @@ impl ClientInfo {
                 head.headers.keys().filter(|name| is_forwarding_header(name)).cloned().collect();
             names.iter().for_each(|name| drop(head.remove_header(name)));
         }
-        if let Some(peer) = peer {
-            info.address = client_chain::resolve(&head.headers, peer.ip(), exchange::proxy_of(head), trusted);
-        }
+        let proxy = exchange::proxy_of(head);
+        info.address = match peer {
+            Some(peer) if info.is_proxied || proxy.is_some() => {
+                client_chain::resolve(&head.headers, peer.ip(), proxy, trusted)
+            }
+            _ => ClientAddress::new(peer.map(|peer| peer.ip())),
+        };
         info.has_chain = info.is_proxied && client_chain::has_entries(&head.headers);
         if info.has_chain {
             info.correct_address_headers(head);
