@@ -112,8 +112,8 @@ impl fmt::Display for Distrust {
             Distrust::UnvouchedProxy(proxy) => write!(
                 f,
                 "{proxy} reported the client's address, but is not listed as a load balancer; if it is one, and sets \
-                 X-Forwarded-For or sends the PROXY protocol, list it with `proxy.trusted_proxies: [{proxy}]`, but \
-                 never list a peer that only relays TCP"
+                 X-Forwarded-For or sends the PROXY protocol, write `proxy.trusted_proxies: [{proxy}, 127.0.0.1]` and \
+                 add every other proxy in front of the node, but never one that only relays TCP"
             ),
             Distrust::ForeignPage => f.write_str(
                 "a page of another endpoint cannot use its visitor's address, certificate or cookies here; to allow \

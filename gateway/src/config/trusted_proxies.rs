@@ -8,16 +8,9 @@ use piko_policy::Networks;
 use piko_units::Invalid;
 
 const LOOPBACK: [&str; 2] = ["127.0.0.0/8", "::1/128"];
-/// Private, link-local, carrier-grade NAT and unique local networks (RFC 1918, 3927, 4291, 6598, 4193).
-const PRIVATE: [&str; 7] = [
-    "10.0.0.0/8",
-    "172.16.0.0/12",
-    "192.168.0.0/16",
-    "169.254.0.0/16",
-    "fe80::/10",
-    "100.64.0.0/10",
-    "fc00::/7",
-];
+const RFC_1918: [&str; 3] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"];
+/// Link-local, carrier-grade NAT and unique local networks (RFC 3927, 4291, 6598, 4193).
+const OTHER_PRIVATE: [&str; 4] = ["169.254.0.0/16", "fe80::/10", "100.64.0.0/10", "fc00::/7"];
 
 /// The proxies trusted to report a client's address: `proxy.trusted_proxies`.
 #[derive(Debug, Clone, Default)]
@@ -29,6 +22,8 @@ struct Lists {
     /// Loopback and the further entries of a list that has every default range. In any other list, the operator has
     /// chosen all entries, so all of them vouch.
     vouching: Option<Networks>,
+    /// It has all three ranges of RFC 1918, as the default and most copies of other proxies' defaults do.
+    has_private_ranges: bool,
 }
 
 /// How many peers a list lets report an address that they may have made up.
@@ -53,7 +48,8 @@ impl TrustedProxies {
         if trusted.includes(&parse(&default_ranges())?) {
             vouching = Some(parse(&vouching_entries(networks)?)?);
         }
-        Ok(TrustedProxies(Arc::new(Lists { trusted, vouching })))
+        let has_private_ranges = trusted.includes(&parse(&RFC_1918.map(str::to_owned))?);
+        Ok(TrustedProxies(Arc::new(Lists { trusted, vouching, has_private_ranges })))
     }
 
     /// Whether `ip` is trusted. IPv4-mapped addresses (`::ffff:10.0.0.1`) are matched as IPv4.
@@ -70,7 +66,7 @@ impl TrustedProxies {
     pub(crate) fn scope(&self) -> TrustScope {
         if self.0.trusted.is_universal() {
             TrustScope::Everyone
-        } else if self.0.vouching.is_some() {
+        } else if self.0.has_private_ranges {
             TrustScope::Private
         } else {
             TrustScope::Chosen
@@ -80,13 +76,13 @@ impl TrustedProxies {
 
 /// The default of `proxy.trusted_proxies`.
 pub(super) fn default_ranges() -> Vec<String> {
-    LOOPBACK.into_iter().chain(PRIVATE).map(str::to_owned).collect()
+    LOOPBACK.into_iter().chain(RFC_1918).chain(OTHER_PRIVATE).map(str::to_owned).collect()
 }
 
 /// Returns the entries other than the default's private ranges, however those are spelled.
 fn vouching_entries(entries: &[String]) -> Result<Vec<String>, Invalid> {
     let mut private = Vec::new();
-    for range in PRIVATE {
+    for range in RFC_1918.into_iter().chain(OTHER_PRIVATE) {
         private.push(parse(&[range.to_owned()])?);
     }
     let mut vouching = Vec::new();
@@ -133,7 +129,8 @@ mod tests {
         let list = TrustedProxies::parse(&default_ranges()[1..]).unwrap();
         assert!(vouches(&list, "10.0.0.6"));
         assert!(!vouches(&list, "127.0.0.1"));
-        assert_eq!(list.scope(), TrustScope::Chosen);
+        assert_eq!(list.scope(), TrustScope::Private);
+        assert_eq!(TrustedProxies::parse(&["10.0.0.0/8".to_owned()]).unwrap().scope(), TrustScope::Chosen);
         let everyone = with_default(&["0.0.0.0/0"]);
         assert!(vouches(&everyone, "10.0.0.6"));
         assert_eq!(everyone.scope(), TrustScope::Everyone);

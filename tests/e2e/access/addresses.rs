@@ -39,7 +39,7 @@ async fn a_private_peer_cannot_admit_a_client_until_it_is_listed() {
     let cluster = PolicyCluster::start(2, &["listed", "any-of"], config()).await;
     let service = cluster.service("listed").addr;
     let _agent = cluster.listen(&format!("http own {service} --allow-ip {OFFICE}")).await;
-    let advice = "`proxy.trusted_proxies: [10.0.0.5]`";
+    let advice = "`proxy.trusted_proxies: [10.0.0.5, 127.0.0.1]`";
     for node in &cluster.nodes {
         for endpoint in ["own", "listed", "any-of"] {
             assert_status(&forwarded_for(node, "127.0.0.1", endpoint, OFFICE).await, 200);
@@ -87,4 +87,19 @@ async fn the_service_hears_the_client_of_x_forwarded_for() {
         assert!(response.contains(&format!(r#""x-real-ip":["{OFFICE}"]"#)), "{response}");
         assert!(!response.contains("10.9.9.9"), "{response}");
     }
+}
+
+/// The line replaces the default, so it must keep a proxy on the node's own machine trusted.
+#[tokio::test]
+async fn the_line_in_the_hint_admits_the_client_and_keeps_deny_lists() {
+    let cluster = PolicyCluster::start(1, &["listed", "blocked"], config()).await;
+    let node = &cluster.nodes[0];
+    let office = format!("{OFFICE}, 10.0.0.5");
+    let denial = forwarded_for(node, "127.0.0.1", "listed", &office).await;
+    let line: Value = serde_yaml::from_str(denial.split('`').nth(1).unwrap()).unwrap();
+    let mut advised = config();
+    advised["proxy"]["trusted_proxies"] = line["proxy.trusted_proxies"].clone();
+    cluster.reload(&advised).await;
+    assert_status(&forwarded_for(node, "127.0.0.1", "listed", &office).await, 200);
+    assert_status(&forwarded_for(node, "127.0.0.1", "blocked", "198.51.100.7, 10.0.0.5").await, 403);
 }

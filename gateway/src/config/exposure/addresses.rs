@@ -9,7 +9,7 @@ use tracing::warn;
 use crate::config::trusted_proxies::TrustScope;
 use crate::config::{EndpointConfig, ProxyConfig, RateLimitKey, TrustedProxies};
 
-const ADVICE: &str = "set `proxy.trusted_proxies: [ADDRESS]` to the load balancers that set X-Forwarded-For or send the \
+const ADVICE: &str = "set `proxy.trusted_proxies: [ADDRESS]` to all of your proxies that set X-Forwarded-For or send the \
                       PROXY protocol, or `proxy.trusted_proxies: []` if there are none";
 
 /// Says what is wrong with a rule by address on a node with this list, and how to fix it. The rule is its subject.
@@ -17,7 +17,7 @@ pub(crate) fn address_problem(trusted: &TrustedProxies) -> Option<String> {
     let who = match trusted.scope() {
         TrustScope::Chosen => return None,
         TrustScope::Private => {
-            "the default ranges of proxy.trusted_proxies let any private peer report, even a TCP load balancer or \
+            "the private ranges in proxy.trusted_proxies let any private peer report, even a TCP load balancer or \
              Docker that relays a client's own header"
         }
         TrustScope::Everyone => "proxy.trusted_proxies lets anyone on the internet choose",

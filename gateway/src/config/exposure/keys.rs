@@ -16,14 +16,15 @@ pub(super) fn findings(config: &Sections<'_>) -> Vec<String> {
     if let Some((agent, client)) = shared_by_agents_and_clients(config) {
         findings.push(format!(
             "{client}: has the same key as {agent}, so a client's token can also listen on its endpoints and receive \
-             their traffic; give it a key of its own, or set {client}.audience and {agent}.audience to different values"
+             their traffic; issue new tokens, and then give it a key of its own, or set {client}.audience and \
+             {agent}.audience to different values"
         ));
     }
     let mut others = agents.iter().chain(&clients);
     if let Some((other, _)) = others.find(|(_, auth)| accepts_tokens_of(admin.1, auth)) {
         findings.push(format!(
             "admin.auth: has the same key as {other}, so a token for that port may also run commands if it lists no \
-             endpoints; give it a key of its own, or set admin.auth.audience"
+             endpoints; issue new admin tokens, and then give it a key of its own, or set admin.auth.audience"
         ));
     }
     for (key, auth) in clients.iter().chain(&agents).chain([&admin]) {
