@@ -1,5 +1,7 @@
 //! Keys whose tokens can be forged, or used on a port that they were not issued for.
 
+use std::collections::HashMap;
+
 use piko_auth::AuthConfig;
 
 use super::sections::Sections;
@@ -18,6 +20,12 @@ pub(super) fn findings(config: &Sections<'_>) -> Vec<String> {
             "{client}: has the same key as {agent}, so a client's token can also listen on its endpoints and receive \
              their traffic; issue new tokens, and then give it a key of its own, or set {client}.audience and \
              {agent}.audience to different values"
+        ));
+    }
+    if let Some((first, second)) = shared_by_tenants(config) {
+        findings.push(format!(
+            "{second}: has the same key as {first}, so a token without piko.tenant works for both tenants; give each \
+             tenant a key of its own, or put piko.tenant in every token"
         ));
     }
     let mut others = agents.iter().chain(&clients);
@@ -68,6 +76,34 @@ fn shared_by_agents_and_clients(config: &Sections<'_>) -> Option<(String, String
         };
         accepts_tokens_of(&tenant.auth, clients).then(|| (format!("upstream.tenants[{i}].auth"), key))
     })
+}
+
+/// Returns the first two sections of different tenants of which one accepts the other's tokens. There may be thousands, so
+/// only keys that are written alike are compared.
+fn shared_by_tenants(Sections { proxy, upstream, .. }: &Sections<'_>) -> Option<(String, String)> {
+    let agents =
+        upstream.tenants.iter().map(|tenant| &tenant.id).zip(agent_auths(upstream).into_iter().skip(1));
+    let clients = proxy.tenants.keys().zip(client_auths(proxy).into_iter().skip(1));
+    let mut first_users: HashMap<&str, (&String, NamedAuth<'_>)> = HashMap::new();
+    for (id, (key, auth)) in agents.chain(clients) {
+        let texts = [
+            auth.hmac_secret_key.expose(),
+            &auth.rsa_public_key,
+            &auth.ecdsa_public_key,
+            &auth.jwks.endpoint,
+        ];
+        for text in texts.map(str::trim) {
+            if text.is_empty() {
+                continue;
+            }
+            let (first_id, (first_key, first)) =
+                first_users.entry(text).or_insert_with(|| (id, (key.clone(), auth)));
+            if *first_id != id && (accepts_tokens_of(auth, first) || accepts_tokens_of(first, auth)) {
+                return Some((first_key.clone(), key));
+            }
+        }
+    }
+    None
 }
 
 /// Whether a token that was issued for `other` can pass `auth`. An audience or an issuer of its own prevents that.

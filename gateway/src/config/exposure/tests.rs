@@ -101,3 +101,12 @@ fn weak_keys_are_reported() {
     let auth = json!({"hmac_secret_key": "short", "allow_weak_keys": true});
     assert_one(&findings_with(json!({"upstream": {"auth": auth}})), "upstream.auth.allow_weak_keys");
 }
+
+#[test]
+fn tenants_that_share_a_key_are_reported() {
+    let tenant = |id: &str, letter: &str| json!({"id": id, "auth": {"hmac_secret_key": letter.repeat(32)}});
+    let with_second =
+        |letter| findings_with(json!({"upstream": {"tenants": [tenant("a", "a"), tenant("b", letter)]}}));
+    assert_one(&with_second("a"), "upstream.tenants[1].auth");
+    assert_eq!(with_second("b"), [""; 0]);
+}
