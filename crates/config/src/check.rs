@@ -201,11 +201,13 @@ impl Search<'_> {
         })
     }
 
-    /// Whether a warning is about a section that has lost a valid key, because of an error elsewhere.
+    /// Whether a warning is about a section that has lost a valid key because of an error elsewhere, or about an `auth`
+    /// section that has lost any key. Such a port only appears to be open.
     fn has_changed_subject_of(&self, warning: &str) -> bool {
         let Some((key, _)) = warning.split_once(": ") else { return false };
         let key = self.as_written(key);
-        self.removed.iter().any(|removal| removal.caused_by.is_some() && parent(&removal.key) == Some(&key))
+        let mut lost = self.removed.iter().filter(|removal| parent(&removal.key) == Some(&key));
+        lost.any(|removal| removal.caused_by.is_some() || key.ends_with(".auth"))
     }
 
     /// Maps list indexes in `key` back to the original document, accounting for removed items.

@@ -55,3 +55,10 @@ fn a_node_from_init_has_no_findings() {
     assert_eq!(init.code, Some(0), "{init:?}");
     assert_eq!(dir.run("config check server.yaml", &[]).stderr, "");
 }
+
+#[test]
+fn an_invalid_key_is_not_also_reported_as_missing() {
+    let dir = WorkDir::with(&[("server.yaml", "upstream: {auth: {hmac_secret_key: short}}")]);
+    let check = dir.run("config check server.yaml", &[]);
+    assert!(check.code == Some(78) && !check.stderr.contains("need no token"), "{check:?}");
+}
