@@ -190,7 +190,9 @@ impl Simulation<'_> {
             .map_or((&resolution.tenant, None), |(token, found)| (&token.admitted.tenant, found.clone()));
         let (selection, tenant) = (resolution.describe(&self.set.domains), asked.clone());
         let protocol = if is_tcp || public.is_some() { Protocol::Tcp } else { Protocol::Http };
-        let sites = Sites { set: self.set, hosts: self.hosts, endpoints: self.endpoints };
+        // A simulation stops before the plugins.
+        let sites =
+            Sites { set: self.set, hosts: self.hosts, endpoints: self.endpoints, is_routed: &|_| false };
         let is_foreign =
             requested.as_ref().is_some_and(|to| resolution.is_from_foreign_page(&sites, to, true));
         let mut state = PolicyState::default();
@@ -277,7 +279,12 @@ fn with_tenant(claims: &Map<String, Value>, tenant: Option<&TenantId>) -> Map<St
     claims
 }
 
-fn verdict(result: &Result<ResolvedEndpoint, Stop>, head: &RequestHeader, state: PolicyState) -> Verdict {
+fn verdict(result: &Result<ResolvedEndpoint, Stop>, head: &RequestHeader, mut state: PolicyState) -> Verdict {
+    if let Some(distrust) = state.distrust()
+        && let Some(step) = state.effects.trace.iter_mut().flatten().rfind(|step| step.result != "allowed")
+    {
+        step.detail = format!("{}; {distrust}", step.detail);
+    }
     let mut verdict = Verdict {
         allowed: result.is_ok(),
         rule: state.effects.rule.map(|(rule, _)| rule.to_string()),

@@ -10,6 +10,7 @@ use piko_plugin_host::PluginConfig;
 use piko_units::spellings;
 
 use self::patterns::{matches_tenant, tenant_prefix, without_tenant};
+pub(crate) use self::routers::may_route;
 pub(super) use self::routers::of_routers;
 use super::hosts::parse_host;
 use super::proxy::ProxyConfig;

@@ -1,11 +1,14 @@
 //! A page of one endpoint must not spend its visitor's access on another.
 
 use piko_test_support::client::{HttpResponse, get, raw};
-use piko_test_support::program::Node;
+use piko_test_support::program::{Node, agent};
 use piko_test_support::service::Service;
 use serde_json::{Value, json};
 
+use crate::agent::destinations::config as config_flag;
+use crate::piko;
 use crate::policies::cluster::{PolicyCluster, received};
+use crate::tokens::{KEY, sign, token_for};
 
 const BLOG: &str = "blog.example.test";
 const VISITOR: &str = "127.0.0.1";
@@ -90,4 +93,43 @@ async fn a_page_whose_agent_has_left_cannot_open_a_tcp_connection() {
     );
     let response = raw(node.proxy, handshake.as_bytes()).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 403") && response.contains("cors.origins"), "{response}");
+}
+
+#[tokio::test]
+async fn a_host_that_a_plugin_routes_is_a_page() {
+    let mut config = config(&Service::start("auth").await);
+    config["plugins"] = json!([{"name": "routes", "path": "builtin:path-router", "endpoints": ["app"], "config": {"routes": [{"endpoint": "blog"}]}}]);
+    let cluster = PolicyCluster::start(1, &["blog", "listed"], config).await;
+    let node = &cluster.nodes[0];
+    assert_eq!(fetch(node, "app.example.test", "listed").await.status, 403);
+    assert_eq!(fetch(node, "app.example.test", "app").await.status, 200);
+    assert_eq!(fetch(node, "gateway.example.test", "listed").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_page_cannot_use_its_visitors_address_in_another_tenant() {
+    let config = json!({"proxy": {
+        "trusted_proxies": [],
+        "auth": {"hmac_secret_key": KEY},
+        "endpoints": {"acme/wiki": {"access": {"allow_ips": [VISITOR]}}},
+    }, "upstream": {"auth": {"hmac_secret_key": KEY}}});
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(piko(), &[], &[&config_flag(&dir, "server.yaml", &config)]);
+    node.ready().await;
+    let service = Service::start("wiki").await;
+    let of_acme = sign(json!({"piko": {"tenant": "acme", "endpoints": ["wiki"]}}));
+    let _agents = [token_for(&["wiki"]), of_acme.clone()].map(|token| {
+        agent(
+            piko(),
+            node.upstream,
+            &format!("wiki/{}", service.addr),
+            &[&format!("--connect.token={token}")],
+        )
+    });
+    node.upstreams(2).await;
+    let bearer = format!("Bearer {of_acme}");
+    let headers =
+        [("host", "wiki.example.test"), ("authorization", &bearer), ("sec-fetch-site", "same-origin")];
+    assert_eq!(get(node.proxy, "/", &headers[..2]).await.unwrap().status, 200, "a client that is no browser");
+    assert_eq!(get(node.proxy, "/", &headers).await.unwrap().status, 403);
 }

@@ -5,6 +5,7 @@
 
 use http::header::{COOKIE, ORIGIN};
 use http::{HeaderMap, HeaderName};
+use piko_wire::EndpointKey;
 use pingora_http::RequestHeader;
 
 use super::destination::{Endpoints, RequestedName, ResolvedEndpoint};
@@ -22,15 +23,19 @@ pub struct Sites<'a> {
     pub hosts: &'a dyn CustomDomains,
     /// The listeners.
     pub endpoints: &'a dyn Endpoints,
+    /// Whether a plugin may route the requests for an endpoint, or those that name none, to a service.
+    pub is_routed: &'a dyn Fn(Option<&EndpointKey>) -> bool,
 }
 
 impl Resolution<'_> {
-    /// Whether the request is from a browser, and selects its endpoint by something other than its host.
-    pub fn is_named_by_browser(&self) -> bool {
+    /// Whether the request is from a browser, and has selected `destination` or its tenant by something other than its
+    /// host.
+    pub fn is_named_by_browser(&self, destination: &ResolvedEndpoint) -> bool {
         let RequestHead { headers, selector, .. } = self.head;
         let is_named = matches!(self.name, Ok(RequestedName::Exact(_)))
             && !self.is_custom_domain
             && !matches!(selector, Selector::Public(_));
+        let is_named = is_named || destination.endpoint.tenant != self.tenant;
         // With the few headers of a client that is no browser, one pass costs less than two lookups.
         is_named && headers.keys().any(|name| name == ORIGIN || name == FETCH_SITE)
     }
@@ -44,11 +49,10 @@ impl Resolution<'_> {
         is_secure: bool,
     ) -> bool {
         let RequestHead { host: Some(host), headers, .. } = self.head else { return false };
-        if !self.is_named_by_browser() {
+        if !self.is_named_by_browser(destination) {
             return false;
         }
-        let Some(page) = sites.endpoint_of(host) else { return false };
-        if page.endpoint == destination.endpoint {
+        if !sites.serves_other_pages(host, destination) {
             return false;
         }
         let origin = match headers.get(ORIGIN) {
@@ -61,17 +65,20 @@ impl Resolution<'_> {
 }
 
 impl Sites<'_> {
-    /// The endpoint that `host` names on its own, if that may have served a page. An unknown name is more likely the
+    /// Whether `host` on its own may have served a page that is not from `destination`. An unknown name is more likely the
     /// gateway's own, which clients combine with any endpoint.
-    fn endpoint_of(&self, host: &str) -> Option<ResolvedEndpoint> {
+    fn serves_other_pages(&self, host: &str, destination: &ResolvedEndpoint) -> bool {
         let head = RequestHead { host: Some(host), headers: &HeaderMap::new(), selector: Selector::Http };
         let by_host = resolve(&self.set.domains, self.hosts, head);
-        let page =
-            ResolvedEndpoint::find(self.endpoints, &by_host.tenant, by_host.name.as_ref().ok()?).ok()?;
-        let is_known = by_host.is_custom_domain
+        let find = |name| ResolvedEndpoint::find(self.endpoints, &by_host.tenant, name).ok();
+        let Some(page) = by_host.name.as_ref().ok().and_then(find) else { return (self.is_routed)(None) };
+        if page.endpoint == destination.endpoint {
+            return false;
+        }
+        by_host.is_custom_domain
             || self.endpoints.is_known(&page.listener())
-            || self.set.policy_of(&page).declares(&page.endpoint);
-        is_known.then_some(page)
+            || self.set.policy_of(&page).declares(&page.endpoint)
+            || (self.is_routed)(Some(&page.endpoint))
     }
 }
 

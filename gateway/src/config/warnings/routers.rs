@@ -26,6 +26,20 @@ pub(crate) fn of_routers(
     warnings
 }
 
+/// Whether the plugin may send the requests for `name` to another endpoint. The name is empty for a host that selects none.
+///
+/// Any plugin of the operator's may do that. But one for all endpoints is more likely a guard, so it does not count.
+pub(crate) fn may_route(plugin: &PluginConfig, name: &str) -> bool {
+    let mut patterns = plugin.endpoints.iter().filter(|pattern| matches(pattern, name)).peekable();
+    if patterns.peek().is_none() {
+        return false;
+    }
+    match builtin(plugin) {
+        Some((builtin, config)) => targets(builtin, &config).is_some(),
+        None => patterns.any(|pattern| pattern != "*"),
+    }
+}
+
 /// One warning for all targets, since they have one fix.
 fn bypass(proxy: &ProxyConfig, tenants: Option<&[&str]>, plugin: &PluginConfig) -> Option<String> {
     let (builtin, config) = builtin(plugin)?;

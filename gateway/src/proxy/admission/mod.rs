@@ -77,8 +77,8 @@ impl<'a> Admission<'a> {
         }
         let (token, destination) = bound?;
         let is_secure = ctx.client_info.is_secure(&head.headers);
-        let is_from_foreign_page = resolution.is_named_by_browser()
-            && destination.as_ref().is_some_and(|to| page::is_foreign(gateway, &resolution, to, is_secure));
+        let is_from_foreign_page =
+            destination.as_ref().is_some_and(|to| page::is_foreign(gateway, &resolution, to, is_secure));
         let port = resolution.port;
         if is_from_foreign_page {
             page::restrict(gateway, session, ctx)?;

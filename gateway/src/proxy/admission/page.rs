@@ -1,8 +1,10 @@
 //! The admission of a request that the page of another endpoint has caused.
 
 use piko_policy::{Distrust, Failure, Resolution, ResolvedEndpoint, Sites, withhold_from_page};
+use piko_wire::EndpointKey;
 use pingora_proxy::Session;
 
+use crate::config::warnings::may_route;
 use crate::downstream::exchange;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
@@ -13,8 +15,20 @@ pub(super) fn is_foreign(
     destination: &ResolvedEndpoint,
     is_secure: bool,
 ) -> bool {
+    if !resolution.is_named_by_browser(destination) {
+        return false;
+    }
     let hosts = gateway.snapshot.reservations.load();
-    let sites = Sites { set: &gateway.snapshot.policies, hosts: &**hosts, endpoints: &*gateway.router };
+    let is_routed = |endpoint: Option<&EndpointKey>| {
+        let name = endpoint.map(ToString::to_string).unwrap_or_default();
+        gateway.snapshot.config.plugins.iter().any(|plugin| may_route(plugin, &name))
+    };
+    let sites = Sites {
+        set: &gateway.snapshot.policies,
+        hosts: &**hosts,
+        endpoints: &*gateway.router,
+        is_routed: &is_routed,
+    };
     resolution.is_from_foreign_page(&sites, destination, is_secure)
 }
 
