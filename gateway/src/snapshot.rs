@@ -44,6 +44,9 @@ pub(crate) struct Guards {
     pub(crate) clients: Arc<Guard>,
     pub(crate) agents: Arc<Guard>,
     pub(crate) operators: Arc<Guard>,
+    /// The earlier guards of the other two ports, if a reload took a key from them that the admin port has kept. Their
+    /// tokens must not become admin tokens.
+    pub(crate) former: Vec<Arc<Guard>>,
     /// Set when the snapshot takes effect, since it depends on the previous one.
     pub(crate) tenants: Arc<Tenants>,
     /// The node's signal, for the tasks that watch key sets and CAs.
@@ -62,7 +65,8 @@ impl Guards {
 
     /// The rights of a token that the admin port's guard has admitted.
     pub(crate) fn admin_scope(&self, claims: &Claims) -> Result<AdminScope, NotAdmin> {
-        AdminScope::granted(claims, &self.operators, &[&self.clients, &self.agents])
+        let others = [&self.clients, &self.agents].into_iter().chain(&self.former);
+        AdminScope::granted(claims, &self.operators, &others.map(Arc::as_ref).collect::<Vec<_>>())
     }
 }
 

@@ -59,7 +59,12 @@ impl Reloader {
         let overlay = Overlay::new(config.clone(), running.overlay.document.clone(), &compiler.policies);
         let overlay = Arc::new(overlay.map_err(setting)?);
         let known = running.guards.key_sets();
-        let guards = Guards::new(&overlay, &known, &self.admin.revocations.local)?;
+        let mut guards = Guards::new(&overlay, &known, &self.admin.revocations.local)?;
+        guards.former.clone_from(&running.guards.former);
+        let left_to_admin = config.key_left_to_admin(before);
+        if left_to_admin.is_some() {
+            guards.former.extend([running.guards.clients.clone(), running.guards.agents.clone()]);
+        }
         guards.check_auth_not_disabled(&running.guards, &running.guards.tenants.next(&overlay))?;
         let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         let store = self.store.load(&config.store).map_err(setting)?;
@@ -80,6 +85,7 @@ impl Reloader {
         self.admin.events.reload(webhooks);
         self.deletions.save().await;
         let mut warnings = in_effect::merge(&self.started_with, &config).warnings();
+        warnings.extend(left_to_admin);
         for warning in &warnings {
             warn!("{warning}");
         }
@@ -187,6 +193,7 @@ impl Reloader {
             let known = running.guards.key_sets();
             guards =
                 Guards::new(&overlay, &known, &self.admin.revocations.local).map_err(|e| e.to_string())?;
+            guards.former.clone_from(&running.guards.former);
             // Not awaited: one tenant's key server must not delay the others' entries.
             guards.refresh_new_keys(&known, &self.background);
             self.admin.proxy_certificates.set_names(&overlay.config.proxy);

@@ -32,7 +32,7 @@ impl<'a> TrustFiles<'a> {
     ///
     /// # Errors
     /// If a file is unusable, or a port's key server publishes no usable key. Any other failure of a server is only a
-    /// warning: an outage, or a tenant, must not block every reload.
+    /// warning: an outage, or a tenant's server, must not block every reload.
     pub(super) async fn read(
         ports: &'a [(&'static str, ServerTls)],
         peer_roots: Option<&'a RootCas>,

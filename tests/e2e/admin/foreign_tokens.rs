@@ -10,6 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::cli::config_input::WorkDir;
 use crate::piko;
+use crate::policies::cluster::reload;
 use crate::tokens::{KEY, sign};
 
 const OTHER_KEY: &str = "fedcba9876543210fedcba9876543210";
@@ -156,4 +157,21 @@ async fn a_reload_that_shares_the_key_ends_the_tokens_admin_rights() {
     site.node.program.signal("HUP");
     eventually("the token is refused", || async { (site.status(&token).await == 403).then_some(()) }).await;
     within("the stream ends", events.read_to_end(&mut Vec::new())).await.unwrap();
+}
+
+#[tokio::test]
+async fn replacing_a_shared_key_on_one_port_gives_its_tokens_no_admin_rights() {
+    let config = |agents: &str| {
+        json!({
+            "admin": { "auth": { "hmac_secret_key": KEY }, "open_probes": true },
+            "upstream": { "auth": { "hmac_secret_key": agents } },
+        })
+    };
+    let site = Site::start(WorkDir::with(&[]), config(KEY)).await;
+    site.dir.write("server.yaml", &config(OTHER_KEY).to_string());
+    for _ in 0..2 {
+        reload(&site.node).await;
+        assert_eq!(site.status(&agent_token()).await, 403);
+    }
+    site.node.program.line_with("replace the key of admin.auth too").await;
 }
