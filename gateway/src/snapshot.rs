@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use piko_auth::{AdminScope, Claims, Guard, KeyScope, NotAdmin};
+use piko_auth::{AdminScope, Claims, FormerKeys, Guard, KeyScope, NotAdmin};
 use piko_policy::{Domains, PolicySet, Settings};
 
 use crate::config::{Addresses, Config, ListenerTrustWarning, ProxyConfig, TrustedProxies};
@@ -44,11 +44,10 @@ pub(crate) struct Guards {
     pub(crate) clients: Arc<Guard>,
     pub(crate) agents: Arc<Guard>,
     pub(crate) operators: Arc<Guard>,
-    /// The earlier guards of the other two ports, if a reload took a key from them that the admin port has kept. Their
-    /// tokens must not become admin tokens.
-    pub(crate) former: Vec<Arc<Guard>>,
     /// Set when the snapshot takes effect, since it depends on the previous one.
     pub(crate) tenants: Arc<Tenants>,
+    /// It depends on the previous snapshot too.
+    pub(crate) former_keys: Arc<FormerKeys>,
     /// The node's signal, for the tasks that watch key sets and CAs.
     pub(crate) rechecks: Arc<Rechecks>,
 }
@@ -65,8 +64,25 @@ impl Guards {
 
     /// The rights of a token that the admin port's guard has admitted.
     pub(crate) fn admin_scope(&self, claims: &Claims) -> Result<AdminScope, NotAdmin> {
-        let others = [&self.clients, &self.agents].into_iter().chain(&self.former);
-        AdminScope::granted(claims, &self.operators, &others.map(Arc::as_ref).collect::<Vec<_>>())
+        self.former_keys.check(claims, &self.operators)?;
+        AdminScope::granted(claims, &self.operators, &[&self.clients, &self.agents])
+    }
+
+    /// Takes over the keys that the admin port has shared, up to and including the `previous` guards.
+    pub(crate) fn inherit_former_keys(&mut self, previous: &Guards) {
+        let mut keys = FormerKeys::clone(&previous.former_keys);
+        for admin in [&previous.operators, &self.operators] {
+            keys.record(admin, &[&previous.clients, &previous.agents]);
+        }
+        self.former_keys = Arc::new(keys);
+    }
+
+    /// Returns a warning if the admin port keeps a key that another port has given up.
+    pub(crate) fn former_key_warning(&self) -> Option<&'static str> {
+        self.former_keys.is_left_to(&self.operators, &[&self.clients, &self.agents]).then_some(
+            "admin.auth: still has a key that another port had, so that port's old tokens become admin tokens at the \
+             next restart; replace the key of admin.auth too",
+        )
     }
 }
 

@@ -10,6 +10,7 @@ mod config;
 mod deletion;
 mod denied;
 mod endpoints;
+mod former_keys;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod guard;
@@ -29,6 +30,7 @@ pub use claims::Claims;
 pub use config::{AuthConfig, JwksConfig, KeyError};
 pub use denied::Denied;
 pub use endpoints::EndpointGrant;
+pub use former_keys::FormerKeys;
 pub use guard::Guard;
 pub use id_token::{GOOGLE_ISSUERS, IdTokenError, IdTokenVerifier};
 pub use jwks::key_set::KeySetError;

@@ -9,6 +9,7 @@ use crate::claims::Claims;
 use crate::endpoints::EndpointGrant;
 use crate::guard::Guard;
 use crate::jwks::location::Location;
+use crate::token::Validation;
 use crate::verifier::Verifier;
 
 /// The rights of a token on the admin port. Each includes those before it.
@@ -30,7 +31,7 @@ pub enum NotAdmin {
     UnknownScope,
     /// It is a token for agents or clients.
     #[error(
-        "piko.admin is missing, and it grants endpoints under a key that another port shares; use a token from \
+        "piko.admin is missing, and it grants endpoints under a key that another port has or had; use a token from \
          `piko token new --admin`, or give admin.auth a key of its own"
     )]
     GrantsEndpoints,
@@ -48,7 +49,7 @@ impl AdminScope {
     /// # Errors
     /// If it has none.
     pub fn granted(claims: &Claims, admin: &Guard, others: &[&Guard]) -> Result<AdminScope, NotAdmin> {
-        if claims.json().get("piko").and_then(|piko| piko.get("admin")).is_none() {
+        if !has_admin_claim(claims) {
             admin.verifiers().try_for_each(|admin| check_use(claims, admin, others))?;
         }
         AdminScope::of(claims.json()).ok_or(NotAdmin::UnknownScope)
@@ -74,18 +75,41 @@ impl AdminScope {
     }
 }
 
+/// The settings under which another port accepts the tokens of a key.
+#[derive(Clone, PartialEq)]
+pub(crate) struct OtherUse {
+    validation: Validation,
+    allow_all_endpoints: bool,
+}
+
+impl OtherUse {
+    pub(crate) fn of(verifier: &Verifier) -> OtherUse {
+        OtherUse {
+            validation: verifier.validation.clone(),
+            allow_all_endpoints: verifier.allow_all_endpoints,
+        }
+    }
+
+    /// Whether a token that `admin` has admitted is one for endpoints, if that port has its key too.
+    pub(crate) fn grants_endpoints(&self, claims: &Claims, admin: &Verifier) -> bool {
+        let lists_endpoints = !EndpointGrant::all(claims.json()).is_empty();
+        if self.validation.check_parties(claims.json()).is_ok() {
+            return lists_endpoints || self.allow_all_endpoints;
+        }
+        // The admin port's own audience vouches for a token that the other port refuses.
+        lists_endpoints && admin.validation.audience.is_empty()
+    }
+}
+
+pub(crate) fn has_admin_claim(claims: &Claims) -> bool {
+    claims.json().get("piko").and_then(|piko| piko.get("admin")).is_some()
+}
+
 /// Checks that nothing shows a token without `piko.admin` to be for another use.
 fn check_use(claims: &Claims, admin: &Verifier, others: &[&Guard]) -> Result<(), NotAdmin> {
     let names_audience = !admin.validation.audience.is_empty();
-    let lists_endpoints = !EndpointGrant::all(claims.json()).is_empty();
     for other in others.iter().flat_map(|guard| guard.verifiers()) {
-        let grants_endpoints = if other.validation.check_parties(claims.json()).is_ok() {
-            lists_endpoints || other.allow_all_endpoints
-        } else {
-            // The admin port's own audience vouches for a token that the other port refuses.
-            lists_endpoints && !names_audience
-        };
-        if grants_endpoints && other.shares_key_of(claims, admin) {
+        if OtherUse::of(other).grants_endpoints(claims, admin) && other.shares_key_of(claims, admin) {
             return Err(NotAdmin::GrantsEndpoints);
         }
     }

@@ -34,7 +34,19 @@ impl AuthConfig {
 }
 
 impl Verifier {
-    /// Whether this verifier also has the key with which `signer` has verified a token. Never waits for a key set.
+    /// The hashes of its present keys.
+    pub(crate) fn hashes(&self) -> Vec<u64> {
+        let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.clone() };
+        jwks.last_keys().iter().flatten().map(|key| key_hash(&key.key)).collect()
+    }
+
+    /// The same, and those of the keys that have left its key set.
+    pub(crate) fn hashes_ever(&self) -> Vec<u64> {
+        let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.clone() };
+        jwks.hashes_ever()
+    }
+
+    /// Whether this verifier has, or has had, the key with which `signer` has verified a token. Never waits for a key set.
     pub(crate) fn shares_key_of(&self, claims: &Claims, signer: &Verifier) -> bool {
         let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.contains(&claims.key_hash) };
         // Two copies of one set are refreshed at different times, so a new key may be in only one of them.
@@ -42,7 +54,7 @@ impl Verifier {
             return true;
         }
         match jwks.last_keys() {
-            Some(keys) => keys.iter().any(|key| key_hash(&key.key) == claims.key_hash),
+            Some(_) => jwks.hashes_ever().contains(&claims.key_hash),
             // A set that has never been fetched may hold any public key.
             None => !signer.has_secret_of(claims),
         }

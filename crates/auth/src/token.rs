@@ -33,6 +33,7 @@ pub(super) struct Header {
 }
 
 /// The checks on a token's registered claims.
+#[derive(Clone, PartialEq)]
 pub(super) struct Validation {
     /// Empty: any.
     pub(super) audience: String,

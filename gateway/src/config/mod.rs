@@ -143,17 +143,8 @@ impl Config {
 
     /// What it exposes to people who may not belong there.
     fn findings(&self) -> Vec<String> {
-        exposure::findings(&self.sections())
-    }
-
-    /// Returns a warning if the admin port keeps a key that another port had in the configuration `before`.
-    pub(crate) fn key_left_to_admin(&self, before: &Config) -> Option<String> {
-        exposure::key_left_to_admin(&before.sections(), &self.sections())
-    }
-
-    fn sections(&self) -> exposure::Sections<'_> {
         let Config { proxy, upstream, admin, cluster, plugins, .. } = self;
-        exposure::Sections { proxy, upstream, admin, cluster, plugins }
+        exposure::findings(&exposure::Sections { proxy, upstream, admin, cluster, plugins })
     }
 
     pub(crate) fn data_dir(&self) -> Option<&Path> {

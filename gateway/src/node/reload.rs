@@ -96,8 +96,8 @@ impl Guards {
             clients: ready(Guard::for_clients(&config.proxy.auth, tenants)?),
             agents: ready(agents.with_tenants(dynamic)?),
             operators: ready(Guard::new(&config.admin.auth)?),
-            former: Vec::new(),
             tenants: Arc::default(),
+            former_keys: Arc::default(),
             rechecks: revocations.rechecks.clone(),
         })
     }

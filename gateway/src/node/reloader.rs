@@ -59,12 +59,7 @@ impl Reloader {
         let overlay = Overlay::new(config.clone(), running.overlay.document.clone(), &compiler.policies);
         let overlay = Arc::new(overlay.map_err(setting)?);
         let known = running.guards.key_sets();
-        let mut guards = Guards::new(&overlay, &known, &self.admin.revocations.local)?;
-        guards.former.clone_from(&running.guards.former);
-        let left_to_admin = config.key_left_to_admin(before);
-        if left_to_admin.is_some() {
-            guards.former.extend([running.guards.clients.clone(), running.guards.agents.clone()]);
-        }
+        let guards = Guards::new(&overlay, &known, &self.admin.revocations.local)?;
         guards.check_auth_not_disabled(&running.guards, &running.guards.tenants.next(&overlay))?;
         let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         let store = self.store.load(&config.store).map_err(setting)?;
@@ -85,7 +80,7 @@ impl Reloader {
         self.admin.events.reload(webhooks);
         self.deletions.save().await;
         let mut warnings = in_effect::merge(&self.started_with, &config).warnings();
-        warnings.extend(left_to_admin);
+        warnings.extend(snapshot.guards.former_key_warning().map(str::to_owned));
         for warning in &warnings {
             warn!("{warning}");
         }
@@ -126,6 +121,7 @@ impl Reloader {
         self.router.owners.set_closed(tenants.unroutable());
         self.admin.reservations.local.set_successions(self.deletions.successions.times());
         snapshot.guards.tenants = tenants.clone();
+        snapshot.guards.inherit_former_keys(&previous.guards);
         let snapshot = Arc::new(snapshot);
         self.admin.snapshot.store(snapshot.clone());
         let has_other_tenants = tenants.differs_from(before);
@@ -193,7 +189,6 @@ impl Reloader {
             let known = running.guards.key_sets();
             guards =
                 Guards::new(&overlay, &known, &self.admin.revocations.local).map_err(|e| e.to_string())?;
-            guards.former.clone_from(&running.guards.former);
             // Not awaited: one tenant's key server must not delay the others' entries.
             guards.refresh_new_keys(&known, &self.background);
             self.admin.proxy_certificates.set_names(&overlay.config.proxy);

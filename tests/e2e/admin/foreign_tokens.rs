@@ -175,3 +175,22 @@ async fn replacing_a_shared_key_on_one_port_gives_its_tokens_no_admin_rights() {
     }
     site.node.program.line_with("replace the key of admin.auth too").await;
 }
+
+#[tokio::test]
+async fn a_key_that_leaves_another_ports_set_gives_its_tokens_no_admin_rights() {
+    let keys = with_key_pair();
+    assert_eq!(keys.run("token key new -a ES256", &[]).code, Some(0));
+    let read = |name: &str| std::fs::read_to_string(keys.path().join(name)).unwrap();
+    let jwks =
+        |name: &str| json!({ "jwks": { "endpoint": format!("file://{}/{name}", keys.path().display()) } });
+    keys.write("agents.json", &read("key.jwks.json"));
+    let config =
+        json!({ "admin": { "auth": jwks("key.jwks.json") }, "upstream": { "auth": jwks("agents.json") } });
+    let site = Site::start(WorkDir::with(&[]), config).await;
+    let token = issue(&keys, "--endpoints app");
+    assert_eq!(site.status(&token).await, 403);
+    keys.write("agents.json", &read("new.jwks.json"));
+    reload(&site.node).await;
+    assert_eq!(site.status(&token).await, 403);
+    site.node.program.line_with("replace the key of admin.auth too").await;
+}

@@ -22,10 +22,12 @@ use tracing::{info, warn};
 
 use super::Denied;
 use super::config::{JwksConfig, KeyError};
-use key_set::{JwksKey, KeySetError, Keys, parse};
+use key_set::{JwksKey, KeySetError, Keys, key_hash, parse};
 use location::Location;
 use source::Source;
 
+/// Maximum number of removed keys that a set remembers.
+const MAX_REMOVED: usize = 256;
 /// Minimum time between fetches, since anyone can trigger one with a bogus `kid`.
 pub(super) const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum backoff after failed fetches. It starts at [`MIN_FETCH_INTERVAL`] and doubles with each failure.
@@ -52,6 +54,8 @@ pub struct FetchedKeys {
     keys: Keys,
     /// When the fetch started.
     at: Instant,
+    /// The hashes of keys that earlier fetches had, latest first.
+    removed: Vec<u64>,
 }
 
 /// The reason a fetch failed.
@@ -117,6 +121,13 @@ impl Jwks {
     /// The keys of the last successful fetch, even if they are stale.
     pub(super) fn last_keys(&self) -> Option<Vec<Arc<JwksKey>>> {
         self.fetched.load().as_ref().map(|fetched| fetched.keys.0.clone())
+    }
+
+    /// The hashes of the keys that the set has, followed by those that it has had.
+    pub(super) fn hashes_ever(&self) -> Vec<u64> {
+        let Some(fetched) = self.fetched.load_full() else { return Vec::new() };
+        let present = fetched.keys.0.iter().map(|key| key_hash(&key.key));
+        present.chain(fetched.removed.iter().copied()).collect()
     }
 
     /// Returns the known set with an identical configuration, or else `self`. If a known set has the same endpoint,
@@ -313,12 +324,16 @@ impl Jwks {
             Err(_) => Err(format!("no complete response within {:?}", self.timeout)),
         };
         let keys = parse(&text.map_err(FetchError::Unavailable)?, self.min_rsa_bits)?;
-        Ok(FetchedKeys { keys, at })
+        Ok(FetchedKeys { keys, at, removed: Vec::new() })
     }
 
     /// Puts fetched keys into effect, and returns whether that removed a key. A slow fetch does not replace the result of a
     /// later one, which would bring a removed key back.
-    pub fn install(&self, fetched: FetchedKeys) -> bool {
+    pub fn install(&self, mut fetched: FetchedKeys) -> bool {
+        let present: Vec<_> = fetched.keys.0.iter().map(|key| key_hash(&key.key)).collect();
+        fetched.removed = self.hashes_ever();
+        fetched.removed.retain(|hash| !present.contains(hash));
+        fetched.removed.truncate(MAX_REMOVED);
         let fetched = Arc::new(fetched);
         let previous = self.fetched.rcu(|current| match current {
             Some(later) if later.at > fetched.at => Some(later.clone()),

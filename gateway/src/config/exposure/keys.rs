@@ -46,24 +46,6 @@ pub(super) fn findings(config: &Sections<'_>) -> Vec<String> {
     findings
 }
 
-/// Only a key that another port shares tells the tokens of that port from admin tokens. So when a leaked key is replaced
-/// there and not on the admin port, its tokens gain rights.
-pub(in crate::config) fn key_left_to_admin(before: &Sections<'_>, now: &Sections<'_>) -> Option<String> {
-    let admin = &now.admin.auth;
-    if !admin.is_enabled() {
-        return None;
-    }
-    let remaining = [agent_auths(now.upstream), client_auths(now.proxy)].concat();
-    let former = [agent_auths(before.upstream), client_auths(before.proxy)].concat();
-    let (key, _) = former.iter().find(|(_, auth)| {
-        accepts_tokens_of(admin, auth) && !remaining.iter().any(|(_, kept)| kept.shares_key_with(auth))
-    })?;
-    Some(format!(
-        "admin.auth: still has the key that {key} had, so that port's old tokens become admin tokens at the next \
-         restart; replace the key of admin.auth too"
-    ))
-}
-
 fn agent_auths(upstream: &UpstreamConfig) -> Vec<NamedAuth<'_>> {
     let mut sections = vec![("upstream.auth".to_owned(), &upstream.auth)];
     for (i, tenant) in upstream.tenants.iter().enumerate() {

@@ -11,7 +11,6 @@ mod sections;
 mod tests;
 
 pub(crate) use self::addresses::{ListenerTrustWarning, address_problem};
-pub(super) use self::keys::key_left_to_admin;
 pub(super) use self::sections::Sections;
 use super::{EndpointConfig, ProxyConfig};
 

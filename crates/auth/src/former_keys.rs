@@ -1,0 +1,62 @@
+//! The keys that the admin port has shared with another port since the node started.
+//!
+//! Only such sharing tells the tokens of agents and clients from admin tokens without `piko.admin`. So replacing a leaked
+//! key on their port, and not on the admin port, would give its tokens more rights than before.
+
+use crate::claims::Claims;
+use crate::guard::Guard;
+use crate::scope::{NotAdmin, OtherUse, has_admin_claim};
+use crate::verifier::Verifier;
+
+/// Maximum number of entries. A tenant's dynamic entry can vary the settings of a key that it shares.
+const MAX_ENTRIES: usize = 4096;
+
+/// The hashes of those keys, each with the settings of the other port.
+#[derive(Clone, Default)]
+pub struct FormerKeys(Vec<(u64, OtherUse)>);
+
+impl FormerKeys {
+    /// Records the keys that `admin` shares with `others`, before those guards are replaced.
+    pub fn record(&mut self, admin: &Guard, others: &[&Guard]) {
+        let admin_hashes: Vec<_> = admin.verifiers().flat_map(Verifier::hashes).collect();
+        if admin_hashes.is_empty() {
+            return;
+        }
+        for other in others.iter().flat_map(|guard| guard.verifiers()) {
+            for hash in other.hashes_ever() {
+                if !admin_hashes.contains(&hash) {
+                    continue;
+                }
+                let entry = (hash, OtherUse::of(other));
+                if !self.0.contains(&entry) && self.0.len() < MAX_ENTRIES {
+                    self.0.push(entry);
+                }
+            }
+        }
+    }
+
+    /// Checks that a token that `admin` has admitted was not issued for a port that had its key.
+    ///
+    /// # Errors
+    /// If it was.
+    pub fn check(&self, claims: &Claims, admin: &Guard) -> Result<(), NotAdmin> {
+        if has_admin_claim(claims) {
+            return Ok(());
+        }
+        for (hash, other) in &self.0 {
+            if *hash == claims.key_hash
+                && admin.verifiers().any(|admin| other.grants_endpoints(claims, admin))
+            {
+                return Err(NotAdmin::GrantsEndpoints);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether `admin` still has one of the keys, although none of the `others` does.
+    pub fn is_left_to(&self, admin: &Guard, others: &[&Guard]) -> bool {
+        let has =
+            |guard: &Guard, hash: &u64| guard.verifiers().any(|verifier| verifier.hashes().contains(hash));
+        self.0.iter().any(|(hash, _)| has(admin, hash) && !others.iter().any(|other| has(other, hash)))
+    }
+}
