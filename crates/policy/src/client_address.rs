@@ -117,7 +117,7 @@ impl fmt::Display for Distrust {
             ),
             Distrust::ForeignPage => f.write_str(
                 "a page of another endpoint cannot use its visitor's address, certificate or cookies here; to allow \
-                 that, list the page's origin in this endpoint's cors.origins",
+                 that, list the page's origin in cors.origins of the endpoint that the page names",
             ),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use http::HeaderValue;
 use piko_units::HumanDuration;
 use piko_wire::EndpointKey;
 use serde::Serialize;
@@ -74,12 +75,20 @@ impl<'s> EndpointPolicy<'s> {
         cors.is_some_and(|cors| cors.lists(origin))
     }
 
-    /// Whether the configuration knows the endpoint even without a listener: it has an entry of its own, or routes.
-    pub(crate) fn declares(&self, endpoint: &EndpointKey) -> bool {
+    /// Whether the endpoint has an entry of its own, rather than only a pattern that matches it.
+    pub(crate) fn has_entry_for(&self, endpoint: &EndpointKey) -> bool {
         let name = endpoint.to_smolstr();
-        self.entries.iter().any(|Matched { entry, .. }| {
-            entry.pattern.eq_ignore_ascii_case(&name) || !entry.route_targets.is_empty()
-        })
+        self.entries.iter().any(|matched| matched.entry.pattern.eq_ignore_ascii_case(&name))
+    }
+
+    /// Whether a route leads to another endpoint.
+    pub(crate) fn forwards(&self) -> bool {
+        self.entries.iter().any(|matched| !matched.entry.route_targets.is_empty())
+    }
+
+    /// Whether this `Authorization` value is meant for one of its guards.
+    pub(crate) fn owns(&self, authorization: &HeaderValue) -> bool {
+        self.entries.iter().flat_map(|matched| matched.entry.steps()).any(|step| step.owns(authorization))
     }
 
     /// The rules of each entry, in the order of evaluation.

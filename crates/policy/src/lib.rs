@@ -59,7 +59,7 @@ pub use protocols::{PluginHooks, Served};
 pub use request::{PolicyRequest, Stop};
 pub use resolve::destination::{Endpoints, Liveness, RequestedName, ResolvedEndpoint};
 pub use resolve::domains::{Domains, normal_domain, parse_name, parse_tcp_target};
-pub use resolve::page::{Sites, withhold_from_page};
+pub use resolve::page::{ForeignPage, Sites};
 pub use resolve::{CustomDomains, RequestHead, Resolution, Selector, Token, resolve};
 pub use rule::Decision;
 pub use set::{PolicySet, Settings};

@@ -20,7 +20,7 @@ use crate::head::edit_headers;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::{Endpoints, ResolvedEndpoint};
 use crate::resolve::domains::{parse_name, parse_tcp_target};
-use crate::resolve::page::{Sites, withhold_from_page};
+use crate::resolve::page::Sites;
 use crate::resolve::{CustomDomains, RequestHead, Selector, Token, resolve};
 use crate::set::PolicySet;
 use crate::state::PolicyState;
@@ -193,8 +193,7 @@ impl Simulation<'_> {
         // A simulation stops before the plugins.
         let sites =
             Sites { set: self.set, hosts: self.hosts, endpoints: self.endpoints, is_routed: &|_| false };
-        let is_foreign =
-            requested.as_ref().is_some_and(|to| resolution.is_from_foreign_page(&sites, to, true));
+        let foreign_page = requested.as_ref().and_then(|to| resolution.foreign_page(&sites, to, true));
         let mut state = PolicyState::default();
         state.effects.trace = Some(Vec::new());
         let addr = addr.or(resolution.port);
@@ -203,8 +202,8 @@ impl Simulation<'_> {
             addr.iter().for_each(|addr| addr.write(map));
         });
         let mut client = ClientAddress::new(request.client_ip);
-        if is_foreign {
-            withhold_from_page(&mut head, &mut client);
+        if let Some(page) = foreign_page {
+            page.withhold(&mut head, &mut client);
         }
         let result = bound.map_err(Stop::Fail).and_then(|(token, mut destination)| {
             if self.set.has_policies() {

@@ -21,7 +21,7 @@ use crate::tokens::{KEY, bearer};
 use crate::tunnels::tcp::{forward, tcp_agent};
 
 /// The password is "wonderland".
-const ALICE: &str = "alice:$2y$04$abcdefghijklmnopqrstuujZkTwHUiJ9XdZPwKfcfDo7dMp5DjlTu";
+pub(super) const ALICE: &str = "alice:$2y$04$abcdefghijklmnopqrstuujZkTwHUiJ9XdZPwKfcfDo7dMp5DjlTu";
 /// The password is "password".
 const BOB: &str = "bob:$argon2id$v=19$m=256,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4";
 const FORWARDED_FOR: &str = "x-forwarded-for";
@@ -91,7 +91,7 @@ impl Site {
 const UNAUTHENTICATED: (u16, &str) = (401, "unauthenticated");
 const DENIED: (u16, &str) = (403, "access_denied");
 
-fn basic(credentials: &str) -> String {
+pub(super) fn basic(credentials: &str) -> String {
     format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(credentials))
 }
 

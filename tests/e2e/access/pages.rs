@@ -5,6 +5,7 @@ use piko_test_support::program::{Node, agent};
 use piko_test_support::service::Service;
 use serde_json::{Value, json};
 
+use super::methods::{ALICE, basic};
 use crate::agent::destinations::config as config_flag;
 use crate::piko;
 use crate::policies::cluster::{PolicyCluster, received};
@@ -132,4 +133,22 @@ async fn a_page_cannot_use_its_visitors_address_in_another_tenant() {
         [("host", "wiki.example.test"), ("authorization", &bearer), ("sec-fetch-site", "same-origin")];
     assert_eq!(get(node.proxy, "/", &headers[..2]).await.unwrap().status, 200, "a client that is no browser");
     assert_eq!(get(node.proxy, "/", &headers).await.unwrap().status, 403);
+}
+
+#[tokio::test]
+async fn a_page_can_neither_use_nor_read_its_visitors_password() {
+    let dir = tempfile::tempdir().unwrap();
+    let users = dir.path().join("users");
+    std::fs::write(&users, ALICE).unwrap();
+    let guard = json!({"access": {"any_of": [{"basic_auth": {"file": users}}]}});
+    let config = json!({"proxy": {"endpoints": {"blog": guard, "staff": guard}}});
+    let cluster = PolicyCluster::start(1, &["blog", "staff", "open"], config).await;
+    let credentials = basic("alice:wonderland");
+    let fetch = async |host: &str, endpoint: &str| {
+        let password = ("authorization", credentials.as_str());
+        cluster.get(endpoint, "/", &[("host", host), ("sec-fetch-site", "same-origin"), password]).await
+    };
+    assert_eq!(fetch(BLOG, "staff").await.status, 401);
+    assert_eq!(received(&fetch(BLOG, "open").await)["headers"]["authorization"], Value::Null);
+    assert_eq!(fetch("open.example.test", "staff").await.status, 200, "only a script can have sent it");
 }

@@ -3,8 +3,8 @@
 //! A browser lets a page read whatever comes from the page's own host, and adds the visitor's cookies and certificate. But
 //! `x-piko-endpoint` and the path of a TCP handshake lead from that host to any endpoint.
 
-use http::header::{COOKIE, ORIGIN};
-use http::{HeaderMap, HeaderName};
+use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_wire::EndpointKey;
 use pingora_http::RequestHeader;
 
@@ -27,6 +27,14 @@ pub struct Sites<'a> {
     pub is_routed: &'a dyn Fn(Option<&EndpointKey>) -> bool,
 }
 
+/// The page of another endpoint that has caused a request.
+#[derive(Clone, Copy)]
+pub struct ForeignPage {
+    /// The request may have the password with which the visitor logged in to the page. A browser adds it to every request
+    /// for that host.
+    has_visitors_password: bool,
+}
+
 impl Resolution<'_> {
     /// Whether the request is from a browser, and has selected `destination` or its tenant by something other than its
     /// host.
@@ -40,51 +48,77 @@ impl Resolution<'_> {
         is_named && headers.keys().any(|name| name == ORIGIN || name == FETCH_SITE)
     }
 
-    /// Whether a browser asks one endpoint's host for `destination`, whose `cors` does not list the page's origin.
-    /// `is_secure` is whether the browser used TLS.
-    pub fn is_from_foreign_page(
+    /// Returns the page if a browser asks one endpoint's host for `destination`, whose `cors` does not list the page's
+    /// origin. `is_secure` is whether the browser used TLS.
+    pub fn foreign_page(
         &self,
         sites: &Sites<'_>,
         destination: &ResolvedEndpoint,
         is_secure: bool,
-    ) -> bool {
-        let RequestHead { host: Some(host), headers, .. } = self.head else { return false };
+    ) -> Option<ForeignPage> {
         if !self.is_named_by_browser(destination) {
-            return false;
+            return None;
         }
-        if !sites.serves_other_pages(host, destination) {
-            return false;
-        }
+        let host = self.head.host?;
+        let headers = self.head.headers;
+        let page = sites.other_page(host, headers, destination)?;
         let origin = match headers.get(ORIGIN) {
             Some(origin) => String::from_utf8_lossy(origin.as_bytes()).into_owned(),
             // A browser leaves the header out of a GET to the page's own origin.
             None => format!("{}://{host}", if is_secure { "https" } else { "http" }),
         };
-        !sites.set.policy_of(destination).lists_origin(&origin)
+        if sites.set.policy_of(destination).lists_origin(&origin) {
+            return None;
+        }
+        Some(page)
     }
 }
 
 impl Sites<'_> {
-    /// Whether `host` on its own may have served a page that is not from `destination`. An unknown name is more likely the
-    /// gateway's own, which clients combine with any endpoint.
-    fn serves_other_pages(&self, host: &str, destination: &ResolvedEndpoint) -> bool {
+    /// Returns the page that `host` on its own may have served, unless that is from `destination`. An unknown name is more
+    /// likely the gateway's own, which clients combine with any endpoint.
+    fn other_page(
+        &self,
+        host: &str,
+        sent: &HeaderMap,
+        destination: &ResolvedEndpoint,
+    ) -> Option<ForeignPage> {
         let head = RequestHead { host: Some(host), headers: &HeaderMap::new(), selector: Selector::Http };
         let by_host = resolve(&self.set.domains, self.hosts, head);
         let find = |name| ResolvedEndpoint::find(self.endpoints, &by_host.tenant, name).ok();
-        let Some(page) = by_host.name.as_ref().ok().and_then(find) else { return (self.is_routed)(None) };
+        // The endpoint that has served a routed page is unknown, and so is its password file.
+        let routed_page =
+            ForeignPage { has_visitors_password: sent.get_all(AUTHORIZATION).iter().any(is_basic) };
+        let Some(page) = by_host.name.as_ref().ok().and_then(find) else {
+            return (self.is_routed)(None).then_some(routed_page);
+        };
         if page.endpoint == destination.endpoint {
-            return false;
+            return None;
         }
-        by_host.is_custom_domain
+        let policy = self.set.policy_of(&page);
+        if policy.forwards() || (self.is_routed)(Some(&page.endpoint)) {
+            return Some(routed_page);
+        }
+        let is_known = by_host.is_custom_domain
             || self.endpoints.is_known(&page.listener())
-            || self.set.policy_of(&page).declares(&page.endpoint)
-            || (self.is_routed)(Some(&page.endpoint))
+            || policy.has_entry_for(&page.endpoint);
+        let has_visitors_password = sent.get_all(AUTHORIZATION).iter().any(|value| policy.owns(value));
+        is_known.then_some(ForeignPage { has_visitors_password })
     }
 }
 
-/// Withholds from a foreign page's request what the browser has added on its visitor's behalf. The policies then accept
-/// neither the address nor a certificate.
-pub fn withhold_from_page(head: &mut RequestHeader, client: &mut ClientAddress) {
-    head.remove_header(&COOKIE);
-    client.mark_foreign_page();
+impl ForeignPage {
+    /// Withholds from the page's request what the browser has added on its visitor's behalf. The policies then accept
+    /// neither the address nor a certificate.
+    pub fn withhold(self, head: &mut RequestHeader, client: &mut ClientAddress) {
+        head.remove_header(&COOKIE);
+        if self.has_visitors_password {
+            head.remove_header(&AUTHORIZATION);
+        }
+        client.mark_foreign_page();
+    }
+}
+
+fn is_basic(authorization: &HeaderValue) -> bool {
+    authorization.as_bytes().get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
 }

@@ -77,11 +77,11 @@ impl<'a> Admission<'a> {
         }
         let (token, destination) = bound?;
         let is_secure = ctx.client_info.is_secure(&head.headers);
-        let is_from_foreign_page =
-            destination.as_ref().is_some_and(|to| page::is_foreign(gateway, &resolution, to, is_secure));
+        let foreign_page =
+            destination.as_ref().and_then(|to| page::find_foreign(gateway, &resolution, to, is_secure));
         let port = resolution.port;
-        if is_from_foreign_page {
-            page::restrict(gateway, session, ctx)?;
+        if let Some(foreign_page) = foreign_page {
+            page::restrict(foreign_page, gateway, session, ctx)?;
         }
         let head = session.req_header();
         let as_sent = AsSent::new(

@@ -1,6 +1,6 @@
 //! The admission of a request that the page of another endpoint has caused.
 
-use piko_policy::{Distrust, Failure, Resolution, ResolvedEndpoint, Sites, withhold_from_page};
+use piko_policy::{Distrust, Failure, ForeignPage, Resolution, ResolvedEndpoint, Sites};
 use piko_wire::EndpointKey;
 use pingora_proxy::Session;
 
@@ -9,14 +9,14 @@ use crate::downstream::exchange;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 
-pub(super) fn is_foreign(
+pub(super) fn find_foreign(
     gateway: &Gateway,
     resolution: &Resolution<'_>,
     destination: &ResolvedEndpoint,
     is_secure: bool,
-) -> bool {
+) -> Option<ForeignPage> {
     if !resolution.is_named_by_browser(destination) {
-        return false;
+        return None;
     }
     let hosts = gateway.snapshot.reservations.load();
     let is_routed = |endpoint: Option<&EndpointKey>| {
@@ -29,7 +29,7 @@ pub(super) fn is_foreign(
         endpoints: &*gateway.router,
         is_routed: &is_routed,
     };
-    resolution.is_from_foreign_page(&sites, destination, is_secure)
+    resolution.foreign_page(&sites, destination, is_secure)
 }
 
 /// Withholds the visitor's own access from the request.
@@ -37,6 +37,7 @@ pub(super) fn is_foreign(
 /// # Errors
 /// If the port requires a client certificate, which has let the request in already.
 pub(super) fn restrict(
+    page: ForeignPage,
     gateway: &Gateway,
     session: &mut Session,
     ctx: &mut RequestContext,
@@ -48,6 +49,6 @@ pub(super) fn restrict(
         ctx.policy.get_or_insert_default().deny_by_port(Distrust::ForeignPage);
         return Err(Failure::AccessDenied);
     }
-    withhold_from_page(session.req_header_mut(), &mut ctx.client_info.address);
+    page.withhold(session.req_header_mut(), &mut ctx.client_info.address);
     Ok(())
 }
