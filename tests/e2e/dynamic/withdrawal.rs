@@ -144,7 +144,8 @@ async fn a_reload_deletes_a_tenant_whose_clients_need_a_token() {
     let cluster = Cluster::start(2, config).await;
     let _agent =
         cluster.agent(&["shop"], &["--connect.tenant-id=acme", "--connect.token", &shop_token(NEXT)]);
-    let (near, far) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let near = &cluster.nodes[0];
+    let far = &cluster.nodes[1];
     let bearer = format!("Bearer {}", shop_token(FORMER));
     served(far, &[("host", "shop.example"), ("authorization", &bearer)]).await;
 
