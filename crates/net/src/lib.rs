@@ -29,6 +29,7 @@ pub mod http2;
 #[cfg(feature = "https")]
 pub mod http_client;
 pub mod limiter;
+mod log_throttle;
 pub mod loopback;
 pub mod multiplexed;
 pub mod port;
@@ -41,6 +42,7 @@ pub mod udp;
 pub use client_prefix::client_prefix;
 pub use conn::{Conn, ConnLimits};
 pub use limiter::{Limiter, LimiterConfig, Permit};
+pub use log_throttle::LogThrottle;
 pub use port::{AcceptedConnection, Placement, Port, Rejections};
 pub use proxy_protocol::ProxyProtocol;
 pub use stats::{Counts, Reason};

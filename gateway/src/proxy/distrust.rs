@@ -1,8 +1,8 @@
 //! The advice for a request that a rule denied because the node did not accept the address or credential that it has.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::Mutex;
+use piko_net::LogThrottle;
 use piko_policy::{Distrust, Failure};
 use tracing::warn;
 
@@ -11,8 +11,8 @@ use super::context::RequestContext;
 /// Any client can cause such a denial, so each kind is logged only this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-static PROXY_LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
-static PAGE_LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+static PROXY_LOG: LogThrottle = LogThrottle::new(LOG_INTERVAL);
+static PAGE_LOG: LogThrottle = LogThrottle::new(LOG_INTERVAL);
 
 /// The hint for an error response, unless the request failed for another reason.
 pub(super) fn hint(failure: Failure, ctx: &RequestContext) -> Option<String> {
@@ -25,15 +25,13 @@ pub(super) fn hint(failure: Failure, ctx: &RequestContext) -> Option<String> {
 /// Tells the operator, who may have forgotten to list a load balancer or an origin.
 pub(super) fn log(ctx: &RequestContext) {
     let Some(distrust) = ctx.policy.as_ref().and_then(|state| state.distrust()) else { return };
-    let mut logged_at = match distrust {
-        Distrust::UnvouchedProxy(_) => PROXY_LOGGED_AT.lock(),
-        Distrust::ForeignPage => PAGE_LOGGED_AT.lock(),
+    let throttle = match distrust {
+        Distrust::UnvouchedProxy(_) => &PROXY_LOG,
+        Distrust::ForeignPage => &PAGE_LOG,
     };
-    if logged_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+    if !throttle.should_log() {
         return;
     }
-    *logged_at = Some(Instant::now());
-    drop(logged_at);
     let endpoint = ctx.endpoint.as_ref().map(tracing::field::display);
     warn!(endpoint, client = ctx.client_info.client(), "an access rule did not admit a request: {distrust}");
 }

@@ -6,9 +6,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use piko_net::LogThrottle;
 use piko_tunnel::io::BoxIo;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -39,7 +40,7 @@ pub(crate) struct LinkAuth {
     local_user: Option<Arc<LocalUser>>,
     is_joining: Arc<AtomicBool>,
     waiting: Waiting,
-    last_logged: Arc<Mutex<Option<Instant>>>,
+    log_throttle: Arc<LogThrottle>,
 }
 
 impl LinkAuth {
@@ -61,7 +62,7 @@ impl LinkAuth {
             local_user: None,
             is_joining: Arc::default(),
             waiting: Waiting::default(),
-            last_logged: Arc::default(),
+            log_throttle: Arc::new(LogThrottle::new(LOG_INTERVAL)),
         })
     }
 
@@ -138,13 +139,7 @@ impl LinkAuth {
 
     /// Rate-limits logging of rejected peers, so that they cannot flood the log.
     pub(crate) fn should_log(&self) -> bool {
-        let mut last_logged = self.last_logged.lock();
-        let now = Instant::now();
-        let may = last_logged.is_none_or(|at| now.duration_since(at) >= LOG_INTERVAL);
-        if may {
-            *last_logged = Some(now);
-        }
-        may
+        self.log_throttle.should_log()
     }
 }
 

@@ -3,11 +3,11 @@
 mod message;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderName, Request, Response};
-use parking_lot::Mutex;
+use piko_net::LogThrottle;
 use piko_net::http_client::{HttpClient, Limits};
 use piko_net::tls::LiveClientTls;
 use piko_wire::EndpointKey;
@@ -33,7 +33,7 @@ pub(crate) struct ForwardAuth {
     target: Target,
     timeout: Duration,
     permits: Arc<ConcurrencyLimit>,
-    last_logged: Mutex<Option<Instant>>,
+    log_throttle: LogThrottle,
 }
 
 enum Target {
@@ -54,7 +54,7 @@ impl ForwardAuth {
             }
         };
         let permits = ConcurrencyLimit::new(MAX_IN_FLIGHT, usize::MAX);
-        Ok(ForwardAuth { settings, target, timeout, permits, last_logged: Mutex::default() })
+        Ok(ForwardAuth { settings, target, timeout, permits, log_throttle: LogThrottle::new(LOG_INTERVAL) })
     }
 
     /// The request headers that only the auth service may set.
@@ -104,7 +104,7 @@ impl ForwardAuth {
     }
 
     fn unavailable(&self, error: &str) -> AuthResult {
-        if self.should_log() {
+        if self.log_throttle.should_log() {
             // Without the query, which may contain a secret.
             let service = match &self.target {
                 Target::Url(_) => self.settings.uri.authority().map(ToString::to_string).unwrap_or_default(),
@@ -113,14 +113,5 @@ impl ForwardAuth {
             warn!(service, path = self.settings.uri.path(), error, "auth service is unavailable");
         }
         AuthResult::Unavailable(Failure::AuthServiceUnavailable)
-    }
-
-    fn should_log(&self) -> bool {
-        let mut last_logged = self.last_logged.lock();
-        let is_due = last_logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
-        if is_due {
-            *last_logged = Some(Instant::now());
-        }
-        is_due
     }
 }
