@@ -269,6 +269,11 @@ pub fn has_token(value: &HeaderValue, token: &str) -> bool {
         && value.to_str().is_ok()
 }
 
+/// Whether an `Authorization` value has the scheme `Basic`, whatever follows it.
+pub fn is_basic_auth(authorization: &HeaderValue) -> bool {
+    authorization.as_bytes().get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
+}
+
 /// Whether the response is a server-sent event stream, which stays open and mostly idle and does not count as load.
 pub fn is_event_stream(response: &HeaderMap) -> bool {
     response.get(header::CONTENT_TYPE).is_some_and(|value| has_token(value, "text/event-stream"))

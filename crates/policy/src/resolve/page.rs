@@ -4,8 +4,9 @@
 //! `x-piko-endpoint` and the path of a TCP handshake lead from that host to any endpoint.
 
 use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName};
 use piko_wire::EndpointKey;
+use piko_wire::headers::is_basic_auth;
 use pingora_http::RequestHeader;
 
 use super::destination::{Endpoints, RequestedName, ResolvedEndpoint};
@@ -88,7 +89,7 @@ impl Sites<'_> {
         let find = |name| ResolvedEndpoint::find(self.endpoints, &by_host.tenant, name).ok();
         // The endpoint that has served a routed page is unknown, and so is its password file.
         let routed_page =
-            ForeignPage { has_visitors_password: sent.get_all(AUTHORIZATION).iter().any(is_basic) };
+            ForeignPage { has_visitors_password: sent.get_all(AUTHORIZATION).iter().any(is_basic_auth) };
         let Some(page) = by_host.name.as_ref().ok().and_then(find) else {
             return (self.is_routed)(None).then_some(routed_page);
         };
@@ -117,8 +118,4 @@ impl ForeignPage {
         }
         client.mark_foreign_page();
     }
-}
-
-fn is_basic(authorization: &HeaderValue) -> bool {
-    authorization.as_bytes().get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
 }

@@ -6,7 +6,7 @@
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use piko_wire::headers::remove_values;
+use piko_wire::headers::{is_basic_auth, remove_values};
 
 use crate::proxy::context::RequestContext;
 
@@ -34,7 +34,7 @@ pub(in crate::proxy) fn remove(
 /// The client's password, if `Authorization` is one of those headers. A listener may still have to check it.
 pub(in crate::proxy) fn password(ctx: &RequestContext, headers: &HeaderMap) -> Option<HeaderValue> {
     let value = headers.get(AUTHORIZATION).filter(|value| is_from_client(ctx, &AUTHORIZATION, value))?;
-    let is_password = value.as_bytes().get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"Basic "));
+    let is_password = is_basic_auth(value);
     (is_password && names(ctx, headers).contains(&AUTHORIZATION)).then(|| value.clone())
 }
 
