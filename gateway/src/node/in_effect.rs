@@ -7,12 +7,13 @@ use super::error::StartError;
 use crate::config::Config;
 
 /// Checks that no reloadable key depends on a change that waits for a restart. For example, `proxy.agent_host` would admit
-/// agents without the `proxy.tls.client_cas` that made it valid.
-pub(super) fn validate(started: &Config, next: &Config) -> Result<(), StartError> {
-    let Err(invalid) = merge(started, next).validate() else { return Ok(()) };
+/// agents without the `proxy.tls.client_cas` that made it valid. Returns what will be in effect.
+pub(super) fn validate(started: &Config, next: &Config) -> Result<Config, StartError> {
+    let config = merge(started, next);
+    let Err(invalid) = config.validate() else { return Ok(config) };
     // A program that embeds a node need not validate its configuration, and the restart is not at fault then.
     if next.validate().is_err() {
-        return Ok(());
+        return Ok(config);
     }
     Err(StartError::Setting(format!(
         "this change needs a restart. Until then, keys such as `tls` and `bind_addr` keep their values, and those make \
@@ -22,7 +23,7 @@ pub(super) fn validate(started: &Config, next: &Config) -> Result<(), StartError
 }
 
 /// Restores the keys that need a restart, and that validation or the findings about exposure depend on.
-pub(super) fn merge(started: &Config, next: &Config) -> Config {
+fn merge(started: &Config, next: &Config) -> Config {
     let mut config = next.clone();
     config.proxy.bind_addr = started.proxy.bind_addr.clone();
     config.proxy.redirect_bind_addr = started.proxy.redirect_bind_addr.clone();
@@ -53,7 +54,7 @@ mod tests {
     fn reload(started: &str, next: &str) -> Result<(), String> {
         let [started, next] = [started, next].map(|yaml| serde_yaml::from_str::<Config>(yaml).unwrap());
         assert_eq!(next.validate(), Ok(()));
-        validate(&started, &next).map_err(|error| error.to_string())
+        validate(&started, &next).map(drop).map_err(|error| error.to_string())
     }
 
     #[test]

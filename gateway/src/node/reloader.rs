@@ -55,7 +55,7 @@ impl Reloader {
         if (&before.dynamic.url, before.dynamic.store) != (&config.dynamic.url, config.dynamic.store) {
             return Err(StartError::Setting("dynamic: a change of url or store needs a restart".into()));
         }
-        in_effect::validate(&self.started_with, &config)?;
+        let effective = in_effect::validate(&self.started_with, &config)?;
         let overlay = Overlay::new(config.clone(), running.overlay.document.clone(), &compiler.policies);
         let overlay = Arc::new(overlay.map_err(setting)?);
         let known = running.guards.key_sets();
@@ -79,7 +79,7 @@ impl Reloader {
         weakened_guards(before, &config).iter().for_each(|guard| guard.log("reload"));
         self.admin.events.reload(webhooks);
         self.deletions.save().await;
-        let mut warnings = in_effect::merge(&self.started_with, &config).warnings();
+        let mut warnings = effective.warnings();
         warnings.extend(snapshot.guards.former_key_warning().map(str::to_owned));
         for warning in &warnings {
             warn!("{warning}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use piko_auth::{FetchError, FetchedKeys, Jwks, KeySetError};
-use piko_net::tls::{RootCas, ServerTls};
+use piko_net::tls::{RootCas, ServerTls, TlsError};
 use tokio::time::timeout;
 
 use super::error::StartError;
@@ -39,18 +39,11 @@ impl<'a> TrustFiles<'a> {
         guards: &Guards,
     ) -> Result<TrustFiles<'a>, StartError> {
         for (port, tls) in ports {
-            tls.check_client_cas().map_err(|error| {
-                StartError::Setting(format!(
-                    "client_cas of the {port} port is unusable, so its previous CAs stay trusted (to remove the last CA, \
-                     replace it with another): {error}"
-                ))
-            })?;
+            tls.check_client_cas()
+                .map_err(|error| unusable_cas(&format!("client_cas of the {port} port"), &error))?;
         }
-        if let Some(Err(error)) = peer_roots.map(RootCas::check) {
-            return Err(StartError::Setting(format!(
-                "cluster.peer.tls.client.root_cas is unusable, so its previous CAs stay trusted (to remove the last CA, \
-                 replace it with another): {error}"
-            )));
+        if let Some(roots) = peer_roots {
+            roots.check().map_err(|error| unusable_cas("cluster.peer.tls.client.root_cas", &error))?;
         }
         // A set without keys admits nobody, so it has nothing to withdraw.
         let (in_use, missing): (Vec<_>, Vec<_>) =
@@ -103,6 +96,12 @@ impl<'a> TrustFiles<'a> {
         self.missing.push(set);
         Ok(())
     }
+}
+
+fn unusable_cas(setting: &str, error: &TlsError) -> StartError {
+    StartError::Setting(format!(
+        "{setting} is unusable, so its previous CAs stay trusted (to remove the last CA, replace it with another): {error}"
+    ))
 }
 
 async fn fetch(set: &Jwks) -> Result<FetchedKeys, FetchError> {
