@@ -37,16 +37,20 @@ impl Pool {
         self.factory.shared.env.runtime.spawn(async move {
             let (_ticking, creator) = (pool.runtime.ticking(), pool.clone());
             let create = async move {
-                // A call that finds no instance creates one itself, and so reports a failure.
-                while creator.lacks_spares()
-                    && let Ok(instance) = creator.factory.create().await
-                {
+                while creator.lacks_spares() {
+                    // A call that finds no instance creates one itself, and so reports a failure.
+                    let instance = creator.factory.create().await.ok()?;
                     creator.idle.put(instance);
                     creator.spares.available.notify_one();
                 }
+                Some(())
             };
-            let _ = pool.runtime.run_slow(create).await;
+            let is_complete = matches!(pool.runtime.run_slow(create).await, Ok(Some(())));
             pool.spares.is_preparing.store(false, Relaxed);
+            // A call that took a spare after the last check has left its replacement to this task.
+            if is_complete {
+                pool.prepare_spares();
+            }
         });
     }
 }
