@@ -1,6 +1,7 @@
 //! Keys that hold a secret itself, and the mistake of giving them its path. The text of the path would become the secret,
 //! which anyone can guess.
 
+use std::ffi::OsStr;
 use std::path::Path;
 
 use piko_units::Invalid;
@@ -88,16 +89,38 @@ fn children<'v>(key: &str, value: &'v Value, part: &str) -> Vec<(String, &'v Val
     }
 }
 
-/// Whether the text names a file, or something below a top-level directory. The file may be missing or out of reach.
-/// A random secret in base64 can start with a slash too, but hardly with the name of such a directory.
+/// Whether the text is the path of a file. The file may be missing or out of reach.
 fn is_path(text: &str, file: Option<&Path>) -> bool {
     let text = text.trim();
     let written = text.strip_prefix("file://").unwrap_or(text);
     if paths::resolve(written, file).metadata().is_ok_and(|metadata| !metadata.is_dir()) {
         return true;
     }
-    let top = Path::new(written).ancestors().skip(1).find(|dir| dir.parent() == Some(Path::new("/")));
-    top.is_some_and(Path::is_dir)
+    starts_with_directory(written, file) || is_spelled_like_path(written)
+}
+
+/// Whether the first of several components is an existing directory. A random secret in base64 can contain slashes too,
+/// but hardly starts with the name of one.
+fn starts_with_directory(text: &str, file: Option<&Path>) -> bool {
+    let parents = Path::new(text).ancestors().skip(1);
+    let first = parents.filter(|parent| parent.file_name().is_some()).last();
+    first.and_then(Path::to_str).is_some_and(|first| paths::resolve(first, file).is_dir())
+}
+
+/// Whether the text has the start or the extension of a path. Base64 has no dots, and a JWT has no slashes.
+fn is_spelled_like_path(text: &str) -> bool {
+    // A generated password can start or end with anything, but has other symbols too.
+    if !text.chars().all(|character| character.is_alphanumeric() || "._-~/".contains(character)) {
+        return false;
+    }
+    if ["./", "../", "~/"].iter().any(|start| text.starts_with(start)) {
+        return true;
+    }
+    match Path::new(text).extension().and_then(OsStr::to_str) {
+        Some("key" | "pem") => true,
+        Some("secret" | "token" | "jwt" | "txt") => text.contains('/'),
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -115,6 +138,22 @@ mod tests {
             assert!(is_path(path, Some(&config)), "{path}");
         }
         for secret in ["", "-", "folder", "/q3Zx/Jd0sLr8+Vb1mYc5Tn7Hk2Pw9Ee4Ua6Gi0Of/A=", "//q3Zx", "a\0b"] {
+            assert!(!is_path(secret, Some(&config)), "{secret}");
+        }
+    }
+
+    #[test]
+    fn a_relative_path_needs_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("folder")).unwrap();
+        let config = dir.path().join("server.yaml");
+        for path in ["folder/admin", "./admin", "../admin", "~/admin", "admin.key", "missing/cluster.secret"]
+        {
+            assert!(is_path(path, Some(&config)), "{path}");
+        }
+        for secret in
+            ["q3Zx/Jd0sLr8", "not.a.jwt", "./q3$Zx!Jd0s", "hooks.example.com/T0/B0", "https://a/b.key"]
+        {
             assert!(!is_path(secret, Some(&config)), "{secret}");
         }
     }
