@@ -26,7 +26,7 @@ impl AuthConfig {
         if let Some(Location::File(path)) = Location::of(&self.jwks.endpoint) {
             let text = file::read_text_limited(&path, MAX_SIZE as u64).unwrap_or_default();
             let Ok(set) = parse(text.as_bytes(), MIN_WEAK_RSA_BITS) else { return Vec::new() };
-            return set.0.iter().map(|key| key_hash(&key.key)).collect();
+            return set.0.iter().map(|key| key.hash).collect();
         }
         let Ok(Some(keys)) = Keys::inline(self) else { return Vec::new() };
         keys.hashes()
@@ -37,7 +37,7 @@ impl Verifier {
     /// The hashes of its present keys.
     pub(crate) fn hashes(&self) -> Vec<u64> {
         let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.clone() };
-        jwks.last_keys().iter().flatten().map(|key| key_hash(&key.key)).collect()
+        jwks.last_keys().iter().flatten().map(|key| key.hash).collect()
     }
 
     /// The same, and those of the keys that have left its key set.

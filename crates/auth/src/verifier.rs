@@ -140,7 +140,7 @@ impl Keys {
             Keys::Static { hmac, rsa, ecdsa } => {
                 [hmac, rsa, ecdsa].into_iter().flatten().map(|key| key_hash(key)).collect()
             }
-            Keys::Set(keys) => keys.0.iter().map(|key| key_hash(&key.key)).collect(),
+            Keys::Set(keys) => keys.0.iter().map(|key| key.hash).collect(),
             Keys::Jwks(_) => Vec::new(),
         }
     }

@@ -20,7 +20,7 @@ pub(crate) const MIN_WEAK_RSA_BITS: usize = 1024;
 pub(crate) struct JwksKey {
     pub(crate) key: Arc<DecodingKey>,
     /// See [`key_hash`].
-    hash: u64,
+    pub(crate) hash: u64,
     kid: Option<String>,
     algorithms: Vec<Algorithm>,
 }

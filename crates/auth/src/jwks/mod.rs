@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use super::Denied;
 use super::config::{JwksConfig, KeyError};
-use key_set::{JwksKey, KeySetError, Keys, key_hash, parse};
+use key_set::{JwksKey, KeySetError, Keys, parse};
 use location::Location;
 use source::Source;
 
@@ -126,7 +126,7 @@ impl Jwks {
     /// The hashes of the keys that the set has, followed by those that it has had.
     pub(super) fn hashes_ever(&self) -> Vec<u64> {
         let Some(fetched) = self.fetched.load_full() else { return Vec::new() };
-        let present = fetched.keys.0.iter().map(|key| key_hash(&key.key));
+        let present = fetched.keys.0.iter().map(|key| key.hash);
         present.chain(fetched.removed.iter().copied()).collect()
     }
 
@@ -330,7 +330,7 @@ impl Jwks {
     /// Puts fetched keys into effect, and returns whether that removed a key. A slow fetch does not replace the result of a
     /// later one, which would bring a removed key back.
     pub fn install(&self, mut fetched: FetchedKeys) -> bool {
-        let present: Vec<_> = fetched.keys.0.iter().map(|key| key_hash(&key.key)).collect();
+        let present: Vec<_> = fetched.keys.0.iter().map(|key| key.hash).collect();
         fetched.removed = self.hashes_ever();
         fetched.removed.retain(|hash| !present.contains(hash));
         fetched.removed.truncate(MAX_REMOVED);
