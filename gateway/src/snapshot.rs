@@ -70,18 +70,23 @@ impl Guards {
 
     /// Takes over the keys that the admin port has shared, up to and including the `previous` guards.
     pub(crate) fn inherit_former_keys(&mut self, previous: &Guards) {
-        let mut keys = FormerKeys::clone(&previous.former_keys);
-        for admin in [&previous.operators, &self.operators] {
-            keys.record(admin, &[&previous.clients, &previous.agents]);
-        }
+        let mut keys = previous.shared_keys();
+        keys.record(&self.operators, &[&previous.clients, &previous.agents]);
         self.former_keys = Arc::new(keys);
+    }
+
+    /// The keys that the admin port shares now or has shared.
+    pub(crate) fn shared_keys(&self) -> FormerKeys {
+        let mut keys = FormerKeys::clone(&self.former_keys);
+        keys.record(&self.operators, &[&self.clients, &self.agents]);
+        keys
     }
 
     /// Returns a warning if the admin port keeps a key that another port has given up.
     pub(crate) fn former_key_warning(&self) -> Option<&'static str> {
         self.former_keys.is_left_to(&self.operators, &[&self.clients, &self.agents]).then_some(
-            "admin.auth: still has a key that another port had, so that port's old tokens become admin tokens at the \
-             next restart; replace the key of admin.auth too",
+            "admin.auth: still has a key that another port had, so that port's old tokens are admin tokens on a new \
+             node, or after a restart without data_dir; replace the key of admin.auth too",
         )
     }
 }

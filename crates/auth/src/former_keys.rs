@@ -1,7 +1,9 @@
-//! The keys that the admin port has shared with another port since the node started.
+//! The keys that the admin port has shared with another port.
 //!
 //! Only such sharing tells the tokens of agents and clients from admin tokens without `piko.admin`. So replacing a leaked
 //! key on their port, and not on the admin port, would give its tokens more rights than before.
+
+use serde::{Deserialize, Serialize};
 
 use crate::claims::Claims;
 use crate::guard::Guard;
@@ -11,9 +13,15 @@ use crate::verifier::Verifier;
 /// Maximum number of entries. A tenant's dynamic entry can vary the settings of a key that it shares.
 const MAX_ENTRIES: usize = 4096;
 
-/// The hashes of those keys, each with the settings of the other port.
-#[derive(Clone, Default)]
-pub struct FormerKeys(Vec<(u64, OtherUse)>);
+/// The hashes of those keys, each with the settings of the other port. Nodes store its serialized form.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct FormerKeys(Vec<Entry>);
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Entry {
+    key_hash: u64,
+    other_use: OtherUse,
+}
 
 impl FormerKeys {
     /// Records the keys that `admin` shares with `others`, before those guards are replaced.
@@ -22,12 +30,16 @@ impl FormerKeys {
         if admin_hashes.is_empty() {
             return;
         }
+        // A key that the admin port has given up matters only if it returns, so it makes room first.
+        if self.0.len() >= MAX_ENTRIES {
+            self.0.retain(|entry| admin_hashes.contains(&entry.key_hash));
+        }
         for other in others.iter().flat_map(|guard| guard.verifiers()) {
             for hash in other.hashes_ever() {
                 if !admin_hashes.contains(&hash) {
                     continue;
                 }
-                let entry = (hash, OtherUse::of(other));
+                let entry = Entry { key_hash: hash, other_use: OtherUse::of(other) };
                 if !self.0.contains(&entry) && self.0.len() < MAX_ENTRIES {
                     self.0.push(entry);
                 }
@@ -43,9 +55,9 @@ impl FormerKeys {
         if has_admin_claim(claims) {
             return Ok(());
         }
-        for (hash, other) in &self.0 {
-            if *hash == claims.key_hash
-                && admin.verifiers().any(|admin| other.grants_endpoints(claims, admin))
+        for entry in &self.0 {
+            if entry.key_hash == claims.key_hash
+                && admin.verifiers().any(|admin| entry.other_use.grants_endpoints(claims, admin))
             {
                 return Err(NotAdmin::GrantsEndpoints);
             }
@@ -55,8 +67,10 @@ impl FormerKeys {
 
     /// Whether `admin` still has one of the keys, although none of the `others` does.
     pub fn is_left_to(&self, admin: &Guard, others: &[&Guard]) -> bool {
-        let has =
-            |guard: &Guard, hash: &u64| guard.verifiers().any(|verifier| verifier.hashes().contains(hash));
-        self.0.iter().any(|(hash, _)| has(admin, hash) && !others.iter().any(|other| has(other, hash)))
+        let others = || others.iter().flat_map(|guard| guard.verifiers());
+        self.0.iter().any(|entry| {
+            let has_key = |verifier: &Verifier| verifier.hashes().contains(&entry.key_hash);
+            admin.verifiers().any(has_key) && !others().any(has_key)
+        })
     }
 }

@@ -3,13 +3,14 @@
 //! Admin tokens of earlier releases and of Piko in Go lack the claim. A token without it therefore has all rights,
 //! unless something shows that it was issued for another use.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::claims::Claims;
 use crate::endpoints::EndpointGrant;
 use crate::guard::Guard;
 use crate::jwks::location::Location;
-use crate::token::Validation;
+use crate::token::check_parties;
 use crate::verifier::Verifier;
 
 /// The rights of a token on the admin port. Each includes those before it.
@@ -76,16 +77,18 @@ impl AdminScope {
 }
 
 /// The settings under which another port accepts the tokens of a key.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OtherUse {
-    validation: Validation,
+    issuer: String,
+    audience: String,
     allow_all_endpoints: bool,
 }
 
 impl OtherUse {
     pub(crate) fn of(verifier: &Verifier) -> OtherUse {
         OtherUse {
-            validation: verifier.validation.clone(),
+            issuer: verifier.validation.issuer.clone(),
+            audience: verifier.validation.audience.clone(),
             allow_all_endpoints: verifier.allow_all_endpoints,
         }
     }
@@ -93,7 +96,7 @@ impl OtherUse {
     /// Whether a token that `admin` has admitted is one for endpoints, if that port has its key too.
     pub(crate) fn grants_endpoints(&self, claims: &Claims, admin: &Verifier) -> bool {
         let lists_endpoints = !EndpointGrant::all(claims.json()).is_empty();
-        if self.validation.check_parties(claims.json()).is_ok() {
+        if check_parties(claims.json(), &self.issuer, &self.audience).is_ok() {
             return lists_endpoints || self.allow_all_endpoints;
         }
         // The admin port's own audience vouches for a token that the other port refuses.

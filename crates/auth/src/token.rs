@@ -33,7 +33,6 @@ pub(super) struct Header {
 }
 
 /// The checks on a token's registered claims.
-#[derive(Clone, PartialEq)]
 pub(super) struct Validation {
     /// Empty: any.
     pub(super) audience: String,
@@ -98,19 +97,19 @@ impl Validation {
         if time("nbf")?.is_some_and(|nbf| now + self.nbf_leeway.as_secs_f64() < nbf) {
             return Err(ErrorKind::ImmatureSignature.into());
         }
-        self.check_parties(claims)
+        check_parties(claims, &self.issuer, &self.audience)
     }
 
     /// Whether [`Validation::check`] refuses the token because it has expired.
     pub(super) fn has_expired(&self, claims: &Map<String, Value>, now: f64) -> bool {
         self.check(claims, now).is_err_and(|error| matches!(error.kind(), ErrorKind::ExpiredSignature))
     }
+}
 
-    /// Checks the issuer and the audience.
-    pub(super) fn check_parties(&self, claims: &Map<String, Value>) -> Result<()> {
-        expect(claims, "iss", &self.issuer, ErrorKind::InvalidIssuer)?;
-        expect(claims, "aud", &self.audience, ErrorKind::InvalidAudience)
-    }
+/// Checks the issuer and the audience. An empty one matches any.
+pub(super) fn check_parties(claims: &Map<String, Value>, issuer: &str, audience: &str) -> Result<()> {
+    expect(claims, "iss", issuer, ErrorKind::InvalidIssuer)?;
+    expect(claims, "aud", audience, ErrorKind::InvalidAudience)
 }
 
 /// Checks that the claim is `expected`, or is a list that contains it.

@@ -17,7 +17,7 @@ use super::jwks::key_set::{
 };
 use super::jwks::source::parse_endpoint;
 use super::signature::{is_unreadable_point, rsa_bits};
-use super::token::{Header, Token, Validation};
+use super::token::{Header, Token, Validation, check_parties};
 
 /// Tolerance for `nbf` unless `leeway` is set.
 const DEFAULT_NBF_LEEWAY: Duration = Duration::from_secs(10);
@@ -335,7 +335,7 @@ impl Verifier {
 
     /// See [`Guard::trusts`](super::Guard::trusts).
     pub(super) fn trusts(&self, claims: &Claims) -> bool {
-        if self.validation.check_parties(claims.json()).is_err() {
+        if check_parties(claims.json(), &self.validation.issuer, &self.validation.audience).is_err() {
             return false;
         }
         let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.contains(&claims.key_hash) };

@@ -6,6 +6,7 @@ use piko_store::StoreHandle;
 
 use super::error::{StartError, setting};
 use super::membership;
+use super::shared_keys::SavedSharedKeys;
 use crate::cluster::trust::ClusterKey;
 use crate::config::Config;
 use crate::downstream::pages::Pages;
@@ -57,6 +58,7 @@ pub async fn check_startup(config: &Config) -> Result<(), StartError> {
     let loaded = Loaded::new(&Arc::new(config.clone()), data_dir.as_ref()).await?;
     loaded.tls.between_nodes()?;
     Deletions::load(data_dir.as_ref(), loaded.revocations)?;
+    data_dir.as_ref().map(SavedSharedKeys::load).transpose()?;
     for keys in loaded.guards.key_sets() {
         keys.check_file().await?;
     }

@@ -10,6 +10,7 @@ mod ports;
 pub(crate) mod reload;
 mod reloader;
 mod shared;
+mod shared_keys;
 mod shutdown;
 #[cfg(feature = "simulation")]
 pub mod simulated;
@@ -58,6 +59,7 @@ use check::Loaded;
 use compile::Compiler;
 pub use error::StartError;
 use shared::{Routing, Shared};
+use shared_keys::SavedSharedKeys;
 pub use sockets::LocalAddrs;
 use sockets::{PendingSocket, Sockets, TrafficSockets};
 
@@ -91,6 +93,10 @@ impl Node {
         let Loaded { dynamic, overlay, revocations, mut guards, key, previous_key, tls, webhooks } =
             Loaded::new(&config, data_dir.as_ref()).await?;
         guards.tenants = Arc::new(guards.tenants.next(&overlay));
+        let shared_keys = data_dir.as_ref().map(SavedSharedKeys::load).transpose()?;
+        if let Some(saved) = &shared_keys {
+            guards.former_keys = Arc::new(saved.keys());
+        }
         let keys = [key.as_ref(), previous_key.as_ref()];
         let source = CertificateSource::new(&config.proxy, tls.proxy.clone(), data_dir.clone(), keys);
         let certificates = source.load(&config.proxy).map_err(StartError::Setting)?;
@@ -170,6 +176,9 @@ impl Node {
             let successors = deletions.with_other_keys(&config);
             shared.reservations.release(|id| successors.contains(id));
             background.spawn(saved.run(background.stop.clone()));
+        }
+        if let Some(saved) = shared_keys {
+            background.spawn(saved.run(shared.snapshot.clone(), background.stop.clone()));
         }
         let first = shared.snapshot.load_full();
         deletions.record(&first.guards.tenants, &first.overlay);
@@ -368,6 +377,10 @@ impl Node {
         self.reloader.apply_successions().await;
         if self.sockets.lock().is_some() {
             self.wait_for_configuration().await;
+        }
+        // Which keys the ports share is known only once their key sets have been fetched.
+        if let Some(warning) = self.admin.snapshot.load().guards.former_key_warning() {
+            warn!("{warning}");
         }
         self.listen()?;
         self.admin.proxy_certificates.allow_orders();

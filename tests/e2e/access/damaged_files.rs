@@ -106,16 +106,26 @@ async fn an_agent_refuses_an_included_file_that_has_become_blank() {
 
 #[tokio::test]
 async fn damaged_claims_stop_the_start() {
+    damaged_data_file_stops_the_start("claims.json").await;
+}
+
+#[tokio::test]
+async fn damaged_shared_keys_stop_the_start() {
+    damaged_data_file_stops_the_start("shared_keys.json").await;
+}
+
+async fn damaged_data_file_stops_the_start(name: &str) {
+    let error = format!("{name} is corrupt");
     let dir = Directory::new();
     for contents in ["", r#"{"format":1,"data":[{"host":"shop.exa"#] {
-        let file = dir.write("data/claims.json", contents);
+        let file = dir.write(&format!("data/{name}"), contents);
         let config = dir.config(&json!({ "data_dir": file.parent() }).to_string());
         let mut node = Node::start(piko(), &[], &[&config]);
         assert_eq!(node.program.ended("the node exits").await.code(), Some(78));
-        assert!(node.program.log().contains("claims.json is corrupt"), "{}", node.program.log());
+        assert!(node.program.log().contains(&error), "{}", node.program.log());
         assert_eq!(std::fs::read_to_string(&file).unwrap(), contents);
 
         let checked = run(piko(), &["doctor", "server", &config]);
-        assert!(String::from_utf8_lossy(&checked.stdout).contains("claims.json is corrupt"), "{checked:?}");
+        assert!(String::from_utf8_lossy(&checked.stdout).contains(&error), "{checked:?}");
     }
 }

@@ -5,6 +5,7 @@ use piko_test_support::client::send;
 use piko_test_support::program::Node;
 use piko_test_support::{eventually, within};
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -174,6 +175,48 @@ async fn replacing_a_shared_key_on_one_port_gives_its_tokens_no_admin_rights() {
         assert_eq!(site.status(&agent_token()).await, 403);
     }
     site.node.program.line_with("replace the key of admin.auth too").await;
+}
+
+#[tokio::test]
+async fn a_key_stays_known_as_shared_after_a_restart() {
+    for signal in ["TERM", "KILL"] {
+        let data = tempfile::tempdir().unwrap();
+        let config = |agents: &str| {
+            json!({
+                "data_dir": data.path(),
+                "admin": { "auth": { "hmac_secret_key": KEY }, "open_probes": true },
+                "upstream": { "auth": { "hmac_secret_key": agents } },
+            })
+        };
+        let mut site = Site::start(WorkDir::with(&[]), config(KEY)).await;
+        let file = data.path().join("shared_keys.json");
+        let saved = eventually("the key is saved", || async { std::fs::read_to_string(&file).ok() }).await;
+        assert!(!saved.contains(KEY), "{saved}");
+
+        site.dir.write("server.yaml", &config(OTHER_KEY).to_string());
+        for _ in 0..2 {
+            site.node.program.signal(signal);
+            site.node.program.ended("the node exits").await;
+            site.node.restart();
+            site.node.ready().await;
+            assert_eq!(site.status(&agent_token()).await, 403, "{signal}");
+            assert_eq!(site.status(&sign(json!({}))).await, 200, "an admin token of an earlier release");
+            site.node.program.line_with("replace the key of admin.auth too").await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_first_format_of_shared_keys_is_read() {
+    let digest = Sha256::digest(KEY);
+    let entry = json!({
+        "key_hash": u64::from_be_bytes(digest[..8].try_into().unwrap()),
+        "other_use": { "issuer": "", "audience": "", "allow_all_endpoints": false },
+    });
+    let data = WorkDir::with(&[("shared_keys.json", &json!({ "format": 1, "data": [entry] }).to_string())]);
+    let config = json!({ "data_dir": data.path(), "admin": { "auth": { "hmac_secret_key": KEY } } });
+    let site = Site::start(WorkDir::with(&[]), config).await;
+    assert_eq!(site.status(&agent_token()).await, 403);
 }
 
 #[tokio::test]

@@ -1,8 +1,7 @@
 //! JSON Web Key Set parsing (RFC 7517).
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
@@ -155,7 +154,7 @@ fn same_algorithm(key: KeyAlgorithm, token: Algorithm) -> bool {
     key.to_string() == format!("{token:?}")
 }
 
-/// Identifies a key within this process, whether it came from PEM or from a JWK.
+/// Identifies a key, whether it came from PEM or from a JWK.
 pub(crate) fn key_hash(key: &DecodingKey) -> u64 {
     if key.family() == AlgorithmFamily::Ec {
         return hash(&compressed(key.as_bytes()));
@@ -163,10 +162,11 @@ pub(crate) fn key_hash(key: &DecodingKey) -> u64 {
     hash(rsa_components(key).map_or_else(|| key.as_bytes(), |(modulus, _)| modulus))
 }
 
-/// A hash that is stable within this process.
+/// The first eight bytes of SHA-256. Nodes store the hashes of keys, so this must not change.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
-    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    HASHER.hash_one(bytes)
+    let mut prefix = [0; 8];
+    prefix.copy_from_slice(&Sha256::digest(bytes)[..8]);
+    u64::from_be_bytes(prefix)
 }
 
 /// A curve point in compressed form, whichever form it has (SEC 1, section 2.3.3).
