@@ -1,7 +1,6 @@
 //! Keys that hold a secret itself, and the mistake of giving them its path. The text of the path would become the secret,
 //! which anyone can guess.
 
-use std::ffi::OsStr;
 use std::path::Path;
 
 use piko_units::Invalid;
@@ -92,11 +91,10 @@ fn children<'v>(key: &str, value: &'v Value, part: &str) -> Vec<(String, &'v Val
 /// Whether the text is the path of a file. The file may be missing or out of reach.
 fn is_path(text: &str, file: Option<&Path>) -> bool {
     let text = text.trim();
-    let written = text.strip_prefix("file://").unwrap_or(text);
-    if paths::resolve(written, file).metadata().is_ok_and(|metadata| !metadata.is_dir()) {
+    if paths::resolve(text, file).metadata().is_ok_and(|metadata| !metadata.is_dir()) {
         return true;
     }
-    starts_with_directory(written, file) || is_spelled_like_path(written)
+    starts_with_directory(text, file) || is_spelled_like_path(text)
 }
 
 /// Whether the first of several components is an existing directory. A random secret in base64 can contain slashes too,
@@ -109,18 +107,24 @@ fn starts_with_directory(text: &str, file: Option<&Path>) -> bool {
 
 /// Whether the text has the start or the extension of a path. Base64 has no dots, and a JWT has no slashes.
 fn is_spelled_like_path(text: &str) -> bool {
-    // A generated password can start or end with anything, but has other symbols too.
-    if !text.chars().all(|character| character.is_alphanumeric() || "._-~/".contains(character)) {
-        return false;
-    }
-    if ["./", "../", "~/"].iter().any(|start| text.starts_with(start)) {
+    if text.starts_with("file://") || text.starts_with("$(cat ") {
         return true;
     }
-    match Path::new(text).extension().and_then(OsStr::to_str) {
-        Some("key" | "pem") => true,
-        Some("secret" | "token" | "jwt" | "txt") => text.contains('/'),
-        _ => false,
+    if text.contains("://") {
+        return false;
     }
+    if text.ends_with(".key") || text.ends_with(".pem") {
+        return true;
+    }
+    // A generated password can start like a path, but has other symbols too.
+    if !text.chars().all(|character| character.is_alphanumeric() || "._-~/ ".contains(character)) {
+        return false;
+    }
+    if ["./", "../", "~/", "/secrets/"].iter().any(|start| text.starts_with(start)) {
+        return true;
+    }
+    let has_extension = [".secret", ".token", ".jwt", ".txt", ".json"].iter().any(|end| text.ends_with(end));
+    has_extension && text.contains('/')
 }
 
 #[cfg(test)]
@@ -155,6 +159,21 @@ mod tests {
             ["q3Zx/Jd0sLr8", "not.a.jwt", "./q3$Zx!Jd0s", "hooks.example.com/T0/B0", "https://a/b.key"]
         {
             assert!(!is_path(secret, Some(&config)), "{secret}");
+        }
+    }
+
+    #[test]
+    fn a_path_is_known_behind_a_prefix_or_with_a_space() {
+        for path in [
+            "$(cat /etc/piko/admin)",
+            "$CREDENTIALS_DIRECTORY/admin.key",
+            "@/etc/piko/admin.key",
+            "file:///missing/admin",
+            "/secrets/piko/admin",
+            "./my keys/admin",
+            "keys/admin.json",
+        ] {
+            assert!(is_path(path, None), "{path}");
         }
     }
 }
