@@ -84,7 +84,7 @@ impl Guards {
 
     /// Returns a warning if the admin port keeps a key that another port has given up.
     pub(crate) fn former_key_warning(&self) -> Option<&'static str> {
-        self.former_keys.is_left_to(&self.operators, &[&self.clients, &self.agents]).then_some(
+        self.shared_keys().is_left_to(&self.operators, &[&self.clients, &self.agents]).then_some(
             "admin.auth: still has a key that another port had, so that port's old tokens are admin tokens on a new \
              node, or after a restart without data_dir; replace the key of admin.auth too",
         )

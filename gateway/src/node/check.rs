@@ -58,7 +58,7 @@ pub async fn check_startup(config: &Config) -> Result<(), StartError> {
     let loaded = Loaded::new(&Arc::new(config.clone()), data_dir.as_ref()).await?;
     loaded.tls.between_nodes()?;
     Deletions::load(data_dir.as_ref(), loaded.revocations)?;
-    data_dir.as_ref().map(SavedSharedKeys::load).transpose()?;
+    SavedSharedKeys::load(data_dir.as_ref())?;
     for keys in loaded.guards.key_sets() {
         keys.check_file().await?;
     }

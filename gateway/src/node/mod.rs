@@ -93,10 +93,8 @@ impl Node {
         let Loaded { dynamic, overlay, revocations, mut guards, key, previous_key, tls, webhooks } =
             Loaded::new(&config, data_dir.as_ref()).await?;
         guards.tenants = Arc::new(guards.tenants.next(&overlay));
-        let shared_keys = data_dir.as_ref().map(SavedSharedKeys::load).transpose()?;
-        if let Some(saved) = &shared_keys {
-            guards.former_keys = Arc::new(saved.keys());
-        }
+        let shared_keys = Arc::new(SavedSharedKeys::load(data_dir.as_ref())?);
+        guards.former_keys = Arc::new(shared_keys.keys());
         let keys = [key.as_ref(), previous_key.as_ref()];
         let source = CertificateSource::new(&config.proxy, tls.proxy.clone(), data_dir.clone(), keys);
         let certificates = source.load(&config.proxy).map_err(StartError::Setting)?;
@@ -177,9 +175,7 @@ impl Node {
             shared.reservations.release(|id| successors.contains(id));
             background.spawn(saved.run(background.stop.clone()));
         }
-        if let Some(saved) = shared_keys {
-            background.spawn(saved.run(shared.snapshot.clone(), background.stop.clone()));
-        }
+        background.spawn(shared_keys.clone().run(shared.snapshot.clone(), background.stop.clone()));
         let first = shared.snapshot.load_full();
         deletions.record(&first.guards.tenants, &first.overlay);
         shared.reservations.refresh();
@@ -283,6 +279,7 @@ impl Node {
             compiler: Mutex::new(compiler),
             started_with: config.clone(),
             deletions,
+            shared_keys,
             admin: state.clone(),
             router: shared.routing.router.clone(),
             store,
@@ -379,7 +376,9 @@ impl Node {
             self.wait_for_configuration().await;
         }
         // Which keys the ports share is known only once their key sets have been fetched.
-        if let Some(warning) = self.admin.snapshot.load().guards.former_key_warning() {
+        let guards = self.admin.snapshot.load().guards.clone();
+        self.reloader.shared_keys.save(&guards).await;
+        if let Some(warning) = guards.former_key_warning() {
             warn!("{warning}");
         }
         self.listen()?;

@@ -13,6 +13,7 @@ use tracing::{info, warn};
 use super::compile::Compiler;
 use super::error::{StartError, setting};
 use super::in_effect;
+use super::shared_keys::SavedSharedKeys;
 use super::trust_files::TrustFiles;
 use crate::admin::{self, ReloadEffects};
 use crate::config::Config;
@@ -36,6 +37,7 @@ pub(super) struct Reloader {
     pub(super) admin: Arc<admin::State>,
     pub(super) router: Arc<Router>,
     pub(super) deletions: Deletions,
+    pub(super) shared_keys: Arc<SavedSharedKeys>,
     pub(super) store: Arc<StoreHandle>,
     pub(super) proxy_tls: Option<ServerTls>,
     /// `cluster.peer.tls.client.root_cas`, if links use it.
@@ -79,6 +81,7 @@ impl Reloader {
         weakened_guards(before, &config).iter().for_each(|guard| guard.log("reload"));
         self.admin.events.reload(webhooks);
         self.deletions.save().await;
+        self.shared_keys.save(&snapshot.guards).await;
         let mut warnings = effective.warnings();
         warnings.extend(snapshot.guards.former_key_warning().map(str::to_owned));
         for warning in &warnings {

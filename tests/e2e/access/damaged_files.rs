@@ -106,15 +106,15 @@ async fn an_agent_refuses_an_included_file_that_has_become_blank() {
 
 #[tokio::test]
 async fn damaged_claims_stop_the_start() {
-    damaged_data_file_stops_the_start("claims.json").await;
+    damaged_data_file_stops_the_start("claims.json", "move it away").await;
 }
 
 #[tokio::test]
 async fn damaged_shared_keys_stop_the_start() {
-    damaged_data_file_stops_the_start("shared_keys.json").await;
+    damaged_data_file_stops_the_start("shared_keys.json", "give admin.auth a new key").await;
 }
 
-async fn damaged_data_file_stops_the_start(name: &str) {
+async fn damaged_data_file_stops_the_start(name: &str, advice: &str) {
     let error = format!("{name} is corrupt");
     let dir = Directory::new();
     for contents in ["", r#"{"format":1,"data":[{"host":"shop.exa"#] {
@@ -123,6 +123,7 @@ async fn damaged_data_file_stops_the_start(name: &str) {
         let mut node = Node::start(piko(), &[], &[&config]);
         assert_eq!(node.program.ended("the node exits").await.code(), Some(78));
         assert!(node.program.log().contains(&error), "{}", node.program.log());
+        assert!(node.program.log().contains(advice), "{}", node.program.log());
         assert_eq!(std::fs::read_to_string(&file).unwrap(), contents);
 
         let checked = run(piko(), &["doctor", "server", &config]);

@@ -207,6 +207,36 @@ async fn a_key_stays_known_as_shared_after_a_restart() {
 }
 
 #[tokio::test]
+async fn a_reload_saves_a_shared_key_before_it_reports_success() {
+    let data = tempfile::tempdir().unwrap();
+    let auth = json!({ "hmac_secret_key": KEY });
+    let mut config = json!({ "data_dir": data.path(), "admin": { "auth": auth, "open_probes": true } });
+    let site = Site::start(WorkDir::with(&[]), config.clone()).await;
+    let file = data.path().join("shared_keys.json");
+    assert!(!file.exists(), "no key is shared");
+    config["upstream"] = json!({ "auth": auth });
+    site.dir.write("server.yaml", &config.to_string());
+    reload(&site.node).await;
+    assert!(file.exists());
+}
+
+#[tokio::test]
+async fn a_key_that_leaves_a_set_without_a_reload_causes_the_warning() {
+    let keys = with_key_pair();
+    assert_eq!(keys.run("token key new -a ES256", &[]).code, Some(0));
+    let read = |name: &str| std::fs::read_to_string(keys.path().join(name)).unwrap();
+    keys.write("agents.json", &read("key.jwks.json"));
+    let endpoint = format!("file://{}/agents.json", keys.path().display());
+    let config = json!({
+        "admin": { "auth": { "ecdsa_public_key": read("key.pub") } },
+        "upstream": { "auth": { "jwks": { "endpoint": endpoint, "cache_ttl": "1s" } } },
+    });
+    let site = Site::start(WorkDir::with(&[]), config).await;
+    keys.write("agents.json", &read("new.jwks.json"));
+    site.node.program.line_with("replace the key of admin.auth too").await;
+}
+
+#[tokio::test]
 async fn the_first_format_of_shared_keys_is_read() {
     let digest = Sha256::digest(KEY);
     let entry = json!({
