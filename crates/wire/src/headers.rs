@@ -60,6 +60,9 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// The client's address. A node sets it for HTTP services, and for agents whose TCP services need it.
 pub const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
+/// The prefix that routes or a plugin have removed from the path.
+pub const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+
 /// Headers whose values rarely repeat: the request ID, the trace context (W3C Trace Context) and the response date.
 const UNINDEXED: [&str; 3] = ["x-request-id", "traceparent", "date"];
 
@@ -149,6 +152,11 @@ pub fn strip_trailers(trailers: &mut HeaderMap) {
 /// Whether this is any spelling of `X-Forwarded-*` or `X-Real-IP`, which the operator's proxies set.
 pub fn is_forwarding_header(name: &HeaderName) -> bool {
     has_prefix(name, "x-forwarded-") || is_same_header(name, "x-real-ip")
+}
+
+/// Whether this is any spelling of a header that nodes set.
+pub fn is_set_by_node(name: &HeaderName) -> bool {
+    is_forwarding_header(name) || has_prefix(name, "x-piko-") || is_same_header(name, "x-request-id")
 }
 
 /// Removes the headers that must not be forwarded:
@@ -245,6 +253,14 @@ pub fn join_cookies(headers: &mut HeaderMap) {
     }
     if let Ok(joined) = HeaderValue::from_bytes(&joined) {
         headers.insert(header::COOKIE, joined);
+    }
+}
+
+/// Removes every field whose name matches.
+pub fn remove_if(fields: &mut HeaderMap, predicate: impl Fn(&HeaderName) -> bool) {
+    let names: Vec<_> = fields.keys().filter(|name| predicate(name)).cloned().collect();
+    for name in names {
+        fields.remove(name);
     }
 }
 

@@ -4,6 +4,7 @@
 //! - [`DestinationAddr`] and [`DestinationList`]: the addresses that clients name, and those that are allowed.
 //! - [`headers`]: hop-by-hop rules and the private `x-piko-*` headers.
 //! - [`header_kind`]: the classification of header names that those rules use.
+//! - [`header_log`]: the edits of a request's headers, their authors, and what each recipient gets.
 //! - [`framing`]: request body framing and upgrade validation.
 //! - [`http1`]: decoders for HTTP/1 header sections and bodies.
 //! - [`failure`]: the errors that an agent reports in place of a service's response.
@@ -22,6 +23,7 @@ pub mod framing;
 pub mod grpc;
 pub mod header_alias;
 pub mod header_kind;
+pub mod header_log;
 pub mod headers;
 pub mod http1;
 mod key;
