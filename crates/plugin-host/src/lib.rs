@@ -7,7 +7,7 @@
 //! them. `fairness` and the circuit `breaker` keep one client from failing the others.
 //!
 //! The crate is independent of Pingora and the cluster: the node supplies heads and a [`Directory`], and applies the
-//! edits. No other crate depends on wasmtime.
+//! edits, which [`RequestHooks`] append to its log. No other crate depends on wasmtime.
 
 mod call;
 mod chain;
@@ -39,11 +39,12 @@ pub use contract::head::{
 pub use contract::hooks::Hooks;
 #[doc(hidden)] // The name up to release 0.3.0, in `piko_gateway::plugin_host`.
 pub use contract::overlay::LocalResponse as Answer;
-pub use contract::overlay::{Edit, LocalResponse};
+pub use contract::overlay::LocalResponse;
 pub use contract::released::Hook;
 pub use contract::request_state::RequestState;
 pub use exchange::{
-    BodyError, Checkpoint, Exchange, ForeignSecret, Outcome, ReadBody, Response, Retries, Retry, Rewrite,
+    BodyError, Checkpoint, Exchange, ForeignSecret, Outcome, ReadBody, RequestHooks, Response, Retries,
+    Retry, Rewrite,
 };
 pub use grants::config::{BackendConfig, SecretConfig};
 pub use host::status::PluginStatus;
@@ -54,4 +55,5 @@ pub use load::component::LoadError;
 pub use node::directory::{Directory, SendError};
 pub use node::time::Clock;
 pub use piko_body::BodyStream;
+pub use piko_wire::header_log::Edit;
 pub use remote::{Remote, RemoteError};

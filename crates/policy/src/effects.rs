@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue};
 use piko_wire::EndpointKey;
-use piko_wire::header_alias::is_same_header;
 use serde::Serialize;
 use smol_str::SmolStr;
 
@@ -12,8 +11,6 @@ use crate::auth::file_credential::FileCredential;
 use crate::auth::request::Identity;
 use crate::client_address::Distrust;
 use crate::cors::Cors;
-use crate::credentials::Credentials;
-use crate::head::remove_if;
 use crate::rule::{Decision, Rule};
 use crate::webdav::Selection;
 
@@ -29,19 +26,18 @@ pub(crate) struct Effects {
     pub(crate) selections: Vec<Selection>,
     /// The last endpoint's access rules, or else the client's token, allow the request.
     pub(crate) is_permitted: bool,
-    /// A method of `any_of` or a public route admitted the request.
+    /// A method of `any_of` or a public route has opened the last endpoint, or the one whose grant it has inherited.
     pub(crate) by_policy: bool,
+    /// The request has been at an endpoint that did not permit it, so only its token can permit a plugin's next choice.
+    pub(crate) was_not_permitted: bool,
+    /// An endpoint on the way has required the token, and the token permits it.
+    pub(crate) is_admitted_by_token: bool,
     /// An auth service has seen the query, and must see it again if it changes.
     pub(crate) depends_on_query: bool,
     /// The verified client, and the name of its method.
     pub(crate) identity: Option<(&'static str, Identity)>,
     /// The certificates and passwords that have admitted the request.
     pub(crate) file_credentials: Vec<Arc<FileCredential>>,
-    /// The headers that only an auth service may set.
-    pub(crate) reserved: Vec<HeaderName>,
-    /// Headers from auth services, for the service.
-    pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
-    pub(crate) credentials: Credentials,
     /// The rate limits that have counted the request, each with the endpoint.
     pub(crate) counted: Vec<(SmolStr, EndpointKey)>,
     /// The cookies that renew sessions.
@@ -75,8 +71,6 @@ impl Effects {
 
     /// Takes over a method's result. A later method replaces the identity only if it knows the user.
     pub(crate) fn admit(&mut self, method: &'static str, mut identity: Identity) {
-        self.request_headers.retain(|(name, _)| identity.headers.iter().all(|(new, _)| new != name));
-        self.request_headers.append(&mut identity.headers);
         self.add_cookies(identity.response_headers.drain(..));
         if identity.user.is_some() || self.identity.is_none() {
             self.identity = Some((method, identity));
@@ -88,27 +82,6 @@ impl Effects {
             if !self.response_headers.contains(&cookie) {
                 self.response_headers.push(cookie);
             }
-        }
-    }
-
-    pub(crate) fn reserve<'n>(&mut self, names: impl Iterator<Item = &'n HeaderName>) {
-        for name in names {
-            if !self.reserved.contains(name) {
-                self.reserved.push(name.clone());
-            }
-        }
-    }
-
-    /// Adds the verified identity to the request, in place of the headers that an auth service may set.
-    pub(crate) fn write_identity(&self, headers: &mut HeaderMap) {
-        if !self.reserved.is_empty() {
-            remove_if(headers, |name| self.reserved.iter().any(|reserved| is_same_header(name, reserved)));
-        }
-        if let Some((method, identity)) = &self.identity {
-            identity.write(method, headers);
-        }
-        for (name, value) in &self.request_headers {
-            headers.append(name, value.clone());
         }
     }
 

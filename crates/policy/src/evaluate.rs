@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use http::header::AUTHORIZATION;
+use http::HeaderValue;
 use piko_units::fold_name;
 use piko_wire::EndpointKey;
+use piko_wire::header_log::{Author, Edit, HeaderLog};
+use piko_wire::headers::FORWARDED_PREFIX;
 use smol_str::ToSmolStr as _;
 
 use crate::auth::login;
-use crate::auth::request::{FORWARDED_PREFIX, stripped_prefix};
+use crate::auth::request::stripped_prefix;
 use crate::cors::is_preflight;
-use crate::credentials::Credentials;
 use crate::endpoint::Matched;
 use crate::failure::Failure;
-use crate::head::{edit_headers, set_target};
+use crate::head::set_target;
 use crate::matcher::claims::Claims;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::ResolvedEndpoint;
@@ -21,31 +22,29 @@ use crate::route::{Action, Route};
 use crate::rule::{Decision, Rule};
 use crate::set::PolicySet;
 use crate::state::PolicyState;
-use crate::step::{Check, Context, PolicyStep, Visit};
+use crate::step::{Check, Context, Origin, PolicyStep, TakenRoute, Visit};
 use crate::steps::{STEPS, Stage};
 use crate::webdav;
-
-/// Who chose an endpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    Client,
-    Route,
-    Plugin,
-}
 
 /// Takes one request through the policies. It may be served only if [`PolicyState::permits`] says so afterwards.
 pub struct Evaluation<'a, 'r> {
     set: &'a PolicySet,
     request: &'a mut PolicyRequest<'r>,
     state: &'a mut PolicyState,
+    edits: &'a mut HeaderLog,
     pub(crate) assumed: Option<Assumed<'a>>,
     follows_preflight: bool,
 }
 
 impl<'a, 'r> Evaluation<'a, 'r> {
-    /// Continues from `state`, which is the default for a new request.
-    pub fn new(set: &'a PolicySet, request: &'a mut PolicyRequest<'r>, state: &'a mut PolicyState) -> Self {
-        Evaluation { set, request, state, assumed: None, follows_preflight: false }
+    /// Continues from `state` and `edits`, which are the defaults for a new request.
+    pub fn new(
+        set: &'a PolicySet,
+        request: &'a mut PolicyRequest<'r>,
+        state: &'a mut PolicyState,
+        edits: &'a mut HeaderLog,
+    ) -> Self {
+        Evaluation { set, request, state, edits, assumed: None, follows_preflight: false }
     }
 
     /// Checks a request as the client sent it, and follows its routes. Returns where they lead.
@@ -57,13 +56,12 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         destination: Option<ResolvedEndpoint>,
     ) -> Result<Option<ResolvedEndpoint>, Stop> {
         let head = &self.request.head;
-        self.state.effects.credentials = Credentials::of(&head.headers);
         if self.set.has_logins && head.uri.path().starts_with(piko_login::PATH_PREFIX) {
-            let logins =
-                self.set.logins.as_ref().filter(|_| self.assumed.is_none()).ok_or(Failure::LoginFailed)?;
-            return Err(Stop::Respond(Box::new(
-                Box::pin(login::serve(logins, &self.request.for_auth())).await?,
-            )));
+            let (Some(logins), None) = (&self.set.logins, self.assumed) else {
+                return Err(Failure::LoginFailed.into());
+            };
+            let response = Box::pin(login::serve(logins, &self.request.for_auth(&head.headers))).await?;
+            return Err(Stop::Respond(Box::new(response)));
         }
         let Some(destination) = destination else {
             self.state.checked_target = Some(head.uri.clone());
@@ -85,22 +83,10 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     pub async fn resume(&mut self, mut destination: ResolvedEndpoint) -> Result<ResolvedEndpoint, Stop> {
         if !self.state.covers(&destination.endpoint, self.request.head) {
             self.note_stripped_prefix();
-            let from_plugin = self.authorization_of_plugin();
             destination = self.follow(destination, Origin::Plugin).await?;
-            // An auth service that is asked again must not undo it.
-            if let Some(value) = from_plugin {
-                edit_headers(self.request.head, |headers| headers.insert(AUTHORIZATION, value));
-            }
         }
         self.check_length()?;
         Ok(destination)
-    }
-
-    fn authorization_of_plugin(&self) -> Option<http::HeaderValue> {
-        let (value, effects) = (self.request.head.headers.get(AUTHORIZATION)?, &self.state.effects);
-        let is_copied =
-            effects.request_headers.iter().any(|(name, copied)| name == AUTHORIZATION && copied == value);
-        (!is_copied && !effects.credentials.has_authorization(value)).then(|| value.clone())
     }
 
     /// Passes the steps at each endpoint, until no route forwards the request.
@@ -110,15 +96,17 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         mut origin: Origin,
     ) -> Result<ResolvedEndpoint, Stop> {
         while let Some(route) = self.pass(&destination, origin).await? {
-            (destination, origin) = (self.forward(&route, destination)?, Origin::Route);
+            destination = self.forward(&route, destination)?;
+            origin = Origin::Route;
         }
         if self.follows_preflight {
             return Err(Failure::AccessDenied.into());
         }
-        let (head, effects) = (&mut *self.request.head, &self.state.effects);
-        if effects.identity.is_some() || !effects.reserved.is_empty() {
-            edit_headers(head, |headers| effects.write_identity(headers));
+        self.edits.record_policies_passed();
+        if let Some((method, identity)) = &self.state.effects.identity {
+            identity.record(method, self.edits);
         }
+        let head = &self.request.head;
         self.state.checked = Some((destination.endpoint.clone(), head.method.clone()));
         self.state.checked_target = Some(head.uri.clone());
         Ok(destination)
@@ -139,10 +127,13 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         // Only the wider entries hold rules that an unknown endpoint would meet.
         entries.truncate(hidden.unwrap_or(usize::MAX));
         let inherits = self.inherits(destination, origin, is_internal);
-        self.state.visits.iter_mut().for_each(|(_, visit)| visit.is_current = false);
+        let stays = self.stays_at(destination);
+        for (_, visit) in &mut self.state.visits {
+            visit.is_current = false;
+        }
         let current: Vec<_> = entries.iter().map(|matched| self.visit(*matched, destination)).collect();
-        if !self.state.earlier.tried.is_empty() {
-            edit_headers(self.request.head, |headers| self.state.withhold_copied_headers(headers));
+        if origin != Origin::Client {
+            self.state.mark_foreign_entries(self.edits);
         }
         let PolicyState { visits, effects, .. } = &mut *self.state;
         let mut cx = Context {
@@ -150,13 +141,16 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             destination,
             selects_cors: effects.cors.is_none(),
             effects,
+            edits: self.edits,
             logins: self.set.logins.as_ref(),
             decisions: &self.set.decisions,
             assumed: self.assumed,
-            is_routed: origin == Origin::Route,
+            origin,
             follows_preflight: self.follows_preflight,
             replaces_token: false,
+            has_accepted_token: false,
             inherits,
+            stays,
             hidden_by,
         };
         let mut unused = Visit::default();
@@ -172,37 +166,65 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 }
             }
         }
-        Ok(current.iter().rev().find_map(|at| {
+        for at in &current {
             let visit = &mut visits[*at].1;
-            let route = visit.route.take_if(|route| matches!(route.action, Action::Forward { .. }))?;
-            visit.routes_taken.push(route.clone());
-            Some(route)
-        }))
+            visit.was_not_permitted = !effects.is_permitted;
+            // Such an endpoint spends none of its bandwidth.
+            if visit.was_not_permitted {
+                visit.endpoints.pop();
+            }
+        }
+        Ok(current.iter().rev().find_map(|at| take_route(&mut visits[*at].1, &destination.endpoint)))
     }
 
     /// Whether the operator has let the previous endpoint's clients through to this one.
     fn inherits(&self, destination: &ResolvedEndpoint, origin: Origin, is_internal: bool) -> bool {
-        let (effects, endpoint) = (&self.state.effects, &destination.endpoint);
+        let effects = &self.state.effects;
+        let endpoint = &destination.endpoint;
         match origin {
             Origin::Client => false,
             Origin::Route => is_internal || effects.via.last() == Some(&endpoint.to_smolstr()),
             Origin::Plugin => {
                 let is_same_tenant = self.request.token.admitted.tenant == endpoint.tenant;
-                let stays = self.state.checked.as_ref().is_some_and(|(checked, ..)| checked == endpoint);
-                is_internal && (effects.by_policy && is_same_tenant || effects.is_permitted && stays)
+                is_internal && (effects.by_policy && is_same_tenant || self.stays_at(destination))
             }
         }
+    }
+
+    /// Whether this is the endpoint that has last permitted the request.
+    fn stays_at(&self, destination: &ResolvedEndpoint) -> bool {
+        let is_same =
+            self.state.checked.as_ref().is_some_and(|(checked, _)| *checked == destination.endpoint);
+        is_same && self.state.effects.is_permitted
     }
 
     /// Prepares the entry's progress for this endpoint, and returns its index.
     fn visit(&mut self, Matched { entry, is_exact }: Matched<'_>, destination: &ResolvedEndpoint) -> usize {
         let visits = &mut self.state.visits;
-        let at = visits.iter().position(|(known, _)| Arc::ptr_eq(known, entry)).unwrap_or_else(|| {
-            visits.push((entry.clone(), Visit::default()));
-            visits.len() - 1
-        });
-        let (visit, tenant) = (&mut visits[at].1, destination.endpoint.tenant.as_ref());
-        (visit.is_current, visit.is_exact, visit.route, visit.is_public) = (true, is_exact, None, false);
+        let known = visits.iter().position(|(known, _)| Arc::ptr_eq(known, entry));
+        let at = known.unwrap_or(visits.len());
+        if known.is_none() {
+            visits.push((entry.clone(), Visit { number: at, ..Visit::default() }));
+        }
+        let visit = &mut visits[at].1;
+        // An entry's edits depend on whether it spells the endpoint exactly.
+        let has_other_edits = known.is_some() && visit.is_exact != is_exact;
+        visit.is_current = true;
+        visit.is_exact = is_exact;
+        visit.route = None;
+        visit.is_public = false;
+        if has_other_edits {
+            self.edits.restart(Author::Policy(at));
+        }
+        if known.is_none() || has_other_edits {
+            for step in entry.steps() {
+                step.record_edits(visit, self.edits);
+            }
+        }
+        visit
+            .routes_taken
+            .retain(|taken| !taken.is_inherited || taken.left.as_ref() != Some(&destination.endpoint));
+        let tenant = destination.endpoint.tenant.as_ref();
         // A tenant's own key gives way only to an entry that is written for that tenant.
         visit.replaces_token =
             is_exact && (!self.set.keys.has_own_keys(tenant) || entry.names_tenant(tenant));
@@ -218,20 +240,22 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     fn forward(&mut self, route: &Route, from: ResolvedEndpoint) -> Result<ResolvedEndpoint, Failure> {
         self.record(&route.rule, Decision::Allowed);
         let Action::Forward { endpoint, strip_prefix } = &route.action else { return Ok(from) };
-        let (head, effects) = (&mut *self.request.head, &mut self.state.effects);
+        let effects = &mut self.state.effects;
         if *strip_prefix {
+            let targets = webdav::targets(self.request, self.edits);
+            let head = &mut *self.request.head;
             let (prefix, rest) = route.strip(&head.uri);
             effects.stripped.push_str(prefix);
             effects.restores_prefix |= !prefix.is_empty();
-            for target in webdav::targets(&head.method, &head.headers) {
+            for target in targets {
                 effects
                     .selections
                     .iter()
                     .try_for_each(|made| made.check(&head.method, &target, &effects.stripped))?;
             }
             set_target(head, rest.try_into().map_err(|_| Failure::BadRequest)?)?;
-            head.insert_header(FORWARDED_PREFIX, effects.stripped.as_bytes())
-                .map_err(|_| Failure::BadRequest)?;
+            let stripped = HeaderValue::try_from(&effects.stripped).map_err(|_| Failure::BadRequest)?;
+            self.edits.record(Author::Node, Edit::Set(FORWARDED_PREFIX, stripped));
         }
         effects.via.push(from.endpoint.to_smolstr());
         let Some(name) = endpoint else { return Ok(from) };
@@ -242,22 +266,26 @@ impl<'a, 'r> Evaluation<'a, 'r> {
 
     /// Whether routes would take the request that this preflight announces to an endpoint that has a CORS policy.
     async fn leads_to_cors(&self, destination: &ResolvedEndpoint) -> bool {
-        let (mut head, mut state, claims) =
-            (self.request.head.clone(), PolicyState::default(), Claims::new());
+        let mut head = self.request.head.clone();
+        let mut state = PolicyState::default();
+        let mut edits = HeaderLog::default();
+        let claims = Claims::new();
         let mut request = PolicyRequest { head: &mut head, ..*self.request };
-        let mut trial = Evaluation::new(self.set, &mut request, &mut state);
-        (trial.assumed, trial.follows_preflight) = (Some(Assumed { via: None, claims: &claims }), true);
+        let mut trial = Evaluation::new(self.set, &mut request, &mut state, &mut edits);
+        trial.assumed = Some(Assumed { via: None, claims: &claims });
+        trial.follows_preflight = true;
         matches!(trial.follow(destination.clone(), Origin::Client).await, Err(Stop::Respond(_)))
     }
 
     /// Takes the prefix that a plugin has stripped from `X-Forwarded-Prefix`, if it leads back to the previous path. A
     /// client behind a trusted proxy can send that header too.
     fn note_stripped_prefix(&mut self) {
-        let (head, stripped) = (&self.request.head, &mut self.state.effects.stripped);
-        let prefix = stripped_prefix(&head.headers);
+        let stripped = &mut self.state.effects.stripped;
+        let headers = self.request.headers(self.edits);
+        let prefix = stripped_prefix(&headers);
         let is_same_path = |before: &http::Uri| {
-            let (before, now) =
-                ([stripped.as_str(), before.path()].concat(), [prefix, head.uri.path()].concat());
+            let before = [stripped.as_str(), before.path()].concat();
+            let now = [prefix, self.request.head.uri.path()].concat();
             before.trim_end_matches('/') == now.trim_end_matches('/')
         };
         if self.state.checked_target.as_ref().is_some_and(is_same_path) {
@@ -282,6 +310,15 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
         self.state.effects.note(rule, decision);
     }
+}
+
+/// Takes the entry's route at this endpoint, if that forwards the request.
+fn take_route(visit: &mut Visit, endpoint: &EndpointKey) -> Option<Arc<Route>> {
+    let route = visit.route.take_if(|route| matches!(route.action, Action::Forward { .. }))?;
+    let leaves = matches!(&route.action, Action::Forward { endpoint: Some(to), .. } if to != endpoint.endpoint.as_str());
+    let left = leaves.then(|| endpoint.clone());
+    visit.routes_taken.push(TakenRoute { route: route.clone(), left, is_inherited: false });
+    Some(route)
 }
 
 async fn check(step: &dyn PolicyStep, cx: &mut Context<'_>, visit: &mut Visit) -> Result<(), Stop> {

@@ -1,7 +1,7 @@
 //! Edits of a request head.
 
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, Request, Uri, request};
+use http::{HeaderMap, Request, Uri, request};
 use piko_wire::headers::has_token;
 use pingora_http::RequestHeader;
 
@@ -15,14 +15,6 @@ pub fn edit_headers<T>(head: &mut RequestHeader, edit: impl FnOnce(&mut HeaderMa
     let result = edit(&mut parts.headers);
     *head = parts.into();
     result
-}
-
-/// Removes every field whose name matches.
-pub fn remove_if(fields: &mut HeaderMap, predicate: impl Fn(&HeaderName) -> bool) {
-    let names: Vec<_> = fields.keys().filter(|name| predicate(name)).cloned().collect();
-    for name in names {
-        fields.remove(name);
-    }
 }
 
 /// Replaces the path and query.

@@ -2,8 +2,9 @@
 //! through. The node, `piko explain` and `piko config test` all call this code.
 //!
 //! A [`PolicySet`] is the compiled form of `proxy.endpoints`. [`resolve`] finds a request's tenant and endpoint, and an
-//! [`Evaluation`] takes it through the steps that `steps/mod.rs` lists. What remains to be applied to the request and
-//! its response is kept in a [`PolicyState`]. The crate opens no port, and sees the cluster only through [`Endpoints`].
+//! [`Evaluation`] takes it through the steps that `steps/mod.rs` lists. It appends its edits of the request's headers to
+//! a [`piko_wire::header_log::HeaderLog`], and keeps all else that remains to be applied in a [`PolicyState`]. The crate
+//! opens no port, and sees the cluster only through [`Endpoints`].
 
 mod attempts;
 mod auth;
@@ -12,7 +13,6 @@ mod body;
 mod client_address;
 pub mod config;
 mod cors;
-mod credentials;
 mod effects;
 mod endpoint;
 mod entry;
@@ -37,6 +37,7 @@ mod step;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod token_holder;
 mod webdav;
 
 pub use auth::file_credential::FileCredential;
@@ -65,3 +66,4 @@ pub use rule::Decision;
 pub use set::{PolicySet, Settings};
 pub use simulate::{Simulated, SimulatedRequest, Simulation, Verdict};
 pub use state::PolicyState;
+pub use token_holder::name_token_holder;

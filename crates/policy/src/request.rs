@@ -1,8 +1,11 @@
 //! A request as policies see it, and their reasons to stop it.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use piko_wire::Protocol;
+use piko_wire::header_log::{HeaderLog, Recipient};
 use pingora_http::RequestHeader;
 
 use crate::auth::request::AuthRequest;
@@ -14,7 +17,7 @@ use crate::resolve::destination::Endpoints;
 
 /// A real or simulated request.
 pub struct PolicyRequest<'a> {
-    /// Routes and authentication edit it.
+    /// Routes edit its target. Its headers are the client's, and stay unchanged.
     pub head: &'a mut RequestHeader,
     /// As sent, with its port.
     pub host: &'a str,
@@ -67,8 +70,21 @@ impl From<Failure> for Stop {
 }
 
 impl PolicyRequest<'_> {
-    pub(crate) fn for_auth(&self) -> AuthRequest<'_> {
-        let PolicyRequest { host, is_secure, client, certificates, .. } = *self;
-        AuthRequest { head: self.head, host, is_secure, client: client.ip(), certificates }
+    /// The headers that a policy's rules read after these edits.
+    pub(crate) fn headers(&self, edits: &HeaderLog) -> Cow<'_, HeaderMap> {
+        edits.borrowed_view(&self.head.headers, Recipient::Policy)
+    }
+
+    /// The request for an authentication method that gets these headers.
+    pub(crate) fn for_auth<'h>(&'h self, headers: &'h HeaderMap) -> AuthRequest<'h> {
+        AuthRequest {
+            method: &self.head.method,
+            uri: &self.head.uri,
+            headers,
+            host: self.host,
+            is_secure: self.is_secure,
+            client: self.client.ip(),
+            certificates: self.certificates,
+        }
     }
 }

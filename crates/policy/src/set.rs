@@ -177,6 +177,15 @@ impl PolicySet {
         self.lookup(&destination.endpoint, destination.is_under_wildcard())
     }
 
+    /// Whether this `Authorization` value is a password for the destination's policy. This verifies nothing.
+    pub fn expects_password(
+        &self,
+        destination: &ResolvedEndpoint,
+        authorization: &http::HeaderValue,
+    ) -> bool {
+        self.policy_of(destination).owns(authorization)
+    }
+
     /// The protocols that Go agents of the endpoint are served for.
     pub fn protocols(&self, endpoint: &EndpointKey, hooks: PluginHooks) -> Served {
         let is_target = !self.route_targets.matching(&fold_name(&endpoint.to_smolstr())).is_empty();

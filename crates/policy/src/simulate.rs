@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use futures_util::FutureExt as _;
 use piko_tunnel::handshake::TCP_PATH;
+use piko_wire::header_log::HeaderLog;
 use piko_wire::{DestinationAddr, EndpointKey, Protocol, TenantId, framing, headers};
 use pingora_http::RequestHeader;
 use serde::Serialize;
@@ -208,7 +209,8 @@ impl Simulation<'_> {
         let result = bound.map_err(Stop::Fail).and_then(|(token, mut destination)| {
             if self.set.has_policies() {
                 let mut policy_request = self.request(&mut head, host, protocol, &token, &client);
-                let mut evaluation = Evaluation::new(self.set, &mut policy_request, &mut state);
+                let mut edits = HeaderLog::default();
+                let mut evaluation = Evaluation::new(self.set, &mut policy_request, &mut state, &mut edits);
                 evaluation.assumed = Some(Assumed { via, claims: &request.claims });
                 destination = evaluation.start(destination).now_or_never().ok_or(Failure::Internal)??;
             }

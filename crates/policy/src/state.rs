@@ -16,7 +16,6 @@ use crate::config::CompressSettings;
 use crate::effects::Effects;
 use crate::entry::Entry;
 use crate::rule::{Decision, Rule};
-use crate::set::PolicySet;
 use crate::step::{PolicyStep, Visit};
 
 /// Filled by an [`crate::Evaluation`], and applied by the node as it forwards the request.
@@ -29,17 +28,8 @@ pub struct PolicyState {
     pub(crate) checked: Option<(EndpointKey, Method)>,
     /// Also set for a request that named no endpoint.
     pub(crate) checked_target: Option<Uri>,
-    pub(crate) earlier: Earlier,
-}
-
-/// What the earlier attempts of a request have left behind.
-#[derive(Clone, Default)]
-pub(crate) struct Earlier {
-    /// The entries of the endpoints that they have tried.
+    /// The entries of the endpoints that earlier attempts have tried.
     pub(crate) tried: Vec<Arc<Entry>>,
-    /// The headers that their entries replace or remove, and that their auth services have reserved after the
-    /// checkpoint. A fallback that was skipped counts too.
-    pub(crate) replaced: Vec<HeaderName>,
 }
 
 impl PolicyState {
@@ -73,20 +63,14 @@ impl PolicyState {
         self.effects.is_permitted && self.covers(endpoint, head)
     }
 
+    /// Whether the token or a policy permits the endpoint that was checked last.
+    pub fn is_permitted(&self) -> bool {
+        self.effects.is_permitted
+    }
+
     /// Whether a method of `any_of` has verified the client.
     pub(crate) fn has_identity(&self) -> bool {
         self.effects.identity.is_some()
-    }
-
-    /// Whether a guard on the request's way has headers that only its auth service may set.
-    pub fn has_reserved_headers(&self) -> bool {
-        !self.effects.reserved.is_empty()
-    }
-
-    /// Adds the headers that the entries of any attempt replace or remove.
-    pub fn add_replaced_headers(&self, names: &mut Vec<HeaderName>) {
-        names.extend(self.effects.reserved.iter().chain(&self.earlier.replaced).cloned());
-        self.steps().for_each(|(step, _)| step.add_replaced_headers(names));
     }
 
     /// Whether the request is still the one that was last checked.
@@ -139,19 +123,6 @@ impl PolicyState {
         chain.has_filters().then(|| Box::new(chain))
     }
 
-    /// The client's own `Authorization` or `Cookie`, which the request may no longer have.
-    pub fn credential(&self, name: HeaderName) -> Option<&HeaderValue> {
-        self.effects.credentials.get(name).next()
-    }
-
-    /// Removes the credentials that are for the node, before plugins see a request.
-    pub fn remove_credentials(&self, set: &PolicySet, headers: &mut HeaderMap) {
-        self.effects.credentials.remove_password(headers);
-        if set.has_logins {
-            piko_login::strip_cookies(headers);
-        }
-    }
-
     /// Records that a listener's policy has identified the user.
     pub(crate) fn admit(&mut self, identity: Identity) {
         self.effects.admit("login", identity);
@@ -179,11 +150,11 @@ impl PolicyState {
         self.effects.response_headers
     }
 
-    /// Removes the client's password from the upstream request, and applies the steps' edits.
-    pub fn edit_request(&self, headers: &mut HeaderMap) {
-        self.effects.credentials.remove_password(headers);
-        let steps = self.steps().filter(|(_, visit)| !visit.is_withheld);
-        steps.for_each(|(step, visit)| step.edit_request(visit, headers));
+    /// Undoes the policies' edits of an earlier response, where the upstream request echoes them.
+    pub fn restore_echoed_values(&self, headers: &mut HeaderMap) {
+        for (step, _) in self.steps() {
+            step.restore_echoed_values(headers);
+        }
     }
 
     /// Puts the prefix that routes have stripped back into the URLs and cookies of an upstream's response.

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderValue};
 use piko_auth::RevocationList;
 use piko_body::BodyStream;
 use piko_login::Logins;
 use piko_store::StoreHandle;
 use piko_units::Invalid;
 use piko_wire::EndpointKey;
+use piko_wire::header_log::HeaderLog;
 use pingora_http::ResponseHeader;
 use prometheus::IntCounterVec;
 
@@ -57,11 +58,11 @@ pub(crate) trait PolicyStep: Send + Sync {
         None
     }
 
-    /// Edits the head of the upstream request.
-    fn edit_request(&self, _: &Visit, _: &mut HeaderMap) {}
+    /// Records its edits of the request's headers, as soon as its entry matches.
+    fn record_edits(&self, _: &Visit, _: &mut HeaderLog) {}
 
-    /// Adds the request headers that those edits replace or remove.
-    fn add_replaced_headers(&self, _: &mut Vec<HeaderName>) {}
+    /// Undoes the step's own edits of an earlier response, where the upstream request echoes them.
+    fn restore_echoed_values(&self, _: &mut HeaderMap) {}
 
     /// Edits the head of a response, also of one that the node generates.
     fn edit_response(&self, _: &mut ResponseHeader) {}
@@ -117,25 +118,37 @@ pub(crate) struct Source<'a> {
     pub(crate) loaded: Option<&'a mut Loaded>,
 }
 
+/// The party that has chosen an endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Client,
+    Route,
+    Plugin,
+}
+
 /// A request at one endpoint.
 pub(crate) struct Context<'a> {
     pub(crate) request: &'a PolicyRequest<'a>,
     pub(crate) destination: &'a ResolvedEndpoint,
     pub(crate) effects: &'a mut Effects,
+    pub(crate) edits: &'a mut HeaderLog,
     pub(crate) logins: Option<&'a Logins>,
     pub(crate) decisions: &'a IntCounterVec,
     /// Set in a simulation, in which a step does no I/O and consumes no quota.
     pub(crate) assumed: Option<Assumed<'a>>,
-    /// A route led here.
-    pub(crate) is_routed: bool,
+    pub(crate) origin: Origin,
     /// The request is a preflight on its way to an endpoint that responds to it. It skips authentication.
     pub(crate) follows_preflight: bool,
     /// No earlier endpoint has a CORS policy.
     pub(crate) selects_cors: bool,
     /// A policy of this endpoint has taken the place of `proxy.auth`.
     pub(crate) replaces_token: bool,
+    /// The method `token` of this endpoint's `any_of` has accepted the client's token.
+    pub(crate) has_accepted_token: bool,
     /// The operator has let the previous endpoint's clients through to this one.
     pub(crate) inherits: bool,
+    /// The request was already at this endpoint, which permitted it. Only its path or method has changed.
+    pub(crate) stays: bool,
     /// The rule that hides the endpoint from this request.
     pub(crate) hidden_by: Option<&'a Rule>,
 }
@@ -143,6 +156,8 @@ pub(crate) struct Context<'a> {
 /// The progress of a request through one entry.
 #[derive(Clone, Default)]
 pub(crate) struct Visit {
+    /// The entry's number among those that the request has met, which identifies it as an author of header edits.
+    pub(crate) number: usize,
     /// The entry spells the endpoint's name exactly. Otherwise it may restrict the request, but must grant nothing.
     pub(crate) is_exact: bool,
     /// The entry may take the place of the token that the endpoint's tenant requires.
@@ -151,19 +166,25 @@ pub(crate) struct Visit {
     pub(crate) endpoints: Vec<EndpointKey>,
     /// It matches the current endpoint.
     pub(crate) is_current: bool,
-    /// It contributes no headers to this attempt: see [`crate::attempts`].
-    pub(crate) is_withheld: bool,
-    /// The headers from its auth service.
-    pub(crate) copied: Vec<(HeaderName, HeaderValue)>,
+    /// The last endpoint that it has matched did not permit the request.
+    pub(crate) was_not_permitted: bool,
     /// The route that matches at the current endpoint.
     pub(crate) route: Option<Arc<Route>>,
-    /// Routes that have forwarded the request. Each does so only once, which rules out loops.
-    pub(crate) routes_taken: Vec<Arc<Route>>,
+    /// Routes that have forwarded the request. Each does so only once in an attempt, which rules out loops.
+    pub(crate) routes_taken: Vec<TakenRoute>,
     pub(crate) is_public: bool,
     /// By a method that depends on neither the endpoint, the path nor the method.
     pub(crate) is_authenticated: bool,
-    /// The request headers that an auth service first allowed.
-    pub(crate) first_headers: Option<Box<HeaderMap>>,
+}
+
+/// A route that has forwarded the request.
+#[derive(Clone)]
+pub(crate) struct TakenRoute {
+    pub(crate) route: Arc<Route>,
+    /// The endpoint that it has led away from. It is `None` if the route has only stripped a prefix.
+    pub(crate) left: Option<EndpointKey>,
+    /// It was taken before the checkpoint of this attempt, so it applies again if the request returns to that endpoint.
+    pub(crate) is_inherited: bool,
 }
 
 impl Source<'_> {

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, Method};
+use http::Method;
+use piko_wire::header_log::HeaderLog;
 use piko_wire::path::{self, Matching, RequestPath};
 use piko_wire::rewrite::Url;
 
 use crate::failure::Failure;
+use crate::request::PolicyRequest;
 use crate::route::{Action, Route};
 
 /// An entry's choice among its routes, kept because a later route may strip a prefix.
@@ -19,10 +21,10 @@ pub(crate) struct Selection {
 }
 
 /// The paths that the request may write to. A service may or may not remove a query.
-pub(crate) fn targets(method: &Method, headers: &HeaderMap) -> Vec<String> {
+pub(crate) fn targets(request: &PolicyRequest<'_>, edits: &HeaderLog) -> Vec<String> {
     let mut targets = Vec::new();
-    if ["COPY", "MOVE"].iter().any(|name| name.eq_ignore_ascii_case(method.as_str())) {
-        for named in headers.get_all("destination") {
+    if ["COPY", "MOVE"].iter().any(|name| name.eq_ignore_ascii_case(request.head.method.as_str())) {
+        for named in request.headers(edits).get_all("destination") {
             let named = String::from_utf8_lossy(named.as_bytes());
             let target =
                 Url::parse(&named).filter(|url| !url.scheme.is_empty()).map_or(&*named, |url| url.rest);

@@ -65,7 +65,7 @@ pub(crate) fn log(
     let plugin_fields = log.show(Field::PluginFields, || plugin_fields(ctx)).flatten();
     let rule = log.show(Field::Rule, || decision.map(|(rule, _)| rule.as_str())).flatten();
     let enforced = rule.and(is_dry_run.then_some(false));
-    let user = log.show(Field::User, || ctx.policy.as_ref()?.user()).flatten();
+    let user = log.show(Field::User, || ctx.user()).flatten();
     let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();
     let gone_s = log.show(Field::GoneS, || ctx.gone.map(|gone| gone.as_secs())).flatten();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use http::HeaderValue;
 use piko_auth::Claims;
 use piko_body::BodyStream;
 use piko_policy::{AsSent, ResolvedEndpoint, Token};
@@ -46,6 +47,8 @@ pub(super) struct Admitted {
     pub(super) body: Option<Box<BodyStream>>,
     /// For the policy of the listener.
     pub(super) as_sent: AsSent,
+    /// The client's password, if it is withheld from the service but a listener may check it.
+    pub(super) password: Option<HeaderValue>,
     /// The client's token, and the tenant that it was verified for. The request ends when either is withdrawn.
     pub(super) token: Option<(Box<Claims>, Option<TenantId>)>,
 }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderValue};
 use piko_body::BodyStream;
-use piko_plugin_host::{Edit, Exchange};
+use piko_plugin_host::Exchange;
 use piko_policy::config::CompressSettings;
 use piko_policy::share::Share;
 use piko_policy::{Body, PolicyState};
 use piko_telemetry::traces::Recording;
+use piko_wire::header_log::HeaderLog;
 use piko_wire::{EndpointKey, Protocol};
 use pingora_http::RequestHeader;
 use smol_str::SmolStr;
@@ -53,8 +54,10 @@ pub(crate) struct RequestContext {
     pub(super) reroutes: Option<Box<Reroutes>>,
     /// The client's `Accept-Encoding`, if a plugin has edited it.
     pub(super) accept_encoding: Option<Box<HeaderMap>>,
-    /// The plugins' edits of the request headers, in the present attempt.
-    pub(super) plugin_edits: Vec<Edit>,
+    /// The edits of the request headers, with their authors.
+    pub(super) edits: HeaderLog,
+    /// The subject of the token, if that alone has admitted the request.
+    pub(super) token_holder: Option<SmolStr>,
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
     /// The endpoint and its listener, for logs and metrics.
@@ -110,7 +113,8 @@ impl RequestContext {
             plugins: None,
             reroutes: None,
             accept_encoding: None,
-            plugin_edits: Vec::new(),
+            edits: HeaderLog::default(),
+            token_holder: None,
             plugin: None,
             endpoint: None,
             listener: None,
@@ -146,8 +150,9 @@ impl RequestContext {
             head: head.clone(),
             framing: self.head.body,
             port: self.head.destination.clone(),
-            accept_encoding: self.accept_encoding.clone(),
-            plugin_edits: self.plugin_edits.clone(),
+            accept_encoding: None,
+            edits: self.edits.clone(),
+            token_holder: None,
             policy: self.policy.clone(),
             endpoint: None,
             listener: None,
@@ -162,7 +167,8 @@ impl RequestContext {
         swap(&mut saved.framing, &mut self.head.body);
         swap(&mut saved.port, &mut self.head.destination);
         swap(&mut saved.accept_encoding, &mut self.accept_encoding);
-        swap(&mut saved.plugin_edits, &mut self.plugin_edits);
+        swap(&mut saved.edits, &mut self.edits);
+        swap(&mut saved.token_holder, &mut self.token_holder);
         swap(&mut saved.policy, &mut self.policy);
         swap(&mut saved.endpoint, &mut self.endpoint);
         swap(&mut saved.listener, &mut self.listener);
@@ -187,13 +193,9 @@ impl RequestContext {
         self.policy.as_ref()?.body_filters(body)
     }
 
-    /// The headers that plugins and policies replace or remove, in any attempt.
-    pub(super) fn guarded_headers(&self) -> Vec<HeaderName> {
-        let earlier = self.plugins.iter().flat_map(|plugins| plugins.replaced_earlier());
-        let mut names =
-            Vec::from_iter(self.plugin_edits.iter().filter_map(Edit::replaced).chain(earlier).cloned());
-        self.policy.iter().for_each(|state| state.add_replaced_headers(&mut names));
-        names
+    /// The verified user.
+    pub(super) fn user(&self) -> Option<&str> {
+        self.policy.as_ref().and_then(|state| state.user()).or(self.token_holder.as_deref())
     }
 
     pub(super) fn compression(&self) -> Option<&CompressSettings> {

@@ -37,8 +37,7 @@ use super::forward::Forward;
 use super::gateway::Gateway;
 use super::local_reply::LocalReply;
 use super::readmission::Rerouted;
-use super::reroutes::replaced;
-use super::{access_log, aliases, distrust, trace};
+use super::{access_log, distrust, trace};
 use crate::downstream::client::Client;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::{self, ClientInfo};
@@ -153,6 +152,7 @@ impl ProxyHttp for Gateway {
         let mut request = Admission::identify(self, session, ctx).await.map_err(Failure::into_error)?;
         // Admission can wait out an outage of its auth service. It is not canceled, so that a failed login still counts.
         let admitted = client.watch_during(pin!(admit(&mut request)), &mut has_left).await;
+        request.finish();
         match admitted {
             Ok(_) if has_left => return Err(Failure::ClientClosed.into_error()),
             Ok(admitted) => ctx.admitted = Some(admitted),
@@ -202,18 +202,13 @@ impl ProxyHttp for Gateway {
         ctx: &mut Self::CTX,
     ) -> Result<()> {
         edit_headers(request, |headers| {
-            if let Some(reroutes) = &ctx.reroutes {
-                replaced::remove(ctx, headers, reroutes.password.as_ref());
-            }
-            if ctx.policy.is_some() || ctx.reroutes.is_some() {
-                aliases::remove(ctx, headers, &ctx.guarded_headers());
-            }
             ctx.client_info.set_forwarded_headers(headers, ctx.head.host(), ctx.connection.as_deref());
             if ctx.head.protocol() == Protocol::Tcp {
                 ctx.client_info.set_real_ip(headers);
             }
             if let Some(state) = &ctx.policy {
-                state.edit_request(headers);
+                ctx.edits.apply_policy_edits(headers);
+                state.restore_echoed_values(headers);
             }
         });
         Ok(())

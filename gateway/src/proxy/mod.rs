@@ -2,6 +2,7 @@
 //!
 //! - [`admission`] decides whether a request is served, and by which endpoint.
 //! - [`filter`] has the plugins' hooks and the node's own edits of heads.
+//! - [`views`] gives plugins and the service their headers, from the log of edits.
 //! - [`forward`] exchanges the request and response with an upstream.
 //! - [`readmission`] returns it to one of the checkpoints in [`reroutes`], for a retry or a fallback.
 //! - [`local_reply`] builds this node's own responses.
@@ -24,4 +25,5 @@ mod local_reply;
 mod readmission;
 mod reroutes;
 mod trace;
+mod views;
 pub(crate) mod worker;

@@ -6,10 +6,10 @@ use futures_util::future::BoxFuture;
 use http::{StatusCode, header};
 use piko_body::{BodyStream, metadata};
 use piko_plugin_host::{Exchange, Retry};
-use piko_policy::head::edit_headers;
 use piko_policy::{Failure, ListenerGuard, ResolvedEndpoint, Stop};
 use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
+use piko_wire::header_log::{Author, Edit, PasswordOwner};
 use pingora_error::{Error, Result};
 use smol_str::ToSmolStr as _;
 
@@ -91,8 +91,7 @@ impl Forward<'_> {
         if reroutes.has_password.take().unwrap_or_else(is_checked)
             && !ListenerGuard::FAILURES.contains(&failure)
         {
-            let sent = self.session.req_header().headers.get(header::AUTHORIZATION);
-            reroutes.password = reroutes.password.take().or_else(|| sent.cloned());
+            self.ctx.edits.claim_password(PasswordOwner::Listener);
         }
     }
 
@@ -143,8 +142,8 @@ impl Forward<'_> {
         if let Some((own, skipped)) = self.ctx.policy.as_mut().zip(previous.request.policy) {
             own.keep_effects_of(&skipped);
         }
+        self.ctx.edits.keep_effects_of(&previous.request.edits);
         if let Some(skipped) = self.ctx.plugins.replace(Box::new(previous.exchange)) {
-            self.ctx.plugins.iter_mut().for_each(|own| own.keep_replaced_by(&skipped));
             skipped.abandon(stop.status());
         }
         let reroutes = reroutes(self.ctx)?;
@@ -195,18 +194,19 @@ impl Forward<'_> {
         ctx.plugins = Some(Box::new(exchange.fork(&checkpoint.plugins, &endpoint.to_smolstr())));
         let (mut request, cookies) = (checkpoint.request.clone(), reroutes.cookies.clone());
         ctx.swap(session.req_header_mut(), &mut request);
-        edit_headers(session.req_header_mut(), |headers| {
-            if let Some((state, abandoned)) = ctx.policy.as_mut().zip(request.policy.as_ref()) {
-                state.follow_attempt(abandoned, headers);
-                state.keep_cookies(cookies);
+        ctx.edits = request.edits.fork(ctx.edits.position());
+        if let Some((state, abandoned)) = ctx.policy.as_mut().zip(request.policy.as_ref()) {
+            state.follow_attempt(abandoned, &mut ctx.edits);
+            state.keep_cookies(cookies);
+        }
+        if !with_body {
+            ctx.head.body = Framing::Absent;
+            for name in
+                [header::CONTENT_LENGTH, header::CONTENT_ENCODING].into_iter().chain(metadata::DIGESTS)
+            {
+                ctx.edits.record(Author::Node, Edit::Remove(name));
             }
-            if !with_body {
-                ctx.head.body = Framing::Absent;
-                let stale =
-                    [header::CONTENT_LENGTH, header::CONTENT_ENCODING].into_iter().chain(metadata::DIGESTS);
-                stale.for_each(|name| drop(headers.remove(name)));
-            }
-        });
+        }
         Ok((Previous { request, exchange: *exchange, endpoint }, body))
     }
 
@@ -219,11 +219,12 @@ impl Forward<'_> {
         let pending = Pending { client: reroutes(self.ctx)?.client.clone(), destination, body: Some(body) };
         let mut request = Admission::resume(self.gateway, self.session, self.ctx, pending);
         let admitted = self.client.watch_during(pin!(admit(&mut request)), &mut self.has_client_left).await;
+        request.finish();
         // The next fallback needs it.
         if let Some(body) = request.into_body() {
             self.body = RequestBody::of(Some(body), self.ctx);
         }
-        admitted.inspect_err(|_| wasm::request::hide_replaced_headers(self.ctx))
+        admitted
     }
 
     /// Ends the previous attempt, whose response had this status, and releases its permit.

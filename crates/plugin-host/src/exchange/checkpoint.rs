@@ -3,11 +3,13 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::StatusCode;
+use piko_wire::header_log::Position;
 
-use super::additions::{Additions, ForeignSecret, Owner, Tried};
 use super::retry::{Retries, Retry};
-use super::state::Exchange;
+use super::state::{Exchange, OwnLog};
+use super::target::TargetAdditions;
+use super::way::{Owner, Way};
 use crate::call::subject::{Retryable, Subject};
 use crate::contract::head::{Completion, RequestHead};
 
@@ -17,8 +19,10 @@ pub struct Checkpoint {
     matched: u64,
     head: Option<Arc<RequestHead>>,
     response_edits: usize,
-    additions: Additions,
-    owner: Owner,
+    way: Way,
+    additions: TargetAdditions,
+    own_log: Position,
+    pub(super) owner: Owner,
 }
 
 impl Exchange {
@@ -34,7 +38,9 @@ impl Exchange {
             matched: self.matched,
             head: self.head.clone(),
             response_edits: self.response_edits.len(),
+            way: self.way.clone(),
             additions: self.additions.clone(),
+            own_log: self.own_log.as_ref().map(|own| own.edits.position()).unwrap_or_default(),
             owner: retrier.map_or(Owner::Fallbacks(self.last), Owner::Retrier),
         }
     }
@@ -58,10 +64,19 @@ impl Exchange {
             Arc::make_mut(head).state.clone_from(&latest.state);
         }
         let mut fork = self.chain.clone().start();
-        (fork.visited, fork.matched, fork.head) = (checkpoint.visited, checkpoint.matched, head);
+        fork.visited = checkpoint.visited;
+        fork.matched = checkpoint.matched;
+        fork.head = head;
         fork.response_edits = self.response_edits.iter().take(checkpoint.response_edits).cloned().collect();
-        fork.additions = checkpoint.additions.after(checkpoint.owner, &self.additions, tried);
-        (fork.started, fork.written, fork.last) = (self.started, self.written.clone(), self.last);
+        fork.way = checkpoint.way.fork(checkpoint.owner, &self.way, tried);
+        fork.additions = checkpoint.additions.fork(&self.additions);
+        if let Some(own) = &self.own_log {
+            let edits = own.edits.fork(checkpoint.own_log);
+            fork.own_log = Some(Box::new(OwnLog { client_headers: own.client_headers.clone(), edits }));
+        }
+        fork.started = self.started;
+        fork.written = self.written.clone();
+        fork.last = self.last;
         fork
     }
 
@@ -83,60 +98,20 @@ impl Exchange {
         self.complete(Completion { status: status.as_u16(), error, bytes_in: 0, bytes_out: 0, duration_ms });
     }
 
-    /// Whether anything may have to be withheld.
+    /// Whether this is a retry or a fallback.
     pub fn follows_attempt(&self) -> bool {
-        !self.additions.tried.is_empty()
+        self.way.follows_attempt()
     }
 
     /// Whether an earlier attempt has gone to this endpoint, or a router has chosen it for one.
     pub fn has_tried(&self, endpoint: &str) -> bool {
-        self.additions.tried.iter().flat_map(Tried::names).any(|tried| tried == endpoint)
-    }
-
-    /// Takes out of a request for `endpoint` what plugins have added for the endpoints that were tried before. Returns
-    /// the new target, if that changes.
-    ///
-    /// # Errors
-    /// If that is not possible, so that the request must not be sent.
-    pub fn withhold(
-        &mut self,
-        endpoint: &str,
-        headers: &mut HeaderMap,
-        target: &str,
-    ) -> Result<Option<String>, ForeignSecret> {
-        self.additions.withhold(&self.chain, endpoint, headers, target)
+        self.way.has_tried(endpoint)
     }
 
     /// Whether the last plugin has run only for an earlier endpoint on the way than this one, and has not started the
     /// attempt.
     pub fn is_last_for_earlier_endpoint(&self, endpoint: Option<&str>) -> bool {
-        self.additions.owner != Some(Owner::Retrier(self.last))
-            && !self.chain.plugins[self.last].matches(endpoint)
-    }
-
-    /// Remembers the headers that plugins have replaced or removed for a fallback that was then skipped.
-    pub fn keep_replaced_by(&mut self, skipped: &Exchange) {
-        self.additions.keep_replaced_by(&skipped.additions);
-    }
-
-    /// The headers that plugins have replaced or removed in other attempts, but not in this one.
-    pub fn replaced_earlier(&self) -> impl Iterator<Item = &HeaderName> {
-        self.additions.replaced_earlier()
-    }
-
-    /// Whether a plugin has set or appended this value, and it is not withheld.
-    pub fn has_added(&self, name: &HeaderName, value: &HeaderValue) -> bool {
-        self.additions.has_added(name, value)
-    }
-
-    /// Whether plugins have replaced this header, but only with values that are withheld.
-    pub fn has_withheld(&self, name: &HeaderName) -> bool {
-        self.additions.has_withheld(name)
-    }
-
-    /// Whether a plugin has replaced this header, with a value that is not withheld.
-    pub fn has_set(&self, name: &HeaderName) -> bool {
-        self.additions.has_set(name)
+        self.way.owner != Some(Owner::Retrier(self.last)) && !self.chain.plugins[self.last].matches(endpoint)
     }
 
     /// Awaits a call of a response hook, which `call` starts with what it may do.
@@ -146,14 +121,18 @@ impl Exchange {
         call: impl FnOnce(Retryable) -> F,
     ) -> F::Output {
         let called = call(retries.map_or(Retryable::No, |retries| retries.begin_call(plugin))).await;
-        retries.inspect(|retries| retries.end_call());
+        if let Some(retries) = retries {
+            retries.end_call();
+        }
         called
     }
 
     /// Records the retry that a call has asked for, if any. Only the call's state is kept then.
     pub(super) fn accept_retry(&mut self, plugin: usize, subject: &mut Subject, status: StatusCode) -> bool {
         let Some(with_body) = subject.retry() else { return false };
-        self.head.iter_mut().for_each(|head| subject.commit_state(head));
+        if let Some(head) = &mut self.head {
+            subject.commit_state(head);
+        }
         self.chain.plugins[plugin].release(subject.take_instance());
         self.retry = Some(Retry { plugin, with_body, status });
         true

@@ -1,21 +1,26 @@
 //! The passage of one request through the chain: request hooks, response hooks, then observation and completion.
 
-mod additions;
 mod body;
 mod checkpoint;
+mod credential;
 mod local;
 mod observer;
+mod pass;
 mod plain;
+mod released;
 mod request;
 mod response;
 mod retry;
 mod state;
+mod target;
 mod transform;
+mod way;
 
-pub use additions::ForeignSecret;
 pub use body::{BodyError, ReadBody};
 pub use checkpoint::Checkpoint;
-pub use request::{Outcome, Rewrite};
+pub use pass::{Outcome, Rewrite};
+pub use request::RequestHooks;
 pub use response::Response;
 pub use retry::{Retries, Retry};
 pub use state::Exchange;
+pub use target::ForeignSecret;

@@ -5,13 +5,15 @@ use std::time::Instant;
 
 use http::HeaderMap;
 use piko_body::BodyStream;
+use piko_wire::header_log::HeaderLog;
 use smol_str::SmolStr;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::additions::Additions;
 use super::observer::{self, Observer};
 use super::retry::{Retries, Retry};
+use super::target::TargetAdditions;
 use super::transform::WrittenState;
+use super::way::Way;
 use crate::chain::Chain;
 use crate::contract::head::{Completion, RequestHead};
 use crate::contract::hooks::Hook;
@@ -44,9 +46,17 @@ pub struct Exchange {
     pub(super) wants_whole_body: bool,
     /// Delays the `on-unload` of the plugins that saw the request.
     pub(super) in_flight: Vec<TaskTrackerToken>,
-    pub(super) additions: Additions,
+    pub(super) way: Way,
+    pub(super) additions: TargetAdditions,
+    pub(super) own_log: Option<Box<OwnLog>>,
     pub(super) retries: Option<Box<dyn Retries>>,
     pub(super) retry: Option<Retry>,
+}
+
+/// The header edits of a request whose caller keeps no log, as those of the released methods do not.
+pub(super) struct OwnLog {
+    pub(super) client_headers: Arc<HeaderMap>,
+    pub(super) edits: HeaderLog,
 }
 
 impl Chain {
@@ -67,7 +77,9 @@ impl Chain {
             written: None,
             wants_whole_body: false,
             in_flight: Vec::new(),
-            additions: Additions::default(),
+            way: Way::default(),
+            additions: TargetAdditions::default(),
+            own_log: None,
             retries: None,
             retry: None,
         }
@@ -231,7 +243,8 @@ impl Drop for Exchange {
         let completion = self.completion.take().map_or_else(canceled, |completion| *completion);
         let plugins =
             self.select(self.incomplete).rev().filter(|plugin| plugin.hooks.contains(Hook::Complete));
-        let (plugins, in_flight) = (plugins.cloned().collect(), std::mem::take(&mut self.in_flight));
+        let plugins = plugins.cloned().collect();
+        let in_flight = std::mem::take(&mut self.in_flight);
         observer::complete(plugins, head, (self.observer.take(), self.written.take()), completion, in_flight);
     }
 }

@@ -60,9 +60,9 @@ pub(crate) async fn serve(logins: &Logins, request: &AuthRequest<'_>) -> Result<
 }
 
 fn login_request<'a>(request: &AuthRequest<'a>) -> LoginRequest<'a> {
-    let AuthRequest { head, host, is_secure, .. } = *request;
-    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-    LoginRequest { method: &head.method, target, headers: &head.headers, host, is_secure }
+    let AuthRequest { method, uri, headers, host, is_secure, .. } = *request;
+    let target = uri.path_and_query().map_or("/", |target| target.as_str());
+    LoginRequest { method, target, headers, host, is_secure }
 }
 
 /// Logs the cause with the request ID, which the user's error page shows.

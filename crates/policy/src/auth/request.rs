@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, Uri};
 use piko_wire::header_alias::has_prefix;
-use pingora_http::RequestHeader;
+use piko_wire::header_log::{Author, Edit, HeaderLog};
+use piko_wire::headers::{FORWARDED_PREFIX, remove_if};
 use serde_json::Value;
 
 use crate::client_address::Distrust;
 use crate::failure::Failure;
-use crate::head::remove_if;
 use crate::matcher::claims::{Claims, as_list, claim};
 
 /// The prefix of the headers that carry a verified identity to the service. Clients and plugins cannot set them.
@@ -19,7 +19,6 @@ const METHOD: HeaderName = HeaderName::from_static("x-piko-auth-method");
 const USER: HeaderName = HeaderName::from_static("x-piko-auth-user");
 const EMAIL: HeaderName = HeaderName::from_static("x-piko-auth-email");
 const GROUPS: HeaderName = HeaderName::from_static("x-piko-auth-groups");
-pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 /// Maximum length of `x-piko-auth-groups`. NGINX, Apache and Tomcat reject a header line, or all of them, above 8 KiB.
 pub(super) const MAX_GROUPS_LEN: usize = 4 << 10;
 /// Maximum length of the user and the email address. A longer one is left out, since a part would name someone else.
@@ -30,7 +29,9 @@ const GROUPS_TRUNCATED: HeaderName = HeaderName::from_static("x-piko-auth-groups
 /// The request that a method checks.
 #[derive(Clone, Copy)]
 pub(crate) struct AuthRequest<'a> {
-    pub(crate) head: &'a RequestHeader,
+    pub(crate) method: &'a Method,
+    pub(crate) uri: &'a Uri,
+    pub(crate) headers: &'a HeaderMap,
     /// As sent, with its port.
     pub(crate) host: &'a str,
     pub(crate) is_secure: bool,
@@ -83,20 +84,34 @@ impl Identity {
 
     /// Sets the identity headers, replacing those of an earlier method.
     pub(crate) fn write(&self, method: &'static str, headers: &mut HeaderMap) {
-        headers.insert(METHOD, HeaderValue::from_static(method));
-        let (groups, is_truncated) = self.joined_groups();
-        let (groups, truncated) =
-            (Some(groups).filter(|groups| !groups.is_empty()), is_truncated.then(|| "true".into()));
-        let [user, email] =
-            [&self.user, &self.email].map(|name| name.as_ref().filter(|name| name.len() <= MAX_NAME_LEN));
-        for (name, text) in
-            [(USER, user), (EMAIL, email), (GROUPS, groups.as_ref()), (GROUPS_TRUNCATED, truncated.as_ref())]
-        {
-            match text.and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok()) {
-                Some(value) => headers.insert(name, value),
-                None => headers.remove(name),
-            };
+        for edit in self.edits(method) {
+            edit.apply(headers);
         }
+    }
+
+    /// Like [`Identity::write`], during admission.
+    pub(crate) fn record(&self, method: &'static str, log: &mut HeaderLog) {
+        for edit in self.edits(method) {
+            log.record(Author::Node, edit);
+        }
+    }
+
+    /// Records the subject of a token, for a request that has no other identity.
+    pub(crate) fn record_subject(subject: &str, log: &mut HeaderLog) {
+        log.record(Author::Node, Edit::Set(METHOD, HeaderValue::from_static("token")));
+        log.record(Author::Node, set_name(USER, Some(subject)));
+    }
+
+    fn edits(&self, method: &'static str) -> [Edit; 5] {
+        let (groups, is_truncated) = self.joined_groups();
+        let groups = if groups.is_empty() { None } else { Some(groups.as_str()) };
+        [
+            Edit::Set(METHOD, HeaderValue::from_static(method)),
+            set_name(USER, self.user.as_deref()),
+            set_name(EMAIL, self.email.as_deref()),
+            set_text(GROUPS, groups),
+            set_text(GROUPS_TRUNCATED, is_truncated.then_some("true")),
+        ]
     }
 
     /// The whole groups that fit in the header, and whether any was left out.
@@ -115,6 +130,18 @@ impl Identity {
             }
         }
         (joined, is_truncated)
+    }
+}
+
+fn set_name(header: HeaderName, name: Option<&str>) -> Edit {
+    set_text(header, name.filter(|name| name.len() <= MAX_NAME_LEN))
+}
+
+/// Sets the header, or removes it if there is no text that a header can hold.
+fn set_text(header: HeaderName, text: Option<&str>) -> Edit {
+    match text.and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok()) {
+        Some(value) => Edit::Set(header, value),
+        None => Edit::Remove(header),
     }
 }
 

@@ -6,10 +6,9 @@
 //! `NAME=VALUE`, or `NAME` alone for a header that the client did not send.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, request};
-use piko_wire::headers::{FORWARD, REQUEST_ID};
+use piko_wire::headers::{FORWARD, FORWARDED_PREFIX, REQUEST_ID};
 use pingora_http::RequestHeader;
 
-use crate::auth::request::FORWARDED_PREFIX;
 use crate::client_address::ClientAddress;
 use crate::head::edit_headers;
 use crate::state::PolicyState;

@@ -175,7 +175,9 @@ impl ListenerGuard {
         // A reload may have removed a login, which then admits nobody.
         if let (Some(logins), Some(head), Protocol::Http) = (&set.logins, &sent.head, protocol) {
             let request = AuthRequest {
-                head,
+                method: &head.method,
+                uri: &head.uri,
+                headers: &head.headers,
                 host,
                 is_secure: sent.is_secure,
                 client: sent.client.ip(),

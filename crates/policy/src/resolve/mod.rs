@@ -200,6 +200,19 @@ impl Token {
         self.status.is_ok() && destination.all_permitted(|endpoint| self.admitted.permits(endpoint))
     }
 
+    /// Refuses a destination in a tenant that the request may not act for. No limit or plugin of that tenant may see it.
+    ///
+    /// # Errors
+    /// If the destination is in such a tenant.
+    pub fn check_tenant(&self, destination: &ResolvedEndpoint) -> Result<(), Failure> {
+        let tenant = &destination.endpoint.tenant;
+        let is_allowed = match &self.admitted.claims {
+            Some(claims) => claims.allows_tenant(tenant.as_ref()),
+            None => *tenant == self.admitted.tenant,
+        };
+        if is_allowed { Ok(()) } else { Err(Failure::NotPermitted) }
+    }
+
     /// Whether the client has a token, and that permits the destination.
     pub(crate) fn authenticates(&self, destination: &ResolvedEndpoint) -> bool {
         self.admitted.claims.is_some() && self.permits(destination)

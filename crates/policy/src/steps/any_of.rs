@@ -7,13 +7,14 @@ use http::header::AUTHORIZATION;
 use piko_auth::Denied;
 use piko_units::Invalid;
 use piko_wire::Protocol;
+use piko_wire::header_log::{PasswordOwner, Recipient};
 use smol_str::SmolStr;
 
 use crate::auth::denial::Denial;
 use crate::auth::file_credential::{FileCredential, Proof};
 use crate::auth::login;
 use crate::auth::method::Method;
-use crate::auth::request::{AuthRequest, AuthResult, Identity};
+use crate::auth::request::{AuthResult, Identity};
 use crate::client_address::Distrust;
 use crate::failure::Failure;
 use crate::matcher::claims::ClaimRules;
@@ -59,13 +60,16 @@ impl PolicyStep for AnyOf {
 
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
         // Also if another method or a public route admits the request.
-        let reserved = self.methods.iter().flat_map(|(_, method)| method.reserved_headers());
-        cx.effects.reserve(reserved.filter(|name| self.enforce || **name != AUTHORIZATION));
+        for name in self.methods.iter().flat_map(|(_, method)| method.reserved_headers()) {
+            if self.enforce || name != AUTHORIZATION {
+                cx.edits.reserve(visit.number, name);
+            }
+        }
         cx.replaces_token |= self.enforce && visit.replaces_token;
         // Browsers also send a password to public routes, and when another method admits the request.
-        let credentials = &mut cx.effects.credentials;
-        let is_owned = credentials.get(AUTHORIZATION).next().is_some_and(|value| self.owns(value));
-        credentials.has_password |= is_owned;
+        if cx.request.head.headers.get(AUTHORIZATION).is_some_and(|value| self.owns(value)) {
+            cx.edits.claim_password(PasswordOwner::Node);
+        }
         if visit.is_public || visit.is_authenticated || cx.follows_preflight {
             return Check::Ready(Ok(()));
         }
@@ -125,18 +129,17 @@ impl AnyOf {
         let is_forward = method.name() == "forward_auth";
         visit.is_authenticated = !is_forward && !matches!(method, Method::Token(_));
         // The tenant's own key has verified such a token, so it is not replaced.
-        cx.replaces_token |= self.enforce && visit.is_exact && matches!(method, Method::Token(_));
+        if self.enforce && visit.is_exact && matches!(method, Method::Token(_)) {
+            cx.replaces_token = true;
+            cx.has_accepted_token = true;
+        }
         if is_forward {
             cx.effects.depends_on_query = true;
-            match visit.first_headers {
-                Some(_) => {
-                    cx.effects.request_headers.retain(|(name, _)| !method.reserved_headers().contains(name))
-                }
-                None => visit.first_headers = Some(Box::new(cx.request.head.headers.clone())),
+            let mut copied = std::mem::take(&mut identity.headers);
+            if !self.enforce {
+                copied.retain(|(name, _)| name != AUTHORIZATION);
             }
-        }
-        if !self.enforce {
-            identity.headers.retain(|(name, _)| name != AUTHORIZATION);
+            cx.edits.record_auth_response(visit.number, copied);
         }
         if self.enforce
             && let Some(credential) =
@@ -144,18 +147,20 @@ impl AnyOf {
         {
             cx.effects.file_credentials.push(Arc::new(credential));
         }
-        visit.copied.clone_from(&identity.headers);
         cx.effects.admit(method.name(), identity);
     }
 }
 
 /// Returns `None` if the method does not apply, so that no credential could help.
 async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthResult> {
-    let (request, stripped) = (cx.request, &cx.effects.stripped);
-    // Its first response, or a plugin, may have replaced the headers that an auth service has allowed.
-    let first_headers = visit.first_headers.as_deref().filter(|_| matches!(method, Method::Forward(_)));
-    let restored = cx.effects.credentials.restore(request.head, first_headers);
-    let auth = AuthRequest { head: restored.as_deref().unwrap_or(request.head), ..request.for_auth() };
+    let request = cx.request;
+    let stripped = &cx.effects.stripped;
+    let recipient = match method {
+        Method::Forward(_) => Recipient::AuthService(visit.number),
+        _ => Recipient::Policy,
+    };
+    let headers = cx.edits.borrowed_view(&request.head.headers, recipient);
+    let auth = request.for_auth(&headers);
     Some(match (method, cx.assumed) {
         (Method::Ips(networks), _) => match request.client.check_allow_list(networks) {
             Ok(()) => AuthResult::Allowed(Identity::default()),

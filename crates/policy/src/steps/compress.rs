@@ -4,7 +4,7 @@ use http::HeaderMap;
 use piko_units::Invalid;
 
 use crate::rule::Rule;
-use crate::step::{Compile, PolicyStep, Source, Visit};
+use crate::step::{Compile, PolicyStep, Source};
 
 pub(super) struct Compress(Rule);
 
@@ -24,7 +24,7 @@ impl PolicyStep for Compress {
         vec![&self.0]
     }
 
-    fn edit_request(&self, _: &Visit, headers: &mut HeaderMap) {
+    fn restore_echoed_values(&self, headers: &mut HeaderMap) {
         piko_body::metadata::unmark_conditions(headers);
     }
 }

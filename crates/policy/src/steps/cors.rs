@@ -47,9 +47,12 @@ impl PolicyStep for SelectCors {
 
 impl PolicyStep for Preflight {
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, _: &'a mut Visit) -> Check<'a> {
-        let head = &cx.request.head;
+        let method = &cx.request.head.method;
+        if method != http::Method::OPTIONS {
+            return Check::Ready(Ok(()));
+        }
         let responding = cx.effects.cors.as_ref().and_then(|cors| {
-            let response = cors.preflight(&head.method, &head.headers)?;
+            let response = cors.preflight(method, &cx.request.headers(cx.edits))?;
             Some((response, cors.clone()))
         });
         let Some((response, cors)) = responding else { return Check::Ready(Ok(())) };

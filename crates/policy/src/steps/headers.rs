@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue};
 use piko_units::{Invalid, Secret};
+use piko_wire::header_log::{Author, Edit, HeaderLog};
 use pingora_http::ResponseHeader;
 
 use crate::config::HeaderEditsConfig;
@@ -30,22 +31,23 @@ impl PolicyStep for Headers {
         self.request.iter().chain(&self.response).map(|(rule, _)| rule).collect()
     }
 
-    fn edit_request(&self, visit: &Visit, headers: &mut HeaderMap) {
+    fn record_edits(&self, visit: &Visit, log: &mut HeaderLog) {
         let Some((_, edits)) = &self.request else { return };
-        if visit.is_exact {
-            edits.apply(headers);
-        } else {
-            // The values may be credentials for the named endpoint. Its clients still must not supply their own.
-            edits.replaced().for_each(|name| drop(headers.remove(name)));
+        let author = Author::Policy(visit.number);
+        for edit in &edits.0 {
+            if visit.is_exact {
+                log.record(author, edit.clone());
+            } else if let Some(name) = edit.replaced() {
+                // The values may be credentials for the named endpoint. Its clients still must not supply their own.
+                log.record(author, Edit::Remove(name.clone()));
+            }
         }
     }
 
-    fn add_replaced_headers(&self, names: &mut Vec<HeaderName>) {
-        names.extend(self.request.iter().flat_map(|(_, edits)| edits.replaced()).cloned());
-    }
-
     fn edit_response(&self, response: &mut ResponseHeader) {
-        self.response.iter().for_each(|(_, edits)| edits.apply_to_response(response));
+        if let Some((_, edits)) = &self.response {
+            edits.apply_to_response(response);
+        }
     }
 
     fn http_only(&self) -> Option<&'static str> {
@@ -53,61 +55,42 @@ impl PolicyStep for Headers {
     }
 }
 
-/// The parsed edits for one direction.
-struct HeaderEdits {
-    remove: Vec<HeaderName>,
-    set: Vec<(HeaderName, HeaderValue)>,
-    add: Vec<(HeaderName, HeaderValue)>,
-}
+/// The parsed edits for one direction, in the order `remove`, `set`, `add`.
+struct HeaderEdits(Vec<Edit>);
 
 impl HeaderEdits {
     /// Compiles a validated configuration. Returns `None` if it has no edits.
     fn new(config: &HeaderEditsConfig) -> Option<HeaderEdits> {
-        let edits = HeaderEdits {
-            remove: config.remove.iter().filter_map(|name| name.parse().ok()).collect(),
-            set: parse(&config.set),
-            add: parse(&config.add),
-        };
-        let is_empty = edits.remove.is_empty() && edits.set.is_empty() && edits.add.is_empty();
-        (!is_empty).then_some(edits)
+        let mut edits = Vec::new();
+        edits.extend(config.remove.iter().filter_map(|name| name.parse().ok()).map(Edit::Remove));
+        edits.extend(parse(&config.set).map(|(name, value)| Edit::Set(name, value)));
+        edits.extend(parse(&config.add).map(|(name, value)| Edit::Append(name, value)));
+        (!edits.is_empty()).then_some(HeaderEdits(edits))
     }
 
-    fn replaced(&self) -> impl Iterator<Item = &HeaderName> {
-        self.remove.iter().chain(self.set.iter().map(|(name, _)| name))
-    }
-
-    fn apply(&self, headers: &mut HeaderMap) {
-        for name in &self.remove {
-            headers.remove(name);
-        }
-        for (name, value) in &self.set {
-            headers.insert(name, value.clone());
-        }
-        for (name, value) in &self.add {
-            headers.append(name, value.clone());
-        }
-    }
-
-    /// Like [`Self::apply`], through the methods that keep Pingora's map of original name case in step.
+    /// Applies the edits through the methods that keep Pingora's map of original name case in step.
     fn apply_to_response(&self, response: &mut ResponseHeader) {
-        for name in &self.remove {
-            response.remove_header(name);
-        }
         // These fail only on conversion, and both arguments are already parsed.
-        for (name, value) in &self.set {
-            let _ = response.insert_header(name, value.clone());
-        }
-        for (name, value) in &self.add {
-            let _ = response.append_header(name, value.clone());
+        for edit in &self.0 {
+            match edit {
+                Edit::Remove(name) => {
+                    response.remove_header(name);
+                }
+                Edit::Set(name, value) => {
+                    let _ = response.insert_header(name, value.clone());
+                }
+                Edit::Append(name, value) => {
+                    let _ = response.append_header(name, value.clone());
+                }
+            }
         }
     }
 }
 
-fn parse(entries: &BTreeMap<String, Secret>) -> Vec<(HeaderName, HeaderValue)> {
+fn parse(entries: &BTreeMap<String, Secret>) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
     entries
         .iter()
         .filter_map(|(name, value)| Some((name.parse().ok()?, value.expose().as_bytes().try_into().ok()?)))
-        .collect()
 }
 
 #[cfg(test)]
@@ -125,7 +108,9 @@ mod tests {
             response.append_header(name, "old").unwrap();
         }
         let mut headers = response.headers.clone();
-        edits.apply(&mut headers);
+        for edit in &edits.0 {
+            edit.clone().apply(&mut headers);
+        }
         edits.apply_to_response(&mut response);
         assert_eq!(headers, response.headers);
         let values = |name: &str| headers.get_all(name).iter().cloned().collect::<Vec<_>>();

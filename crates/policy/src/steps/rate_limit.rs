@@ -56,10 +56,13 @@ impl<const IS_BY_ADDRESS: bool> PolicyStep for RateLimit<IS_BY_ADDRESS> {
     }
 
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
+        if !IS_BY_ADDRESS && cx.follows_preflight {
+            return Check::Ready(Ok(()));
+        }
         let is_new = |endpoint: &&EndpointKey| {
             !cx.effects.counted.iter().any(|(rule, counted)| *rule == self.rule.name && counted == *endpoint)
         };
-        match visit.endpoints.last().filter(is_new).filter(|_| IS_BY_ADDRESS || !cx.follows_preflight) {
+        match visit.endpoints.last().filter(is_new) {
             Some(endpoint) if cx.assumed.is_some() => {
                 cx.effects.counted.push((self.rule.name.clone(), endpoint.clone()));
                 cx.effects.trace(&self.rule, "skipped");
@@ -79,8 +82,7 @@ impl<const IS_BY_ADDRESS: bool> RateLimit<IS_BY_ADDRESS> {
     async fn count(&self, cx: &mut Context<'_>, endpoint: &EndpointKey) -> Result<(), Stop> {
         let request = cx.request;
         let user = cx.effects.user().or_else(|| request.token.claims()?.get("sub")?.as_str());
-        let restored = cx.effects.credentials.restore(request.head, None);
-        let headers = &restored.as_deref().unwrap_or(request.head).headers;
+        let headers = &*request.headers(cx.edits);
         let generation = endpoint.tenant.as_ref().and_then(|id| self.revocations.load().deleted_at(id));
         let decision = self
             .limiter

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::request::Stop;
 use crate::route::{Action, Route};
 use crate::rule::{Decision, Rule};
-use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
+use crate::step::{Check, Compile, Context, Origin, PolicyStep, Source, Visit};
 use crate::webdav::{self, Selection};
 
 /// Finds the entry's first route that matches.
@@ -44,8 +44,10 @@ impl PolicyStep for MatchRoutes {
             Err(failure) => return Check::Ready(Err(failure.into())),
         };
         // A public route that forwards within its own entry, as `strip_prefix` alone does, stays public.
-        let route =
-            visit.route.as_ref().or(visit.routes_taken.last().filter(|_| cx.is_routed && visit.is_exact));
+        let mut route = visit.route.as_ref();
+        if route.is_none() && cx.origin == Origin::Route && visit.is_exact {
+            route = visit.routes_taken.last().map(|taken| &taken.route);
+        }
         visit.is_public = route.is_some_and(|route| route.public);
         cx.replaces_token |= visit.is_public && visit.replaces_token;
         Check::Ready(Ok(()))
@@ -61,7 +63,7 @@ impl MatchRoutes {
     fn select(&self, cx: &mut Context<'_>, visit: &Visit) -> Result<Option<&Arc<Route>>, Failure> {
         let head = &cx.request.head;
         let found = self.find(cx, visit, head.uri.path())?;
-        let targets = webdav::targets(&head.method, &head.headers);
+        let targets = webdav::targets(cx.request, cx.edits);
         for target in &targets {
             // The service may or may not remove the prefix that routes have stripped.
             for path in [Some(target.as_str()), path::strip_prefix(target, &cx.effects.stripped)]
@@ -79,7 +81,9 @@ impl MatchRoutes {
     }
 
     fn untaken(&self, visit: &Visit) -> impl Iterator<Item = &Arc<Route>> {
-        self.0.iter().filter(move |route| !visit.routes_taken.iter().any(|taken| Arc::ptr_eq(taken, route)))
+        self.0
+            .iter()
+            .filter(move |route| !visit.routes_taken.iter().any(|taken| Arc::ptr_eq(&taken.route, route)))
     }
 
     /// A route that restricts matches every spelling. One that opens matches only the exact one, and rejects the others if

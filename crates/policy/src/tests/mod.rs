@@ -16,6 +16,7 @@ use http::{Request, Response};
 use parking_lot::Mutex;
 use piko_auth::{AuthConfig, KeyScope};
 use piko_cluster::Names;
+use piko_wire::header_log::{HeaderLog, Recipient};
 use piko_wire::{EndpointKey, Protocol};
 use pingora_http::RequestHeader;
 use serde_json::{Map, Value};
@@ -77,6 +78,7 @@ impl Endpoints for Cluster {
 struct Live {
     head: RequestHeader,
     state: PolicyState,
+    edits: HeaderLog,
 }
 
 impl Fixture {
@@ -147,7 +149,7 @@ impl Fixture {
             token: &token,
             endpoints: &self.cluster,
         };
-        let mut evaluation = Evaluation::new(&self.set, &mut request, &mut live.state);
+        let mut evaluation = Evaluation::new(&self.set, &mut request, &mut live.state, &mut live.edits);
         let result = match is_new {
             true => evaluation.start(Some(destination)).await.map(drop),
             false => evaluation.resume(destination).await.map(drop),
@@ -163,13 +165,13 @@ impl Live {
     fn get(path: &str, headers: &[(&'static str, &str)]) -> Live {
         let mut head = RequestHeader::build_no_case("GET", path.as_bytes(), None).unwrap();
         headers.iter().for_each(|(name, value)| head.insert_header(*name, *value).unwrap());
-        Live { head, state: PolicyState::default() }
+        Live { head, state: PolicyState::default(), edits: HeaderLog::default() }
     }
 
     /// A header of the upstream request.
     fn forwarded(&self, name: &str) -> Option<String> {
-        let mut headers = self.head.headers.clone();
-        self.state.edit_request(&mut headers);
+        let mut headers = self.edits.view(self.head.headers.clone(), Recipient::Service);
+        self.edits.apply_policy_edits(&mut headers);
         headers.get(name).map(|value| value.to_str().unwrap().to_owned())
     }
 }

@@ -13,6 +13,7 @@ use piko_policy::{
 };
 use piko_tunnel::boxed::boxed;
 use piko_wire::framing::Framing;
+use piko_wire::header_log::Recipient;
 use piko_wire::{Protocol, RouteId};
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
@@ -21,7 +22,7 @@ use super::admitted::{Admitted, Identified, Pending, Progress};
 use super::context::RequestContext;
 use super::filter::{affinity, wasm};
 use super::gateway::Gateway;
-use super::reroutes::replaced;
+use super::views;
 use crate::downstream::exchange;
 use crate::downstream::raw::PublicEndpoint;
 
@@ -117,6 +118,13 @@ impl<'a> Admission<'a> {
         Admission { gateway, session, ctx, pending, is_started: true, has_plugins: true }
     }
 
+    /// Applies the header edits to the request, whether or not it has been admitted.
+    pub(super) fn finish(&mut self) {
+        if self.ctx.edits.may_change_view(Recipient::Service) {
+            views::apply_edits(self.gateway, self.session, self.ctx);
+        }
+    }
+
     /// The body of a request that was not admitted.
     pub(super) fn into_body(self) -> Option<Box<BodyStream>> {
         self.pending.body
@@ -155,15 +163,19 @@ impl<'a> Admission<'a> {
         if self.ctx.reroutes.is_some() {
             self.prepare_later_attempt(&destination)?;
         }
-        if self.has_plugins {
-            wasm::request::refresh_headers(self.gateway, self.session, self.ctx);
-        }
         let Admission { gateway, session, ctx, pending: Pending { client, body, .. }, .. } = self;
         if client.port_owner.as_ref() != Some(&destination.endpoint) {
             ctx.head.forget_port();
         }
-        ctx.policy.iter().for_each(|state| client.as_sent.renew_sessions(state));
-        let (policies, listener) = (&gateway.snapshot.policies, destination.listener());
+        if let Some(state) = &ctx.policy {
+            client.as_sent.renew_sessions(state);
+        }
+        let mut password = None;
+        if ctx.reroutes.is_some() {
+            password = ctx.edits.password_for_listener(&session.req_header().headers).cloned();
+        }
+        let policies = &gateway.snapshot.policies;
+        let listener = destination.listener();
         let policy = policies.policy(&destination.endpoint);
         if let Some(by) = policy.affinity() {
             affinity::assign(by, &session.req_header().headers, ctx);
@@ -186,6 +198,7 @@ impl<'a> Admission<'a> {
             in_flight,
             body: body.take(),
             as_sent: std::mem::take(&mut client.as_sent),
+            password,
             token: token.claims.take().map(|claims| (claims, token.tenant.take())),
         })
     }
@@ -201,10 +214,6 @@ impl<'a> Admission<'a> {
         if reroutes.is_fallback && !ctx.head.is_udp_flow() {
             self.gateway.router.check_protocol(&RouteId::new(destination.listener(), ctx.head.protocol()))?;
         }
-        let password = replaced::password(ctx, &self.session.req_header().headers);
-        if let Some(reroutes) = &mut ctx.reroutes {
-            reroutes.password = reroutes.password.take().or(password);
-        }
         // Some servers respond to these with 411 if a retry has left them without a length.
         let expects_body =
             matches!(self.session.req_header().method, Method::POST | Method::PUT | Method::PATCH);
@@ -217,10 +226,8 @@ impl<'a> Admission<'a> {
 
     async fn evaluate(&mut self) -> Result<(), Stop> {
         // An auth service must not see another endpoint's credentials either.
-        if self.ctx.reroutes.is_some()
-            && let Some(exchange) = &mut self.ctx.plugins
-        {
-            wasm::request::withhold(exchange, self.session, &self.pending)?;
+        if let Some(exchange) = &mut self.ctx.plugins {
+            wasm::request::withhold(exchange, &mut self.ctx.edits, self.session, &self.pending)?;
         }
         let (ctx, Pending { client, destination, body }) = (&mut *self.ctx, &mut self.pending);
         let tls = exchange::tls_of(self.session.req_header()).cloned();
@@ -239,7 +246,8 @@ impl<'a> Admission<'a> {
         // For the access log of a request that is denied.
         ctx.endpoint = destination.as_ref().map(|destination| destination.endpoint.clone());
         let state = ctx.policy.get_or_insert_default();
-        let mut evaluation = Evaluation::new(&self.gateway.snapshot.policies, &mut request, state);
+        let mut evaluation =
+            Evaluation::new(&self.gateway.snapshot.policies, &mut request, state, &mut ctx.edits);
         *destination = match (std::mem::replace(&mut self.is_started, true), destination.take()) {
             (false, requested) => evaluation.start(requested).await?,
             (true, Some(chosen)) => Some(Box::pin(evaluation.resume(chosen)).await?),

@@ -1,18 +1,22 @@
 //! Session affinity: `proxy.endpoints.NAME.affinity`. It derives the key that [`crate::route::affinity`] hashes.
 
 use http::{HeaderMap, HeaderValue, header};
+use piko_wire::header_log::Recipient;
 
 use crate::config::Affinity;
 use crate::proxy::context::RequestContext;
 use crate::route::affinity::Key;
 
-/// Keys a request by a header, a cookie or the client address. A client without the cookie gets one.
-pub(crate) fn assign(by: &Affinity, headers: &HeaderMap, ctx: &mut RequestContext) {
+/// Keys a request by a header, a cookie or the client address. A client without the cookie gets one. `client` has the
+/// client's own headers.
+pub(crate) fn assign(by: &Affinity, client: &HeaderMap, ctx: &mut RequestContext) {
+    let headers = &*ctx.edits.borrowed_view(client, Recipient::RequestHook);
     ctx.affinity_key = match by {
         Affinity::Header(name) => {
-            // A password has been removed if plugins have run.
-            let credential = || ctx.policy.as_ref()?.credential(name.clone());
-            headers.get(name).or_else(credential).map(|value| Key::of(value.as_bytes()))
+            // A credential that a guard has taken away still tells its clients apart.
+            let is_credential = name == header::AUTHORIZATION || name == header::COOKIE;
+            let credential = if is_credential { client.get(name) } else { None };
+            headers.get(name).or(credential).map(|value| Key::of(value.as_bytes()))
         }
         Affinity::ClientIp => {
             ctx.client_info.address.ip().map(|address| Key::of(address.to_string().as_bytes()))

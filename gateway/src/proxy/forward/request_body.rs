@@ -76,7 +76,7 @@ impl RequestBody {
             None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
         };
         if !body.is_empty() {
-            body.forbidden_trailers = ctx.guarded_headers();
+            body.forbidden_trailers = ctx.edits.guarded_names().cloned().collect();
         }
         if let Some(reroutes) = &ctx.reroutes {
             body.shared.insert(reroutes.upload.clone()).has_overflowed.store(false, Relaxed);

@@ -49,7 +49,7 @@ pub(super) async fn run(
         }
         _ => AttemptError::fatal(failure),
     })?;
-    password::confine(attempt, &mut head.headers);
+    password::add_for_listener(attempt, &mut head.headers);
     let request = Request::from_parts(head, ());
     if attempt.ctx.head.upgrade.is_some() {
         return Box::pin(send_upgrade(attempt, sender, request, body)).await;

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use http::HeaderMap;
 use piko_body::BodyStream;
-use piko_plugin_host::Edit;
 use piko_policy::{PolicyState, ResolvedEndpoint};
 use piko_wire::framing::Framing;
+use piko_wire::header_log::HeaderLog;
 use piko_wire::{DestinationAddr, EndpointKey};
 use pingora_http::RequestHeader;
 use smol_str::SmolStr;
@@ -32,7 +32,8 @@ pub(in crate::proxy) struct SavedRequest {
     pub(in crate::proxy) framing: Framing,
     pub(in crate::proxy) port: Option<Box<DestinationAddr>>,
     pub(in crate::proxy) accept_encoding: Option<Box<HeaderMap>>,
-    pub(in crate::proxy) plugin_edits: Vec<Edit>,
+    pub(in crate::proxy) edits: HeaderLog,
+    pub(in crate::proxy) token_holder: Option<SmolStr>,
     pub(in crate::proxy) policy: Option<Box<PolicyState>>,
     pub(in crate::proxy) endpoint: Option<EndpointKey>,
     pub(in crate::proxy) listener: Option<EndpointKey>,

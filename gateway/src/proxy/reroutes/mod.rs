@@ -1,7 +1,6 @@
 //! The retries and fallbacks of one request: where it can return to, what it has tried, and the limits on both.
 
 pub(super) mod checkpoint;
-pub(super) mod replaced;
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -46,8 +45,6 @@ pub(in crate::proxy) struct Reroutes {
     pub(in crate::proxy) cookies: Vec<HeaderValue>,
     /// Whether the attempt's response shows that its listener has accepted a password. `None` if it does not tell.
     pub(in crate::proxy) has_password: Option<bool>,
-    /// The `Authorization` of an earlier attempt whose listener checks one, or whose guards have replaced it.
-    pub(in crate::proxy) password: Option<HeaderValue>,
     /// The node's error response, if it has passed `on-local-response` without a retry.
     pub(in crate::proxy) reply: Option<LocalReply>,
     /// For the access log: the abandoned attempts, and the fallbacks that were skipped after the present one.
@@ -78,7 +75,6 @@ impl Reroutes {
             tries: 0,
             cookies: Vec::new(),
             has_password: None,
-            password: None,
             reply: None,
             history: String::new(),
             skipped: String::new(),

@@ -53,7 +53,7 @@ impl BasicAuth {
 
     pub(crate) async fn check(&self, request: &AuthRequest<'_>) -> AuthResult {
         let challenge = || AuthResult::Unauthenticated(Some(self.challenge.clone()));
-        let Some((user, password)) = request.head.headers.get(AUTHORIZATION).and_then(credentials) else {
+        let Some((user, password)) = request.headers.get(AUTHORIZATION).and_then(credentials) else {
             return challenge();
         };
         match self.verifier.verify(&user, &password).await {

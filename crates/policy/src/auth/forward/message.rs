@@ -4,11 +4,10 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use piko_wire::header_alias::{has_prefix, is_same_header};
-use piko_wire::headers;
+use piko_wire::headers::{self, remove_if};
 
 use crate::auth::request::{AuthRequest, Identity};
 use crate::config::ForwardAuthSettings;
-use crate::head::remove_if;
 
 /// The response headers in which oauth2-proxy, Authelia and authentik report an identity.
 const USER: [&str; 4] = ["x-auth-request-user", "remote-user", "x-authentik-username", "x-forwarded-user"];
@@ -28,23 +27,23 @@ pub(super) fn request(
     stripped: &str,
     settings: &ForwardAuthSettings,
 ) -> Option<Request<Bytes>> {
-    let mut fields = original.head.headers.clone();
+    let mut fields = original.headers.clone();
     headers::strip(&mut fields);
     piko_login::strip_cookies(&mut fields);
     headers::join_cookies(&mut fields);
     remove_if(&mut fields, |name| is_withheld(name, &settings.copy_headers));
-    let target = original.head.uri.path_and_query().map_or("/", |target| target.as_str());
+    let target = original.uri.path_and_query().map_or("/", |target| target.as_str());
     // The path must belong to the host: the client's own, or the endpoint's if its host is fixed.
     let target = [if settings.host.is_some() { "" } else { stripped }, target].concat();
     for (name, value) in [
-        ("x-forwarded-method", original.head.method.as_str()),
+        ("x-forwarded-method", original.method.as_str()),
         ("x-forwarded-proto", if original.is_secure { "https" } else { "http" }),
         ("x-forwarded-host", settings.host.as_deref().unwrap_or(original.host)),
         ("x-forwarded-uri", &target),
     ] {
         fields.insert(name, HeaderValue::from_bytes(value.as_bytes()).ok()?);
     }
-    if let Some(destination) = original.head.headers.get(headers::DESTINATION) {
+    if let Some(destination) = original.headers.get(headers::DESTINATION) {
         fields.insert("x-forwarded-destination", destination.clone());
     }
     if let Some(client) = original.client {

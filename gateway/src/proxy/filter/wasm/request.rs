@@ -1,17 +1,17 @@
 //! The plugins' request hooks.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use http::header::{ACCEPT_ENCODING, TE};
-use http::{HeaderMap, HeaderValue, Response};
+use http::Response;
+use http::header::AUTHORIZATION;
 use piko_auth::Claims;
-use piko_plugin_host::{BodyStream, Edit, Exchange, Fallbacks, LocalResponse, Outcome, RequestHead, Rewrite};
-use piko_policy::head::{edit_headers, set_target};
+use piko_plugin_host::{
+    BodyStream, Exchange, Fallbacks, LocalResponse, Outcome, RequestHead, RequestHooks, Rewrite,
+};
+use piko_policy::head::set_target;
 use piko_policy::{Failure, ResolvedEndpoint, Stop, authorize};
+use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
-use piko_wire::headers::join_cookies;
-use piko_wire::{EndpointKey, grpc};
+use piko_wire::header_log::{HeaderLog, PasswordOwner};
 use pingora_proxy::Session;
 use smol_str::{SmolStr, ToSmolStr as _};
 
@@ -21,9 +21,10 @@ use super::head::{anonymous_head, scheme};
 use crate::proxy::admitted::{Pending, Progress};
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
+use crate::proxy::reroutes::Reroutes;
 use crate::proxy::reroutes::checkpoint::{Checkpoint, Purpose, SavedBody};
-use crate::proxy::reroutes::{Reroutes, replaced};
-use crate::proxy::{aliases, trace};
+use crate::proxy::trace;
+use crate::proxy::views::BorrowedHeaders;
 use crate::route::MAX_RETRY_BUFFER;
 
 const MAX_REPLAYED: u64 = MAX_RETRY_BUFFER as u64;
@@ -50,13 +51,19 @@ async fn advance(
     pending: &mut Pending,
 ) -> Result<Progress, Stop> {
     let name = pending.destination.as_ref().map(|destination| destination.endpoint.to_smolstr());
-    exchange.enter(name.as_ref(), ctx.via());
-    if ctx.reroutes.is_some() && withhold(exchange, session, pending)? {
+    let is_permitted = match is_permitted(ctx, pending) {
+        Ok(is_permitted) => is_permitted,
+        Err(failure) => {
+            ctx.requested = name;
+            return Err(failure.into());
+        }
+    };
+    let via = ctx.policy.as_ref().map_or(&[][..], |state| state.via());
+    let mut hooks = RequestHooks::new(exchange, &mut ctx.edits);
+    hooks.enter(name.as_ref(), via, is_permitted);
+    let may_withhold = hooks.may_withhold();
+    if may_withhold && withhold(exchange, &mut ctx.edits, session, pending)? {
         return Ok(Progress::More);
-    }
-    if let Some(state) = ctx.policy.as_ref().filter(|_| exchange.follows_attempt()) {
-        let is_withheld = |name: &_| exchange.has_withheld(name);
-        edit_headers(session.req_header_mut(), |headers| state.restore_copied_headers(headers, is_withheld));
     }
     if exchange.next_plugin().is_none() {
         // WSGI servers read no body without a length, so a small one is transformed before it is sent.
@@ -100,6 +107,7 @@ async fn advance(
                 apply(gateway, *rewrite, exchange, session, ctx, pending)?;
             }
             let is_done = !is_changed
+                && !may_withhold
                 && pending.body.is_none()
                 && ctx.reroutes.is_none()
                 && exchange.next_plugin().is_none();
@@ -110,6 +118,20 @@ async fn advance(
     };
     (ctx.plugin, ctx.requested) = (exchange.last().map(SmolStr::from), name);
     Err(stop)
+}
+
+/// Whether the request may be served by the endpoint that it is at. If not, a router may still choose another.
+///
+/// # Errors
+/// If that endpoint is another tenant's, whose plugins must not see the request.
+fn is_permitted(ctx: &RequestContext, pending: &Pending) -> Result<bool, Failure> {
+    let Some(destination) = &pending.destination else { return Ok(true) };
+    let token = &pending.client.token;
+    match &ctx.policy {
+        Some(state) => Ok(state.is_permitted()),
+        None if token.permits(destination) => Ok(true),
+        None => token.check_tenant(destination).map(|()| false),
+    }
 }
 
 /// A plugin may deny any request. It may serve one, as a cache does, only for an endpoint that the token permits.
@@ -155,55 +177,24 @@ fn save(
     reroutes.checkpoints.push(Checkpoint { purpose, request, plugins, body: SavedBody::Unedited });
 }
 
-/// Removes what plugins have added for the endpoints of earlier attempts. Returns whether that changes the query.
+/// Withholds what plugins add for other endpoints than the present one. Returns whether that changes the query.
 pub(in crate::proxy) fn withhold(
     exchange: &mut Exchange,
+    edits: &mut HeaderLog,
     session: &mut Session,
     pending: &Pending,
 ) -> Result<bool, Failure> {
-    let Some(destination) = pending.destination.as_ref().filter(|_| exchange.follows_attempt()) else {
-        return Ok(false);
-    };
-    let (head, endpoint) = (session.req_header_mut(), destination.endpoint.to_smolstr());
-    let target = head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
-    let withheld = edit_headers(head, |headers| exchange.withhold(&endpoint, headers, &target));
+    let mut hooks = RequestHooks::new(exchange, edits);
+    let (true, Some(destination)) = (hooks.may_withhold(), &pending.destination) else { return Ok(false) };
+    let head = session.req_header_mut();
+    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+    let withheld = hooks.withhold(&destination.endpoint.to_smolstr(), target);
     let Some(target) = withheld.map_err(|_| Failure::NotPermitted)? else { return Ok(false) };
-    set_target(head, target.try_into().map_err(|_| Failure::BadRequest)?).map(|()| true)
+    set_target(head, target.try_into().map_err(|_| Failure::BadRequest)?)?;
+    Ok(true)
 }
 
-/// Gives the hooks that follow an admitted request the identity that its service gets. The headers that the last plugin
-/// saw may still have the client's own.
-pub(in crate::proxy) fn refresh_headers(gateway: &Gateway, session: &Session, ctx: &mut RequestContext) {
-    let Some(plugins) = ctx.plugins.as_ref().filter(|plugins| plugins.headers().is_some()) else { return };
-    if plugins.follows_attempt() || ctx.policy.as_ref().is_some_and(|state| state.has_reserved_headers()) {
-        let mut headers = session.req_header().headers.clone();
-        prepare_headers(gateway, ctx, &mut headers);
-        show_to_hooks(ctx, headers);
-    }
-}
-
-/// Keeps a forged identity from the hooks that follow a denied attempt, whose guards may not have run again.
-pub(in crate::proxy) fn hide_replaced_headers(ctx: &mut RequestContext) {
-    if let Some(headers) = ctx.plugins.as_ref().and_then(|plugins| plugins.headers()).cloned() {
-        show_to_hooks(ctx, headers);
-    }
-}
-
-fn show_to_hooks(ctx: &mut RequestContext, mut headers: HeaderMap) {
-    replaced::remove(ctx, &mut headers, None);
-    aliases::remove(ctx, &mut headers, &ctx.guarded_headers());
-    if let Some(plugins) = &mut ctx.plugins {
-        plugins.set_headers(headers);
-    }
-}
-
-fn prepare_headers(gateway: &Gateway, ctx: &RequestContext, headers: &mut HeaderMap) {
-    ctx.policy.iter().for_each(|state| state.remove_credentials(&gateway.snapshot.policies, headers));
-    // As the service gets them (RFC 9113, section 8.2.3).
-    join_cookies(headers);
-}
-
-/// Runs the hooks and applies their header edits. Also returns the failure from reading the body, if any.
+/// Runs the hooks. Also returns the failure from reading the body, if any.
 async fn call(
     gateway: &Gateway,
     exchange: &mut Exchange,
@@ -212,41 +203,21 @@ async fn call(
     pending: &mut Pending,
     endpoint: Option<SmolStr>,
 ) -> (Outcome, Option<Failure>) {
-    let (identity, scheme) = (&pending.client.token.admitted, scheme(session));
-    // The session has no headers while the plugins borrow them. Do not return before they are put back.
-    let mut borrowed = edit_headers(session.req_header_mut(), std::mem::take);
-    prepare_headers(gateway, ctx, &mut borrowed);
-    let borrowed = Arc::new(borrowed);
+    let identity = &pending.client.token.admitted;
+    let scheme = scheme(session);
+    // Do not return before the headers and the log are put back.
+    let headers = BorrowedHeaders::take(session);
+    let mut edits = std::mem::take(&mut ctx.edits);
     let head = RequestHead {
         claims: identity.claims.as_deref().map(json),
         tenant: identity.tenant.as_ref().map(|tenant| tenant.as_str().into()),
-        ..anonymous_head(session, ctx, scheme, endpoint, borrowed.clone())
+        ..anonymous_head(session, ctx, scheme, endpoint, headers.for_hooks(gateway))
     };
-    let remove_aliases = aliases::between_hooks(ctx);
     let mut body = ClientBody::new(gateway, session, ctx, &mut pending.body);
-    let mut outcome = exchange.advance(head, &mut body, &remove_aliases).await;
+    let outcome = RequestHooks::new(exchange, &mut edits).run(head, &mut body).await;
     let body_failure = body.failure;
-    edit_headers(session.req_header_mut(), |headers| {
-        // Copies only if a later hook or a failed call still holds them.
-        *headers = Arc::unwrap_or_clone(borrowed);
-        if let Outcome::Next { edits, .. } = &mut outcome
-            && !edits.is_empty()
-        {
-            if edits.iter().any(|edit| edit.name() == ACCEPT_ENCODING) {
-                let sent =
-                    headers.get_all(ACCEPT_ENCODING).iter().map(|value| (ACCEPT_ENCODING, value.clone()));
-                ctx.accept_encoding.get_or_insert_with(|| Box::new(sent.collect()));
-            }
-            // Now, because an auth service may trust these headers too.
-            aliases::remove(ctx, headers, edits.iter().filter_map(Edit::replaced));
-            edits.iter().for_each(|edit| edit.clone().apply(headers));
-            ctx.plugin_edits.append(edits);
-            // A plugin may have made this a gRPC call, but cannot set a hop-by-hop header.
-            if grpc::content_type(headers).is_some() {
-                headers.insert(TE, HeaderValue::from_static("trailers"));
-            }
-        }
-    });
+    ctx.edits = edits;
+    headers.put_back(session);
     (outcome, body_failure)
 }
 
@@ -270,9 +241,11 @@ fn apply(
         pending.body = Some(Box::new(BodyStream::complete(body)));
     }
     if let Some(Fallbacks { endpoints, any_method }) = rewrite.fallbacks {
-        for name in &endpoints {
-            if let (Ok(fallback), Some(state)) = (find(gateway, name, ctx), &mut ctx.policy) {
-                state.expect_fallback(&gateway.snapshot.policies, &fallback);
+        // The first endpoint must not get a password that is for a fallback.
+        if let Some(password) = session.req_header().headers.get(AUTHORIZATION) {
+            let mut found = endpoints.iter().filter_map(|name| find(gateway, name, ctx).ok());
+            if found.any(|fallback| gateway.snapshot.policies.expects_password(&fallback, password)) {
+                ctx.edits.claim_password(PasswordOwner::Node);
             }
         }
         save(Purpose::Fallbacks { endpoints: endpoints.into(), any_method }, exchange, session, ctx, pending);

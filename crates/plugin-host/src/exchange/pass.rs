@@ -1,0 +1,380 @@
+//! One pass through the request hooks: `on-request`, `on-request-body` and `on-connect`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::CONTENT_ENCODING;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use piko_body::metadata::DIGESTS;
+use piko_wire::header_log::{Author, Edit, HeaderLog, Recipient};
+use smol_str::SmolStr;
+
+use super::body::{BodyError, Buffered, EditedBody, ReadBody};
+use super::credential::is_credential;
+use super::plain;
+use super::state::Exchange;
+use super::transform::Transform;
+use crate::call::failure::{Failed, PluginError};
+use crate::call::subject::{Changes, Fallbacks, Subject};
+use crate::contract::bindings::api::types::{Admission, Response, Verdict};
+use crate::contract::head::RequestHead;
+use crate::contract::hooks::Hook;
+use crate::contract::overlay::LocalResponse;
+use crate::instances::exports::handle;
+use crate::load::component::Contract;
+use crate::node::log_limit::truncate;
+use crate::version::Version;
+
+/// The chain's decision on a request.
+pub enum Outcome {
+    /// The request continues with these changes.
+    Next {
+        /// Header edits, in order. [`super::RequestHooks`] appends them to its log instead.
+        edits: Vec<Edit>,
+        /// The target endpoint. `None` if neither the client nor a plugin named one.
+        endpoint: Option<SmolStr>,
+        /// Any other changes.
+        rewrite: Option<Box<Rewrite>>,
+    },
+    /// A plugin responded. The request reaches neither later plugins nor an upstream.
+    Answer(LocalResponse),
+    /// The request is rejected.
+    Failed(PluginError),
+}
+
+/// Changes to a request beyond its headers and endpoint. `None` leaves a part unchanged.
+#[derive(Debug, Default)]
+#[allow(missing_docs, reason = "named as in the contract")]
+pub struct Rewrite {
+    pub method: Option<Method>,
+    pub target: Option<PathAndQuery>,
+    pub body: Option<Bytes>,
+    pub fallbacks: Option<Fallbacks>,
+}
+
+/// A validated verdict.
+enum Step {
+    Next,
+    ReadBody { allows_partial: bool },
+    Respond(Box<LocalResponse>),
+}
+
+/// How far a pass goes, unless a plugin responds or fails.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Until {
+    LastPlugin,
+    /// It stops after a change that the policies must check, and before a plugin that needs a checkpoint.
+    NodeHasWork,
+}
+
+/// The request on its way through the chain.
+struct Pass<'a> {
+    exchange: &'a mut Exchange,
+    /// The request as the next hook gets it, unless `is_stale`.
+    head: Arc<RequestHead>,
+    client_headers: Arc<HeaderMap>,
+    edits: &'a mut HeaderLog,
+    /// `head` lacks the latest edits. The headers are copied only when a later hook needs them.
+    is_stale: bool,
+    rewrite: Option<Box<Rewrite>>,
+    /// A replacement for the whole body.
+    body: Option<Bytes>,
+    /// The last plugin has changed something that policies depend on, or has set fallbacks.
+    is_changed: bool,
+}
+
+/// Runs the next plugins. `head` has the client's headers, to which the hooks add their `edits`.
+pub(super) async fn run(
+    exchange: &mut Exchange,
+    edits: &mut HeaderLog,
+    mut head: RequestHead,
+    body: &mut impl ReadBody,
+    until: Until,
+) -> Outcome {
+    let chain = exchange.chain.clone();
+    let mut is_read_later = exchange.head.is_some() || chain.may_reroute;
+    if let Some(earlier) = &exchange.head {
+        head.state.clone_from(&earlier.state);
+    }
+    let mut pass = Pass::new(exchange, edits, head);
+    let mut stopped = None;
+    while let Some(at) = pass.exchange.next_plugin() {
+        let plugin = &chain.plugins[at];
+        // A plugin without a request hook is visited too, so that its later hooks run.
+        pass.exchange.visit(at);
+        pass.exchange.last = at;
+        is_read_later |= plugin.contract == Contract::V2 && plugin.hooks.sees_response()
+            || plugin.hooks.contains(Hook::LocalResponse);
+        stopped = match pass.run_plugin(plugin, body).await {
+            Ok(None) if until == Until::NodeHasWork && pass.needs_node() => None,
+            Ok(None) => {
+                if std::mem::take(&mut pass.is_changed) {
+                    pass.exchange.enter(pass.head.endpoint.as_ref(), &[]);
+                }
+                continue;
+            }
+            Ok(Some(response)) => {
+                pass.exchange.responder = Some(at);
+                Some(Outcome::Answer(*response))
+            }
+            Err(error) => Some(Outcome::Failed(error)),
+        };
+        break;
+    }
+    let keeps_head = is_read_later
+        || pass.exchange.started.is_some()
+        || pass.head.state.is_some()
+        || pass.exchange.written.is_some();
+    if keeps_head {
+        pass.refresh_head();
+    }
+    let mut rewrite = pass.rewrite.take();
+    if pass.body.is_some() {
+        rewrite.get_or_insert_default().body = pass.body.take();
+    }
+    let endpoint = pass.head.endpoint.clone();
+    drop(pass);
+    if !keeps_head {
+        exchange.head = None;
+    }
+    stopped.unwrap_or(Outcome::Next { edits: Vec::new(), endpoint, rewrite })
+}
+
+/// The exchange keeps the head even if the request is canceled, because `on-complete` needs it.
+impl Drop for Pass<'_> {
+    fn drop(&mut self) {
+        self.exchange.head = Some(self.head.clone());
+    }
+}
+
+impl<'a> Pass<'a> {
+    fn new(exchange: &'a mut Exchange, edits: &'a mut HeaderLog, head: RequestHead) -> Pass<'a> {
+        let mut pass = Pass {
+            exchange,
+            client_headers: head.headers.clone(),
+            head: Arc::new(head),
+            is_stale: edits.may_change_view(Recipient::RequestHook),
+            edits,
+            rewrite: None,
+            body: None,
+            is_changed: false,
+        };
+        pass.refresh_head();
+        pass
+    }
+
+    fn needs_node(&self) -> bool {
+        self.is_changed || self.exchange.way.may_have_foreign() || self.exchange.next_retrier().is_some()
+    }
+
+    /// Runs one plugin. Returns its response, if it has one.
+    async fn run_plugin(
+        &mut self,
+        plugin: &Arc<Version>,
+        body: &mut impl ReadBody,
+    ) -> Result<Option<Box<LocalResponse>>, PluginError> {
+        let step = if self.head.connection.is_some() && plugin.hooks.contains(Hook::Connect) {
+            let called = Box::pin(on_connect(plugin, self.subject(Hook::Connect))).await;
+            self.commit(plugin, called, body, None)?
+        } else if plugin.hooks.contains(Hook::Request) {
+            let subject = self.subject(Hook::Request);
+            let params = (handle(),);
+            let called = match plugin.contract {
+                Contract::V1 => {
+                    plugin.call_with(subject, |exports| exports.request_v1, params, |(v,)| Ok(v.into())).await
+                }
+                Contract::V2 => plugin.call(subject, |exports| exports.request, params).await,
+            };
+            self.commit(plugin, called, body, None)?
+        } else if plugin.hooks.contains(Hook::RequestBody) {
+            Step::ReadBody { allows_partial: false }
+        } else {
+            Step::Next
+        };
+        let step = match step {
+            Step::ReadBody { allows_partial } => {
+                Box::pin(self.on_request_body(plugin, body, allows_partial)).await?
+            }
+            step => step,
+        };
+        Ok(if let Step::Respond(response) = step { Some(response) } else { None })
+    }
+
+    async fn on_request_body(
+        &mut self,
+        plugin: &Arc<Version>,
+        source: &mut impl ReadBody,
+        allows_partial: bool,
+    ) -> Result<Step, PluginError> {
+        if !plugin.hooks.contains(Hook::RequestBody) {
+            return self.commit(plugin, Err(Failed::missing_hook(Hook::RequestBody)), source, None);
+        }
+        let mut body = EditedBody { source, replacement: &mut self.body };
+        let received = match body.buffer(plugin, allows_partial).await {
+            Ok(Ok(received)) => received,
+            Ok(Err(BodyError::TooLarge)) => return Err(PluginError::BodyTooLarge),
+            Ok(Err(BodyError::Unreadable)) => return Err(PluginError::BodyUnreadable),
+            Err(failed) => return self.commit(plugin, Err(failed), source, None),
+        };
+        let subject = self.subject(Hook::RequestBody).with_body(&received.data, received.is_partial);
+        let call = plugin.call(subject, |exports| exports.request_body, (handle(), received.data.clone()));
+        let called = received.during(plugin, call).await;
+        self.commit(plugin, called, source, Some(&received))
+    }
+
+    fn subject(&mut self, hook: Hook) -> Subject {
+        self.refresh_head();
+        Subject::request(hook, &self.head)
+    }
+
+    fn refresh_head(&mut self) {
+        if std::mem::take(&mut self.is_stale) {
+            let headers = self.edits.view(HeaderMap::clone(&self.client_headers), Recipient::RequestHook);
+            Arc::make_mut(&mut self.head).headers = Arc::new(headers);
+        }
+    }
+
+    /// Validates a call's verdict and takes over its edits.
+    fn commit(
+        &mut self,
+        plugin: &Arc<Version>,
+        called: Result<(Verdict, Subject), Failed>,
+        source: &mut impl ReadBody,
+        received: Option<&Buffered>,
+    ) -> Result<Step, PluginError> {
+        let checked = called.and_then(|(verdict, subject)| match verdict {
+            Verdict::Next => Ok((Step::Next, subject)),
+            Verdict::ReadBody => {
+                let allows_partial = subject.changes.as_ref().is_some_and(|changes| changes.allows_partial);
+                Ok((Step::ReadBody { allows_partial }, subject))
+            }
+            Verdict::Respond(response) => {
+                Ok((Step::Respond(Box::new(plugin.check_response(response)?)), subject))
+            }
+        });
+        let Some((step, mut subject)) = plugin.settle(checked)? else { return Ok(Step::Next) };
+        let transforms =
+            subject.pins_instance() && !matches!(step, Step::Respond(_)) && subject.new_body().is_none();
+        let decoder = if transforms {
+            plugin.require(plain::decoder(plugin, &self.head.headers, subject.seen))?
+        } else {
+            None
+        };
+        subject.commit_state(&mut self.head);
+        if let Some(changes) = &mut subject.changes {
+            self.exchange.response_edits.append(&mut changes.response_headers.edits);
+        }
+        let instance = subject.take_instance();
+        if matches!(step, Step::Respond(_)) {
+            plugin.release(instance);
+            return Ok(step);
+        }
+        if instance.is_some() || received.zip(subject.new_body()).is_some_and(|(old, new)| old.data != new) {
+            self.remove_body_metadata(decoder.is_some());
+        }
+        self.record_additions(plugin, &mut subject);
+        if self.head.endpoint != subject.endpoint {
+            Arc::make_mut(&mut self.head).endpoint = subject.endpoint;
+            self.is_changed = true;
+        }
+        let Some(mut changes) = subject.changes else { return Ok(step) };
+        let edits_body = instance.is_some() || received.is_some() && changes.body.is_some();
+        self.rewrite_head(&mut changes);
+        if !edits_body {
+            return Ok(step);
+        }
+        self.is_changed = true;
+        self.rewrite.get_or_insert_default();
+        source.before_edit();
+        if instance.is_some() {
+            self.refresh_head();
+        }
+        let mut body = EditedBody { source, replacement: &mut self.body };
+        if let Some((received, new)) = received.zip(changes.body) {
+            body.replace(received, new);
+        }
+        match instance {
+            Some(instance) if !body.is_empty() => {
+                if let Some(decoder) = decoder {
+                    plugin.settle(body.transform(decoder))?;
+                }
+                let written = self.exchange.written.get_or_insert_default().clone();
+                let transform = Transform::new(plugin.clone(), instance, self.head.clone(), written);
+                plugin.settle(body.transform(transform))?;
+            }
+            unused => plugin.release(unused),
+        }
+        Ok(step)
+    }
+
+    /// Removes the headers that describe the body before a plugin's edit.
+    fn remove_body_metadata(&mut self, is_decoded: bool) {
+        for name in DIGESTS {
+            self.edits.record(Author::Node, Edit::Remove(name));
+        }
+        if is_decoded {
+            self.edits.record(Author::Node, Edit::Remove(CONTENT_ENCODING));
+        }
+        self.is_stale = true;
+    }
+
+    /// Records the call's header edits, and whatever else may have to be withheld from another endpoint.
+    fn record_additions(&mut self, plugin: &Version, subject: &mut Subject) {
+        let at = self.exchange.last;
+        let may_reroute = self.exchange.chain.may_reroute;
+        for edit in std::mem::take(&mut subject.overlay.edits) {
+            let is_secret = |(name, value): (&HeaderName, &HeaderValue)| {
+                is_credential(plugin, name.as_str(), value.as_bytes())
+            };
+            if may_reroute && edit.added().is_some_and(is_secret) {
+                self.edits.record_credential(Author::Plugin(at), edit);
+            } else {
+                self.edits.record(Author::Plugin(at), edit);
+            }
+            self.is_stale = true;
+        }
+        // A plugin can become foreign only in a later attempt, or at an endpoint that a token does not permit.
+        if !may_reroute && self.head.claims.is_none() {
+            return;
+        }
+        if let Some(changes) = &subject.changes {
+            let target = changes.target.as_ref().map_or("", PathAndQuery::as_str);
+            let body = changes.body.as_deref().unwrap_or_default();
+            self.exchange.additions.record(at, plugin, &self.head.target, target, body);
+        }
+        if let (true, Some(endpoint)) = (subject.has_set_endpoint, &subject.endpoint) {
+            self.exchange.way.record_choice(at, endpoint);
+        }
+    }
+
+    /// Takes over the call's method, target and fallbacks.
+    fn rewrite_head(&mut self, changes: &mut Changes) {
+        if changes.method.is_none() && changes.target.is_none() && changes.fallbacks.is_none() {
+            return;
+        }
+        self.is_changed = true;
+        let head = Arc::make_mut(&mut self.head);
+        let rewrite = self.rewrite.get_or_insert_default();
+        if let Some(method) = changes.method.take() {
+            head.method = method.clone();
+            rewrite.method = Some(method);
+        }
+        if let Some(target) = changes.target.take() {
+            head.target = target.as_str().into();
+            rewrite.target = Some(target);
+        }
+        if let Some(fallbacks) = changes.fallbacks.take() {
+            rewrite.fallbacks = Some(fallbacks);
+        }
+    }
+}
+
+/// Calls `on-connect`. A refusal becomes a 403, whose JSON `piko forward` shows.
+async fn on_connect(plugin: &Version, subject: Subject) -> Result<(Verdict, Subject), Failed> {
+    let (admission, subject) = plugin.call(subject, |exports| exports.connect, (handle(),)).await?;
+    let Admission::Deny(reason) = admission else { return Ok((Verdict::Next, subject)) };
+    let body = serde_json::json!({ "error": truncate(&plugin.redact(&reason)) }).to_string().into_bytes();
+    let headers = vec![("content-type".into(), "application/json".into())];
+    Ok((Verdict::Respond(Response { status: 403, headers, body }), subject))
+}

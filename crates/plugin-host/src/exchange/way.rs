@@ -1,0 +1,118 @@
+//! The endpoints that a request has been at, and the plugins that are therefore foreign to the present one.
+//!
+//! A plugin belongs to the endpoints that it matches or has chosen. A foreign plugin still runs, since it may guard the
+//! request, but what it adds may be a credential for its own endpoint.
+
+use piko_wire::header_log::Foreign;
+use smol_str::SmolStr;
+
+use crate::version::Version;
+
+/// The way of one attempt, and the ends of the earlier ones.
+#[derive(Clone, Default)]
+pub(super) struct Way {
+    /// The plugins that have set the endpoint, each with its choice.
+    routers: Vec<(usize, SmolStr)>,
+    /// The endpoints on the way that the client's token does not permit.
+    not_permitted: Vec<SmolStr>,
+    /// Bit set of the plugins that match one of those endpoints, and no other on the way.
+    pub(super) only_not_permitted: u64,
+    tried: Vec<Tried>,
+    /// The plugin that has started this attempt.
+    pub(super) owner: Option<Owner>,
+}
+
+/// An earlier attempt.
+#[derive(Clone)]
+struct Tried {
+    endpoint: SmolStr,
+    /// The endpoints that its routers have chosen. Routes or a later router may have led on from there.
+    choices: Vec<SmolStr>,
+}
+
+impl Tried {
+    fn names(&self) -> impl Iterator<Item = &SmolStr> {
+        self.choices.iter().chain([&self.endpoint])
+    }
+}
+
+/// The plugin that a checkpoint is for, by its position.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// It runs again, and edits the request for the new attempt.
+    Retrier(usize),
+    /// It has named the fallbacks beside its own choice.
+    Fallbacks(usize),
+}
+
+impl Way {
+    pub(super) fn record_choice(&mut self, plugin: usize, endpoint: &SmolStr) {
+        self.routers.push((plugin, endpoint.clone()));
+    }
+
+    /// Records whether the request is permitted at an endpoint that it has reached.
+    pub(super) fn record_permission(&mut self, endpoint: &SmolStr, is_permitted: bool) {
+        self.not_permitted.retain(|known| known != endpoint);
+        if !is_permitted {
+            self.not_permitted.push(endpoint.clone());
+        }
+    }
+
+    /// The way of an attempt that returns to this checkpoint, after the attempt `abandoned` has gone to `endpoint`.
+    pub(super) fn fork(&self, owner: Owner, abandoned: &Way, endpoint: &str) -> Way {
+        let choices = abandoned.routers.iter().map(|(_, choice)| choice.clone()).collect();
+        let mut tried = abandoned.tried.clone();
+        tried.push(Tried { endpoint: endpoint.into(), choices });
+        Way { tried, owner: Some(owner), ..self.clone() }
+    }
+
+    pub(super) fn follows_attempt(&self) -> bool {
+        !self.tried.is_empty()
+    }
+
+    pub(super) fn has_tried(&self, endpoint: &str) -> bool {
+        self.tried.iter().flat_map(Tried::names).any(|tried| tried == endpoint)
+    }
+
+    /// Whether any plugin can be foreign.
+    pub(super) fn may_have_foreign(&self) -> bool {
+        self.follows_attempt() || !self.not_permitted.is_empty()
+    }
+
+    /// The reason why the plugin at this position is foreign to `endpoint`, if it is.
+    pub(super) fn foreign(&self, at: usize, plugin: &Version, endpoint: &str) -> Option<Foreign> {
+        if self.choices(at).any(|choice| choice == endpoint) {
+            None
+        } else if self.belongs_to_not_permitted(at, plugin, endpoint) {
+            Some(Foreign::NotPermitted)
+        } else if self.belongs_to_tried(at, plugin, endpoint) {
+            Some(Foreign::Tried)
+        } else {
+            None
+        }
+    }
+
+    fn choices(&self, plugin: usize) -> impl Iterator<Item = &SmolStr> {
+        self.routers.iter().filter(move |(router, _)| *router == plugin).map(|(_, choice)| choice)
+    }
+
+    fn belongs_to_not_permitted(&self, at: usize, plugin: &Version, endpoint: &str) -> bool {
+        match self.choices(at).last() {
+            Some(choice) => self.not_permitted.contains(choice),
+            None => self.only_not_permitted & (1 << at) != 0 && !plugin.matches(Some(endpoint)),
+        }
+    }
+
+    fn belongs_to_tried(&self, at: usize, plugin: &Version, endpoint: &str) -> bool {
+        if self.owner == Some(Owner::Retrier(at)) {
+            return false;
+        }
+        let matches_present = plugin.matches(Some(endpoint));
+        let has_chosen_present = self.owner == Some(Owner::Fallbacks(at));
+        let others = self.tried.iter().filter(|tried| tried.endpoint != endpoint);
+        others.flat_map(Tried::names).any(|tried| {
+            let has_chosen_tried = self.choices(at).any(|choice| choice == tried);
+            plugin.matches(Some(tried)) && !matches_present || has_chosen_tried && !has_chosen_present
+        })
+    }
+}

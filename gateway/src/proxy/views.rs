@@ -1,0 +1,79 @@
+//! The request's headers as plugins and the service get them. [`piko_wire::header_log`] has the rules.
+//!
+//! During admission, the session has the client's own headers, and the edits go to the attempt's log. Afterwards it has
+//! the service's view.
+
+use std::sync::Arc;
+
+use http::header::{ACCEPT_ENCODING, CONTENT_TYPE, COOKIE, TE};
+use http::{HeaderMap, HeaderValue};
+use piko_policy::head::edit_headers;
+use piko_wire::grpc;
+use piko_wire::header_log::Recipient;
+use piko_wire::headers::join_cookies;
+use pingora_proxy::Session;
+
+use super::aliases;
+use super::context::RequestContext;
+use super::gateway::Gateway;
+
+/// The client's headers while the request hooks read them. The session has none until they are put back.
+pub(super) struct BorrowedHeaders(Arc<HeaderMap>);
+
+impl BorrowedHeaders {
+    pub(super) fn take(session: &mut Session) -> BorrowedHeaders {
+        let mut headers = edit_headers(session.req_header_mut(), std::mem::take);
+        // This changes only their form, to the one that the service gets (RFC 9113, section 8.2.3).
+        join_cookies(&mut headers);
+        BorrowedHeaders(Arc::new(headers))
+    }
+
+    /// The headers from which the views of request hooks start.
+    pub(super) fn for_hooks(&self, gateway: &Gateway) -> Arc<HeaderMap> {
+        if gateway.snapshot.policies.has_logins() && self.0.contains_key(COOKIE) {
+            return Arc::new(without_login_cookies(gateway, &self.0));
+        }
+        self.0.clone()
+    }
+
+    /// Copies the headers only if a later hook or a failed call still holds them.
+    pub(super) fn put_back(self, session: &mut Session) {
+        edit_headers(session.req_header_mut(), |headers| *headers = Arc::unwrap_or_clone(self.0));
+    }
+}
+
+/// Ends an admission, whatever its result. The session and the plugins' later hooks get the service's view.
+pub(super) fn apply_edits(gateway: &Gateway, session: &mut Session, ctx: &mut RequestContext) {
+    edit_headers(session.req_header_mut(), |headers| {
+        let client = std::mem::take(headers);
+        for name in client.keys().filter(|name| ctx.edits.is_imitation(name)) {
+            aliases::log_alias(name);
+        }
+        if ctx.compression().is_some() && ctx.edits.has_edit_of(&ACCEPT_ENCODING) {
+            let sent = client.get_all(ACCEPT_ENCODING).iter().map(|value| (ACCEPT_ENCODING, value.clone()));
+            ctx.accept_encoding = Some(Box::new(sent.collect()));
+        }
+        *headers = ctx.edits.view(client, Recipient::Service);
+        // A plugin may have made this a gRPC call, but cannot set a hop-by-hop header.
+        if ctx.edits.has_edit_of(&CONTENT_TYPE) && grpc::content_type(headers).is_some() {
+            headers.insert(TE, HeaderValue::from_static("trailers"));
+        }
+    });
+    // With edits by plugins alone, the service's view is the one that the last request hook has left.
+    let has_other_authors = ctx.policy.is_some() || ctx.reroutes.is_some() || ctx.token_holder.is_some();
+    if has_other_authors
+        && let Some(plugins) = &mut ctx.plugins
+        && plugins.headers().is_some()
+    {
+        plugins.set_headers(without_login_cookies(gateway, &session.req_header().headers));
+    }
+}
+
+/// Login cookies are for the node. Another node may still need them for a listener's policy, so the session keeps them.
+fn without_login_cookies(gateway: &Gateway, headers: &HeaderMap) -> HeaderMap {
+    let mut headers = headers.clone();
+    if gateway.snapshot.policies.has_logins() {
+        piko_login::strip_cookies(&mut headers);
+    }
+    headers
+}
