@@ -56,7 +56,8 @@ impl<const IS_BY_ADDRESS: bool> PolicyStep for RateLimit<IS_BY_ADDRESS> {
     }
 
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
-        if !IS_BY_ADDRESS && cx.follows_preflight {
+        // A client whose token does not permit the endpoint must not use up the limit of those whose tokens do.
+        if !IS_BY_ADDRESS && (cx.follows_preflight || !cx.effects.is_permitted) {
             return Check::Ready(Ok(()));
         }
         let is_new = |endpoint: &&EndpointKey| {

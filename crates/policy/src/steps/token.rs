@@ -1,7 +1,8 @@
 //! `proxy.auth`: the client's token must permit every name that the request can reach.
 
 use crate::failure::Failure;
-use crate::step::{Check, Context, PolicyStep, Visit};
+use crate::request::Stop;
+use crate::step::{Check, Context, Origin, PolicyStep, Visit};
 
 /// Rejects a host that names another endpoint under the same wildcard, which the service would dispatch on.
 pub(super) struct HostMatches;
@@ -17,13 +18,27 @@ impl PolicyStep for HostMatches {
 
 impl PolicyStep for RequireToken {
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, _: &'a mut Visit) -> Check<'a> {
-        let (token, is_exempt) = (cx.request.token, cx.replaces_token || cx.inherits || cx.follows_preflight);
-        if let (Err(denied), false) = (token.status, is_exempt) {
-            return Check::Ready(Err(Failure::Denied(denied).into()));
-        }
-        cx.effects.by_policy |= cx.replaces_token;
-        // Not an error yet: a plugin may reroute to an endpoint that the token permits.
-        cx.effects.is_permitted = is_exempt || token.permits(cx.destination);
-        Check::Ready(Ok(()))
+        Check::Ready(require_token(cx).map_err(Stop::Fail))
     }
+}
+
+fn require_token(cx: &mut Context<'_>) -> Result<(), Failure> {
+    let token = cx.request.token;
+    let is_open = cx.replaces_token || cx.inherits || cx.follows_preflight;
+    if let (Err(denied), false) = (token.status, is_open) {
+        return Err(Failure::Denied(denied));
+    }
+    // Without the router, the request would have been denied. So the router's target must be one that the token permits.
+    let needs_token = !is_open || cx.origin == Origin::Plugin && cx.effects.was_not_permitted && !cx.stays;
+    let is_permitted = !needs_token || cx.has_accepted_token || token.permits(cx.destination);
+    if !is_permitted {
+        token.check_tenant(cx.destination)?;
+    }
+    // This is not an error yet, since a plugin may reroute to an endpoint that the token permits.
+    let effects = &mut *cx.effects;
+    effects.is_permitted = is_permitted;
+    effects.was_not_permitted |= !is_permitted;
+    effects.is_admitted_by_token |= needs_token && is_permitted;
+    effects.by_policy = is_permitted && (cx.replaces_token || cx.inherits && effects.by_policy);
+    Ok(())
 }
