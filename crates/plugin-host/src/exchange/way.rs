@@ -104,7 +104,8 @@ impl Way {
     }
 
     fn belongs_to_tried(&self, at: usize, plugin: &Version, endpoint: &str) -> bool {
-        if self.owner == Some(Owner::Retrier(at)) {
+        // The choice of the plugin that retries is for this attempt, wherever routes lead on from there.
+        if self.owner == Some(Owner::Retrier(at)) && self.choices(at).next().is_some() {
             return false;
         }
         let matches_present = plugin.matches(Some(endpoint));
