@@ -18,6 +18,9 @@ impl PolicyState {
                 self.tried.push(entry.clone());
             }
         }
+        for taken in self.visits.iter_mut().flat_map(|(_, visit)| &mut visit.routes_taken) {
+            taken.is_inherited = true;
+        }
         self.mark_foreign_entries(edits);
     }
 
