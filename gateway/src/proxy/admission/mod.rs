@@ -9,7 +9,7 @@ use piko_body::BodyStream;
 use piko_policy::head::edit_headers;
 use piko_policy::{
     AsSent, Evaluation, Failure, PolicyRequest, RequestHead, ResolvedEndpoint, Selector, Stop, authorize,
-    resolve,
+    name_token_holder, resolve,
 };
 use piko_tunnel::boxed::boxed;
 use piko_wire::framing::Framing;
@@ -169,6 +169,9 @@ impl<'a> Admission<'a> {
         }
         if let Some(state) = &ctx.policy {
             client.as_sent.renew_sessions(state);
+        }
+        if client.token.admitted.claims.is_some() {
+            ctx.token_holder = name_token_holder(&client.token, ctx.policy.as_deref(), &mut ctx.edits);
         }
         let mut password = None;
         if ctx.reroutes.is_some() {
