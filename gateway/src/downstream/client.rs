@@ -3,7 +3,7 @@
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -93,7 +93,12 @@ impl Client {
 
     /// See [`ClientExchange::poll_reset`].
     pub(crate) async fn until_reset(&self) -> Box<Error> {
-        poll_fn(|cx| self.exchange.poll_reset(cx)).await.into_down()
+        poll_fn(|cx| self.poll_reset(cx)).await
+    }
+
+    /// Polls [`Client::until_reset`].
+    pub(crate) fn poll_reset(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
+        self.exchange.poll_reset(cx).map(|error| error.into_down())
     }
 
     /// Cancels `wait` if the client disconnects. It must not read from the client.

@@ -72,6 +72,9 @@ impl Forward<'_> {
         {
             return Ok(Rerouted::Admitted);
         }
+        if self.has_client_left {
+            return Err(Failure::ClientClosed.into_error());
+        }
         let retry = self.ctx.plugins.as_ref().and_then(|exchange| exchange.retry()).ok_or(error)?;
         match self.retry(retry, admit).await {
             Ok(()) => Ok(Rerouted::Admitted),
@@ -261,7 +264,8 @@ fn restore_body(
         return Ok(Box::new(BodyStream::complete(Default::default())));
     }
     match reroutes.checkpoints.last_mut().map(|last| std::mem::replace(&mut last.body, SavedBody::Unedited)) {
-        Some(SavedBody::Original(body, _)) => Ok(body),
+        // What the client has sent since the copy was made is not in it, so the service would get a body with a hole.
+        Some(SavedBody::Original(body, read_then)) if body.is_complete() || read_then == read => Ok(body),
         _ => Err(Failure::Internal),
     }
 }

@@ -4,6 +4,7 @@
 
 mod attempt;
 mod copy;
+mod duplex;
 mod early_data;
 mod error;
 #[cfg(any(test, fuzzing))]
@@ -18,6 +19,8 @@ mod select;
 mod send;
 mod upgrade;
 mod ws_frames;
+
+use std::pin::pin;
 
 use http::Response;
 use http::header::RANGE;
@@ -152,7 +155,7 @@ impl Dispatch for Forward<'_> {
         let mut span = trace::attempt(self.ctx, upstream.target());
         let result = {
             // Pinned first, or `select!` would move the future and reserve room for it twice.
-            let attempt = std::pin::pin!(self.run(upstream, transport, sender, span.as_ref()));
+            let attempt = pin!(self.run(upstream, transport, sender, span.as_ref()));
             tokio::select! {
                 biased;
                 result = attempt => result,
@@ -284,9 +287,14 @@ impl Forward<'_> {
         boxed(|| self.relay_declined(held)).await
     }
 
+    /// Relays the response of an attempt whose upstream reads no more of the request body.
     async fn relay_declined(&mut self, held: Box<Held>) -> Result<(), AttemptError> {
         let (mut attempt, body) = self.attempt_at(held.upstream, held.transport);
-        body.discard_during(attempt.client, response::relay(&mut attempt, held.response)).await
+        let client = attempt.client;
+        let shared = body.shared.clone();
+        let upload = pin!(body.drain_until_disconnect(client));
+        let download = pin!(response::relay(&mut attempt, held.response));
+        duplex::run(client, shared, upload, download).await
     }
 
     /// Sends a response that was held for fallbacks, none of which has been admitted.

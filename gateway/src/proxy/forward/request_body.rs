@@ -168,21 +168,8 @@ impl RequestBody {
         self.drain_until_disconnect(client).await
     }
 
-    /// Runs `forwarding` while discarding the rest of the body. Fails early if the client disconnects.
-    pub(super) async fn discard_during(
-        &mut self,
-        client: &Client,
-        forwarding: impl Future<Output = Result<(), AttemptError>>,
-    ) -> Result<(), AttemptError> {
-        tokio::select! {
-            biased;
-            result = forwarding => result,
-            disconnected = self.drain_until_disconnect(client) => Err(disconnected),
-        }
-    }
-
     /// Discards the rest of the body, then waits for the client to disconnect.
-    async fn drain_until_disconnect(&mut self, client: &Client) -> AttemptError {
+    pub(super) async fn drain_until_disconnect(&mut self, client: &Client) -> AttemptError {
         match self.discard(client).await {
             Ok(()) => AttemptError::Client(client.disconnected().await),
             Err(error) => error,

@@ -1,9 +1,6 @@
 //! The sequence of one attempt: build the head, open the stream, then move both bodies.
 
-use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::Ordering::Relaxed;
-use std::task::Poll;
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, request};
@@ -18,7 +15,7 @@ use super::attempt::Attempt;
 use super::error::AttemptError;
 use super::headers::upstream_request;
 use super::request_body::RequestBody;
-use super::{last_hop, password, response, upgrade};
+use super::{duplex, last_hop, password, response, upgrade};
 use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
 use crate::route::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
 use crate::route::{Kind, fits_retry_buffer};
@@ -142,21 +139,13 @@ async fn exchange(
         // Each attempt sends the body from its start.
         body.set_filters(if end_stream { None } else { attempt.ctx.body_filters(Body::Request) });
         let shared = body.shared.clone();
-        let mut upload = pin!(body.send(attempt.client, &mut stream, &progress, read_timeout, end_stream));
-        // A pause ends during a poll of `download`, after which this is polled again.
-        let upload = poll_fn(|cx| match &shared {
-            Some(shared) if shared.is_paused.load(Relaxed) => Poll::Pending,
-            _ => upload.as_mut().poll(cx),
-        });
+        let client = attempt.client;
+        let upload = pin!(body.send(client, &mut stream, &progress, read_timeout, end_stream));
         let download = pin!(async {
             let response = attempt.response_head(response, &progress).await?;
             response::relay(attempt, response).await
         });
-        tokio::select! {
-            biased;
-            result = download => result,
-            error = upload => Err(error),
-        }
+        duplex::run(client, shared, upload, download).await
     };
     if matches!(result, Err(AttemptError::Upstream(_, Failure::Timeout))) && attempt.counts_timeouts() {
         stream.time_out();
