@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
+use percent_encoding::percent_decode;
 
+use crate::failure::catalog;
 use crate::headers;
 
 /// The call's status code.
@@ -87,13 +89,58 @@ pub fn error_response(
 ) -> Response<()> {
     let mut response = Response::new(());
     let map = response.headers_mut();
-    map.insert(header::CONTENT_TYPE, content_type.clone());
-    map.insert(STATUS, HeaderValue::from(u16::from(code as u8)));
-    if let Ok(message) = HeaderValue::try_from(percent_encoded(message)) {
-        map.insert(MESSAGE, message);
-    }
+    add_status(map, content_type, code, message);
     map.insert(headers::ERROR, HeaderValue::from_static(error));
     response
+}
+
+/// Adds the headers of a Trailers-Only response. A status or a message that is already there is kept.
+pub fn add_status(response: &mut HeaderMap, content_type: &HeaderValue, code: Code, message: &str) {
+    response.insert(header::CONTENT_TYPE, content_type.clone());
+    response.entry(STATUS).or_insert(HeaderValue::from(u16::from(code as u8)));
+    if let Ok(message) = HeaderValue::try_from(percent_encoded(message)) {
+        response.entry(MESSAGE).or_insert(message);
+    }
+}
+
+/// The error that an [`error_response`] stands for.
+#[derive(Debug, PartialEq, Eq)]
+pub struct HttpError {
+    /// The status that a request other than a gRPC call gets.
+    pub status: StatusCode,
+    /// The value of `x-piko-error`.
+    pub code: String,
+    /// The decoded `grpc-message`.
+    pub message: String,
+}
+
+/// Removes the gRPC status from the headers of an [`error_response`], and returns its error. The headers of any other
+/// response stay as they are.
+pub fn take_error(response: &mut HeaderMap) -> Option<HttpError> {
+    let code = response.get(headers::ERROR)?.to_str().ok()?.to_owned();
+    let grpc_status = response.remove(STATUS)?;
+    let message = response.remove(MESSAGE).unwrap_or(HeaderValue::from_static(""));
+    let message = percent_decode(message.as_bytes()).decode_utf8_lossy().into_owned();
+    let status = usual_status(&code).unwrap_or_else(|| closest_status(&grpc_status));
+    Some(HttpError { status, code, message })
+}
+
+/// The HTTP status of an error code, unless a later release has added that code.
+fn usual_status(code: &str) -> Option<StatusCode> {
+    StatusCode::from_u16(*catalog::find(code)?.statuses.first()?).ok()
+}
+
+/// An HTTP status that [`Code::of`] maps to this `grpc-status`, or else 502.
+fn closest_status(grpc_status: &HeaderValue) -> StatusCode {
+    match grpc_status.as_bytes() {
+        b"4" => StatusCode::GATEWAY_TIMEOUT,
+        b"7" => StatusCode::FORBIDDEN,
+        b"8" => StatusCode::PAYLOAD_TOO_LARGE,
+        b"12" => StatusCode::NOT_FOUND,
+        b"13" => StatusCode::BAD_REQUEST,
+        b"16" => StatusCode::UNAUTHORIZED,
+        _ => StatusCode::BAD_GATEWAY,
+    }
 }
 
 /// Encodes a `grpc-message`: `%` and bytes outside 0x20 to 0x7e become `%XX`.
@@ -168,6 +215,25 @@ mod tests {
         assert_eq!(map["grpc-status"], "14");
         assert_eq!(map["grpc-message"], "100 %25 gone: %C3%BC%0A");
         assert_eq!(map["x-piko-error"], "no_upstream");
+    }
+
+    #[test]
+    fn an_error_response_gives_its_error_back() {
+        let content_type = HeaderValue::from_static("application/grpc");
+        for (code, status) in [
+            ("service_refused", StatusCode::BAD_GATEWAY),
+            ("no_backend", StatusCode::SERVICE_UNAVAILABLE),
+            ("access_denied", StatusCode::FORBIDDEN),
+            ("of_a_later_version", StatusCode::UNAUTHORIZED),
+        ] {
+            let mut response = error_response(&content_type, Code::of(status), "100 % über", code);
+            let expected = HttpError { status, code: code.into(), message: "100 % über".into() };
+            assert_eq!(take_error(response.headers_mut()), Some(expected));
+            assert!(!response.headers().contains_key(STATUS));
+        }
+        let mut of_service = HeaderMap::from_iter([(STATUS, HeaderValue::from(14))]);
+        assert_eq!(take_error(&mut of_service), None);
+        assert_eq!(of_service[STATUS], "14");
     }
 
     #[test]

@@ -21,6 +21,7 @@ use super::compress;
 use super::context::RequestContext;
 use super::distrust;
 use super::filter::{request_id, wasm};
+use super::grpc_error;
 use super::local_reply::{self, LocalReply};
 use crate::config::ProxyConfig;
 use crate::downstream::client::Client;
@@ -109,7 +110,7 @@ impl Gateway {
         }
     }
 
-    /// The node's error response, in the client's format.
+    /// The node's error response, before any conversion for a gRPC client.
     pub(super) fn reply_for(
         &self,
         failure: Failure,
@@ -143,13 +144,16 @@ impl Gateway {
         if chain.is_some() && !reply.has_passed_plugins {
             Box::pin(wasm::local::run(chain, session, ctx, &mut reply)).await;
         }
-        let LocalReply { mut head, mut body, .. } = reply;
+        let LocalReply { mut head, mut body, message, .. } = reply;
         let request = session.req_header();
         request_id::echo(self.config().request_id, request, &mut head)?;
         ctx.plugins
             .iter()
             .try_for_each(|plugins| wasm::response::apply(plugins.response_edits(), &mut head))?;
         ctx.policy.iter().try_for_each(|state| state.edit_response(&request.headers, &mut head))?;
+        if grpc_error::convert(&mut head, &body, message, request) {
+            body.clear();
+        }
         if let Some(encoder) = compress::negotiate(ctx, request, &mut head, body.is_empty(), &self.metrics) {
             let mut stream = Box::new(BodyStream::complete(body));
             stream.transform(encoder);

@@ -37,7 +37,7 @@ use super::forward::Forward;
 use super::gateway::Gateway;
 use super::local_reply::LocalReply;
 use super::readmission::Rerouted;
-use super::{access_log, distrust, trace};
+use super::{access_log, distrust, grpc_error, trace};
 use crate::downstream::client::Client;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::{self, ClientInfo};
@@ -279,7 +279,7 @@ impl ProxyHttp for Gateway {
     }
 
     async fn logging(&self, session: &mut Session, _: Option<&Error>, ctx: &mut Self::CTX) {
-        let status = response_head(session).map_or(0, |head| head.status.as_u16());
+        let status = response_head(session).map_or(0, |head| grpc_error::logged_status(head).as_u16());
         let (elapsed, received, sent) =
             (ctx.started.elapsed(), session.body_bytes_read(), session.body_bytes_sent());
         self.metrics.proxy.observe(&session.req_header().method, status, elapsed, ctx.request_size, sent);
@@ -299,7 +299,7 @@ impl ProxyHttp for Gateway {
         distrust::log(ctx);
         access_log::log(&self.access_log, session, ctx, status, code, elapsed);
         trace::finish(session, ctx, status, code);
-        wasm::complete(session, ctx, status, code);
+        wasm::complete(session, ctx, response_head(session), code);
         ctx.permit = None;
         ctx.in_flight = None;
     }

@@ -1,9 +1,9 @@
-//! Local replies: responses that this node generates, as JSON, an HTML page or a gRPC status.
+//! Local replies: responses that this node generates, as JSON or an HTML page.
 
 use bytes::Bytes;
-use http::{Response, StatusCode, Version, header};
+use http::{Response, StatusCode, header};
 use piko_wire::failure::BodyFields;
-use piko_wire::{grpc, headers};
+use piko_wire::headers;
 use pingora_error::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 
@@ -14,13 +14,15 @@ use piko_policy::Reply;
 pub(crate) struct LocalReply {
     pub(super) head: ResponseHeader,
     pub(super) body: Bytes,
+    /// The message of the node's own error, for a gRPC client.
+    pub(super) message: Option<&'static str>,
     /// `on-local-response` has run.
     pub(super) has_passed_plugins: bool,
 }
 
 impl LocalReply {
     fn new(head: ResponseHeader, body: Bytes) -> LocalReply {
-        LocalReply { head, body, has_passed_plugins: false }
+        LocalReply { head, body, message: None, has_passed_plugins: false }
     }
 
     /// Frames a response from a plugin or policy.
@@ -37,22 +39,13 @@ impl LocalReply {
     }
 }
 
-/// Builds the error response in the client's format. Only JSON has room for `fields`.
+/// Builds the error response as a page for a browser, and otherwise as JSON, which alone has room for `fields`.
 pub(super) fn for_failure(
     reply: &Reply,
     fields: BodyFields<'_>,
     request: &RequestHeader,
     pages: &Pages,
 ) -> Result<LocalReply> {
-    if let Some(content_type) = grpc::content_type(&request.headers) {
-        let response = grpc::error_response(content_type, reply.grpc, reply.message, reply.code);
-        let mut head = ResponseHeader::from(response.into_parts().0);
-        if request.version != Version::HTTP_2 {
-            // gRPC-Web, over HTTP/1.1.
-            head.insert_header(header::CONTENT_LENGTH, 0)?;
-        }
-        return Ok(LocalReply::new(head, Bytes::new()));
-    }
     let mut head = ResponseHeader::build(reply.status, Some(8))?;
     let body = match pages.of_node(reply, &request.headers) {
         Some(page) => page.render(&mut head, &request.headers)?,
@@ -71,5 +64,5 @@ pub(super) fn for_failure(
     if reply.status == StatusCode::UNAUTHORIZED {
         head.insert_header(header::WWW_AUTHENTICATE, "Bearer")?;
     }
-    Ok(LocalReply::new(head, body))
+    Ok(LocalReply { message: Some(reply.message), ..LocalReply::new(head, body) })
 }

@@ -20,6 +20,7 @@ mod forward;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod gateway;
+mod grpc_error;
 mod lifecycle;
 mod local_reply;
 mod readmission;

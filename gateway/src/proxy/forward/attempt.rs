@@ -23,6 +23,7 @@ use crate::downstream::client::Client;
 use crate::proxy::admitted::Admitted;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
+use crate::proxy::grpc_error;
 use crate::route::limiter::Permit;
 use crate::route::outlier::{Fault, Outcome};
 use crate::route::retry::{FailurePoint, missed_destination};
@@ -179,8 +180,11 @@ impl Attempt<'_> {
     }
 
     /// Feeds outlier detection, and declines a response that another upstream might improve on.
-    fn record_outcome(&self, response: Response<Receiver>) -> Result<Response<Receiver>, AttemptError> {
+    fn record_outcome(&self, mut response: Response<Receiver>) -> Result<Response<Receiver>, AttemptError> {
         let class = FailureClass::of_response(response.headers());
+        if class.is_some() {
+            grpc_error::restore(&mut response, &self.session.req_header().headers);
+        }
         let outcome = Outcome::of(response.status(), class, &self.gateway.router.rules());
         self.upstream.record(outcome);
         let destination = self.ctx.head.destination.as_deref();

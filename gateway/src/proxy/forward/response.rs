@@ -15,6 +15,7 @@ use super::last_hop;
 use super::response_body::ResponseBody;
 use crate::downstream::pages::Page;
 use crate::proxy::compress;
+use crate::proxy::grpc_error::{self, Restored};
 use crate::proxy::reroutes::is_denial;
 use crate::route::Kind;
 use piko_policy::{Body, Failure};
@@ -41,7 +42,8 @@ pub(super) async fn relay(
     let mut head = ResponseHeader::from(downstream_response(head).map_err(AttemptError::fatal)?);
     let page = attempt.gateway.snapshot.pages.of_agent(&head, &attempt.session.req_header().headers);
     let has_hooks = attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_response());
-    if page.is_some() || has_hooks || attempt.ctx.compression().is_some() {
+    let is_restored = head.extensions.get::<Restored>().is_some();
+    if page.is_some() || is_restored || has_hooks || attempt.ctx.compression().is_some() {
         body = Box::pin(edit(attempt, &mut head, body, page)).await?;
     } else {
         filter_head(attempt, &mut head).await?;
@@ -59,7 +61,7 @@ pub(super) fn note_remote_agent(attempt: &mut Attempt<'_>, response: &HeaderMap)
 }
 
 /// Filters the head, and adds the filters of plugins and `compress` to the body. A browser gets `page` in place of the
-/// agent's JSON error.
+/// agent's JSON error, and a gRPC client gets a gRPC status.
 async fn edit(
     attempt: &mut Attempt<'_>,
     head: &mut ResponseHeader,
@@ -71,11 +73,23 @@ async fn edit(
             page.render(head, &attempt.session.req_header().headers).map_err(AttemptError::Client)?,
         );
     }
+    let restored = head.extensions.get::<Restored>().cloned();
+    if let Some(restored) = &restored {
+        body = ResponseBody::complete(restored.body.clone());
+    }
+    let upstream_status = head.status;
     attempt.ctx.response = Some(Box::new(body));
     let filtered = filter_head(attempt, head).await;
     let mut body = *attempt.ctx.response.take().ok_or(AttemptError::fatal(Failure::Internal))?;
     filtered?;
-    // RFC 9110, section 9.3.2.
+    // A service's own error reaches the client as the service has written it.
+    if restored.is_some() || head.status != upstream_status {
+        let message = restored.as_ref().map(|restored| restored.message.as_str());
+        if grpc_error::convert(head, body.chain().ready(), message, attempt.session.req_header()) {
+            body = ResponseBody::complete(Bytes::new());
+        }
+    }
+    // A response to HEAD has no body (RFC 9110, section 9.3.2).
     if attempt.session.req_header().method == Method::HEAD {
         body = ResponseBody::complete(Bytes::new());
     }

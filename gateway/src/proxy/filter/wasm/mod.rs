@@ -8,15 +8,22 @@ pub(crate) mod request;
 pub(crate) mod response;
 
 use piko_plugin_host::Completion;
+use pingora_http::ResponseHeader;
 use pingora_proxy::Session;
 
 use crate::proxy::context::RequestContext;
+use crate::proxy::grpc_error;
 
-/// Ends the request for its plugins, which starts their `on-complete`.
-pub(crate) fn complete(session: &Session, ctx: &mut RequestContext, status: u16, error: Option<&str>) {
+/// Ends the request for its plugins, which starts their `on-complete`. `response` is the head that was sent, if any.
+pub(crate) fn complete(
+    session: &Session,
+    ctx: &mut RequestContext,
+    response: Option<&ResponseHeader>,
+    error: Option<&str>,
+) {
     if let Some(exchange) = ctx.plugins.take().filter(|exchange| exchange.wants_completion()) {
         exchange.complete(Completion {
-            status,
+            status: response.map_or(0, |head| grpc_error::http_status(head).as_u16()),
             error: error.map(str::to_owned),
             bytes_in: session.body_bytes_read() as u64,
             bytes_out: session.body_bytes_sent() as u64,
