@@ -33,7 +33,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Verdict::Denied(reason) => writeln!(out, "verdict: deny\nreason: {reason}")?,
         Verdict::Ticked => writeln!(out, "verdict: ok")?,
         Verdict::Failed(error) => {
-            writeln!(out, "verdict: failed; see the log above\nerror: {}", error_code(*error))?;
+            writeln!(out, "verdict: failed; {}\nerror: {}", report.failure_cause(), error_code(*error))?;
             return Ok(ExitCode::FAILURE);
         }
         Verdict::MissingHook(hook) => anyhow::bail!("the plugin exports no {hook}"),

@@ -2,6 +2,7 @@
 
 mod admission;
 mod builtins;
+mod cases;
 mod contract;
 mod dev;
 mod faults;

@@ -157,7 +157,7 @@ impl Expect {
         };
         match late_reply {
             Some((reply, expected)) => expected.compare(reply, &mut out),
-            None if let Some(mismatch) = self.compare_verdict(&report.verdict) => return vec![mismatch],
+            None if let Some(mismatch) = self.compare_verdict(report) => return vec![mismatch],
             None => {}
         }
         let mut response_headers = HeaderMap::new();
@@ -204,12 +204,16 @@ impl Expect {
     }
 
     /// Describes a verdict of the wrong kind, which makes the details irrelevant.
-    fn compare_verdict(&self, verdict: &Verdict) -> Option<String> {
+    fn compare_verdict(&self, report: &Report) -> Option<String> {
+        let verdict = &report.verdict;
         let denies = self.allow == Some(false);
         let passes = self.status.is_none() && self.error.is_none() && !denies;
         let (matches, got) = match verdict {
             Verdict::Failed(_) => {
-                return self.error.is_none().then(|| "the plugin failed; see the log above".to_owned());
+                return self
+                    .error
+                    .is_none()
+                    .then(|| format!("the plugin failed; {}", report.failure_cause()));
             }
             Verdict::MissingHook(hook) => return Some(format!("the plugin exports no {hook}")),
             Verdict::Forwarded(_) => (passes, "the request was forwarded".to_owned()),

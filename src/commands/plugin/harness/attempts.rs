@@ -55,9 +55,10 @@ impl Request {
         exchange.collect_state();
         let state = exchange.state().cloned().unwrap_or_default();
         let response_edits = exchange.response_edits().to_vec();
+        let has_refused_range = exchange.wants_whole_body();
         let duration_ms = started.elapsed().as_millis() as u64;
         exchange.complete(Completion { status, error, bytes_in, bytes_out, duration_ms });
-        Report { verdict, attempts, response_edits, state, fetches: Vec::new() }
+        Report { verdict, attempts, response_edits, state, fetches: Vec::new(), has_refused_range }
     }
 
     /// Adds the request of each attempt to `attempts`.

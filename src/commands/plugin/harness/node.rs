@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::HOST;
+use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderValue, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use piko_auth::AuthConfig;
 use piko_gateway::config::Config;
 use piko_net::tls::ClientTls;
 use piko_plugin_host::{BackendConfig, LocalResponse, PluginError, SendError};
@@ -33,6 +32,8 @@ pub(crate) struct NodeHarness {
     services: Arc<Mutex<Services>>,
     /// The key of the clients' tokens, in place of the file's.
     key: String,
+    /// The file lets a verified `Authorization` header reach plugins and services.
+    forwards_authorization: bool,
     _servers: JoinSet<()>,
 }
 
@@ -54,9 +55,12 @@ impl NodeHarness {
             (config::confine(file, 0)?, config::random_key(), JoinSet::new());
         let proxy = &mut config.proxy;
         let keys = proxy.tenants.values_mut().map(|tenant| &mut tenant.auth).chain([&mut proxy.auth]);
+        let mut forwards_authorization = false;
         for auth in keys.filter(|auth| auth.is_enabled()) {
-            *auth = AuthConfig::default();
+            let original = std::mem::take(auth);
             auth.hmac_secret_key = key.clone().into();
+            auth.forward_authorization = original.forward_authorization;
+            forwards_authorization |= original.forward_authorization;
         }
         // So that a case can set the client's address.
         proxy.trusted_proxies = vec!["127.0.0.1".to_owned()];
@@ -87,7 +91,7 @@ impl NodeHarness {
         }
         let mut local = LocalNode::start(config).await?;
         local.listen(&listeners).await?;
-        Ok(NodeHarness { local, directory, services, key, _servers: servers })
+        Ok(NodeHarness { local, directory, services, key, forwards_authorization, _servers: servers })
     }
 
     /// Sends a request as a client would, and waits until the plugins have made this many `fetches`.
@@ -105,11 +109,17 @@ impl NodeHarness {
         };
         let claims = head.claims.map(|claims| serde_json::from_slice(&claims)).transpose()?;
         let token = claims.map(|claims| config::sign(&self.key, &claims)).transpose()?;
+        // The node never forwards `x-piko-authorization`, which leaves `Authorization` free for the case's own value.
+        let token_header = if self.forwards_authorization && !sent.headers().contains_key(AUTHORIZATION) {
+            AUTHORIZATION
+        } else {
+            headers::AUTHORIZATION
+        };
         for (name, value) in [
             (HOST, Some(head.authority.to_string())),
             (headers::ENDPOINT, name.map(str::to_owned)),
             (piko_wire::TENANT_ID, tenant.map(str::to_owned)),
-            (headers::AUTHORIZATION, token.map(|token| format!("Bearer {token}"))),
+            (token_header, token.map(|token| format!("Bearer {token}"))),
             (http::HeaderName::from_static("x-forwarded-for"), head.client.map(|client| client.to_string())),
         ] {
             if let Some(value) = value {
@@ -130,8 +140,8 @@ impl NodeHarness {
         // The comparison reports those that are missing.
         let _ = tokio::time::timeout(FETCH_TIMEOUT, waiting).await;
         let attempts = std::mem::take(&mut self.services.lock().received);
-        let (verdict, fetches) = (verdict(response, &attempts), self.directory.take_fetches());
-        Ok(Report { verdict, attempts, response_edits: Vec::new(), state: Default::default(), fetches })
+        let verdict = verdict(response, &attempts);
+        Ok(Report { attempts, fetches: self.directory.take_fetches(), ..Report::new(verdict) })
     }
 
     pub(crate) async fn shutdown(self) {

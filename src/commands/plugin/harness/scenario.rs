@@ -48,6 +48,33 @@ pub(crate) struct Report {
     pub(crate) response_edits: Vec<Edit>,
     pub(crate) state: RequestState,
     pub(crate) fetches: Vec<Fetch>,
+    /// The plugin needs a whole body, and the response was a range. The host logs nothing for that, because a node
+    /// repeats the request.
+    pub(crate) has_refused_range: bool,
+}
+
+impl Report {
+    /// A report of nothing but the verdict.
+    pub(super) fn new(verdict: Verdict) -> Report {
+        Report {
+            verdict,
+            attempts: Vec::new(),
+            response_edits: Vec::new(),
+            state: RequestState::default(),
+            fetches: Vec::new(),
+            has_refused_range: false,
+        }
+    }
+
+    /// Why the verdict is [`Verdict::Failed`], or where to find that.
+    pub(crate) fn failure_cause(&self) -> &'static str {
+        if self.has_refused_range {
+            "it needs the whole body, but the response is a 206. A node would repeat the request without `range`. \
+             To get a range instead, the plugin must read `content-range`, and the response must have it"
+        } else {
+            "see the log above"
+        }
+    }
 }
 
 pub(crate) enum Verdict {
@@ -127,7 +154,6 @@ impl Scenario {
                 None => Verdict::MissingHook("on-unload"),
             },
         };
-        let (attempts, response_edits, state, fetches) = Default::default();
-        Report { verdict, attempts, response_edits, state, fetches }
+        Report::new(verdict)
     }
 }
