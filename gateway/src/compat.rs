@@ -26,8 +26,19 @@ pub mod auth {
 }
 
 /// Former re-export of `piko-plugin-host`. New code should depend on that crate directly.
+///
+/// It has the names of release 0.6.0 and gains no others, so that the host can add names for the node alone.
 pub mod plugin_host {
-    pub use piko_plugin_host::*;
+    #[doc(hidden)]
+    pub use piko_plugin_host::Answer;
+    pub use piko_plugin_host::{
+        BUILTINS, BackendConfig, BodyError, BodyStream, Builtin, Certificate, Chain, Checkpoint, Clock,
+        Completion, ComponentInfo, Directory, Edit, Exchange, Fallbacks, ForeignSecret, Generation, Hook,
+        Hooks, Host, HostError, HostOptions, Isolation, KvScope, ListenOutcome, Listener, LoadError,
+        LocalResponse, OnError, Outcome, PluginConfig, PluginError, PluginStatus, Protocol, ReadBody,
+        ReloadCounts, Remote, RemoteError, RequestHead, RequestState, Response, ResponseHead, Retries, Retry,
+        Retryable, Rewrite, SecretConfig, SendError, TlsInfo, UnknownBuiltin, When, default_cache, inspect,
+    };
 
     /// Former name of [`piko_plugin_host::ReloadCounts`].
     #[deprecated(note = "use `piko_plugin_host::ReloadCounts`")]
