@@ -10,5 +10,6 @@ pub(crate) mod hooks;
 mod limits;
 pub(crate) mod probe;
 mod registry;
+mod reroutes;
 mod setup;
 mod tools;

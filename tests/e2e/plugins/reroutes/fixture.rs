@@ -1,4 +1,4 @@
-//! Two nodes with the `actor` and `probe` plugins, and one endpoint each whose service is up and down.
+//! Two nodes with two `actor` plugins, and endpoints whose requests succeed, fail and are denied.
 
 use std::path::Path;
 
@@ -10,9 +10,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::piko;
-use crate::plugins::probe::Gate;
 
-/// The chain is `actor` as `first`, then `probe` with the backend `gate`, then `actor` as `last`.
+/// The plugins are named `first` and `last`.
 ///
 /// The endpoints `up` and `closed` have a service, but a policy denies every request for `closed`. The service of `down`
 /// refuses connections.
@@ -20,22 +19,21 @@ pub(super) struct Fixture {
     /// The agent is connected to the first.
     pub(super) nodes: Vec<Node>,
     pub(super) service: Service,
-    pub(super) gate: Gate,
     _agent: Program,
     _dir: TempDir,
 }
 
 impl Fixture {
-    pub(super) async fn start() -> Fixture {
-        let gate = Gate::start().await;
-        let mut probe = plugin("probe", "probe.wasm");
-        probe["backends"] = json!({ "gate": gate.backend() });
+    /// Starts the nodes, with these `backends` for the plugin `first`.
+    pub(super) async fn start(backends: Value) -> Fixture {
+        let mut first = actor("first");
+        first["backends"] = backends;
         let config = json!({
             "proxy": {
                 "access_log": { "level": "info" },
                 "endpoints": { "closed": { "access": { "allow_ips": ["192.0.2.1"] } } },
             },
-            "plugins": [plugin("first", "actor.wasm"), probe, plugin("last", "actor.wasm")],
+            "plugins": [first, actor("last")],
         });
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("piko.yaml");
@@ -51,12 +49,12 @@ impl Fixture {
             (response.header("x-piko-error") == "service_refused").then_some(())
         })
         .await;
-        Fixture { nodes, service, gate, _agent: agent, _dir: dir }
+        Fixture { nodes, service, _agent: agent, _dir: dir }
     }
 }
 
-fn plugin(name: &str, file: &str) -> Value {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plugins").join(file);
+fn actor(name: &str) -> Value {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plugins/actor.wasm");
     json!({ "name": name, "path": path, "config": name, "timeout": "5s" })
 }
 

@@ -1,4 +1,4 @@
 //! Retries and fallbacks while a plugin waits, and for gRPC calls.
 
 mod fixture;
-mod waits;
+mod grpc;
