@@ -24,7 +24,6 @@ use crate::proxy::admitted::Admitted;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::proxy::grpc_error;
-use crate::route::limiter::Permit;
 use crate::route::outlier::{Fault, Outcome};
 use crate::route::retry::{FailurePoint, missed_destination};
 use crate::route::transport::{PendingResponse, ResponseHead, Transport};
@@ -40,7 +39,7 @@ pub(super) struct Attempt<'a> {
     pub(super) upstream: InFlight,
     pub(super) transport: Transport,
     pub(super) timeout: ResponseTimeout,
-    /// Set for a half-open probe of an ejected upstream. After this time, another upstream gets the request.
+    /// This is set for a half-open probe of an ejected upstream. After this time, another upstream gets the request.
     pub(super) probe_timeout: Option<Duration>,
     /// The bytes sent as [`super::early_data`].
     pub(super) early_bytes: AtomicUsize,
@@ -100,7 +99,9 @@ impl Attempt<'_> {
     /// Releases the permits of a long-lived stream, which no longer counts as load.
     pub(super) fn release_permits(&self) {
         self.upstream.release();
-        self.ctx.permit.iter().for_each(Permit::release);
+        if let Some(permit) = &self.ctx.permit {
+            permit.release();
+        }
     }
 
     async fn with_timeouts<T>(
@@ -142,8 +143,9 @@ impl Attempt<'_> {
     /// A gRPC call or an event stream may wait days for its head. It releases its permits after the normal timeout, or a
     /// few thousand of them would starve other requests.
     async fn release_when_long_lived(&self) -> Infallible {
-        let normal = self.admitted.timeout;
-        if let Some(normal) = normal.filter(|_| !matches!(self.timeout, ResponseTimeout::Idle(_))) {
+        if let Some(normal) = self.admitted.timeout
+            && !matches!(self.timeout, ResponseTimeout::Idle(_))
+        {
             sleep(normal).await;
             self.release_permits();
         }
@@ -153,7 +155,8 @@ impl Attempt<'_> {
     /// Completes when the tunnel is unresponsive and the request can move. A non-idempotent request stays even if none of it
     /// was sent yet: a queued head cannot be withdrawn, so a peer that recovers would still read it.
     async fn fail_over(&self) {
-        let (request, repeatable) = (self.session.req_header(), self.ctx.repeatable);
+        let request = self.session.req_header();
+        let repeatable = self.ctx.repeatable;
         let may_retry = repeatable || request.method.is_idempotent() && fits_retry_buffer(&request.headers);
         let can_move = || may_retry && !self.has_sent_early_data() && self.has_alternative();
         tokio::select! {

@@ -6,11 +6,17 @@ use super::ws_frames::Frames;
 /// of one, and never after another close frame.
 pub fn websocket_frames(input: &[u8]) {
     let is_close = |at: usize| input.get(at).is_some_and(|first| first & 0x0f == 8);
-    let next = |&at: &usize| at.checked_add(frame_length(input.get(at..)?)?).filter(|_| !is_close(at));
+    let next = |&at: &usize| {
+        if is_close(at) {
+            return None;
+        }
+        at.checked_add(frame_length(input.get(at..)?)?)
+    };
     let boundaries: Vec<usize> = std::iter::successors(Some(0), next).collect();
     let close = boundaries.last().copied().filter(|at| is_close(*at));
     for step in [1, 3, 64, usize::MAX] {
-        let (mut frames, mut at) = (Frames::default(), 0);
+        let mut frames = Frames::default();
+        let mut at = 0;
         for chunk in input.chunks(step) {
             frames.pass(chunk);
             at += chunk.len();

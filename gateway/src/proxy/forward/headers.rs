@@ -40,7 +40,9 @@ pub(crate) fn upstream_request(
                 TcpEncoding::WebSocket => Some("websocket"),
                 TcpEncoding::Datagrams => Some(headers::UDP_FRAMING),
             };
-            headers.extend(framing.map(|framing| (headers::UPGRADE, HeaderValue::from_static(framing))));
+            if let Some(framing) = framing {
+                headers.insert(headers::UPGRADE, HeaderValue::from_static(framing));
+            }
             *request.method_mut() = Method::CONNECT;
             *request.uri_mut() = connect_target(&listener.endpoint)?;
         }
@@ -90,7 +92,7 @@ pub(crate) fn downstream_response(mut head: response::Parts) -> Result<response:
     }
     strip_private(&mut head.headers);
     if head.status == StatusCode::NO_CONTENT {
-        // RFC 9110, section 8.6: a 204 has no length.
+        // A 204 has no length (RFC 9110, section 8.6).
         head.headers.remove(header::CONTENT_LENGTH);
     }
     Ok(head)

@@ -16,7 +16,8 @@ pub(super) async fn admit(
     guard: &ListenerGuard,
     headers: &mut HeaderMap,
 ) -> Result<bool, AttemptError> {
-    let (ctx, policies) = (&mut **attempt.ctx, &attempt.gateway.snapshot.policies);
+    let ctx = &mut **attempt.ctx;
+    let policies = &attempt.gateway.snapshot.policies;
     let host = ctx.head.host().unwrap_or_default();
     let decision = guard.check(policies, &attempt.admitted.as_sent, host, ctx.head.protocol()).await;
     match decision.apply(headers, ctx.policy.get_or_insert_default()) {

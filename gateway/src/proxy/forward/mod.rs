@@ -154,7 +154,7 @@ impl Dispatch for Forward<'_> {
         let gateway = self.gateway;
         let mut span = trace::attempt(self.ctx, upstream.target());
         let result = {
-            // Pinned first, or `select!` would move the future and reserve room for it twice.
+            // The future is pinned first, or `select!` would move it and reserve room for it twice.
             let attempt = pin!(self.run(upstream, transport, sender, span.as_ref()));
             tokio::select! {
                 biased;
@@ -180,7 +180,9 @@ impl Forward<'_> {
                 };
             }
             AttemptError::Upstream(point, failure) => {
-                span.into_iter().for_each(|span| span.fail(failure.reply().code));
+                if let Some(span) = span {
+                    span.fail(failure.reply().code);
+                }
                 self.saw_overload |= failure == Failure::TunnelOverloaded;
                 Failed { point, error: failure.into_error() }
             }
@@ -194,7 +196,8 @@ impl Forward<'_> {
         self.body = RequestBody::of(admitted.body.take(), self.ctx);
         *self.admitted = admitted;
         self.idempotent = self.session.req_header().method.is_idempotent();
-        (self.saw_overload, self.maybe_processed) = (false, false);
+        self.saw_overload = false;
+        self.maybe_processed = false;
     }
 
     /// The checkpoint of the next fallback, if there is one and it is safe to go there.
@@ -203,7 +206,8 @@ impl Forward<'_> {
         let (at, any_method) = reroutes.fallbacks()?;
         let replay = reroutes.checkpoints[at].body.replay();
         let is_harmless = any_method || self.idempotent || !self.maybe_processed;
-        (is_harmless && replay.is_possible(self.body.is_replayable(), self.client.bytes_read())).then_some(at)
+        let has_body = replay.is_possible(self.body.is_replayable(), self.client.bytes_read());
+        if is_harmless && has_body { Some(at) } else { None }
     }
 
     /// Prepares a request for the whole body, if a plugin has refused a part of it.
@@ -222,22 +226,19 @@ impl Forward<'_> {
     fn attempt_at(&mut self, upstream: InFlight, transport: Transport) -> (Attempt<'_>, &mut RequestBody) {
         let Forward { gateway, session, ctx, client, admitted, body, .. } = self;
         let timeout = timeout::with(&session.req_header().headers, admitted.timeout);
-        let (probe_timeout, early_bytes) = (None, 0.into());
-        (
-            Attempt {
-                gateway,
-                session,
-                ctx,
-                client,
-                admitted,
-                upstream,
-                transport,
-                timeout,
-                probe_timeout,
-                early_bytes,
-            },
-            body,
-        )
+        let attempt = Attempt {
+            gateway,
+            session,
+            ctx,
+            client,
+            admitted,
+            upstream,
+            transport,
+            timeout,
+            probe_timeout: None,
+            early_bytes: 0.into(),
+        };
+        (attempt, body)
     }
 
     /// Runs one attempt. An error response that no retry can improve on is relayed to the client.
@@ -255,8 +256,12 @@ impl Forward<'_> {
         }
         let idempotent = self.idempotent;
         let (mut attempt, body) = self.attempt_at(upstream, transport);
-        attempt.probe_timeout =
-            attempt.upstream.probe().filter(|_| attempt.ctx.repeatable && attempt.has_alternative());
+        if let Some(timeout) = attempt.upstream.probe()
+            && attempt.ctx.repeatable
+            && attempt.has_alternative()
+        {
+            attempt.probe_timeout = Some(timeout);
+        }
         let (point, declined) = match send::run(&mut attempt, sender, body, span).await {
             Err(AttemptError::Declined(point, response)) => (point, response),
             Err(error @ AttemptError::Upstream(point, _))
@@ -277,9 +282,12 @@ impl Forward<'_> {
         let Attempt { upstream, transport, .. } = attempt;
         let held = Box::new(Held { upstream, transport, response: *declined });
         self.maybe_processed |= !point.is_unprocessed();
-        let (status, headers) = (held.response.status(), held.response.headers());
-        let has_failed =
-            self.ctx.reroutes.as_ref().is_some_and(|reroutes| reroutes.calls_for_fallback(status, headers));
+        let response = &held.response;
+        let has_failed = self
+            .ctx
+            .reroutes
+            .as_ref()
+            .is_some_and(|reroutes| reroutes.calls_for_fallback(response.status(), response.headers()));
         if has_failed && self.next_fallback().is_some() {
             self.held = Some(held);
             return Err(AttemptError::Rerouted);

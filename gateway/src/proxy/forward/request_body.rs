@@ -38,16 +38,16 @@ pub(crate) struct RequestBody {
     buffered_bytes: usize,
     /// The body exceeded the replay buffer, or must not be sent again.
     overflowed: bool,
-    /// Set once the body has been read completely, with its trailers if any.
+    /// This is set once the body has been read completely, and holds its trailers if it has any.
     ended: Option<Option<HeaderMap>>,
     forbidden_trailers: Vec<HeaderName>,
-    /// The chain of the current attempt.
+    /// The policies' filters for the current attempt.
     filters: Option<Box<BodyStream>>,
     /// The plugins that transform what the client sends, and the limit on that. The replay buffer has their output.
     transformed: Option<(Box<BodyStream>, Option<u64>)>,
-    /// Otherwise the stream that plugins have seen, which knows how their edits have changed the length.
+    /// The stream that plugins have seen, if none transforms it. It knows how their edits have changed the length.
     emptied: Option<Box<BodyStream>>,
-    /// Set if the request can be rerouted.
+    /// What the response hooks share with the upload, if the request can be rerouted.
     pub(super) shared: Option<Arc<Upload>>,
 }
 
@@ -79,7 +79,8 @@ impl RequestBody {
             body.forbidden_trailers = ctx.edits.guarded_names().cloned().collect();
         }
         if let Some(reroutes) = &ctx.reroutes {
-            body.shared.insert(reroutes.upload.clone()).has_overflowed.store(false, Relaxed);
+            reroutes.upload.has_overflowed.store(false, Relaxed);
+            body.shared = Some(reroutes.upload.clone());
         }
         body
     }
@@ -87,20 +88,29 @@ impl RequestBody {
     /// A body that plugins have seen. What they have read can be replayed whatever its size. `limit` is `max_body`.
     fn buffered(mut body: Box<BodyStream>, limit: Option<u64>) -> RequestBody {
         let (data, ended) = body.take();
-        let (transformed, emptied) =
-            if body.is_transformed() { (Some((body, limit)), None) } else { (None, Some(body)) };
-        let buffered_bytes = data.len();
-        let buffered = if data.is_empty() { Vec::new() } else { vec![data] };
-        RequestBody { buffered, buffered_bytes, ended, transformed, emptied, ..RequestBody::new(false) }
+        let mut request = RequestBody { buffered_bytes: data.len(), ended, ..RequestBody::new(false) };
+        if !data.is_empty() {
+            request.buffered = vec![data];
+        }
+        if body.is_transformed() {
+            request.transformed = Some((body, limit));
+        } else {
+            request.emptied = Some(body);
+        }
+        request
     }
 
-    /// Takes the body back for another admission. `None` if a part of it is gone.
+    /// Takes the body back for another admission. Returns `None` if a part of it is gone.
     pub(in crate::proxy) fn rewind(&mut self) -> Option<Box<BodyStream>> {
         let RequestBody { mut buffered, overflowed, ended, transformed, emptied, .. } =
             std::mem::replace(self, RequestBody::new(true));
+        if overflowed {
+            return None;
+        }
         let mut body = transformed.map(|(body, _)| body).or(emptied).unwrap_or_default();
-        body.put_back(if buffered.len() == 1 { buffered.remove(0) } else { buffered.concat().into() }, ended);
-        (!overflowed).then_some(body)
+        let data = if buffered.len() == 1 { buffered.remove(0) } else { buffered.concat().into() };
+        body.put_back(data, ended);
+        Some(body)
     }
 
     pub(crate) fn set_filters(&mut self, filters: Option<Box<BodyStream>>) {
@@ -120,7 +130,9 @@ impl RequestBody {
     /// Rules out retries and fallbacks.
     pub(crate) fn forbid_replay(&mut self) {
         self.overflowed = true;
-        self.shared.iter().for_each(|shared| shared.has_overflowed.store(true, Relaxed));
+        if let Some(shared) = &self.shared {
+            shared.has_overflowed.store(true, Relaxed);
+        }
     }
 
     /// Buffers the entire body of an upgrade request, since a partial one is useless and retries need all of it.
@@ -263,14 +275,16 @@ impl RequestBody {
         let advanced =
             advance_request(body, client, idle_timeout).await.and_then(|()| check_received(body, *limit));
         advanced.map_err(|error| match Failure::of(&error) {
-            // Neither the upstream's fault nor worth a retry.
+            // These are neither the upstream's fault nor worth a retry.
             failure @ (Failure::Plugin | Failure::PluginBackend | Failure::BodyTooLarge) => {
                 AttemptError::fatal(failure)
             }
             _ => AttemptError::Client(error),
         })?;
         let (data, mut ended) = body.take();
-        ended.iter_mut().flatten().for_each(headers::strip_trailers);
+        if let Some(Some(trailers)) = &mut ended {
+            headers::strip_trailers(trailers);
+        }
         self.ended = ended;
         self.buffer(&data);
         Ok(data)
@@ -368,7 +382,7 @@ pub(super) async fn send_filtered(
     if end {
         filters.close(None);
     }
-    // Boxed so that it does not inflate every request's future.
+    // The loop is boxed so that it does not inflate every request's future.
     Box::pin(async {
         while filters.run_filters().await.map_err(|error| AttemptError::fatal(error.into()))? {
             if stream.data(filters.take_data(), filters.is_complete()).await.is_err() {

@@ -94,15 +94,18 @@ async fn edit(
         body = ResponseBody::complete(Bytes::new());
     }
     body.prefetch().await.map_err(|error| AttemptError::body(&error))?;
-    attempt.ctx.plugins.iter().for_each(|plugins| plugins.add_observer(body.chain()));
-    let (request, metrics) = (attempt.session.req_header(), &attempt.gateway.metrics);
+    if let Some(plugins) = &attempt.ctx.plugins {
+        plugins.add_observer(body.chain());
+    }
+    let request = attempt.session.req_header();
+    let metrics = &attempt.gateway.metrics;
     let length = compress::declared_length(&head.headers);
     if let Some(encoder) = compress::negotiate(attempt.ctx, request, head, body.is_ended(), metrics) {
         if length.is_some_and(|length| encoder.prefers_whole(length)) {
             body.gather().await;
         }
         body.chain().transform(encoder);
-        // So that it shares the head's write.
+        // The first compressed bytes can then share the head's write.
         body.prefetch().await.map_err(|error| AttemptError::body(&error))?;
     }
     Ok(body)

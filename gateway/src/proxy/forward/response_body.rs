@@ -23,7 +23,7 @@ const GATHER_TIMEOUT: Duration = Duration::from_millis(50);
 /// A response body. A chunk's window is released when the next one is requested, so a slow client applies backpressure
 /// to the service and no buffer grows in between.
 pub(crate) struct ResponseBody {
-    /// `None` once the chain needs no more of it, which cancels the stream.
+    /// It is dropped once the chain needs no more of it, which cancels the stream.
     source: Option<Source>,
     chain: Option<Box<BodyStream>>,
 }
@@ -58,10 +58,8 @@ impl From<FilterError> for BodyError {
 
 impl ResponseBody {
     pub(crate) fn new(body: Receiver, chain: Option<Box<BodyStream>>) -> ResponseBody {
-        ResponseBody {
-            chain: chain.filter(|_| !body.is_end_stream()),
-            source: Some(Source { body, error: None }),
-        }
+        let chain = if body.is_end_stream() { None } else { chain };
+        ResponseBody { chain, source: Some(Source { body, error: None }) }
     }
 
     /// A body that takes the place of the upstream's.
@@ -76,7 +74,9 @@ impl ResponseBody {
 
     /// Marks this as a byte stream, whose reader may pause for longer. See [`Receiver::extend_timeout`].
     pub(crate) fn extend_timeout(&self) {
-        self.source.iter().for_each(|source| source.body.extend_timeout());
+        if let Some(source) = &self.source {
+            source.body.extend_timeout();
+        }
     }
 
     /// Signals when the tunnel aborts this body because the client stopped reading.
@@ -108,11 +108,18 @@ impl ResponseBody {
     /// Returns the next item or error if it is ready.
     pub(crate) fn next_now(&mut self) -> Option<Result<Next, BodyError>> {
         let Some(chain) = &mut self.chain else { return self.source.as_mut()?.next_now() };
-        self.source.take_if(|_| chain.is_complete());
-        match chain.take_data() {
-            data if data.is_empty() => chain.is_complete().then(|| Ok(Next::End(chain.take().1.flatten()))),
-            data => Some(Ok(Next::Data(data, chain.is_empty()))),
+        if chain.is_complete() {
+            self.source = None;
         }
+        let data = chain.take_data();
+        if !data.is_empty() {
+            return Some(Ok(Next::Data(data, chain.is_empty())));
+        }
+        if !chain.is_complete() {
+            return None;
+        }
+        let (_, end) = chain.take();
+        Some(Ok(Next::End(end.flatten())))
     }
 
     /// Runs the filters, or else reads from the upstream. Cancel safe.
@@ -153,7 +160,10 @@ impl ResponseBody {
             {
                 match source.read().await {
                     Ok(next) => self.push(next),
-                    Err(error) => return source.error = Some(error),
+                    Err(error) => {
+                        source.error = Some(error);
+                        return;
+                    }
                 }
             }
         };
@@ -249,7 +259,7 @@ impl Source {
 
     /// Polls for data once. Returns `None` if none is ready, and `Some(None)` at the end.
     fn data_now(&mut self) -> Option<Option<Result<Bytes, ReceiveError>>> {
-        // Unconstrained, because an exhausted tokio budget would hide data that is ready.
+        // The poll is unconstrained, because an exhausted tokio budget would hide data that is ready.
         tokio::task::unconstrained(self.body.data()).now_or_never()
     }
 

@@ -19,9 +19,10 @@ pub(super) async fn acquire_permit(
     client: &Client,
     admitted: &Admitted,
 ) -> Result<(), Failure> {
-    let (limiter, listener) = (&gateway.snapshot.limiter, &admitted.route.endpoint);
+    let limiter = &gateway.snapshot.limiter;
+    let listener = &admitted.route.endpoint;
     let tenant = gateway.router.tenancy.share_of(&listener.tenant);
-    // Fast path without clock reads: a permit is usually free.
+    // A permit is usually free, and then the clock need not be read.
     ctx.permit = limiter.try_acquire(listener, admitted.in_flight, tenant);
     if ctx.permit.is_none() {
         let start = Instant::now();
@@ -52,7 +53,9 @@ pub(super) async fn select_upstream(
         generation: ctx.generation,
     };
     let selected = client.unless_disconnected(pin!(gateway.router.select(route, criteria))).await;
-    ctx.queued += *ctx.attempt_started.insert(Instant::now()) - start;
+    let now = Instant::now();
+    ctx.attempt_started = Some(now);
+    ctx.queued += now - start;
     let Some(upstream) = selected? else {
         if gateway.router.owners.has_changed(&route.endpoint, ctx.generation) {
             let is_closed = gateway.router.owners.is_closed(&route.endpoint);

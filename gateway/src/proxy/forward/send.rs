@@ -67,11 +67,11 @@ fn add_hop_headers(
         attempt.admitted.as_sent.write(head);
     }
     let map = &mut head.headers;
-    match (attempt.ctx.head.destination.as_deref(), is_relayed) {
-        (destination, true) => destination.into_iter().for_each(|destination| destination.write_relayed(map)),
-        (destination, false) => {
-            ListenerGuard::address_stream(attempt.upstream.policy().map(|guard| &**guard), destination, map)?
-        }
+    let destination = attempt.ctx.head.destination.as_deref();
+    if !is_relayed {
+        ListenerGuard::address_stream(attempt.upstream.policy().map(|guard| &**guard), destination, map)?;
+    } else if let Some(destination) = destination {
+        destination.write_relayed(map);
     }
     if let Some(id) = attempt.ctx.ntlm_connection() {
         map.insert(headers::CLIENT, id.clone());
@@ -80,13 +80,13 @@ fn add_hop_headers(
         if let Some(key) = attempt.ctx.hash_key() {
             map.insert(headers::AFFINITY, key.write());
         }
-        // Not checked on the first attempt, where every request would pay for the lookup.
+        // The first attempt skips this check, because every request would pay for the lookup.
         let count = attempt.ctx.attempts.count;
         if count > 1 && (count >= MAX_ATTEMPTS || !attempt.has_alternative()) {
             map.insert(headers::FINAL_ATTEMPT, HeaderValue::from_static("1"));
         }
     } else if attempt.gateway.snapshot.policies.has_logins() {
-        // Only now, because another node may need the session for a listener's policy.
+        // The cookies stay until the last hop, because another node may need the session for a listener's policy.
         piko_login::strip_cookies(map);
     }
     if let Some(node) = attempt.upstream.through() {

@@ -34,7 +34,7 @@ use piko_policy::{Body, Failure};
 
 /// Idle timeout of a half-closed WebSocket, enough for the closing handshake (RFC 6455, section 7).
 const LINGER: Duration = Duration::from_secs(10);
-/// Idle timeout of any other half-closed connection. Long, because a command's output may outlive its input.
+/// Idle timeout of any other half-closed connection. It is long, because a command's output may outlive its input.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Waits for the upstream to accept the upgrade, then copies bytes. Any other response is returned as
@@ -136,7 +136,7 @@ async fn splice(
                     }
                 }
                 BodyChunk::Trailers(_) | BodyChunk::End => {
-                    // Fails only if the stream has already ended.
+                    // This fails only if the stream has already ended.
                     let _ = stream.finish();
                     return Ok(());
                 }
@@ -200,8 +200,8 @@ async fn splice(
                 activity.touch();
                 activity.within(idle_timeout, up).await
             }
-            // Forward what the client sent before it disconnected. Not after a write timeout, because a client that
-            // only stopped reading could send forever.
+            // Forward what the client sent before it disconnected. A write timeout is excluded, because a client
+            // that only stopped reading could send forever.
             Err(AttemptError::Client(disconnected)) if *disconnected.etype() != ErrorType::WriteTimedout => {
                 let _ = activity.within(idle_timeout, up).await;
                 Some(Err(AttemptError::Client(disconnected)))

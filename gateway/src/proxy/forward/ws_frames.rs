@@ -115,7 +115,8 @@ mod tests {
         }
         let all = frames.concat();
         for step in [1, 2, 3, 7, 64, 4096, all.len()] {
-            let (mut frames, mut at) = (Frames::default(), 0);
+            let mut frames = Frames::default();
+            let mut at = 0;
             for chunk in all.chunks(step) {
                 assert_eq!(frames.at_boundary(), boundaries.contains(&at), "at {at} by {step}");
                 frames.pass(chunk);
