@@ -27,8 +27,10 @@ pub(crate) fn log(
     elapsed: Duration,
 ) {
     let request = session.req_header();
-    let gone = ctx.failure.filter(|failure| status == 0 && failure.is_client_error());
-    let status = gone.map_or(status, |failure| failure.reply().status.as_u16());
+    let status = match ctx.failure {
+        Some(failure) if status == 0 && failure.is_client_error() => failure.reply().status.as_u16(),
+        _ => status,
+    };
     // A request that `enforce: false` let through is logged like the failure that it would have been.
     let decision = ctx.policy.as_ref().and_then(|state| state.rule());
     let is_dry_run = matches!(decision, Some((_, Decision::NotEnforced)));
@@ -52,7 +54,7 @@ pub(crate) fn log(
     let attempts =
         log.show(Field::Tries, || Some(reroutes?.summary(ctx.endpoint.as_ref(), status))).flatten();
     let status = log.show(Field::Status, || status);
-    let endpoint = ctx.endpoint.as_ref().filter(|_| log.show(Field::Endpoint, || ()).is_some());
+    let endpoint = log.show(Field::Endpoint, || ctx.endpoint.as_ref()).flatten();
     let destination = endpoint.and(ctx.head.destination.as_deref()).map(tracing::field::display);
     let upstream = ctx.attempts.last.as_ref().map(|target| match target.kind() {
         Kind::Agent { agent_id, .. } => agent_id.as_str(),
@@ -64,7 +66,7 @@ pub(crate) fn log(
     let plugin = log.show(Field::Plugin, || ctx.plugin.as_deref()).flatten();
     let plugin_fields = log.show(Field::PluginFields, || plugin_fields(ctx)).flatten();
     let rule = log.show(Field::Rule, || decision.map(|(rule, _)| rule.as_str())).flatten();
-    let enforced = rule.and(is_dry_run.then_some(false));
+    let enforced = if rule.is_some() && is_dry_run { Some(false) } else { None };
     let user = log.show(Field::User, || ctx.user()).flatten();
     let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();

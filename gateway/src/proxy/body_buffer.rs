@@ -27,7 +27,8 @@ pub(super) async fn advance_request(
     if body.run_filters().await.map_err(failed)? {
         return Ok(());
     }
-    let (start, mut chunk) = (body.received(), body.idle(client.read(idle_timeout)).await.map_err(failed)??);
+    let start = body.received();
+    let mut chunk = body.idle(client.read(idle_timeout)).await.map_err(failed)??;
     loop {
         match chunk {
             BodyChunk::Data(data) => body.push(data),
@@ -43,8 +44,10 @@ pub(super) async fn advance_request(
             }
         }
         // Small chunks that are ready share a plugin call and a frame.
-        let is_small = body.received() - start < COALESCED_CHUNK as u64;
-        match is_small.then(|| unconstrained(client.read(None)).now_or_never()).flatten() {
+        if body.received() - start >= COALESCED_CHUNK as u64 {
+            return Ok(());
+        }
+        match unconstrained(client.read(None)).now_or_never() {
             Some(more) => chunk = more?,
             None => return Ok(()),
         }

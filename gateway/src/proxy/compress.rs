@@ -24,32 +24,44 @@ pub(crate) fn negotiate(
 ) -> Option<Encoder> {
     let settings = ctx.compression().filter(|settings| may_vary(settings, response))?;
     add_vary(response, "accept-encoding");
-    let coding = choose(&settings.encodings, ctx.accept_encoding.as_deref().unwrap_or(&request.headers));
-    let coding = coding
-        .filter(|_| !request.headers.contains_key(header::RANGE) && !forbids_transform(&request.headers))
-        // AWS Signature Version 4 covers `If-Match`, so the tag could not be mapped back.
-        .filter(|_| !request.headers.contains_key("x-amz-date"));
+    let coding = if allows_compression(&request.headers) {
+        choose(&settings.encodings, ctx.accept_encoding.as_deref().unwrap_or(&request.headers))
+    } else {
+        None
+    };
     if response.status == StatusCode::NOT_MODIFIED {
         let tag = cached_tag(settings, &request.headers, &response.headers, coding)?;
         let _ = response.insert_header(header::ETAG, tag);
         return None;
     }
-    let coding = coding
-        .filter(|_| {
-            response.status != StatusCode::PARTIAL_CONTENT
-                && !response.headers.contains_key(header::CONTENT_RANGE)
-        })?
-        .name();
+    if response.status == StatusCode::PARTIAL_CONTENT || response.headers.contains_key(header::CONTENT_RANGE)
+    {
+        return None;
+    }
+    let coding = coding?.name();
     let encoder = match request.method {
         // It gets the headers of a GET (RFC 9110, section 9.3.2).
         Method::HEAD => None,
         _ if is_empty => return None,
-        _ => Some(Encoder::new(coding).ok_or_else(|| metrics.proxy.compression_skipped.inc()).ok()?),
+        _ => {
+            let Some(encoder) = Encoder::new(coding) else {
+                metrics.proxy.compression_skipped.inc();
+                return None;
+            };
+            Some(encoder)
+        }
     };
     let mut head = response.as_owned_parts();
     metadata::encoded(&mut head.headers, coding);
     *response = head.into();
     encoder
+}
+
+/// Whether the response to a request with these headers may be compressed.
+fn allows_compression(request: &HeaderMap) -> bool {
+    // AWS Signature Version 4 covers `If-Match`, so the tag could not be mapped back.
+    let is_signed = request.contains_key("x-amz-date");
+    !is_signed && !request.contains_key(header::RANGE) && !forbids_transform(request)
 }
 
 /// The `ETag` of the response that a 304 refers to (RFC 9110, section 15.4.5), if that was compressed.
@@ -94,7 +106,8 @@ fn may_vary(settings: &CompressSettings, response: &ResponseHeader) -> bool {
         }
         None => pattern.eq_ignore_ascii_case(&media_type),
     };
-    let (length, status) = (declared_length(headers), response.status.as_u16());
+    let length = declared_length(headers);
+    let status = response.status.as_u16();
     !matches!(status, 100..200 | 204 | 205)
         && metadata::coding(headers).is_none()
         && (matches!(status, 206 | 304) || length.is_none_or(|length| length >= settings.min_size.0.max(1)))
@@ -109,7 +122,7 @@ fn choose(offered: &[ContentCoding], request: &HeaderMap) -> Option<ContentCodin
         lists.flat_map(|list| list.split(',')).find_map(|item| {
             let (name, parameter) = item.split_once(';').unwrap_or((item, "q=1"));
             let weight = parameter.split_once('=').and_then(|(_, weight)| weight.trim().parse::<f32>().ok());
-            // RFC 9110, section 8.4.1.3.
+            // `x-gzip` is another name for `gzip` (RFC 9110, section 8.4.1.3).
             let name = if name.trim().eq_ignore_ascii_case("x-gzip") { "gzip" } else { name.trim() };
             name.eq_ignore_ascii_case(wanted).then_some((weight.unwrap_or_default() * 1000.0) as u32)
         })

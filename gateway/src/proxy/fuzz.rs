@@ -23,7 +23,8 @@ pub fn client_head(input: &[u8]) {
     // httparse requires UTF-8 targets.
     let Ok(status) = parsed.parse(&input[begin..]) else {
         let line = input[begin..].split(|byte| *byte == b'\r').next().unwrap_or_default();
-        return assert!(std::str::from_utf8(line).is_err(), "rejected by httparse");
+        assert!(std::str::from_utf8(line).is_err(), "rejected by httparse");
+        return;
     };
     assert_eq!(status, httparse::Status::Complete(len - begin));
     assert_eq!(parsed.method, Some(head.method.as_str()));
@@ -35,7 +36,8 @@ pub fn client_head(input: &[u8]) {
     };
     let Ok(parsed_head) = ParsedHead::parse(&head, false) else { return };
     assert!(values("host").len() <= 1, "two hosts");
-    let (lengths, codings) = (values("content-length"), values("transfer-encoding"));
+    let lengths = values("content-length");
+    let codings = values("transfer-encoding");
     match parsed_head.body {
         Framing::Absent => assert!(lengths.is_empty() && codings.is_empty()),
         Framing::Open => {

@@ -36,27 +36,28 @@ use crate::withdrawal::{AdmittedToken, Credentials, Withdrawal};
 /// Per-request timeouts on the client side.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Timeouts {
-    /// Between two reads of the request body.
+    /// The longest wait between two reads of the request body.
     pub(super) request_body: Option<Duration>,
-    /// For the client to accept pending response bytes.
+    /// The longest wait for the client to accept pending response bytes.
     pub(super) write: Option<Duration>,
 }
 
-/// Immutable: a reload builds a new one, and requests in flight keep the old.
+/// What a worker needs to serve requests. It is immutable: a reload builds a new one, and requests in flight
+/// keep the old.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     pub(super) router: Arc<Router>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) snapshot: Arc<Snapshot>,
-    /// Only for ending a request whose access is withdrawn.
+    /// The latest snapshot, which is read only to end a request whose access is withdrawn.
     pub(super) current: Current,
     pub(super) revocations: Arc<Revocations>,
     pub(super) access_log: AccessLog,
     pub(super) traces: Traces,
     pub(super) phase: watch::Receiver<Phase>,
-    /// Cancelled shortly before the grace period ends, to close WebSockets cleanly.
+    /// It is canceled shortly before the grace period ends, to close WebSockets cleanly.
     pub(super) close_websockets: CancellationToken,
-    /// Cancelled when the grace period ends. One per worker, since every request waits on it.
+    /// It is canceled when the grace period ends. Each worker has its own, since every request waits on it.
     pub(super) abort_requests: CancellationToken,
     pub(super) streams: Arc<StreamTracker>,
     pub(super) timeouts: Timeouts,
@@ -74,7 +75,8 @@ impl Gateway {
         self.phase.borrow().is_draining()
     }
 
-    /// Call before a response starts. A client that read `keep-alive` from a draining node would lose its next request.
+    /// Turns keep-alive off if the node drains, which must happen before a response starts. A client that read
+    /// `keep-alive` from a draining node would lose its next request.
     pub(super) fn close_if_draining(&self, client: &Client) {
         if self.is_draining() {
             client.set_keep_alive(false);
@@ -147,10 +149,12 @@ impl Gateway {
         let LocalReply { mut head, mut body, message, .. } = reply;
         let request = session.req_header();
         request_id::echo(self.config().request_id, request, &mut head)?;
-        ctx.plugins
-            .iter()
-            .try_for_each(|plugins| wasm::response::apply(plugins.response_edits(), &mut head))?;
-        ctx.policy.iter().try_for_each(|state| state.edit_response(&request.headers, &mut head))?;
+        if let Some(plugins) = &ctx.plugins {
+            wasm::response::apply(plugins.response_edits(), &mut head)?;
+        }
+        if let Some(state) = &ctx.policy {
+            state.edit_response(&request.headers, &mut head)?;
+        }
         if grpc_error::convert(&mut head, &body, message, request) {
             body.clear();
         }

@@ -32,7 +32,7 @@ impl LocalReply {
         if matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
             return Ok(LocalReply::new(head, Bytes::new()));
         }
-        // RFC 9110, section 15.3.6.
+        // A 205 has no content (RFC 9110, section 15.3.6).
         let body = if head.status == StatusCode::RESET_CONTENT { Bytes::new() } else { body };
         head.insert_header(header::CONTENT_LENGTH, body.len())?;
         Ok(LocalReply::new(head, body))

@@ -22,7 +22,9 @@ pub(crate) fn start(traces: &Traces, session: &mut Session, ctx: &mut RequestCon
     let Some(span) = traces.begin(Context::of(&head.headers), || head.method.as_str().into()) else {
         return Ok(());
     };
-    head.insert_header(TRACEPARENT, ctx.trace.insert(Box::new(span)).traceparent())
+    let traceparent = span.traceparent();
+    ctx.trace = Some(Box::new(span));
+    head.insert_header(TRACEPARENT, traceparent)
 }
 
 pub(crate) fn attempt(ctx: &RequestContext, target: &Target) -> Option<Recording> {
@@ -78,8 +80,8 @@ pub(crate) fn finish(
         trace.event("answer began", first_byte, Vec::new());
     }
     // In OpenTelemetry, client errors do not fail a server span.
-    if let Some(code) =
-        failure.filter(|_| status == 0 || status >= StatusCode::INTERNAL_SERVER_ERROR.as_u16())
+    if let Some(code) = failure
+        && (status == 0 || status >= StatusCode::INTERNAL_SERVER_ERROR.as_u16())
     {
         trace.fail(code);
     }

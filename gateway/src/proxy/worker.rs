@@ -104,9 +104,11 @@ impl Serving {
     #[cold]
     fn new(parts: &Parts) -> Serving {
         let snapshot = parts.snapshot.load_full();
-        let (config, http) = (&snapshot.config.proxy, &snapshot.config.proxy.http);
-        let (head, idle, write) =
-            (http.read_header_timeout.limit(), http.idle_timeout.limit(), http.write_timeout.limit());
+        let config = &snapshot.config.proxy;
+        let http = &config.http;
+        let head = http.read_header_timeout.limit();
+        let idle = http.idle_timeout.limit();
+        let write = http.write_timeout.limit();
         let max_header_bytes = http.header_limit();
         let gateway = Gateway {
             router: parts.router.clone(),

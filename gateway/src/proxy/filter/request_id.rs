@@ -26,25 +26,30 @@ pub(crate) fn assign(policy: RequestIds, head: &mut RequestHeader) -> Result<()>
 
 /// Adds the ID to the response, unless the service has set one.
 pub(crate) fn echo(policy: RequestIds, request: &RequestHeader, response: &mut ResponseHeader) -> Result<()> {
-    let is_needed = policy != RequestIds::Pass && !response.headers.contains_key(REQUEST_ID);
-    match request.headers.get(REQUEST_ID).filter(|_| is_needed) {
+    if policy == RequestIds::Pass || response.headers.contains_key(REQUEST_ID) {
+        return Ok(());
+    }
+    match request.headers.get(REQUEST_ID) {
         Some(id) => response.insert_header(REQUEST_ID, id.clone()),
         None => Ok(()),
     }
 }
 
-/// Exactly one ID, in visible ASCII, since it reaches logs and shells unescaped.
+/// Whether the request has exactly one ID. It must be visible ASCII, since it reaches logs and shells unescaped.
 fn has_valid_id(head: &RequestHeader) -> bool {
     let mut ids = head.headers.get_all(REQUEST_ID).into_iter();
-    let (Some(id), None) = (ids.next(), ids.next()) else { return false };
+    let Some(id) = ids.next() else { return false };
+    if ids.next().is_some() {
+        return false;
+    }
     let id = id.as_bytes();
     (1..=MAX_LENGTH).contains(&id.len()) && id.iter().all(u8::is_ascii_graphic)
 }
 
-/// 128 random bits in hex, like NGINX's `$request_id`.
+/// Generates 128 random bits in hex, like NGINX's `$request_id`.
 fn generate() -> Result<HeaderValue> {
     let mut text = [0; 32];
-    // Fails only if the lengths differ.
+    // This fails only if the lengths differ.
     let _ = hex::encode_to_slice(rand::random::<[u8; 16]>(), &mut text);
     HeaderValue::from_bytes(&text).map_err(|_| Failure::Internal.into_error())
 }
@@ -84,7 +89,8 @@ mod tests {
 
     #[test]
     fn make_always_generates_and_pass_never_does() {
-        let (one, other) = (assigned(RequestIds::Make, &["a"]), assigned(RequestIds::Make, &["a"]));
+        let one = assigned(RequestIds::Make, &["a"]);
+        let other = assigned(RequestIds::Make, &["a"]);
         assert!(one[0].len() == 32 && one != other && one[0] != "a");
         assert_eq!(assigned(RequestIds::Pass, &["a b", "c"]), ["a b", "c"]);
         assert!(assigned(RequestIds::Pass, &[]).is_empty());

@@ -14,22 +14,23 @@ const SERVER_TIMING: &str = "server-timing";
 /// Reports how the time to the response head was spent.
 pub(crate) fn report(response: &mut ResponseHeader, ctx: &RequestContext) -> Result<()> {
     let upstream = ctx.attempt_started.map(|start| start.elapsed()).unwrap_or_default();
-    let (total, attempts) = (ctx.first_byte.unwrap_or_default(), ctx.tries());
+    let total = ctx.first_byte.unwrap_or_default();
+    let attempts = ctx.tries();
     append(response, Timings { total, queued: ctx.queued, retried: ctx.retried, upstream, attempts })
 }
 
 /// The breakdown of a request's latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Timings {
-    /// From the request head to the response head.
+    /// The time from the request head to the response head.
     total: Duration,
-    /// Waiting for a permit or an upstream.
+    /// The time spent waiting for a permit or an upstream.
     queued: Duration,
-    /// Spent in failed attempts.
+    /// The time spent in failed attempts.
     retried: Duration,
-    /// Spent in the final attempt: tunnel, agent and service.
+    /// The time spent in the final attempt: tunnel, agent and service.
     upstream: Duration,
-    /// Number of attempts.
+    /// The number of attempts.
     attempts: usize,
 }
 

@@ -33,16 +33,19 @@ pub(crate) async fn run(
     // It is no longer the node's error, and must not reveal which one it was.
     if head.status != reply.head.status {
         head.remove_header(&headers::ERROR);
-        ctx.policy.iter_mut().for_each(|state| state.clear_error_headers());
+        if let Some(state) = &mut ctx.policy {
+            state.clear_error_headers();
+        }
     }
-    (reply.head, reply.has_passed_plugins) = (head, true);
+    reply.head = head;
+    reply.has_passed_plugins = true;
     if let Some(body) = body {
         reply.body = body;
     }
     ctx.plugins = Some(exchange);
 }
 
-/// A request that may not have passed authentication, which would have removed its credentials.
+/// The head of a rejected request without its credentials, which authentication may not have removed yet.
 fn rejected_head(session: &Session, ctx: &RequestContext) -> RequestHead {
     let mut map = session.req_header().headers.clone();
     for name in [header::AUTHORIZATION, header::PROXY_AUTHORIZATION, headers::AUTHORIZATION] {

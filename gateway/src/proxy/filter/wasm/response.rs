@@ -27,9 +27,11 @@ pub(crate) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext)
     let mut body = ServiceBody { held: ctx.response.as_deref_mut(), failure: None };
     let edited = exchange.on_response(head, &mut body).await;
     let edited = edited.map_err(|error| body.failure.unwrap_or_else(|| failure(error)).into_error())?;
-    let replacement;
-    (*response, replacement) = framed(edited, response.version);
-    if let (Some(replacement), Some(held)) = (replacement, body.held) {
+    let (head, replacement) = framed(edited, response.version);
+    *response = head;
+    if let Some(replacement) = replacement
+        && let Some(held) = body.held
+    {
         *held = ResponseBody::complete(replacement);
     }
     apply(exchange.response_edits(), response)
@@ -41,12 +43,15 @@ pub(super) fn framed(
     version: Version,
 ) -> (ResponseHeader, Option<Bytes>) {
     let (mut parts, ()) = Response::new(()).into_parts();
-    (parts.status, parts.version) = (edited.head.status, version);
+    parts.status = edited.head.status;
+    parts.version = version;
     parts.headers = Arc::unwrap_or_clone(edited.head.headers);
     let body = edited
         .body
         .map(|body| if matches!(parts.status.as_u16(), 204 | 205 | 304) { Bytes::new() } else { body });
-    if let Some(body) = body.as_ref().filter(|_| !parts.status.is_informational()) {
+    if let Some(body) = &body
+        && !parts.status.is_informational()
+    {
         match parts.status.as_u16() {
             204 | 304 => parts.headers.remove(header::CONTENT_LENGTH),
             _ => parts.headers.insert(header::CONTENT_LENGTH, body.len().into()),
@@ -60,8 +65,12 @@ pub(crate) fn apply(edits: &[Edit], response: &mut ResponseHeader) -> Result<()>
     for edit in edits {
         match edit.clone() {
             Edit::Set(name, value) => response.insert_header(name, value)?,
-            Edit::Append(name, value) => drop(response.append_header(name, value)?),
-            Edit::Remove(name) => drop(response.remove_header(&name)),
+            Edit::Append(name, value) => {
+                response.append_header(name, value)?;
+            }
+            Edit::Remove(name) => {
+                response.remove_header(&name);
+            }
         }
     }
     Ok(())
@@ -69,7 +78,7 @@ pub(crate) fn apply(edits: &[Edit], response: &mut ResponseHeader) -> Result<()>
 
 /// The service's body.
 struct ServiceBody<'a> {
-    /// `None` for an upgrade.
+    /// An upgrade has no body.
     held: Option<&'a mut ResponseBody>,
     failure: Option<Failure>,
 }
@@ -86,7 +95,7 @@ impl ReadBody for ServiceBody<'_> {
     async fn fill(&mut self, max: usize) -> Result<(), BodyError> {
         let Some(body) = &mut self.held else { return Ok(()) };
         self.failure = fill_response(body, max).await.err();
-        self.failure.map_or(Ok(()), |_| Err(BodyError::Unreadable))
+        if self.failure.is_some() { Err(BodyError::Unreadable) } else { Ok(()) }
     }
 
     fn stream(&mut self) -> Option<&mut BodyStream> {
