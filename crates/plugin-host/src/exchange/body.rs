@@ -23,7 +23,7 @@ pub trait ReadBody: Send {
         None
     }
 
-    /// Called before a plugin's edit replaces or transforms the bytes, which a retry may need.
+    /// The host calls this before a plugin's edit replaces or transforms the bytes, which a retry may need.
     fn before_edit(&mut self) {}
 }
 
@@ -69,7 +69,7 @@ pub(super) struct EditedBody<'a, B> {
 pub(super) struct Buffered {
     pub(super) data: Bytes,
     pub(super) is_partial: bool,
-    /// Held during the call too, which may queue.
+    /// It is held during the call too, because the call may queue.
     buffer: Buffer,
 }
 
@@ -93,16 +93,14 @@ impl<B: ReadBody> EditedBody<'_, B> {
         allows_partial: bool,
     ) -> Result<Result<Buffered, BodyError>, Failed> {
         let pool = plugin.pool.as_ref().ok_or_else(|| Failed::new(Cause::Loading, ""))?;
-        let (buffer, max) = (pool.factory.wait_limits.buffers.enter(), plugin.config.max_body.0 as usize);
+        let buffer = pool.factory.wait_limits.buffers.enter();
+        let max = plugin.config.max_body.0 as usize;
         if let Some(stream) = self.source.stream() {
             stream.buffer(max, buffer.meter());
         }
         let read = buffer.evicted.run_until_cancelled(self.read(max, allows_partial)).await;
-        Ok(read.ok_or_else(|| plugin.evicted("buffered body"))?.map(|(data, is_partial)| Buffered {
-            data,
-            is_partial,
-            buffer,
-        }))
+        let read = read.ok_or_else(|| plugin.evicted("buffered body"))?;
+        Ok(read.map(|(data, is_partial)| Buffered { data, is_partial, buffer }))
     }
 
     async fn read(&mut self, max: usize, allows_partial: bool) -> Result<(Bytes, bool), BodyError> {
@@ -122,10 +120,12 @@ impl<B: ReadBody> EditedBody<'_, B> {
     /// Replaces the bytes that a hook has received.
     pub(super) fn replace(&mut self, received: &Buffered, new: Bytes) {
         let len = received.data.len();
-        match (&mut *self.replacement, received.is_partial) {
-            (Some(whole), true) => *whole = [&new, &whole[len..]].concat().into(),
-            (None, true) => self.source.stream().into_iter().for_each(|stream| stream.splice(len, &new)),
-            (replacement, false) => *replacement = Some(new),
+        if !received.is_partial {
+            *self.replacement = Some(new);
+        } else if let Some(whole) = self.replacement {
+            *whole = [&new, &whole[len..]].concat().into();
+        } else if let Some(stream) = self.source.stream() {
+            stream.splice(len, &new);
         }
     }
 

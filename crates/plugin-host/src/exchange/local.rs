@@ -22,7 +22,8 @@ impl Exchange {
         body: Bytes,
     ) -> Response {
         self.collect_state();
-        let (chain, retries) = (self.chain.clone(), self.retries.take());
+        let chain = self.chain.clone();
+        let retries = self.retries.take();
         let mut request = self.head.get_or_insert_with(|| Arc::new(request())).clone();
         // Without an upstream's response, a plugin may serve a stale one. Any other status is a decision.
         let is_denial = !head.status.is_success()
@@ -52,10 +53,13 @@ impl Exchange {
             }
             subject.commit_state(&mut request);
             self.head = Some(request.clone());
-            let (new, edits) =
-                (subject.changes.and_then(|changes| changes.body), subject.overlay.into_edits());
+            let new = subject.changes.and_then(|changes| changes.body);
+            let edits = subject.overlay.into_edits();
             edit_headers(Arc::make_mut(&mut response.head.headers), edits, new.is_some());
-            (response.head.status, response.body) = (subject.status, new.or(response.body));
+            response.head.status = subject.status;
+            if new.is_some() {
+                response.body = new;
+            }
         }
         response
     }

@@ -36,7 +36,7 @@ struct Queue {
 #[derive(Default)]
 struct Backlog {
     data: Vec<u8>,
-    /// Set once no more data will follow.
+    /// This is set once no more data will follow.
     closed: Option<Closed>,
 }
 
@@ -51,10 +51,12 @@ enum Closed {
 struct QueueGuard(Arc<Queue>);
 
 impl Observer {
-    /// `plugins` is not empty.
+    /// Starts the task that calls the chunk hooks of `plugins`, which must not be empty.
     pub(super) fn start(plugins: Vec<Arc<Version>>, head: Arc<RequestHead>) -> Observer {
-        let (queue, (done, result)) = (Arc::<Queue>::default(), oneshot::channel());
-        let (env, receiver) = (plugins[0].shared.env.clone(), queue.clone());
+        let queue = Arc::<Queue>::default();
+        let receiver = queue.clone();
+        let (done, result) = oneshot::channel();
+        let env = plugins[0].shared.env.clone();
         env.spawn(async move {
             // Nobody receives it unless a plugin has `on-complete`.
             let _ = done.send(observe(plugins, head, &receiver).await);
@@ -72,7 +74,11 @@ pub(super) struct Tap(Arc<Queue>);
 
 impl BodyFilter for Tap {
     fn poll(&mut self, _: &mut Context<'_>, input: &mut Chunk) -> Filtered {
-        Poll::Ready(Ok(input.split(usize::MAX).inspect(|chunk| self.send(&chunk.data, chunk.end.is_some()))))
+        let output = input.split(usize::MAX);
+        if let Some(chunk) = &output {
+            self.send(&chunk.data, chunk.end.is_some());
+        }
+        Poll::Ready(Ok(output))
     }
 }
 
@@ -164,14 +170,15 @@ pub(super) fn complete(
         if let Some(observed) = observed {
             head = observed.await.unwrap_or(head);
         }
-        written.iter().for_each(|written| merge_state(&mut head, written));
+        if let Some(written) = &written {
+            merge_state(&mut head, written);
+        }
         let _in_flight = in_flight;
         for plugin in plugins {
-            let (subject, params) =
-                (Subject::forwarded(Hook::Complete, &head), (handle(), completion.clone()));
-            if let Ok(Some(((), mut subject))) =
-                plugin.settle(plugin.call(subject, |exports| exports.complete, params).await)
-            {
+            let subject = Subject::forwarded(Hook::Complete, &head);
+            let params = (handle(), completion.clone());
+            let called = plugin.call(subject, |exports| exports.complete, params).await;
+            if let Ok(Some(((), mut subject))) = plugin.settle(called) {
                 subject.commit_state(&mut head);
             }
         }

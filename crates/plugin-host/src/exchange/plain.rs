@@ -34,7 +34,10 @@ pub(super) fn decoder(
     headers: &HeaderMap,
     seen: Seen,
 ) -> Result<Option<PluginDecoder>, Failed> {
-    let Some(coding) = metadata::coding(headers).filter(|_| !seen.coding) else { return Ok(None) };
+    if seen.coding {
+        return Ok(None);
+    }
+    let Some(coding) = metadata::coding(headers) else { return Ok(None) };
     let unknown = || Failed::new(Cause::Error, format!("cannot decode the content-encoding {coding:.40}"));
     Ok(Some(PluginDecoder(Decoder::new(&coding).ok_or_else(unknown)?, plugin.clone())))
 }
@@ -52,7 +55,9 @@ pub(super) fn head(response: &ResponseHead, is_range: bool) -> ResponseHead {
         head.status = StatusCode::OK;
         let range = headers.remove(CONTENT_RANGE);
         let length = range.and_then(|range| range.to_str().ok()?.rsplit_once('/')?.1.parse::<u64>().ok());
-        headers.extend(length.map(|length| (CONTENT_LENGTH, length.into())));
+        if let Some(length) = length {
+            headers.insert(CONTENT_LENGTH, length.into());
+        }
     }
     if can_decode(headers) {
         headers.remove(CONTENT_ENCODING);
@@ -73,7 +78,8 @@ pub(super) async fn decode(
     encoded: Bytes,
     max: usize,
 ) -> Option<(Arc<HeaderMap>, Bytes)> {
-    let (mut headers, mut stream) = (headers.clone(), BodyStream::complete(encoded));
+    let mut headers = headers.clone();
+    let mut stream = BodyStream::complete(encoded);
     stream.transform(Decoder::new(&metadata::coding(&headers)?)?);
     stream.buffer(max, drop);
     let body = stream.read(max).await.ok()?;

@@ -50,7 +50,9 @@ impl Exchange {
         body: &mut impl ReadBody,
     ) -> Result<Response, PluginError> {
         self.collect_state();
-        let (chain, retries, mut observers) = (self.chain.clone(), self.retries.take(), Vec::new());
+        let chain = self.chain.clone();
+        let retries = self.retries.take();
+        let mut observers = Vec::new();
         if let Some(request) =
             self.head.as_mut().filter(|request| request.endpoint.as_ref() != Some(&head.endpoint))
         {
@@ -113,7 +115,9 @@ impl Exchange {
                 observers.push(plugin.clone());
             }
         }
-        if let Some(head) = self.head.as_ref().filter(|_| !observers.is_empty()) {
+        if let Some(head) = &self.head
+            && !observers.is_empty()
+        {
             self.observer = Some(Observer::start(observers, head.clone()));
         }
         Ok(response)
@@ -154,7 +158,8 @@ impl Exchange {
         response: &ResponseHead,
         first: &mut Subject,
     ) -> Result<Option<Called>, PluginError> {
-        let (is_range, transforms) = (!first.seen.range && self.is_range(response), first.pins_instance());
+        let is_range = !first.seen.range && self.is_range(response);
+        let transforms = first.pins_instance();
         plugin.release(first.take_instance());
         let subject = |head| Subject::response(Hook::Response, self.head.clone(), head);
         let plain = plain::head(response, is_range);
@@ -179,7 +184,10 @@ impl Exchange {
 
     /// Fails for a range. The caller may then request the whole response.
     fn require_whole(&mut self, plugin: &Version, response: &ResponseHead) -> Result<(), PluginError> {
-        let Some(request) = self.head.as_ref().filter(|_| self.is_range(response)) else { return Ok(()) };
+        if !self.is_range(response) {
+            return Ok(());
+        }
+        let Some(request) = &self.head else { return Ok(()) };
         if !request.method.is_safe() || std::mem::replace(&mut self.wants_whole_body, true) {
             plugin.record(&Failed::new(
                 Cause::Error,
@@ -235,12 +243,12 @@ impl Exchange {
             && let Some((headers, data)) =
                 plain::decode(&response.head.headers, received.data.clone(), max).await
         {
-            (subject.overlay, received.data, is_decoded) = (HeaderOverlay::new(headers), data, true);
+            subject.overlay = HeaderOverlay::new(headers);
+            received.data = data;
+            is_decoded = true;
         }
-        let (subject, params) = (
-            subject.with_body(&received.data, received.is_partial),
-            (handle(), handle(), received.data.clone()),
-        );
+        let subject = subject.with_body(&received.data, received.is_partial);
+        let params = (handle(), handle(), received.data.clone());
         let call = plugin.call(subject, |exports| exports.response_body, params);
         let (verdict, subject) = received.during(plugin, call).await?;
         let is_edited = subject.pins_instance() || subject.new_body().is_some();
@@ -325,8 +333,9 @@ impl Exchange {
         let instance = subject.take_instance();
         if let Some(LocalResponse { status, headers, body }) = reply {
             plugin.release(instance);
-            (response.head.status, response.head.headers, response.body) =
-                (status, Arc::new(headers), Some(body));
+            response.head.status = status;
+            response.head.headers = Arc::new(headers);
+            response.body = Some(body);
             return Ok(step);
         }
         response.head.status = subject.status;
@@ -337,7 +346,7 @@ impl Exchange {
         if is_edited || !edits.is_empty() {
             edit_headers(Arc::make_mut(&mut response.head.headers), edits, is_edited);
         }
-        let head = self.head.clone().filter(|_| instance.is_some() && self.may_have_body(response));
+        let head = if instance.is_some() && self.may_have_body(response) { self.head.clone() } else { None };
         let is_service_body = response.body.is_none() && self.may_have_body(response);
         let mut body = EditedBody { source, replacement: &mut response.body };
         if let Some((received, new)) =
@@ -365,7 +374,9 @@ pub(super) fn edit_headers(headers: &mut HeaderMap, edits: Vec<Edit>, is_body_ed
     if is_body_edited {
         metadata::edited(headers);
     }
-    edits.into_iter().for_each(|edit| edit.apply(headers));
+    for edit in edits {
+        edit.apply(headers);
+    }
 }
 
 fn wants_body(verdict: &ResponseVerdict, subject: &Subject) -> bool {

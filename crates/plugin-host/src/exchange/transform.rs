@@ -37,7 +37,7 @@ pub(super) struct Transform {
 
 enum Progress {
     Idle(Parked),
-    /// Kept here, so that a canceled step loses nothing.
+    /// The call is kept here, so that a canceled step loses nothing.
     Calling(Call),
     Ended,
 }
@@ -87,13 +87,15 @@ impl Transform {
     fn call(&mut self, instance: Box<dyn Any + Send>, mut input: Chunk) -> Call {
         metadata::remove_trailing_digests(&mut input);
         let Chunk { data: chunk, end } = input;
-        let (mut subject, is_end) =
-            (Subject::forwarded(Hook::Transform, &self.head).with_body(&chunk, false), end.is_some());
+        let is_end = end.is_some();
+        let mut subject = Subject::forwarded(Hook::Transform, &self.head).with_body(&chunk, false);
         if let Some(trailers) = end.flatten() {
             subject.overlay = HeaderOverlay::new(Arc::new(trailers));
         }
         let changes = subject.changes();
-        (changes.transforms, changes.ends_body, changes.credit) = (true, is_end, self.credit);
+        changes.transforms = true;
+        changes.ends_body = is_end;
+        changes.credit = self.credit;
         changes.instance = Some(Mutex::new(instance));
         let plugin = self.plugin.clone();
         Box::pin(
