@@ -43,8 +43,8 @@ pub use contract::overlay::LocalResponse;
 pub use contract::released::Hook;
 pub use contract::request_state::RequestState;
 pub use exchange::{
-    BodyError, Checkpoint, Exchange, ForeignSecret, Outcome, ReadBody, RequestHooks, Response, Retries,
-    Retry, Rewrite,
+    BodyError, Checkpoint, Checkpoints, Exchange, ForeignSecret, Outcome, ReadBody, RequestHooks, Response,
+    Restart, Retries, Retry, Rewrite, SavedAttempt,
 };
 pub use grants::config::{BackendConfig, SecretConfig};
 pub use host::status::PluginStatus;

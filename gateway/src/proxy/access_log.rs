@@ -32,7 +32,7 @@ pub(crate) fn log(
         _ => status,
     };
     // A request that `enforce: false` let through is logged like the failure that it would have been.
-    let decision = ctx.policy.as_ref().and_then(|state| state.rule());
+    let decision = ctx.current.policy.as_ref().and_then(|state| state.rule());
     let is_dry_run = matches!(decision, Some((_, Decision::NotEnforced)));
     // So is one that an endpoint has failed, even if another has served it.
     let reroutes = ctx.reroutes.as_deref().filter(|reroutes| reroutes.has_history());
@@ -52,31 +52,32 @@ pub(crate) fn log(
     let host = log.show(Field::Host, || ctx.logged_host(request)).flatten();
     let path = log.show(Field::Path, || request.uri.path());
     let attempts =
-        log.show(Field::Tries, || Some(reroutes?.summary(ctx.endpoint.as_ref(), status))).flatten();
+        log.show(Field::Tries, || Some(reroutes?.summary(ctx.current.endpoint.as_ref(), status))).flatten();
     let status = log.show(Field::Status, || status);
-    let endpoint = log.show(Field::Endpoint, || ctx.endpoint.as_ref()).flatten();
+    let endpoint = log.show(Field::Endpoint, || ctx.current.endpoint.as_ref()).flatten();
     let destination = endpoint.and(ctx.head.destination.as_deref()).map(tracing::field::display);
-    let upstream = ctx.attempts.last.as_ref().map(|target| match target.kind() {
+    let upstream = ctx.current.upstreams.last.as_ref().map(|target| match target.kind() {
         Kind::Agent { agent_id, .. } => agent_id.as_str(),
         Kind::Node { id } => id.as_str(),
     });
     let upstream = log.show(Field::Upstream, || upstream).flatten();
-    let agent =
-        log.show(Field::Agent, || ctx.remote_agent.as_ref().and_then(|id| id.to_str().ok())).flatten();
-    let plugin = log.show(Field::Plugin, || ctx.plugin.as_deref()).flatten();
+    let agent = log
+        .show(Field::Agent, || ctx.current.remote_agent.as_ref().and_then(|id| id.to_str().ok()))
+        .flatten();
+    let plugin = log.show(Field::Plugin, || ctx.current.plugin.as_deref()).flatten();
     let plugin_fields = log.show(Field::PluginFields, || plugin_fields(ctx)).flatten();
     let rule = log.show(Field::Rule, || decision.map(|(rule, _)| rule.as_str())).flatten();
     let enforced = if rule.is_some() && is_dry_run { Some(false) } else { None };
     let user = log.show(Field::User, || ctx.user()).flatten();
     let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();
-    let gone_s = log.show(Field::GoneS, || ctx.gone.map(|gone| gone.as_secs())).flatten();
+    let gone_s = log.show(Field::GoneS, || ctx.current.gone.map(|gone| gone.as_secs())).flatten();
     let tries = log.show(Field::Tries, || ctx.tries());
     let bytes_in = log.show(Field::BytesIn, || session.body_bytes_read());
     let bytes_out = log.show(Field::BytesOut, || session.body_bytes_sent());
     let duration_ms = log.show(Field::DurationMs, || ms(elapsed));
     let queue_ms = log.show(Field::QueueMs, || ms(ctx.queued));
-    let first_byte_ms = log.show(Field::FirstByteMs, || ctx.first_byte.map(ms)).flatten();
+    let first_byte_ms = log.show(Field::FirstByteMs, || ctx.current.first_byte.map(ms)).flatten();
     let scheme = log.show(Field::Scheme, || forwarded::scheme(session));
     let protocol = log.show(Field::Protocol, || protocol(request.version));
     let user_agent = log.show(Field::UserAgent, || text(header::USER_AGENT)).flatten();
@@ -93,7 +94,7 @@ pub(crate) fn log(
 
 /// The fields that plugins have set, in logfmt.
 fn plugin_fields(ctx: &RequestContext) -> Option<String> {
-    let fields = ctx.plugins.as_ref()?.state()?.log_fields.iter().map(|(key, value)| {
+    let fields = ctx.current.plugins.as_ref()?.state()?.log_fields.iter().map(|(key, value)| {
         let is_plain = value.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '"' | '=' | '\\'));
         if is_plain { format!("{key}={value}") } else { format!("{key}={value:?}") }
     });

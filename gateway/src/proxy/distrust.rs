@@ -19,12 +19,12 @@ pub(super) fn hint(failure: Failure, ctx: &RequestContext) -> Option<String> {
     if !matches!(failure, Failure::AccessDenied | Failure::Unauthenticated) {
         return None;
     }
-    Some(ctx.policy.as_ref()?.distrust()?.to_string())
+    Some(ctx.current.policy.as_ref()?.distrust()?.to_string())
 }
 
 /// Tells the operator, who may have forgotten to list a load balancer or an origin.
 pub(super) fn log(ctx: &RequestContext) {
-    let Some(distrust) = ctx.policy.as_ref().and_then(|state| state.distrust()) else { return };
+    let Some(distrust) = ctx.current.policy.as_ref().and_then(|state| state.distrust()) else { return };
     let throttle = match distrust {
         Distrust::UnvouchedProxy(_) => &PROXY_LOG,
         Distrust::ForeignPage => &PAGE_LOG,
@@ -32,6 +32,6 @@ pub(super) fn log(ctx: &RequestContext) {
     if !throttle.should_log() {
         return;
     }
-    let endpoint = ctx.endpoint.as_ref().map(tracing::field::display);
+    let endpoint = ctx.current.endpoint.as_ref().map(tracing::field::display);
     warn!(endpoint, client = ctx.client_info.client(), "an access rule did not admit a request: {distrust}");
 }

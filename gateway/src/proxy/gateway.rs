@@ -121,14 +121,14 @@ impl Gateway {
     ) -> Result<LocalReply> {
         let mut reply = failure.reply();
         if failure == Failure::NotTcp
-            && ctx.listener.as_ref().is_some_and(|name| self.router.has_only_udp(name))
+            && ctx.current.listener.as_ref().is_some_and(|name| self.router.has_only_udp(name))
         {
             reply.message = "endpoint serves only UDP datagrams";
         }
         let request = session.req_header();
         let hint = distrust::hint(failure, ctx);
         let fields = BodyFields {
-            gone: ctx.gone,
+            gone: ctx.current.gone,
             hint: hint.as_deref(),
             request_id: request.headers.get(headers::REQUEST_ID),
         };
@@ -149,10 +149,10 @@ impl Gateway {
         let LocalReply { mut head, mut body, message, .. } = reply;
         let request = session.req_header();
         request_id::echo(self.config().request_id, request, &mut head)?;
-        if let Some(plugins) = &ctx.plugins {
+        if let Some(plugins) = &ctx.current.plugins {
             wasm::response::apply(plugins.response_edits(), &mut head)?;
         }
-        if let Some(state) = &ctx.policy {
+        if let Some(state) = &ctx.current.policy {
             state.edit_response(&request.headers, &mut head)?;
         }
         if grpc_error::convert(&mut head, &body, message, request) {

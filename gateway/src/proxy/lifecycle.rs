@@ -94,7 +94,7 @@ async fn forward(
 /// Whether the present attempt can lose its access while the client's token stays valid for its own tenant.
 fn has_own_credentials(ctx: &RequestContext, token: Option<&(Box<Claims>, Option<TenantId>)>) -> bool {
     token.is_some_and(|(claims, own)| other_tenant(ctx, claims, own.as_ref()).is_some())
-        || ctx.policy.as_ref().is_some_and(|state| !state.file_credentials().is_empty())
+        || ctx.current.policy.as_ref().is_some_and(|state| !state.file_credentials().is_empty())
 }
 
 /// Another of the token's tenants, to which a route or a plugin has led. It can withdraw the token's access too.
@@ -103,7 +103,7 @@ fn other_tenant<'c>(
     claims: &Claims,
     own: Option<&TenantId>,
 ) -> Option<&'c TenantId> {
-    let tenant = ctx.listener.as_ref()?.tenant.as_ref()?;
+    let tenant = ctx.current.listener.as_ref()?.tenant.as_ref()?;
     if Some(tenant) == own || !claims.allows_tenant(Some(tenant)) {
         return None;
     }
@@ -119,8 +119,13 @@ async fn send_while_authorized(
     let other = token
         .and_then(|(claims, own)| Some((claims, other_tenant(request.ctx, claims, own.as_ref())?.clone())));
     let token = other.as_ref().map(|(claims, tenant)| gateway.admitted_token(claims, Some(tenant)));
-    let of_policies =
-        request.ctx.policy.as_ref().map(|state| state.file_credentials().to_vec()).unwrap_or_default();
+    let of_policies = request
+        .ctx
+        .current
+        .policy
+        .as_ref()
+        .map(|state| state.file_credentials().to_vec())
+        .unwrap_or_default();
     gateway.while_authorized(token, &of_policies, request.send()).await
 }
 
@@ -206,8 +211,8 @@ impl ProxyHttp for Gateway {
             if ctx.head.protocol() == Protocol::Tcp {
                 ctx.client_info.set_real_ip(headers);
             }
-            if let Some(state) = &ctx.policy {
-                ctx.edits.apply_policy_edits(headers);
+            if let Some(state) = &ctx.current.policy {
+                ctx.current.edits.apply_policy_edits(headers);
                 state.restore_echoed_values(headers);
             }
         });
@@ -221,28 +226,29 @@ impl ProxyHttp for Gateway {
         ctx: &mut Self::CTX,
     ) -> Result<()> {
         let (config, request) = (self.config(), session.req_header());
-        if let Some(state) = &ctx.policy {
+        if let Some(state) = &ctx.current.policy {
             state.restore_prefix(response, ctx.head.host().unwrap_or_default());
         }
         if config.server_timing {
             server_timing::report(response, ctx)?;
         }
         request_id::echo(config.request_id, request, response)?;
-        match &ctx.plugins {
+        match &ctx.current.plugins {
             Some(plugins) if plugins.wants_response() => boxed(|| wasm::response::run(response, ctx)).await?,
             Some(plugins) => wasm::response::apply(plugins.response_edits(), response)?,
             None => {}
         }
-        ctx.policy.iter().try_for_each(|state| state.edit_response(&request.headers, response))?;
+        ctx.current.policy.iter().try_for_each(|state| state.edit_response(&request.headers, response))?;
         // Last, so that nothing can remove it.
-        ctx.affinity_cookie
+        ctx.current
+            .affinity_cookie
             .take()
             .map_or(Ok(()), |cookie| response.append_header(header::SET_COOKIE, cookie).map(drop))
     }
 
     async fn fail_to_proxy(&self, session: &mut Session, error: &Error, ctx: &mut Self::CTX) -> FailToProxy {
         let failure = Failure::of(error);
-        debug!(error = %error, endpoint = ctx.endpoint.as_ref().map(tracing::field::display), "request failed");
+        debug!(error = %error, endpoint = ctx.current.endpoint.as_ref().map(tracing::field::display), "request failed");
         let aborted = FailToProxy { error_code: 0, can_reuse_downstream: false };
         ctx.failure = Some(failure);
         let reply = failure.reply();
@@ -264,7 +270,7 @@ impl ProxyHttp for Gateway {
         if failure.ends_connection() {
             let _ = Client::of(&session.downstream_session).map(|client| client.set_keep_alive(false));
         }
-        let edited = ctx.reroutes.as_mut().and_then(|reroutes| reroutes.reply.take());
+        let edited = ctx.reroutes.as_mut().and_then(|reroutes| reroutes.last_response.reply.take());
         let Ok(response) = edited.map_or_else(|| self.reply_for(failure, session, ctx), Ok) else {
             return aborted;
         };
@@ -288,19 +294,19 @@ impl ProxyHttp for Gateway {
             None => agent_error_code(session)
                 .inspect(|code| self.metrics.proxy.errors.with_label_values(&[code]).inc()),
         };
-        let known = || self.metrics.endpoints.enter_known(ctx.listener.as_ref()?);
-        if let Some(endpoint) = ctx.endpoint_metrics.take().or_else(known) {
+        let known = || self.metrics.endpoints.enter_known(ctx.current.listener.as_ref()?);
+        if let Some(endpoint) = ctx.current.endpoint_metrics.take().or_else(known) {
             if let Some(code) = code {
                 endpoint.record_error(code);
             }
             endpoint.done(status, elapsed, received, sent);
         }
-        ctx.plugins.iter_mut().for_each(|plugins| plugins.collect_state());
+        ctx.current.plugins.iter_mut().for_each(|plugins| plugins.collect_state());
         distrust::log(ctx);
         access_log::log(&self.access_log, session, ctx, status, code, elapsed);
         trace::finish(session, ctx, status, code);
         wasm::complete(session, ctx, response_head(session), code);
-        ctx.permit = None;
+        ctx.current.permit = None;
         ctx.in_flight = None;
     }
 }

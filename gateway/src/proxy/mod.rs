@@ -4,7 +4,7 @@
 //! - [`filter`] has the plugins' hooks and the node's own edits of heads.
 //! - [`views`] gives plugins and the service their headers, from the log of edits.
 //! - [`forward`] exchanges the request and response with an upstream.
-//! - [`readmission`] returns it to one of the checkpoints in [`reroutes`], for a retry or a fallback.
+//! - [`readmission`] replaces an [`endpoint_attempt`] with a retry or a fallback. [`reroutes`] has what outlasts them.
 //! - [`local_reply`] builds this node's own responses.
 
 mod access_log;
@@ -15,6 +15,7 @@ mod body_buffer;
 mod compress;
 mod context;
 mod distrust;
+mod endpoint_attempt;
 mod filter;
 mod forward;
 #[cfg(any(test, fuzzing))]

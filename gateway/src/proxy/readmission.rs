@@ -1,38 +1,32 @@
 //! The step from one endpoint to the next: a request returns to a checkpoint, and is admitted again from there.
 
 use std::pin::pin;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{StatusCode, header};
 use piko_body::{BodyStream, metadata};
-use piko_plugin_host::{Exchange, Retry};
+use piko_plugin_host::{Restart, Retry, SavedAttempt};
 use piko_policy::{Failure, ListenerGuard, ResolvedEndpoint, Stop};
-use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
 use piko_wire::header_log::{Author, Edit, PasswordOwner};
 use pingora_error::{Error, Result};
-use smol_str::ToSmolStr as _;
+use pingora_http::RequestHeader;
 
 use super::admission::Admission;
 use super::admitted::{Admitted, Pending};
-use super::context::RequestContext;
+use super::endpoint_attempt::EndpointAttempt;
 use super::filter::wasm;
 use super::forward::request_body::RequestBody;
 use super::forward::{Forward, Held};
 use super::local_reply::LocalReply;
 use super::reroutes::Reroutes;
-use super::reroutes::checkpoint::{Purpose, SavedBody, SavedRequest};
-use crate::route::dispatch::Attempts;
+use super::reroutes::checkpoint::SavedRequest;
+use crate::downstream::head::parse::ParsedHead;
 
 /// The admission loop.
 pub(super) type Admit = for<'a, 'r> fn(&'a mut Admission<'r>) -> BoxFuture<'a, Result<Admitted, Stop>>;
-
-/// The attempt that a request has left, until the next one has been admitted.
-struct Previous {
-    request: SavedRequest,
-    exchange: Exchange,
-    endpoint: EndpointKey,
-}
 
 pub(super) enum Rerouted {
     /// Another attempt has been admitted.
@@ -41,33 +35,42 @@ pub(super) enum Rerouted {
     Responded,
 }
 
-fn reroutes(ctx: &mut RequestContext) -> Result<&mut Reroutes, Failure> {
-    ctx.reroutes.as_deref_mut().ok_or(Failure::Internal)
+/// An attempt that is not the current one, with its request head.
+struct Inactive {
+    request: RequestHeader,
+    head: ParsedHead,
+    attempt: EndpointAttempt,
+}
+
+/// A retry or a fallback that is ready for admission.
+struct Next {
+    start: Inactive,
+    pending: Pending,
+    checkpoint: Arc<SavedAttempt<SavedRequest>>,
 }
 
 impl Forward<'_> {
     /// Decides what follows an attempt that has ended with `error`: a fallback, a plugin's retry, or that error.
     pub(super) async fn reroute(&mut self, mut error: Box<Error>, admit: Admit) -> Result<Rerouted> {
         let failure = Failure::of(&error);
-        if let Some(Held { response, .. }) = self.held.as_deref() {
-            reroutes(self.ctx)
-                .map_err(Failure::into_error)?
-                .note_response(response.status(), response.headers());
+        let held = self.held.take();
+        if let Some(Held { response, .. }) = held.as_deref() {
+            self.reroutes().note_response(response.status(), response.headers());
         }
         self.note_password(failure);
-        if let Some(held) = self.held.take() {
+        if let Some(held) = held {
             if let Ok(true) = self.fall_back(held.response.status(), admit).await {
                 return Ok(Rerouted::Admitted);
             }
             let Err(relayed) = self.relay(held).await else { return Ok(Rerouted::Responded) };
             error = relayed;
-        } else if failure.is_upstream_failure() && self.ctx.first_byte.is_none() {
+        } else if failure.is_upstream_failure() && self.ctx.current.first_byte.is_none() {
             if self.fall_back(failure.reply().status, admit).await.map_err(Failure::into_error)? {
                 return Ok(Rerouted::Admitted);
             }
             self.run_local_hooks(failure).await?;
         } else if ListenerGuard::FAILURES.contains(&failure)
-            && self.ctx.reroutes.as_ref().is_some_and(|reroutes| reroutes.is_fallback)
+            && self.ctx.current.checkpoints.is_fallback()
             && let Ok(true) = self.fall_back(failure.reply().status, admit).await
         {
             return Ok(Rerouted::Admitted);
@@ -75,8 +78,8 @@ impl Forward<'_> {
         if self.has_client_left {
             return Err(Failure::ClientClosed.into_error());
         }
-        let retry = self.ctx.plugins.as_ref().and_then(|exchange| exchange.retry()).ok_or(error)?;
-        match self.retry(retry, admit).await {
+        let Some((retry, restart)) = self.take_retry() else { return Err(error) };
+        match self.retry(retry, restart, admit).await {
             Ok(()) => Ok(Rerouted::Admitted),
             Err(Stop::Fail(failure)) => Err(failure.into_error()),
             Err(Stop::Respond(response)) => {
@@ -86,91 +89,19 @@ impl Forward<'_> {
         }
     }
 
-    /// Records the password of an attempt that has ended, if it was for the listener. One that was denied may be for the
-    /// services.
+    fn reroutes(&mut self) -> &mut Reroutes {
+        self.ctx.reroutes.get_or_insert_default()
+    }
+
+    /// Records that the client's password was for the listener of the attempt that has ended, if so. One that was denied
+    /// may be for the services.
     fn note_password(&mut self, failure: Failure) {
-        let Some(reroutes) = &mut self.ctx.reroutes else { return };
-        let is_checked = || self.gateway.router.checks_password(&self.admitted.route);
-        if reroutes.has_password.take().unwrap_or_else(is_checked)
-            && !ListenerGuard::FAILURES.contains(&failure)
-        {
-            self.ctx.edits.claim_password(PasswordOwner::Listener);
+        let by_response = self.reroutes().last_response.has_password.take();
+        let is_checked =
+            by_response.unwrap_or_else(|| self.gateway.router.checks_password(&self.admitted.route));
+        if is_checked && !ListenerGuard::FAILURES.contains(&failure) {
+            self.ctx.current.edits.claim_password(PasswordOwner::Listener);
         }
-    }
-
-    /// Admits the request at the first fallback that will have it. Fails only if none will, and one of them finds the
-    /// body too large, which the client can change.
-    async fn fall_back(&mut self, status: StatusCode, admit: Admit) -> Result<bool, Failure> {
-        let mut result = Ok(false);
-        while let Some(at) = self.next_fallback() {
-            let Purpose::Fallbacks { endpoints, .. } = &mut reroutes(self.ctx)?.checkpoints[at].purpose
-            else {
-                break;
-            };
-            let Some(name) = endpoints.pop_front() else { break };
-            let stop = match wasm::request::find(self.gateway, &name, self.ctx) {
-                Ok(destination) => match self.try_fallback(at, destination, status, admit).await {
-                    Ok(()) => return Ok(true),
-                    Err(stop) => stop,
-                },
-                Err(failure) => failure.into(),
-            };
-            reroutes(self.ctx)?.note_skipped(&name, &stop);
-            if let Stop::Fail(Failure::BodyTooLarge) = stop {
-                result = Err(Failure::BodyTooLarge);
-            }
-        }
-        result
-    }
-
-    /// Leaves the request as it was if the fallback is not admitted.
-    async fn try_fallback(
-        &mut self,
-        at: usize,
-        destination: ResolvedEndpoint,
-        status: StatusCode,
-        admit: Admit,
-    ) -> Result<(), Stop> {
-        let (mut previous, body) = self.restore(at, true)?;
-        let was_fallback = std::mem::replace(&mut reroutes(self.ctx)?.is_fallback, true);
-        let stop = match self.readmit(Some(destination), body, admit).await {
-            Ok(admitted) => {
-                self.abandon(previous, at, status)?;
-                self.start(admitted);
-                return Ok(());
-            }
-            Err(stop) => stop,
-        };
-        self.ctx.swap(self.session.req_header_mut(), &mut previous.request);
-        if let Some((own, skipped)) = self.ctx.policy.as_mut().zip(previous.request.policy) {
-            own.keep_effects_of(&skipped);
-        }
-        self.ctx.edits.keep_effects_of(&previous.request.edits);
-        if let Some(skipped) = self.ctx.plugins.replace(Box::new(previous.exchange)) {
-            skipped.abandon(stop.status());
-        }
-        let reroutes = reroutes(self.ctx)?;
-        reroutes.checkpoints.truncate(at + 1);
-        reroutes.checkpoints.append(&mut reroutes.undone);
-        reroutes.tried.pop();
-        reroutes.is_fallback = was_fallback;
-        Err(stop)
-    }
-
-    /// A denial of the new attempt ends the request.
-    async fn retry(&mut self, retry: Retry, admit: Admit) -> Result<(), Stop> {
-        let at = reroutes(self.ctx)?.checkpoint_of(retry.plugin).ok_or(Failure::Internal)?;
-        let (previous, body) = self.restore(at, retry.with_body)?;
-        let reroutes = reroutes(self.ctx)?;
-        (reroutes.retried, reroutes.is_fallback) = (Some(previous.endpoint.clone()), false);
-        let Purpose::Retry { destination, .. } = &reroutes.checkpoints[at].purpose else {
-            return Err(Failure::Internal.into());
-        };
-        let destination = destination.clone();
-        self.abandon(previous, at, retry.status)?;
-        let admitted = self.readmit(destination, body, admit).await?;
-        self.start(admitted);
-        Ok(())
     }
 
     /// Lets plugins retry the node's own error, by running `on-local-response` now rather than in `fail_to_proxy`.
@@ -179,93 +110,161 @@ impl Forward<'_> {
             let mut reply = self.gateway.reply_for(failure, self.session, self.ctx)?;
             let hooks = wasm::local::run(None, self.session, self.ctx, &mut reply);
             self.client.watch_during(pin!(hooks), &mut self.has_client_left).await;
-            reroutes(self.ctx).map_err(Failure::into_error)?.reply = Some(reply);
+            self.reroutes().last_response.reply = Some(reply);
         }
         Ok(())
     }
 
-    /// Puts the request back to the checkpoint at this position, and returns its body.
-    fn restore(&mut self, at: usize, with_body: bool) -> Result<(Previous, Box<BodyStream>), Failure> {
-        let (session, ctx) = (&mut *self.session, &mut **self.ctx);
-        let (mut exchange, endpoint) =
-            ctx.plugins.take().zip(ctx.endpoint.clone()).ok_or(Failure::Internal)?;
-        let reroutes = ctx.reroutes.as_deref_mut().ok_or(Failure::Internal)?;
-        reroutes.undone = reroutes.checkpoints.split_off(at + 1);
-        reroutes.tried.push(endpoint.clone());
-        let body = restore_body(reroutes, self.body.rewind(), with_body, self.client.bytes_read())?;
-        let checkpoint = &reroutes.checkpoints[at];
-        ctx.plugins = Some(Box::new(exchange.fork(&checkpoint.plugins, &endpoint.to_smolstr())));
-        let (mut request, cookies) = (checkpoint.request.clone(), reroutes.cookies.clone());
-        ctx.swap(session.req_header_mut(), &mut request);
-        ctx.edits = request.edits.fork(ctx.edits.position());
-        if let Some((state, abandoned)) = ctx.policy.as_mut().zip(request.policy.as_ref()) {
-            state.follow_attempt(abandoned, &mut ctx.edits);
+    /// Admits the request at the first fallback that will have it. Fails only if none will, and one of them finds the
+    /// body too large, which the client can change.
+    async fn fall_back(&mut self, status: StatusCode, admit: Admit) -> Result<bool, Failure> {
+        let mut result = Ok(false);
+        while let Some((name, restart)) = self.take_fallback() {
+            let Err(stop) = self.try_fallback(&name, restart, status, admit).await else { return Ok(true) };
+            self.reroutes().note_skipped(&name, &stop);
+            if let Stop::Fail(Failure::BodyTooLarge) = stop {
+                result = Err(Failure::BodyTooLarge);
+            }
+        }
+        result
+    }
+
+    fn take_fallback(&mut self) -> Option<(String, Restart<SavedRequest>)> {
+        if !self.can_fall_back() {
+            return None;
+        }
+        let current = &mut self.ctx.current;
+        let tried = current.endpoint_name();
+        current.checkpoints.fall_back(current.plugins.as_mut()?, &current.edits, &tried)
+    }
+
+    fn take_retry(&mut self) -> Option<(Retry, Restart<SavedRequest>)> {
+        let current = &mut self.ctx.current;
+        let tried = current.endpoint_name();
+        current.checkpoints.retry(current.plugins.as_mut()?, &current.edits, &tried)
+    }
+
+    /// Returns to the failed attempt if the fallback is not admitted.
+    async fn try_fallback(
+        &mut self,
+        name: &str,
+        restart: Restart<SavedRequest>,
+        status: StatusCode,
+        admit: Admit,
+    ) -> Result<(), Stop> {
+        let destination = wasm::request::find(self.gateway, name, self.ctx)?;
+        let next = self.prepare(restart, Some(destination), true)?;
+        let failed = self.switch_to(next.start);
+        match self.readmit(next.pending, admit).await {
+            Ok(admitted) => {
+                self.abandon(failed.attempt, status, &next.checkpoint);
+                self.start(admitted);
+                Ok(())
+            }
+            Err(stop) => {
+                let skipped = self.switch_to(failed);
+                self.ctx.current.keep_effects_of(skipped.attempt, stop.status());
+                Err(stop)
+            }
+        }
+    }
+
+    /// A denial of the new attempt ends the request.
+    async fn retry(
+        &mut self,
+        retry: Retry,
+        restart: Restart<SavedRequest>,
+        admit: Admit,
+    ) -> Result<(), Stop> {
+        let destination = restart.saved.request.destination.clone();
+        let next = self.prepare(restart, destination, retry.with_body)?;
+        let failed = self.switch_to(next.start);
+        self.abandon(failed.attempt, retry.status, &next.checkpoint);
+        let admitted = self.readmit(next.pending, admit).await?;
+        self.start(admitted);
+        Ok(())
+    }
+
+    /// Builds the attempt that follows the current one, and takes the body back for it.
+    ///
+    /// # Errors
+    /// If it needs the body, and a part of that is gone.
+    fn prepare(
+        &mut self,
+        restart: Restart<SavedRequest>,
+        destination: Option<ResolvedEndpoint>,
+        with_body: bool,
+    ) -> Result<Next, Failure> {
+        let Restart { exchange, mut edits, checkpoints, saved: checkpoint, .. } = restart;
+        let saved = &checkpoint.request;
+        let mut policy = saved.policy.clone();
+        let cookies = self.reroutes().last_response.cookies.clone();
+        if let (Some(state), Some(abandoned)) = (&mut policy, &self.ctx.current.policy) {
+            state.follow_attempt(abandoned, &mut edits);
             state.keep_cookies(cookies);
         }
-        if !with_body {
-            ctx.head.body = Framing::Absent;
+
+        let mut head = saved.head.clone();
+        let present = self.body.rewind();
+        let read = self.client.bytes_read();
+        let bodies = &self.reroutes().bodies;
+        let body = if with_body {
+            bodies.restore(&saved.body, present, read).ok_or(Failure::BodyTooLarge)?
+        } else {
+            bodies.preserve(present.as_deref(), read);
+            head.body = Framing::Absent;
             for name in
                 [header::CONTENT_LENGTH, header::CONTENT_ENCODING].into_iter().chain(metadata::DIGESTS)
             {
-                ctx.edits.record(Author::Node, Edit::Remove(name));
+                edits.record(Author::Node, Edit::Remove(name));
             }
-        }
-        Ok((Previous { request, exchange: *exchange, endpoint }, body))
+            Box::new(BodyStream::complete(Bytes::new()))
+        };
+
+        let plugins = Some(Box::new(exchange));
+        let attempt = EndpointAttempt { edits, policy, plugins, checkpoints, ..EndpointAttempt::default() };
+        let start = Inactive { request: saved.request.clone(), head, attempt };
+        let pending = Pending { client: saved.client.clone(), destination, body: Some(body) };
+        Ok(Next { start, pending, checkpoint })
     }
 
-    async fn readmit(
-        &mut self,
-        destination: Option<ResolvedEndpoint>,
-        body: Box<BodyStream>,
-        admit: Admit,
-    ) -> Result<Admitted, Stop> {
-        let pending = Pending { client: reroutes(self.ctx)?.client.clone(), destination, body: Some(body) };
+    /// Makes an attempt the current one, and returns the one that was.
+    fn switch_to(&mut self, next: Inactive) -> Inactive {
+        Inactive {
+            request: std::mem::replace(self.session.req_header_mut(), next.request),
+            head: std::mem::replace(&mut self.ctx.head, next.head),
+            attempt: std::mem::replace(&mut self.ctx.current, next.attempt),
+        }
+    }
+
+    async fn readmit(&mut self, pending: Pending, admit: Admit) -> Result<Admitted, Stop> {
         let mut request = Admission::resume(self.gateway, self.session, self.ctx, pending);
         let admitted = self.client.watch_during(pin!(admit(&mut request)), &mut self.has_client_left).await;
         request.finish();
-        // The next fallback needs it.
+        // If the attempt is denied, the next fallback needs the body.
         if let Some(body) = request.into_body() {
             self.body = RequestBody::of(Some(body), self.ctx);
         }
         admitted
     }
 
-    /// Ends the previous attempt, whose response had this status, and releases its permit.
-    fn abandon(&mut self, previous: Previous, at: usize, status: StatusCode) -> Result<(), Failure> {
-        let ctx = &mut **self.ctx;
-        let (reroutes, exchange) =
-            ctx.reroutes.as_deref_mut().zip(ctx.plugins.as_mut()).ok_or(Failure::Internal)?;
-        exchange.replace(previous.exchange, &reroutes.checkpoints[at].plugins, status);
-        reroutes.note_attempt(&previous.endpoint, status, ctx.attempts.count);
-        self.gateway.metrics.proxy.retries.inc();
-        let known = || self.gateway.metrics.endpoints.enter_known(&self.admitted.route.endpoint);
-        if let Some(endpoint) = ctx.endpoint_metrics.take().or_else(known) {
-            endpoint.done(status.as_u16(), ctx.started.elapsed(), 0, 0);
+    /// Ends an attempt whose response had this status, and so releases its permit. The current attempt has started from
+    /// `checkpoint`.
+    fn abandon(
+        &mut self,
+        failed: EndpointAttempt,
+        status: StatusCode,
+        checkpoint: &SavedAttempt<SavedRequest>,
+    ) {
+        self.reroutes().note_attempt(&failed.endpoint_name(), status, failed.upstreams.count);
+        if let (Some(abandoned), Some(next)) = (failed.plugins, &mut self.ctx.current.plugins) {
+            checkpoint.hand_over(*abandoned, status, next);
         }
-        (ctx.permit, ctx.attempts, ctx.gone) = (None, Attempts::default(), None);
-        (ctx.first_byte, ctx.remote_agent) = (None, None);
-        Ok(())
-    }
-}
-
-/// The body for an attempt from the last checkpoint. `present` is that of the previous one, unless a part of it is gone.
-fn restore_body(
-    reroutes: &mut Reroutes,
-    present: Option<Box<BodyStream>>,
-    with_body: bool,
-    read: usize,
-) -> Result<Box<BodyStream>, Failure> {
-    let is_unedited = matches!(reroutes.checkpoints.last().map(|last| &last.body), Some(SavedBody::Unedited));
-    if with_body && is_unedited {
-        return present.ok_or(Failure::Internal);
-    }
-    reroutes.preserve_body(present.as_deref(), read);
-    if !with_body {
-        return Ok(Box::new(BodyStream::complete(Default::default())));
-    }
-    match reroutes.checkpoints.last_mut().map(|last| std::mem::replace(&mut last.body, SavedBody::Unedited)) {
-        // What the client has sent since the copy was made is not in it, so the service would get a body with a hole.
-        Some(SavedBody::Original(body, read_then)) if body.is_complete() || read_then == read => Ok(body),
-        _ => Err(Failure::Internal),
+        let metrics = &self.gateway.metrics;
+        metrics.proxy.retries.inc();
+        let known = || metrics.endpoints.enter_known(&self.admitted.route.endpoint);
+        if let Some(endpoint) = failed.endpoint_metrics.or_else(known) {
+            endpoint.done(status.as_u16(), self.ctx.started.elapsed(), 0, 0);
+        }
     }
 }

@@ -70,13 +70,13 @@ pub(crate) fn finish(
     trace.set("http.response.status_code", (status != 0).then_some(status));
     trace.set("http.request.body.size", Some(session.body_bytes_read()));
     trace.set("http.response.body.size", Some(session.body_bytes_sent()));
-    trace.set("piko.endpoint", ctx.endpoint.as_ref().map(EndpointKey::to_smolstr));
+    trace.set("piko.endpoint", ctx.current.endpoint.as_ref().map(EndpointKey::to_smolstr));
     if ctx.queued > Duration::ZERO {
         let waited = i64::try_from(ctx.queued.as_micros()).unwrap_or(i64::MAX);
         let attributes = vec![("piko.queued_us", piko_telemetry::traces::Value::Number(waited))];
         trace.event("upstream chosen", ctx.queued, attributes);
     }
-    if let Some(first_byte) = ctx.first_byte {
+    if let Some(first_byte) = ctx.current.first_byte {
         trace.event("answer began", first_byte, Vec::new());
     }
     // In OpenTelemetry, client errors do not fail a server span.

@@ -46,23 +46,24 @@ impl BorrowedHeaders {
 pub(super) fn apply_edits(gateway: &Gateway, session: &mut Session, ctx: &mut RequestContext) {
     edit_headers(session.req_header_mut(), |headers| {
         let client = std::mem::take(headers);
-        for name in client.keys().filter(|name| ctx.edits.is_imitation(name)) {
+        for name in client.keys().filter(|name| ctx.current.edits.is_imitation(name)) {
             aliases::log_alias(name);
         }
-        if ctx.compression().is_some() && ctx.edits.has_edit_of(&ACCEPT_ENCODING) {
+        if ctx.compression().is_some() && ctx.current.edits.has_edit_of(&ACCEPT_ENCODING) {
             let sent = client.get_all(ACCEPT_ENCODING).iter().map(|value| (ACCEPT_ENCODING, value.clone()));
-            ctx.accept_encoding = Some(Box::new(sent.collect()));
+            ctx.current.accept_encoding = Some(Box::new(sent.collect()));
         }
-        *headers = ctx.edits.view(client, Recipient::Service);
+        *headers = ctx.current.edits.view(client, Recipient::Service);
         // A plugin may have made this a gRPC call, but cannot set a hop-by-hop header.
-        if ctx.edits.has_edit_of(&CONTENT_TYPE) && grpc::content_type(headers).is_some() {
+        if ctx.current.edits.has_edit_of(&CONTENT_TYPE) && grpc::content_type(headers).is_some() {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
     });
     // With edits by plugins alone, the service's view is the one that the last request hook has left.
-    let has_other_authors = ctx.policy.is_some() || ctx.reroutes.is_some() || ctx.token_holder.is_some();
+    let has_other_authors =
+        ctx.current.policy.is_some() || ctx.reroutes.is_some() || ctx.current.token_holder.is_some();
     if has_other_authors
-        && let Some(plugins) = &mut ctx.plugins
+        && let Some(plugins) = &mut ctx.current.plugins
         && plugins.headers().is_some()
     {
         plugins.set_headers(without_login_cookies(gateway, &session.req_header().headers));

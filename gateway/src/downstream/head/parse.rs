@@ -13,7 +13,7 @@ use piko_policy::Failure;
 use piko_policy::{Selector, parse_tcp_target};
 
 /// The parts of a request head that affect routing and framing.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ParsedHead {
     /// From `Host`, or else from the request target.
     pub(crate) authority: Option<uri::Authority>,

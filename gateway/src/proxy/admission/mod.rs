@@ -74,7 +74,8 @@ impl<'a> Admission<'a> {
         }
         let bound = resolution.bind(admitted, snapshot.policies.has_policies(), &*gateway.router);
         if bound.is_err() && snapshot.plugins.current().is_some() {
-            ctx.requested = resolution.requested(&*gateway.router).map(|endpoint| endpoint.to_smolstr());
+            ctx.current.requested =
+                resolution.requested(&*gateway.router).map(|endpoint| endpoint.to_smolstr());
         }
         let (token, destination) = bound?;
         let is_secure = ctx.client_info.is_secure(&head.headers);
@@ -120,7 +121,7 @@ impl<'a> Admission<'a> {
 
     /// Applies the header edits to the request, whether or not it has been admitted.
     pub(super) fn finish(&mut self) {
-        if self.ctx.edits.may_change_view(Recipient::Service) {
+        if self.ctx.current.edits.may_change_view(Recipient::Service) {
             views::apply_edits(self.gateway, self.session, self.ctx);
         }
     }
@@ -138,7 +139,7 @@ impl<'a> Admission<'a> {
     /// Runs the next plugins' request hooks.
     pub(super) async fn run_plugins(&mut self) -> Result<Progress, Stop> {
         let start = || self.gateway.snapshot.plugins.current().map(|chain| chain.start());
-        let Some(exchange) = self.ctx.plugins.take().map(|exchange| *exchange).or_else(start) else {
+        let Some(exchange) = self.ctx.current.plugins.take().map(|exchange| *exchange).or_else(start) else {
             return Ok(Progress::Done);
         };
         self.has_plugins = true;
@@ -153,29 +154,30 @@ impl<'a> Admission<'a> {
         }
         authorize(
             &self.pending.client.token,
-            self.ctx.policy.as_deref(),
+            self.ctx.current.policy.as_deref(),
             &destination,
             self.session.req_header(),
         )?;
         if self.tunnels_past_guard(&destination) {
             return Err(Failure::NotTcp);
         }
-        if self.ctx.reroutes.is_some() {
+        if self.ctx.current.checkpoints.follows_attempt() {
             self.prepare_later_attempt(&destination)?;
         }
         let Admission { gateway, session, ctx, pending: Pending { client, body, .. }, .. } = self;
         if client.port_owner.as_ref() != Some(&destination.endpoint) {
             ctx.head.forget_port();
         }
-        if let Some(state) = &ctx.policy {
+        if let Some(state) = &ctx.current.policy {
             client.as_sent.renew_sessions(state);
         }
         if client.token.admitted.claims.is_some() {
-            ctx.token_holder = name_token_holder(&client.token, ctx.policy.as_deref(), &mut ctx.edits);
+            ctx.current.token_holder =
+                name_token_holder(&client.token, ctx.current.policy.as_deref(), &mut ctx.current.edits);
         }
         let mut password = None;
         if ctx.reroutes.is_some() {
-            password = ctx.edits.password_for_listener(&session.req_header().headers).cloned();
+            password = ctx.current.edits.password_for_listener(&session.req_header().headers).cloned();
         }
         let policies = &gateway.snapshot.policies;
         let listener = destination.listener();
@@ -187,7 +189,7 @@ impl<'a> Admission<'a> {
             true => policies.policy(&listener).in_flight(),
             false => policy.in_flight(),
         };
-        (ctx.endpoint, ctx.listener) = (Some(destination.endpoint), Some(listener.clone()));
+        (ctx.current.endpoint, ctx.current.listener) = (Some(destination.endpoint), Some(listener.clone()));
         // An empty body that was only read must not gain a length.
         body.take_if(|body| matches!(ctx.head.body, Framing::Absent) && !body.is_transformed());
         if let Some(body) = body {
@@ -209,12 +211,11 @@ impl<'a> Admission<'a> {
     /// Applies the rules that only a retry or a fallback has.
     fn prepare_later_attempt(&mut self, destination: &ResolvedEndpoint) -> Result<(), Failure> {
         let ctx = &mut *self.ctx;
-        let Some(reroutes) = ctx.reroutes.as_ref().filter(|reroutes| !reroutes.tried.is_empty()) else {
-            return Ok(());
-        };
-        reroutes.check_tenant(&destination.endpoint)?;
-        // Now, while the fallback can still be skipped.
-        if reroutes.is_fallback && !ctx.head.is_udp_flow() {
+        if !ctx.current.checkpoints.may_reach(&destination.endpoint.to_smolstr()) {
+            return Err(Failure::NotPermitted);
+        }
+        // The protocol is checked now, while the fallback can still be skipped.
+        if ctx.current.checkpoints.is_fallback() && !ctx.head.is_udp_flow() {
             self.gateway.router.check_protocol(&RouteId::new(destination.listener(), ctx.head.protocol()))?;
         }
         // Some servers respond to these with 411 if a retry has left them without a length.
@@ -223,14 +224,13 @@ impl<'a> Admission<'a> {
         if expects_body && matches!(ctx.head.body, Framing::Absent) {
             ctx.head.body = Framing::Length(0);
         }
-        (ctx.affinity_key, ctx.affinity_cookie) = (None, None);
         Ok(())
     }
 
     async fn evaluate(&mut self) -> Result<(), Stop> {
         // An auth service must not see another endpoint's credentials either.
-        if let Some(exchange) = &mut self.ctx.plugins {
-            wasm::request::withhold(exchange, &mut self.ctx.edits, self.session, &self.pending)?;
+        if let Some(exchange) = &mut self.ctx.current.plugins {
+            wasm::request::withhold(exchange, &mut self.ctx.current.edits, self.session, &self.pending)?;
         }
         let (ctx, Pending { client, destination, body }) = (&mut *self.ctx, &mut self.pending);
         let tls = exchange::tls_of(self.session.req_header()).cloned();
@@ -247,10 +247,10 @@ impl<'a> Admission<'a> {
             head: self.session.req_header_mut(),
         };
         // For the access log of a request that is denied.
-        ctx.endpoint = destination.as_ref().map(|destination| destination.endpoint.clone());
-        let state = ctx.policy.get_or_insert_default();
+        ctx.current.endpoint = destination.as_ref().map(|destination| destination.endpoint.clone());
+        let state = ctx.current.policy.get_or_insert_default();
         let mut evaluation =
-            Evaluation::new(&self.gateway.snapshot.policies, &mut request, state, &mut ctx.edits);
+            Evaluation::new(&self.gateway.snapshot.policies, &mut request, state, &mut ctx.current.edits);
         *destination = match (std::mem::replace(&mut self.is_started, true), destination.take()) {
             (false, requested) => evaluation.start(requested).await?,
             (true, Some(chosen)) => Some(Box::pin(evaluation.resume(chosen)).await?),

@@ -46,7 +46,7 @@ pub(super) fn restrict(
     if let Some(tls) = exchange::tls_of(session.req_header())
         && (tls.certificate.is_some() || gateway.config().tls.client_cas.is_some())
     {
-        ctx.policy.get_or_insert_default().deny_by_port(Distrust::ForeignPage);
+        ctx.current.policy.get_or_insert_default().deny_by_port(Distrust::ForeignPage);
         return Err(Failure::AccessDenied);
     }
     page.withhold(session.req_header_mut(), &mut ctx.client_info.address);

@@ -10,8 +10,8 @@ use crate::route::affinity::Key;
 /// Keys a request by a header, a cookie or the client address. A client without the cookie gets one. `client` has the
 /// client's own headers.
 pub(crate) fn assign(by: &Affinity, client: &HeaderMap, ctx: &mut RequestContext) {
-    let headers = &*ctx.edits.borrowed_view(client, Recipient::RequestHook);
-    ctx.affinity_key = match by {
+    let headers = &*ctx.current.edits.borrowed_view(client, Recipient::RequestHook);
+    ctx.current.affinity_key = match by {
         Affinity::Header(name) => {
             // A credential that a guard has taken away still tells its clients apart.
             let is_credential = name == header::AUTHORIZATION || name == header::COOKIE;
@@ -24,7 +24,7 @@ pub(crate) fn assign(by: &Affinity, client: &HeaderMap, ctx: &mut RequestContext
         Affinity::Cookie(name) => Some(cookie(headers, name).map(Key::of).unwrap_or_else(|| {
             // Random, so it reveals nothing about the agents.
             let value = format!("{:032x}", rand::random::<u128>());
-            ctx.affinity_cookie = set_cookie(name, &value, ctx.client_info.is_secure(headers));
+            ctx.current.affinity_cookie = set_cookie(name, &value, ctx.client_info.is_secure(headers));
             Key::of(value.as_bytes())
         })),
     };

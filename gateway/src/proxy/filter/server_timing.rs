@@ -14,7 +14,7 @@ const SERVER_TIMING: &str = "server-timing";
 /// Reports how the time to the response head was spent.
 pub(crate) fn report(response: &mut ResponseHeader, ctx: &RequestContext) -> Result<()> {
     let upstream = ctx.attempt_started.map(|start| start.elapsed()).unwrap_or_default();
-    let total = ctx.first_byte.unwrap_or_default();
+    let total = ctx.current.first_byte.unwrap_or_default();
     let attempts = ctx.tries();
     append(response, Timings { total, queued: ctx.queued, retried: ctx.retried, upstream, attempts })
 }

@@ -78,7 +78,7 @@ impl Attempt<'_> {
     /// Whether an untried, healthy upstream exists.
     pub(super) fn has_alternative(&self) -> bool {
         let alternatives =
-            self.gateway.router.alternatives(&self.admitted.route, &self.ctx.attempts.excluded);
+            self.gateway.router.alternatives(&self.admitted.route, &self.ctx.current.upstreams.excluded);
         alternatives.local || alternatives.remote
     }
 
@@ -87,7 +87,7 @@ impl Attempt<'_> {
         let upstreams = self.gateway.router.remote_upstreams(&self.admitted.route, &self.upstream);
         // The relaying node itself retries a byte stream to a destination.
         let has_body = has_body || self.ctx.head.upgrade.is_some() && self.ctx.head.destination.is_none();
-        self.ctx.attempts.readmit_relay(point, has_body, upstreams) && self.has_alternative()
+        self.ctx.current.upstreams.readmit_relay(point, has_body, upstreams) && self.has_alternative()
     }
 
     /// A gRPC deadline does not count against the service: clients with short deadlines could get it ejected. Nor does
@@ -99,7 +99,7 @@ impl Attempt<'_> {
     /// Releases the permits of a long-lived stream, which no longer counts as load.
     pub(super) fn release_permits(&self) {
         self.upstream.release();
-        if let Some(permit) = &self.ctx.permit {
+        if let Some(permit) = &self.ctx.current.permit {
             permit.release();
         }
     }
@@ -209,10 +209,11 @@ impl Attempt<'_> {
     }
 
     fn may_fall_back(&self, response: &Response<Receiver>) -> bool {
-        let Some(reroutes) = &self.ctx.reroutes else { return false };
-        let is_safe = |(_, any_method)| any_method || self.session.req_header().method.is_idempotent();
-        reroutes.calls_for_fallback(response.status(), response.headers())
-            && reroutes.fallbacks().is_some_and(is_safe)
+        if !self.ctx.calls_for_fallback(response.status(), response.headers()) {
+            return false;
+        }
+        let is_idempotent = self.session.req_header().method.is_idempotent();
+        self.ctx.current.checkpoints.next_fallback(is_idempotent).is_some()
     }
 
     /// HTTP/1.0 has no informational responses, and this node sends its own 100.

@@ -13,19 +13,19 @@ pub(super) async fn filter_head(
     head: &mut ResponseHeader,
 ) -> Result<(), AttemptError> {
     attempt.gateway.close_if_draining(attempt.client);
-    attempt.ctx.first_byte = Some(attempt.ctx.started.elapsed());
+    attempt.ctx.current.first_byte = Some(attempt.ctx.started.elapsed());
     attempt
         .gateway
         .response_filter(attempt.session, head, attempt.ctx)
         .await
         .map_err(AttemptError::filter)?;
     let ctx = &mut **attempt.ctx;
-    if let Some(reroutes) = &mut ctx.reroutes {
-        if ctx.plugins.as_ref().is_some_and(|plugins| plugins.retry().is_some()) {
+    if ctx.reroutes.is_some() {
+        if ctx.current.plugins.as_ref().is_some_and(|plugins| plugins.retry().is_some()) {
             return Err(AttemptError::Rerouted);
         }
         // The response may last for days.
-        reroutes.checkpoints.clear();
+        ctx.current.checkpoints.clear();
     }
     Ok(())
 }

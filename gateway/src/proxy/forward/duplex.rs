@@ -11,7 +11,7 @@ use std::task::Poll;
 
 use super::error::AttemptError;
 use crate::downstream::client::Client;
-use crate::proxy::reroutes::Upload;
+use crate::proxy::reroutes::allowance::Upload;
 
 /// Drives both directions until `download` has relayed the response, or either of them fails.
 ///

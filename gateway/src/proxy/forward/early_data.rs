@@ -34,5 +34,5 @@ fn is_allowed(attempt: &Attempt<'_>) -> bool {
     attempt.probe_timeout.is_none()
         && !attempt.upstream.target().is_suspect()
         && attempt.ctx.body_filters(Body::Upgraded).is_none()
-        && !attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_response())
+        && !attempt.ctx.current.plugins.as_ref().is_some_and(|plugins| plugins.wants_response())
 }

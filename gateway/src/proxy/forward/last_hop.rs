@@ -20,7 +20,7 @@ pub(super) async fn admit(
     let policies = &attempt.gateway.snapshot.policies;
     let host = ctx.head.host().unwrap_or_default();
     let decision = guard.check(policies, &attempt.admitted.as_sent, host, ctx.head.protocol()).await;
-    match decision.apply(headers, ctx.policy.get_or_insert_default()) {
+    match decision.apply(headers, ctx.current.policy.get_or_insert_default()) {
         Ok(()) => Ok(true),
         Err(Stop::Fail(failure)) => Err(AttemptError::fatal(failure)),
         Err(Stop::Respond(response)) => {
@@ -46,6 +46,6 @@ pub(super) fn check_response(attempt: &mut Attempt<'_>, response: &HeaderMap) ->
     if attempt.ctx.client_info.address.is_for_foreign_page() {
         distrust = Some(Distrust::ForeignPage);
     }
-    attempt.ctx.policy.get_or_insert_default().deny_by_listener(distrust, cookies);
+    attempt.ctx.current.policy.get_or_insert_default().deny_by_listener(distrust, cookies);
     Err(AttemptError::fatal(failure))
 }

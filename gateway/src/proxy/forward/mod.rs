@@ -121,14 +121,14 @@ impl Dispatch for Forward<'_> {
     const MAX_ATTEMPTS: usize = retry::MAX_ATTEMPTS;
 
     fn attempts(&mut self) -> &mut Attempts {
-        &mut self.ctx.attempts
+        &mut self.ctx.current.upstreams
     }
 
     fn retry_facts(&self) -> RetryFacts {
         RetryFacts {
             idempotent: self.idempotent,
             replayable: self.body.is_replayable(),
-            attempts: self.ctx.attempts.count,
+            attempts: self.ctx.current.upstreams.count,
         }
     }
 
@@ -200,26 +200,23 @@ impl Forward<'_> {
         self.maybe_processed = false;
     }
 
-    /// The checkpoint of the next fallback, if there is one and it is safe to go there.
-    pub(super) fn next_fallback(&self) -> Option<usize> {
-        let reroutes = self.ctx.reroutes.as_ref()?;
-        let (at, any_method) = reroutes.fallbacks()?;
-        let replay = reroutes.checkpoints[at].body.replay();
-        let is_harmless = any_method || self.idempotent || !self.maybe_processed;
-        let has_body = replay.is_possible(self.body.is_replayable(), self.client.bytes_read());
-        if is_harmless && has_body { Some(at) } else { None }
+    /// Whether a fallback is left, and it is safe to go there.
+    pub(super) fn can_fall_back(&self) -> bool {
+        let is_repeatable = self.idempotent || !self.maybe_processed;
+        let Some(saved) = self.ctx.current.checkpoints.next_fallback(is_repeatable) else { return false };
+        saved.body.replay().is_possible(self.body.is_replayable(), self.client.bytes_read())
     }
 
     /// Prepares a request for the whole body, if a plugin has refused a part of it.
     fn drop_range(&mut self) -> bool {
-        let is_refused = self.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_whole_body());
+        let is_refused = self.ctx.current.plugins.as_ref().is_some_and(|plugins| plugins.wants_whole_body());
         if !is_refused
             || !self.ctx.repeatable
             || self.session.req_header_mut().remove_header(&RANGE).is_none()
         {
             return false;
         }
-        self.ctx.attempts.excluded.pop();
+        self.ctx.current.upstreams.excluded.pop();
         true
     }
 
@@ -272,8 +269,11 @@ impl Forward<'_> {
             }
             result => return result,
         };
-        let facts =
-            RetryFacts { idempotent, replayable: body.is_replayable(), attempts: attempt.ctx.attempts.count };
+        let facts = RetryFacts {
+            idempotent,
+            replayable: body.is_replayable(),
+            attempts: attempt.ctx.current.upstreams.count,
+        };
         if may_retry(point, facts)
             && (attempt.has_alternative() || attempt.readmit_relay(point, !body.is_empty()))
         {
@@ -283,12 +283,7 @@ impl Forward<'_> {
         let held = Box::new(Held { upstream, transport, response: *declined });
         self.maybe_processed |= !point.is_unprocessed();
         let response = &held.response;
-        let has_failed = self
-            .ctx
-            .reroutes
-            .as_ref()
-            .is_some_and(|reroutes| reroutes.calls_for_fallback(response.status(), response.headers()));
-        if has_failed && self.next_fallback().is_some() {
+        if self.ctx.calls_for_fallback(response.status(), response.headers()) && self.can_fall_back() {
             self.held = Some(held);
             return Err(AttemptError::Rerouted);
         }

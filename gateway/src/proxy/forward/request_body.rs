@@ -22,7 +22,7 @@ use crate::downstream::exchange::BodyChunk;
 use crate::proxy::aliases;
 use crate::proxy::body_buffer::{advance_request, check_received};
 use crate::proxy::context::RequestContext;
-use crate::proxy::reroutes::Upload;
+use crate::proxy::reroutes::allowance::Upload;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
 use piko_policy::Failure;
@@ -71,12 +71,12 @@ impl RequestBody {
     pub(in crate::proxy) fn of(body: Option<Box<BodyStream>>, ctx: &RequestContext) -> RequestBody {
         let mut body = match body {
             Some(body) => {
-                RequestBody::buffered(body, ctx.policy.as_ref().and_then(|state| state.max_length()))
+                RequestBody::buffered(body, ctx.current.policy.as_ref().and_then(|state| state.max_length()))
             }
             None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
         };
         if !body.is_empty() {
-            body.forbidden_trailers = ctx.edits.guarded_names().cloned().collect();
+            body.forbidden_trailers = ctx.current.edits.guarded_names().cloned().collect();
         }
         if let Some(reroutes) = &ctx.reroutes {
             reroutes.upload.has_overflowed.store(false, Relaxed);
@@ -104,6 +104,8 @@ impl RequestBody {
     pub(in crate::proxy) fn rewind(&mut self) -> Option<Box<BodyStream>> {
         let RequestBody { mut buffered, overflowed, ended, transformed, emptied, .. } =
             std::mem::replace(self, RequestBody::new(true));
+        // What is left must not pass for an empty body.
+        self.overflowed = true;
         if overflowed {
             return None;
         }

@@ -41,7 +41,7 @@ pub(super) async fn relay(
     note_remote_agent(attempt, &head.headers);
     let mut head = ResponseHeader::from(downstream_response(head).map_err(AttemptError::fatal)?);
     let page = attempt.gateway.snapshot.pages.of_agent(&head, &attempt.session.req_header().headers);
-    let has_hooks = attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_response());
+    let has_hooks = attempt.ctx.current.plugins.as_ref().is_some_and(|plugins| plugins.wants_response());
     let is_restored = head.extensions.get::<Restored>().is_some();
     if page.is_some() || is_restored || has_hooks || attempt.ctx.compression().is_some() {
         body = Box::pin(edit(attempt, &mut head, body, page)).await?;
@@ -56,7 +56,7 @@ pub(super) async fn relay(
 /// Records, for the access log, which agent of another node responded.
 pub(super) fn note_remote_agent(attempt: &mut Attempt<'_>, response: &HeaderMap) {
     if let Kind::Node { .. } = attempt.upstream.target().kind() {
-        attempt.ctx.remote_agent = response.get(headers::FORWARD).cloned();
+        attempt.ctx.current.remote_agent = response.get(headers::FORWARD).cloned();
     }
 }
 
@@ -94,7 +94,7 @@ async fn edit(
         body = ResponseBody::complete(Bytes::new());
     }
     body.prefetch().await.map_err(|error| AttemptError::body(&error))?;
-    if let Some(plugins) = &attempt.ctx.plugins {
+    if let Some(plugins) = &attempt.ctx.current.plugins {
         plugins.add_observer(body.chain());
     }
     let request = attempt.session.req_header();

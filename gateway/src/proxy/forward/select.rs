@@ -23,14 +23,14 @@ pub(super) async fn acquire_permit(
     let listener = &admitted.route.endpoint;
     let tenant = gateway.router.tenancy.share_of(&listener.tenant);
     // A permit is usually free, and then the clock need not be read.
-    ctx.permit = limiter.try_acquire(listener, admitted.in_flight, tenant);
-    if ctx.permit.is_none() {
+    ctx.current.permit = limiter.try_acquire(listener, admitted.in_flight, tenant);
+    if ctx.current.permit.is_none() {
         let start = Instant::now();
         let permit = client
             .unless_disconnected(Box::pin(limiter.acquire(listener, admitted.in_flight, tenant)).as_mut())
             .await;
         ctx.queued += start.elapsed();
-        ctx.permit = Some(permit??);
+        ctx.current.permit = Some(permit??);
     }
     Ok(())
 }
@@ -47,7 +47,7 @@ pub(super) async fn select_upstream(
         ctx.retried += start - previous;
     }
     let criteria = Criteria {
-        excluded: &ctx.attempts.excluded,
+        excluded: &ctx.current.upstreams.excluded,
         repeatable: ctx.repeatable,
         key: ctx.hash_key(),
         generation: ctx.generation,
@@ -61,20 +61,22 @@ pub(super) async fn select_upstream(
             let is_closed = gateway.router.owners.is_closed(&route.endpoint);
             return Err(if is_closed { Failure::PolicyUnavailable } else { Failure::NoUpstream });
         }
-        let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.attempts.excluded);
-        ctx.gone = gone;
+        let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.current.upstreams.excluded);
+        ctx.current.gone = gone;
         // Below a lost wildcard, the client chooses the name.
         if gone.is_some() && gateway.router.has_served(&route.endpoint) {
-            ctx.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
+            ctx.current
+                .endpoint_metrics
+                .get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
         }
         // A draining node has sent its agents to other nodes.
         let moved =
             matches!(failure, Failure::NoUpstream | Failure::NodeUnreachable) && gateway.is_draining();
         return Err(if moved { Failure::Draining } else { failure });
     };
-    ctx.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
+    ctx.current.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
     let metrics = &gateway.metrics.proxy;
-    if ctx.attempts.count > 0 {
+    if ctx.current.upstreams.count > 0 {
         metrics.retries.inc();
     }
     match upstream.target().kind() {

@@ -81,7 +81,7 @@ fn add_hop_headers(
             map.insert(headers::AFFINITY, key.write());
         }
         // The first attempt skips this check, because every request would pay for the lookup.
-        let count = attempt.ctx.attempts.count;
+        let count = attempt.ctx.current.upstreams.count;
         if count > 1 && (count >= MAX_ATTEMPTS || !attempt.has_alternative()) {
             map.insert(headers::FINAL_ATTEMPT, HeaderValue::from_static("1"));
         }
@@ -107,7 +107,7 @@ async fn send_upgrade(
 ) -> Result<(), AttemptError> {
     let body = body.read_to_end(attempt.client, attempt.gateway.timeouts.request_body).await?;
     let length = body.iter().map(Bytes::len).sum::<usize>();
-    if attempt.ctx.policy.as_ref().is_some_and(|state| !state.allows_length(length as u64)) {
+    if attempt.ctx.current.policy.as_ref().is_some_and(|state| !state.allows_length(length as u64)) {
         return Err(AttemptError::fatal(Failure::BodyTooLarge));
     }
     if length > 0 {

@@ -47,11 +47,9 @@ impl ReadBody for ClientBody<'_> {
 
     fn before_edit(&mut self) {
         self.body();
-        let read = self.session.body_bytes_read();
-        self.ctx
-            .reroutes
-            .iter_mut()
-            .for_each(|reroutes| reroutes.preserve_body(self.buffer.as_deref(), read));
+        if let Some(reroutes) = &self.ctx.reroutes {
+            reroutes.bodies.preserve(self.buffer.as_deref(), self.session.body_bytes_read());
+        }
     }
 }
 
@@ -85,7 +83,7 @@ impl<'a> ClientBody<'a> {
         if std::mem::take(&mut self.ctx.expects_continue) {
             client.send_continue(self.gateway.keep_alive, timeouts.write).await?;
         }
-        let limit = self.ctx.policy.as_ref().and_then(|state| state.max_length());
+        let limit = self.ctx.current.policy.as_ref().and_then(|state| state.max_length());
         fill_request(self.body(), &client, (max, limit), timeouts.request_body).await
     }
 }

@@ -22,7 +22,7 @@ pub(crate) async fn run(
     reply: &mut LocalReply,
 ) {
     let start = || chain.map(|chain| Box::new(chain.start()));
-    let Some(mut exchange) = ctx.plugins.take().or_else(start) else { return };
+    let Some(mut exchange) = ctx.current.plugins.take().or_else(start) else { return };
     let head = ResponseHead {
         status: reply.head.status,
         endpoint: Default::default(),
@@ -33,7 +33,7 @@ pub(crate) async fn run(
     // It is no longer the node's error, and must not reveal which one it was.
     if head.status != reply.head.status {
         head.remove_header(&headers::ERROR);
-        if let Some(state) = &mut ctx.policy {
+        if let Some(state) = &mut ctx.current.policy {
             state.clear_error_headers();
         }
     }
@@ -42,7 +42,7 @@ pub(crate) async fn run(
     if let Some(body) = body {
         reply.body = body;
     }
-    ctx.plugins = Some(exchange);
+    ctx.current.plugins = Some(exchange);
 }
 
 /// The head of a rejected request without its credentials, which authentication may not have removed yet.
@@ -53,8 +53,12 @@ fn rejected_head(session: &Session, ctx: &RequestContext) -> RequestHead {
     }
     piko_login::strip_cookies(&mut map);
     remove_identity(&mut map);
-    let endpoint =
-        ctx.endpoint.as_ref().map(|endpoint| endpoint.to_smolstr()).or_else(|| ctx.requested.clone());
+    let endpoint = ctx
+        .current
+        .endpoint
+        .as_ref()
+        .map(|endpoint| endpoint.to_smolstr())
+        .or_else(|| ctx.current.requested.clone());
     let tenant = endpoint.as_ref().and_then(|endpoint| Some(endpoint.split_once('/')?.0.into()));
     RequestHead { tenant, ..anonymous_head(session, ctx, scheme(session), endpoint, Arc::new(map)) }
 }

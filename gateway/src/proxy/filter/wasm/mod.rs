@@ -21,7 +21,7 @@ pub(crate) fn complete(
     response: Option<&ResponseHeader>,
     error: Option<&str>,
 ) {
-    if let Some(exchange) = ctx.plugins.take().filter(|exchange| exchange.wants_completion()) {
+    if let Some(exchange) = ctx.current.plugins.take().filter(|exchange| exchange.wants_completion()) {
         exchange.complete(Completion {
             status: response.map_or(0, |head| grpc_error::http_status(head).as_u16()),
             error: error.map(str::to_owned),

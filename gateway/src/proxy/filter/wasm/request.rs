@@ -4,9 +4,7 @@ use bytes::Bytes;
 use http::Response;
 use http::header::AUTHORIZATION;
 use piko_auth::Claims;
-use piko_plugin_host::{
-    BodyStream, Exchange, Fallbacks, LocalResponse, Outcome, RequestHead, RequestHooks, Rewrite,
-};
+use piko_plugin_host::{BodyStream, Exchange, LocalResponse, Outcome, RequestHead, RequestHooks, Rewrite};
 use piko_policy::head::set_target;
 use piko_policy::{Failure, ResolvedEndpoint, Stop, authorize};
 use piko_wire::EndpointKey;
@@ -22,7 +20,7 @@ use crate::proxy::admitted::{Pending, Progress};
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::proxy::reroutes::Reroutes;
-use crate::proxy::reroutes::checkpoint::{Checkpoint, Purpose, SavedBody};
+use crate::proxy::reroutes::checkpoint::SavedRequest;
 use crate::proxy::trace;
 use crate::proxy::views::BorrowedHeaders;
 use crate::route::MAX_RETRY_BUFFER;
@@ -39,7 +37,7 @@ pub(in crate::proxy) async fn run(
 ) -> Result<Progress, Stop> {
     let progress = advance(gateway, &mut exchange, session, ctx, pending).await;
     let is_needed = matches!(progress, Ok(Progress::More)) || exchange.is_needed() || ctx.reroutes.is_some();
-    ctx.plugins = is_needed.then(|| Box::new(exchange));
+    ctx.current.plugins = is_needed.then(|| Box::new(exchange));
     progress
 }
 
@@ -54,15 +52,15 @@ async fn advance(
     let is_permitted = match is_permitted(ctx, pending) {
         Ok(is_permitted) => is_permitted,
         Err(failure) => {
-            ctx.requested = name;
+            ctx.current.requested = name;
             return Err(failure.into());
         }
     };
-    let via = ctx.policy.as_ref().map_or(&[][..], |state| state.via());
-    let mut hooks = RequestHooks::new(exchange, &mut ctx.edits);
+    let via = ctx.current.policy.as_ref().map_or(&[][..], |state| state.via());
+    let mut hooks = RequestHooks::new(exchange, &mut ctx.current.edits);
     hooks.enter(name.as_ref(), via, is_permitted);
     let may_withhold = hooks.may_withhold();
-    if may_withhold && withhold(exchange, &mut ctx.edits, session, pending)? {
+    if may_withhold && withhold(exchange, &mut ctx.current.edits, session, pending)? {
         return Ok(Progress::More);
     }
     if exchange.next_plugin().is_none() {
@@ -73,16 +71,15 @@ async fn advance(
         {
             let filled =
                 Box::pin(ClientBody::new(gateway, session, ctx, &mut pending.body).prefetch(max)).await;
-            filled
-                .inspect_err(|_| (ctx.plugin, ctx.requested) = (exchange.last().map(SmolStr::from), name))?;
+            filled.inspect_err(|_| {
+                (ctx.current.plugin, ctx.current.requested) = (exchange.last().map(SmolStr::from), name)
+            })?;
         }
         return Ok(Progress::Done);
     }
-    if let Some(plugin) = exchange.next_retrier()
-        && ctx.reroutes.as_ref().is_none_or(|reroutes| reroutes.checkpoint_of(plugin).is_none())
-    {
-        let purpose = Purpose::Retry { plugin, destination: pending.destination.clone() };
-        save(purpose, exchange, session, ctx, pending);
+    if ctx.current.checkpoints.is_due(exchange) {
+        let saved = save(session, ctx, pending);
+        ctx.current.checkpoints.save_for_retries(exchange, &ctx.current.edits, saved);
     }
     // A transform consumes what it reads, so a body that fits the replay buffer is read before one can start.
     if ctx.reroutes.is_some()
@@ -99,7 +96,11 @@ async fn advance(
             let is_changed = endpoint != name || rewrite.is_some();
             if let Some(endpoint) = endpoint.filter(|endpoint| Some(endpoint) != name.as_ref()) {
                 let to = find(gateway, &endpoint, ctx)?;
-                if accepts_choice((&to, &endpoint), name.as_deref(), exchange, ctx)? {
+                let checkpoints = &ctx.current.checkpoints;
+                if !checkpoints.may_reach(&endpoint) {
+                    return Err(Failure::NotPermitted.into());
+                }
+                if checkpoints.accepts_choice(exchange, name.as_deref(), &endpoint) {
                     pending.destination = Some(to);
                 }
             }
@@ -116,7 +117,7 @@ async fn advance(
         Outcome::Answer(response) => respond(response, session, ctx, pending),
         Outcome::Failed(error) => body_failure.unwrap_or_else(|| failure(error)).into(),
     };
-    (ctx.plugin, ctx.requested) = (exchange.last().map(SmolStr::from), name);
+    (ctx.current.plugin, ctx.current.requested) = (exchange.last().map(SmolStr::from), name);
     Err(stop)
 }
 
@@ -127,7 +128,7 @@ async fn advance(
 fn is_permitted(ctx: &RequestContext, pending: &Pending) -> Result<bool, Failure> {
     let Some(destination) = &pending.destination else { return Ok(true) };
     let token = &pending.client.token;
-    match &ctx.policy {
+    match &ctx.current.policy {
         Some(state) => Ok(state.is_permitted()),
         None if token.permits(destination) => Ok(true),
         None => token.check_tenant(destination).map(|()| false),
@@ -137,10 +138,10 @@ fn is_permitted(ctx: &RequestContext, pending: &Pending) -> Result<bool, Failure
 /// A plugin may deny any request. It may serve one, as a cache does, only for an endpoint that the token permits.
 fn respond(response: LocalResponse, session: &Session, ctx: &mut RequestContext, pending: &Pending) -> Stop {
     let LocalResponse { status, headers, body } = response;
-    ctx.endpoint = pending.destination.as_ref().map(|destination| destination.endpoint.clone());
+    ctx.current.endpoint = pending.destination.as_ref().map(|destination| destination.endpoint.clone());
     if let Some(destination) = pending.destination.as_ref().filter(|_| status.as_u16() < 400)
         && let Err(failure) =
-            authorize(&pending.client.token, ctx.policy.as_deref(), destination, session.req_header())
+            authorize(&pending.client.token, ctx.current.policy.as_deref(), destination, session.req_header())
     {
         return failure.into();
     }
@@ -149,32 +150,18 @@ fn respond(response: LocalResponse, session: &Session, ctx: &mut RequestContext,
     Stop::Respond(Box::new(response))
 }
 
-/// Whether the request leaves the endpoint `from` for a router's choice. A router after the checkpoint must not undo the
-/// fallback or the retry, by choosing an endpoint that has failed.
-fn accepts_choice(
-    (to, name): (&ResolvedEndpoint, &str),
-    from: Option<&str>,
-    exchange: &Exchange,
-    ctx: &RequestContext,
-) -> Result<bool, Failure> {
-    let Some(reroutes) = &ctx.reroutes else { return Ok(true) };
-    reroutes.check_tenant(&to.endpoint)?;
-    Ok(!(exchange.has_tried(name) && (reroutes.is_fallback || exchange.is_last_for_earlier_endpoint(from))))
-}
-
-fn save(
-    purpose: Purpose,
-    exchange: &Exchange,
-    session: &Session,
-    ctx: &mut RequestContext,
-    pending: &Pending,
-) {
-    let retrier = if let Purpose::Retry { plugin, .. } = purpose { Some(plugin) } else { None };
-    let (request, plugins) = (ctx.save(session.req_header()), exchange.checkpoint(retrier));
-    let reroutes = ctx.reroutes.get_or_insert_with(|| {
-        Box::new(Reroutes::new(pending.client.clone(), &session.req_header().headers))
-    });
-    reroutes.checkpoints.push(Checkpoint { purpose, request, plugins, body: SavedBody::Unedited });
+/// The node's part of a new checkpoint.
+fn save(session: &Session, ctx: &mut RequestContext, pending: &Pending) -> SavedRequest {
+    let request = session.req_header();
+    let reroutes = ctx.reroutes.get_or_insert_with(|| Box::new(Reroutes::new(&request.headers)));
+    SavedRequest {
+        request: request.clone(),
+        head: ctx.head.clone(),
+        client: pending.client.clone(),
+        destination: pending.destination.clone(),
+        policy: ctx.current.policy.clone(),
+        body: reroutes.bodies.save(),
+    }
 }
 
 /// Withholds what plugins add for other endpoints than the present one. Returns whether that changes the query.
@@ -207,7 +194,7 @@ async fn call(
     let scheme = scheme(session);
     // Do not return before the headers and the log are put back.
     let headers = BorrowedHeaders::take(session);
-    let mut edits = std::mem::take(&mut ctx.edits);
+    let mut edits = std::mem::take(&mut ctx.current.edits);
     let head = RequestHead {
         claims: identity.claims.as_deref().map(json),
         tenant: identity.tenant.as_ref().map(|tenant| tenant.as_str().into()),
@@ -216,7 +203,7 @@ async fn call(
     let mut body = ClientBody::new(gateway, session, ctx, &mut pending.body);
     let outcome = RequestHooks::new(exchange, &mut edits).run(head, &mut body).await;
     let body_failure = body.failure;
-    ctx.edits = edits;
+    ctx.current.edits = edits;
     headers.put_back(session);
     (outcome, body_failure)
 }
@@ -240,15 +227,16 @@ fn apply(
         ctx.head.body = Framing::Length(body.len() as u64);
         pending.body = Some(Box::new(BodyStream::complete(body)));
     }
-    if let Some(Fallbacks { endpoints, any_method }) = rewrite.fallbacks {
+    if let Some(fallbacks) = rewrite.fallbacks {
         // The first endpoint must not get a password that is for a fallback.
         if let Some(password) = session.req_header().headers.get(AUTHORIZATION) {
-            let mut found = endpoints.iter().filter_map(|name| find(gateway, name, ctx).ok());
+            let mut found = fallbacks.endpoints.iter().filter_map(|name| find(gateway, name, ctx).ok());
             if found.any(|fallback| gateway.snapshot.policies.expects_password(&fallback, password)) {
-                ctx.edits.claim_password(PasswordOwner::Node);
+                ctx.current.edits.claim_password(PasswordOwner::Node);
             }
         }
-        save(Purpose::Fallbacks { endpoints: endpoints.into(), any_method }, exchange, session, ctx, pending);
+        let saved = save(session, ctx, pending);
+        ctx.current.checkpoints.save_for_fallbacks(fallbacks, exchange, &ctx.current.edits, saved);
     }
     Ok(())
 }

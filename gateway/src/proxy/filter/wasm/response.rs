@@ -18,10 +18,10 @@ use crate::proxy::forward::response_body::ResponseBody;
 
 /// Runs the response hooks of the plugins that saw the request.
 pub(crate) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext) -> Result<()> {
-    let Some(exchange) = &mut ctx.plugins else { return Ok(()) };
+    let Some(exchange) = &mut ctx.current.plugins else { return Ok(()) };
     let head = ResponseHead {
         status: response.status,
-        endpoint: ctx.endpoint.as_ref().map(EndpointKey::to_smolstr).unwrap_or_default(),
+        endpoint: ctx.current.endpoint.as_ref().map(EndpointKey::to_smolstr).unwrap_or_default(),
         headers: Arc::new(response.headers.clone()),
     };
     let mut body = ServiceBody { held: ctx.response.as_deref_mut(), failure: None };

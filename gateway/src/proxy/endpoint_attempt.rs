@@ -1,0 +1,73 @@
+//! One attempt at one endpoint. A retry or a fallback replaces it as a whole.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue, StatusCode};
+use piko_plugin_host::{Checkpoints, Exchange};
+use piko_policy::PolicyState;
+use piko_wire::EndpointKey;
+use piko_wire::header_log::HeaderLog;
+use smol_str::{SmolStr, ToSmolStr as _};
+
+use super::reroutes::checkpoint::SavedRequest;
+use crate::metrics::EndpointRequest;
+use crate::route::affinity::Key;
+use crate::route::dispatch::Attempts;
+use crate::route::limiter::Permit;
+
+/// The state of an attempt, from its admission to its response. Fields are grouped by the phase that sets them.
+#[derive(Default)]
+pub(super) struct EndpointAttempt {
+    /// The edits of the request headers, with their authors.
+    pub(super) edits: HeaderLog,
+    /// The state of the policies, if any is configured.
+    pub(super) policy: Option<Box<PolicyState>>,
+    /// The plugins that saw the request, if they have later hooks or state.
+    pub(super) plugins: Option<Box<Exchange>>,
+    pub(super) checkpoints: Checkpoints<SavedRequest>,
+    /// The plugin that responded or failed.
+    pub(super) plugin: Option<SmolStr>,
+    /// The endpoint that plugins are shown for a request that was rejected before it had one.
+    pub(super) requested: Option<SmolStr>,
+
+    /// The endpoint and its listener, for logs and metrics.
+    pub(super) endpoint: Option<EndpointKey>,
+    pub(super) listener: Option<EndpointKey>,
+    /// The subject of the token, if that alone has admitted the request.
+    pub(super) token_holder: Option<SmolStr>,
+    /// The client's `Accept-Encoding`, by which `compress` goes, if the service gets another.
+    pub(super) accept_encoding: Option<Box<HeaderMap>>,
+    pub(super) affinity_key: Option<Key>,
+    /// The `Set-Cookie` value for a client that had no affinity cookie.
+    pub(super) affinity_cookie: Option<HeaderValue>,
+
+    pub(super) permit: Option<Permit>,
+    /// The upstreams of the endpoint that have been tried.
+    pub(super) upstreams: Attempts,
+    pub(super) endpoint_metrics: Option<EndpointRequest>,
+    /// The time since the endpoint lost its last upstream, if it has none.
+    pub(super) gone: Option<Duration>,
+
+    /// The time from the start of the request to the response head.
+    pub(super) first_byte: Option<Duration>,
+    /// The ID of the agent that responded, if it is connected to another node.
+    pub(super) remote_agent: Option<HeaderValue>,
+}
+
+impl EndpointAttempt {
+    /// The name of its endpoint, which is empty until the attempt has one.
+    pub(super) fn endpoint_name(&self) -> SmolStr {
+        self.endpoint.as_ref().map(EndpointKey::to_smolstr).unwrap_or_default()
+    }
+
+    /// Ends a fallback that was denied with this status, and takes over what its guards have done for good.
+    pub(super) fn keep_effects_of(&mut self, skipped: EndpointAttempt, status: StatusCode) {
+        self.edits.keep_effects_of(&skipped.edits);
+        if let (Some(own), Some(other)) = (&mut self.policy, &skipped.policy) {
+            own.keep_effects_of(other);
+        }
+        if let Some(exchange) = skipped.plugins {
+            exchange.abandon(status);
+        }
+    }
+}
