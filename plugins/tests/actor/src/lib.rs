@@ -3,6 +3,9 @@
 //! `config` is a name, so that several copies can be chained. The request header `x-NAME` holds the commands of
 //! `on-request`, separated by `; `. Those after a ` | ` replace them after a retry. With `x-NAME-retry: with-body` or
 //! `without-body`, it retries a status of 400 or more. It reports each request to the backend `witness`, if there is one.
+//!
+//! `x-NAME-retry-on` lists the only statuses to retry, and `x-NAME-retry-limit` is the maximum number of retries. With
+//! `x-NAME-report`, the later hooks report too. A response hook does so before it retries, so the witness can delay that.
 
 use piko_plugin_sdk::{
     Chunk, Completion, Config, Plugin, Request, Response, ResponseHead, ResponseVerdict, Result, Verdict,
@@ -20,20 +23,43 @@ impl Actor {
         request.state(&self.0).map_or(0, |marks| marks.len())
     }
 
-    fn report(&self, request: &Request) {
+    fn report(&self, request: &Request, details: &[(&str, &str)]) {
         let mut report = fetch::get("witness", &format!("/plugin/{}", self.0));
+        for (name, value) in details {
+            report = report.query(name, value);
+        }
         for (name, value) in request.headers() {
             report = report.query(&name, &value);
         }
         let _ = report.query(":endpoint", &request.endpoint().unwrap_or_default()).send();
     }
 
+    fn report_later_hook(&self, request: &Request, hook: &str, status: u16) {
+        if self.header(request, "-report").is_some() {
+            self.report(request, &[(":hook", hook), (":status", &status.to_string())]);
+        }
+    }
+
+    fn wants_retry(&self, request: &Request, status: u16) -> bool {
+        let limit = self.header(request, "-retry-limit").and_then(|limit| limit.parse().ok());
+        if limit.is_some_and(|limit| self.retries(request) >= limit) {
+            return false;
+        }
+        match self.header(request, "-retry-on") {
+            Some(statuses) => statuses.split(',').any(|listed| listed.parse() == Ok(status)),
+            None => status >= 400,
+        }
+    }
+
     /// Adds its name to `x-seen-by`, and the result of a retry to `x-retry`.
     fn decide(&self, request: &Request, response: &ResponseHead) -> Result<()> {
         response.append_header("x-seen-by", &self.0)?;
-        let Some(how) = self.header(request, "-retry").filter(|_| response.status() >= 400) else {
+        let Some(how) = self.header(request, "-retry") else {
             return Ok(());
         };
+        if !self.wants_retry(request, response.status()) {
+            return Ok(());
+        }
         match request.retry(how != "without-body") {
             Ok(()) => request.set_state(&self.0, "|".repeat(self.retries(request) + 1))?,
             Err(error) => response.append_header("x-retry", error.kind.name())?,
@@ -49,7 +75,7 @@ impl Plugin for Actor {
     }
 
     fn on_request(&self, request: &Request) -> Result<Verdict> {
-        self.report(request);
+        self.report(request, &[]);
         let scripts = self.header(request, "").unwrap_or_default();
         let script = scripts.split(" | ").take(self.retries(request) + 1).last().unwrap_or_default();
         for command in script.split("; ") {
@@ -61,6 +87,7 @@ impl Plugin for Actor {
                 ["set-method", method] => request.set_method(method)?,
                 ["append-path", end] => request.set_path_with_query(&(request.path_with_query() + end))?,
                 ["set-header", name, value] => request.set_header(name, value)?,
+                ["append-header", name, value] => request.append_header(name, value)?,
                 ["remove-header", name] => request.remove_header(name)?,
                 ["set-response-header", name, value] => request.append_response_header(name, value)?,
                 ["set-fallbacks", names] => request.set_fallbacks(&Vec::from_iter(names.split(',')), true)?,
@@ -83,6 +110,7 @@ impl Plugin for Actor {
     }
 
     fn on_response(&self, request: &Request, response: &ResponseHead) -> Result<ResponseVerdict> {
+        self.report_later_hook(request, "on-response", response.status());
         if self.header(request, "-retry").is_some_and(|how| how == "after-reading") {
             return Ok(ResponseVerdict::ReadBody);
         }
@@ -99,10 +127,12 @@ impl Plugin for Actor {
     }
 
     fn on_local_response(&self, request: &Request, response: &ResponseHead, _: &[u8]) -> Result<()> {
+        self.report_later_hook(request, "on-local-response", response.status());
         self.decide(request, response)
     }
 
     fn on_complete(&self, request: &Request, completion: &Completion) -> Result<()> {
+        self.report_later_hook(request, "on-complete", completion.status);
         if let Some(tag) = request.header("x-tag") {
             let error = completion.error.as_deref().unwrap_or("none");
             log::info!("{} completed {tag}: {} {error}", self.0, completion.status);
