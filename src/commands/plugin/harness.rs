@@ -1,12 +1,13 @@
 //! Harness for `piko plugin run`, `bench` and `test`: a standalone plugin host and synthetic requests.
 
-mod attempts;
+mod attempt;
 pub(super) mod chunks;
 mod flags;
 pub(super) mod headers;
 pub(super) mod input;
 pub(super) mod mocks;
 pub(super) mod node;
+mod request;
 pub(super) mod scenario;
 
 use std::path::PathBuf;

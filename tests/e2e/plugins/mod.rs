@@ -11,5 +11,6 @@ mod limits;
 pub(crate) mod probe;
 mod registry;
 mod reroutes;
+mod same_attempts;
 mod setup;
 mod tools;
