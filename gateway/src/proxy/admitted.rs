@@ -40,12 +40,12 @@ pub(super) enum Progress {
 pub(super) struct Admitted {
     /// The listener that serves the endpoint, which may be a wildcard.
     pub(super) route: RouteId,
-    /// Time to the response head. `None` is unlimited.
+    /// The time to the response head. `None` is unlimited.
     pub(super) timeout: Option<Duration>,
     /// The listener's own limit on requests in flight.
     pub(super) in_flight: Option<u32>,
     pub(super) body: Option<Box<BodyStream>>,
-    /// For the policy of the listener.
+    /// The request as the policy of the listener sees it.
     pub(super) as_sent: AsSent,
     /// The client's password, if it is withheld from the service but a listener may check it.
     pub(super) password: Option<HeaderValue>,

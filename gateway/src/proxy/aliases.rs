@@ -39,7 +39,9 @@ pub(super) fn remove_trailers(trailers: &mut HeaderMap, guarded: &[HeaderName]) 
     let is_guarded = |name: &HeaderName| {
         guarded.iter().any(|guarded| is_same_header(name, guarded)) && !DIGESTS.contains(name)
     };
-    trailers.keys().filter(|name| is_guarded(name)).for_each(log_alias);
+    for name in trailers.keys().filter(|name| is_guarded(name)) {
+        log_alias(name);
+    }
     remove_if(trailers, is_guarded);
 }
 

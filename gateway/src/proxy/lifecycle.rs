@@ -50,11 +50,11 @@ const MAX_FORWARD_FUTURE: usize = 7 << 10;
 /// checkpoint. The policy steps are listed, in order, in crates/policy/src/steps/mod.rs.
 async fn admit(request: &mut Admission<'_>) -> Result<Admitted, Stop> {
     loop {
-        // The steps and routes, unless the endpoint, path and method are those that they have last allowed.
+        // The steps and routes run, unless the endpoint, path and method are those that they have last allowed.
         request.run_policy().await?;
-        // The plugins that match an endpoint on the request's way, up to the next change. Each runs once.
+        // The plugins that match an endpoint on the request's way run once each, up to the next change.
         if request.run_plugins().await? == Progress::Done {
-            // After the last reroute: the endpoint that is authorized is the endpoint that is served.
+            // No reroute follows, so the endpoint that is authorized is the endpoint that is served.
             return Ok(request.authorize()?);
         }
     }
@@ -131,7 +131,7 @@ async fn send_while_authorized(
 
 #[async_trait]
 impl ProxyHttp for Gateway {
-    // Boxed because Pingora's request future holds the context twice, and is moved before it starts.
+    // The context is boxed because Pingora's request future holds it twice, and is moved before it starts.
     type CTX = Box<RequestContext>;
 
     fn new_ctx(&self) -> Self::CTX {
@@ -140,7 +140,8 @@ impl ProxyHttp for Gateway {
 
     async fn early_request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<()> {
         ctx.in_flight = Some(self.metrics.proxy.enter());
-        let (peer, scheme) = (forwarded::client(session), forwarded::scheme(session));
+        let peer = forwarded::client(session);
+        let scheme = forwarded::scheme(session);
         ctx.client_info =
             ClientInfo::from_request(session.req_header_mut(), peer, scheme, &self.snapshot.trusted_proxies);
         head::prepare_connection(self, session, ctx)?;
@@ -152,8 +153,9 @@ impl ProxyHttp for Gateway {
     }
 
     async fn request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
-        let (client, mut has_left) = (Client::of(&session.downstream_session)?, false);
-        // Tenant and endpoint, from the head and the token.
+        let client = Client::of(&session.downstream_session)?;
+        let mut has_left = false;
+        // The head and the token give the tenant and the endpoint.
         let mut request = Admission::identify(self, session, ctx).await.map_err(Failure::into_error)?;
         // Admission can wait out an outage of its auth service. It is not canceled, so that a failed login still counts.
         let admitted = client.watch_during(pin!(admit(&mut request)), &mut has_left).await;
@@ -225,7 +227,8 @@ impl ProxyHttp for Gateway {
         response: &mut ResponseHeader,
         ctx: &mut Self::CTX,
     ) -> Result<()> {
-        let (config, request) = (self.config(), session.req_header());
+        let config = self.config();
+        let request = session.req_header();
         if let Some(state) = &ctx.current.policy {
             state.restore_prefix(response, ctx.head.host().unwrap_or_default());
         }
@@ -238,12 +241,14 @@ impl ProxyHttp for Gateway {
             Some(plugins) => wasm::response::apply(plugins.response_edits(), response)?,
             None => {}
         }
-        ctx.current.policy.iter().try_for_each(|state| state.edit_response(&request.headers, response))?;
-        // Last, so that nothing can remove it.
-        ctx.current
-            .affinity_cookie
-            .take()
-            .map_or(Ok(()), |cookie| response.append_header(header::SET_COOKIE, cookie).map(drop))
+        if let Some(state) = &ctx.current.policy {
+            state.edit_response(&request.headers, response)?;
+        }
+        // The cookie comes last, so that nothing can remove it.
+        if let Some(cookie) = ctx.current.affinity_cookie.take() {
+            response.append_header(header::SET_COOKIE, cookie)?;
+        }
+        Ok(())
     }
 
     async fn fail_to_proxy(&self, session: &mut Session, error: &Error, ctx: &mut Self::CTX) -> FailToProxy {
@@ -267,8 +272,10 @@ impl ProxyHttp for Gateway {
         if failure.is_client_error() {
             return aborted;
         }
-        if failure.ends_connection() {
-            let _ = Client::of(&session.downstream_session).map(|client| client.set_keep_alive(false));
+        if failure.ends_connection()
+            && let Ok(client) = Client::of(&session.downstream_session)
+        {
+            client.set_keep_alive(false);
         }
         let edited = ctx.reroutes.as_mut().and_then(|reroutes| reroutes.last_response.reply.take());
         let Ok(response) = edited.map_or_else(|| self.reply_for(failure, session, ctx), Ok) else {
@@ -286,8 +293,9 @@ impl ProxyHttp for Gateway {
 
     async fn logging(&self, session: &mut Session, _: Option<&Error>, ctx: &mut Self::CTX) {
         let status = response_head(session).map_or(0, |head| grpc_error::logged_status(head).as_u16());
-        let (elapsed, received, sent) =
-            (ctx.started.elapsed(), session.body_bytes_read(), session.body_bytes_sent());
+        let elapsed = ctx.started.elapsed();
+        let received = session.body_bytes_read();
+        let sent = session.body_bytes_sent();
         self.metrics.proxy.observe(&session.req_header().method, status, elapsed, ctx.request_size, sent);
         let code = match ctx.failure {
             Some(failure) => Some(failure.reply().code),
@@ -301,7 +309,9 @@ impl ProxyHttp for Gateway {
             }
             endpoint.done(status, elapsed, received, sent);
         }
-        ctx.current.plugins.iter_mut().for_each(|plugins| plugins.collect_state());
+        if let Some(plugins) = &mut ctx.current.plugins {
+            plugins.collect_state();
+        }
         distrust::log(ctx);
         access_log::log(&self.access_log, session, ctx, status, code, elapsed);
         trace::finish(session, ctx, status, code);

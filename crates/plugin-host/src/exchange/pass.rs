@@ -343,7 +343,9 @@ impl<'a> Pass<'a> {
             let body = changes.body.as_deref().unwrap_or_default();
             self.exchange.additions.record(at, plugin, &self.head.target, target, body);
         }
-        if let (true, Some(endpoint)) = (subject.has_set_endpoint, &subject.endpoint) {
+        if subject.has_set_endpoint
+            && let Some(endpoint) = &subject.endpoint
+        {
             self.exchange.way.record_choice(at, endpoint);
         }
     }

@@ -6,7 +6,6 @@ mod convert;
 
 use http::StatusCode;
 use piko_wire::failure::{AgentFailure, BodyFields};
-use piko_wire::grpc;
 
 use piko_auth::Denied;
 
@@ -131,8 +130,6 @@ pub struct Reply {
     pub code: &'static str,
     /// The human-readable message: `error` in the JSON body.
     pub message: &'static str,
-    /// The equivalent status for gRPC clients.
-    pub grpc: grpc::Code,
 }
 
 /// The status, code and message of a failure that agents report too.
@@ -363,7 +360,7 @@ impl Failure {
             Failure::ClientClosed => (CLIENT_CLOSED, "client_closed", "the client closed the connection"),
             Failure::ClientStalled => (CLIENT_CLOSED, "client_stalled", "the client stopped reading"),
         };
-        Reply { status, code, message, grpc: grpc::Code::of(status) }
+        Reply { status, code, message }
     }
 
     /// The message of the error page, which no program matches on.

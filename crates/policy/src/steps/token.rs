@@ -25,7 +25,7 @@ impl PolicyStep for RequireToken {
 fn require_token(cx: &mut Context<'_>) -> Result<(), Failure> {
     let token = cx.request.token;
     let is_open = cx.replaces_token || cx.inherits || cx.follows_preflight;
-    if let (Err(denied), false) = (token.status, is_open) {
+    if !is_open && let Err(denied) = token.status {
         return Err(Failure::Denied(denied));
     }
     // Without the router, the request would have been denied. So the router's target must be one that the token permits.

@@ -49,7 +49,9 @@ pub(crate) fn strip_connection_options(head: &mut RequestHeader) -> Result<()> {
         Some(value) => {
             head.insert_header(header::CONNECTION, value).map_err(|_| Failure::BadRequest.into_error())?
         }
-        None => drop(head.remove_header(&header::CONNECTION)),
+        None => {
+            head.remove_header(&header::CONNECTION);
+        }
     }
     Ok(())
 }
@@ -91,9 +93,13 @@ fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result
         return Err(Failure::UnderscoreHeader);
     }
     let names: Vec<HeaderName> = head.headers.keys().filter(spoofed).cloned().collect();
-    names.iter().filter(|name| underscored(name)).for_each(aliases::log_underscore);
-    names.iter().filter(|name| aliases::imitates_node(name)).for_each(aliases::log_alias);
     for name in names {
+        if underscored(&name) {
+            aliases::log_underscore(&name);
+        }
+        if aliases::imitates_node(&name) {
+            aliases::log_alias(&name);
+        }
         head.remove_header(&name);
     }
     Ok(())

@@ -45,10 +45,13 @@ impl<'a> Admission<'a> {
         session: &'a mut Session,
         ctx: &'a mut RequestContext,
     ) -> Result<Admission<'a>, Failure> {
-        let (head, snapshot) = (session.req_header(), &gateway.snapshot);
-        let selector = match (ctx.head.protocol() == Protocol::Tcp).then(|| head.extensions.get()) {
-            Some(Some(PublicEndpoint(endpoint))) => Selector::Public(endpoint),
-            _ => ctx.head.selector(head),
+        let head = session.req_header();
+        let snapshot = &gateway.snapshot;
+        let is_tcp = ctx.head.protocol() == Protocol::Tcp;
+        let selector = if is_tcp && let Some(PublicEndpoint(endpoint)) = head.extensions.get() {
+            Selector::Public(endpoint)
+        } else {
+            ctx.head.selector(head)
         };
         let request = RequestHead { host: ctx.head.host(), headers: &head.headers, selector };
         let resolution = {
@@ -64,7 +67,7 @@ impl<'a> Admission<'a> {
             None => snapshot.guards.clients.admit(&head.headers, resolution.tenant.as_ref()).await,
         };
         let admitted = snapshot.policies.restrict(selector, admitted);
-        // Before policies and plugins, which may keep the connection waiting.
+        // The share is taken before policies and plugins, which may keep the connection waiting.
         let tenant = admitted.as_ref().map_or(&resolution.tenant, |admitted| &admitted.tenant);
         if let Some(tenant) = gateway.router.tenancy.share_of(tenant)
             && let Some(connection) = exchange::share_of(head)
@@ -94,16 +97,16 @@ impl<'a> Admission<'a> {
         if let Some(name) = &token.admitted.consumed_header {
             session.req_header_mut().remove_header(name);
         }
-        let port_owner =
-            port.as_ref().and(destination.as_ref()).map(|destination| destination.endpoint.clone());
+        let requested = || destination.as_ref().map(|destination| destination.endpoint.clone());
+        let mut port_owner = None;
         if let Some(port) = port {
+            port_owner = requested();
             ctx.head.destination = Some(Box::new(port));
         }
         if let Some(addr) = &ctx.head.destination {
             edit_headers(session.req_header_mut(), |headers| addr.write(headers));
         }
-        let dialed = destination.as_ref().filter(|_| ctx.head.protocol() == Protocol::Tcp);
-        let dialed = dialed.map(|destination| destination.endpoint.clone());
+        let dialed = if is_tcp { requested() } else { None };
         let pending =
             Pending { client: Identified { token, as_sent, dialed, port_owner }, destination, body: None };
         Ok(Admission { gateway, session, ctx, pending, is_started: false, has_plugins: false })
@@ -185,11 +188,13 @@ impl<'a> Admission<'a> {
         if let Some(by) = policy.affinity() {
             affinity::assign(by, &session.req_header().headers, ctx);
         }
-        let in_flight = match destination.is_under_wildcard() {
-            true => policies.policy(&listener).in_flight(),
-            false => policy.in_flight(),
+        let in_flight = if destination.is_under_wildcard() {
+            policies.policy(&listener).in_flight()
+        } else {
+            policy.in_flight()
         };
-        (ctx.current.endpoint, ctx.current.listener) = (Some(destination.endpoint), Some(listener.clone()));
+        ctx.current.endpoint = Some(destination.endpoint);
+        ctx.current.listener = Some(listener.clone());
         // An empty body that was only read must not gain a length.
         body.take_if(|body| matches!(ctx.head.body, Framing::Absent) && !body.is_transformed());
         if let Some(body) = body {
@@ -232,7 +237,8 @@ impl<'a> Admission<'a> {
         if let Some(exchange) = &mut self.ctx.current.plugins {
             wasm::request::withhold(exchange, &mut self.ctx.current.edits, self.session, &self.pending)?;
         }
-        let (ctx, Pending { client, destination, body }) = (&mut *self.ctx, &mut self.pending);
+        let ctx = &mut *self.ctx;
+        let Pending { client, destination, body } = &mut self.pending;
         let tls = exchange::tls_of(self.session.req_header()).cloned();
         let declared = if let Framing::Length(length) = ctx.head.body { Some(length) } else { None };
         let mut request = PolicyRequest {
@@ -246,17 +252,17 @@ impl<'a> Admission<'a> {
             endpoints: self.gateway,
             head: self.session.req_header_mut(),
         };
-        // For the access log of a request that is denied.
+        // The access log names the endpoint even if the request is denied.
         ctx.current.endpoint = destination.as_ref().map(|destination| destination.endpoint.clone());
         let state = ctx.current.policy.get_or_insert_default();
         let mut evaluation =
             Evaluation::new(&self.gateway.snapshot.policies, &mut request, state, &mut ctx.current.edits);
-        *destination = match (std::mem::replace(&mut self.is_started, true), destination.take()) {
-            (false, requested) => evaluation.start(requested).await?,
-            (true, Some(chosen)) => Some(Box::pin(evaluation.resume(chosen)).await?),
-            // A later plugin may choose the endpoint.
-            (true, None) => None,
-        };
+        if !self.is_started {
+            self.is_started = true;
+            *destination = evaluation.start(destination.take()).await?;
+        } else if let Some(chosen) = destination.take() {
+            *destination = Some(Box::pin(evaluation.resume(chosen)).await?);
+        }
         Ok(())
     }
 

@@ -24,7 +24,7 @@ pub(super) struct ClientBody<'a> {
 
 impl ReadBody for ClientBody<'_> {
     async fn read(&mut self, max: usize) -> Result<Bytes, BodyError> {
-        // Before the client uploads anything.
+        // A declared length fails before the client uploads anything.
         if let Framing::Length(declared) = self.ctx.head.body
             && self.body().length(Some(declared)).is_some_and(|length| length > max as u64)
         {
@@ -79,7 +79,8 @@ impl<'a> ClientBody<'a> {
         if self.body().is_complete() {
             return Ok(());
         }
-        let (client, timeouts) = (Client::of(&self.session.downstream_session)?, self.gateway.timeouts);
+        let client = Client::of(&self.session.downstream_session)?;
+        let timeouts = self.gateway.timeouts;
         if std::mem::take(&mut self.ctx.expects_continue) {
             client.send_continue(self.gateway.keep_alive, timeouts.write).await?;
         }

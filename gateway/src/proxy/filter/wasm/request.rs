@@ -68,12 +68,11 @@ async fn advance(
         if let Framing::Length(declared) = ctx.head.body
             && pending.body.as_ref().is_some_and(|body| body.is_transformed())
             && let Some(max) = exchange.buffer_limit(declared)
+            && let Err(failure) =
+                Box::pin(ClientBody::new(gateway, session, ctx, &mut pending.body).prefetch(max)).await
         {
-            let filled =
-                Box::pin(ClientBody::new(gateway, session, ctx, &mut pending.body).prefetch(max)).await;
-            filled.inspect_err(|_| {
-                (ctx.current.plugin, ctx.current.requested) = (exchange.last().map(SmolStr::from), name)
-            })?;
+            note_stop(exchange, name, ctx);
+            return Err(failure.into());
         }
         return Ok(Progress::Done);
     }
@@ -94,15 +93,10 @@ async fn advance(
     let stop = match outcome {
         Outcome::Next { endpoint, rewrite, .. } => {
             let is_changed = endpoint != name || rewrite.is_some();
-            if let Some(endpoint) = endpoint.filter(|endpoint| Some(endpoint) != name.as_ref()) {
-                let to = find(gateway, &endpoint, ctx)?;
-                let checkpoints = &ctx.current.checkpoints;
-                if !checkpoints.may_reach(&endpoint) {
-                    return Err(Failure::NotPermitted.into());
-                }
-                if checkpoints.accepts_choice(exchange, name.as_deref(), &endpoint) {
-                    pending.destination = Some(to);
-                }
+            if let Some(chosen) = &endpoint
+                && endpoint != name
+            {
+                follow_choice(gateway, chosen, name.as_deref(), exchange, ctx, pending)?;
             }
             if let Some(rewrite) = rewrite {
                 apply(gateway, *rewrite, exchange, session, ctx, pending)?;
@@ -117,8 +111,34 @@ async fn advance(
         Outcome::Answer(response) => respond(response, session, ctx, pending),
         Outcome::Failed(error) => body_failure.unwrap_or_else(|| failure(error)).into(),
     };
-    (ctx.current.plugin, ctx.current.requested) = (exchange.last().map(SmolStr::from), name);
+    note_stop(exchange, name, ctx);
     Err(stop)
+}
+
+/// Records the plugin that has ended the request, and the endpoint at which it has.
+fn note_stop(exchange: &Exchange, endpoint: Option<SmolStr>, ctx: &mut RequestContext) {
+    ctx.current.plugin = exchange.last().map(SmolStr::from);
+    ctx.current.requested = endpoint;
+}
+
+/// Sends the request from the endpoint `from` to a router's choice, unless that would undo a retry or a fallback.
+fn follow_choice(
+    gateway: &Gateway,
+    chosen: &str,
+    from: Option<&str>,
+    exchange: &Exchange,
+    ctx: &RequestContext,
+    pending: &mut Pending,
+) -> Result<(), Failure> {
+    let destination = find(gateway, chosen, ctx)?;
+    let checkpoints = &ctx.current.checkpoints;
+    if !checkpoints.may_reach(chosen) {
+        return Err(Failure::NotPermitted);
+    }
+    if checkpoints.accepts_choice(exchange, from, chosen) {
+        pending.destination = Some(destination);
+    }
+    Ok(())
 }
 
 /// Whether the request may be served by the endpoint that it is at. If not, a router may still choose another.
@@ -139,14 +159,16 @@ fn is_permitted(ctx: &RequestContext, pending: &Pending) -> Result<bool, Failure
 fn respond(response: LocalResponse, session: &Session, ctx: &mut RequestContext, pending: &Pending) -> Stop {
     let LocalResponse { status, headers, body } = response;
     ctx.current.endpoint = pending.destination.as_ref().map(|destination| destination.endpoint.clone());
-    if let Some(destination) = pending.destination.as_ref().filter(|_| status.as_u16() < 400)
+    if status.as_u16() < 400
+        && let Some(destination) = &pending.destination
         && let Err(failure) =
             authorize(&pending.client.token, ctx.current.policy.as_deref(), destination, session.req_header())
     {
         return failure.into();
     }
     let mut response = Response::new(body);
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
     Stop::Respond(Box::new(response))
 }
 
@@ -172,7 +194,10 @@ pub(in crate::proxy) fn withhold(
     pending: &Pending,
 ) -> Result<bool, Failure> {
     let mut hooks = RequestHooks::new(exchange, edits);
-    let (true, Some(destination)) = (hooks.may_withhold(), &pending.destination) else { return Ok(false) };
+    if !hooks.may_withhold() {
+        return Ok(false);
+    }
+    let Some(destination) = &pending.destination else { return Ok(false) };
     let head = session.req_header_mut();
     let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
     let withheld = hooks.withhold(&destination.endpoint.to_smolstr(), target);
@@ -223,7 +248,9 @@ fn apply(
         set_target(session.req_header_mut(), target)?;
     }
     // WebSockets and TCP connections cannot have a body.
-    if let Some(body) = rewrite.body.filter(|_| ctx.head.upgrade.is_none()) {
+    if let Some(body) = rewrite.body
+        && ctx.head.upgrade.is_none()
+    {
         ctx.head.body = Framing::Length(body.len() as u64);
         pending.body = Some(Box::new(BodyStream::complete(body)));
     }
@@ -260,7 +287,10 @@ pub(in crate::proxy) fn check_name(
     if destination.endpoint.endpoint.is_wildcard() {
         return Err(Failure::InvalidEndpoint);
     }
-    destination.fits_host(ctx.head.host().unwrap_or_default()).then_some(()).ok_or(Failure::NotPermitted)
+    if !destination.fits_host(ctx.head.host().unwrap_or_default()) {
+        return Err(Failure::NotPermitted);
+    }
+    Ok(())
 }
 
 fn json(claims: &Claims) -> Bytes {
