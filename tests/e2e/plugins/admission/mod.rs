@@ -6,4 +6,5 @@ mod replaced;
 mod retries;
 mod rules;
 mod site;
+mod tokens;
 mod tools;

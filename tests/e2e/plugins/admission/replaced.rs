@@ -148,3 +148,30 @@ async fn on_complete_does_not_see_a_replaced_header_after_a_denied_retry() {
     let log = site.nodes[1].program.log();
     assert!(!log.contains("completed exact") && !log.contains("completed alias"), "{log}");
 }
+
+#[tokio::test]
+async fn a_plugin_that_is_foreign_to_a_fallback_stays_so_when_it_retries() {
+    let site = site(json!({}), &["a", "a"]).await;
+    let scripts =
+        [("x-p0", "set-fallbacks b"), ("x-p1", "set-header x-note for-a"), ("x-p1-retry", "with-body")];
+    let (_, events) = send(&site, "GET", &[&scripts, &[("x-fail", "a,b")]], b"").await;
+    let seen = Vec::from_iter(events.iter().map(|event| (event.endpoint.as_str(), event.header("x-note"))));
+    assert_eq!(seen, [("a", "for-a"), ("b", ""), ("b", ""), ("b", ""), ("b", "")]);
+}
+
+#[tokio::test]
+async fn a_value_belongs_to_its_author_even_if_another_has_the_same_bytes() {
+    let site = Site::start().await;
+    site.configure(json!({ "endpoints": { "a": { "access": site.basic_auth() } } }), &["a", "*"]).await;
+    let own = format!("set-header authorization {PASSWORD}");
+    let (_, events) = send(&site, "GET", &[&[("x-p1", &own), ("authorization", PASSWORD)]], b"").await;
+    assert_eq!(
+        events[0].header("authorization"),
+        PASSWORD,
+        "the plugin's value is not the verified password"
+    );
+
+    let scripts = [("x-p0", "append-header x-key same"), ("x-p1", "set-fallbacks b"), ("x-key", "same")];
+    let (_, events) = send(&site, "GET", &[&scripts, &[("authorization", PASSWORD), A_FAILS]], b"").await;
+    assert_eq!([events[0].header("x-key"), events[1].header("x-key")], ["same, same", "same"]);
+}

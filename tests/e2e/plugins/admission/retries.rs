@@ -270,6 +270,16 @@ async fn a_fallback_has_its_own_routes_and_is_not_sent_back_by_a_router() {
 }
 
 #[tokio::test]
+async fn a_route_applies_again_when_an_attempt_returns_to_its_endpoint() {
+    let site = site(json!({ "a": { "routes": [{ "path": "/", "endpoint": "c" }] } }), &["*"]).await;
+    let retry = [("x-p0", "allow | set-endpoint a"), RETRY[1]];
+    for script in [&retry[..], &[("x-p0", "set-fallbacks a")]] {
+        let (_, events) = send(&site, "GET", &[script, &[("x-fail", "c")]], b"").await;
+        assert!(events.len() > 1 && events.iter().all(|event| event.endpoint == "c"), "{events:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_later_router_does_not_undo_a_retry() {
     let site = site(json!({}), &["*", "a"]).await;
     for (script, expected) in [(RETRY[0].1, &["c", "b"][..]), ("allow", &["c"; 5])] {
