@@ -27,7 +27,7 @@ pub(super) const ENDPOINTS: [&str; 6] = ["a", "b", "c", "d", "acme/a", "acme/b"]
 pub(super) const PASSWORD: &str = "Basic YWxpY2U6d29uZGVybGFuZA==";
 /// In the `secrets` of every plugin.
 pub(super) const SECRET: &str = "s3cr3t";
-const USERS: &str = "alice:$2y$04$abcdefghijklmnopqrstuujZkTwHUiJ9XdZPwKfcfDo7dMp5DjlTu";
+pub(super) const USERS: &str = "alice:$2y$04$abcdefghijklmnopqrstuujZkTwHUiJ9XdZPwKfcfDo7dMp5DjlTu";
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Party {

@@ -1,0 +1,156 @@
+//! Whose edits count in an attempt ("Headers and secrets" in docs/reference/plugin-api.md).
+
+use super::way::{Attempt, Author, Entry, Grant, Visit};
+use crate::plugins::admission::generated::config::{Config, Endpoint};
+use crate::plugins::admission::generated::fields::{PARAMETER, PREFIX};
+use crate::plugins::admission::generated::request::Request;
+use crate::plugins::admission::generated::rule::Rule;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Ending {
+    Sent,
+    /// The policies had allowed the attempt.
+    StoppedByPlugin,
+    /// It is open which of its guards had run by then.
+    Denied,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Effect {
+    Applies,
+    /// The edit adds nothing, by this rule.
+    Withheld(Rule),
+    Unspecified,
+}
+
+/// An attempt at one moment, and those before it.
+pub(super) struct History<'h, 'a> {
+    pub(super) config: &'a Config,
+    pub(super) request: &'a Request,
+    pub(super) past: &'h [(Attempt<'a>, Ending)],
+    pub(super) attempt: &'h Attempt<'a>,
+}
+
+impl History<'_, '_> {
+    pub(super) fn effect_for_service(&self, entry: Entry) -> Effect {
+        let effect = match (self.effect_of_token(entry), self.effect_of_attempts(entry)) {
+            (Effect::Withheld(rule), _) | (_, Effect::Withheld(rule)) => Effect::Withheld(rule),
+            (Effect::Applies, Effect::Applies) => Effect::Applies,
+            _ => Effect::Unspecified,
+        };
+        // The manual gives no order for the entries of a way that returns to an endpoint.
+        if effect == Effect::Applies
+            && matches!(entry.author, Author::Policy(_))
+            && self.attempt.has_returned()
+        {
+            return Effect::Unspecified;
+        }
+        effect
+    }
+
+    /// The way is not final while request hooks run. They only must not get a credential for another endpoint.
+    pub(super) fn effect_for_request_hook(&self, entry: Entry) -> Effect {
+        if self.effect_of_token(entry) != Effect::Applies {
+            return Effect::Unspecified;
+        }
+        let current = self.attempt.current().endpoint;
+        let is_new = self.past.iter().all(|(attempt, _)| !attempt.has_visited(current));
+        match self.effect_of_attempts(entry) {
+            Effect::Withheld(_) if !is_new || !entry.edit.is_credential() => Effect::Unspecified,
+            effect => effect,
+        }
+    }
+
+    /// An endpoint that the token does not permit adds nothing, and neither do the plugins that run only for it.
+    fn effect_of_token(&self, entry: Entry) -> Effect {
+        let grants = Vec::from_iter(self.visits_of(entry.author, self.attempt, 0).map(|visit| visit.grant));
+        if !grants.contains(&Grant::Unpermitted) {
+            return Effect::Applies;
+        }
+        if entry.edit.name == PREFIX {
+            return Effect::Unspecified;
+        }
+        if grants.iter().all(|grant| *grant == Grant::Unpermitted) {
+            return Effect::Withheld(Rule::UnpermittedEndpointAddsValue);
+        }
+        match entry.author {
+            Author::Plugin(_) => Effect::Applies,
+            Author::Policy(_) | Author::AuthService(_) => Effect::Unspecified,
+        }
+    }
+
+    /// What was added for one endpoint does not reach another attempt.
+    fn effect_of_attempts(&self, entry: Entry) -> Effect {
+        let Entry { author, edit } = entry;
+        let is_kept = self.attempt.has_kept(author);
+        let stays = edit.name == PREFIX || is_kept && !edit.is_credential();
+        if stays || self.belongs_here(author) {
+            return Effect::Applies;
+        }
+        if !self.is_foreign(author) || is_kept && edit.name == PARAMETER {
+            return Effect::Unspecified;
+        }
+        if is_kept {
+            return Effect::Withheld(Rule::EarlierPluginGivesKeyAway);
+        }
+        if self.attempt.retrier.map(Author::Plugin) != Some(author) {
+            return Effect::Withheld(Rule::ValueReachesOtherEndpoint);
+        }
+        // The plugin that retries is neither before nor after itself, so only the rule for credentials is certain.
+        if edit.is_credential() { Effect::Withheld(Rule::RetrierGivesKeyAway) } else { Effect::Unspecified }
+    }
+
+    /// Whether the author's edits are certainly for the current endpoint.
+    fn belongs_here(&self, author: Author) -> bool {
+        let current = self.attempt.current().endpoint;
+        let is_new = self.past.iter().all(|(past, _)| !past.has_visited(current));
+        if self.has_chosen_current(author) && (is_new || self.matches(author, current)) {
+            return true;
+        }
+        // A router's edits may be for the endpoint that it chose, whichever others it matches.
+        let has_routed = self.past.iter().any(|(past, _)| past.has_routed(author));
+        if has_routed || self.attempt.ignored_routers.contains(&author) {
+            return false;
+        }
+        self.matches(author, current)
+            || self.past.iter().all(|(past, _)| self.visits_of(author, past, 0).next().is_none())
+    }
+
+    /// Whether the author matches or has chosen an endpoint that was tried, and has no part in the current one.
+    fn is_foreign(&self, author: Author) -> bool {
+        let current = self.attempt.current().endpoint;
+        let was_tried = self.past.iter().any(|(past, ending)| {
+            *ending == Ending::Sent && self.visits_of(author, past, past.way.len() - 1).next().is_some()
+        });
+        let leads_here = self.past.iter().map(|(past, _)| past).chain([self.attempt]).any(|attempt| {
+            attempt.way.last().is_some_and(|last| last.endpoint == current)
+                && self.visits_of(author, attempt, attempt.start).next().is_some()
+        });
+        let is_front = self.visits_of(author, self.attempt, 0).any(|visit| visit.is_front);
+        was_tried && !leads_here && !is_front
+    }
+
+    fn matches(&self, author: Author, endpoint: Endpoint) -> bool {
+        match author {
+            Author::Plugin(plugin) => self.config.matches(plugin, endpoint),
+            Author::Policy(own) | Author::AuthService(own) => own == endpoint,
+        }
+    }
+
+    /// Whether the author's own `set-endpoint` has named the current endpoint.
+    fn has_chosen_current(&self, author: Author) -> bool {
+        let mut own = self.attempt.choices.iter().filter(|choice| Author::Plugin(choice.plugin) == author);
+        own.any(|choice| !choice.is_fallback && choice.visit + 1 == self.attempt.way.len())
+    }
+
+    /// The endpoints that the author matches or has chosen, from a position on the attempt's way.
+    fn visits_of(&self, author: Author, attempt: &Attempt, from: usize) -> impl Iterator<Item = Visit> {
+        let has_chosen = move |at: usize| {
+            attempt.choices.iter().any(|choice| Author::Plugin(choice.plugin) == author && choice.visit == at)
+        };
+        let visits = attempt.way.iter().enumerate().skip(from);
+        visits
+            .filter(move |(at, visit)| self.matches(author, visit.endpoint) || has_chosen(*at))
+            .map(|(_, visit)| *visit)
+    }
+}
