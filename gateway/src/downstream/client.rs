@@ -42,7 +42,13 @@ impl Client {
 
     /// Reads the next request body chunk. Cancel safe. Keeps returning [`BodyChunk::End`] after the end.
     pub(crate) async fn read(&self, limit: Option<Duration>) -> Result<BodyChunk> {
-        let chunk = poll_fn(|cx| self.exchange.poll_read(cx));
+        let chunk = poll_fn(|cx| {
+            let chunk = self.exchange.poll_read(cx);
+            if let Poll::Ready(Ok(BodyChunk::Trailers(_))) = chunk {
+                self.exchange.stats().note_trailers();
+            }
+            chunk
+        });
         with_timeout(limit, chunk, (ErrorType::ReadTimedout, "request body read timed out"))
             .await
             .map_err(|e| e.into_down())
@@ -62,9 +68,9 @@ impl Client {
         self.exchange.abort(Reason::CANCEL);
     }
 
-    /// The bytes of the request body that have been read.
-    pub(crate) fn bytes_read(&self) -> usize {
-        self.exchange.bytes_read()
+    /// See [`ClientExchange::read_position`].
+    pub(crate) fn read_position(&self) -> usize {
+        self.exchange.read_position()
     }
 
     /// Whether the request body has been read completely.

@@ -3,7 +3,7 @@
 //! Upload and download never wait for each other, so every method takes `&self` and locks for a single poll.
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
@@ -33,6 +33,7 @@ pub(crate) enum BodyChunk {
 pub(crate) struct ExchangeStats {
     response_head: OnceLock<ResponseHeader>,
     read: AtomicUsize,
+    has_read_trailers: AtomicBool,
     sent: AtomicUsize,
 }
 
@@ -40,6 +41,11 @@ impl ExchangeStats {
     /// Records request body bytes read.
     pub(crate) fn count_read(&self, bytes: usize) {
         self.read.fetch_add(bytes, Relaxed);
+    }
+
+    /// Records that the request's trailers have been read.
+    pub(crate) fn note_trailers(&self) {
+        self.has_read_trailers.store(true, Relaxed);
     }
 
     /// Records response body bytes queued for sending.
@@ -74,6 +80,11 @@ pub(crate) trait ClientExchange: Send + Sync + 'static {
     /// Request body bytes read.
     fn bytes_read(&self) -> usize {
         self.stats().read.load(Relaxed)
+    }
+
+    /// A number that grows whenever a part of the request is read that cannot be read again: data or trailers.
+    fn read_position(&self) -> usize {
+        self.bytes_read() + usize::from(self.stats().has_read_trailers.load(Relaxed))
     }
 
     /// Response body bytes queued for sending.

@@ -206,7 +206,7 @@ impl Forward<'_> {
 
         let mut head = saved.head.clone();
         let present = self.body.rewind();
-        let read = self.client.bytes_read();
+        let read = self.client.read_position();
         let bodies = &self.reroutes().bodies;
         let body = if with_body {
             bodies.restore(&saved.body, present, read).ok_or(Failure::BodyTooLarge)?

@@ -204,7 +204,7 @@ impl Forward<'_> {
     pub(super) fn can_fall_back(&self) -> bool {
         let is_repeatable = self.idempotent || !self.maybe_processed;
         let Some(saved) = self.ctx.current.checkpoints.next_fallback(is_repeatable) else { return false };
-        saved.body.replay().is_possible(self.body.is_replayable(), self.client.bytes_read())
+        saved.body.replay().is_possible(self.body.is_replayable(), self.client.read_position())
     }
 
     /// Prepares a request for the whole body, if a plugin has refused a part of it.

@@ -55,7 +55,7 @@ impl Retries for Allowance {
         }
         self.upload.is_paused.store(true, Relaxed);
         let is_buffered = !self.upload.has_overflowed.load(Relaxed);
-        if replay.is_possible(is_buffered, self.client.bytes_read()) {
+        if replay.is_possible(is_buffered, self.client.read_position()) {
             Retryable::WithBody
         } else {
             Retryable::WithoutBody

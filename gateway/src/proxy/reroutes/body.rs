@@ -18,7 +18,7 @@ pub(in crate::proxy) struct SavedBodies(Vec<Weak<Mutex<State>>>);
 enum State {
     /// No plugin has edited it since, so it is in the replay buffer if it fits.
     Unedited,
-    /// This is the body before the first edit, when `read` bytes had been read from the client.
+    /// This is the body before the first edit, when `read` was the client's read position.
     Copied {
         body: Box<BodyStream>,
         read: usize,
@@ -31,7 +31,7 @@ enum State {
 pub(in crate::proxy) enum Replay {
     Always,
     WhileBuffered,
-    /// No more than this may have been read from the client, since the rest has passed a later plugin's edit.
+    /// The client's read position must not be beyond this, since the rest has passed a later plugin's edit.
     WhileRead(usize),
     Never,
 }
@@ -45,7 +45,7 @@ impl SavedBodies {
     }
 
     /// Copies the present body, which is about to be edited or dropped, for the checkpoints that still share it. `read`
-    /// bytes have been read from the client.
+    /// is the client's read position.
     pub(in crate::proxy) fn preserve(&self, present: Option<&BodyStream>, read: usize) {
         for state in self.0.iter().filter_map(Weak::upgrade) {
             let mut state = state.lock();

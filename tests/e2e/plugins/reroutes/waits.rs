@@ -129,3 +129,18 @@ async fn the_nodes_own_error_is_not_retried_for_a_client_that_left() {
     assert_eq!(line["status"], 499, "{line}");
     assert_eq!(fixture.nodes[0].metric("piko_proxy_retries_total").await, 0.0);
 }
+
+#[tokio::test]
+async fn a_request_whose_trailers_have_passed_a_later_transform_is_not_sent_again_without_them() {
+    let fixture = Fixture::start(json!({})).await;
+    let served = fixture.service.served();
+    // The service responds with 200 once it has read the whole request.
+    let headers =
+        "x-piko-endpoint: up\r\ntransfer-encoding: chunked\r\nx-first-retry-on: 200\r\nx-last: transform\r\n";
+    let mut stream = send_head(&fixture, "/upload", headers).await;
+    stream.write_all(b"0\r\nx-checksum: 0\r\n\r\n").await.unwrap();
+
+    let response = read_until(&mut stream, "\r\n\r\n").await;
+    assert!(response.contains("x-retry: too-large"), "{response}");
+    assert_eq!(fixture.service.served(), served + 1);
+}

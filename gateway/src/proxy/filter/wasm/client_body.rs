@@ -48,7 +48,10 @@ impl ReadBody for ClientBody<'_> {
     fn before_edit(&mut self) {
         self.body();
         if let Some(reroutes) = &self.ctx.reroutes {
-            reroutes.bodies.preserve(self.buffer.as_deref(), self.session.body_bytes_read());
+            match Client::of(&self.session.downstream_session) {
+                Ok(client) => reroutes.bodies.preserve(self.buffer.as_deref(), client.read_position()),
+                Err(_) => reroutes.bodies.preserve(None, 0),
+            }
         }
     }
 }
