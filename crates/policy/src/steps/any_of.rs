@@ -10,6 +10,7 @@ use piko_wire::Protocol;
 use piko_wire::header_log::{PasswordOwner, Recipient};
 use smol_str::SmolStr;
 
+use super::token::has_escaped_denial;
 use crate::auth::denial::Denial;
 use crate::auth::file_credential::{FileCredential, Proof};
 use crate::auth::login;
@@ -102,8 +103,13 @@ impl PolicyStep for AnyOf {
 
 impl AnyOf {
     async fn authenticate(&self, cx: &mut Context<'_>, visit: &mut Visit) -> Result<(), Stop> {
+        // No other method could permit such a request, so no auth service must hear of it.
+        let needs_token = self.enforce && has_escaped_denial(cx) && !cx.request.token.permits(cx.destination);
         let mut denial = Denial::default();
         for (rule, method) in &self.methods {
+            if needs_token && !matches!(method, Method::Token(_)) {
+                continue;
+            }
             let Some(result) = check(method, cx, visit).await else { continue };
             if let Some(identity) = denial.add(result) {
                 cx.record(rule, Decision::Allowed);
@@ -116,6 +122,9 @@ impl AnyOf {
                 (Method::Token(_), Err(denied)) => denial.unauthenticated = Some(Failure::Denied(denied)),
                 _ => {}
             }
+        }
+        if needs_token {
+            return Err(Failure::NotPermitted.into());
         }
         let challenges = denial.challenges.drain(..).filter(|_| self.enforce);
         cx.effects.error_headers.extend(challenges.map(|value| (http::header::WWW_AUTHENTICATE, value)));

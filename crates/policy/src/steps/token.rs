@@ -28,8 +28,7 @@ fn require_token(cx: &mut Context<'_>) -> Result<(), Failure> {
     if !is_open && let Err(denied) = token.status {
         return Err(Failure::Denied(denied));
     }
-    // Without the router, the request would have been denied. So the router's target must be one that the token permits.
-    let needs_token = !is_open || cx.origin == Origin::Plugin && cx.effects.was_not_permitted && !cx.stays;
+    let needs_token = !is_open || has_escaped_denial(cx);
     let is_permitted = !needs_token || cx.has_accepted_token || token.permits(cx.destination);
     if !is_permitted {
         token.check_tenant(cx.destination)?;
@@ -41,4 +40,9 @@ fn require_token(cx: &mut Context<'_>) -> Result<(), Failure> {
     effects.is_admitted_by_token |= needs_token && is_permitted;
     effects.by_policy = is_permitted && (cx.replaces_token || cx.inherits && effects.by_policy);
     Ok(())
+}
+
+/// Whether the request would have been denied without a router. The token itself must then permit that router's target.
+pub(super) fn has_escaped_denial(cx: &Context<'_>) -> bool {
+    cx.origin == Origin::Plugin && cx.effects.was_not_permitted && !cx.stays
 }
