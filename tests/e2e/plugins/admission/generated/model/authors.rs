@@ -2,7 +2,7 @@
 
 use super::way::{Attempt, Author, Entry, Grant, Visit};
 use crate::plugins::admission::generated::config::{Config, Endpoint};
-use crate::plugins::admission::generated::fields::{PARAMETER, PREFIX};
+use crate::plugins::admission::generated::fields::{Action, PARAMETER, PREFIX};
 use crate::plugins::admission::generated::request::Request;
 use crate::plugins::admission::generated::rule::Rule;
 
@@ -33,6 +33,9 @@ pub(super) struct History<'h, 'a> {
 
 impl History<'_, '_> {
     pub(super) fn effect_for_service(&self, entry: Entry) -> Effect {
+        if is_removal_by_plugin(entry) {
+            return Effect::Applies;
+        }
         let effect = match (self.effect_of_token(entry), self.effect_of_attempts(entry)) {
             (Effect::Withheld(rule), _) | (_, Effect::Withheld(rule)) => Effect::Withheld(rule),
             (Effect::Applies, Effect::Applies) => Effect::Applies,
@@ -50,6 +53,9 @@ impl History<'_, '_> {
 
     /// The way is not final while request hooks run. They only must not get a credential for another endpoint.
     pub(super) fn effect_for_request_hook(&self, entry: Entry) -> Effect {
+        if is_removal_by_plugin(entry) {
+            return Effect::Applies;
+        }
         if self.effect_of_token(entry) != Effect::Applies {
             return Effect::Unspecified;
         }
@@ -70,7 +76,9 @@ impl History<'_, '_> {
         if entry.edit.name == PREFIX {
             return Effect::Unspecified;
         }
-        if grants.iter().all(|grant| *grant == Grant::Unpermitted) {
+        if grants.iter().all(|grant| *grant == Grant::Unpermitted)
+            || self.has_chosen_unpermitted(entry.author)
+        {
             return Effect::Withheld(Rule::UnpermittedEndpointAddsValue);
         }
         match entry.author {
@@ -83,9 +91,15 @@ impl History<'_, '_> {
     fn effect_of_attempts(&self, entry: Entry) -> Effect {
         let Entry { author, edit } = entry;
         let is_kept = self.attempt.has_kept(author);
-        let stays = edit.name == PREFIX || is_kept && !edit.is_credential();
-        if stays || self.belongs_here(author) {
+        if edit.name == PREFIX || self.belongs_here(author) {
             return Effect::Applies;
+        }
+        if is_kept && !edit.is_credential() {
+            // A value that an attempt has lost does not return.
+            match self.effect_when_added(entry) {
+                Effect::Withheld(_) if !self.is_foreign(author) => return Effect::Unspecified,
+                effect => return effect,
+            }
         }
         if !self.is_foreign(author) || is_kept && edit.name == PARAMETER {
             return Effect::Unspecified;
@@ -98,6 +112,16 @@ impl History<'_, '_> {
         }
         // The plugin that retries is neither before nor after itself, so only the rule for credentials is certain.
         if edit.is_credential() { Effect::Withheld(Rule::RetrierGivesKeyAway) } else { Effect::Unspecified }
+    }
+
+    /// The effect of a kept plugin's edit in the attempt in which that plugin ran.
+    fn effect_when_added(&self, entry: Entry) -> Effect {
+        let has_added = |(past, ending): &(Attempt, Ending)| {
+            let has_entry = past.log.iter().any(|added| std::ptr::eq(added.edit, entry.edit));
+            *ending == Ending::Sent && has_entry && !past.has_kept(entry.author)
+        };
+        let Some(at) = self.past.iter().rposition(has_added) else { return Effect::Unspecified };
+        History { past: &self.past[..at], attempt: &self.past[at].0, ..*self }.effect_of_attempts(entry)
     }
 
     /// Whether the author's edits are certainly for the current endpoint.
@@ -143,6 +167,13 @@ impl History<'_, '_> {
         own.any(|choice| !choice.is_fallback && choice.visit + 1 == self.attempt.way.len())
     }
 
+    /// Whether the author's last choice is an endpoint that the token does not permit.
+    fn has_chosen_unpermitted(&self, author: Author) -> bool {
+        let choices = &self.attempt.choices;
+        let last = choices.iter().rfind(|choice| Author::Plugin(choice.plugin) == author);
+        last.is_some_and(|choice| self.attempt.way[choice.visit].grant == Grant::Unpermitted)
+    }
+
     /// The endpoints that the author matches or has chosen, from a position on the attempt's way.
     fn visits_of(&self, author: Author, attempt: &Attempt, from: usize) -> impl Iterator<Item = Visit> {
         let has_chosen = move |at: usize| {
@@ -153,4 +184,9 @@ impl History<'_, '_> {
             .filter(move |(at, visit)| self.matches(author, visit.endpoint) || has_chosen(*at))
             .map(|(_, visit)| *visit)
     }
+}
+
+/// The removals of a foreign plugin count.
+fn is_removal_by_plugin(entry: Entry) -> bool {
+    matches!(entry.author, Author::Plugin(_)) && entry.edit.action == Action::Remove
 }

@@ -128,7 +128,10 @@ impl<'a> Attempt<'a> {
         prediction: &mut Prediction,
     ) -> Result<(), Stop> {
         let policy = config.policy(endpoint);
-        let route = if request.is_routed { policy.route } else { None };
+        // Each route reroutes an attempt at most once.
+        let is_taken =
+            self.way[self.start..].iter().any(|visit| visit.endpoint == endpoint && visit.is_front);
+        let route = if request.is_routed && !is_taken { policy.route } else { None };
         let is_public = route.is_some_and(|route| route.is_public);
         let is_open = is_public || policy.has_any_of();
         let changes_tenant =
