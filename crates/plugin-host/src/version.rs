@@ -190,6 +190,15 @@ impl Version {
         self.pool.as_ref().map_or(text.into(), |pool| pool.factory.grants.redact(text)).into_owned()
     }
 
+    /// Whether the text contains one of the plugin's `secrets`.
+    pub(crate) fn has_secret(&self, text: &[u8]) -> bool {
+        if self.config.secrets.is_empty() {
+            return false;
+        }
+        let text = String::from_utf8_lossy(text);
+        self.redact(&text) != text
+    }
+
     /// Records a call's result and applies `on_error`. Returns `None` if the plugin failed and is skipped.
     pub(crate) fn settle<T>(&self, result: Result<T, Failed>) -> Result<Option<T>, PluginError> {
         let failed = match result {

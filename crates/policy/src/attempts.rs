@@ -45,6 +45,8 @@ impl PolicyState {
                 Some(Foreign::NotPermitted)
             } else if self.tried.iter().any(|tried| Arc::ptr_eq(tried, entry)) {
                 Some(Foreign::Tried)
+            } else if visit.is_left {
+                Some(Foreign::Left)
             } else {
                 None
             };

@@ -210,6 +210,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         // An entry's edits depend on whether it spells the endpoint exactly.
         let has_other_edits = known.is_some() && visit.is_exact != is_exact;
         visit.is_current = true;
+        visit.is_left = false;
         visit.is_exact = is_exact;
         visit.route = None;
         visit.is_public = false;

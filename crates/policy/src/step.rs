@@ -168,6 +168,8 @@ pub(crate) struct Visit {
     pub(crate) is_current: bool,
     /// The last endpoint that it has matched did not permit the request.
     pub(crate) was_not_permitted: bool,
+    /// A plugin has led from its endpoint to one that must not get its credentials.
+    pub(crate) is_left: bool,
     /// The route that matches at the current endpoint.
     pub(crate) route: Option<Arc<Route>>,
     /// Routes that have forwarded the request. Each does so only once in an attempt, which rules out loops.

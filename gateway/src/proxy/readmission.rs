@@ -176,8 +176,7 @@ impl Forward<'_> {
         restart: Restart<SavedRequest>,
         admit: Admit,
     ) -> Result<(), Stop> {
-        let destination = restart.saved.request.destination.clone();
-        let next = self.prepare(restart, destination, retry.with_body)?;
+        let next = self.prepare(restart, None, retry.with_body)?;
         let failed = self.switch_to(next.start);
         self.abandon(failed.attempt, retry.status, &next.checkpoint);
         let admitted = self.readmit(next.pending, admit).await?;
@@ -185,17 +184,18 @@ impl Forward<'_> {
         Ok(())
     }
 
-    /// Builds the attempt that follows the current one, and takes the body back for it.
+    /// Builds the attempt that follows the current one, and takes the body back for it. A retry has no `fallback`, and
+    /// starts at its checkpoint's endpoint.
     ///
     /// # Errors
     /// If it needs the body, and a part of that is gone.
     fn prepare(
         &mut self,
         restart: Restart<SavedRequest>,
-        destination: Option<ResolvedEndpoint>,
+        fallback: Option<ResolvedEndpoint>,
         with_body: bool,
     ) -> Result<Next, Failure> {
-        let Restart { exchange, mut edits, checkpoints, saved: checkpoint, .. } = restart;
+        let Restart { mut exchange, mut edits, checkpoints, saved: checkpoint, .. } = restart;
         let saved = &checkpoint.request;
         let mut policy = saved.policy.clone();
         let cookies = self.reroutes().last_response.cookies.clone();
@@ -221,10 +221,14 @@ impl Forward<'_> {
             Box::new(BodyStream::complete(Bytes::new()))
         };
 
+        let destination = saved.destination.clone();
+        let mut pending = Pending { client: saved.client.clone(), destination, body: Some(body) };
+        if let Some(fallback) = fallback {
+            wasm::request::move_to(fallback, &mut exchange, policy.as_deref_mut(), &mut edits, &mut pending);
+        }
         let plugins = Some(Box::new(exchange));
         let attempt = EndpointAttempt { edits, policy, plugins, checkpoints, ..EndpointAttempt::default() };
         let start = Inactive { request: saved.request.clone(), head, attempt };
-        let pending = Pending { client: saved.client.clone(), destination, body: Some(body) };
         Ok(Next { start, pending, checkpoint })
     }
 

@@ -2,7 +2,6 @@
 
 mod body;
 mod checkpoint;
-mod credential;
 mod local;
 mod observer;
 mod pass;

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::CONTENT_ENCODING;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http::{HeaderMap, Method};
 use piko_body::metadata::DIGESTS;
 use piko_wire::header_log::{Author, Edit, HeaderLog, Recipient};
 use smol_str::SmolStr;
 
 use super::body::{BodyError, Buffered, EditedBody, ReadBody};
-use super::credential::is_credential;
 use super::plain;
 use super::state::Exchange;
 use super::transform::Transform;
@@ -322,20 +321,19 @@ impl<'a> Pass<'a> {
     /// Records the call's header edits, and whatever else may have to be withheld from another endpoint.
     fn record_additions(&mut self, plugin: &Version, subject: &mut Subject) {
         let at = self.exchange.last;
-        let may_reroute = self.exchange.chain.may_reroute;
+        // A plugin can become foreign only in a later attempt, or because of what a token permits.
+        let may_become_foreign = self.exchange.chain.may_reroute || self.head.claims.is_some();
         for edit in std::mem::take(&mut subject.overlay.edits) {
-            let is_secret = |(name, value): (&HeaderName, &HeaderValue)| {
-                is_credential(plugin, name.as_str(), value.as_bytes())
-            };
-            if may_reroute && edit.added().is_some_and(is_secret) {
+            if may_become_foreign
+                && edit.added().is_some_and(|(_, value)| plugin.has_secret(value.as_bytes()))
+            {
                 self.edits.record_credential(Author::Plugin(at), edit);
             } else {
                 self.edits.record(Author::Plugin(at), edit);
             }
             self.is_stale = true;
         }
-        // A plugin can become foreign only in a later attempt, or at an endpoint that a token does not permit.
-        if !may_reroute && self.head.claims.is_none() {
+        if !may_become_foreign {
             return;
         }
         if let Some(changes) = &subject.changes {

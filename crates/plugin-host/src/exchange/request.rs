@@ -45,13 +45,23 @@ impl<'a> RequestHooks<'a> {
         }
     }
 
+    /// Records that the credentials for the endpoints on the way so far must not reach `target`, which comes next.
+    pub fn leave_credentials_behind(&mut self, target: &str) {
+        let exchange = &mut *self.exchange;
+        for (at, plugin) in exchange.chain.plugins.iter().enumerate() {
+            if exchange.matched & (1 << at) != 0 {
+                exchange.way.record_departure(at, plugin, target);
+            }
+        }
+    }
+
     /// Whether [`RequestHooks::withhold`] has anything to decide.
     pub fn may_withhold(&self) -> bool {
         self.exchange.way.may_have_foreign()
     }
 
-    /// Withholds from `endpoint` what plugins add for other endpoints: those that were tried, and those that the token
-    /// does not permit. Returns the new target, if that changes.
+    /// Withholds from `endpoint` what plugins add for other endpoints: those that were tried or left, and those that
+    /// the token does not permit. Returns the new target, if that changes.
     ///
     /// # Errors
     /// If that is not possible, so that the request must not be sent.

@@ -3,9 +3,8 @@
 use std::cell::LazyCell;
 use std::collections::HashSet;
 
-use piko_wire::header_log::{Foreign, Provenance};
+use piko_wire::header_log::{Foreign, Provenance, looks_like_credential};
 
-use super::credential::{has_secret, is_credential};
 use crate::version::Version;
 
 /// A plugin has put one of its `secrets` into the path or the body, for another endpoint than the present one.
@@ -48,10 +47,12 @@ impl TargetAdditions {
         let old = LazyCell::new(|| parameters(old_target).collect::<HashSet<_>>());
         for pair in parameters(target).filter(|pair| !old.contains(pair)) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            self.push(at, Part::Parameter(pair.into()), is_credential(plugin, name, value.as_bytes()));
+            let is_credential = looks_like_credential(&name.to_ascii_lowercase(), value.as_bytes())
+                || plugin.has_secret(value.as_bytes());
+            self.push(at, Part::Parameter(pair.into()), is_credential);
         }
         let (path, _) = target.split_once('?').unwrap_or((target, ""));
-        if has_secret(plugin, path.as_bytes()) || has_secret(plugin, body) {
+        if plugin.has_secret(path.as_bytes()) || plugin.has_secret(body) {
             self.push(at, Part::Secret, true);
         }
     }

@@ -17,6 +17,8 @@ pub(super) struct Way {
     not_permitted: Vec<SmolStr>,
     /// Bit set of the plugins that match one of those endpoints, and no other on the way.
     pub(super) only_not_permitted: u64,
+    /// Bit set of the plugins that belong to the endpoints that the request has [left](Foreign::Left).
+    left: u64,
     tried: Vec<Tried>,
     /// The plugin that has started this attempt.
     pub(super) owner: Option<Owner>,
@@ -58,6 +60,18 @@ impl Way {
         }
     }
 
+    /// Records that the plugin at this position has matched the way so far, which the request [leaves](Foreign::Left) for
+    /// `target`.
+    pub(super) fn record_departure(&mut self, at: usize, plugin: &Version, target: &str) {
+        let belongs_to_target = match self.choices(at).last() {
+            Some(choice) => choice == target,
+            None => plugin.matches(Some(target)),
+        };
+        if !belongs_to_target {
+            self.left |= 1 << at;
+        }
+    }
+
     /// The way of an attempt that returns to this checkpoint, after the attempt `abandoned` has gone to `endpoint`.
     pub(super) fn fork(&self, owner: Owner, abandoned: &Way, endpoint: &str) -> Way {
         let choices = abandoned.routers.iter().map(|(_, choice)| choice.clone()).collect();
@@ -76,7 +90,7 @@ impl Way {
 
     /// Whether any plugin can be foreign.
     pub(super) fn may_have_foreign(&self) -> bool {
-        self.follows_attempt() || !self.not_permitted.is_empty()
+        self.follows_attempt() || !self.not_permitted.is_empty() || self.left != 0
     }
 
     /// The reason why the plugin at this position is foreign to `endpoint`, if it is.
@@ -87,6 +101,8 @@ impl Way {
             Some(Foreign::NotPermitted)
         } else if self.belongs_to_tried(at, plugin, endpoint) {
             Some(Foreign::Tried)
+        } else if self.belongs_to_left(at, plugin, endpoint) {
+            Some(Foreign::Left)
         } else {
             None
         }
@@ -101,6 +117,11 @@ impl Way {
             Some(choice) => self.not_permitted.contains(choice),
             None => self.only_not_permitted & (1 << at) != 0 && !plugin.matches(Some(endpoint)),
         }
+    }
+
+    fn belongs_to_left(&self, at: usize, plugin: &Version, endpoint: &str) -> bool {
+        let is_router = self.choices(at).next().is_some();
+        self.left & (1 << at) != 0 && (is_router || !plugin.matches(Some(endpoint)))
     }
 
     fn belongs_to_tried(&self, at: usize, plugin: &Version, endpoint: &str) -> bool {

@@ -3,6 +3,7 @@
 //! Admission leaves the client's headers unchanged. It appends each edit to a [`HeaderLog`] with its [`Author`], and
 //! [`HeaderLog::view`] gives each [`Recipient`] its headers. This file only records. All rules are in `view.rs`.
 
+mod credential;
 mod edit;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use std::collections::HashSet;
 
 use http::{HeaderName, HeaderValue};
 
+pub use self::credential::looks_like_credential;
 pub use self::edit::Edit;
 pub use self::view::Recipient;
 
@@ -35,9 +37,12 @@ pub enum Foreign {
     Tried,
     /// The author belongs to an endpoint that the client's token does not permit.
     NotPermitted,
+    /// The author belongs to an endpoint that a plugin has left for one in other hands: in another tenant, or the only one
+    /// of the two that the client's token permits. Only its credentials are withheld.
+    Left,
 }
 
-/// What is known about a value that a plugin has added. It decides whether a [`Foreign`] plugin's value is withheld.
+/// What is known about an added value. It decides whether the value of a [`Foreign`] author is withheld.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Provenance {
     /// The value is a credential, by its name, its form or the plugin's secrets.
@@ -112,7 +117,7 @@ impl HeaderLog {
         self.push(author, Change::Edit(edit), Provenance::default());
     }
 
-    /// Appends an edit whose value is a credential.
+    /// Appends an edit whose value is a credential, even if it does not [look like one](looks_like_credential).
     pub fn record_credential(&mut self, author: Author, edit: Edit) {
         self.push(author, Change::Edit(edit), Provenance { is_credential: true, is_inherited: false });
     }

@@ -68,7 +68,8 @@ impl Story {
         }
         for author in [Author::Plugin(0), Author::Policy(0), Author::AuthService(0)] {
             if rng.random_bool(0.4) {
-                let reason = *[Foreign::Tried, Foreign::NotPermitted].choose(&mut rng).unwrap();
+                let reason =
+                    *[Foreign::Tried, Foreign::NotPermitted, Foreign::Left].choose(&mut rng).unwrap();
                 story.log.set_foreign(author, Some(reason));
                 story.foreign.push((author, reason));
             }
@@ -80,6 +81,7 @@ impl Story {
         let unique = HeaderValue::from(self.added.len() + self.undone.len());
         let value = if self.has_equal_values { HeaderValue::from_static(CLIENT) } else { unique };
         let attempt = self.attempt;
+        let is_credential = is_credential || ["x-key", "authorization", "cookie"].contains(&name.as_str());
         self.added.push(Added { author, name: name.clone(), value: value.clone(), is_credential, attempt });
         value
     }
@@ -124,6 +126,9 @@ impl Story {
         let Some((_, reason)) = self.foreign.iter().find(|(author, _)| *author == added.author) else {
             return false;
         };
+        if *reason == Foreign::Left {
+            return added.is_credential;
+        }
         let is_identity = matches!(added.author, Author::Plugin(_)) && !added.is_credential;
         *reason == Foreign::NotPermitted || !is_identity || added.attempt == self.attempt
     }

@@ -10,7 +10,9 @@ use std::ops::Range;
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::{Author, Change, Edit, Entry, Foreign, HeaderLog, PasswordOwner, Provenance};
+use super::{
+    Author, Change, Edit, Entry, Foreign, HeaderLog, PasswordOwner, Provenance, looks_like_credential,
+};
 use crate::header_alias::is_same_header;
 use crate::headers::{FORWARDED_PREFIX, is_basic_auth, is_not_forwarded, is_set_by_node, remove_if};
 
@@ -73,6 +75,7 @@ impl Provenance {
         match reason {
             Foreign::Tried => self.is_credential || !self.is_inherited,
             Foreign::NotPermitted => true,
+            Foreign::Left => self.is_credential,
         }
     }
 }
@@ -159,18 +162,28 @@ impl HeaderLog {
 
     /// Whether the edit at this position has no effect, except that it still hides the client's value.
     pub(super) fn is_withheld(&self, at: usize) -> bool {
-        let Entry { author, change, provenance } = &self.entries[at];
-        let foreign = self.foreign.iter().find(|(known, _)| known == author).map(|(_, reason)| *reason);
-        match (author, change) {
-            (Author::Node, _) | (_, Change::Restart | Change::PoliciesPassed) => false,
-            // A guard still guards a request to which it contributes nothing.
-            (Author::Plugin(_) | Author::AuthService(_), Change::Edit(Edit::Remove(_))) => false,
+        let entry = &self.entries[at];
+        let Some(edit) = entry.edit() else { return false };
+        let is_of_policy = matches!(entry.author, Author::Policy(_));
+        let is_outdated = match entry.author {
+            Author::Node | Author::Plugin(_) => false,
+            Author::AuthService(_) if edit.added().is_none() => false,
+            author => self.entries[at..].iter().any(|later| is_restart_of(later, author)),
+        };
+        let Some((_, reason)) = self.foreign.iter().find(|(author, _)| *author == entry.author) else {
+            return is_outdated;
+        };
+        // A guard still guards a request to which it adds nothing. Only the removals for an earlier service are undone.
+        let Some((name, value)) = edit.added() else {
+            return is_outdated || is_of_policy && *reason == Foreign::Tried;
+        };
+        let mut provenance = entry.provenance;
+        provenance.is_credential |= looks_like_credential(name.as_str(), value.as_bytes());
+        match (entry.author, reason) {
             // The record of a stripped prefix stays with the edited path.
-            (Author::Plugin(_), Change::Edit(edit)) => foreign
-                .is_some_and(|reason| edit.name() != FORWARDED_PREFIX && provenance.is_withheld(reason)),
-            (Author::Policy(_) | Author::AuthService(_), Change::Edit(_)) => {
-                foreign.is_some() || self.entries[at..].iter().any(|later| is_restart_of(later, *author))
-            }
+            (Author::Plugin(_), _) => name != FORWARDED_PREFIX && provenance.is_withheld(*reason),
+            (_, Foreign::Left) => is_outdated || provenance.is_credential,
+            (_, Foreign::Tried | Foreign::NotPermitted) => true,
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::tokens::{KEY, bearer};
 
 async fn site(endpoints: Value, plugins: &[&str]) -> Site {
     let site = Site::start().await;
-    let tenants = json!({ "acme": { "domains": ["acme.test"] } });
+    let tenants = json!({ "acme": { "domains": ["acme.test"] }, "other": { "domains": ["other.test"] } });
     let proxy = json!({ "auth": { "hmac_secret_key": KEY }, "tenants": tenants, "endpoints": endpoints });
     site.configure(proxy, plugins).await;
     site
@@ -77,6 +77,46 @@ async fn an_endpoint_that_the_token_does_not_permit_adds_and_spends_nothing() {
         ["/?key=of-a", "of-a", "of-a", "of-a", "for-b"]
     );
     assert_eq!(send(&site, &["a", "b"], "/", &script).await.0, 429);
+}
+
+#[tokio::test]
+async fn an_endpoint_that_the_token_does_not_permit_still_removes_headers() {
+    let site = site(json!({ "a": { "headers": { "request": { "remove": ["referer"] } } } }), &["a"]).await;
+    let (status, events) =
+        send(&site, &["b"], "/", &[("x-p0", "set-endpoint b"), ("referer", "/private")]).await;
+    assert_eq!((status, service(&events).header("referer")), (200, ""));
+}
+
+#[tokio::test]
+async fn a_public_path_does_not_give_its_endpoints_keys_to_the_clients_own_service() {
+    let headers = json!({ "request": { "set": { "x-api-key": "of-a", "x-site": "a" } } });
+    let policy = json!({ "headers": headers, "routes": [{ "path": "/health", "public": true }] });
+    let site = site(json!({ "a": policy, "c": { "internal": true } }), &["a", "*"]).await;
+    let names = ["x-api-key", "x-token", "x-site"];
+    for (permitted, target, expected) in [
+        (&["b"][..], "set-endpoint b", ["", "", "a"]),
+        (&["a", "b"], "set-endpoint b", ["of-a", "of-a", "a"]),
+        (&["b"], "set-endpoint c", ["of-a", "of-a", "a"]),
+    ] {
+        let script = [("x-p0", "set-header x-token of-a"), ("x-p1", target)];
+        let (_, events) = send(&site, permitted, "/health", &script).await;
+        assert_eq!(names.map(|name| service(&events).header(name)), expected, "{permitted:?}, {target}");
+    }
+}
+
+#[tokio::test]
+async fn a_tenants_keys_do_not_follow_a_router_to_another_tenant() {
+    let policy = json!({ "headers": { "request": { "set": { "x-site": "acme" } } } });
+    let token = bearer(json!({ "piko": { "endpoints": ["a"], "tenants": ["acme", "other"] } }));
+    let script = [("x-p0", "set-header x-token of-acme"), ("x-p1", "set-endpoint other/a")];
+    let headers = [&[("host", "a.acme.test"), ("authorization", token.as_str())], &script[..]].concat();
+    for endpoints in [json!({}), json!({ "acme/a": policy })] {
+        let site = site(endpoints, &["acme/*", "acme/*", "other/*"]).await;
+        let (_, events) = site.send(1, ("GET", "/"), &headers, b"").await;
+        let last = events.last().unwrap();
+        assert_eq!(last.endpoint, "other/a");
+        assert_eq!(last.header("x-token"), "");
+    }
 }
 
 #[tokio::test]

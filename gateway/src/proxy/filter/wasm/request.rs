@@ -6,7 +6,7 @@ use http::header::AUTHORIZATION;
 use piko_auth::Claims;
 use piko_plugin_host::{BodyStream, Exchange, LocalResponse, Outcome, RequestHead, RequestHooks, Rewrite};
 use piko_policy::head::set_target;
-use piko_policy::{Failure, ResolvedEndpoint, Stop, authorize};
+use piko_policy::{Failure, PolicyState, ResolvedEndpoint, Stop, authorize, depart};
 use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
 use piko_wire::header_log::{HeaderLog, PasswordOwner};
@@ -126,8 +126,8 @@ fn follow_choice(
     gateway: &Gateway,
     chosen: &str,
     from: Option<&str>,
-    exchange: &Exchange,
-    ctx: &RequestContext,
+    exchange: &mut Exchange,
+    ctx: &mut RequestContext,
     pending: &mut Pending,
 ) -> Result<(), Failure> {
     let destination = find(gateway, chosen, ctx)?;
@@ -136,9 +136,25 @@ fn follow_choice(
         return Err(Failure::NotPermitted);
     }
     if checkpoints.accepts_choice(exchange, from, chosen) {
-        pending.destination = Some(destination);
+        move_to(destination, exchange, ctx.current.policy.as_deref_mut(), &mut ctx.current.edits, pending);
     }
     Ok(())
+}
+
+/// Gives the request the destination that a plugin has chosen or named as a fallback.
+pub(in crate::proxy) fn move_to(
+    destination: ResolvedEndpoint,
+    exchange: &mut Exchange,
+    policy: Option<&mut PolicyState>,
+    edits: &mut HeaderLog,
+    pending: &mut Pending,
+) {
+    if let Some(from) = &pending.destination
+        && depart(&pending.client.token, policy, from, &destination)
+    {
+        RequestHooks::new(exchange, edits).leave_credentials_behind(&destination.endpoint.to_smolstr());
+    }
+    pending.destination = Some(destination);
 }
 
 /// Whether the request may be served by the endpoint that it is at. If not, a router may still choose another.

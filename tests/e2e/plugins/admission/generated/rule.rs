@@ -29,6 +29,8 @@ pub(super) enum Rule {
 
     // A value of a policy, an auth service or a plugin reaches a party that it is not for.
     UnpermittedEndpointAddsValue,
+    /// A plugin takes a credential along from an endpoint that was merely open to the client, or is another tenant's.
+    LeftEndpointGivesKeyAway,
     ValueReachesOtherEndpoint,
     EarlierPluginGivesKeyAway,
     RetrierGivesKeyAway,
@@ -96,13 +98,14 @@ impl Rule {
                 | Rule::EarlierGrantPassedOn
                 | Rule::UnpermittedEndpointLeft
                 | Rule::UnpermittedEndpointAddsValue
+                | Rule::LeftEndpointGivesKeyAway
                 | Rule::IdentityLost
         )
     }
 }
 
 /// The rules that only some requests can break. Seeds take turns to search for a request that exercises each of them.
-pub(super) const TARGETS: [Rule; 33] = [
+pub(super) const TARGETS: [Rule; 34] = [
     Rule::PolicySkipped,
     Rule::PluginSkipped,
     Rule::TokenSkipped,
@@ -136,4 +139,5 @@ pub(super) const TARGETS: [Rule; 33] = [
     Rule::CopiedValueDisplaced,
     Rule::PrefixLost,
     Rule::IdentityLost,
+    Rule::LeftEndpointGivesKeyAway,
 ];

@@ -1,7 +1,7 @@
 //! The order of plugins, retries and fallbacks ("Order" and "Retries and fallbacks" in docs/reference/plugin-api.md).
 
 use super::authors::{Ending, History};
-use super::way::{Attempt, Author, Choice, Entry, Sender, Stop};
+use super::way::{Attempt, Author, Choice, Entry, Grant, Sender, Stop};
 use super::{Prediction, Step};
 use crate::plugins::admission::generated::config::{Config, DOWN, Endpoint, GONE, tenant_of};
 use crate::plugins::admission::generated::request::Request;
@@ -151,6 +151,11 @@ impl<'a> Model<'a> {
             choice.visit -= 1;
             self.attempt.choices.push(choice);
             return Ok(());
+        }
+        let leaves_tenant = tenant_of(current).is_some() && tenant_of(current) != tenant_of(target);
+        let was_merely_open = self.attempt.current().grant == Grant::Opened && !self.request.permits(current);
+        if leaves_tenant || was_merely_open && self.request.permits(target) {
+            self.attempt.left = self.attempt.way.len();
         }
         self.attempt.choices.push(choice);
         self.enter(target, Sender::Plugin)

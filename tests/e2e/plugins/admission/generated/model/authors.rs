@@ -1,6 +1,6 @@
 //! Whose edits count in an attempt ("Headers and secrets" in docs/reference/plugin-api.md).
 
-use super::way::{Attempt, Author, Entry, Grant, Visit};
+use super::way::{Attempt, Author, Choice, Entry, Grant, Visit};
 use crate::plugins::admission::generated::config::{Config, Endpoint};
 use crate::plugins::admission::generated::fields::{Action, PARAMETER, PREFIX};
 use crate::plugins::admission::generated::request::Request;
@@ -36,11 +36,17 @@ impl History<'_, '_> {
         if is_removal_by_plugin(entry) {
             return Effect::Applies;
         }
-        let effect = match (self.effect_of_token(entry), self.effect_of_attempts(entry)) {
+        // The removals of an endpoint that the token does not permit count too.
+        let of_token =
+            if entry.edit.action == Action::Remove { Effect::Applies } else { self.effect_of_token(entry) };
+        let effect = match (of_token, self.effect_of_attempts(entry)) {
             (Effect::Withheld(rule), _) | (_, Effect::Withheld(rule)) => Effect::Withheld(rule),
             (Effect::Applies, Effect::Applies) => Effect::Applies,
             _ => Effect::Unspecified,
         };
+        if effect == Effect::Applies && entry.edit.name == PARAMETER && self.has_strayed(entry.author) {
+            return Effect::Unspecified;
+        }
         // The manual gives no order for the entries of a way that returns to an endpoint.
         if effect == Effect::Applies
             && matches!(entry.author, Author::Policy(_))
@@ -67,8 +73,31 @@ impl History<'_, '_> {
         }
     }
 
-    /// An endpoint that the token does not permit adds nothing, and neither do the plugins that run only for it.
     fn effect_of_token(&self, entry: Entry) -> Effect {
+        match (self.effect_of_grants(entry), self.effect_of_departure(entry)) {
+            (Effect::Applies, effect) | (Effect::Unspecified, effect @ Effect::Withheld(_)) => effect,
+            (effect, _) => effect,
+        }
+    }
+
+    /// The credentials of an endpoint that was merely open to the client, or that is another tenant's, stay behind.
+    fn effect_of_departure(&self, entry: Entry) -> Effect {
+        let Attempt { way, left, choices, .. } = self.attempt;
+        let is_own = |choice: &&Choice| Author::Plugin(choice.plugin) == entry.author;
+        let has_chosen_left = choices.iter().filter(is_own).any(|choice| choice.visit < *left);
+        let matches_left = way[..*left].iter().any(|visit| self.matches(entry.author, visit.endpoint));
+        if !entry.edit.is_credential() || !matches_left && !has_chosen_left {
+            return Effect::Applies;
+        }
+        if self.visits_of(entry.author, self.attempt, *left).next().is_none() {
+            return Effect::Withheld(Rule::LeftEndpointGivesKeyAway);
+        }
+        let matches_rest = way[*left..].iter().all(|visit| self.matches(entry.author, visit.endpoint));
+        if matches_rest && !has_chosen_left { Effect::Applies } else { Effect::Unspecified }
+    }
+
+    /// An endpoint that the token does not permit adds nothing, and neither do the plugins that run only for it.
+    fn effect_of_grants(&self, entry: Entry) -> Effect {
         let grants = Vec::from_iter(self.visits_of(entry.author, self.attempt, 0).map(|visit| visit.grant));
         if !grants.contains(&Grant::Unpermitted) {
             return Effect::Applies;
@@ -121,7 +150,14 @@ impl History<'_, '_> {
             *ending == Ending::Sent && has_entry && !past.has_kept(entry.author)
         };
         let Some(at) = self.past.iter().rposition(has_added) else { return Effect::Unspecified };
-        History { past: &self.past[..at], attempt: &self.past[at].0, ..*self }.effect_of_attempts(entry)
+        History { past: &self.past[..at], attempt: &self.past[at].0, ..*self }.effect_for_service(entry)
+    }
+
+    /// Whether a later attempt has passed an endpoint that the author may be foreign to. A parameter is lost there.
+    fn has_strayed(&self, author: Author) -> bool {
+        let passed = &self.attempt.way[self.attempt.start.min(self.attempt.way.len() - 1)..];
+        let (_, earlier) = passed.split_last().unwrap();
+        !self.past.is_empty() && earlier.iter().any(|visit| !self.matches(author, visit.endpoint))
     }
 
     /// Whether the author's edits are certainly for the current endpoint.
@@ -167,10 +203,11 @@ impl History<'_, '_> {
         own.any(|choice| !choice.is_fallback && choice.visit + 1 == self.attempt.way.len())
     }
 
-    /// Whether the author's last choice is an endpoint that the token does not permit.
+    /// Whether the author's last `set-endpoint` has named an endpoint that the token does not permit.
     fn has_chosen_unpermitted(&self, author: Author) -> bool {
         let choices = &self.attempt.choices;
-        let last = choices.iter().rfind(|choice| Author::Plugin(choice.plugin) == author);
+        let last =
+            choices.iter().rfind(|choice| Author::Plugin(choice.plugin) == author && !choice.is_fallback);
         last.is_some_and(|choice| self.attempt.way[choice.visit].grant == Grant::Unpermitted)
     }
 

@@ -82,6 +82,8 @@ pub(super) struct Attempt<'a> {
     pub(super) kept_plugins: usize,
     /// The position on the way of the endpoint that this attempt began at.
     pub(super) start: usize,
+    /// The number of endpoints at the start of the way whose credentials stay behind.
+    pub(super) left: usize,
     /// The plugin whose retry this attempt is.
     pub(super) retrier: Option<usize>,
     pub(super) has_verified_password: bool,
