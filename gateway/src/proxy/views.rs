@@ -46,14 +46,11 @@ impl BorrowedHeaders {
 pub(super) fn apply_edits(gateway: &Gateway, session: &mut Session, ctx: &mut RequestContext) {
     edit_headers(session.req_header_mut(), |headers| {
         let client = std::mem::take(headers);
-        for name in client.keys().filter(|name| ctx.current.edits.is_imitation(name)) {
-            aliases::log_alias(name);
-        }
         if ctx.compression().is_some() && ctx.current.edits.has_edit_of(&ACCEPT_ENCODING) {
             let sent = client.get_all(ACCEPT_ENCODING).iter().map(|value| (ACCEPT_ENCODING, value.clone()));
             ctx.current.accept_encoding = Some(Box::new(sent.collect()));
         }
-        *headers = ctx.current.edits.view(client, Recipient::Service);
+        *headers = ctx.current.edits.view_and_report(client, Recipient::Service, aliases::log_alias);
         // A plugin may have made this a gRPC call, but cannot set a hop-by-hop header.
         if ctx.current.edits.has_edit_of(&CONTENT_TYPE) && grpc::content_type(headers).is_some() {
             headers.insert(TE, HeaderValue::from_static("trailers"));

@@ -91,9 +91,25 @@ struct Scope<'a> {
 
 impl HeaderLog {
     /// Turns the client's headers into those that the recipient gets.
-    pub fn view(&self, mut headers: HeaderMap, recipient: Recipient) -> HeaderMap {
+    pub fn view(&self, headers: HeaderMap, recipient: Recipient) -> HeaderMap {
+        self.view_and_report(headers, recipient, |_| {})
+    }
+
+    /// Like [`HeaderLog::view`], and reports each dropped header that is another spelling of one that a guard replaces.
+    pub fn view_and_report(
+        &self,
+        mut headers: HeaderMap,
+        recipient: Recipient,
+        report_imitation: fn(&HeaderName),
+    ) -> HeaderMap {
         let scope = Scope::new(self, recipient);
-        remove_if(&mut headers, |name| scope.hides_clients(name));
+        remove_if(&mut headers, |name| {
+            let is_hidden = scope.hides_clients(name);
+            if is_hidden && self.guarded_names().any(|guarded| is_alias(name, guarded)) {
+                report_imitation(name);
+            }
+            is_hidden
+        });
         scope.replay_plugins_and_node(0..scope.passed, &mut headers);
         scope.replay_auth_services(&mut headers);
         scope.replay_plugins_and_node(scope.passed..scope.entries.len(), &mut headers);
@@ -153,11 +169,6 @@ impl HeaderLog {
             PasswordOwner::Service if is_hidden && is_basic_auth(value) => Some(value),
             PasswordOwner::Service | PasswordOwner::Node => None,
         }
-    }
-
-    /// Whether a client's header is another spelling of one that a guard replaces. No service gets it.
-    pub fn is_imitation(&self, name: &HeaderName) -> bool {
-        self.guarded_names().any(|guarded| is_alias(name, guarded))
     }
 
     /// Whether the edit at this position has no effect, except that it still hides the client's value.
