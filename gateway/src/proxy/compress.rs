@@ -25,7 +25,7 @@ pub(crate) fn negotiate(
     let settings = ctx.compression().filter(|settings| may_vary(settings, response))?;
     add_vary(response, "accept-encoding");
     let coding = if allows_compression(&request.headers) {
-        choose(&settings.encodings, ctx.current.accept_encoding.as_deref().unwrap_or(&request.headers))
+        choose(&settings.encodings, ctx.current.negotiation_headers(&request.headers))
     } else {
         None
     };

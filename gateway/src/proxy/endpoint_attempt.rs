@@ -35,8 +35,8 @@ pub(super) struct EndpointAttempt {
     pub(super) listener: Option<EndpointKey>,
     /// The subject of the token, if that alone has admitted the request.
     pub(super) token_holder: Option<SmolStr>,
-    /// The client's `Accept-Encoding`, by which `compress` goes, if the service gets another.
-    pub(super) accept_encoding: Option<Box<HeaderMap>>,
+    /// The client's `Accept-Encoding` and `Content-Type`, if the service gets others.
+    pub(super) negotiation: Option<Box<HeaderMap>>,
     pub(super) affinity_key: Option<Key>,
     /// The `Set-Cookie` value for a client that had no affinity cookie.
     pub(super) affinity_cookie: Option<HeaderValue>,
@@ -58,6 +58,11 @@ impl EndpointAttempt {
     /// The name of its endpoint, which is empty until the attempt has one.
     pub(super) fn endpoint_name(&self) -> SmolStr {
         self.endpoint.as_ref().map(EndpointKey::to_smolstr).unwrap_or_default()
+    }
+
+    /// The headers that decide the form of the response, given those that the service gets.
+    pub(super) fn negotiation_headers<'a>(&'a self, for_service: &'a HeaderMap) -> &'a HeaderMap {
+        self.negotiation.as_deref().unwrap_or(for_service)
     }
 
     /// Ends a fallback that was denied with this status, and takes over what its guards have done for good.

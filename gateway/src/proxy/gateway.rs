@@ -155,7 +155,7 @@ impl Gateway {
         if let Some(state) = &ctx.current.policy {
             state.edit_response(&request.headers, &mut head)?;
         }
-        if grpc_error::convert(&mut head, &body, message, request) {
+        if grpc_error::convert(&mut head, &body, message, request, &ctx.current) {
             body.clear();
         }
         if let Some(encoder) = compress::negotiate(ctx, request, &mut head, body.is_empty(), &self.metrics) {

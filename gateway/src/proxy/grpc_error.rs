@@ -10,8 +10,11 @@ use piko_wire::failure::{self, BodyFields};
 use piko_wire::{grpc, headers};
 use pingora_http::{RequestHeader, ResponseHeader};
 
+use super::endpoint_attempt::EndpointAttempt;
+
 /// The bytes of a body that become its `grpc-message`. Encoding can triple them, and clients allow 8 KiB of metadata.
 const MAX_MESSAGE: usize = 1 << 10;
+const STATUS_HEADERS: HeaderValue = HeaderValue::from_static("grpc-status, grpc-message");
 
 /// The parts of a restored error that its head has no room for. It is an extension of the response.
 #[derive(Clone)]
@@ -41,7 +44,7 @@ pub(super) fn restore<B>(response: &mut Response<B>, request: &HeaderMap) {
     response.extensions_mut().insert(Restored { message: error.message, body });
 }
 
-/// Converts the head of an error if `request` is a gRPC call. Returns whether it did, so that the body must be dropped.
+/// Converts the head of an error if the client has sent a gRPC call. Returns whether it did, so that the body must be dropped.
 ///
 /// `message` is that of the node's or the agent's error. The text of `body` takes its place in any other response, and
 /// once a plugin has turned the error into another one.
@@ -50,8 +53,11 @@ pub(super) fn convert(
     body: &[u8],
     message: Option<&str>,
     request: &RequestHeader,
+    attempt: &EndpointAttempt,
 ) -> bool {
-    let Some(content_type) = grpc::content_type(&request.headers) else { return false };
+    // A plugin may have translated the request for its service, but the client reads only its own protocol.
+    let sent = attempt.negotiation_headers(&request.headers);
+    let Some(content_type) = grpc::content_type(sent) else { return false };
     let status = head.status;
     let has_code = head.headers.contains_key(headers::ERROR);
     let is_written_for_grpc = !has_code && grpc::content_type(&head.headers).is_some();
@@ -73,6 +79,10 @@ pub(super) fn convert(
     if request.version != Version::HTTP_2 {
         // gRPC-Web also works over HTTP/1.1, where a response without a length would seem to have a body.
         parts.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+    }
+    // A page's gRPC-Web client reads only the headers that CORS exposes.
+    if parts.headers.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN) {
+        parts.headers.append(header::ACCESS_CONTROL_EXPOSE_HEADERS, STATUS_HEADERS);
     }
     grpc::add_status(&mut parts.headers, content_type, grpc::Code::of(status), message);
     *head = parts.into();
@@ -119,7 +129,7 @@ mod tests {
         for (name, value) in fields {
             head.insert_header(*name, *value).unwrap();
         }
-        convert(&mut head, body, None, &request).then(|| head.headers.clone())
+        convert(&mut head, body, None, &request, &EndpointAttempt::default()).then(|| head.headers.clone())
     }
 
     #[test]

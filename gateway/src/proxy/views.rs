@@ -46,13 +46,13 @@ impl BorrowedHeaders {
 pub(super) fn apply_edits(gateway: &Gateway, session: &mut Session, ctx: &mut RequestContext) {
     edit_headers(session.req_header_mut(), |headers| {
         let client = std::mem::take(headers);
-        if ctx.compression().is_some() && ctx.current.edits.has_edit_of(&ACCEPT_ENCODING) {
-            let sent = client.get_all(ACCEPT_ENCODING).iter().map(|value| (ACCEPT_ENCODING, value.clone()));
-            ctx.current.accept_encoding = Some(Box::new(sent.collect()));
+        let has_new_type = ctx.current.edits.has_edit_of(&CONTENT_TYPE);
+        if has_new_type || ctx.compression().is_some() && ctx.current.edits.has_edit_of(&ACCEPT_ENCODING) {
+            ctx.current.negotiation = Some(Box::new(negotiation_headers(&client)));
         }
         *headers = ctx.current.edits.view_and_report(client, Recipient::Service, aliases::log_alias);
         // A plugin may have made this a gRPC call, but cannot set a hop-by-hop header.
-        if ctx.current.edits.has_edit_of(&CONTENT_TYPE) && grpc::content_type(headers).is_some() {
+        if has_new_type && grpc::content_type(headers).is_some() {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
     });
@@ -65,6 +65,17 @@ pub(super) fn apply_edits(gateway: &Gateway, session: &mut Session, ctx: &mut Re
     {
         plugins.set_headers(without_login_cookies(gateway, &session.req_header().headers));
     }
+}
+
+/// The headers that decide the form of the client's response.
+fn negotiation_headers(client: &HeaderMap) -> HeaderMap {
+    let mut kept = HeaderMap::new();
+    for name in [ACCEPT_ENCODING, CONTENT_TYPE] {
+        for value in client.get_all(&name) {
+            kept.append(&name, value.clone());
+        }
+    }
+    kept
 }
 
 /// Login cookies are for the node. Another node may still need them for a listener's policy, so the session keeps them.

@@ -85,7 +85,8 @@ async fn edit(
     // A service's own error reaches the client as the service has written it.
     if restored.is_some() || head.status != upstream_status {
         let message = restored.as_ref().map(|restored| restored.message.as_str());
-        if grpc_error::convert(head, body.chain().ready(), message, attempt.session.req_header()) {
+        let request = attempt.session.req_header();
+        if grpc_error::convert(head, body.chain().ready(), message, request, &attempt.ctx.current) {
             body = ResponseBody::complete(Bytes::new());
         }
     }

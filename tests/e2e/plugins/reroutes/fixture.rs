@@ -31,7 +31,10 @@ impl Fixture {
         let config = json!({
             "proxy": {
                 "access_log": { "level": "info" },
-                "endpoints": { "closed": { "access": { "allow_ips": ["192.0.2.1"] } } },
+                "endpoints": {
+                    "closed": { "access": { "allow_ips": ["192.0.2.1"] } },
+                    "down": { "cors": { "origins": ["https://app.example"], "expose": ["x-own"] } },
+                },
             },
             "plugins": [first, actor("last")],
         });

@@ -139,3 +139,27 @@ async fn a_service_cannot_pass_its_status_off_as_an_agents_error() {
     let response = call(node, GRPC, "forger", &[("x-first", "set-fallbacks up")]).await;
     assert_eq!(grpc_error(&response, GRPC), ["14", "", ""]);
 }
+
+#[tokio::test]
+async fn an_error_has_the_form_of_the_clients_own_protocol() {
+    let fixture = Fixture::start(json!({})).await;
+    let translate = ("x-first", "set-header content-type application/grpc");
+    for (endpoint, last, status) in [("up", "deny", 403), ("down", "allow", 502), ("missing", "allow", 502)] {
+        let headers = [translate, ("x-last", last)];
+        let response = call(&fixture.nodes[0], "application/json", endpoint, &headers).await;
+        assert_eq!((response.status, response.header("grpc-status")), (status, ""), "{endpoint}");
+        let response = call(&fixture.nodes[0], GRPC_WEB, endpoint, &headers).await;
+        assert_ne!(grpc_error(&response, GRPC_WEB)[0], "", "{endpoint}");
+    }
+}
+
+#[tokio::test]
+async fn a_page_can_read_the_status_of_an_error() {
+    let fixture = Fixture::start(json!({})).await;
+    for last in ["deny", "allow"] {
+        let headers = [("origin", "https://app.example"), ("x-last", last)];
+        let response = call(&fixture.nodes[0], GRPC_WEB, "down", &headers).await;
+        let exposed = Vec::from_iter(response.headers.get_all("access-control-expose-headers"));
+        assert_eq!(exposed, ["x-own", "grpc-status, grpc-message"], "{last}");
+    }
+}
