@@ -18,7 +18,7 @@ const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// The status message, percent-encoded (gRPC over HTTP/2, "Status-Message").
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// How long the client waits for the whole call.
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+pub const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Maximum digits in a `grpc-timeout` (gRPC over HTTP/2, "Timeout").
 const MAX_DIGITS: usize = 8;
 
@@ -178,6 +178,22 @@ pub fn deadline(headers: &HeaderMap) -> Option<Duration> {
     })
 }
 
+/// The part of a call's deadline that is left after `elapsed`. Returns `None` for a request that has no deadline.
+pub fn time_left(request: &HeaderMap, elapsed: Duration) -> Option<Duration> {
+    content_type(request)?;
+    Some(deadline(request)?.saturating_sub(elapsed))
+}
+
+/// Writes a `grpc-timeout` in the finest unit that fits, rounded down.
+pub fn timeout_value(timeout: Duration) -> HeaderValue {
+    let seconds = u128::from(timeout.as_secs());
+    let limit = 10_u128.pow(MAX_DIGITS as u32);
+    let units =
+        [(timeout.as_micros(), 'u'), (timeout.as_millis(), 'm'), (seconds, 'S'), (seconds / 3600, 'H')];
+    let (number, unit) = units.into_iter().find(|(number, _)| *number < limit).unwrap_or((limit - 1, 'H'));
+    HeaderValue::try_from(format!("{number}{unit}")).expect("digits and a letter are a valid value")
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
@@ -262,5 +278,15 @@ mod tests {
             assert_eq!(parse(invalid), None, "{invalid:?}");
         }
         assert_eq!(deadline(&HeaderMap::new()), None);
+    }
+
+    #[test]
+    fn a_timeout_is_written_with_at_most_eight_digits() {
+        for (milliseconds, expected) in
+            [(0, "0u"), (99_999, "99999000u"), (100_000, "100000m"), (100_000_000, "100000S")]
+        {
+            assert_eq!(timeout_value(Duration::from_millis(milliseconds)), expected);
+        }
+        assert_eq!(timeout_value(Duration::MAX), "99999999H");
     }
 }

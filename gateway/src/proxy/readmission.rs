@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -10,6 +11,7 @@ use piko_body::{BodyStream, metadata};
 use piko_plugin_host::{Restart, Retry, SavedAttempt};
 use piko_policy::{Failure, ListenerGuard, ResolvedEndpoint, Stop};
 use piko_wire::framing::Framing;
+use piko_wire::grpc;
 use piko_wire::header_log::{Author, Edit, PasswordOwner};
 use pingora_error::{Error, Result};
 use pingora_http::RequestHeader;
@@ -188,7 +190,7 @@ impl Forward<'_> {
     /// starts at its checkpoint's endpoint.
     ///
     /// # Errors
-    /// If it needs the body, and a part of that is gone.
+    /// If it needs the body, and a part of that is gone, or if the deadline of a gRPC call has passed.
     fn prepare(
         &mut self,
         restart: Restart<SavedRequest>,
@@ -197,6 +199,9 @@ impl Forward<'_> {
     ) -> Result<Next, Failure> {
         let Restart { mut exchange, mut edits, checkpoints, saved: checkpoint, .. } = restart;
         let saved = &checkpoint.request;
+        if grpc::time_left(&saved.request.headers, self.ctx.started.elapsed()) == Some(Duration::ZERO) {
+            return Err(Failure::Timeout);
+        }
         let mut policy = saved.policy.clone();
         let cookies = self.reroutes().last_response.cookies.clone();
         if let (Some(state), Some(abandoned)) = (&mut policy, &self.ctx.current.policy) {

@@ -13,8 +13,8 @@ use piko_policy::{
 };
 use piko_tunnel::boxed::boxed;
 use piko_wire::framing::Framing;
-use piko_wire::header_log::Recipient;
-use piko_wire::{Protocol, RouteId};
+use piko_wire::header_log::{Author, Edit, Recipient};
+use piko_wire::{Protocol, RouteId, grpc};
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
@@ -222,6 +222,12 @@ impl<'a> Admission<'a> {
         // The protocol is checked now, while the fallback can still be skipped.
         if ctx.current.checkpoints.is_fallback() && !ctx.head.is_udp_flow() {
             self.gateway.router.check_protocol(&RouteId::new(destination.listener(), ctx.head.protocol()))?;
+        }
+        // The client's deadline is for the whole call. A plugin or a policy may have set one for each attempt.
+        if let Some(left) = grpc::time_left(&self.session.req_header().headers, ctx.started.elapsed())
+            && !ctx.current.edits.has_edit_of(&grpc::TIMEOUT)
+        {
+            ctx.current.edits.record(Author::Node, Edit::Set(grpc::TIMEOUT, grpc::timeout_value(left)));
         }
         // Some servers respond to these with 411 if a retry has left them without a length.
         let expects_body =

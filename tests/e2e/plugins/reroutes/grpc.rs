@@ -6,7 +6,7 @@ use http::Request;
 use piko_test_support::client::{HttpResponse, send, send_h2};
 use piko_test_support::eventually;
 use piko_test_support::program::{Node, Program, agent};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -162,4 +162,24 @@ async fn a_page_can_read_the_status_of_an_error() {
         let exposed = Vec::from_iter(response.headers.get_all("access-control-expose-headers"));
         assert_eq!(exposed, ["x-own", "grpc-status, grpc-message"], "{last}");
     }
+}
+
+#[tokio::test]
+async fn a_fallback_gets_only_the_rest_of_the_deadline() {
+    let fixture = Fixture::start(json!({})).await;
+    let node = &fixture.nodes[0];
+    let response =
+        call(node, GRPC, "down", &[("x-first", "set-fallbacks up"), ("grpc-timeout", "90S")]).await;
+    let seen: Value = response.text().parse().unwrap();
+    let timeout = seen["headers"]["grpc-timeout"].as_str().unwrap();
+    assert!(timeout.strip_suffix('u').unwrap().parse::<u64>().unwrap() < 90_000_000, "{timeout}");
+
+    let request = Request::post("http://localhost/hold")
+        .header("content-type", GRPC)
+        .header("x-piko-endpoint", "up")
+        .header("x-first", "set-fallbacks up")
+        .header("grpc-timeout", "50m");
+    let response = send_h2(node.proxy, request.body(()).unwrap(), None).await.unwrap();
+    assert_eq!(grpc_error(&response, GRPC)[0], "4");
+    logged(node, " up=skipped:").await;
 }
