@@ -123,6 +123,7 @@ impl Identity {
             let separator = if joined.is_empty() { "" } else { "," };
             if joined.len() + separator.len() + group.len() > MAX_GROUPS_LEN
                 || group.contains(char::is_control)
+                || is_padded(&group)
             {
                 is_truncated = true;
             } else {
@@ -139,10 +140,19 @@ fn set_name(header: HeaderName, name: Option<&str>) -> Edit {
 
 /// Sets the header, or removes it if there is no text that a header can hold.
 fn set_text(header: HeaderName, text: Option<&str>) -> Edit {
-    match text.and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok()) {
-        Some(value) => Edit::Set(header, value),
-        None => Edit::Remove(header),
+    if let Some(text) = text
+        && !is_padded(text)
+        && let Ok(value) = HeaderValue::from_bytes(text.as_bytes())
+    {
+        return Edit::Set(header, value);
     }
+    Edit::Remove(header)
+}
+
+/// Whether the text starts or ends with a blank. An HTTP/1 service would read " admin" as "admin", and an HTTP/2 service
+/// may reject it (RFC 9113, section 8.2.1).
+fn is_padded(text: &str) -> bool {
+    text.trim_matches([' ', '\t']).len() != text.len()
 }
 
 /// Whether a service could take this header for an identity header.

@@ -151,3 +151,13 @@ async fn a_token_names_its_subject_only_where_it_has_admitted_the_request() {
         assert_eq!(line["user"].as_str().unwrap_or_default(), expected[1], "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_subject_that_a_service_would_take_for_another_is_not_named() {
+    let site = site(json!({}), &[]).await;
+    let token = bearer(json!({ "sub": " admin", "piko": { "endpoints": ["a"] } }));
+    let headers = [("x-piko-endpoint", "a"), ("authorization", token.as_str())];
+    let (_, events) = site.send(1, ("GET", "/"), &headers, b"").await;
+    let seen = ["x-piko-auth-method", "x-piko-auth-user"].map(|name| service(&events).header(name));
+    assert_eq!(seen, ["token", ""]);
+}
