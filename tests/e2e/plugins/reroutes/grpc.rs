@@ -171,7 +171,7 @@ async fn a_fallback_gets_only_the_rest_of_the_deadline() {
     let response =
         call(node, GRPC, "down", &[("x-first", "set-fallbacks up"), ("grpc-timeout", "90S")]).await;
     let seen: Value = response.text().parse().unwrap();
-    let timeout = seen["headers"]["grpc-timeout"].as_str().unwrap();
+    let timeout = seen["headers"]["grpc-timeout"][0].as_str().unwrap();
     assert!(timeout.strip_suffix('u').unwrap().parse::<u64>().unwrap() < 90_000_000, "{timeout}");
 
     let request = Request::post("http://localhost/hold")
