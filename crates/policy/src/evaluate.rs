@@ -129,6 +129,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let inherits = self.inherits(destination, origin, is_internal);
         let stays = self.stays_at(destination);
         for (_, visit) in &mut self.state.visits {
+            visit.was_public = visit.is_current && visit.is_public;
             visit.is_current = false;
         }
         let current: Vec<_> = entries.iter().map(|matched| self.visit(*matched, destination)).collect();

@@ -175,6 +175,8 @@ pub(crate) struct Visit {
     /// Routes that have forwarded the request. Each does so only once in an attempt, which rules out loops.
     pub(crate) routes_taken: Vec<TakenRoute>,
     pub(crate) is_public: bool,
+    /// It also matched the endpoint directly before the current one, and the request was public there.
+    pub(crate) was_public: bool,
     /// By a method that depends on neither the endpoint, the path nor the method.
     pub(crate) is_authenticated: bool,
 }

@@ -43,9 +43,10 @@ impl PolicyStep for MatchRoutes {
             Ok(route) => route.cloned(),
             Err(failure) => return Check::Ready(Err(failure.into())),
         };
-        // A public route that forwards within its own entry, as `strip_prefix` alone does, stays public.
+        // A public route that forwards within its own entry, as `strip_prefix` alone does, stays public. A request that has
+        // left the entry and returns must authenticate, because that route was meant for another service.
         let mut route = visit.route.as_ref();
-        if route.is_none() && cx.origin == Origin::Route && visit.is_exact {
+        if route.is_none() && cx.origin == Origin::Route && visit.is_exact && visit.was_public {
             route = visit.routes_taken.last().map(|taken| &taken.route);
         }
         visit.is_public = route.is_some_and(|route| route.public);

@@ -54,6 +54,20 @@ async fn a_router_does_not_lift_the_token_check() {
 }
 
 #[tokio::test]
+async fn a_public_route_to_another_endpoint_does_not_open_its_own_service() {
+    let office = json!({ "any_of": [{ "ips": ["10.8.0.0/16"] }] });
+    let endpoints = json!({
+        "a": { "access": office, "routes": [{ "path": "/hooks", "endpoint": "b", "public": true }] },
+        "c": { "routes": [{ "path": "/hooks", "endpoint": "a" }] },
+    });
+    let site = site(endpoints, &["b"]).await;
+    assert_eq!(send(&site, &["b", "c"], "/hooks", &[]).await.0, 200);
+    let (status, events) = send(&site, &["b", "c"], "/hooks", &[("x-p0", "set-endpoint c")]).await;
+    assert_eq!(status, 403);
+    assert!(events.iter().all(|event| event.party != Party::Service));
+}
+
+#[tokio::test]
 async fn an_endpoint_that_the_token_does_not_permit_adds_and_spends_nothing() {
     let limit = json!({ "requests": 1, "per": "1h", "by": "endpoint" });
     let policy = json!({ "rate_limit": limit, "headers": { "request": { "set": { "x-role": "of-a" } } } });
