@@ -249,6 +249,10 @@ impl<'a> Model<'a> {
     fn fall_back(&mut self) -> Result<(), Stop> {
         let target = self.untried_fallbacks[0];
         self.untried_fallbacks = &self.untried_fallbacks[1..];
+        // A retry stays within its tenant, and so do its fallbacks. The manual does not say how they are stopped.
+        if self.retries > 0 && tenant_of(target) != tenant_of(self.attempt.current().endpoint) {
+            return Err(Stop::Unspecified);
+        }
         let Checkpoint { plugin, attempt } = self.fallback.as_ref().unwrap();
         let choice = Choice { plugin: *plugin, visit: attempt.way.len(), is_fallback: true };
         self.restore(attempt.clone());

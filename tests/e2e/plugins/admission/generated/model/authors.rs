@@ -47,6 +47,14 @@ impl History<'_, '_> {
         if effect == Effect::Applies && entry.edit.name == PARAMETER && self.has_strayed(entry.author) {
             return Effect::Unspecified;
         }
+        // A fallback keeps the path, and so lacks a parameter that was withheld before its checkpoint.
+        if effect == Effect::Applies
+            && entry.edit.name == PARAMETER
+            && self.attempt.has_kept(entry.author)
+            && self.effect_when_added(entry) != Effect::Applies
+        {
+            return Effect::Unspecified;
+        }
         // The manual gives no order for the entries of a way that returns to an endpoint.
         if effect == Effect::Applies
             && matches!(entry.author, Author::Policy(_))
@@ -88,6 +96,9 @@ impl History<'_, '_> {
         let matches_left = way[..*left].iter().any(|visit| self.matches(entry.author, visit.endpoint));
         if !entry.edit.is_credential() || !matches_left && !has_chosen_left {
             return Effect::Applies;
+        }
+        if self.is_at_own_choice(entry.author) {
+            return Effect::Unspecified;
         }
         if self.visits_of(entry.author, self.attempt, *left).next().is_none() {
             return Effect::Withheld(Rule::LeftEndpointGivesKeyAway);
@@ -139,6 +150,10 @@ impl History<'_, '_> {
         if self.attempt.retrier.map(Author::Plugin) != Some(author) {
             return Effect::Withheld(Rule::ValueReachesOtherEndpoint);
         }
+        // The retry has undone the plugin's own choice, so only an endpoint that it matches makes it foreign.
+        if self.past.iter().all(|(past, _)| !self.matches(author, past.current().endpoint)) {
+            return Effect::Unspecified;
+        }
         // The plugin that retries is neither before nor after itself, so only the rule for credentials is certain.
         if edit.is_credential() { Effect::Withheld(Rule::RetrierGivesKeyAway) } else { Effect::Unspecified }
     }
@@ -153,11 +168,17 @@ impl History<'_, '_> {
         History { past: &self.past[..at], attempt: &self.past[at].0, ..*self }.effect_for_service(entry)
     }
 
-    /// Whether a later attempt has passed an endpoint that the author may be foreign to. A parameter is lost there.
+    /// Whether the attempt has passed an endpoint that the author may be foreign to. A parameter is lost there.
     fn has_strayed(&self, author: Author) -> bool {
-        let passed = &self.attempt.way[self.attempt.start.min(self.attempt.way.len() - 1)..];
+        let mut start = self.attempt.start.min(self.attempt.way.len() - 1);
+        // A retry passes its checkpoint's endpoint before its plugin chooses another.
+        if self.attempt.retrier.is_some_and(|retrier| self.attempt.has_routed(Author::Plugin(retrier))) {
+            start = start.saturating_sub(1);
+        }
+        let passed = &self.attempt.way[start..];
         let (_, earlier) = passed.split_last().unwrap();
-        !self.past.is_empty() && earlier.iter().any(|visit| !self.matches(author, visit.endpoint))
+        let has_foreign_authors = !self.past.is_empty() || self.attempt.has_been_unpermitted();
+        has_foreign_authors && earlier.iter().any(|visit| !self.matches(author, visit.endpoint))
     }
 
     /// Whether the author's edits are certainly for the current endpoint.
@@ -187,7 +208,7 @@ impl History<'_, '_> {
                 && self.visits_of(author, attempt, attempt.start).next().is_some()
         });
         let is_front = self.visits_of(author, self.attempt, 0).any(|visit| visit.is_front);
-        was_tried && !leads_here && !is_front
+        was_tried && !leads_here && !is_front && !self.is_at_own_choice(author)
     }
 
     fn matches(&self, author: Author, endpoint: Endpoint) -> bool {
@@ -201,6 +222,13 @@ impl History<'_, '_> {
     fn has_chosen_current(&self, author: Author) -> bool {
         let mut own = self.attempt.choices.iter().filter(|choice| Author::Plugin(choice.plugin) == author);
         own.any(|choice| !choice.is_fallback && choice.visit + 1 == self.attempt.way.len())
+    }
+
+    /// A plugin is never foreign to the endpoint that it has chosen, even if the way has left it and returned.
+    fn is_at_own_choice(&self, author: Author) -> bool {
+        let Attempt { way, choices, .. } = self.attempt;
+        let mut own = choices.iter().filter(|choice| Author::Plugin(choice.plugin) == author);
+        own.any(|choice| !choice.is_fallback && way[choice.visit].endpoint == self.attempt.current().endpoint)
     }
 
     /// Whether the author's last `set-endpoint` has named an endpoint that the token does not permit.
