@@ -10,9 +10,9 @@ use std::ops::Range;
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::{
-    Author, Change, Edit, Entry, Foreign, HeaderLog, PasswordOwner, Provenance, looks_like_credential,
-};
+use super::credential::looks_like_credential;
+use super::edit::Edit;
+use super::record::{Author, Change, Entry, Foreign, HeaderLog, PasswordOwner, Provenance};
 use crate::header_alias::is_same_header;
 use crate::headers::{FORWARDED_PREFIX, is_basic_auth, is_not_forwarded, is_set_by_node, remove_if};
 
