@@ -47,14 +47,6 @@ impl History<'_, '_> {
         if effect == Effect::Applies && entry.edit.name == PARAMETER && self.has_strayed(entry.author) {
             return Effect::Unspecified;
         }
-        // A fallback keeps the path, and so lacks a parameter that was withheld before its checkpoint.
-        if effect == Effect::Applies
-            && entry.edit.name == PARAMETER
-            && self.attempt.has_kept(entry.author)
-            && self.effect_when_added(entry) != Effect::Applies
-        {
-            return Effect::Unspecified;
-        }
         // The manual gives no order for the entries of a way that returns to an endpoint.
         if effect == Effect::Applies
             && matches!(entry.author, Author::Policy(_))
@@ -170,12 +162,10 @@ impl History<'_, '_> {
 
     /// Whether the attempt has passed an endpoint that the author may be foreign to. A parameter is lost there.
     fn has_strayed(&self, author: Author) -> bool {
-        let mut start = self.attempt.start.min(self.attempt.way.len() - 1);
-        // A retry passes its checkpoint's endpoint before its plugin chooses another.
-        if self.attempt.retrier.is_some_and(|retrier| self.attempt.has_routed(Author::Plugin(retrier))) {
-            start = start.saturating_sub(1);
-        }
-        let passed = &self.attempt.way[start..];
+        let way = &self.attempt.way;
+        let first_match = way.iter().position(|visit| self.matches(author, visit.endpoint));
+        let start = self.attempt.start.min(first_match.unwrap_or(usize::MAX)).min(way.len() - 1);
+        let passed = &way[start..];
         let (_, earlier) = passed.split_last().unwrap();
         let has_foreign_authors = !self.past.is_empty() || self.attempt.has_been_unpermitted();
         has_foreign_authors && earlier.iter().any(|visit| !self.matches(author, visit.endpoint))
