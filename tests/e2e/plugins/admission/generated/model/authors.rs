@@ -1,6 +1,6 @@
 //! Whose edits count in an attempt ("Headers and secrets" in docs/reference/plugin-api.md).
 
-use super::way::{Attempt, Author, Choice, Entry, Grant, Visit};
+use super::way::{Attempt, Author, Entry, Grant, Visit};
 use crate::plugins::admission::generated::config::{Config, Endpoint};
 use crate::plugins::admission::generated::fields::{Action, PARAMETER, PREFIX};
 use crate::plugins::admission::generated::request::Request;
@@ -82,9 +82,8 @@ impl History<'_, '_> {
 
     /// The credentials of an endpoint that was merely open to the client, or that is another tenant's, stay behind.
     fn effect_of_departure(&self, entry: Entry) -> Effect {
-        let Attempt { way, left, choices, .. } = self.attempt;
-        let is_own = |choice: &&Choice| Author::Plugin(choice.plugin) == entry.author;
-        let has_chosen_left = choices.iter().filter(is_own).any(|choice| choice.visit < *left);
+        let Attempt { way, left, .. } = self.attempt;
+        let has_chosen_left = self.attempt.choices_of(entry.author).any(|choice| choice.visit < *left);
         let matches_left = way[..*left].iter().any(|visit| self.matches(entry.author, visit.endpoint));
         if !entry.edit.is_credential() || !matches_left && !has_chosen_left {
             return Effect::Applies;
@@ -210,30 +209,26 @@ impl History<'_, '_> {
 
     /// Whether the author's own `set-endpoint` has named the current endpoint.
     fn has_chosen_current(&self, author: Author) -> bool {
-        let mut own = self.attempt.choices.iter().filter(|choice| Author::Plugin(choice.plugin) == author);
+        let mut own = self.attempt.choices_of(author);
         own.any(|choice| !choice.is_fallback && choice.visit + 1 == self.attempt.way.len())
     }
 
     /// A plugin is never foreign to the endpoint that it has chosen, even if the way has left it and returned.
     fn is_at_own_choice(&self, author: Author) -> bool {
-        let Attempt { way, choices, .. } = self.attempt;
-        let mut own = choices.iter().filter(|choice| Author::Plugin(choice.plugin) == author);
+        let way = &self.attempt.way;
+        let mut own = self.attempt.choices_of(author);
         own.any(|choice| !choice.is_fallback && way[choice.visit].endpoint == self.attempt.current().endpoint)
     }
 
     /// Whether the author's last `set-endpoint` has named an endpoint that the token does not permit.
     fn has_chosen_unpermitted(&self, author: Author) -> bool {
-        let choices = &self.attempt.choices;
-        let last =
-            choices.iter().rfind(|choice| Author::Plugin(choice.plugin) == author && !choice.is_fallback);
+        let last = self.attempt.choices_of(author).rfind(|choice| !choice.is_fallback);
         last.is_some_and(|choice| self.attempt.way[choice.visit].grant == Grant::Unpermitted)
     }
 
     /// The endpoints that the author matches or has chosen, from a position on the attempt's way.
     fn visits_of(&self, author: Author, attempt: &Attempt, from: usize) -> impl Iterator<Item = Visit> {
-        let has_chosen = move |at: usize| {
-            attempt.choices.iter().any(|choice| Author::Plugin(choice.plugin) == author && choice.visit == at)
-        };
+        let has_chosen = move |at: usize| attempt.choices_of(author).any(|choice| choice.visit == at);
         let visits = attempt.way.iter().enumerate().skip(from);
         visits
             .filter(move |(at, visit)| self.matches(author, visit.endpoint) || has_chosen(*at))

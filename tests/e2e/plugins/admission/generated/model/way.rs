@@ -116,8 +116,13 @@ impl<'a> Attempt<'a> {
         self.ran[..self.kept_plugins].iter().any(|plugin| Author::Plugin(*plugin) == author)
     }
 
+    /// The endpoints that the author has chosen or named as a fallback, in order.
+    pub(super) fn choices_of(&self, author: Author) -> impl DoubleEndedIterator<Item = &Choice> {
+        self.choices.iter().filter(move |choice| Author::Plugin(choice.plugin) == author)
+    }
+
     pub(super) fn has_routed(&self, author: Author) -> bool {
-        self.choices.iter().any(|choice| Author::Plugin(choice.plugin) == author && !choice.is_fallback)
+        self.choices_of(author).any(|choice| !choice.is_fallback)
     }
 
     /// Evaluates the policy of the endpoint, and those that its routes lead to.
