@@ -79,8 +79,12 @@ pub fn free_ports(count: u16) -> u16 {
     let begin = std::process::id().wrapping_mul(797);
     loop {
         let n = NEXT.fetch_add(count.into(), Ordering::SeqCst);
-        let first = FIRST + begin.wrapping_add(n) % (PORTS - u32::from(count));
-        let Ok(first) = u16::try_from(first) else { continue };
+        // All counts share one sequence, so that a range never overlaps the ports of another call.
+        let offset = begin.wrapping_add(n) % PORTS;
+        if offset + u32::from(count) > PORTS {
+            continue;
+        }
+        let Ok(first) = u16::try_from(FIRST + offset) else { continue };
         let free = |port: u16| {
             let addr = (Ipv4Addr::LOCALHOST, port);
             TcpListener::bind(addr).is_ok() && std::net::UdpSocket::bind(addr).is_ok()
