@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use piko_test_support::client::get;
 use piko_test_support::program::{Node, Program, run};
@@ -69,6 +70,10 @@ async fn trust_options_control_certificate_verification() {
     pki.self_signed("p521", "ec -pkeyopt ec_paramgen_curve:P-521", "");
     pki.bare("bare", "-signkey bare.key");
     pki.bare("expired", "-signkey expired.key -days 0");
+    // That certificate is still valid during the second in which it was made.
+    let second = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let made = second();
+    eventually("the certificate expires", || async { (second() > made).then_some(()) }).await;
     let root = |name: &str| json!({ "root_cas": pki.path(&format!("{name}.pem")) });
     let renamed = |name: &str, host: &str| json!({ "root_cas": root(name)["root_cas"], "server_name": host });
     let insecure = json!({ "insecure_skip_verify": true });
