@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::PluginConfig;
 use crate::cpu::clock::CallClock;
 use crate::cpu::threads;
+use crate::grants::coalesce::CallFlights;
 use crate::isolation::fairness::{Client, FairLimit, FairPermit};
 use crate::isolation::stalled::Buffers;
 use crate::limits::MAX_STORE_OPERATIONS;
@@ -63,6 +64,8 @@ pub(crate) struct Waits {
     permit: Option<Box<Permit>>,
     /// A backend or the store failed, which then likely explains an error from the hook.
     pub(crate) dependency_failed: bool,
+    /// It is boxed because most calls need none.
+    pub(crate) flights: Option<Box<CallFlights>>,
 }
 
 /// The permits of a running call.

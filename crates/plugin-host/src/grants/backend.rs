@@ -1,20 +1,18 @@
-//! One backend of a plugin: request validation, coalescing and metrics.
+//! One backend of a plugin: request validation and metrics.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, Response};
-use parking_lot::Mutex;
+use http::{HeaderMap, Method, Request};
 use percent_encoding::percent_decode_str;
 use piko_net::http_client::{HttpClient, HttpError, Limits};
 use piko_net::tls::LiveClientTls;
 use sha2::{Digest as _, Sha256};
-use tokio::sync::OnceCell;
 use tracing::warn;
 use url::Url;
 
+use super::coalesce::{Digest, Fetched};
 use super::config::BackendConfig;
 use crate::contract::bindings::api::fetch::{FetchError, FetchRequest};
 use crate::contract::head::Generation;
@@ -25,17 +23,11 @@ use crate::node::shared::Shared;
 /// Maximum size of the path and query that a plugin appends, in bytes.
 const MAX_PATH: usize = 8 << 10;
 
-type Fetched = Result<Arc<Response<Bytes>>, SendError>;
-/// Equal for requests that may share a response.
-type Digest = ([u8; 32], Option<Generation>);
-
 pub(crate) struct Backend {
     name: String,
     target: Target,
     timeout: Duration,
     shared: Arc<Shared>,
-    /// Coalesced requests in flight.
-    in_flight: Mutex<HashMap<Digest, Weak<Flight>>>,
 }
 
 enum Target {
@@ -45,16 +37,9 @@ enum Target {
 
 /// A validated request.
 pub(crate) struct Prepared {
-    request: Request<Bytes>,
+    pub(crate) request: Request<Bytes>,
     /// Set if identical requests may share a response.
-    digest: Option<Digest>,
-}
-
-/// A request that several calls wait for. If the call that sends it is canceled, another one takes over.
-struct Flight {
-    response: OnceCell<Fetched>,
-    backend: Arc<Backend>,
-    digest: Digest,
+    pub(crate) digest: Option<Digest>,
 }
 
 impl Backend {
@@ -76,7 +61,6 @@ impl Backend {
             target,
             timeout,
             shared: shared.clone(),
-            in_flight: Mutex::default(),
         })
     }
 
@@ -99,7 +83,7 @@ impl Backend {
         };
         let generation = generation.filter(|_| base.is_none());
         let digest =
-            fetch.coalesce.then(|| (digest(&method, &fetch.path, &headers, &fetch.body), generation));
+            fetch.coalesce.then(|| (digest(&self.name, &method, &fetch.path, &headers, &fetch.body), generation));
         let mut request = Request::new(fetch.body.into());
         if let Some(generation) = generation {
             request.extensions_mut().insert(generation);
@@ -108,32 +92,7 @@ impl Backend {
         Ok(Prepared { request, digest })
     }
 
-    /// Joins an identical request before the first poll, so a call that is counted as waiting gets its response.
-    pub(crate) fn send(self: Arc<Self>, prepared: Prepared) -> impl Future<Output = Fetched> {
-        let Prepared { request, digest } = prepared;
-        let flight = digest.map(|digest| self.flight(digest));
-        async move {
-            let Some(flight) = flight else { return self.exchange(request).await };
-            let exchange = || async {
-                let response = self.exchange(request).await;
-                // Later calls must not get this response, or steady traffic could keep it alive forever.
-                self.in_flight.lock().remove(&flight.digest);
-                response
-            };
-            flight.response.get_or_init(exchange).await.clone()
-        }
-    }
-
-    fn flight(self: &Arc<Self>, digest: Digest) -> Arc<Flight> {
-        let mut in_flight = self.in_flight.lock();
-        in_flight.get(&digest).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let flight = Arc::new(Flight { response: OnceCell::new(), backend: self.clone(), digest });
-            in_flight.insert(digest, Arc::downgrade(&flight));
-            flight
-        })
-    }
-
-    async fn exchange(&self, request: Request<Bytes>) -> Fetched {
+    pub(crate) async fn send(self: Arc<Self>, request: Request<Bytes>) -> Fetched {
         let started = Instant::now();
         let result = match &self.target {
             Target::Url(_, client) => client.send(request).await.map_err(|e| match e {
@@ -159,15 +118,6 @@ impl Backend {
             warn!(plugin = self.shared.name.as_str(), backend = self.name, %error, "backend request failed");
         }
         result.map(Arc::new)
-    }
-}
-
-impl Drop for Flight {
-    fn drop(&mut self) {
-        let mut in_flight = self.backend.in_flight.lock();
-        if in_flight.get(&self.digest).is_some_and(|flight| flight.strong_count() == 0) {
-            in_flight.remove(&self.digest);
-        }
     }
 }
 
@@ -197,9 +147,9 @@ fn join(base: Option<&Url>, suffix: &str) -> Option<String> {
     Some(uri)
 }
 
-fn digest(method: &Method, path: &str, headers: &HeaderMap, body: &[u8]) -> [u8; 32] {
+fn digest(backend: &str, method: &Method, path: &str, headers: &HeaderMap, body: &[u8]) -> [u8; 32] {
     let headers = headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
-    let parts = [method.as_str().as_bytes(), path.as_bytes(), body].into_iter().chain(headers);
+    let parts = [backend.as_bytes(), method.as_str().as_bytes(), path.as_bytes(), body].into_iter().chain(headers);
     let hash = |hasher: Sha256, part: &[u8]| hasher.chain_update(part.len().to_le_bytes()).chain_update(part);
     parts.fold(Sha256::new(), hash).finalize().into()
 }

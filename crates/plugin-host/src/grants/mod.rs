@@ -1,6 +1,7 @@
 //! Everything outside the sandbox that the operator has granted to one plugin: backends, secrets and files.
 
 pub(crate) mod backend;
+pub(crate) mod coalesce;
 pub(crate) mod config;
 
 use std::borrow::Cow;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 use backend::Backend;
 use bytes::Bytes;
+use coalesce::Flights;
 use config::SecretConfig;
 
 use crate::config::PluginConfig;
@@ -29,6 +31,7 @@ pub(crate) struct Grants {
     pub(crate) files: HashMap<String, Bytes>,
     /// Belongs to the version, so that a changed backend or secret leaves no stale results.
     pub(crate) cache: Memo,
+    pub(crate) flights: Arc<Flights>,
 }
 
 impl Grants {

@@ -9,6 +9,7 @@ use crate::contract::bindings::api::fetch::{self, FetchError, FetchRequest};
 use crate::contract::bindings::api::types::Response;
 use crate::contract::overlay::is_reserved;
 use crate::grants::backend::{Backend, Prepared};
+use crate::grants::coalesce::{CallFlights, Fetched, Joined};
 use crate::node::directory::SendError;
 
 impl State {
@@ -24,10 +25,26 @@ impl State {
         Ok((backend.clone(), backend.prepare(request, self.subject.read(|head| head.generation))?))
     }
 
+    /// Returns `None` if too many calls are waiting.
+    async fn wait_for_response(&mut self, backend: Arc<Backend>, prepared: Prepared) -> Option<Fetched> {
+        let limits = (&*self.wait_limits, &*self.shared);
+        let send = backend.send(prepared.request);
+        let Some(digest) = prepared.digest else {
+            return self.waits.wait(limits, &mut self.clock, send).await;
+        };
+        // The call joins before it waits, so that a call that is counted as waiting gets the shared response.
+        match self.waits.flights.get_or_insert_default().join(&self.grants.flights, digest) {
+            Joined::Arrived(response) => Some(Ok(response)),
+            Joined::InFlight(flight) => {
+                let response = async move { flight.response(send).await };
+                self.waits.wait(limits, &mut self.clock, response).await
+            }
+        }
+    }
+
     async fn fetch(&mut self, name: &str, request: FetchRequest) -> Result<Response, FetchError> {
         let (backend, request) = self.prepare(name, request)?;
-        let limits = (&*self.wait_limits, &*self.shared);
-        let result = self.waits.wait(limits, &mut self.clock, backend.send(request)).await;
+        let result = self.wait_for_response(backend, request).await;
         let is_healthy = matches!(&result, Some(Ok(response)) if !response.status().is_server_error());
         self.waits.dependency_failed |= !is_healthy;
         let response = result.ok_or_else(|| self.overloaded(name))?.map_err(|e| match e {
@@ -45,12 +62,17 @@ impl State {
     }
 
     fn fetch_detached(&mut self, name: &str, request: FetchRequest) -> Result<(), FetchError> {
-        let (backend, request) = self.prepare(name, request)?;
+        let (backend, Prepared { request, digest }) = self.prepare(name, request)?;
         let permit = self.wait_limits.detached.try_acquire(self.waits.client);
         let permit = permit.ok_or_else(|| self.overloaded(name))?;
+        let joined = digest.map(|digest| CallFlights::default().join(&self.grants.flights, digest));
         self.shared.env.spawn(async move {
             // The backend logs and counts failures.
-            let _ = backend.send(request).await;
+            let _ = match joined {
+                Some(Joined::InFlight(flight)) => flight.response(backend.send(request)).await,
+                Some(Joined::Arrived(response)) => Ok(response),
+                None => backend.send(request).await,
+            };
             drop(permit);
         });
         Ok(())

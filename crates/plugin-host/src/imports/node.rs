@@ -96,7 +96,14 @@ impl files::Host for State {
 
 impl cache::Host for State {
     fn get(&mut self, key: String) -> Option<Vec<u8>> {
-        Some(self.grants.cache.get(&key, self.shared.env.clock.monotonic())?.to_vec())
+        let lookup = || Some(self.grants.cache.get(&key, self.shared.env.clock.monotonic())?.to_vec());
+        let value = lookup();
+        if value.is_some() || self.grants.backends.is_empty() {
+            return value;
+        }
+        self.waits.flights.get_or_insert_default().record_miss(&self.grants.flights);
+        // Another call may have stored the value and ended before the miss was recorded.
+        lookup()
     }
 
     fn set(&mut self, key: String, value: Vec<u8>, ttl_ms: u64) {

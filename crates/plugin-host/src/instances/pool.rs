@@ -182,6 +182,7 @@ impl Pool {
     fn finish(&self, mut instance: Box<Instance>, has_succeeded: bool) -> Result<Subject, Failed> {
         let state = instance.store.data_mut();
         wasi::flush(state);
+        state.waits.flights = None;
         let mut subject = std::mem::take(&mut state.subject);
         if !state.clock.ran().is_zero() && !matches!(subject.hook, Some(Hook::Tick | Hook::Unload)) {
             let needed =
