@@ -41,6 +41,8 @@ pub use dynamic::CompiledDocument;
 pub use node::check::check_startup;
 pub use node::reload::is_reloadable;
 pub use node::{LocalAddrs, Node, StartError};
+#[doc(hidden)] // For `piko plugin test`.
+pub use piko_policy::record_plugin_identity;
 pub use piko_policy::{SimulatedRequest, Step, Verdict};
 pub use replicated::certificates::check_acme_directory;
 pub use runtime::workers::Workers;

@@ -1,24 +1,26 @@
 //! Plugin loading and reloading, and the cluster directory that plugins query.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use http::{Request, Response};
 use piko_plugin_host::{
-    Chain, Directory, Generation, Hook, Host, HostError, HostOptions, PluginConfig, PluginStatus,
-    ReloadCounts, SendError, When,
+    AuthMethods, Chain, Directory, Generation, Hook, Host, HostError, HostOptions, PluginConfig,
+    PluginStatus, ReloadCounts, SendError, UpstreamIds, When,
 };
 use piko_policy::PluginHooks;
 use piko_store::StoreHandle;
-use piko_wire::{EndpointKey, TenantId};
+use piko_wire::{EndpointKey, RouteId, TenantId};
 use prometheus::Registry;
 use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Table;
+use crate::route::preference::agent_id;
 use crate::route::{Router, subrequest};
 
 /// The plugins' view of the cluster. Initially empty, because plugins load before the cluster starts.
@@ -33,6 +35,25 @@ impl ClusterDirectory {
         let _ = self.router.set(Arc::downgrade(router));
         let _ = self.table.set(table);
     }
+
+    /// The listener that would serve an endpoint, which may be a wildcard, and its number of upstreams.
+    fn listener(&self, endpoint: &str) -> Option<(EndpointKey, u32)> {
+        let EndpointKey { tenant, endpoint } = endpoint.parse().ok()?;
+        let table = self.table.get()?;
+        let wildcards = endpoint.wildcards().filter_map(|wildcard| wildcard.parse().ok());
+        let names = std::iter::once(endpoint.clone()).chain(wildcards);
+        let mut keys = names.map(|endpoint| EndpointKey { tenant: tenant.clone(), endpoint });
+        keys.find_map(|key| {
+            let count = table.upstreams(&key);
+            (count > 0).then_some((key, count))
+        })
+    }
+}
+
+/// The sorted IDs of the agents that would take a new request on one of these routes.
+fn usable_ids(router: &Router, routes: &[RouteId]) -> Vec<String> {
+    let keys = BTreeSet::from_iter(routes.iter().flat_map(|route| router.usable_agents(route)));
+    keys.into_iter().map(|key| agent_id(key).into()).collect()
 }
 
 impl Directory for ClusterDirectory {
@@ -41,15 +62,23 @@ impl Directory for ClusterDirectory {
         found.iter().map(ToString::to_string).collect()
     }
 
-    /// Counts the endpoint's upstreams, falling back to the wildcard that would serve it.
     fn upstreams(&self, endpoint: &str) -> u32 {
-        let (Ok(EndpointKey { tenant, endpoint }), Some(table)) = (endpoint.parse(), self.table.get()) else {
-            return 0;
+        self.listener(endpoint).map_or(0, |(_, count)| count)
+    }
+
+    fn upstream_ids(&self, endpoint: &str) -> UpstreamIds {
+        let router = self.router.get().and_then(Weak::upgrade);
+        let (Some(router), Some((listener, _))) = (router, self.listener(endpoint)) else {
+            return UpstreamIds::Known(Vec::new());
         };
-        let wildcards = endpoint.wildcards().filter_map(|wildcard| wildcard.parse().ok());
-        let names = std::iter::once(endpoint.clone()).chain(wildcards);
-        let counts = names.map(|endpoint| table.upstreams(&EndpointKey { tenant: tenant.clone(), endpoint }));
-        counts.into_iter().find(|count| *count > 0).unwrap_or(0)
+        let routes = RouteId::all(&listener);
+        if routes.iter().all(|route| router.knows_usable_agents(route)) {
+            return UpstreamIds::Known(usable_ids(&router, &routes));
+        }
+        UpstreamIds::Queried(Box::pin(async move {
+            join_all(routes.iter().map(|route| router.learn_usable_agents(route))).await;
+            usable_ids(&router, &routes)
+        }))
     }
 
     fn endpoint(&self, tenant: Option<&str>, name: &str) -> Option<String> {
@@ -83,6 +112,11 @@ impl LiveChain {
     /// The current chain, or `None` if there are no plugins.
     pub(crate) fn current(&self) -> Option<Arc<Chain>> {
         self.0.as_ref().map(|chain| chain.load_full()).filter(|chain| !chain.is_empty())
+    }
+
+    /// Whether any plugin may read the client's token.
+    pub(crate) fn reads_token(&self) -> bool {
+        self.0.as_ref().is_some_and(|chain| chain.load().reads_token())
     }
 
     /// The hooks of the plugins that match an endpoint.
@@ -132,7 +166,12 @@ impl Plugins {
     ///
     /// # Errors
     /// Returns an error if any plugin fails to load. The current chain then stays in place.
-    pub(crate) async fn load(&self, plugins: &[PluginConfig], when: When) -> Result<ReloadCounts, HostError> {
+    pub(crate) async fn load(
+        &self,
+        plugins: &[PluginConfig],
+        methods: AuthMethods,
+        when: When,
+    ) -> Result<ReloadCounts, HostError> {
         let _guard = self.starting.lock().await;
         if self.host.get().is_none() {
             if plugins.is_empty() {
@@ -153,7 +192,7 @@ impl Plugins {
             self.started.notify_one();
         }
         match self.host.get() {
-            Some(host) => host.take(plugins, when).await,
+            Some(host) => host.take_with_methods(plugins, methods, when).await,
             None => Ok(ReloadCounts { loaded: 0, total: 0 }),
         }
     }

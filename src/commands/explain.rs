@@ -44,7 +44,7 @@ pub(crate) struct Args {
     /// The client's address. Without it, IP lists are skipped.
     #[arg(long, value_name = "IP")]
     client_ip: Option<String>,
-    /// Assume that the client passes this method: login, token, basic_auth, client_cert or forward_auth. Default: login
+    /// Assume that the client passes this method: login, token, basic_auth, client_cert, forward_auth or plugin. Default: login
     /// with --user or --claims, otherwise none.
     #[arg(long, value_name = "METHOD")]
     via: Option<String>,

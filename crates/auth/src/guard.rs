@@ -177,6 +177,11 @@ impl Guard {
     }
 }
 
+/// The token that [`Guard::admit`] verifies in a request with these headers.
+pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    bearer(headers).ok().map(|bearer| bearer.token)
+}
+
 /// Extracts the bearer token. `x-piko-authorization` takes precedence, which leaves `Authorization` to the service.
 fn bearer(headers: &HeaderMap) -> Result<Bearer<'_>, Denied> {
     let of = |name: HeaderName| headers.get(&name).map(|value| (value, name));

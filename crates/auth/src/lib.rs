@@ -31,7 +31,7 @@ pub use config::{AuthConfig, JwksConfig, KeyError};
 pub use denied::Denied;
 pub use endpoints::EndpointGrant;
 pub use former_keys::FormerKeys;
-pub use guard::Guard;
+pub use guard::{Guard, bearer_token};
 pub use id_token::{GOOGLE_ISSUERS, IdTokenError, IdTokenVerifier};
 pub use jwks::key_set::KeySetError;
 pub use jwks::{FetchError, FetchedKeys, Jwks};

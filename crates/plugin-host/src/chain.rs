@@ -20,6 +20,8 @@ pub struct Chain {
     pub(crate) plugins: Vec<Arc<Version>>,
     /// A plugin can retry or set fallbacks.
     pub(crate) may_reroute: bool,
+    /// A plugin lists `authenticate-replaces-request`.
+    pub(crate) has_waivers: bool,
 }
 
 /// The chain's decision on an agent's listener.
@@ -39,7 +41,33 @@ impl Chain {
     pub(crate) fn new(plugins: Vec<Arc<Version>>) -> Chain {
         let falls_back =
             |plugin: &Version| plugin.compiled().is_some_and(|compiled| compiled.imports_fallbacks);
-        Chain { may_reroute: plugins.iter().any(|plugin| plugin.may_retry || falls_back(plugin)), plugins }
+        Chain {
+            may_reroute: plugins.iter().any(|plugin| plugin.may_retry || falls_back(plugin)),
+            has_waivers: plugins.iter().any(|plugin| plugin.hooks.authenticate_replaces_request()),
+            plugins,
+        }
+    }
+
+    /// The plugin with this name, and its position.
+    pub(crate) fn find(&self, name: &str) -> Option<(usize, &Arc<Version>)> {
+        self.plugins.iter().enumerate().find(|(_, plugin)| plugin.config.name == name)
+    }
+
+    /// The hooks of the plugin with this name.
+    pub fn hooks_of(&self, name: &str) -> Option<Hooks> {
+        self.find(name).map(|(_, plugin)| plugin.hooks)
+    }
+
+    /// Whether the plugin with this name imports `set-upstream`.
+    pub fn may_set_upstream(&self, name: &str) -> bool {
+        self.find(name)
+            .and_then(|(_, plugin)| plugin.compiled())
+            .is_some_and(|compiled| compiled.imports_set_upstream)
+    }
+
+    /// Whether any plugin may read the client's token.
+    pub fn reads_token(&self) -> bool {
+        self.plugins.iter().any(|plugin| plugin.config.token)
     }
 
     /// Whether there are no plugins, so the caller can skip copying heads.

@@ -41,6 +41,10 @@ pub struct PluginConfig {
     /// Files that the plugin may read, by name. It is reloaded when one changes.
     #[serde(default)]
     pub files: BTreeMap<String, PathBuf>,
+    /// Let the plugin read the client's token, once `proxy.auth` has verified it. Other plugins and the service still do
+    /// not get it.
+    #[serde(default)]
+    pub token: bool,
     /// Maximum size of a body that is buffered for the plugin. A larger request gets 413, unless the plugin accepts
     /// its start.
     #[serde(default = "default_max_body")]
@@ -187,6 +191,7 @@ impl PluginConfig {
             backends: BTreeMap::new(),
             secrets: BTreeMap::new(),
             files: BTreeMap::new(),
+            token: false,
             max_body: default_max_body(),
             tick: default_tick(),
             max_waiting: default_max_waiting(),

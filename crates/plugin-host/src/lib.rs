@@ -42,17 +42,19 @@ pub use contract::overlay::LocalResponse as Answer;
 pub use contract::overlay::LocalResponse;
 pub use contract::released::Hook;
 pub use contract::request_state::RequestState;
+pub use contract::upstream::ChosenUpstream;
 pub use exchange::{
-    BodyError, Checkpoint, Checkpoints, Exchange, ForeignSecret, Outcome, ReadBody, RequestHooks, Response,
-    Restart, Retries, Retry, Rewrite, SavedAttempt,
+    Authentication, BodyError, Checkpoint, Checkpoints, Exchange, ForeignSecret, Outcome, ReadBody,
+    RequestHooks, Response, Restart, Retries, Retry, Rewrite, SavedAttempt,
 };
 pub use grants::config::{BackendConfig, SecretConfig};
+pub use host::auth_methods::AuthMethods;
 pub use host::status::PluginStatus;
 pub use host::{Host, HostError, HostOptions, ReloadCounts, When};
 pub use inspect::{ComponentInfo, default_cache, inspect};
 pub use load::builtin::{BUILTINS, Builtin, UnknownBuiltin};
 pub use load::component::LoadError;
-pub use node::directory::{Directory, SendError};
+pub use node::directory::{Directory, SendError, UpstreamIds};
 pub use node::time::Clock;
 pub use piko_body::BodyStream;
 pub use piko_wire::header_log::Edit;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use http::HeaderName;
 use piko_units::{fold_name, spellings};
 use smol_str::SmolStr;
 use tokio_util::sync::CancellationToken;
@@ -16,6 +17,7 @@ use crate::call::failure::{Failed, PluginError};
 use crate::call::subject::Subject;
 use crate::config::{OnError, PluginConfig};
 use crate::contract::bindings::api::types::Response;
+use crate::contract::head::RequestHead;
 use crate::contract::hooks::{Hook, Hooks};
 use crate::contract::overlay::LocalResponse;
 use crate::instances::exports::{Export, Exports};
@@ -24,7 +26,7 @@ use crate::instances::pool::Pool;
 use crate::load::cache::Cache;
 use crate::load::component::{self, CompiledPlugin, Contract, LoadError};
 use crate::load::engine::Runtime;
-use crate::load::source;
+use crate::load::{identity_headers, source};
 use crate::node::shared::{Cause, Shared};
 
 /// A plugin loaded from one file with one configuration.
@@ -37,6 +39,8 @@ pub(crate) struct Version {
     pub(crate) contract: Contract,
     /// It imports `retry`, and has a hook that may call it.
     pub(crate) may_retry: bool,
+    /// The headers that no client may set where `any_of` names the plugin, beyond its `copy_headers`.
+    pub(crate) identity_headers: Vec<HeaderName>,
     /// Whether its `on-tick` task has been started.
     pub(crate) is_ticking: AtomicBool,
     pub(crate) retired: CancellationToken,
@@ -73,7 +77,12 @@ impl Version {
             && [Hook::Response, Hook::ResponseBody, Hook::LocalResponse]
                 .into_iter()
                 .any(|hook| hooks.contains(hook));
-        Ok(Version { pool: Some(pool), hooks, contract, may_retry, ..Version::new(config, shared) })
+        let mut version = Version { hooks, contract, may_retry, ..Version::new(config, shared) };
+        if hooks.contains(Hook::Authenticate) {
+            version.identity_headers = identity_headers::of(&pool.factory.compiled.digest, &version.config);
+        }
+        version.pool = Some(pool);
+        Ok(version)
     }
 
     /// A placeholder for a plugin that is not loaded yet. It is assumed to have every hook that admits something, so
@@ -96,6 +105,7 @@ impl Version {
             hooks: Hooks::default(),
             contract: Contract::V1,
             may_retry: false,
+            identity_headers: Vec::new(),
             is_ticking: AtomicBool::new(false),
             retired: CancellationToken::new(),
             requests: TaskTracker::new(),
@@ -187,16 +197,16 @@ impl Version {
 
     /// Removes secrets from text that the plugin returned.
     pub(crate) fn redact(&self, text: &str) -> String {
-        self.pool.as_ref().map_or(text.into(), |pool| pool.factory.grants.redact(text)).into_owned()
+        self.pool.as_ref().map_or(text.into(), |pool| pool.factory.grants.redact(text, None)).into_owned()
     }
 
-    /// Whether the text contains one of the plugin's `secrets`.
-    pub(crate) fn has_secret(&self, text: &[u8]) -> bool {
-        if self.config.secrets.is_empty() {
+    /// Whether the text contains one of the plugin's `secrets`, or the token that it may read from this request.
+    pub(crate) fn has_secret(&self, text: &[u8], request: &RequestHead) -> bool {
+        if self.config.secrets.is_empty() && !self.config.token {
             return false;
         }
         let text = String::from_utf8_lossy(text);
-        self.redact(&text) != text
+        self.pool.as_ref().is_some_and(|pool| pool.factory.grants.redact(&text, Some(request)) != text)
     }
 
     /// Records a call's result and applies `on_error`. Returns `None` if the plugin failed and is skipped.

@@ -32,10 +32,12 @@ pub(crate) struct Effects {
     pub(crate) was_not_permitted: bool,
     /// An endpoint on the way has required the token, and the token permits it.
     pub(crate) is_admitted_by_token: bool,
-    /// An auth service has seen the query, and must see it again if it changes.
+    /// An auth service or a plugin has seen the query, and must see it again if it changes.
     pub(crate) depends_on_query: bool,
     /// The verified client, and the name of its method.
     pub(crate) identity: Option<(&'static str, Identity)>,
+    /// The plugins that the file's entries offer as one of several methods, each with an endpoint on the way.
+    pub(crate) alternatives: Vec<(SmolStr, SmolStr)>,
     /// The certificates and passwords that have admitted the request.
     pub(crate) file_credentials: Vec<Arc<FileCredential>>,
     /// The rate limits that have counted the request, each with the endpoint.

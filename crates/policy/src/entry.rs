@@ -19,6 +19,8 @@ pub(crate) struct Entry {
     /// Patterns for the endpoints that its routes lead to, folded.
     pub(crate) route_targets: Vec<String>,
     pub(crate) login_rules: Vec<LoginRuleConfig>,
+    /// Its `any_of` names a plugin.
+    pub(crate) has_plugin: bool,
     /// By position in [`STEPS`].
     steps: Box<[Option<Box<dyn PolicyStep>>]>,
     pub(crate) internal: Option<Rule>,
@@ -65,6 +67,7 @@ impl Entry {
             pattern: pattern.to_owned(),
             route_targets: targets.map(|target| fold_name(&target).into_owned()).collect(),
             login_rules: config.auth_methods().filter_map(|method| method.login.clone()).collect(),
+            has_plugin: config.auth_methods().any(|method| method.plugin.is_some()),
             steps,
             internal: config.internal.then(|| source.rule("internal", "hidden from clients".into())),
             compress: config.compress.as_ref().map(CompressConfig::settings),

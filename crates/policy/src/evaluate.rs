@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use http::HeaderValue;
+use http::header::AUTHORIZATION;
 use piko_units::fold_name;
 use piko_wire::EndpointKey;
 use piko_wire::header_log::{Author, Edit, HeaderLog};
-use piko_wire::headers::FORWARDED_PREFIX;
+use piko_wire::headers::{FORWARDED_PREFIX, is_basic_auth};
 use smol_str::ToSmolStr as _;
 
 use crate::auth::login;
+use crate::auth::plugin::AuthPlugins;
 use crate::auth::request::stripped_prefix;
 use crate::cors::is_preflight;
 use crate::endpoint::Matched;
@@ -33,6 +35,7 @@ pub struct Evaluation<'a, 'r> {
     state: &'a mut PolicyState,
     edits: &'a mut HeaderLog,
     pub(crate) assumed: Option<Assumed<'a>>,
+    plugins: Option<&'a mut dyn AuthPlugins>,
     follows_preflight: bool,
 }
 
@@ -44,7 +47,13 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         state: &'a mut PolicyState,
         edits: &'a mut HeaderLog,
     ) -> Self {
-        Evaluation { set, request, state, edits, assumed: None, follows_preflight: false }
+        Evaluation { set, request, state, edits, assumed: None, plugins: None, follows_preflight: false }
+    }
+
+    /// Lends the plugins that `any_of` may name. Without them, such a method is unavailable.
+    #[must_use]
+    pub fn with_plugins(self, plugins: &'a mut dyn AuthPlugins) -> Self {
+        Evaluation { plugins: Some(plugins), ..self }
     }
 
     /// Checks a request as the client sent it, and follows its routes. Returns where they lead.
@@ -136,6 +145,8 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         if origin != Origin::Client {
             self.state.mark_foreign_entries(self.edits);
         }
+        let hides_password =
+            entries.iter().any(|matched| matched.entry.has_plugin) && self.has_password(destination);
         let PolicyState { visits, effects, .. } = &mut *self.state;
         let mut cx = Context {
             request: self.request,
@@ -144,6 +155,8 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             effects,
             edits: self.edits,
             logins: self.set.logins.as_ref(),
+            plugins: self.plugins.as_mut().map(|plugins| &mut **plugins as _),
+            hides_password,
             decisions: &self.set.decisions,
             assumed: self.assumed,
             origin,
@@ -178,6 +191,13 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         Ok(current.iter().rev().find_map(|at| take_route(&mut visits[*at].1, &destination.endpoint)))
     }
 
+    /// Whether the client's `Authorization` is a password for the policy of this endpoint.
+    fn has_password(&self, destination: &ResolvedEndpoint) -> bool {
+        let authorization = self.request.head.headers.get(AUTHORIZATION);
+        authorization
+            .is_some_and(|value| is_basic_auth(value) && self.set.expects_password(destination, value))
+    }
+
     /// Whether the operator has let the previous endpoint's clients through to this one.
     fn inherits(&self, destination: &ResolvedEndpoint, origin: Origin, is_internal: bool) -> bool {
         let effects = &self.state.effects;
@@ -205,7 +225,10 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let known = visits.iter().position(|(known, _)| Arc::ptr_eq(known, entry));
         let at = known.unwrap_or(visits.len());
         if known.is_none() {
-            visits.push((entry.clone(), Visit { number: at, ..Visit::default() }));
+            visits.push((
+                entry.clone(),
+                Visit { number: at, is_dynamic: entry.is_dynamic, ..Visit::default() },
+            ));
         }
         let visit = &mut visits[at].1;
         // An entry's edits depend on whether it spells the endpoint exactly.
@@ -274,7 +297,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let claims = Claims::new();
         let mut request = PolicyRequest { head: &mut head, ..*self.request };
         let mut trial = Evaluation::new(self.set, &mut request, &mut state, &mut edits);
-        trial.assumed = Some(Assumed { via: None, claims: &claims });
+        trial.assumed = Some(Assumed { via: None, claims: &claims, passes_plugins: false });
         trial.follows_preflight = true;
         matches!(trial.follow(destination.clone(), Origin::Client).await, Err(Stop::Respond(_)))
     }

@@ -42,6 +42,7 @@ mod token_holder;
 mod webdav;
 
 pub use auth::file_credential::FileCredential;
+pub use auth::plugin::{AuthPlugins, PluginCall, PluginVerdict, record_plugin_identity};
 pub use auth::request::{is_identity_header, remove_identity};
 pub use authorize::authorize;
 pub use body::Body;

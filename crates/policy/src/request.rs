@@ -43,6 +43,8 @@ pub(crate) struct Assumed<'a> {
     /// The name of the method that accepts it. `None` is an anonymous client.
     pub(crate) via: Option<&'a str>,
     pub(crate) claims: &'a Claims,
+    /// Every plugin allows the client too, with the claims that its entry requires.
+    pub(crate) passes_plugins: bool,
 }
 
 /// The end of a request that is not forwarded.

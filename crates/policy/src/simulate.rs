@@ -27,7 +27,7 @@ use crate::set::PolicySet;
 use crate::state::PolicyState;
 
 /// The methods that [`SimulatedRequest::via`] can name.
-const METHODS: [&str; 5] = ["login", "token", "basic_auth", "client_cert", "forward_auth"];
+const METHODS: [&str; 6] = ["login", "token", "basic_auth", "client_cert", "forward_auth", "plugin"];
 
 /// A request to evaluate. Credentials are assumed to be valid, and rate limits are not consumed.
 #[derive(Debug, Clone, Default)]
@@ -107,6 +107,8 @@ pub struct Simulated {
     pub destination: Option<ResolvedEndpoint>,
     /// The endpoints that routes led away from.
     pub via: Vec<SmolStr>,
+    /// The plugins that `any_of` offers as one of its methods, each with an endpoint on the way.
+    pub plugin_methods: Vec<(SmolStr, SmolStr)>,
     /// The address that the client names behind the endpoint.
     pub addr: Option<DestinationAddr>,
     /// The node's error, unless the request is allowed or a policy responds to it.
@@ -125,10 +127,12 @@ impl Simulation<'_> {
         self.simulate(None, endpoint, request)
     }
 
-    /// Whether a client would be admitted at the public port of an endpoint. An auth service is assumed to allow it.
+    /// Whether a client would be admitted at the public port of an endpoint. An auth service or a plugin is assumed to allow
+    /// it.
     pub fn allows_public(&self, endpoint: &EndpointKey, client: IpAddr) -> bool {
-        let (client_ip, via) = (Some(client.to_canonical()), Some("forward_auth".into()));
-        let request = SimulatedRequest { client_ip, via, ..SimulatedRequest::default() };
+        let client_ip = Some(client.to_canonical());
+        let request =
+            SimulatedRequest { client_ip, via: Some("forward_auth".into()), ..SimulatedRequest::default() };
         self.simulate(Some(endpoint), None, &request).is_ok_and(|simulated| simulated.verdict.allowed)
     }
 
@@ -211,7 +215,8 @@ impl Simulation<'_> {
                 let mut policy_request = self.request(&mut head, host, protocol, &token, &client);
                 let mut edits = HeaderLog::default();
                 let mut evaluation = Evaluation::new(self.set, &mut policy_request, &mut state, &mut edits);
-                evaluation.assumed = Some(Assumed { via, claims: &request.claims });
+                evaluation.assumed =
+                    Some(Assumed { via, claims: &request.claims, passes_plugins: port.is_some() });
                 destination = evaluation.start(destination).now_or_never().ok_or(Failure::Internal)??;
             }
             let found = destination.ok_or(Failure::MissingEndpoint)?;
@@ -221,6 +226,7 @@ impl Simulation<'_> {
         });
         let failure = if let Err(Stop::Fail(failure)) = result { Some(failure) } else { None };
         let via = state.via().to_vec();
+        let plugin_methods = std::mem::take(&mut state.effects.alternatives);
         let verdict = verdict(&result, &head, state);
         let (takes_token, destination) = (public.is_none(), result.ok());
         Ok(Simulated {
@@ -231,6 +237,7 @@ impl Simulation<'_> {
             requested,
             destination,
             via,
+            plugin_methods,
             addr,
             failure,
             verdict,

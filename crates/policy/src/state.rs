@@ -43,6 +43,11 @@ impl PolicyState {
         &self.effects.file_credentials
     }
 
+    /// Whether the `any_of` of this endpoint on the way offers the plugin as one method, so that it is not required there.
+    pub fn offers_plugin(&self, plugin: &str, endpoint: &str) -> bool {
+        self.effects.alternatives.iter().any(|(offered, at)| offered == plugin && at == endpoint)
+    }
+
     /// The endpoints that routes led away from.
     pub fn via(&self) -> &[SmolStr] {
         &self.effects.via

@@ -17,6 +17,7 @@ use prometheus::IntCounterVec;
 
 use crate::auth::file_credential::Proof;
 use crate::auth::method::Loaded;
+use crate::auth::plugin::AuthPlugins;
 use crate::body::Body;
 use crate::config::EndpointConfig;
 use crate::cors::Cors;
@@ -133,6 +134,10 @@ pub(crate) struct Context<'a> {
     pub(crate) effects: &'a mut Effects,
     pub(crate) edits: &'a mut HeaderLog,
     pub(crate) logins: Option<&'a Logins>,
+    /// It is `None` in a simulation.
+    pub(crate) plugins: Option<&'a mut dyn AuthPlugins>,
+    /// An entry names a plugin, and the client's `Authorization` is a password for one of this endpoint's entries.
+    pub(crate) hides_password: bool,
     pub(crate) decisions: &'a IntCounterVec,
     /// Set in a simulation, in which a step does no I/O and consumes no quota.
     pub(crate) assumed: Option<Assumed<'a>>,
@@ -160,6 +165,8 @@ pub(crate) struct Visit {
     pub(crate) number: usize,
     /// The entry spells the endpoint's name exactly. Otherwise it may restrict the request, but must grant nothing.
     pub(crate) is_exact: bool,
+    /// The entry is from a dynamic source, so it cannot open what the file closes.
+    pub(crate) is_dynamic: bool,
     /// The entry may take the place of the token that the endpoint's tenant requires.
     pub(crate) replaces_token: bool,
     /// The endpoints at which the entry has applied, as limits count them. The last is the latest.

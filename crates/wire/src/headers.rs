@@ -41,7 +41,8 @@ pub const SENT: HeaderName = HeaderName::from_static("x-piko-sent");
 
 /// Node to node: the node to relay this stream to. Without it, the receiving node uses one of its own agents.
 pub const THROUGH: HeaderName = HeaderName::from_static("x-piko-through");
-/// Node to node: the hash of the client's affinity key. The receiving node picks the agent that the hash maps to.
+/// Node to node: the hash of the client's affinity key. The receiving node picks the agent that the hash maps to. Further
+/// values name the agents that the request prefers, requires or avoids.
 pub const AFFINITY: HeaderName = HeaderName::from_static("x-piko-affinity");
 /// Node to node: no other candidate remains, so use an ejected upstream rather than refuse the request.
 pub const FINAL_ATTEMPT: HeaderName = HeaderName::from_static("x-piko-last-try");

@@ -16,6 +16,7 @@ mod hosts;
 mod ineffective;
 mod limits;
 mod metrics;
+pub(crate) mod plugin_methods;
 mod ports;
 mod proxy;
 mod public_ports;
@@ -28,7 +29,7 @@ pub(crate) mod weakened;
 
 use std::path::{Path, PathBuf};
 
-use piko_plugin_host::PluginConfig;
+use piko_plugin_host::{AuthMethods, PluginConfig};
 use piko_store::StoreConfig;
 use piko_telemetry::log::LogConfig;
 use piko_telemetry::traces::TracesConfig;
@@ -55,8 +56,8 @@ pub use piko_login::{LoginConfig, LogoutMode, ProviderKind};
 pub use piko_policy::config::{
     AccessConfig, Affinity, AffinityConfig, AuthMethodConfig, BasicAuthConfig, ClaimValue, ClaimsConfig,
     ClientCertConfig, CorsConfig, EndpointConfig, EndpointProtocol, ForwardAuthConfig, HeaderEditsConfig,
-    HeadersConfig, LoginRuleConfig, RateLimitConfig, RateLimitKey, RespondConfig, RouteConfig, TlsMode,
-    TokenRuleConfig,
+    HeadersConfig, LoginRuleConfig, PluginRuleConfig, RateLimitConfig, RateLimitKey, RespondConfig,
+    RouteConfig, TlsMode, TokenRuleConfig,
 };
 pub use piko_policy::normal_domain;
 pub use ports::{AdminConfig, NodeTlsConfig, PeerConfig, RebalanceConfig, TenantConfig, UpstreamConfig};
@@ -139,6 +140,12 @@ impl Config {
         let has_shared_keys = self.upstream.auth.is_enabled() && self.proxy.auth.is_enabled();
         let declared = self.proxy.tenants.keys().chain(self.upstream.tenants.iter().map(|tenant| &tenant.id));
         (!has_shared_keys && !self.dynamic.is_enabled()).then(|| declared.map(String::as_str).collect())
+    }
+
+    /// The plugins that `any_of` names, for the check of their hooks when they load.
+    #[doc(hidden)]
+    pub fn plugin_methods(&self) -> AuthMethods {
+        plugin_methods::in_file(&self.proxy, self.dynamic.is_enabled())
     }
 
     /// What it exposes to people who may not belong there.
@@ -243,6 +250,7 @@ impl ConfigSpec for Config {
         self.traces.validate()?;
         PluginConfig::validate(&self.plugins)?;
         ineffective::check_plugin_patterns(&self.plugins)?;
+        plugin_methods::check_file(&self.proxy, &self.plugins)?;
         self.store.validate()?;
         self.dynamic.validate()?;
         self.events.validate("events")?;

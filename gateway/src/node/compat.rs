@@ -26,7 +26,8 @@ impl Node {
     #[deprecated(note = "use `Node::reload`, which applies every reloadable setting")]
     pub async fn reload_plugins(&self, plugins: &[PluginConfig]) -> Result<ReloadCounts, HostError> {
         let compiler = self.reloader.compiler.lock().await;
-        let counts = compiler.plugins.load(plugins, When::Reload).await?;
+        let methods = self.admin.snapshot.load().overlay.file().plugin_methods();
+        let counts = compiler.plugins.load(plugins, methods, When::Reload).await?;
         let running = self.admin.snapshot.load_full();
         self.reloader
             .switch(Snapshot { plugins: compiler.plugins.live(), ..Snapshot::clone(&running) }, &running);

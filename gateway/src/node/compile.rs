@@ -40,8 +40,8 @@ impl Compiler {
         let policies = Arc::new(policies.map_err(setting)?);
         let pages = Arc::new(Pages::load(proxy.error_pages.dir.as_deref())?);
         let trusted_proxies = TrustedProxies::parse(&proxy.trusted_proxies).map_err(setting)?;
-        let counts =
-            self.plugins.load(&config.plugins, previous.map_or(When::Start, |_| When::Reload)).await?;
+        let when = if previous.is_some() { When::Reload } else { When::Start };
+        let counts = self.plugins.load(&config.plugins, overlay.file().plugin_methods(), when).await?;
         self.reservations.reload(overlay.hosts.clone());
         log_warnings(&overlay.warnings(overlay.keys()));
         let snapshot = Snapshot {

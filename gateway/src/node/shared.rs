@@ -22,6 +22,7 @@ use crate::plugins::Plugins;
 use crate::proxy::worker;
 use crate::replicated::reservations::Reservations;
 use crate::replicated::revocation::Revocations;
+use crate::route::roster::Rosters;
 use crate::route::target::Targets;
 use crate::route::{Links, Registry, Router};
 use crate::runtime::phase::Phase;
@@ -50,7 +51,8 @@ impl Routing {
         let registry = Registry::new(table.clone(), (&config.health).into(), ejections);
         let links = Links::new(table.clone());
         let grace = config.proxy.endpoint_grace.into();
-        let router = Arc::new(Router::new(registry.clone(), table.clone(), links.clone(), grace));
+        let rosters = Rosters::new(crate::peer::roster::fetcher(links.clone()));
+        let router = Arc::new(Router::new(registry.clone(), table.clone(), links.clone(), rosters, grace));
         if !config.proxy.tenants.is_empty() || !config.upstream.tenants.is_empty() {
             router.tenancy.enable();
         }

@@ -69,12 +69,12 @@ impl RelayAttempt<'_> {
     pub(super) fn can_retry_locally(&self) -> bool {
         self.bodiless
             && self.attempts.count < MAX_ATTEMPTS
-            && self.router.alternatives(self.route, &self.attempts.excluded).local
+            && self.router.alternatives(self.route, self.attempts).local
     }
 
     /// Whether any other agent could, here or on another node.
     pub(super) fn has_alternative(&self) -> bool {
-        self.can_retry_locally() || self.router.alternatives(self.route, &self.attempts.excluded).remote
+        self.can_retry_locally() || self.router.alternatives(self.route, self.attempts).remote
     }
 
     /// Names the responding agent for the other node's access log, and reports whether it checks a password. On a detour,
@@ -130,7 +130,7 @@ impl RelayAttempt<'_> {
     /// Completes when the tunnel is unresponsive and the request can move.
     async fn fail_over(&self) -> Stop {
         let can_move = || {
-            let alternatives = self.router.alternatives(self.route, &self.attempts.excluded);
+            let alternatives = self.router.alternatives(self.route, self.attempts);
             self.may_retry && (alternatives.local || alternatives.remote)
         };
         self.transport.unresponsive(self.repeatable, can_move).await;

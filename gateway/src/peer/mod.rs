@@ -17,6 +17,7 @@ pub(crate) mod readiness;
 pub(crate) mod refresh;
 mod relay;
 pub(crate) mod rendezvous;
+pub(crate) mod roster;
 mod serve;
 pub(crate) mod sync;
 mod trust;

@@ -27,7 +27,7 @@ use crate::route::transport::{RequestSender, ResponseHead, StreamError, StreamEr
 use crate::route::{Links, Target};
 
 /// The timeout for the complete response.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for a link. A node that has just joined is linked within milliseconds.
 const LINK_WAIT: Duration = Duration::from_secs(1);
 /// The maximum response size. The metrics and status of a busy node are far smaller.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
-use http::{HeaderMap, Method, Request, request};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, request};
 use piko_cluster::Hop;
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT, Traces};
 use piko_tunnel::Windows;
@@ -27,6 +27,7 @@ use super::last_hop::{self, LastHop};
 use super::pump::pump;
 use crate::route::affinity::Key;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
+use crate::route::preference::AgentPreference;
 use crate::route::retry::{FailurePoint, RetryFacts};
 use crate::route::transport::{RequestSender, StreamError, Transport};
 use crate::route::{Criteria, InFlight, RemoteRetry, Router, fits_retry_buffer};
@@ -78,8 +79,8 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         return respond.send_reset(Reason::PROTOCOL_ERROR);
     };
     // The agent has no use for the affinity key. Nodes of earlier releases send only the NTLM connection.
-    let affinity = head.headers.remove(headers::AFFINITY);
-    let key = affinity.as_ref().and_then(Key::read);
+    let affinity = take_all(&mut head.headers, headers::AFFINITY);
+    let key = affinity.first().and_then(Key::read);
     let key = key.or_else(|| head.headers.get(headers::CLIENT).map(|name| Key::of(name.as_bytes())));
     let bodiless = body.is_end_stream() || wants_byte_stream(&head);
     let may_pass_on = !bodiless
@@ -98,7 +99,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         remote_retry: RemoteRetry::take(&mut head.headers, bodiless),
         head: Some(head),
         body: Some(body),
-        attempts: Attempts::default(),
+        attempts: Attempts::with_preference(AgentPreference::read(&affinity)),
         generation: router.owners.generation(),
     };
     let Err(Some(mut reason)) = dispatch(&mut relay).await else { return };
@@ -108,8 +109,8 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         && !router.owners.has_changed(&endpoint, relay.generation)
         && let Some((node, mut head)) = router.moved_to(route).zip(relay.head.take())
     {
-        head.headers.insert(headers::FINAL_ATTEMPT, http::HeaderValue::from_static(PASSED_ON));
-        head.headers.extend(affinity.map(|key| (headers::AFFINITY, key)));
+        head.headers.insert(headers::FINAL_ATTEMPT, HeaderValue::from_static(PASSED_ON));
+        head.headers.extend(affinity.into_iter().map(|value| (headers::AFFINITY, value)));
         match Box::pin(detour(router, &node, route, (head, &mut relay.body), relay.respond, windows)).await {
             Ok(()) => return,
             Err(last) => reason = last,
@@ -141,6 +142,7 @@ impl Dispatch for Relay<'_> {
             excluded: &self.attempts.excluded,
             repeatable: self.repeatable,
             key: self.key,
+            preference: self.attempts.preference.as_deref(),
             generation: self.generation,
         };
         let selected = tokio::select! {
@@ -247,6 +249,15 @@ pub(super) fn start_span(request: &mut Request<Receiver>, traces: &Traces) -> Op
     let endpoint = EndpointKey::of_stream(request.headers());
     span.set("piko.endpoint", endpoint.as_ref().map(EndpointKey::to_smolstr));
     Some(span)
+}
+
+/// Removes a header, and returns its values.
+fn take_all(headers: &mut HeaderMap, name: HeaderName) -> Vec<HeaderValue> {
+    let values = Vec::from_iter(headers.get_all(&name).iter().cloned());
+    if !values.is_empty() {
+        headers.remove(name);
+    }
+    values
 }
 
 /// Parses and removes the detour header, so that the next node either serves the stream locally or refuses it. Returns

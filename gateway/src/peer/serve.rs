@@ -25,6 +25,7 @@ use super::last_hop::LastHop;
 use super::query;
 use super::query::QueryHandler;
 use super::relay::{relay, start_span};
+use super::roster;
 use super::trust::PeerCas;
 use super::worker_balance::WorkerBalancer;
 use crate::cluster::trust::LinkAuth;
@@ -213,6 +214,11 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
                 shared
                     .tasks
                     .spawn(shared.abort.clone().run_until_cancelled_owned((shared.resume_handler)(incoming)));
+            }
+            Some(Ok(incoming)) if query::query_path(&incoming.request) == Some(roster::PATH) => {
+                let router = shared.router.clone();
+                let serve = async move { roster::serve(incoming, &router).await };
+                shared.tasks.spawn(shared.abort.clone().run_until_cancelled_owned(serve));
             }
             Some(Ok(incoming)) if query::query_path(&incoming.request).is_some() => {
                 let (query_handler, abort) = (shared.query_handler.clone(), shared.abort.clone());

@@ -6,12 +6,15 @@ use http::HeaderValue;
 use piko_auth::Claims;
 use piko_body::BodyStream;
 use piko_policy::{AsSent, ResolvedEndpoint, Token};
+use piko_units::Secret;
 use piko_wire::{EndpointKey, RouteId, TenantId};
 
 /// What the client has presented and asked for, which is the same for every attempt.
 #[derive(Clone)]
 pub(super) struct Identified {
     pub(super) token: Token,
+    /// The text of the verified token, if a plugin may read it.
+    pub(super) bearer: Option<Box<Secret>>,
     pub(super) as_sent: AsSent,
     /// The endpoint of a TCP connection before the plugins.
     pub(super) dialed: Option<EndpointKey>,

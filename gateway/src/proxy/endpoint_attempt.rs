@@ -14,6 +14,8 @@ use crate::metrics::EndpointRequest;
 use crate::route::affinity::Key;
 use crate::route::dispatch::Attempts;
 use crate::route::limiter::Permit;
+use crate::route::preference::ChosenAgent;
+use crate::route::target::agent_key;
 
 /// The state of an attempt, from its admission to its response. Fields are grouped by the phase that sets them.
 #[derive(Default)]
@@ -29,6 +31,8 @@ pub(super) struct EndpointAttempt {
     pub(super) plugin: Option<SmolStr>,
     /// The endpoint that plugins are shown for a request that was rejected before it had one.
     pub(super) requested: Option<SmolStr>,
+    /// The agent that a plugin has chosen.
+    pub(super) chosen_agent: Option<ChosenAgent>,
 
     /// The endpoint and its listener, for logs and metrics.
     pub(super) endpoint: Option<EndpointKey>,
@@ -58,6 +62,12 @@ impl EndpointAttempt {
     /// The name of its endpoint, which is empty until the attempt has one.
     pub(super) fn endpoint_name(&self) -> SmolStr {
         self.endpoint.as_ref().map(EndpointKey::to_smolstr).unwrap_or_default()
+    }
+
+    /// The key of the agent that has responded.
+    pub(super) fn responder(&self) -> Option<u32> {
+        let local = self.upstreams.last.as_ref()?.kind().agent_key();
+        local.or_else(|| Some(agent_key(str::from_utf8(self.remote_agent.as_ref()?.as_bytes()).ok()?)))
     }
 
     /// The headers that decide the form of the response, given those that the service gets.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::in_flight::{Exclusion, InFlight};
+use super::preference::AgentPreference;
 use super::retry::{FailurePoint, RetryFacts, may_retry};
 use super::target::Target;
 use crate::route::transport::{RequestSender, StreamError, Transport};
@@ -46,6 +47,8 @@ pub(crate) struct Attempts {
     pub(crate) count: usize,
     /// Candidates that must not be selected again.
     pub(crate) excluded: Vec<Exclusion>,
+    /// The agents that all attempts prefer or avoid.
+    pub(crate) preference: Option<Box<AgentPreference>>,
     /// The target of the latest attempt.
     pub(crate) last: Option<Arc<Target>>,
     /// Its `registrations` when that attempt began.
@@ -69,6 +72,10 @@ pub(crate) async fn dispatch<D: Dispatch>(request: &mut D) -> Result<(), D::Erro
 }
 
 impl Attempts {
+    pub(crate) fn with_preference(preference: Option<Box<AgentPreference>>) -> Attempts {
+        Attempts { preference, ..Attempts::default() }
+    }
+
     fn begin(&mut self, upstream: &InFlight) {
         self.count += 1;
         self.excluded.push(upstream.exclusion());

@@ -1,6 +1,8 @@
 //! Upstream selection for requests, with a grace period for agents that are reconnecting.
 
 pub(crate) mod affinity;
+mod changes;
+mod chosen;
 pub(crate) mod dispatch;
 pub(crate) mod explain;
 mod in_flight;
@@ -11,11 +13,13 @@ pub(crate) mod outlier;
 mod owners;
 mod p2c;
 mod pick;
+pub(crate) mod preference;
 mod priority;
 mod recent;
 pub(crate) mod registry;
 mod remote_retry;
 pub(crate) mod retry;
+pub(crate) mod roster;
 pub(crate) mod state;
 pub(crate) mod subrequest;
 pub(crate) mod target;
@@ -31,22 +35,26 @@ use std::time::Duration;
 use piko_cluster::Load;
 use piko_policy::Liveness;
 use piko_policy::share::Tenant;
+use piko_tunnel::boxed::boxed;
 use piko_wire::{EndpointKey, NodeId, Protocol, RouteId};
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::{RemoteNode, Table};
 use affinity::{Key, Rings};
+use changes::RoutingChanges;
+use dispatch::Attempts;
 pub(crate) use in_flight::{Exclusion, InFlight};
 pub(crate) use links::Entry;
 pub(crate) use links::Links;
 use outlier::OutlierConfig;
 use owners::OwnerChanges;
 use piko_policy::Failure;
+use preference::{AgentPreference, ChosenAgent};
 use recent::Recent;
 pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;
 pub(crate) use remote_retry::{MAX_RETRY_BUFFER, RemoteRetry, fits_retry_buffer};
+use roster::Rosters;
 pub(crate) use target::{Kind, Target};
 pub(crate) use tenancy::Tenancy;
 
@@ -57,6 +65,7 @@ pub(crate) struct Router {
     links: Arc<Links>,
     recent: Recent,
     rings: Rings,
+    rosters: Rosters,
     grace: Duration,
     /// Set once the other nodes' tables have arrived or the wait for them has ended. From then on, an endpoint missing
     /// from the table does not exist.
@@ -75,6 +84,8 @@ pub(crate) struct Criteria<'a> {
     /// The affinity key of a sticky client. It is set if the endpoint configures affinity, or if the client's
     /// connection has started a login that only one service knows about.
     pub key: Option<Key>,
+    /// The agents that a plugin has chosen, or that an earlier attempt has tried.
+    pub preference: Option<&'a AgentPreference>,
     /// The request gets no upstream of a tenant that has changed its owner since this generation.
     pub generation: u64,
 }
@@ -83,6 +94,18 @@ impl Criteria<'_> {
     /// Whether a local upstream or a link accepts requests, is not full and is not excluded.
     fn is_available(&self, target: &Target) -> bool {
         is_available(self.excluded, target, None)
+    }
+
+    fn chosen(&self) -> Option<ChosenAgent> {
+        self.preference?.chosen
+    }
+
+    /// The keys of the agents to avoid. An affinity key takes precedence.
+    fn avoided(&self) -> &[u32] {
+        match self.preference {
+            Some(preference) if self.key.is_none() => &preference.avoided,
+            _ => &[],
+        }
     }
 }
 
@@ -101,6 +124,7 @@ impl Router {
         registry: Arc<Registry>,
         table: Arc<Table>,
         links: Arc<Links>,
+        rosters: Rosters,
         grace: Duration,
     ) -> Self {
         let (recent, rings, has_joined) = (Recent::default(), Rings::default(), AtomicBool::new(false));
@@ -110,6 +134,7 @@ impl Router {
             links,
             recent,
             rings,
+            rosters,
             grace,
             has_joined,
             tenancy: Tenancy::default(),
@@ -165,6 +190,15 @@ impl Router {
     /// Waits up to the grace period if the endpoint had an upstream recently, so that a reconnecting agent loses no
     /// requests, or if this node has not joined the cluster yet.
     pub(crate) async fn select(&self, route: &RouteId, criteria: Criteria<'_>) -> Option<InFlight> {
+        if let Some(chosen) = criteria.chosen() {
+            let selected = boxed(|| self.select_chosen(route, criteria, chosen)).await;
+            if self.owners.has_changed(&route.endpoint, criteria.generation) {
+                return None;
+            }
+            if selected.is_some() || chosen.is_strict {
+                return selected;
+            }
+        }
         self.pick_or_wait(
             route,
             !self.has_joined(),
@@ -213,9 +247,7 @@ impl Router {
     ) -> Option<InFlight> {
         let deadline = Instant::now() + self.grace;
         // Subscribe before picking again, so that no change in between is missed.
-        let mut local = self.registry.subscribe();
-        let mut remote = self.table.subscribe_changes();
-        let mut links = self.links.subscribe();
+        let mut changes = self.subscribe();
         loop {
             if let Some(upstream) = pick() {
                 self.recent.touch(route);
@@ -224,14 +256,15 @@ impl Router {
             if give_up() {
                 return None;
             }
-            let changed = async {
-                tokio::select! {
-                    () = changed(&mut local) => {}
-                    () = changed(&mut remote) => {}
-                    () = changed(&mut links) => {}
-                }
-            };
-            timeout_at(deadline, changed).await.ok()?;
+            timeout_at(deadline, changes.next()).await.ok()?;
+        }
+    }
+
+    fn subscribe(&self) -> RoutingChanges {
+        RoutingChanges {
+            local: self.registry.subscribe(),
+            remote: self.table.subscribe_changes(),
+            links: self.links.subscribe(),
         }
     }
 
@@ -326,9 +359,15 @@ impl Router {
         self.registry.set_rules(rules);
     }
 
-    /// Reports where there are upstreams that are neither excluded nor suspect.
-    pub(crate) fn alternatives(&self, route: &RouteId, excluded: &[Exclusion]) -> Alternatives {
-        let available = |target: &Target| is_available(excluded, target, None) && !target.is_suspect();
+    /// Reports where there are upstreams that are neither excluded nor suspect, and that the request may go to.
+    pub(crate) fn alternatives(&self, route: &RouteId, attempts: &Attempts) -> Alternatives {
+        let excluded = &attempts.excluded;
+        let required = attempts.preference.as_ref().and_then(|preference| preference.required());
+        let available = |target: &Target| {
+            is_available(excluded, target, None)
+                && !target.is_suspect()
+                && required.is_none_or(|key| target.kind().agent_key() == Some(key))
+        };
         let local = self.registry.lookup(route);
         let mut local = local.iter().flat_map(|all| all.iter());
         let remote = self.table.remote(route);
@@ -336,16 +375,17 @@ impl Router {
         Alternatives {
             local: local.any(|upstream| available(&upstream.target)),
             remote: remote.any(|peer| {
-                self.path_to(&peer.node, excluded).is_some_and(|path| {
+                let has_path = self.path_to(&peer.node, excluded).is_some_and(|path| {
                     path.good && path.target.has_share(self.tenancy.share_of(&route.endpoint.tenant))
-                })
+                });
+                has_path && required.is_none_or(|key| self.is_at(peer, route, key))
             }),
         }
     }
 
     /// Whether a new request would find an upstream that is not suspect.
     pub(crate) fn can_serve(&self, route: &RouteId) -> bool {
-        let alternatives = self.alternatives(route, &[]);
+        let alternatives = self.alternatives(route, &Attempts::default());
         alternatives.local || alternatives.remote
     }
 
@@ -373,10 +413,13 @@ impl Router {
         let may_resume = || !criteria.repeatable && self.registry.disconnected.within(route, self.grace);
         // The sender may have admitted the request for the last owner.
         let is_new_owner = || self.owners.has_changed_within(&route.endpoint, self.grace);
+        let is_served_elsewhere = || {
+            let Some(remote) = self.table.remote(route) else { return false };
+            let required = criteria.preference.and_then(AgentPreference::required);
+            required.is_none_or(|key| remote.iter().any(|peer| self.is_at(peer, route, key)))
+        };
         let give_up = || {
-            self.table.remote(route).is_some() && !may_resume()
-                || self.is_full(route, criteria.excluded)
-                || is_new_owner()
+            is_served_elsewhere() && !may_resume() || self.is_full(route, criteria.excluded) || is_new_owner()
         };
         self.pick_or_wait(route, false, || self.pick_local(route, criteria, remote_retry), give_up)
             .await
@@ -409,11 +452,4 @@ fn is_available(excluded: &[Exclusion], target: &Target, through: Option<&Remote
 fn is_eligible(excluded: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
     target.accepts()
         && !excluded.iter().any(|exclusion| exclusion.matches(target.id(), through.map(|node| &node.id)))
-}
-
-/// Waits for a change. Never completes once the sender is dropped.
-async fn changed(watch: &mut watch::Receiver<u64>) {
-    if watch.changed().await.is_err() {
-        std::future::pending::<()>().await;
-    }
 }

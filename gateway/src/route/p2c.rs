@@ -52,6 +52,18 @@ impl Candidate<'_> {
     fn agent(&self) -> Option<RingMember> {
         self.target.kind().agent_key().map(RingMember::Agent)
     }
+
+    /// Whether it leads to any other agent than these. A node that has too many to list them does.
+    fn has_other_than(&self, keys: &[u32]) -> bool {
+        self.members(None).any(|member| !matches!(member, RingMember::Agent(key) if keys.contains(&key)))
+    }
+}
+
+/// Drops the candidates that lead only to the `avoided` agents, unless that would leave none.
+pub(super) fn avoid(candidates: &mut Vec<Candidate<'_>>, avoided: &[u32]) {
+    if !avoided.is_empty() && candidates.iter().any(|candidate| candidate.has_other_than(avoided)) {
+        candidates.retain(|candidate| candidate.has_other_than(avoided));
+    }
 }
 
 /// Draws two candidates by weight and returns the one with the lower load per weight.

@@ -53,6 +53,12 @@ impl Router {
         let mut choices = Choices::default();
         let local = self.registry.lookup(route)?;
         let priority = self.relayed_priority(route, &local, criteria.excluded, remote_retry);
+        if let Some(chosen) = criteria.chosen() {
+            let picked = self.pick_chosen_here(&local, criteria, chosen, priority);
+            if picked.is_some() || chosen.is_strict {
+                return picked;
+            }
+        }
         if let Some(probe) = self.add_local(&mut choices, &local, criteria, priority) {
             return Some(probe);
         }
@@ -183,6 +189,7 @@ impl Router {
         local_member: Option<RingMember>,
     ) -> Option<InFlight> {
         let Some(key) = criteria.key else {
+            p2c::avoid(&mut choices.good, criteria.avoided());
             return p2c::by_load(std::mem::take(&mut choices.good)).map(|chosen| self.enter(chosen));
         };
         while let Some(chosen) = p2c::by_key(&self.rings, key, local_member, &mut choices.good) {
@@ -218,7 +225,9 @@ impl Router {
 
     /// Starts a half-open probe, if the request qualifies and no other probe is running.
     fn begin_probe(&self, upstream: &Arc<Upstream>, criteria: Criteria<'_>) -> Option<InFlight> {
-        if !(criteria.repeatable || is_overdue(upstream)) {
+        let is_avoided =
+            upstream.target.kind().agent_key().is_some_and(|key| criteria.avoided().contains(&key));
+        if is_avoided || !(criteria.repeatable || is_overdue(upstream)) {
             return None;
         }
         self.probe(upstream)

@@ -99,7 +99,8 @@ impl Dispatch for Subrequest<'_> {
 
     async fn select(&mut self) -> Result<InFlight, SendError> {
         let (excluded, repeatable) = (&self.attempts.excluded, self.head.method().is_idempotent());
-        let criteria = Criteria { excluded, repeatable, key: None, generation: self.generation };
+        let criteria =
+            Criteria { excluded, repeatable, key: None, preference: None, generation: self.generation };
         let selected = self.router.select(&self.route, criteria).await;
         selected.ok_or_else(|| unreachable(self.router.no_upstream_reason(&self.route, excluded).0))
     }

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
-use bytes::Bytes;
 use expect::{Expect, ExpectRequest, ExpectResponse};
 use piko_plugin_host::{Certificate, Listener, Protocol, TlsInfo};
 use serde::Deserialize;
@@ -37,6 +36,10 @@ pub(super) struct Case {
     endpoint: Option<String>,
     /// Claims of the verified token.
     claims: Option<Claims>,
+    /// The text of that token, for `request.token`.
+    token: Option<String>,
+    /// Whether `any_of` asks the plugin.
+    authenticate: Option<bool>,
     tenant: Option<String>,
     sni: Option<String>,
     client_certificate: Option<ClientCertificate>,
@@ -62,6 +65,8 @@ struct Response {
     trailers: Headers,
     /// The attempt fails in the node with this code, such as `no_upstream`.
     error: Option<String>,
+    /// The ID of the agent that responds.
+    upstream: Option<String>,
     /// What the attempt must have sent.
     request: Option<ExpectRequest>,
     expect: Option<ExpectResponse>,
@@ -146,6 +151,12 @@ impl Case {
                 || self.request.is_some() && self.responses().is_empty() && self.expect.has_status(),
             "rejected needs request and expect.status, and excludes response"
         );
+        ensure!(
+            self.request.is_some()
+                || self.connect.is_some()
+                || self.token.is_none() && self.authenticate.is_none(),
+            "token and authenticate only apply to a case with request or connect"
+        );
         let scenario = match (&self.request, &self.connect, &self.listen, self.tick || self.unload) {
             (Some(line), None, None, false) => self.request(line, self.endpoint.as_deref(), None)?,
             (None, Some(endpoint), None, false) => {
@@ -185,6 +196,9 @@ impl Case {
             ("sni", self.sni.is_some()),
             ("client_certificate", self.client_certificate.is_some()),
             ("now", self.now.is_some()),
+            ("token", self.token.is_some()),
+            ("authenticate", self.authenticate.is_some()),
+            ("a response's upstream", self.responses().iter().any(Response::names_upstream)),
             ("a response's trailers", self.responses().iter().any(|response| !response.trailers.is_empty())),
             (
                 "a response's error (leave the endpoint out of live)",
@@ -227,7 +241,12 @@ impl Case {
         let endpoint = endpoint.map(|endpoint| input::qualify(self.tenant.as_deref(), endpoint));
         let mut head = input::head(line, headers, endpoint.as_deref())?;
         head.connection = connection;
-        head.claims = self.claims.as_ref().map(input::claims_json).map(Bytes::from);
+        if self.claims.is_some() || self.token.is_some() {
+            input::set_claims(&mut head, &self.claims.clone().unwrap_or_default());
+        }
+        if let Some(token) = &self.token {
+            head.token = Some(token.clone().into());
+        }
         head.tenant = self.tenant.as_deref().map(Into::into);
         head.client = self.client_ip.or(head.client);
         if self.sni.is_some() || self.client_certificate.is_some() {
@@ -238,7 +257,13 @@ impl Case {
         let responses = self.responses().iter().map(Response::parse).collect::<Result<_, _>>()?;
         let rejected = self.rejected.as_ref().map(Rejected::parse).transpose()?;
         let body = Chunks::new([&body].into_iter().chain(&self.chunks).map(Body::bytes), Default::default());
-        Ok(Scenario::Request(Box::new(Request { head, body, responses, rejected })))
+        Ok(Scenario::Request(Box::new(Request {
+            head,
+            body,
+            responses,
+            rejected,
+            authenticate: self.authenticate,
+        })))
     }
 
     fn listener(&self, listen: &Listen) -> Listener {
@@ -264,6 +289,10 @@ impl Case {
 }
 
 impl Response {
+    fn names_upstream(&self) -> bool {
+        self.upstream.is_some() || self.request.as_ref().is_some_and(|request| request.upstream.is_some())
+    }
+
     fn parse(&self) -> anyhow::Result<ServiceResponse> {
         ensure!(self.body.is_none() || self.chunks.is_empty(), "response has both body and chunks: keep one");
         let mut headers = input::header_map(&self.headers)?;
@@ -287,6 +316,7 @@ impl Response {
             headers,
             body: Chunks::new(chunks, input::header_map(&self.trailers)?),
             error: self.error.clone(),
+            upstream: self.upstream.clone(),
         })
     }
 }
@@ -298,6 +328,7 @@ impl Rejected {
             headers: input::header_map(&self.headers)?,
             body: Chunks::new(self.body.iter().map(Body::bytes), Default::default()),
             error: Some(self.error.clone()),
+            upstream: None,
         })
     }
 }

@@ -15,6 +15,7 @@ use serde_yaml::Value;
 
 use super::case::Case;
 use super::harness::Harness;
+use super::harness::authenticate::PLUGIN_NAME;
 use super::harness::headers;
 use super::harness::input::Time;
 use super::harness::mocks::{Backends, MockDirectory};
@@ -35,6 +36,9 @@ struct Cases {
     config: Value,
     /// Endpoints that have an upstream.
     live: Option<Vec<String>>,
+    /// The IDs of the agents of an endpoint, if it has others than the default one.
+    #[serde(default)]
+    upstreams: BTreeMap<String, Vec<String>>,
     #[serde(default)]
     backends: Backends,
     #[serde(default)]
@@ -79,16 +83,19 @@ impl Cases {
     fn mocks(&self) -> MockDirectory {
         let others = self.cases.iter().flat_map(|case| case.backends.keys().cloned()).collect();
         MockDirectory::new(self.live.clone().unwrap_or_default(), self.backends.clone(), others)
+            .with_upstreams(self.upstreams.clone())
     }
 
     fn harness(&self, dir: &Path) -> anyhow::Result<Harness> {
-        let mut plugin = PluginConfig::new("plugin", self.component(dir).context("missing field `plugin`")?);
+        let mut plugin =
+            PluginConfig::new(PLUGIN_NAME, self.component(dir).context("missing field `plugin`")?);
         self.configure(&mut plugin, dir);
         Harness::with(plugin, self.mocks(), self.now)
     }
 
     async fn node_harness(&self, dir: &Path, node: &Path) -> anyhow::Result<NodeHarness> {
         ensure!(self.now.is_none(), "now does not apply with node");
+        ensure!(self.upstreams.is_empty(), "upstreams does not apply with node");
         for (at, case) in self.cases.iter().enumerate() {
             case.check_for_node().with_context(|| format!("cases[{at}]"))?;
         }

@@ -1,6 +1,7 @@
 //! Harness for `piko plugin run`, `bench` and `test`: a standalone plugin host and synthetic requests.
 
 mod attempt;
+pub(super) mod authenticate;
 pub(super) mod chunks;
 mod flags;
 pub(super) mod headers;
@@ -14,6 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
+use authenticate::PLUGIN_NAME;
 use flags::RunOnly;
 use input::Time;
 use mocks::{Backends, MockDirectory};
@@ -86,7 +88,7 @@ impl Harness {
             }
         };
         let flags = &args.run.0;
-        let mut plugin = PluginConfig { config, ..PluginConfig::new("plugin", &args.file) };
+        let mut plugin = PluginConfig { config, ..PluginConfig::new(PLUGIN_NAME, &args.file) };
         // Generous, since no flag sets it.
         plugin.memory.0 = 128 << 20;
         flags.grant(&mut plugin)?;
@@ -107,6 +109,7 @@ impl Harness {
             plugin.backends.insert(name, backend);
         }
         plugin.timeout = if plugin.timeout > MIN_TIMEOUT { plugin.timeout } else { MIN_TIMEOUT };
+        plugin.token = true;
         // The real path is checked when the plugin loads.
         PluginConfig::validate(&[PluginConfig { path: "plugin.wasm".into(), ..plugin.clone() }])
             .map_err(|e| anyhow!("{}: {}", e.key.trim_start_matches("plugins[0]."), e.message))?;

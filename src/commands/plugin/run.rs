@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use piko_plugin_host::{Edit, Isolation, LocalResponse};
 
+use super::harness::input::claims_json;
 use super::harness::scenario::{Forwarded, Report, Verdict, error_code};
 use super::harness::{Args, Harness};
 use crate::commands::support::process::Printer;
@@ -75,6 +76,12 @@ fn print_forwarded(out: &mut impl Write, request: &Forwarded) -> io::Result<()> 
     writeln!(out, "verdict: next")?;
     let changed = if request.rerouted { " (set by the plugin)" } else { "" };
     writeln!(out, "endpoint: {}{changed}", request.sent.endpoint.as_deref().unwrap_or("none"))?;
+    if let Some(chosen) = &request.sent.upstream {
+        writeln!(out, "upstream: {}{}", chosen.id, if chosen.is_strict { " (strict)" } else { "" })?;
+    }
+    if let Some(claims) = &request.claims {
+        writeln!(out, "claims: {}", claims_json(claims))?;
+    }
     if !request.fallbacks().is_empty() {
         writeln!(out, "fallbacks: {}", request.fallbacks().join(", "))?;
     }

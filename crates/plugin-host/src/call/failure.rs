@@ -35,8 +35,7 @@ impl Failed {
     pub(crate) fn of_trap(e: &wasmtime::Error, state: &mut State) -> Failed {
         let mut failed = cause_of(e, state);
         if let Some(stderr) = wasi::take_stderr(state) {
-            failed.detail =
-                truncate(&state.grants.redact(&format!("{}: {stderr}", failed.detail))).to_owned();
+            failed.detail = truncate(&state.redact(&format!("{}: {stderr}", failed.detail))).to_owned();
         }
         failed
     }
@@ -45,11 +44,11 @@ impl Failed {
     pub(crate) fn of_error(message: &str, state: &State) -> Failed {
         // An SDK catches the exception of a failed allocation.
         if state.limiter.refused {
-            let detail = format!("{}: {}", out_of_memory(state), state.grants.redact(message));
+            let detail = format!("{}: {}", out_of_memory(state), state.redact(message));
             return Failed::new(Cause::Memory, truncate(&detail));
         }
         let cause = if state.waits.dependency_failed { Cause::Backend } else { Cause::Error };
-        Failed::new(cause, truncate(&state.grants.redact(message)))
+        Failed::new(cause, truncate(&state.redact(message)))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Per-instance store data: shared plugin state, the current request or response, and resource limits.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,11 @@ impl State {
             return Ok(());
         }
         self.waits.sleep((&self.wait_limits, &self.shared), &mut self.clock, duration).await
+    }
+
+    /// Removes the secrets and the token from text that the running call has written.
+    pub(crate) fn redact<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        self.grants.redact(text, self.subject.request.as_deref())
     }
 
     /// Maximum bytes that the plugin may pass to the host at once. Checked before anything is copied.

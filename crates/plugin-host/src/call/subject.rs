@@ -15,6 +15,7 @@ use crate::contract::head::{RequestHead, ResponseHead};
 use crate::contract::hooks::Hook;
 use crate::contract::overlay::HeaderOverlay;
 use crate::contract::request_state::RequestState;
+use crate::contract::upstream::ChosenUpstream;
 use crate::isolation::fairness::Client;
 use crate::limits::BYTES_PER_TIMEOUT;
 
@@ -34,6 +35,8 @@ pub(crate) struct Subject {
     /// The call has set it, if only to the same.
     pub(crate) has_set_endpoint: bool,
     pub(crate) status: StatusCode,
+    /// The ID of the agent that has responded.
+    pub(crate) upstream: Option<SmolStr>,
     /// The size of the body or chunk that the hook receives.
     pub(crate) body_len: usize,
     /// More of the body follows.
@@ -87,6 +90,7 @@ pub(crate) struct Changes {
     pub(crate) method: Option<Method>,
     pub(crate) target: Option<PathAndQuery>,
     pub(crate) fallbacks: Option<Fallbacks>,
+    pub(crate) upstream: Option<ChosenUpstream>,
     /// The argument of `retry`.
     pub(crate) retry: Option<bool>,
     pub(crate) body: Option<Bytes>,
@@ -133,6 +137,7 @@ impl Subject {
             request,
             endpoint: Some(head.endpoint.clone()),
             status: head.status,
+            upstream: head.upstream.clone(),
             ..Subject::default()
         }
     }
@@ -168,7 +173,8 @@ impl Subject {
     /// nothing must neither affect requests nor be skipped.
     pub(crate) fn uses_breaker(&self) -> bool {
         !self.is_large()
-            && (self.edits_request() || matches!(self.hook, Some(Hook::Response | Hook::ResponseBody)))
+            && (self.edits_request_headers()
+                || matches!(self.hook, Some(Hook::Response | Hook::ResponseBody)))
     }
 
     /// Whether the instance is needed for the next chunk of a body.
@@ -194,7 +200,16 @@ impl Subject {
         matches!(self.hook, Some(Hook::Request | Hook::RequestBody | Hook::Connect))
     }
 
-    /// Fails if the request has already been forwarded.
+    pub(crate) fn edits_request_headers(&self) -> bool {
+        self.edits_request() || self.hook == Some(Hook::Authenticate)
+    }
+
+    /// Fails unless the hook may edit the request's headers.
+    pub(crate) fn request_headers_mut(&mut self) -> Result<&mut HeaderOverlay, EditError> {
+        if self.edits_request_headers() { Ok(&mut self.overlay) } else { Err(EditError::Forbidden) }
+    }
+
+    /// Fails unless the hook may edit all of the request.
     pub(crate) fn editable(&mut self) -> Result<&mut Subject, EditError> {
         if self.edits_request() { Ok(self) } else { Err(EditError::Forbidden) }
     }
@@ -225,6 +240,20 @@ impl Subject {
         let is_valid = target.starts_with('/') && !target.contains('#');
         let target = PathAndQuery::try_from(target).ok().filter(|_| is_valid);
         self.changes().target = Some(target.ok_or(EditError::InvalidValue)?);
+        Ok(())
+    }
+
+    pub(crate) fn set_endpoint(&mut self, endpoint: SmolStr) {
+        self.endpoint = Some(endpoint);
+        self.has_set_endpoint = true;
+        if let Some(changes) = &mut self.changes {
+            changes.upstream.take_if(|chosen| !chosen.is_for(self.endpoint.as_ref()));
+        }
+    }
+
+    pub(crate) fn set_upstream(&mut self, id: &str, is_strict: bool) -> Result<(), EditError> {
+        let chosen = ChosenUpstream::new(id, is_strict, self.endpoint.clone())?;
+        self.changes().upstream = Some(chosen);
         Ok(())
     }
 

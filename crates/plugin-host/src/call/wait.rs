@@ -34,7 +34,7 @@ pub(crate) enum LimitExceeded {
     StoreOperations,
     #[error("would sleep for more than max_sleep ({0:?}) in one call")]
     Sleep(Duration),
-    #[error("cannot sleep, because max_waiting calls are waiting")]
+    #[error("cannot wait, because max_waiting calls are waiting")]
     Waiting,
 }
 

@@ -19,11 +19,12 @@ pub(crate) mod v1 {
 pub(crate) mod v2 {
     wasmtime::component::bindgen!({
         path: "../../wit/0.2",
-        world: "plugin",
+        world: "full-plugin",
         imports: {
             "piko:plugin/clock.sleep": async | trappable,
             "piko:plugin/fetch.send": async | trappable,
             "piko:plugin/fetch.send-detached": trappable,
+            "piko:plugin/router.upstream-ids": async | trappable,
             "piko:plugin/kv": async | trappable,
             "piko:plugin/counters": async | trappable,
         },

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
+use piko_units::Secret;
 use smol_str::SmolStr;
 
 pub use crate::contract::bindings::api::types::{Certificate, Protocol};
@@ -31,6 +32,8 @@ pub struct RequestHead {
     pub tls: Option<Arc<TlsInfo>>,
     /// The verified token's claims as a JSON object. `None` without a token.
     pub claims: Option<Bytes>,
+    /// The token that those claims are from. Only a plugin with the grant sees it.
+    pub token: Option<Secret>,
     /// The request's tenant, which qualifies endpoint names from plugins. `None` is the default tenant.
     pub tenant: Option<SmolStr>,
     /// The target endpoint after earlier plugins. `None` if none was named.
@@ -75,6 +78,8 @@ pub struct ResponseHead {
     pub status: StatusCode,
     /// The endpoint that the request went to.
     pub endpoint: SmolStr,
+    /// The ID of the agent that has responded. `None` if no agent has.
+    pub upstream: Option<SmolStr>,
     /// The response headers, including edits by plugins that already saw the response.
     pub headers: Arc<HeaderMap>,
 }

@@ -17,6 +17,7 @@ pub(crate) enum Hook {
     Transform,
     LocalResponse,
     Unload,
+    Authenticate,
 }
 
 /// Each hook's name in the contract and its flag in `lifecycle.hooks`, in the order of [`Hook`].
@@ -33,6 +34,7 @@ const TABLE: [(Hook, &str, Option<HookSet>); Hook::COUNT] = [
     (Hook::Transform, "on-transform", None),
     (Hook::LocalResponse, "on-local-response", None),
     (Hook::Unload, "on-unload", None),
+    (Hook::Authenticate, "on-authenticate", None),
 ];
 
 impl From<crate::Hook> for Hook {
@@ -49,7 +51,7 @@ impl crate::Hook {
 }
 
 impl Hook {
-    pub(crate) const COUNT: usize = 12;
+    pub(crate) const COUNT: usize = 13;
 
     pub(crate) fn all() -> impl Iterator<Item = Hook> {
         TABLE.iter().map(|(hook, ..)| *hook)
@@ -65,6 +67,11 @@ impl Hook {
         &self.name()["on-".len()..]
     }
 }
+
+/// The name in `more-hooks` by which a plugin says that its `on-request` makes the same check as its `on-authenticate`.
+pub(crate) const AUTHENTICATE_REPLACES_REQUEST: &str = "authenticate-replaces-request";
+/// Its bit in [`Hooks`], which follows those of the hooks.
+const REPLACES_REQUEST_BIT: u16 = 1 << Hook::COUNT;
 
 /// A set of hooks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -85,6 +92,20 @@ impl Hooks {
         self.contains(Hook::Response)
             || self.contains(Hook::ResponseBody)
             || self.contains(Hook::ResponseChunk)
+    }
+
+    /// Whether the set contains `on-authenticate`.
+    pub fn authenticates(self) -> bool {
+        self.contains(Hook::Authenticate)
+    }
+
+    /// Whether `on-request` runs only at endpoints whose `any_of` does not name the plugin.
+    pub fn authenticate_replaces_request(self) -> bool {
+        self.authenticates() && self.0 & REPLACES_REQUEST_BIT != 0
+    }
+
+    pub(crate) fn with_authenticate_replacing_request(self) -> Hooks {
+        Hooks(self.0 | REPLACES_REQUEST_BIT)
     }
 
     /// The names of the hooks.

@@ -7,3 +7,4 @@ pub(crate) mod hooks;
 pub(crate) mod overlay;
 pub(crate) mod released;
 pub(crate) mod request_state;
+pub(crate) mod upstream;

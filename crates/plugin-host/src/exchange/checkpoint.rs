@@ -9,9 +9,11 @@ use piko_wire::header_log::Position;
 use super::retry::{Retries, Retry};
 use super::state::{Exchange, OwnLog};
 use super::target::TargetAdditions;
+use super::waivers::Waivers;
 use super::way::{Owner, Way};
 use crate::call::subject::{Retryable, Subject};
 use crate::contract::head::{Completion, RequestHead};
+use crate::contract::upstream::ChosenUpstream;
 
 /// The plugins' state at one point of admission.
 pub struct Checkpoint {
@@ -19,6 +21,8 @@ pub struct Checkpoint {
     matched: u64,
     head: Option<Arc<RequestHead>>,
     response_edits: usize,
+    waivers: Waivers,
+    upstream: Option<Box<ChosenUpstream>>,
     way: Way,
     additions: TargetAdditions,
     own_log: Position,
@@ -38,6 +42,8 @@ impl Exchange {
             matched: self.matched,
             head: self.head.clone(),
             response_edits: self.response_edits.len(),
+            waivers: self.waivers,
+            upstream: self.upstream.clone(),
             way: self.way.clone(),
             additions: self.additions.clone(),
             own_log: self.own_log.as_ref().map(|own| own.edits.position()).unwrap_or_default(),
@@ -67,6 +73,9 @@ impl Exchange {
         fork.visited = checkpoint.visited;
         fork.matched = checkpoint.matched;
         fork.head = head;
+        fork.authenticated.clone_from(&self.authenticated);
+        fork.waivers = checkpoint.waivers;
+        fork.upstream.clone_from(&checkpoint.upstream);
         fork.response_edits = self.response_edits.iter().take(checkpoint.response_edits).cloned().collect();
         fork.way = checkpoint.way.fork(checkpoint.owner, &self.way, tried);
         fork.additions = checkpoint.additions.fork(&self.additions);

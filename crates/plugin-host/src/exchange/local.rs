@@ -24,7 +24,9 @@ impl Exchange {
         self.collect_state();
         let chain = self.chain.clone();
         let retries = self.retries.take();
-        let mut request = self.head.get_or_insert_with(|| Arc::new(request())).clone();
+        let state = self.latest_state();
+        let mut request =
+            self.head.get_or_insert_with(|| Arc::new(RequestHead { state, ..request() })).clone();
         // Without an upstream's response, a plugin may serve a stale one. Any other status is a decision.
         let is_denial = !head.status.is_success()
             && !matches!(head.status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT);

@@ -1,5 +1,6 @@
 //! The passage of one request through the chain: request hooks, response hooks, then observation and completion.
 
+mod authenticate;
 mod body;
 mod checkpoint;
 mod local;
@@ -14,8 +15,10 @@ mod retry;
 mod state;
 mod target;
 mod transform;
+mod waivers;
 mod way;
 
+pub use authenticate::Authentication;
 pub use body::{BodyError, ReadBody};
 pub use checkpoint::Checkpoint;
 pub use pass::{Outcome, Rewrite};

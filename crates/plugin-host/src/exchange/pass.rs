@@ -19,7 +19,7 @@ use crate::call::subject::{Changes, Fallbacks, Subject};
 use crate::contract::bindings::api::types::{Admission, Response, Verdict};
 use crate::contract::head::RequestHead;
 use crate::contract::hooks::Hook;
-use crate::contract::overlay::LocalResponse;
+use crate::contract::overlay::{HeaderOverlay, LocalResponse};
 use crate::instances::exports::handle;
 use crate::load::component::Contract;
 use crate::node::log_limit::truncate;
@@ -93,8 +93,8 @@ pub(super) async fn run(
 ) -> Outcome {
     let chain = exchange.chain.clone();
     let mut is_read_later = exchange.head.is_some() || chain.may_reroute;
-    if let Some(earlier) = &exchange.head {
-        head.state.clone_from(&earlier.state);
+    if exchange.head.is_some() || exchange.authenticated.is_some() {
+        head.state = exchange.latest_state();
     }
     let mut pass = Pass::new(exchange, edits, head);
     let mut stopped = None;
@@ -176,8 +176,10 @@ impl<'a> Pass<'a> {
         let step = if self.head.connection.is_some() && plugin.hooks.contains(Hook::Connect) {
             let called = Box::pin(on_connect(plugin, self.subject(Hook::Connect))).await;
             self.commit(plugin, called, body, None)?
+        } else if self.exchange.waivers.try_skip(self.exchange.last) {
+            Step::Next
         } else if plugin.hooks.contains(Hook::Request) {
-            let subject = self.subject(Hook::Request);
+            let subject = self.request_subject(plugin);
             let params = (handle(),);
             let called = match plugin.contract {
                 Contract::V1 => {
@@ -225,6 +227,18 @@ impl<'a> Pass<'a> {
     fn subject(&mut self, hook: Hook) -> Subject {
         self.refresh_head();
         Subject::request(hook, &self.head)
+    }
+
+    /// A plugin whose `on-request` repeats the check of its `on-authenticate` needs the credential that it has removed.
+    fn request_subject(&mut self, plugin: &Version) -> Subject {
+        let mut subject = self.subject(Hook::Request);
+        if plugin.hooks.authenticate_replaces_request()
+            && self.exchange.waivers.has_allowed(self.exchange.last)
+            && let Some(authenticated) = &self.exchange.authenticated
+        {
+            subject.overlay = HeaderOverlay::new(authenticated.headers.clone());
+        }
+        subject
     }
 
     fn refresh_head(&mut self) {
@@ -278,6 +292,9 @@ impl<'a> Pass<'a> {
             self.is_changed = true;
         }
         let Some(mut changes) = subject.changes else { return Ok(step) };
+        if let Some(chosen) = changes.upstream.take() {
+            self.exchange.upstream = Some(Box::new(chosen));
+        }
         let edits_body = instance.is_some() || received.is_some() && changes.body.is_some();
         self.rewrite_head(&mut changes);
         if !edits_body {
@@ -325,7 +342,7 @@ impl<'a> Pass<'a> {
         let may_become_foreign = self.exchange.chain.may_reroute || self.head.claims.is_some();
         for edit in std::mem::take(&mut subject.overlay.edits) {
             if may_become_foreign
-                && edit.added().is_some_and(|(_, value)| plugin.has_secret(value.as_bytes()))
+                && edit.added().is_some_and(|(_, value)| plugin.has_secret(value.as_bytes(), &self.head))
             {
                 self.edits.record_credential(Author::Plugin(at), edit);
             } else {
@@ -339,7 +356,8 @@ impl<'a> Pass<'a> {
         if let Some(changes) = &subject.changes {
             let target = changes.target.as_ref().map_or("", PathAndQuery::as_str);
             let body = changes.body.as_deref().unwrap_or_default();
-            self.exchange.additions.record(at, plugin, &self.head.target, target, body);
+            let has_secret = |text: &[u8]| plugin.has_secret(text, &self.head);
+            self.exchange.additions.record(at, has_secret, &self.head.target, target, body);
         }
         if subject.has_set_endpoint
             && let Some(endpoint) = &subject.endpoint

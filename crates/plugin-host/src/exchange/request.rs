@@ -45,6 +45,34 @@ impl<'a> RequestHooks<'a> {
         }
     }
 
+    /// Decides which plugins need not run their `on-request`, after [`RequestHooks::enter`] with the same endpoints.
+    /// `is_alternative` takes the names of a plugin and an endpoint, and tells whether that endpoint's `any_of` offers the
+    /// plugin in place of requiring it. Without this call, every `on-request` runs.
+    pub fn waive(
+        &mut self,
+        endpoint: Option<&SmolStr>,
+        via: &[SmolStr],
+        is_alternative: impl Fn(&str, &str) -> bool,
+    ) {
+        let exchange = &mut *self.exchange;
+        if !exchange.chain.has_waivers {
+            return;
+        }
+        for (at, plugin) in exchange.chain.plugins.iter().enumerate() {
+            if !plugin.hooks.authenticate_replaces_request() {
+                continue;
+            }
+            let way = via.iter().map(Some).chain([endpoint]).map(|name| name.map(SmolStr::as_str));
+            for name in way.filter(|name| plugin.matches(*name)) {
+                if name.is_some_and(|name| is_alternative(&plugin.config.name, name)) {
+                    exchange.waivers.waive(at);
+                } else if exchange.waivers.require(at) {
+                    exchange.visited &= !(1 << at);
+                }
+            }
+        }
+    }
+
     /// Records that the credentials for the endpoints on the way so far must not reach `target`, which comes next.
     pub fn leave_credentials_behind(&mut self, target: &str) {
         let exchange = &mut *self.exchange;

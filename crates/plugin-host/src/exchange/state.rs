@@ -13,12 +13,14 @@ use super::observer::{self, Observer};
 use super::retry::{Retries, Retry};
 use super::target::TargetAdditions;
 use super::transform::WrittenState;
+use super::waivers::Waivers;
 use super::way::Way;
 use crate::chain::Chain;
 use crate::contract::head::{Completion, RequestHead};
 use crate::contract::hooks::Hook;
 use crate::contract::overlay::Edit;
 use crate::contract::request_state::RequestState;
+use crate::contract::upstream::ChosenUpstream;
 use crate::version::Version;
 
 /// The plugins that saw a request, and their state. Dropping it runs their `on-complete`, so that happens exactly once.
@@ -34,6 +36,10 @@ pub struct Exchange {
     pub(super) last: usize,
     /// The request as the plugins left it. Dropped after the request hooks unless something needs it later.
     pub(super) head: Option<Arc<RequestHead>>,
+    /// The request as `on-authenticate` last left it. It has the client's credentials, so no other plugin gets it.
+    pub(super) authenticated: Option<Arc<RequestHead>>,
+    pub(super) waivers: Waivers,
+    pub(super) upstream: Option<Box<ChosenUpstream>>,
     pub(super) response_edits: Vec<Edit>,
     pub(super) observer: Option<Observer>,
     /// Set if a plugin has `on-complete`.
@@ -69,6 +75,9 @@ impl Chain {
             incomplete: 0,
             last: 0,
             head: None,
+            authenticated: None,
+            waivers: Waivers::default(),
+            upstream: None,
             response_edits: Vec::new(),
             observer: None,
             started: None,
@@ -98,6 +107,12 @@ impl Exchange {
         if let Some(head) = self.head.as_mut().filter(|head| head.endpoint.as_ref() != endpoint) {
             Arc::make_mut(head).endpoint = endpoint.cloned();
         }
+        self.upstream.take_if(|chosen| !chosen.is_for(endpoint));
+    }
+
+    /// The agent that a plugin has chosen at the present endpoint.
+    pub fn upstream(&self) -> Option<&ChosenUpstream> {
+        self.upstream.as_deref()
     }
 
     /// The position of the first plugin that matches the way and has not run.
@@ -172,7 +187,12 @@ impl Exchange {
 
     /// The state that the request and response hooks stored.
     pub fn state(&self) -> Option<&RequestState> {
-        self.head.as_ref()?.state.as_deref()
+        self.head.as_ref().or(self.authenticated.as_ref())?.state.as_deref()
+    }
+
+    /// The same state, for the next hook.
+    pub(super) fn latest_state(&self) -> Option<Arc<RequestState>> {
+        self.head.as_ref().or(self.authenticated.as_ref())?.state.clone()
     }
 
     /// Adds what the transforms have stored so far to [`Exchange::state`].
@@ -232,7 +252,9 @@ impl Exchange {
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        let (Some(started), Some(head)) = (self.started, self.head.take()) else { return };
+        let Some(started) = self.started else { return };
+        // Without a head, no plugin has seen the request except in `on-authenticate`.
+        let Some(head) = self.head.take().or_else(|| self.authenticated.take()) else { return };
         let canceled = || Completion {
             status: 0,
             error: Some("canceled".into()),

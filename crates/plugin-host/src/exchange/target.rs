@@ -5,8 +5,6 @@ use std::collections::HashSet;
 
 use piko_wire::header_log::{Foreign, Provenance, looks_like_credential};
 
-use crate::version::Version;
-
 /// A plugin has put one of its `secrets` into the path or the body, for another endpoint than the present one.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -38,7 +36,7 @@ impl TargetAdditions {
     pub(super) fn record(
         &mut self,
         at: usize,
-        plugin: &Version,
+        has_secret: impl Fn(&[u8]) -> bool,
         old_target: &str,
         target: &str,
         body: &[u8],
@@ -48,11 +46,11 @@ impl TargetAdditions {
         for pair in parameters(target).filter(|pair| !old.contains(pair)) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let is_credential = looks_like_credential(&name.to_ascii_lowercase(), value.as_bytes())
-                || plugin.has_secret(value.as_bytes());
+                || has_secret(value.as_bytes());
             self.push(at, Part::Parameter(pair.into()), is_credential);
         }
         let (path, _) = target.split_once('?').unwrap_or((target, ""));
-        if plugin.has_secret(path.as_bytes()) || plugin.has_secret(body) {
+        if has_secret(path.as_bytes()) || has_secret(body) {
             self.push(at, Part::Secret, true);
         }
     }

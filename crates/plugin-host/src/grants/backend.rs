@@ -56,12 +56,7 @@ impl Backend {
                 Target::Endpoint(endpoint.ok_or("endpoint is not a valid name")?)
             }
         };
-        Ok(Backend {
-            name: name.into(),
-            target,
-            timeout,
-            shared: shared.clone(),
-        })
+        Ok(Backend { name: name.into(), target, timeout, shared: shared.clone() })
     }
 
     pub(crate) fn prepare(
@@ -82,8 +77,9 @@ impl Backend {
             return Err(FetchError::InvalidRequest);
         };
         let generation = generation.filter(|_| base.is_none());
-        let digest =
-            fetch.coalesce.then(|| (digest(&self.name, &method, &fetch.path, &headers, &fetch.body), generation));
+        let digest = fetch
+            .coalesce
+            .then(|| (digest(&self.name, &method, &fetch.path, &headers, &fetch.body), generation));
         let mut request = Request::new(fetch.body.into());
         if let Some(generation) = generation {
             request.extensions_mut().insert(generation);
@@ -149,7 +145,8 @@ fn join(base: Option<&Url>, suffix: &str) -> Option<String> {
 
 fn digest(backend: &str, method: &Method, path: &str, headers: &HeaderMap, body: &[u8]) -> [u8; 32] {
     let headers = headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
-    let parts = [backend.as_bytes(), method.as_str().as_bytes(), path.as_bytes(), body].into_iter().chain(headers);
+    let parts =
+        [backend.as_bytes(), method.as_str().as_bytes(), path.as_bytes(), body].into_iter().chain(headers);
     let hash = |hasher: Sha256, part: &[u8]| hasher.chain_update(part.len().to_le_bytes()).chain_update(part);
     parts.fold(Sha256::new(), hash).finalize().into()
 }

@@ -1,4 +1,5 @@
-//! Everything outside the sandbox that the operator has granted to one plugin: backends, secrets and files.
+//! Everything outside the sandbox that the operator has granted to one plugin: backends, secrets, files and the
+//! client's token.
 
 pub(crate) mod backend;
 pub(crate) mod coalesce;
@@ -15,6 +16,7 @@ use coalesce::Flights;
 use config::SecretConfig;
 
 use crate::config::PluginConfig;
+use crate::contract::head::RequestHead;
 use crate::node::memo::Memo;
 use crate::node::shared::Shared;
 
@@ -29,6 +31,7 @@ pub(crate) struct Grants {
     pub(crate) backends: HashMap<String, Arc<Backend>>,
     pub(crate) secrets: HashMap<String, Bytes>,
     pub(crate) files: HashMap<String, Bytes>,
+    reads_token: bool,
     /// Belongs to the version, so that a changed backend or secret leaves no stale results.
     pub(crate) cache: Memo,
     pub(crate) flights: Arc<Flights>,
@@ -38,7 +41,7 @@ impl Grants {
     /// Reads the secrets and files, which blocks. The error names the key.
     pub(crate) fn load(config: &PluginConfig, shared: &Arc<Shared>) -> Result<Grants, String> {
         let cache = Memo::new(usize::try_from(config.max_cache.0).unwrap_or(usize::MAX));
-        let mut grants = Grants { cache, ..Grants::default() };
+        let mut grants = Grants { cache, reads_token: config.token, ..Grants::default() };
         for (name, backend) in &config.backends {
             let backend = Backend::new(name, backend, shared).map_err(|e| format!("backends.{name}: {e}"))?;
             grants.backends.insert(name.clone(), Arc::new(backend));
@@ -54,9 +57,18 @@ impl Grants {
         Ok(grants)
     }
 
-    /// Replaces the values of secrets in text from the plugin.
-    pub(crate) fn redact<'a>(&self, text: &'a str) -> Cow<'a, str> {
+    /// The request's token, if the plugin may read it.
+    pub(crate) fn token<'h>(&self, request: Option<&'h RequestHead>) -> Option<&'h str> {
+        if !self.reads_token {
+            return None;
+        }
+        Some(request?.token.as_ref()?.expose())
+    }
+
+    /// Replaces the values of secrets, and the token of the call's request, in text from the plugin.
+    pub(crate) fn redact<'a>(&self, text: &'a str, request: Option<&RequestHead>) -> Cow<'a, str> {
         let secrets = self.secrets.values().filter_map(|secret| str::from_utf8(secret).ok());
+        let secrets = self.token(request).into_iter().chain(secrets);
         // Line by line, because output is logged that way.
         let lines = secrets.flat_map(str::lines).filter(|line| line.len() >= MIN_REDACTED);
         lines.fold(text.into(), |text, line| {

@@ -1,5 +1,6 @@
 //! The plugin host, which owns the current chain and swaps in new versions once they are loaded.
 
+pub(crate) mod auth_methods;
 mod slot;
 pub(crate) mod status;
 mod tick;
@@ -22,6 +23,7 @@ use tracing::{info, warn};
 use crate::chain::Chain;
 use crate::config::PluginConfig;
 use crate::contract::hooks::Hook;
+use crate::host::auth_methods::AuthMethods;
 use crate::host::unload::DRAIN_TIMEOUT;
 use crate::isolation::fairness::FairLimit;
 use crate::limits::MAX_WAITING;
@@ -128,6 +130,8 @@ pub struct Host {
     env: Arc<Environment>,
     current: ArcSwap<ArcSwap<Chain>>,
     slots: Mutex<Vec<Slot>>,
+    /// What the current list was checked against. A new version of a plugin's file must pass too.
+    auth_methods: Mutex<AuthMethods>,
     /// The replaced versions that wait for their requests before `on-unload`.
     unloading: TaskTracker,
     /// Ends that wait.
@@ -152,6 +156,7 @@ impl Host {
             env: options.environment(),
             current: ArcSwap::default(),
             slots: Mutex::default(),
+            auth_methods: Mutex::default(),
             unloading: TaskTracker::new(),
             shutdown: CancellationToken::new(),
             reloading: tokio::sync::Mutex::default(),
@@ -190,17 +195,34 @@ impl Host {
     /// Replaces the plugin list atomically, reusing unchanged plugins. Plugins that startup does not wait for are
     /// loaded by [`Host::watch`].
     pub async fn take(&self, plugins: &[PluginConfig], when: When) -> Result<ReloadCounts, HostError> {
+        self.take_with_methods(plugins, AuthMethods::default(), when).await
+    }
+
+    /// Like [`Host::take`], and refuses a list whose hooks do not fit the methods of `any_of`.
+    pub async fn take_with_methods(
+        &self,
+        plugins: &[PluginConfig],
+        methods: AuthMethods,
+        when: When,
+    ) -> Result<ReloadCounts, HostError> {
         let _guard = self.reloading.lock().await;
         let old = self.slots.lock().clone();
         let mut slots = Vec::with_capacity(plugins.len());
         let mut loaded = 0;
         for (index, config) in plugins.iter().enumerate() {
+            let refused = |source| HostError::Plugin {
+                index,
+                name: config.name.clone(),
+                path: config.shown_path(),
+                source,
+            };
             // Fingerprint before reading, so `watch` notices a change in between.
             let last_seen = fingerprint(config, None);
             let before = old.iter().find(|slot| slot.version.config.name == config.name);
             if let Some(same) =
                 before.filter(|slot| slot.version.config == *config && slot.last_seen == last_seen)
             {
+                methods.check(&same.version).map_err(refused)?;
                 slots.push(same.clone());
                 continue;
             }
@@ -208,16 +230,12 @@ impl Host {
                 slots.push(self.pending(config));
                 continue;
             }
-            let version = self.load(config, before, when).await.map_err(|source| HostError::Plugin {
-                index,
-                name: config.name.clone(),
-                path: config.shown_path(),
-                source,
-            })?;
+            let version = self.load(config, &methods, before, when).await.map_err(refused)?;
             slots.push(slot(version, before, last_seen));
             loaded += 1;
         }
         let total = slots.len();
+        *self.auth_methods.lock() = methods;
         self.swap(slots, Arc::default()).await;
         Ok(ReloadCounts { loaded, total })
     }
@@ -266,7 +284,8 @@ impl Host {
         let before = slots[at].clone();
         // Fingerprint before reading, as in `take`.
         let last_seen = fingerprint(&before.version.config, None);
-        match self.load(&before.version.config, Some(&before), When::Reload).await {
+        let methods = self.auth_methods.lock().clone();
+        match self.load(&before.version.config, &methods, Some(&before), When::Reload).await {
             Ok(version) => slots[at] = slot(version, Some(&before), last_seen),
             Err(e) => {
                 let path = before.version.config.shown_path().display().to_string();
@@ -287,6 +306,7 @@ impl Host {
     fn load<'a>(
         &'a self,
         config: &'a PluginConfig,
+        methods: &'a AuthMethods,
         before: Option<&'a Slot>,
         when: When,
     ) -> BoxFuture<'a, Result<Version, LoadError>> {
@@ -295,6 +315,7 @@ impl Host {
             let started = std::time::Instant::now();
             let load = Version::load(self.runtime.clone(), self.cache.clone(), shared, config.clone());
             let version = log_progress(load, &config.name, when).await?;
+            methods.check(&version)?;
             version.shared.reloaded("loaded");
             let digest = version.compiled().map(|compiled| compiled.digest.as_str());
             let took_ms = started.elapsed().as_millis() as u64;

@@ -6,6 +6,7 @@ use ring::signature::{
     self as ring_signature, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
 };
 
+use super::aead::Cipher;
 use super::private_key::PrivateKey;
 use super::public_key::{Curve, PublicKey};
 use crate::call::store::State;
@@ -45,6 +46,28 @@ impl crypto::Host for State {
 
     fn sign(&mut self, algorithm: String, key: Vec<u8>, data: Vec<u8>) -> Result<Vec<u8>, CryptoError> {
         sign(&algorithm, &key, &data)
+    }
+
+    fn encrypt(
+        &mut self,
+        algorithm: String,
+        key: Vec<u8>,
+        nonce: Vec<u8>,
+        aad: Vec<u8>,
+        data: Vec<u8>,
+    ) -> Result<Vec<u8>, CryptoError> {
+        Cipher::new(&algorithm, &key, &nonce)?.encrypt(&aad, data)
+    }
+
+    fn decrypt(
+        &mut self,
+        algorithm: String,
+        key: Vec<u8>,
+        nonce: Vec<u8>,
+        aad: Vec<u8>,
+        data: Vec<u8>,
+    ) -> Result<Option<Vec<u8>>, CryptoError> {
+        Ok(Cipher::new(&algorithm, &key, &nonce)?.decrypt(&aad, data))
     }
 }
 

@@ -26,7 +26,7 @@ impl State {
     }
 
     fn request_headers<T: Default>(&self, read: impl FnOnce(&HeaderOverlay) -> T) -> T {
-        if self.subject.edits_request() {
+        if self.subject.edits_request_headers() {
             return read(&self.subject.overlay);
         }
         self.subject.read(|head| read(&HeaderOverlay::new(head.headers.clone())))
@@ -91,6 +91,10 @@ impl wit::HostRequest for State {
         self.subject.read(|head| Some(String::from_utf8_lossy(head.claims.as_ref()?).into_owned()))
     }
 
+    fn token(&mut self, _: Req) -> Option<String> {
+        self.grants.token(self.subject.request.as_deref()).map(str::to_owned)
+    }
+
     fn endpoint(&mut self, _: Req) -> Option<String> {
         self.subject.endpoint.as_deref().map(str::to_owned)
     }
@@ -98,8 +102,7 @@ impl wit::HostRequest for State {
     fn set_endpoint(&mut self, _: Req, id: String) -> Edited {
         // Store the qualified name, since later plugins are matched against it and act on it.
         let endpoint = self.endpoint_of(&id).ok_or(EditError::InvalidName)?;
-        let subject = self.subject.editable()?;
-        (subject.endpoint, subject.has_set_endpoint) = (Some(endpoint.into()), true);
+        self.subject.editable()?.set_endpoint(endpoint.into());
         Ok(())
     }
 
@@ -111,6 +114,10 @@ impl wit::HostRequest for State {
         let endpoints = endpoints.ok_or(EditError::InvalidName)?;
         self.subject.editable()?.changes().fallbacks = Some(Fallbacks { endpoints, any_method });
         Ok(())
+    }
+
+    fn set_upstream(&mut self, _: Req, id: String, strict: bool) -> Edited {
+        self.subject.editable()?.set_upstream(&id, strict)
     }
 
     fn retry(&mut self, _: Req, with_body: bool) -> Edited {
@@ -132,15 +139,15 @@ impl wit::HostRequest for State {
     }
 
     fn set_header(&mut self, _: Req, name: String, value: Vec<u8>) -> Edited {
-        self.subject.editable()?.overlay.set(&name, value)
+        self.subject.request_headers_mut()?.set(&name, value)
     }
 
     fn append_header(&mut self, _: Req, name: String, value: Vec<u8>) -> Edited {
-        self.subject.editable()?.overlay.append(&name, value)
+        self.subject.request_headers_mut()?.append(&name, value)
     }
 
     fn remove_header(&mut self, _: Req, name: String) -> Edited {
-        self.subject.editable()?.overlay.remove(&name)
+        self.subject.request_headers_mut()?.remove(&name)
     }
 
     fn set_body(&mut self, _: Req, body: Vec<u8>) -> Edited {
@@ -178,7 +185,7 @@ impl wit::HostRequest for State {
     }
 
     fn set_log_field(&mut self, _: Req, key: String, value: String) -> Edited {
-        let value = self.grants.redact(&value).into_owned();
+        let value = self.redact(&value).into_owned();
         self.subject.state_mut().set_log_field(key, value)
     }
 
@@ -210,6 +217,10 @@ impl wit::HostResponseHead for State {
 
     fn endpoint(&mut self, _: Resp) -> String {
         self.subject.endpoint.as_deref().unwrap_or_default().to_owned()
+    }
+
+    fn upstream(&mut self, _: Resp) -> Option<String> {
+        self.subject.upstream.as_deref().map(str::to_owned)
     }
 
     fn header(&mut self, _: Resp, name: String) -> Option<Vec<u8>> {

@@ -1,4 +1,4 @@
-//! The interfaces that need no I/O: log, clock, random, metrics, router, secrets, files and cache.
+//! The node's small services: log, clock, random, metrics, router, secrets, files and cache.
 
 use std::time::Duration;
 
@@ -6,10 +6,12 @@ use rand::RngCore as _;
 use tracing::{Level, debug, enabled, error, info, warn};
 
 use crate::call::store::State;
+use crate::call::wait::LimitExceeded;
 use crate::contract::bindings::api::{cache, clock, files, log, metrics, random, router, secrets};
+use crate::node::directory::UpstreamIds;
 use crate::node::log_limit::truncate;
 
-/// Maximum endpoints returned by one query.
+/// Maximum endpoints or agents returned by one query.
 const MAX_LISTED: usize = 1000;
 /// Maximum random bytes per call.
 const MAX_RANDOM: u32 = 64 << 10;
@@ -23,7 +25,7 @@ impl log::Host for State {
         macro_rules! line {
             ($level:ident, $write:ident) => {
                 if enabled!(Level::$level) && self.shared.may_log() {
-                    $write!(plugin, "{}", truncate(&self.grants.redact(&message)));
+                    $write!(plugin, "{}", truncate(&self.redact(&message)));
                 }
             };
         }
@@ -73,6 +75,21 @@ impl router::Host for State {
 
     fn upstreams(&mut self, endpoint: String) -> u32 {
         self.endpoint_of(&endpoint).map_or(0, |endpoint| self.shared.env.directory.upstreams(&endpoint))
+    }
+
+    async fn upstream_ids(&mut self, endpoint: String) -> wasmtime::Result<Vec<String>> {
+        let Some(endpoint) = self.endpoint_of(&endpoint) else { return Ok(Vec::new()) };
+        let mut ids = match self.shared.env.directory.upstream_ids(&endpoint) {
+            UpstreamIds::Known(ids) => ids,
+            // `init` must not wait.
+            UpstreamIds::Queried(_) if self.subject.hook.is_none() => Vec::new(),
+            UpstreamIds::Queried(query) => {
+                let limits = (&*self.wait_limits, &*self.shared);
+                self.waits.wait(limits, &mut self.clock, query).await.ok_or(LimitExceeded::Waiting)?
+            }
+        };
+        ids.truncate(MAX_LISTED);
+        Ok(ids)
     }
 }
 

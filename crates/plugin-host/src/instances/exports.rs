@@ -7,6 +7,7 @@ use wasmtime::component::{ComponentNamedList, Instance, Lift, Lower, Resource, T
 use crate::call::store::State;
 use crate::contract::bindings::api::types::{Admission, ResponseVerdict, Verdict};
 use crate::contract::bindings::api1;
+use crate::contract::bindings::exports::authenticate_hook::Authentication;
 use crate::contract::handles::{RequestRes, ResponseRes};
 use crate::contract::head::{Completion, Listener};
 use crate::contract::hooks::Hook;
@@ -33,6 +34,7 @@ pub(crate) struct Exports {
     pub(crate) transform: Export<(Req, Bytes, bool), Vec<u8>>,
     pub(crate) local_response: Export<(Req, Resp, Bytes), ()>,
     pub(crate) unload: Export<(), ()>,
+    pub(crate) authenticate: Export<(Req,), Authentication>,
 }
 
 impl Exports {
@@ -62,6 +64,7 @@ impl Exports {
                 transform: lookup.get(Hook::Transform)?,
                 local_response: lookup.get(Hook::LocalResponse)?,
                 unload: lookup.get(Hook::Unload)?,
+                authenticate: lookup.get(Hook::Authenticate)?,
                 ..Exports::default()
             },
         })

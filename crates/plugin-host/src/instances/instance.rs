@@ -11,7 +11,7 @@ use crate::call::wait::WaitLimits;
 use crate::call::wasi;
 use crate::config::{KvScope, PluginConfig};
 use crate::contract::bindings::exports::lifecycle::HookSet;
-use crate::contract::hooks::{Hook, Hooks};
+use crate::contract::hooks::{AUTHENTICATE_REPLACES_REQUEST, Hook, Hooks};
 use crate::cpu::clock::{self, CallClock, TickAction};
 use crate::grants::Grants;
 use crate::instances::exports::Exports;
@@ -72,11 +72,7 @@ impl Factory {
                 let more = instance.get_typed_func::<(), (Vec<String>,)>(&mut store, index).map_err(link)?;
                 let (names,) =
                     more.call_async(&mut store, ()).await.map_err(|e| init_failed(&e, &mut store))?;
-                // It may be a guard, which must not be ignored.
-                if !names.iter().all(|name| Hook::all().any(|hook| hook.name() == name)) {
-                    return Err(LoadError::Link("reports a hook that this node does not know".into()));
-                }
-                Hooks::declared(declared, |hook| names.iter().any(|name| name == hook.name()))
+                with_more_hooks(declared, &names)?
             }
         };
         match Hook::all().find(|hook| hooks.contains(*hook) && !exported(hook)) {
@@ -127,6 +123,27 @@ impl Factory {
             Err(e) => Err(init_failed(&e, &mut store)),
         }
     }
+}
+
+/// The hooks of a plugin that has these flags, and lists these names in `more-hooks`.
+fn with_more_hooks(flags: HookSet, names: &[String]) -> Result<Hooks, LoadError> {
+    let is_known =
+        |name: &String| name == AUTHENTICATE_REPLACES_REQUEST || Hook::all().any(|hook| hook.name() == name);
+    // An unknown hook may be a guard, which must not be ignored.
+    if !names.iter().all(is_known) {
+        return Err(LoadError::Link("reports a hook that this node does not know".into()));
+    }
+    let is_listed = |wanted: &str| names.iter().any(|name| name == wanted);
+    let hooks = Hooks::declared(flags, |hook| is_listed(hook.name()));
+    if !is_listed(AUTHENTICATE_REPLACES_REQUEST) {
+        return Ok(hooks);
+    }
+    if !hooks.contains(Hook::Authenticate) || !hooks.contains(Hook::Request) {
+        let message =
+            format!("reports {AUTHENTICATE_REPLACES_REQUEST}, which needs on-authenticate and on-request");
+        return Err(LoadError::Link(message));
+    }
+    Ok(hooks.with_authenticate_replacing_request())
 }
 
 fn init_failed(e: &wasmtime::Error, store: &mut Store<State>) -> LoadError {

@@ -35,7 +35,7 @@ impl Runtime {
         let engine = new_engine()?;
         let mut linker = Linker::new(&engine);
         v1::Imports::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
-        v2::Plugin::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+        v2::FullPlugin::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         let ticker = Arc::new(Ticker::default());
         let thread = thread::Builder::new().name("plugin-clock".into()).spawn({
             let (ticker, engine) = (ticker.clone(), engine.clone());

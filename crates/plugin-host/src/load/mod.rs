@@ -5,4 +5,5 @@ pub(crate) mod builtin;
 pub(crate) mod cache;
 pub(crate) mod component;
 pub(crate) mod engine;
+pub(crate) mod identity_headers;
 pub(crate) mod source;

@@ -13,6 +13,11 @@ pub trait Directory: Send + Sync {
     /// Qualifies `name` with `tenant`, unless it names a tenant itself. Returns `None` for an invalid name.
     fn endpoint(&self, tenant: Option<&str>, name: &str) -> Option<String>;
 
+    /// The sorted IDs of the agents that would take a new request for an endpoint.
+    fn upstream_ids(&self, _endpoint: &str) -> UpstreamIds {
+        UpstreamIds::Known(Vec::new())
+    }
+
     /// Sends a request to an endpoint's service and buffers up to `max_body` bytes of its response. The caller applies
     /// the timeout. A request on behalf of a client's has that one's `Generation` as an extension.
     fn send<'a>(
@@ -23,6 +28,15 @@ pub trait Directory: Send + Sync {
     ) -> BoxFuture<'a, Result<Response<Bytes>, SendError>> {
         Box::pin(async move { Err(SendError::Unreachable(format!("endpoint {endpoint} has no upstream"))) })
     }
+}
+
+/// The result of [`Directory::upstream_ids`].
+#[non_exhaustive]
+pub enum UpstreamIds {
+    /// The node knows them all.
+    Known(Vec<String>),
+    /// It must ask other nodes first. The future has its own timeout.
+    Queried(BoxFuture<'static, Vec<String>>),
 }
 
 /// A failed request to a backend.

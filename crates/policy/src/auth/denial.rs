@@ -13,6 +13,7 @@ use crate::request::Stop;
 pub(crate) struct Denial {
     unavailable: Option<Failure>,
     forbidden: bool,
+    rejection: Option<Box<Response<Bytes>>>,
     response: Option<Stop>,
     /// The redirects of the logins, by name.
     logins: Vec<(String, Response<Bytes>)>,
@@ -51,6 +52,9 @@ impl Denial {
                 self.logins.push((name, *redirect));
             }
             AuthResult::Respond(_) | AuthResult::Login(..) => {}
+            AuthResult::Rejected(response) => {
+                self.rejection.get_or_insert(response);
+            }
             AuthResult::LoginFailed => self.has_login_failed = true,
             AuthResult::Distrusted(distrust) => self.distrust = Some(distrust),
             AuthResult::Forbidden => self.forbidden = true,
@@ -65,6 +69,11 @@ impl Denial {
 
     /// An outage comes first, since the method that is down might have allowed the request.
     pub(crate) fn into_stop(mut self) -> Stop {
+        if self.unavailable.is_none()
+            && let Some(response) = self.rejection
+        {
+            return Stop::Respond(response);
+        }
         let failure = self.unavailable.or(self.forbidden.then_some(Failure::AccessDenied));
         let stop = failure.map(Stop::Fail).or(self.response).or_else(|| {
             let response = match self.logins.len() {

@@ -9,6 +9,7 @@ use http::{HeaderName, HeaderValue};
 use super::basic::BasicAuth;
 use super::client_cert::ClientCert;
 use super::forward::ForwardAuth;
+use super::plugin::PluginMethod;
 use crate::config::AuthMethodConfig;
 use crate::matcher::claims::ClaimRules;
 use crate::matcher::networks::Networks;
@@ -20,6 +21,7 @@ pub(crate) enum Method {
     },
     Token(ClaimRules),
     Ips(Networks),
+    Plugin(PluginMethod),
     Basic(Arc<BasicAuth>),
     ClientCert(Arc<ClientCert>),
     Forward(Arc<ForwardAuth>),
@@ -54,6 +56,7 @@ impl Method {
                 Method::Login { name: login.name.clone(), rules: ClaimRules::new(&login.claims) }
             }
             (AuthMethodConfig { token: Some(token), .. }, _) => Method::Token(ClaimRules::new(&token.claims)),
+            (AuthMethodConfig { plugin: Some(config), .. }, _) => Method::Plugin(PluginMethod::new(config)?),
             (AuthMethodConfig { basic_auth: Some(config), .. }, Some(loaded)) => {
                 let users = share(&mut loaded.basic, &config.file, |_| BasicAuth::load(config))?;
                 Method::Basic(Arc::new(users.with_realm_of(config)?))
@@ -79,6 +82,7 @@ impl Method {
             Method::Login { .. } => "login",
             Method::Token(_) => "token",
             Method::Ips(_) => "ips",
+            Method::Plugin(_) => "plugin",
             Method::Basic(_) => "basic_auth",
             Method::ClientCert(_) => "client_cert",
             Method::Forward(_) => "forward_auth",
@@ -91,6 +95,7 @@ impl Method {
             Method::Login { name, rules } => format!("login {name}{rules}"),
             Method::Token(rules) => format!("token{rules}"),
             Method::Ips(networks) => format!("ips: {networks}"),
+            Method::Plugin(plugin) => format!("plugin {}{}", plugin.name, plugin.rules),
             _ => self.name().to_owned(),
         }
     }
@@ -102,7 +107,16 @@ impl Method {
 
     /// Headers that only this method may set.
     pub(crate) fn reserved_headers(&self) -> &[HeaderName] {
-        if let Method::Forward(forward) = self { forward.copied_headers() } else { &[] }
+        match self {
+            Method::Forward(forward) => forward.copied_headers(),
+            Method::Plugin(plugin) => &plugin.copy_headers,
+            _ => &[],
+        }
+    }
+
+    /// Whether code outside the node decides. That code sees the whole request, so it is asked again after each change.
+    pub(crate) fn is_external(&self) -> bool {
+        matches!(self, Method::Forward(_) | Method::Plugin(_) | Method::Unloaded("forward_auth"))
     }
 }
 

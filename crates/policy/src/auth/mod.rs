@@ -7,5 +7,6 @@ pub(crate) mod file_credential;
 pub(crate) mod forward;
 pub(crate) mod login;
 pub(crate) mod method;
+pub(crate) mod plugin;
 pub(crate) mod request;
 pub(crate) mod session_claims;

@@ -8,6 +8,7 @@ use piko_wire::header_alias::has_prefix;
 use piko_wire::header_log::{Author, Edit, HeaderLog};
 use piko_wire::headers::{FORWARDED_PREFIX, remove_if};
 use serde_json::Value;
+use smol_str::SmolStr;
 
 use crate::client_address::Distrust;
 use crate::failure::Failure;
@@ -45,8 +46,10 @@ pub(crate) struct Identity {
     pub(crate) user: Option<String>,
     pub(crate) email: Option<String>,
     pub(crate) groups: Vec<String>,
-    /// Further headers for the service.
-    pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
+    /// The plugin that has named the user.
+    pub(crate) plugin: Option<SmolStr>,
+    /// The edits of an auth service or a plugin, each with whether its value is known to be a credential.
+    pub(crate) edits: Vec<(Edit, bool)>,
     /// Appended to the response, such as a renewed cookie.
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
 }
@@ -57,6 +60,8 @@ pub(crate) enum AuthResult {
     Unauthenticated(Option<HeaderValue>),
     /// A response for the client, such as a redirect, unless another method allows the request.
     Respond(Box<Response<Bytes>>),
+    /// A plugin's response to a credential that was meant for it. Unlike `Respond`, it takes precedence over a login.
+    Rejected(Box<Response<Bytes>>),
     /// The credential is valid, but not sufficient.
     Forbidden,
     /// The request has an address or a credential for the method, but the node does not accept it.

@@ -8,7 +8,7 @@ use piko_wire::DestinationList;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
+use super::auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig, PluginRuleConfig};
 use super::not_null::not_null;
 use crate::matcher::claims::ClaimsConfig;
 use crate::matcher::networks::Networks;
@@ -49,6 +49,9 @@ pub struct AuthMethodConfig {
     pub ips: Option<Vec<String>>,
     /// The decision of an auth service.
     pub forward_auth: Option<ForwardAuthConfig>,
+    /// The decision of a plugin's `on-authenticate`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plugin: Option<PluginRuleConfig>,
 }
 
 /// The users of a login that are allowed.
@@ -115,29 +118,56 @@ impl AccessConfig {
 
 impl AuthMethodConfig {
     fn validate(&self, key: &str, providers: &AuthProviders<'_>) -> Result<(), Invalid> {
-        let AuthMethodConfig { login, token, basic_auth, client_cert, ips, forward_auth } = self;
-        let invalid = |name: &str, message: String| Err(Invalid::new(format!("{key}.{name}"), message));
-        match (login, token, basic_auth, client_cert, ips, forward_auth) {
-            (Some(login), None, None, None, None, None) => login.validate(&format!("{key}.login"), providers),
-            (None, Some(_), None, None, None, None) if !providers.has_token_keys => {
-                invalid("token", "needs keys to verify tokens with; set proxy.auth".into())
-            }
-            (None, Some(token), None, None, None, None) => {
-                check_claims(&token.claims, &format!("{key}.token"))
-            }
-            (None, None, Some(basic), None, None, None) => basic.validate(&format!("{key}.basic_auth")),
-            (None, None, None, Some(_), None, None) if !providers.has_tls => {
-                invalid("client_cert", "needs TLS on the proxy port; set proxy.tls.cert and key".into())
-            }
-            (None, None, None, Some(cert), None, None) => cert.validate(&format!("{key}.client_cert")),
-            (None, None, None, None, Some(ips), None) => check_allowed(ips, &format!("{key}.ips")),
-            (None, None, None, None, None, Some(forward)) => forward.validate(&format!("{key}.forward_auth")),
-            _ => Err(Invalid::new(
+        let AuthMethodConfig { login, token, basic_auth, client_cert, ips, forward_auth, plugin } = self;
+        let is_set = [
+            login.is_some(),
+            token.is_some(),
+            basic_auth.is_some(),
+            client_cert.is_some(),
+            ips.is_some(),
+            forward_auth.is_some(),
+            plugin.is_some(),
+        ];
+        if is_set.into_iter().filter(|is_set| *is_set).count() != 1 {
+            return Err(Invalid::new(
                 key,
-                "set exactly one of login, token, basic_auth, client_cert, ips and forward_auth in each list \
-                 item; for any valid token, write `token: {}`",
-            )),
+                "set exactly one of login, token, basic_auth, client_cert, ips, forward_auth and plugin in each \
+                 list item; for any valid token, write `token: {}`",
+            ));
         }
+        let key = |name: &str| format!("{key}.{name}");
+        if let Some(login) = login {
+            login.validate(&key("login"), providers)?;
+        }
+        if let Some(token) = token {
+            if !providers.has_token_keys {
+                return Err(Invalid::new(key("token"), "needs keys to verify tokens with; set proxy.auth"));
+            }
+            check_claims(&token.claims, &key("token"))?;
+        }
+        if let Some(basic) = basic_auth {
+            basic.validate(&key("basic_auth"))?;
+        }
+        if let Some(cert) = client_cert {
+            if !providers.has_tls {
+                let message = "needs TLS on the proxy port; set proxy.tls.cert and key";
+                return Err(Invalid::new(key("client_cert"), message));
+            }
+            cert.validate(&key("client_cert"))?;
+        }
+        if let Some(ips) = ips {
+            check_allowed(ips, &key("ips"))?;
+        }
+        if let Some(forward) = forward_auth {
+            forward.validate(&key("forward_auth"))?;
+        }
+        if let Some(plugin) = plugin {
+            check_claims(&plugin.claims, &key("plugin"))?;
+            plugin
+                .parse_copy_headers()
+                .map_err(|message| Invalid::new(key("plugin.copy_headers"), message))?;
+        }
+        Ok(())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Settings of the `basic_auth`, `client_cert` and `forward_auth` methods of `access.any_of`.
+//! Settings of the `basic_auth`, `client_cert`, `forward_auth` and `plugin` methods of `access.any_of`.
 
 use std::path::{Path, PathBuf};
 
@@ -10,6 +10,8 @@ use piko_wire::{EndpointKey, headers};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
+
+use crate::matcher::claims::ClaimsConfig;
 
 /// HTTP basic authentication (RFC 7617).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -150,14 +152,30 @@ impl ForwardAuthConfig {
         {
             return Err(invalid("host", &format!("{host:?} is not a host; write it like shop.example.com")));
         }
-        let mut copy_headers = Vec::new();
-        for name in &self.copy_headers {
-            let name = parse_header(name).map_err(|message| invalid("copy_headers", &message))?;
-            if !copy_headers.contains(&name) {
-                copy_headers.push(name);
-            }
-        }
+        let copy_headers =
+            parse_headers(&self.copy_headers).map_err(|message| invalid("copy_headers", &message))?;
         Ok(ForwardAuthSettings { uri, endpoint, copy_headers, host: self.host.clone() })
+    }
+}
+
+/// The users of a plugin that are allowed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct PluginRuleConfig {
+    /// A name in `plugins`. The plugin needs the hook `on-authenticate`, and its `endpoints` must match this entry.
+    pub name: String,
+    /// Required claims, such as `{groups: [partners]}`. Empty: every client that the plugin allows.
+    #[serde(default, deserialize_with = "super::not_null::not_null")]
+    pub claims: ClaimsConfig,
+    /// Headers that only the plugin may set. The client's copies are removed, whichever method admits the request.
+    #[serde(default)]
+    pub copy_headers: Vec<String>,
+}
+
+impl PluginRuleConfig {
+    pub(crate) fn parse_copy_headers(&self) -> Result<Vec<HeaderName>, String> {
+        parse_headers(&self.copy_headers)
     }
 }
 
@@ -184,6 +202,17 @@ fn parse_endpoint(text: &str) -> Result<EndpointKey, String> {
         Ok(key) => Ok(key),
         Err(error) => Err(format!("{text:?} is not a valid endpoint: {error}")),
     }
+}
+
+fn parse_headers(texts: &[String]) -> Result<Vec<HeaderName>, String> {
+    let mut names = Vec::new();
+    for text in texts {
+        let name = parse_header(text)?;
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    Ok(names)
 }
 
 fn parse_header(text: &str) -> Result<HeaderName, String> {

@@ -15,7 +15,7 @@ mod routes;
 pub use access::{AccessConfig, AuthMethodConfig, AuthProviders, LoginRuleConfig, TokenRuleConfig};
 pub use affinity::{Affinity, AffinityConfig};
 pub(crate) use auth_methods::ForwardAuthSettings;
-pub use auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
+pub use auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig, PluginRuleConfig};
 pub use compress::{CompressConfig, CompressSettings, ContentCoding};
 pub use cors::CorsConfig;
 pub use endpoints::{EndpointConfig, EndpointProtocol, TlsMode, validate};

@@ -8,13 +8,14 @@ use piko_auth::Denied;
 use piko_units::Invalid;
 use piko_wire::Protocol;
 use piko_wire::header_log::{PasswordOwner, Recipient};
-use smol_str::SmolStr;
+use smol_str::{SmolStr, ToSmolStr as _};
 
 use super::token::has_escaped_denial;
 use crate::auth::denial::Denial;
 use crate::auth::file_credential::{FileCredential, Proof};
 use crate::auth::login;
 use crate::auth::method::Method;
+use crate::auth::plugin::{PluginCall, PluginMethod};
 use crate::auth::request::{AuthResult, Identity};
 use crate::client_address::Distrust;
 use crate::failure::Failure;
@@ -60,10 +61,10 @@ impl PolicyStep for AnyOf {
     }
 
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, visit: &'a mut Visit) -> Check<'a> {
-        // Also if another method or a public route admits the request.
-        for name in self.methods.iter().flat_map(|(_, method)| method.reserved_headers()) {
-            if self.enforce || name != AUTHORIZATION {
-                cx.edits.reserve(visit.number, name);
+        for (_, method) in &self.methods {
+            self.reserve_headers(method, cx, visit);
+            if let Method::Plugin(plugin) = method {
+                self.offer(plugin, cx, visit);
             }
         }
         cx.replaces_token |= self.enforce && visit.replaces_token;
@@ -102,6 +103,30 @@ impl PolicyStep for AnyOf {
 }
 
 impl AnyOf {
+    /// Takes from the client the headers that only a method may set, also if another one or a public route admits it.
+    fn reserve_headers(&self, method: &Method, cx: &mut Context<'_>, visit: &Visit) {
+        let of_plugin = match (method, &mut cx.plugins) {
+            (Method::Plugin(plugin), Some(plugins)) => plugins.identity_headers(&plugin.name),
+            _ => &[],
+        };
+        for name in method.reserved_headers().iter().chain(of_plugin) {
+            if self.enforce || name != AUTHORIZATION {
+                cx.edits.reserve(visit.number, name);
+            }
+        }
+    }
+
+    /// Records that the plugin is only one way into this endpoint. That lifts a guard, so the file must say so exactly.
+    fn offer(&self, plugin: &PluginMethod, cx: &mut Context<'_>, visit: &Visit) {
+        if !self.enforce || !visit.is_exact || visit.is_dynamic {
+            return;
+        }
+        let offer = (plugin.name.clone(), cx.destination.endpoint.to_smolstr());
+        if !cx.effects.alternatives.contains(&offer) {
+            cx.effects.alternatives.push(offer);
+        }
+    }
+
     async fn authenticate(&self, cx: &mut Context<'_>, visit: &mut Visit) -> Result<(), Stop> {
         // No other method could permit such a request, so no auth service must hear of it.
         let needs_token = self.enforce && has_escaped_denial(cx) && !cx.request.token.permits(cx.destination);
@@ -110,7 +135,11 @@ impl AnyOf {
             if needs_token && !matches!(method, Method::Token(_)) {
                 continue;
             }
-            let Some(result) = check(method, cx, visit).await else { continue };
+            let result = match method {
+                Method::Plugin(plugin) => Some(check_plugin(plugin, cx).await),
+                _ => check(method, cx, visit).await,
+            };
+            let Some(result) = result else { continue };
             if let Some(identity) = denial.add(result) {
                 cx.record(rule, Decision::Allowed);
                 self.admit(method, identity, cx, visit);
@@ -134,21 +163,20 @@ impl AnyOf {
     }
 
     fn admit(&self, method: &Method, mut identity: Identity, cx: &mut Context<'_>, visit: &mut Visit) {
-        // A token is valid for some endpoints only, and an auth service decides on one path and method.
-        let is_forward = method.name() == "forward_auth";
-        visit.is_authenticated = !is_forward && !matches!(method, Method::Token(_));
+        // A token is valid for some endpoints only, and external code decides on one path and method.
+        visit.is_authenticated = !method.is_external() && !matches!(method, Method::Token(_));
         // The tenant's own key has verified such a token, so it is not replaced.
         if self.enforce && visit.is_exact && matches!(method, Method::Token(_)) {
             cx.replaces_token = true;
             cx.has_accepted_token = true;
         }
-        if is_forward {
+        if method.is_external() {
             cx.effects.depends_on_query = true;
-            let mut copied = std::mem::take(&mut identity.headers);
+            let mut edits = std::mem::take(&mut identity.edits);
             if !self.enforce {
-                copied.retain(|(name, _)| name != AUTHORIZATION);
+                edits.retain(|(edit, _)| edit.name() != AUTHORIZATION);
             }
-            cx.edits.record_auth_response(visit.number, copied);
+            cx.edits.record_auth_edits(visit.number, edits);
         }
         if self.enforce
             && let Some(credential) =
@@ -192,8 +220,29 @@ async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthR
             Box::pin(forward.check(&auth, stripped, &cx.destination.endpoint.tenant, request.endpoints)).await
         }
         (Method::ClientCert(certificates), None) => certificates.check(&auth),
-        (Method::Unloaded(_), None) => return None,
+        (Method::Unloaded(_) | Method::Plugin(_), None) => return None,
     })
+}
+
+async fn check_plugin(plugin: &PluginMethod, cx: &mut Context<'_>) -> AuthResult {
+    // A plugin may decide by the visitor's address or certificate.
+    if cx.request.client.is_for_foreign_page() {
+        return AuthResult::Distrusted(Distrust::ForeignPage);
+    }
+    if let Some(assumed) = cx.assumed {
+        if assumed.passes_plugins {
+            return AuthResult::Allowed(Identity::default());
+        }
+        if assumed.via != Some("plugin") {
+            return AuthResult::Unauthenticated(None);
+        }
+        return plugin.admit(assumed.claims, Vec::new());
+    }
+    let Some(plugins) = &mut cx.plugins else { return AuthResult::Unavailable(Failure::Plugin) };
+    let hides_password = cx.hides_password || cx.edits.password_owner() != PasswordOwner::Service;
+    let endpoint = &cx.destination.endpoint;
+    let call = PluginCall::new(&plugin.name, cx.request, endpoint, &cx.effects.stripped, hides_password);
+    plugin.check(*plugins, call).await
 }
 
 fn check_token(rules: &ClaimRules, cx: &Context<'_>) -> AuthResult {

@@ -83,11 +83,12 @@ impl<const IS_BY_ADDRESS: bool> RateLimit<IS_BY_ADDRESS> {
     async fn count(&self, cx: &mut Context<'_>, endpoint: &EndpointKey) -> Result<(), Stop> {
         let request = cx.request;
         let user = cx.effects.user().or_else(|| request.token.claims()?.get("sub")?.as_str());
+        let plugin = cx.effects.identity.as_ref().and_then(|(_, identity)| identity.plugin.as_deref());
         let headers = &*request.headers(cx.edits);
         let generation = endpoint.tenant.as_ref().and_then(|id| self.revocations.load().deleted_at(id));
         let decision = self
             .limiter
-            .check(RateSubject { endpoint, generation, client: request.client.ip(), user, headers })
+            .check(RateSubject { endpoint, generation, client: request.client.ip(), user, plugin, headers })
             .await;
         // A request that is denied here must be denied in a later attempt too.
         if matches!(decision, RateDecision::Allowed) || !self.enforce {

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use http::{HeaderName, HeaderValue};
+use http::HeaderName;
 
 use super::edit::Edit;
 
@@ -13,7 +13,7 @@ pub enum Author {
     Node,
     /// The `headers.request` of a policy entry. Entries are numbered in the order in which the request has met them.
     Policy(usize),
-    /// The auth services of the policy entry with this number.
+    /// The auth services of the policy entry with this number. The plugins in its `any_of` count as such.
     AuthService(usize),
     /// The plugin at this position in the chain.
     Plugin(usize),
@@ -121,15 +121,13 @@ impl HeaderLog {
         }
     }
 
-    /// Records the headers from an auth service that has allowed the request, in place of those of its last response.
-    pub fn record_auth_response(&mut self, entry: usize, copied: Vec<(HeaderName, HeaderValue)>) {
+    /// Records the edits of an auth service that has allowed the request, in place of its earlier values. Each comes with
+    /// whether its value is known to be a credential.
+    pub fn record_auth_edits(&mut self, entry: usize, edits: Vec<(Edit, bool)>) {
         let author = Author::AuthService(entry);
         self.restart(author);
-        let mut names = HashSet::new();
-        for (name, value) in copied {
-            let is_first = names.insert(name.clone());
-            let edit = if is_first { Edit::Set(name, value) } else { Edit::Append(name, value) };
-            self.record(author, edit);
+        for (edit, is_credential) in edits {
+            self.push(author, Change::Edit(edit), Provenance { is_credential, is_inherited: false });
         }
     }
 
@@ -148,6 +146,11 @@ impl HeaderLog {
     /// Records that the client's `Authorization` is meant for a guard. That holds for all later attempts.
     pub fn claim_password(&mut self, owner: PasswordOwner) {
         self.password_owner = self.password_owner.max(owner);
+    }
+
+    /// The party that the client's `Authorization` is meant for, as far as the guards have said.
+    pub fn password_owner(&self) -> PasswordOwner {
+        self.password_owner
     }
 
     /// Records whether an author is foreign to the current endpoint, for its earlier and its later edits.

@@ -107,7 +107,7 @@ impl Story {
     fn ask_auth_service(&mut self, entry: usize, name: HeaderName) {
         let value = self.value(Author::AuthService(entry), &name, false);
         self.log.reserve(entry, &name);
-        self.log.record_auth_response(entry, vec![(name.clone(), value)]);
+        self.log.record_auth_edits(entry, vec![(Edit::Set(name.clone(), value), false)]);
         self.log.record_policies_passed();
         self.replaced.push(name.clone());
         self.edited.push(name);

@@ -259,13 +259,17 @@ impl<'a> Scope<'a> {
 
     /// Each pass of the policies gives the reserved headers back to the auth services, whoever has set them before.
     fn replay_auth_services(&self, headers: &mut HeaderMap) {
-        let mut edits = Vec::new();
+        let mut edits: Vec<&Edit> = Vec::new();
         let mut has_plugins_authorization = false;
+        let mut has_plugins_cookies = false;
         for (author, edit) in (0..self.passed).filter_map(|at| self.effective(at)) {
             match author {
                 Author::AuthService(_) => edits.push(edit),
                 Author::Plugin(_) if edit.name() == AUTHORIZATION => {
                     has_plugins_authorization = edit.added().is_some();
+                }
+                Author::Plugin(_) if edit.replaced() == Some(&COOKIE) => {
+                    has_plugins_cookies |= edits.iter().any(|earlier| earlier.name() == COOKIE);
                 }
                 _ => {}
             }
@@ -273,6 +277,10 @@ impl<'a> Scope<'a> {
         // An auth service that is asked again must not undo a plugin's credential for the service.
         if has_plugins_authorization {
             edits.retain(|edit| edit.name() != AUTHORIZATION);
+        }
+        // Nor must it bring back a cookie that a plugin has removed from its result.
+        if has_plugins_cookies {
+            edits.retain(|edit| edit.name() != COOKIE);
         }
         for edit in &edits {
             if let Edit::Remove(reserved) = edit {

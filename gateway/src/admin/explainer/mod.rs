@@ -1,13 +1,13 @@
 //! Dry run of request routing: the rule that selects the endpoint, the policy and plugins that apply, and the state of every
 //! candidate upstream. Nothing is sent and no plugin is called.
 
+mod plugins;
 mod view;
 
 use std::sync::Arc;
 
 use piko_policy::{Failure, PolicySummary, ResolvedEndpoint, Simulated, SimulatedRequest, Simulation};
 use piko_wire::{EndpointKey, Protocol, RouteId};
-use smol_str::{SmolStr, ToSmolStr as _};
 use tokio::sync::watch;
 pub(crate) use view::Explanation;
 use view::{ErrorView, Row};
@@ -46,6 +46,7 @@ impl Explainer {
             requested,
             destination,
             via,
+            plugin_methods,
             addr,
             failure,
             verdict,
@@ -91,16 +92,26 @@ impl Explainer {
                 let listener = destination.listener();
                 let route =
                     if is_udp { self.router.flow_route(&listener) } else { listener.by(protocol).into() };
-                explanation.plugins = plugins(&snapshot, Some(&destination.endpoint), &via);
+                explanation.plugins =
+                    plugins::in_order(&snapshot, Some(&destination.endpoint), &via, &plugin_methods);
+                explanation.notes.extend(plugins::grant_notes(
+                    &snapshot,
+                    &self.router,
+                    &route,
+                    &explanation.plugins,
+                ));
                 self.explain_route(&mut explanation, &snapshot, &destination, &route);
             }
             // A plugin may choose one.
             None if failure == Some(Failure::MissingEndpoint) => {
-                explanation.plugins = plugins(&snapshot, None, &[])
+                explanation.plugins = plugins::in_order(&snapshot, None, &[], &[])
             }
             // A plugin may choose one that the token permits.
             None if failure == Some(Failure::NotPermitted) && via.is_empty() => {
-                explanation.plugins = plugins(&snapshot, requested.as_ref(), &[])
+                explanation.plugins = plugins::in_order(&snapshot, requested.as_ref(), &[], &plugin_methods)
+            }
+            None if request.via.as_deref() != Some("plugin") => {
+                explanation.notes.extend(plugins::method_note(&plugin_methods));
             }
             None => {}
         }
@@ -200,10 +211,4 @@ impl Explainer {
         owners.dedup();
         owners
     }
-}
-
-/// The plugins that would see a request, in order.
-fn plugins(snapshot: &Snapshot, endpoint: Option<&EndpointKey>, via: &[SmolStr]) -> Vec<String> {
-    let name = endpoint.map(EndpointKey::to_smolstr);
-    snapshot.plugins.current().map(|chain| chain.matching(name.as_ref(), via)).unwrap_or_default()
 }

@@ -78,6 +78,9 @@ fn admits_all_of(old: &AuthMethodConfig, new: &AuthMethodConfig) -> bool {
     old == new
         || both(&old.token, &new.token, |old, new| implies(&new.claims, &old.claims))
         || both(&old.login, &new.login, |old, new| old.name == new.name && implies(&new.claims, &old.claims))
+        || both(&old.plugin, &new.plugin, |old, new| {
+            old.name == new.name && implies(&new.claims, &old.claims)
+        })
         || both(&old.basic_auth, &new.basic_auth, |old, new| old.file == new.file)
         || both(&old.client_cert, &new.client_cert, |old, new| {
             let is_narrower = !new.names.is_empty() && new.names.iter().all(|name| covers(&old.names, name));

@@ -21,5 +21,6 @@ pub(crate) fn weakened_guards(before: &Config, after: &Config) -> Vec<WeakenedGu
     node::compare(before, after, &mut found);
     endpoint::compare_all(&before.proxy, &after.proxy, &mut found);
     node::compare_plugins(&before.plugins, &after.plugins, &mut found);
+    node::compare_plugin_methods(before, after, &mut found);
     found
 }

@@ -7,7 +7,7 @@ use piko_plugin_host::{OnError, PluginConfig};
 
 use super::access::{covers, includes};
 use super::report::{REMOVED, Report, WeakenedGuard};
-use crate::config::Config;
+use crate::config::{Config, EndpointConfig};
 
 pub(super) fn compare(before: &Config, after: &Config, found: &mut Vec<WeakenedGuard>) {
     let (old, new) = (&before.proxy, &after.proxy);
@@ -101,6 +101,9 @@ pub(super) fn compare_plugins(
                     if old.on_error == OnError::Deny && new.on_error == OnError::Allow {
                         add("on_error", &format!("lets requests for {pattern} pass if the plugin fails"));
                     }
+                    if new.token && !old.token {
+                        add("token", &format!("may now read the tokens of requests for {pattern}"));
+                    }
                     if !old.sha256.is_empty() && new.sha256.is_empty() {
                         add("sha256", REMOVED);
                     }
@@ -108,6 +111,30 @@ pub(super) fn compare_plugins(
                         add("config", REMOVED);
                     }
                 }
+            }
+        }
+    }
+}
+
+/// A plugin that every client had to pass is no longer required where `any_of` starts to offer another way in.
+pub(super) fn compare_plugin_methods(before: &Config, after: &Config, found: &mut Vec<WeakenedGuard>) {
+    let names = |entry: &EndpointConfig, name: &str| {
+        entry.auth_methods().filter_map(|method| method.plugin.as_ref()).any(|rule| rule.name == name)
+    };
+    for (pattern, entry) in &after.proxy.endpoints {
+        let is_enforced = entry.access.as_ref().is_some_and(|access| access.enforce);
+        let has_other_way = entry.auth_methods().count() > 1 || entry.routes.iter().any(|route| route.public);
+        if !is_enforced || !has_other_way {
+            continue;
+        }
+        let old = before.proxy.endpoints.get(pattern);
+        let old = old.filter(|old| old.access.as_ref().is_some_and(|access| access.enforce));
+        for plugin in before.plugins.iter().filter(|plugin| covers(&plugin.endpoints, pattern)) {
+            if names(entry, &plugin.name) && !old.is_some_and(|old| names(old, &plugin.name)) {
+                let mut report = Report::new(found, format!("proxy.endpoints.{pattern}"));
+                report.endpoint = Some(pattern);
+                report
+                    .add("access.any_of", format!("makes the plugin {} one of several ways in", plugin.name));
             }
         }
     }

@@ -11,6 +11,7 @@ use piko_wire::TenantId;
 
 use super::claims::{Address, Claim};
 use super::digest::FileDigest;
+use crate::config::plugin_methods::{self, EntrySource};
 use crate::config::{Config, EndpointConfig, EndpointProtocol};
 use crate::names::{Conflict, Name, Source, parent_domains};
 use crate::replicated::reservations::ReservationTable;
@@ -78,6 +79,7 @@ impl Scope {
                 return Err(Invalid::new(key("endpoint"), NOT_ALLOWED));
             }
         }
+        plugin_methods::check_entry(name, entry, &self.file.plugins, EntrySource::Dynamic)?;
         let is_pattern = name.contains(['*', '?']);
         for (i, route) in entry.routes.iter().enumerate() {
             let Some(written) = &route.endpoint else { continue };

@@ -20,11 +20,13 @@ use smol_str::ToSmolStr as _;
 
 use super::admitted::{Admitted, Identified, Pending, Progress};
 use super::context::RequestContext;
+use super::filter::wasm::authenticate::Authenticators;
 use super::filter::{affinity, wasm};
 use super::gateway::Gateway;
 use super::views;
 use crate::downstream::exchange;
 use crate::downstream::raw::PublicEndpoint;
+use crate::route::preference::AgentPreference;
 
 /// One request on its way to [`Admitted`].
 pub(super) struct Admission<'a> {
@@ -81,6 +83,10 @@ impl<'a> Admission<'a> {
                 resolution.requested(&*gateway.router).map(|endpoint| endpoint.to_smolstr());
         }
         let (token, destination) = bound?;
+        let mut bearer = None;
+        if token.admitted.claims.is_some() && snapshot.plugins.reads_token() {
+            bearer = piko_auth::bearer_token(&head.headers).map(|text| Box::new(text.to_owned().into()));
+        }
         let is_secure = ctx.client_info.is_secure(&head.headers);
         let foreign_page =
             destination.as_ref().and_then(|to| page::find_foreign(gateway, &resolution, to, is_secure));
@@ -107,8 +113,11 @@ impl<'a> Admission<'a> {
             edit_headers(session.req_header_mut(), |headers| addr.write(headers));
         }
         let dialed = if is_tcp { requested() } else { None };
-        let pending =
-            Pending { client: Identified { token, as_sent, dialed, port_owner }, destination, body: None };
+        let pending = Pending {
+            client: Identified { token, bearer, as_sent, dialed, port_owner },
+            destination,
+            body: None,
+        };
         Ok(Admission { gateway, session, ctx, pending, is_started: false, has_plugins: false })
     }
 
@@ -195,6 +204,12 @@ impl<'a> Admission<'a> {
         };
         ctx.current.endpoint = Some(destination.endpoint);
         ctx.current.listener = Some(listener.clone());
+        if ctx.current.chosen_agent.is_some() || ctx.reroutes.is_some() {
+            let avoided =
+                ctx.reroutes.as_ref().map(|reroutes| reroutes.tried_agents(&listener)).unwrap_or_default();
+            ctx.current.upstreams.preference =
+                AgentPreference { chosen: ctx.current.chosen_agent, avoided }.into_option();
+        }
         // An empty body that was only read must not gain a length.
         body.take_if(|body| matches!(ctx.head.body, Framing::Absent) && !body.is_transformed());
         if let Some(body) = body {
@@ -261,14 +276,29 @@ impl<'a> Admission<'a> {
         // The access log names the endpoint even if the request is denied.
         ctx.current.endpoint = destination.as_ref().map(|destination| destination.endpoint.clone());
         let state = ctx.current.policy.get_or_insert_default();
+        let mut plugins = Authenticators {
+            chain: &self.gateway.snapshot.plugins,
+            exchange: &mut ctx.current.plugins,
+            objector: None,
+            tls: tls.as_ref(),
+            token: client.bearer.as_deref(),
+            generation: ctx.generation,
+        };
         let mut evaluation =
-            Evaluation::new(&self.gateway.snapshot.policies, &mut request, state, &mut ctx.current.edits);
-        if !self.is_started {
+            Evaluation::new(&self.gateway.snapshot.policies, &mut request, state, &mut ctx.current.edits)
+                .with_plugins(&mut plugins);
+        let evaluated = if !self.is_started {
             self.is_started = true;
-            *destination = evaluation.start(destination.take()).await?;
+            evaluation.start(destination.take()).await
         } else if let Some(chosen) = destination.take() {
-            *destination = Some(Box::pin(evaluation.resume(chosen)).await?);
+            Box::pin(evaluation.resume(chosen)).await.map(Some)
+        } else {
+            Ok(None)
+        };
+        if evaluated.is_err() {
+            ctx.current.plugin = plugins.objector;
         }
+        *destination = evaluated?;
         Ok(())
     }
 

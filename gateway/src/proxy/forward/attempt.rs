@@ -78,7 +78,7 @@ impl Attempt<'_> {
     /// Whether an untried, healthy upstream exists.
     pub(super) fn has_alternative(&self) -> bool {
         let alternatives =
-            self.gateway.router.alternatives(&self.admitted.route, &self.ctx.current.upstreams.excluded);
+            self.gateway.router.alternatives(&self.admitted.route, &self.ctx.current.upstreams);
         alternatives.local || alternatives.remote
     }
 

@@ -53,10 +53,15 @@ pub(super) async fn relay(
     copy_body(attempt, body, ended).await
 }
 
-/// Records, for the access log, which agent of another node responded.
+/// Records which agent of another node responded, for the access log, the plugins and later attempts.
 pub(super) fn note_remote_agent(attempt: &mut Attempt<'_>, response: &HeaderMap) {
     if let Kind::Node { .. } = attempt.upstream.target().kind() {
         attempt.ctx.current.remote_agent = response.get(headers::FORWARD).cloned();
+        if let Some(reroutes) = &mut attempt.ctx.reroutes
+            && let Some(key) = attempt.ctx.current.responder()
+        {
+            reroutes.note_agent(&attempt.admitted.route.endpoint, key);
+        }
     }
 }
 

@@ -50,6 +50,7 @@ pub(super) async fn select_upstream(
         excluded: &ctx.current.upstreams.excluded,
         repeatable: ctx.repeatable,
         key: ctx.hash_key(),
+        preference: ctx.current.upstreams.preference.as_deref(),
         generation: ctx.generation,
     };
     let selected = client.unless_disconnected(pin!(gateway.router.select(route, criteria))).await;
@@ -60,6 +61,13 @@ pub(super) async fn select_upstream(
         if gateway.router.owners.has_changed(&route.endpoint, ctx.generation) {
             let is_closed = gateway.router.owners.is_closed(&route.endpoint);
             return Err(if is_closed { Failure::PolicyUnavailable } else { Failure::NoUpstream });
+        }
+        if let Some(chosen) = ctx.current.chosen_agent
+            && chosen.is_strict
+            && !gateway.router.has_agent(route, chosen)
+        {
+            gateway.router.check_protocol(route)?;
+            return Err(if gateway.is_draining() { Failure::Draining } else { Failure::NoUpstream });
         }
         let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.current.upstreams.excluded);
         ctx.current.gone = gone;
@@ -75,6 +83,11 @@ pub(super) async fn select_upstream(
         return Err(if moved { Failure::Draining } else { failure });
     };
     ctx.current.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
+    if let Some(reroutes) = &mut ctx.reroutes
+        && let Some(key) = gateway.router.agent_of(route, &upstream)
+    {
+        reroutes.note_agent(&route.endpoint, key);
+    }
     let metrics = &gateway.metrics.proxy;
     if ctx.current.upstreams.count > 0 {
         metrics.retries.inc();

@@ -80,6 +80,9 @@ fn add_hop_headers(
         if let Some(key) = attempt.ctx.hash_key() {
             map.insert(headers::AFFINITY, key.write());
         }
+        if let Some(preference) = &attempt.ctx.current.upstreams.preference {
+            preference.write(map);
+        }
         // The first attempt skips this check, because every request would pay for the lookup.
         let count = attempt.ctx.current.upstreams.count;
         if count > 1 && (count >= MAX_ATTEMPTS || !attempt.has_alternative()) {

@@ -25,6 +25,8 @@ pub(in crate::proxy) struct Reroutes {
     pub(in crate::proxy) upload: Arc<Upload>,
     /// The number of upstreams that the abandoned attempts have tried.
     pub(in crate::proxy) tries: usize,
+    /// The keys of the agents that any attempt has gone to, each with its listener.
+    agents: Vec<(EndpointKey, u32)>,
     pub(in crate::proxy) last_response: LastResponse,
     /// The abandoned attempts, as the access log lists them.
     history: String,
@@ -63,6 +65,17 @@ impl Reroutes {
         let cookies = response.get_all(header::SET_COOKIE).iter();
         self.last_response.cookies =
             cookies.filter(|cookie| piko_login::is_login_cookie(cookie.as_bytes())).cloned().collect();
+    }
+
+    /// Records that the request has gone to this agent, so that a later attempt at the listener can avoid it.
+    pub(in crate::proxy) fn note_agent(&mut self, listener: &EndpointKey, key: u32) {
+        if !self.agents.iter().any(|(known_listener, known)| known_listener == listener && *known == key) {
+            self.agents.push((listener.clone(), key));
+        }
+    }
+
+    pub(in crate::proxy) fn tried_agents(&self, listener: &EndpointKey) -> Vec<u32> {
+        self.agents.iter().filter(|(tried, _)| tried == listener).map(|(_, key)| *key).collect()
     }
 
     /// Records an attempt that is abandoned, after this many upstreams.

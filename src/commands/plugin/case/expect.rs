@@ -9,7 +9,7 @@ use piko_plugin_host::LocalResponse;
 use serde::Deserialize;
 
 use crate::commands::plugin::harness::headers::Values;
-use crate::commands::plugin::harness::input::Body;
+use crate::commands::plugin::harness::input::{Body, Claims};
 use crate::commands::plugin::harness::mocks::Fetch;
 use crate::commands::plugin::harness::scenario::{
     Forwarded, Report, Scenario, Sent, Verdict, apply, error_code,
@@ -35,6 +35,9 @@ pub(super) struct Expect {
     path: Option<String>,
     request_body: Option<Body>,
     fallbacks: Option<Vec<String>>,
+    upstream: Option<ExpectUpstream>,
+    /// Claims with which `on-authenticate` must allow the request. `null` means that the claim must be absent.
+    claims: Option<Claims>,
     /// Headers of the response that the client receives, proxied or local.
     response_headers: Fields,
     state: Fields,
@@ -54,6 +57,16 @@ pub(super) struct ExpectRequest {
     path: Option<String>,
     headers: Fields,
     body: Option<Body>,
+    pub(super) upstream: Option<ExpectUpstream>,
+}
+
+/// The expected arguments of `set-upstream`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ExpectUpstream {
+    /// `null` means that the plugin must not choose an agent.
+    id: Option<String>,
+    strict: Option<bool>,
 }
 
 /// The expected response after the response hooks.
@@ -92,6 +105,8 @@ impl Expect {
             ("expect.state", !self.state.is_empty()),
             ("expect.log_fields", !self.log_fields.is_empty()),
             ("expect.fallbacks", self.fallbacks.is_some()),
+            ("expect.upstream", self.upstream.is_some()),
+            ("expect.claims", self.claims.is_some()),
         ];
         keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key))
     }
@@ -132,6 +147,8 @@ impl Expect {
             ("path", self.path.is_some()),
             ("request_body", self.request_body.is_some()),
             ("fallbacks", self.fallbacks.is_some()),
+            ("upstream", self.upstream.is_some()),
+            ("claims", self.claims.is_some()),
             ("headers", !self.headers.is_empty() && !responds),
         ];
         if let Some((key, _)) = forwarded.into_iter().find(|(_, is_set)| *is_set) {
@@ -245,6 +262,8 @@ impl Expect {
         let fallbacks = self.fallbacks.as_ref().map(|fallbacks| format!("{fallbacks:?}"));
         out.value("fallbacks", fallbacks, format!("{:?}", request.fallbacks()));
         out.headers("header", &self.headers, &sent.headers);
+        out.upstream(self.upstream.as_ref(), sent);
+        out.claims(self.claims.as_ref(), request.claims.as_ref());
     }
 }
 
@@ -255,6 +274,7 @@ impl ExpectRequest {
         out.request(self.endpoint.as_deref(), self.method.as_deref(), self.path.as_deref(), sent);
         out.headers("header", &self.headers, &sent.headers);
         out.body("body", self.body.as_ref(), &sent.body);
+        out.upstream(self.upstream.as_ref(), sent);
         out.0.into_iter().map(|line| format!("attempt {attempt}: {line}")).collect()
     }
 }
@@ -290,6 +310,27 @@ impl Mismatches {
         self.value("endpoint", endpoint, sent.endpoint.as_deref().unwrap_or("none"));
         self.value("method", method, sent.method.as_str());
         self.value("path", path, sent.target.as_str());
+    }
+
+    fn upstream(&mut self, expected: Option<&ExpectUpstream>, sent: &Sent) {
+        let Some(expected) = expected else { return };
+        let id = sent.upstream.as_ref().map_or("none", |chosen| &chosen.id);
+        self.value("upstream", Some(expected.id.as_deref().unwrap_or("none")), id);
+        self.value("strict", expected.strict, sent.upstream.as_ref().is_some_and(|chosen| chosen.is_strict));
+    }
+
+    fn claims(&mut self, expected: Option<&Claims>, got: Option<&Claims>) {
+        let Some(expected) = expected else { return };
+        let Some(got) = got else {
+            return self.0.push("claims: on-authenticate was not called; add authenticate: true".into());
+        };
+        for (name, value) in expected {
+            self.value(
+                &format!("claim {name}"),
+                Some(value),
+                got.get(name).unwrap_or(&serde_json::Value::Null),
+            );
+        }
     }
 
     fn value<T: PartialEq + Display>(&mut self, what: &str, expected: Option<T>, got: T) {

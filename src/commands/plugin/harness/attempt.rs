@@ -8,7 +8,9 @@ use piko_plugin_host::{
 };
 use piko_wire::header_log::{HeaderLog, Position, Recipient};
 
+use super::authenticate;
 use super::chunks::Chunks;
+use super::input::Claims;
 use super::scenario::{Sent, Verdict, apply};
 
 /// The plugin's state in one attempt, and the request as it has left it.
@@ -18,6 +20,8 @@ pub(super) struct Attempt {
     checkpoints: Checkpoints<RequestHead>,
     /// It has the client's own headers.
     head: RequestHead,
+    /// The claims with which `on-authenticate` has allowed the request.
+    pub(super) claims: Option<Claims>,
 }
 
 /// A request that the plugin has let through.
@@ -43,7 +47,19 @@ impl Retries for Allowance {
 
 impl Attempt {
     pub(super) fn first(exchange: Exchange, head: RequestHead) -> Attempt {
-        Attempt { exchange, edits: HeaderLog::default(), checkpoints: Checkpoints::default(), head }
+        Attempt {
+            exchange,
+            edits: HeaderLog::default(),
+            checkpoints: Checkpoints::default(),
+            head,
+            claims: None,
+        }
+    }
+
+    /// Asks the plugin as the only method of the endpoint's `any_of`. The error is the end of the request.
+    pub(super) async fn authenticate(&mut self) -> Result<(), Verdict> {
+        self.claims = Some(authenticate::run(&mut self.exchange, &mut self.edits, self.head.clone()).await?);
+        Ok(())
     }
 
     /// Runs the request hooks. The error is the end of a request that is not forwarded.
@@ -113,8 +129,9 @@ impl Attempt {
 
     fn restart(&mut self, restart: Restart<RequestHead>, status: StatusCode) {
         let Restart { exchange, edits, checkpoints, saved, .. } = restart;
-        let failed =
-            std::mem::replace(self, Attempt { exchange, edits, checkpoints, head: saved.request.clone() });
+        let next =
+            Attempt { exchange, edits, checkpoints, head: saved.request.clone(), claims: self.claims.take() };
+        let failed = std::mem::replace(self, next);
         saved.hand_over(failed.exchange, status, &mut self.exchange);
     }
 
@@ -123,6 +140,11 @@ impl Attempt {
         let head = &mut self.head;
         let mut hooks = RequestHooks::new(&mut self.exchange, &mut self.edits);
         hooks.enter(head.endpoint.as_ref(), &head.via, true);
+        if self.claims.is_some() {
+            // The waiver needs an endpoint, which a case may leave out.
+            let endpoint = head.endpoint.clone().unwrap_or_default();
+            hooks.waive(Some(&endpoint), &[], |_, _| true);
+        }
         if let Some(endpoint) = &head.endpoint {
             if !self.checkpoints.may_reach(endpoint) {
                 return Err(not_permitted());
@@ -162,6 +184,7 @@ impl Attempt {
             target: self.head.target.to_string(),
             headers,
             body,
+            upstream: self.exchange.upstream().cloned(),
         }
     }
 }

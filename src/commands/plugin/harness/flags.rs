@@ -19,6 +19,7 @@ const MAX_BODY_FILE: u64 = 16 << 20;
 enum Event {
     #[default]
     Request,
+    Authenticate,
     Connect,
     Listen,
     Tick,
@@ -94,11 +95,11 @@ impl Flags {
     pub(super) fn scenario(&self, mut head: RequestHead) -> anyhow::Result<Scenario> {
         let claims: Option<Claims> = (self.claims.as_deref().map(serde_yaml::from_str::<Claims>).transpose())
             .context("--claims: expected a mapping, such as '{sub: ada}'")?;
-        let claims = claims.as_ref().map(input::claims_json);
         let response = self.service_response()?;
         ensure!(
-            self.hook == Event::Request || self.body.is_none() && response.is_none(),
-            "--body and the --response flags only apply to --hook request"
+            matches!(self.hook, Event::Request | Event::Authenticate)
+                || self.body.is_none() && response.is_none(),
+            "--body and the --response flags only apply to --hook request and authenticate"
         );
         match self.hook {
             Event::Tick => return Ok(Scenario::Tick),
@@ -109,7 +110,7 @@ impl Flags {
                     tenant: None,
                     agent_id: "agent".into(),
                     agent_ip: "127.0.0.1".into(),
-                    claims,
+                    claims: claims.as_ref().map(input::claims_json),
                     hosts: Vec::new(),
                     port: None,
                 })));
@@ -118,15 +119,18 @@ impl Flags {
                 ensure!(head.endpoint.is_some(), "--hook connect requires --endpoint");
                 head.connection = Some(Protocol::Tcp);
             }
-            Event::Request => {}
+            Event::Request | Event::Authenticate => {}
         }
-        head.claims = claims.map(Bytes::from);
+        if let Some(claims) = &claims {
+            input::set_claims(&mut head, claims);
+        }
         let body = read_body(self.body.as_deref())?;
         Ok(Scenario::Request(Box::new(Request {
             head,
             body: Chunks::new([body], Default::default()),
             responses: response.into_iter().collect(),
             rejected: None,
+            authenticate: (self.hook == Event::Authenticate).then_some(true),
         })))
     }
 
@@ -139,6 +143,7 @@ impl Flags {
             headers: input::header_lines("--response-header", &self.response_header)?,
             body: Chunks::new([read_body(self.response_body.as_deref())?], Default::default()),
             error: None,
+            upstream: None,
         }))
     }
 }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use piko_plugin_host::RequestHead;
@@ -130,6 +132,14 @@ pub(crate) fn qualify(tenant: Option<&str>, endpoint: &str) -> String {
 
 pub(crate) fn claims_json(claims: &Claims) -> String {
     Value::Object(claims.clone()).to_string()
+}
+
+/// Gives a request these claims, and an unsigned token that has them.
+pub(crate) fn set_claims(head: &mut RequestHead, claims: &Claims) {
+    let json = claims_json(claims);
+    let [header, payload] = [r#"{"alg":"none"}"#, &json].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part));
+    head.token = Some(format!("{header}.{payload}.").into());
+    head.claims = Some(json.into());
 }
 
 /// Parses a response status, which defaults to 200.

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
 use parking_lot::Mutex;
-use piko_plugin_host::{BackendConfig, Directory, SendError};
+use piko_plugin_host::{BackendConfig, Directory, SendError, UpstreamIds};
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -14,6 +14,9 @@ use serde::{Deserialize, Deserializer};
 use super::headers::Headers;
 use super::input::{self, Body};
 use crate::commands::support::static_directory::StaticDirectory;
+
+/// The ID of the agent of an endpoint for which the cases name none.
+pub(crate) const DEFAULT_UPSTREAM: &str = "agent";
 
 /// Mocks by backend name.
 pub(crate) type Backends = BTreeMap<String, Mocks>;
@@ -115,6 +118,8 @@ pub(crate) struct Fetch {
 /// A fixed cluster in which each mock backend is an endpoint.
 pub(crate) struct MockDirectory {
     live: StaticDirectory,
+    /// The IDs of the agents of the live endpoints that have others than [`DEFAULT_UPSTREAM`].
+    upstreams: BTreeMap<String, Vec<String>>,
     /// Backend names by endpoint. A backend's name need not be valid for an endpoint.
     names: BTreeMap<String, String>,
     defaults: Backends,
@@ -129,7 +134,26 @@ impl MockDirectory {
         let names: std::collections::BTreeSet<String> = defaults.keys().cloned().chain(others).collect();
         let names = names.into_iter().enumerate().map(|(n, name)| (format!("mock-{n}"), name)).collect();
         let live = StaticDirectory(live);
-        MockDirectory { live, names, defaults, overrides: Mutex::default(), fetches: Mutex::default() }
+        let upstreams = BTreeMap::new();
+        MockDirectory {
+            live,
+            upstreams,
+            names,
+            defaults,
+            overrides: Mutex::default(),
+            fetches: Mutex::default(),
+        }
+    }
+
+    /// Gives these endpoints agents with these IDs.
+    pub(crate) fn with_upstreams(mut self, upstreams: BTreeMap<String, Vec<String>>) -> MockDirectory {
+        self.live.0.retain(|endpoint| !upstreams.contains_key(endpoint));
+        for (endpoint, mut ids) in upstreams.into_iter().filter(|(_, ids)| !ids.is_empty()) {
+            ids.sort();
+            self.live.0.push(endpoint.clone());
+            self.upstreams.insert(endpoint, ids);
+        }
+        self
     }
 
     /// The plugin's `backends` entries for the mocks.
@@ -190,7 +214,15 @@ impl Directory for MockDirectory {
     }
 
     fn upstreams(&self, endpoint: &str) -> u32 {
-        self.live.upstreams(endpoint)
+        self.upstreams.get(endpoint).map_or_else(|| self.live.upstreams(endpoint), |ids| ids.len() as u32)
+    }
+
+    fn upstream_ids(&self, endpoint: &str) -> UpstreamIds {
+        UpstreamIds::Known(match self.upstreams.get(endpoint) {
+            Some(ids) => ids.clone(),
+            None if self.live.upstreams(endpoint) > 0 => vec![DEFAULT_UPSTREAM.to_owned()],
+            None => Vec::new(),
+        })
     }
 
     fn endpoint(&self, tenant: Option<&str>, name: &str) -> Option<String> {

@@ -181,6 +181,7 @@ async fn mock_service(
             target,
             headers: head.headers,
             body,
+            upstream: None,
         });
         services.responses.pop_front()
     };

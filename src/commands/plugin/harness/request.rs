@@ -10,7 +10,9 @@ use piko_plugin_host::{
 };
 
 use super::attempt::{Admitted, Attempt};
+use super::authenticate::PLUGIN_NAME;
 use super::chunks::Chunks;
+use super::mocks::DEFAULT_UPSTREAM;
 use super::scenario::{Forwarded, Report, Request, Sent, ServiceResponse, Verdict, apply, error_code};
 
 /// The size of the body that a node keeps for another attempt, unless a plugin buffers more.
@@ -23,6 +25,11 @@ impl Request {
         let is_connection = self.head.connection.is_some();
         let runs_on_connect = is_connection && chain.has(Hook::Connect);
         let sees_local_responses = chain.sees_local_responses();
+        let hooks = chain.hooks_of(PLUGIN_NAME).unwrap_or_default();
+        if self.authenticate == Some(true) && !hooks.authenticates() {
+            return Report::new(Verdict::MissingHook("on-authenticate"));
+        }
+        self.authenticate.get_or_insert(hooks.authenticates() && !hooks.authenticate_replaces_request());
         let code = self.rejected.as_ref().and_then(|response| response.error.clone());
         let mut attempt = Attempt::first(chain.start(), self.head.clone());
         let mut attempts = Vec::new();
@@ -64,6 +71,9 @@ impl Request {
         attempt: &mut Attempt,
         attempts: &mut Vec<Sent>,
     ) -> Result<Forwarded, Verdict> {
+        if self.authenticate == Some(true) {
+            attempt.authenticate().await?;
+        }
         let mut admitted = attempt.admit(self.body.restart()).await?;
         loop {
             attempts.push(admitted.sent.clone());
@@ -81,10 +91,9 @@ impl Request {
                 continue;
             }
             attempt.allow_retries(is_body_kept);
-            let endpoint = admitted.sent.endpoint.as_deref().unwrap_or_default();
             let (response, response_trailers) = match service.error {
                 Some(_) => (service.reject(&mut attempt.exchange, &self.head).await, HeaderMap::new()),
-                None => service.run(&mut attempt.exchange, endpoint).await.map_err(Verdict::Failed)?,
+                None => service.run(&mut attempt.exchange, &admitted.sent).await.map_err(Verdict::Failed)?,
             };
             let Some(retry) = attempt.retry() else {
                 let report = self.report(attempt, admitted);
@@ -107,6 +116,7 @@ impl Request {
         Forwarded {
             rerouted: admitted.sent.endpoint.as_deref() != self.head.endpoint.as_deref(),
             sent: admitted.sent,
+            claims: attempt.claims.clone(),
             is_body_edited: admitted.is_body_edited,
             edits: attempt.edits(),
             rewrite: admitted.rewrite,
@@ -123,10 +133,15 @@ impl ServiceResponse {
     async fn run(
         mut self,
         exchange: &mut Exchange,
-        endpoint: &str,
+        sent: &Sent,
     ) -> Result<(LocalResponse, HeaderMap), PluginError> {
-        let head =
-            ResponseHead { status: self.status, endpoint: endpoint.into(), headers: Arc::new(self.headers) };
+        let chosen = sent.upstream.as_ref().map(|chosen| chosen.id.as_str());
+        let head = ResponseHead {
+            status: self.status,
+            endpoint: sent.endpoint.as_deref().unwrap_or_default().into(),
+            upstream: Some(self.upstream.as_deref().or(chosen).unwrap_or(DEFAULT_UPSTREAM).into()),
+            headers: Arc::new(self.headers),
+        };
         let response = exchange.on_response(head, &mut self.body).await?;
         let (chunks, trailers) = self.body.finish(response.body).await?;
         for chunk in &chunks {
@@ -148,6 +163,7 @@ impl ServiceResponse {
         let head = ResponseHead {
             status: self.status,
             endpoint: Default::default(),
+            upstream: None,
             headers: Arc::new(self.headers),
         };
         let response = exchange.on_local_response(|| request.clone(), head, body.clone()).await;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use piko_plugin_host::{
-    Chain, Edit, Hook, ListenOutcome, Listener, LocalResponse, PluginError, RequestHead, RequestState,
-    Rewrite,
+    Chain, ChosenUpstream, Edit, Hook, ListenOutcome, Listener, LocalResponse, PluginError, RequestHead,
+    RequestState, Rewrite,
 };
 
 use super::chunks::Chunks;
+use super::input::Claims;
 use super::mocks::Fetch;
 
 /// An event that a plugin handles.
@@ -29,6 +30,9 @@ pub(crate) struct Request {
     pub(crate) responses: VecDeque<ServiceResponse>,
     /// The node's response, before any plugin has seen the request.
     pub(crate) rejected: Option<ServiceResponse>,
+    /// Whether `any_of` asks the plugin. By default it does if the plugin has `on-authenticate`, unless its `on-request`
+    /// makes the same check.
+    pub(crate) authenticate: Option<bool>,
 }
 
 pub(crate) struct ServiceResponse {
@@ -37,6 +41,8 @@ pub(crate) struct ServiceResponse {
     pub(crate) body: Chunks,
     /// The node generates the response with this error code.
     pub(crate) error: Option<String>,
+    /// The ID of the agent that responds. By default it is the one that the plugin has chosen.
+    pub(crate) upstream: Option<String>,
 }
 
 /// The result of a scenario.
@@ -95,12 +101,16 @@ pub(crate) struct Sent {
     pub(crate) target: String,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
+    /// The agent that the plugin has chosen.
+    pub(crate) upstream: Option<ChosenUpstream>,
 }
 
 /// The last attempt.
 #[derive(Default)]
 pub(crate) struct Forwarded {
     pub(crate) sent: Sent,
+    /// The claims with which `on-authenticate` has allowed the request.
+    pub(crate) claims: Option<Claims>,
     /// The plugin changed the endpoint.
     pub(crate) rerouted: bool,
     pub(crate) edits: Vec<Edit>,

@@ -40,6 +40,8 @@ pub(crate) struct Preflight {
     hosts: Vec<(String, String)>,
     #[cfg(feature = "server")]
     plugins: Vec<(String, piko_plugin_host::PluginConfig)>,
+    #[cfg(feature = "server")]
+    plugin_methods: piko_plugin_host::AuthMethods,
     /// A file of the policies that cannot be used.
     policies: Option<Invalid>,
 }
@@ -59,7 +61,7 @@ impl Preflight {
             all.extend(self.hosts.iter().filter_map(|(key, host)| net::resolves(key, host)));
         }
         #[cfg(feature = "server")]
-        plugins::check(&self.plugins, live, &mut all);
+        plugins::check(&self.plugins, &self.plugin_methods, live, &mut all);
         all
     }
 

@@ -39,6 +39,7 @@ impl Preflight {
         preflight.file("cluster.accepted_secret_file", cluster.accepted_secret_file.clone());
         preflight.file("cluster.previous_secret_file", cluster.previous_secret_file.clone());
         preflight.file("proxy.error_pages.dir", config.proxy.error_pages.dir.clone());
+        preflight.plugin_methods = config.plugin_methods();
         for (i, plugin) in config.plugins.iter().enumerate() {
             let key = format!("plugins[{i}].path");
             if plugin.is_file() {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use piko_wire::header_alias::{has_prefix, is_same_header};
+use piko_wire::header_log::Edit;
 use piko_wire::headers::{self, remove_if};
 
 use crate::auth::request::{AuthRequest, Identity};
@@ -82,9 +83,22 @@ pub(super) fn identity(response: &HeaderMap, copied: &[HeaderName]) -> Identity 
             .filter(|group| !group.is_empty())
             .map(str::to_owned)
             .collect(),
-        headers: select(response, copied),
+        plugin: None,
+        edits: copies(response, copied),
         response_headers: select(response, &[SET_COOKIE]),
     }
+}
+
+/// The edits that replace the request's values of the `copied` headers with those of the response.
+fn copies(response: &HeaderMap, copied: &[HeaderName]) -> Vec<(Edit, bool)> {
+    let mut edits = Vec::new();
+    for name in response.keys().filter(|name| copied.contains(name)) {
+        for (at, value) in response.get_all(name).iter().enumerate() {
+            let edit = if at == 0 { Edit::Set } else { Edit::Append };
+            edits.push((edit(name.clone(), value.clone()), false));
+        }
+    }
+    edits
 }
 
 fn select(fields: &HeaderMap, names: &[HeaderName]) -> Vec<(HeaderName, HeaderValue)> {

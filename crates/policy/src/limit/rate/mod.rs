@@ -45,6 +45,8 @@ pub(crate) struct RateSubject<'a> {
     pub(crate) generation: Option<u64>,
     pub(crate) client: Option<IpAddr>,
     pub(crate) user: Option<&'a str>,
+    /// The plugin that has named the user. Its users are counted apart from those of other methods.
+    pub(crate) plugin: Option<&'a str>,
     pub(crate) headers: &'a HeaderMap,
 }
 
@@ -63,6 +65,10 @@ enum Counter<'a> {
     /// A /64, since one host can use all of its addresses (RFC 8981).
     V6([u8; 8]),
     Value(&'a [u8]),
+    PluginUser {
+        plugin: &'a str,
+        user: &'a str,
+    },
 }
 
 impl RateLimiter {
@@ -111,11 +117,16 @@ impl RateLimiter {
 
     /// A key that is the same on all nodes and versions. The digest bounds its length and hides API keys.
     fn store_key(&self, subject: RateSubject<'_>, counter: &Counter<'_>) -> String {
+        let of_plugin;
         let (kind, value): (&str, &[u8]) = match counter {
             Counter::Shared => ("shared", &[]),
             Counter::V4(address) => ("v4", address),
             Counter::V6(prefix) => ("v6", prefix),
             Counter::Value(value) => ("value", value),
+            Counter::PluginUser { plugin, user } => {
+                of_plugin = format!("plugin {plugin}");
+                (&of_plugin, user.as_bytes())
+            }
         };
         let Quota { interval, refill_time } = self.quota;
         let rule = format!("{}\n{interval}\n{refill_time}\n{kind}\n", self.name);
@@ -128,7 +139,10 @@ impl RateLimiter {
         let value = match self.by {
             RateLimitKey::Endpoint => return Counter::Shared,
             RateLimitKey::Address => None,
-            RateLimitKey::Identity => subject.user.map(str::as_bytes),
+            RateLimitKey::Identity => match (subject.plugin, subject.user) {
+                (Some(plugin), Some(user)) => return Counter::PluginUser { plugin, user },
+                (_, user) => user.map(str::as_bytes),
+            },
             RateLimitKey::Header(_) => {
                 self.header.as_ref().and_then(|name| only_value(subject.headers, name))
             }
@@ -175,6 +189,7 @@ mod tests {
         let endpoint: EndpointKey = endpoint.parse().unwrap();
         let user = values.first().copied();
         let subject = RateSubject {
+            plugin: None,
             endpoint: &endpoint,
             generation: None,
             client: client.parse().ok(),

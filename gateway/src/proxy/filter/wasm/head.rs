@@ -1,9 +1,11 @@
-//! The head of a request as plugins see it.
+//! The head of a request as plugins see it, and their responses as the node sends them.
 
 use std::sync::Arc;
 
-use http::HeaderMap;
-use piko_plugin_host::{Protocol, RequestHead};
+use bytes::Bytes;
+use http::{HeaderMap, Response};
+use piko_auth::Claims;
+use piko_plugin_host::{LocalResponse, Protocol, RequestHead};
 use pingora_proxy::Session;
 use smol_str::SmolStr;
 
@@ -28,6 +30,7 @@ pub(super) fn anonymous_head(
         connection: (ctx.head.protocol() == piko_wire::Protocol::Tcp).then_some(Protocol::Tcp),
         tls: exchange::tls_of(session.req_header()).cloned(),
         claims: None,
+        token: None,
         tenant: None,
         endpoint,
         via: ctx.via().to_vec(),
@@ -44,4 +47,15 @@ pub(super) fn scheme(session: &Session) -> &'static str {
         Some(false) => "http",
         None => forwarded::scheme(session),
     }
+}
+
+pub(super) fn claims_json(claims: &Claims) -> Bytes {
+    serde_json::to_vec(claims.json()).unwrap_or_default().into()
+}
+
+pub(super) fn into_response(local: LocalResponse) -> Response<Bytes> {
+    let mut response = Response::new(local.body);
+    *response.status_mut() = local.status;
+    *response.headers_mut() = local.headers;
+    response
 }

@@ -26,6 +26,7 @@ pub(crate) async fn run(
     let head = ResponseHead {
         status: reply.head.status,
         endpoint: Default::default(),
+        upstream: None,
         headers: Arc::new(reply.head.headers.clone()),
     };
     let edited = exchange.on_local_response(|| rejected_head(session, ctx), head, reply.body.clone()).await;

@@ -1,5 +1,6 @@
 //! WASM plugins: hands the request and response to the plugin chain and applies its verdicts.
 
+pub(in crate::proxy) mod authenticate;
 mod client_body;
 pub(crate) mod error;
 mod head;

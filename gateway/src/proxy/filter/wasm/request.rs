@@ -1,9 +1,6 @@
 //! The plugins' request hooks.
 
-use bytes::Bytes;
-use http::Response;
 use http::header::AUTHORIZATION;
-use piko_auth::Claims;
 use piko_plugin_host::{BodyStream, Exchange, LocalResponse, Outcome, RequestHead, RequestHooks, Rewrite};
 use piko_policy::head::set_target;
 use piko_policy::{Failure, PolicyState, ResolvedEndpoint, Stop, authorize, depart};
@@ -15,7 +12,7 @@ use smol_str::{SmolStr, ToSmolStr as _};
 
 use super::client_body::ClientBody;
 use super::error::failure;
-use super::head::{anonymous_head, scheme};
+use super::head::{anonymous_head, claims_json, into_response, scheme};
 use crate::proxy::admitted::{Pending, Progress};
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
@@ -24,6 +21,7 @@ use crate::proxy::reroutes::checkpoint::SavedRequest;
 use crate::proxy::trace;
 use crate::proxy::views::BorrowedHeaders;
 use crate::route::MAX_RETRY_BUFFER;
+use crate::route::preference::ChosenAgent;
 
 const MAX_REPLAYED: u64 = MAX_RETRY_BUFFER as u64;
 
@@ -36,6 +34,10 @@ pub(in crate::proxy) async fn run(
     pending: &mut Pending,
 ) -> Result<Progress, Stop> {
     let progress = advance(gateway, &mut exchange, session, ctx, pending).await;
+    if matches!(progress, Ok(Progress::Done)) {
+        ctx.current.chosen_agent =
+            exchange.upstream().map(|chosen| ChosenAgent::new(&chosen.id, chosen.is_strict));
+    }
     let is_needed = matches!(progress, Ok(Progress::More)) || exchange.is_needed() || ctx.reroutes.is_some();
     ctx.current.plugins = is_needed.then(|| Box::new(exchange));
     progress
@@ -59,6 +61,9 @@ async fn advance(
     let via = ctx.current.policy.as_ref().map_or(&[][..], |state| state.via());
     let mut hooks = RequestHooks::new(exchange, &mut ctx.current.edits);
     hooks.enter(name.as_ref(), via, is_permitted);
+    if let Some(state) = &ctx.current.policy {
+        hooks.waive(name.as_ref(), via, |plugin, endpoint| state.offers_plugin(plugin, endpoint));
+    }
     let may_withhold = hooks.may_withhold();
     if may_withhold && withhold(exchange, &mut ctx.current.edits, session, pending)? {
         return Ok(Progress::More);
@@ -173,19 +178,15 @@ fn is_permitted(ctx: &RequestContext, pending: &Pending) -> Result<bool, Failure
 
 /// A plugin may deny any request. It may serve one, as a cache does, only for an endpoint that the token permits.
 fn respond(response: LocalResponse, session: &Session, ctx: &mut RequestContext, pending: &Pending) -> Stop {
-    let LocalResponse { status, headers, body } = response;
     ctx.current.endpoint = pending.destination.as_ref().map(|destination| destination.endpoint.clone());
-    if status.as_u16() < 400
+    if response.status.as_u16() < 400
         && let Some(destination) = &pending.destination
         && let Err(failure) =
             authorize(&pending.client.token, ctx.current.policy.as_deref(), destination, session.req_header())
     {
         return failure.into();
     }
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    *response.headers_mut() = headers;
-    Stop::Respond(Box::new(response))
+    Stop::Respond(Box::new(into_response(response)))
 }
 
 /// The node's part of a new checkpoint.
@@ -237,7 +238,8 @@ async fn call(
     let headers = BorrowedHeaders::take(session);
     let mut edits = std::mem::take(&mut ctx.current.edits);
     let head = RequestHead {
-        claims: identity.claims.as_deref().map(json),
+        claims: identity.claims.as_deref().map(claims_json),
+        token: pending.client.bearer.as_deref().cloned(),
         tenant: identity.tenant.as_ref().map(|tenant| tenant.as_str().into()),
         ..anonymous_head(session, ctx, scheme, endpoint, headers.for_hooks(gateway))
     };
@@ -307,8 +309,4 @@ pub(in crate::proxy) fn check_name(
         return Err(Failure::NotPermitted);
     }
     Ok(())
-}
-
-fn json(claims: &Claims) -> Bytes {
-    serde_json::to_vec(claims.json()).unwrap_or_default().into()
 }

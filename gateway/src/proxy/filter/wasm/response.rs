@@ -15,13 +15,16 @@ use super::error::failure;
 use crate::proxy::body_buffer::fill_response;
 use crate::proxy::context::RequestContext;
 use crate::proxy::forward::response_body::ResponseBody;
+use crate::route::preference::agent_id;
 
 /// Runs the response hooks of the plugins that saw the request.
 pub(crate) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext) -> Result<()> {
+    let upstream = ctx.current.responder().map(agent_id);
     let Some(exchange) = &mut ctx.current.plugins else { return Ok(()) };
     let head = ResponseHead {
         status: response.status,
         endpoint: ctx.current.endpoint.as_ref().map(EndpointKey::to_smolstr).unwrap_or_default(),
+        upstream,
         headers: Arc::new(response.headers.clone()),
     };
     let mut body = ServiceBody { held: ctx.response.as_deref_mut(), failure: None };
