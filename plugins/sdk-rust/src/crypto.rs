@@ -1,4 +1,4 @@
-//! Digests and signatures in the node, which is faster than WebAssembly.
+//! Digests, signatures and encryption in the node, which is faster than WebAssembly.
 //!
 //! `hash` is `SHA-256`, `SHA-384`, `SHA-512` or `SHA-1`. The mock node has no algorithms: use `piko plugin test`.
 
@@ -30,4 +30,28 @@ pub fn verify(algorithm: &str, key: &[u8], data: &[u8], signature: &[u8]) -> Res
 /// key in DER or PEM. An ECDSA signature is `r || s`, as in a JWT.
 pub fn sign(algorithm: &str, key: &[u8], data: &[u8]) -> Result<Vec<u8>, CryptoError> {
     sys::crypto::sign(algorithm, key, data)
+}
+
+/// Encrypts `data` with AES-GCM, and authenticates it together with `aad`. `algorithm` is `A128GCM` or `A256GCM`, with a
+/// key of 16 or 32 bytes. `nonce` has 12 bytes, and must never be used twice with one key. The tag of 16 bytes follows
+/// the ciphertext. Needs Piko 0.7.
+pub fn encrypt(
+    algorithm: &str,
+    key: &[u8],
+    nonce: &[u8],
+    aad: &[u8],
+    data: &[u8],
+) -> Result<Vec<u8>, CryptoError> {
+    sys::crypto::encrypt(algorithm, key, nonce, aad, data)
+}
+
+/// The inverse of [`encrypt`]. None if the data is not authentic. Needs Piko 0.7.
+pub fn decrypt(
+    algorithm: &str,
+    key: &[u8],
+    nonce: &[u8],
+    aad: &[u8],
+    data: &[u8],
+) -> Result<Option<Vec<u8>>, CryptoError> {
+    sys::crypto::decrypt(algorithm, key, nonce, aad, data)
 }

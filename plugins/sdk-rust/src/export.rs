@@ -7,7 +7,8 @@ use std::marker::PhantomData;
 use crate::bindings::exports::piko::plugin as exports;
 use crate::sys::http;
 use crate::{
-    Admission, Completion, Config, Hooks, Listener, Plugin, Request, ResponseHead, ResponseVerdict, Verdict,
+    Admission, Authentication, Completion, Config, Hooks, Listener, Plugin, Request, ResponseHead,
+    ResponseVerdict, Verdict,
 };
 
 /// Exports a [`Plugin`] as the component. `#[plugin]` expands to this.
@@ -128,7 +129,17 @@ impl<P: Plugin> exports::tick_hook::Guest for Exports<P> {
 
 impl<P: Plugin> exports::more_hooks::Guest for Exports<P> {
     fn more_hooks() -> Vec<String> {
-        P::MORE_HOOKS.iter().map(|name| (*name).to_owned()).collect()
+        let mut names: Vec<String> = P::MORE_HOOKS.iter().map(|name| (*name).to_owned()).collect();
+        if P::AUTHENTICATE_REPLACES_REQUEST {
+            names.push("authenticate-replaces-request".to_owned());
+        }
+        names
+    }
+}
+
+impl<P: Plugin> exports::authenticate_hook::Guest for Exports<P> {
+    fn on_authenticate(request: &http::Request) -> Result<Authentication, String> {
+        call(Hooks::empty(), |plugin: &P| plugin.on_authenticate(&Request(request)))
     }
 }
 

@@ -1,7 +1,8 @@
 //! The trait that a plugin implements.
 
 use crate::{
-    Admission, Completion, Config, Hooks, Listener, Request, ResponseHead, ResponseVerdict, Result, Verdict,
+    Admission, Authentication, Completion, Config, Hooks, Listener, Request, Response, ResponseHead,
+    ResponseVerdict, Result, Verdict,
 };
 
 /// A plugin. The node calls only the hooks that the [`#[plugin]`](crate::plugin) block defines.
@@ -15,10 +16,20 @@ pub trait Plugin: Sized + 'static {
     const HOOKS: Hooks;
     /// The names of the implemented hooks that [`Hooks`] has no flag for.
     const MORE_HOOKS: &[&str] = &[];
+    /// Set this if [`on_request`](Self::on_request) makes the same check as [`on_authenticate`](Self::on_authenticate).
+    /// `on_request` then runs only at endpoints whose `any_of` does not name the plugin.
+    const AUTHENTICATE_REPLACES_REQUEST: bool = false;
 
     /// Creates the plugin in a new instance. It may read secrets and files, but not use `fetch` or `kv`. An error
     /// rejects the plugin and is shown to the operator.
     fn new(config: &Config) -> Result<Self>;
+
+    /// Identifies the client as a method of `access.any_of`, unless an earlier method has allowed the request. It sees
+    /// the client's own headers and target, and may edit only headers, state and log fields. Its edits of headers apply
+    /// only if it allows the request. An error is 503 unless another method allows the request. Needs Piko 0.7.
+    fn on_authenticate(&self, request: &Request) -> Result<Authentication> {
+        Ok(Authentication::skip())
+    }
 
     /// Handles each request before an upstream is chosen, and each TCP connection unless the plugin has
     /// [`on_connect`](Self::on_connect).
@@ -81,6 +92,62 @@ pub trait Plugin: Sized + 'static {
     /// Runs once per node, for up to 3 s, when a reload replaces or removes this version and at shutdown.
     fn on_unload(&self) -> Result<()> {
         Ok(())
+    }
+}
+
+impl Authentication {
+    /// Admits the client. `claims` must serialize to a JSON object whose `sub` names the user, such as
+    /// `json!({"sub": "ada", "groups": ["ops"]})`. The node fails the call for anything else.
+    pub fn allow(claims: &impl serde::Serialize) -> Result<Self> {
+        Ok(Authentication::Allow(serde_json::to_string(claims)?))
+    }
+
+    /// Like [`allow`](Self::allow), for claims that are already JSON text.
+    pub fn allow_json(claims: impl Into<String>) -> Self {
+        Authentication::Allow(claims.into())
+    }
+
+    /// Reports that the request has no credential for this method.
+    pub fn skip() -> Self {
+        Authentication::Skip(None)
+    }
+
+    /// Like [`skip`](Self::skip), with a challenge for `WWW-Authenticate`, such as `Bearer`.
+    pub fn skip_with_challenge(challenge: impl Into<String>) -> Self {
+        Authentication::Skip(Some(challenge.into()))
+    }
+
+    /// Refuses a wrong credential. The client gets `response`, whose status must be 300 or more, unless another method
+    /// allows the request.
+    pub fn deny(response: Response) -> Self {
+        Authentication::Deny(response)
+    }
+
+    /// Parses the claims. None unless the client is admitted.
+    pub fn claims<T: serde::de::DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
+        match self {
+            Authentication::Allow(claims) => serde_json::from_str(claims).map(Some),
+            Authentication::Skip(_) | Authentication::Deny(_) => Ok(None),
+        }
+    }
+
+    /// The response of a denial.
+    pub fn response(&self) -> Option<&Response> {
+        match self {
+            Authentication::Deny(response) => Some(response),
+            Authentication::Allow(_) | Authentication::Skip(_) => None,
+        }
+    }
+
+    /// The status of a denial.
+    pub fn status(&self) -> Option<u16> {
+        self.response().map(|response| response.status)
+    }
+}
+
+impl From<Response> for Authentication {
+    fn from(response: Response) -> Self {
+        Authentication::Deny(response)
     }
 }
 

@@ -147,4 +147,10 @@ pub mod router {
     pub fn upstreams(endpoint: &str) -> u32 {
         crate::sys::router::upstreams(endpoint)
     }
+
+    /// Up to 1000 sorted IDs of the agents in the cluster that would take a new request for the endpoint, for
+    /// [`Request::set_upstream`](crate::Request::set_upstream). Needs Piko 0.7.
+    pub fn upstream_ids(endpoint: &str) -> Vec<String> {
+        crate::sys::router::upstream_ids(endpoint)
+    }
 }

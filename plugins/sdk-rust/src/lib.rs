@@ -62,6 +62,7 @@ use bindings::piko::plugin as sys;
 #[cfg(not(target_arch = "wasm32"))]
 use mock::sys;
 
+pub use bindings::exports::piko::plugin::authenticate_hook::Authentication;
 pub use bindings::exports::piko::plugin::complete_hook::Completion;
 pub use bindings::exports::piko::plugin::lifecycle::HookSet as Hooks;
 pub use bindings::exports::piko::plugin::listen_hook::Listener;

@@ -99,6 +99,12 @@ impl Request<'_> {
         self.0.claims().as_deref().map(serde_json::from_str).transpose()
     }
 
+    /// The token that [`claims`](Self::claims) are from. None unless the operator has set `token: true` for this plugin.
+    /// Needs Piko 0.7.
+    pub fn token(&self) -> Option<String> {
+        self.0.token()
+    }
+
     /// The target endpoint. None if neither the client nor an earlier plugin named one.
     pub fn endpoint(&self) -> Option<String> {
         self.0.endpoint()
@@ -114,6 +120,17 @@ impl Request<'_> {
     pub fn set_fallbacks(&self, endpoints: &[impl AsRef<str>], any_method: bool) -> Result<(), EditError> {
         let endpoints: Vec<_> = endpoints.iter().map(|endpoint| endpoint.as_ref().to_owned()).collect();
         edit("set_fallbacks", "", self.0.set_fallbacks(&endpoints, any_method))
+    }
+
+    /// Prefers one agent of the endpoint for this attempt, in place of `affinity`. `id` is from
+    /// [`ResponseHead::upstream`](crate::ResponseHead::upstream) or [`router::upstream_ids`](crate::router::upstream_ids).
+    /// It grants nothing, so it may come from a client. The error is `InvalidValue` if it does not have the form of an ID.
+    ///
+    /// If that agent is absent or unhealthy, another one serves the request. With `strict`, no other one does, and
+    /// without the agent the request fails as `no_upstream`. A later change of the endpoint clears the choice. Needs
+    /// Piko 0.7.
+    pub fn set_upstream(&self, id: &str, strict: bool) -> Result<(), EditError> {
+        edit("set_upstream", "", self.0.set_upstream(id, strict))
     }
 
     /// Discards the response, and runs this plugin's request hooks again on the request as they first received it. Use

@@ -128,6 +128,12 @@ impl ResponseHead<'_> {
         self.0.endpoint()
     }
 
+    /// The ID of the agent that responded, for [`Request::set_upstream`]. None if no agent did. It is the same on all
+    /// nodes, and has at most 32 letters, digits and `-`. Needs Piko 0.7.
+    pub fn upstream(&self) -> Option<String> {
+        self.0.upstream()
+    }
+
     /// The header's first value.
     pub fn header(&self, name: &str) -> Option<String> {
         self.0.header(name).map(text)

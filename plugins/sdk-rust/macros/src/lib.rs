@@ -46,7 +46,7 @@ fn hooks(items: TokenStream) -> Result<(String, Vec<String>), &'static str> {
         match pair {
             [keyword, TokenTree::Ident(name)] if is_ident(keyword, "fn") => {
                 let name = name.to_string().trim_start_matches("r#").to_uppercase();
-                if matches!(name.as_str(), "ON_LOCAL_RESPONSE" | "ON_UNLOAD") {
+                if matches!(name.as_str(), "ON_AUTHENTICATE" | "ON_LOCAL_RESPONSE" | "ON_UNLOAD") {
                     more.push(name.to_lowercase().replace('_', "-"));
                 } else if name.starts_with("ON_") {
                     hooks += &format!(".union(::piko_plugin_sdk::Hooks::{name})");

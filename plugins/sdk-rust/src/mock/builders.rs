@@ -70,6 +70,11 @@ impl Request<'static> {
         self.with(|request| request.claims = Some(claims.to_string()))
     }
 
+    /// Sets the verified token, as a plugin with `token: true` sees it.
+    pub fn with_token(self, token: &str) -> Self {
+        self.with(|request| request.token = Some(token.into()))
+    }
+
     /// Makes this an HTTPS request with a server name.
     pub fn with_tls(self, sni: &str) -> Self {
         self.with(|request| (request.scheme, request.sni) = ("https".into(), Some(sni.into())))
@@ -93,6 +98,11 @@ impl Request<'static> {
     /// The fallbacks that the plugin set.
     pub fn fallbacks(&self) -> Vec<String> {
         self.0.0.borrow().fallbacks.clone()
+    }
+
+    /// The agent that the plugin chose, and whether the choice is strict.
+    pub fn chosen_upstream(&self) -> Option<(String, bool)> {
+        self.0.0.borrow().upstream.clone()
     }
 
     /// The `with_body` of each retry that succeeded. The mock neither undoes edits nor runs hooks again.
@@ -140,6 +150,12 @@ impl ResponseHead<'static> {
     /// Sets the endpoint that responded.
     pub fn with_endpoint(self, endpoint: &str) -> Self {
         self.0.0.borrow_mut().endpoint = endpoint.into();
+        self
+    }
+
+    /// Sets the ID of the agent that responded.
+    pub fn with_upstream(self, id: &str) -> Self {
+        self.0.0.borrow_mut().upstream = Some(id.into());
         self
     }
 

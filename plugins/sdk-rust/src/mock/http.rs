@@ -109,7 +109,10 @@ pub(super) struct RequestData {
     pub sni: Option<String>,
     pub client_certificate: Option<Certificate>,
     pub claims: Option<String>,
+    pub token: Option<String>,
     pub endpoint: Option<String>,
+    /// The ID and `strict`.
+    pub upstream: Option<(String, bool)>,
     pub fallbacks: Vec<String>,
     pub retries: Vec<bool>,
     pub headers: Headers,
@@ -123,7 +126,7 @@ pub(super) struct RequestData {
 impl Request {
     getters!(method: String, path_with_query: String, authority: String, scheme: String, client_ip: String);
     getters!(tenant: Option<String>, sni: Option<String>, claims: Option<String>, endpoint: Option<String>);
-    getters!(client_certificate: Option<Certificate>);
+    getters!(client_certificate: Option<Certificate>, token: Option<String>);
     message_methods!();
 
     pub fn protocol(&self) -> Protocol {
@@ -149,7 +152,18 @@ impl Request {
 
     pub fn set_endpoint(&self, id: &str) -> Edit {
         check_endpoint(id)?;
-        self.0.borrow_mut().endpoint = Some(id.to_owned());
+        let mut request = self.0.borrow_mut();
+        if request.endpoint.as_deref() != Some(id) {
+            request.upstream = None;
+        }
+        request.endpoint = Some(id.to_owned());
+        Ok(())
+    }
+
+    pub fn set_upstream(&self, id: &str, strict: bool) -> Edit {
+        ensure((1..=32).contains(&id.len()), Kind::InvalidValue)?;
+        ensure(id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-'), Kind::InvalidValue)?;
+        self.0.borrow_mut().upstream = Some((id.to_owned(), strict));
         Ok(())
     }
 
@@ -202,6 +216,7 @@ pub struct ResponseHead(pub(super) RefCell<ResponseData>);
 pub(super) struct ResponseData {
     pub status: u16,
     pub endpoint: String,
+    pub upstream: Option<String>,
     pub headers: Headers,
     pub body: Option<Vec<u8>>,
     pub is_body_partial: bool,
@@ -209,7 +224,7 @@ pub(super) struct ResponseData {
 }
 
 impl ResponseHead {
-    getters!(status: u16, endpoint: String, error_code: Option<String>);
+    getters!(status: u16, endpoint: String, upstream: Option<String>, error_code: Option<String>);
     message_methods!();
 
     pub fn set_status(&self, status: u16) -> Edit {

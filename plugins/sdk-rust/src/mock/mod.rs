@@ -47,6 +47,14 @@ pub fn upstreams(endpoint: &str, count: u32) {
     with(|node| node.upstreams.insert(endpoint.to_owned(), count));
 }
 
+/// Sets the IDs of an endpoint's agents, and its number of upstreams to match.
+pub fn upstream_ids(endpoint: &str, ids: &[&str]) {
+    upstreams(endpoint, ids.len() as u32);
+    let mut ids: Vec<String> = ids.iter().map(|id| (*id).to_owned()).collect();
+    ids.sort();
+    with(|node| node.upstream_ids.insert(endpoint.to_owned(), ids));
+}
+
 /// Sets the wall clock, in seconds since 1970. It starts at 1,700,000,000 and moves only when told to.
 pub fn set_time(unix_seconds: u64) {
     with(|node| node.wall = Duration::from_secs(unix_seconds));

@@ -18,6 +18,7 @@ pub(super) struct Node {
     pub secrets: BTreeMap<String, Vec<u8>>,
     pub files: BTreeMap<String, Vec<u8>>,
     pub upstreams: BTreeMap<String, u32>,
+    pub upstream_ids: BTreeMap<String, Vec<String>>,
     pub metrics: BTreeMap<String, u64>,
     pub logs: Vec<(Level, String)>,
     pub wall: Duration,

@@ -106,6 +106,14 @@ pub mod crypto {
     pub fn sign(_: &str, _: &[u8], _: &[u8]) -> Result<Vec<u8>, CryptoError> {
         Err(UnsupportedAlgorithm)
     }
+
+    pub fn encrypt(_: &str, _: &[u8], _: &[u8], _: &[u8], _: &[u8]) -> Result<Vec<u8>, CryptoError> {
+        Err(UnsupportedAlgorithm)
+    }
+
+    pub fn decrypt(_: &str, _: &[u8], _: &[u8], _: &[u8], _: &[u8]) -> Result<Option<Vec<u8>>, CryptoError> {
+        Err(UnsupportedAlgorithm)
+    }
 }
 
 pub mod clock {
@@ -225,5 +233,11 @@ pub mod router {
 
     pub fn upstreams(endpoint: &str) -> u32 {
         super::with(|node| node.upstreams.get(endpoint).copied().unwrap_or(0))
+    }
+
+    pub fn upstream_ids(endpoint: &str) -> Vec<String> {
+        let mut ids = super::with(|node| node.upstream_ids.get(endpoint).cloned().unwrap_or_default());
+        ids.truncate(1000);
+        ids
     }
 }
