@@ -1,13 +1,17 @@
 //! API key authentication with per-key endpoints. Passes the key's tenant to the service.
 
-use piko_plugin::{Plugin, Request, Verdict, config, metrics, plugin, respond, respond_with};
+use piko_plugin_sdk::{
+    Authentication, Config, Plugin, Request, Response, Result, Verdict, json, metrics, plugin,
+};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use wildmatch::WildMatch;
 
+const CHALLENGE: &str = "Bearer";
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Config {
+struct Settings {
     /// The header that carries the key. `authorization` expects `Bearer KEY`.
     #[serde(default = "key_header")]
     header: String,
@@ -51,6 +55,8 @@ struct ApiKey {
 struct Key {
     digest: [u8; 32],
     tenant: String,
+    /// The result of `on_authenticate` as JSON, prepared so that a request only copies it.
+    claims: String,
     /// `None` permits all endpoints, which saves a host call.
     endpoints: Option<Vec<WildMatch>>,
 }
@@ -68,19 +74,80 @@ impl Key {
         };
         let all = key.endpoints.contains(&"*".into());
         let endpoints = (!all).then(|| key.endpoints.iter().map(|glob| WildMatch::new(glob)).collect());
-        Ok(Key { digest, tenant: key.tenant, endpoints })
+        let claims = json!({"sub": key.tenant}).to_string();
+        Ok(Key { digest, tenant: key.tenant, claims, endpoints })
+    }
+}
+
+#[plugin]
+impl Plugin for ApiKey {
+    const AUTHENTICATE_REPLACES_REQUEST: bool = true;
+
+    fn new(config: &Config) -> Result<Self> {
+        let settings: Settings = config.parse()?;
+        if settings.keys.is_empty() {
+            return Err("keys: has none, so nobody could pass".into());
+        }
+        let keys = settings.keys.into_iter().enumerate().map(|(at, key)| Key::new(at, key));
+        Ok(ApiKey {
+            header: settings.header.to_ascii_lowercase(),
+            tenant_header: settings.tenant_header.to_ascii_lowercase(),
+            keys: keys.collect::<Result<_, _>>()?,
+        })
+    }
+
+    fn on_authenticate(&self, request: &Request) -> Result<Authentication> {
+        let Some(value) = request.header_bytes(&self.header) else { return Ok(no_key()) };
+        let Some(presented) = self.presented(&value) else { return Ok(no_key()) };
+        let Some(key) = self.find(presented) else {
+            // A denial would hide the reason for which the JWT's own method refuses it, such as its expiry.
+            if self.header == "authorization" && is_jwt(presented) {
+                return Ok(no_key());
+            }
+            return Ok(Authentication::deny(unknown_key()));
+        };
+        Ok(match self.admit(request, key) {
+            Ok(()) => Authentication::allow_json(&key.claims),
+            Err(response) => Authentication::deny(response),
+        })
+    }
+
+    fn on_request(&self, request: &Request) -> Result<Verdict> {
+        let Some(value) = request.header_bytes(&self.header) else {
+            metrics::add("missing", 1);
+            return Ok(unauthorized(format!("an API key is needed: {}\n", self.header)).into());
+        };
+        let Some(key) = self.find(self.presented(&value).unwrap_or_default()) else {
+            return Ok(unknown_key().into());
+        };
+        Ok(match self.admit(request, key) {
+            Ok(()) => Verdict::Next,
+            Err(response) => response.into(),
+        })
     }
 }
 
 impl ApiKey {
-    fn from_config(config: Config) -> Result<Self, String> {
-        if config.keys.is_empty() {
-            return Err("keys: has none, so nobody could pass".into());
+    /// The key in a value of the header. None if that is `Authorization` with another scheme.
+    fn presented<'v>(&self, value: &'v [u8]) -> Option<&'v [u8]> {
+        if self.header == "authorization" { bearer(value) } else { Some(value) }
+    }
+
+    /// Checks that the key permits the request's endpoint, and replaces it with its tenant.
+    fn admit(&self, request: &Request, key: &Key) -> Result<(), Response> {
+        if let Some(globs) = &key.endpoints {
+            let endpoint = request.endpoint().unwrap_or_default();
+            if !globs.iter().any(|glob| glob.matches(&endpoint)) {
+                metrics::add("not_permitted", 1);
+                return Err(Response::text(403, "this API key is not for this endpoint\n"));
+            }
         }
-        let keys = config.keys.into_iter().enumerate().map(|(at, key)| Key::new(at, key));
-        let keys = keys.collect::<Result<_, _>>()?;
-        let lower = |name: String| name.to_ascii_lowercase();
-        Ok(ApiKey { header: lower(config.header), tenant_header: lower(config.tenant_header), keys })
+        let edited = request
+            .remove_header(&self.header)
+            .and_then(|()| request.set_header(&self.tenant_header, &key.tenant));
+        edited.map_err(|_| {
+            Response::text(500, format!("api-key: the header {} cannot be set\n", self.tenant_header))
+        })
     }
 
     /// Compares against every key in constant time, so timing reveals nothing about them.
@@ -103,83 +170,27 @@ fn bearer(value: &[u8]) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"Bearer ").then_some(key.trim_ascii())
 }
 
-impl Plugin for ApiKey {
-    fn new(text: &str) -> Result<Self, String> {
-        ApiKey::from_config(config(text)?)
-    }
-
-    fn on_request(&self, request: &Request) -> Verdict {
-        let Some(value) = request.header(&self.header) else {
-            metrics::counter_add("missing", 1);
-            let challenge = [("www-authenticate", "Bearer")];
-            return respond_with(401, &challenge, format!("an API key is needed: {}\n", self.header));
-        };
-        let key = match self.header.as_str() {
-            "authorization" => bearer(&value).unwrap_or_default(),
-            _ => &value,
-        };
-        let Some(key) = self.find(key) else {
-            metrics::counter_add("unknown", 1);
-            return respond_with(401, &[("www-authenticate", "Bearer")], "unknown API key\n");
-        };
-        let permitted = key.endpoints.as_ref().is_none_or(|globs| {
-            let endpoint = request.endpoint().unwrap_or_default();
-            globs.iter().any(|glob| glob.matches(&endpoint))
-        });
-        if !permitted {
-            metrics::counter_add("not_permitted", 1);
-            return respond(403, "this API key is not for this endpoint\n");
-        }
-        let edited = request
-            .remove_header(&self.header)
-            .and_then(|()| request.set_header(&self.tenant_header, key.tenant.as_bytes()));
-        match edited {
-            Ok(()) => Verdict::Next,
-            Err(_) => respond(500, format!("api-key: the header {} cannot be set\n", self.tenant_header)),
-        }
-    }
+/// Whether a bearer value has the form of a signed JWT, whose header starts with `{"` in base64.
+fn is_jwt(value: &[u8]) -> bool {
+    value.starts_with(b"eyJ") && value.split(|byte| *byte == b'.').count() == 3
 }
 
-plugin!(ApiKey);
+fn unauthorized(message: String) -> Response {
+    Response::new(401)
+        .with_header("www-authenticate", CHALLENGE)
+        .with_header("content-type", "text/plain; charset=utf-8")
+        .with_body(message)
+}
+
+fn unknown_key() -> Response {
+    metrics::add("unknown", 1);
+    unauthorized("unknown API key\n".into())
+}
+
+fn no_key() -> Authentication {
+    metrics::add("missing", 1);
+    Authentication::skip_with_challenge(CHALLENGE)
+}
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn plugin(text: &str) -> Result<ApiKey, String> {
-        ApiKey::from_config(config(text)?)
-    }
-
-    #[test]
-    fn keys_are_found_by_text_or_digest() {
-        let digest = hex::encode(Sha256::digest("two"));
-        let text =
-            format!(r#"{{"keys":[{{"key":"one","tenant":"a"}},{{"sha256":"{digest}","tenant":"b"}}]}}"#);
-        let plugin = plugin(&text).expect("fine");
-        let tenant = |key: &[u8]| plugin.find(key).map(|key| key.tenant.as_str());
-        assert_eq!(
-            (tenant(b"one"), tenant(b"two"), tenant(b"three"), tenant(b"")),
-            (Some("a"), Some("b"), None, None)
-        );
-    }
-
-    #[test]
-    fn config_errors_name_the_key() {
-        let says = |text, what: &str| {
-            let error = plugin(text).err().expect("refused");
-            assert!(error.contains(what), "{error}");
-        };
-        says("", "missing field `keys`");
-        says(r#"{"keys":[]}"#, "has none");
-        says(r#"{"keys":[{"tenant":"a"}]}"#, "keys[0]: has either");
-        says(r#"{"keys":[{"sha256":"ab","tenant":"a"}]}"#, "64 hexadecimal digits");
-        says(r#"{"keys":[{"key":"k","tenant":"a","endpoint":"x"}]}"#, "unknown field `endpoint`");
-        says(r#"{"keys":[{"key":123,"tenant":"a"}]}"#, "keys[0].key: expected a string");
-    }
-
-    #[test]
-    fn a_key_may_be_a_bearer_token() {
-        assert_eq!(bearer(b"bearer k1"), Some(&b"k1"[..]));
-        assert_eq!((bearer(b"Basic k1"), bearer(b"k1")), (None, None));
-    }
-}
+mod tests;

@@ -8,7 +8,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use piko_plugin_sdk::{
-    Config, Plugin, Request, Response, Result, Verdict, cache, config, fetch, metrics, plugin, secrets,
+    Authentication, Config, Plugin, Request, Response, Result, Verdict, cache, config, fetch, metrics,
+    plugin, secrets,
 };
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
@@ -61,6 +62,8 @@ struct Introspect {
 
 #[plugin]
 impl Plugin for Introspect {
+    const AUTHENTICATE_REPLACES_REQUEST: bool = true;
+
     fn new(config: &Config) -> Result<Self> {
         let settings: Settings = config.parse()?;
         if !settings.path.is_empty() && !settings.path.starts_with(['/', '?']) {
@@ -89,19 +92,42 @@ impl Plugin for Introspect {
         Ok(Introspect { settings, credentials })
     }
 
-    fn on_request(&self, request: &Request) -> Result<Verdict> {
-        let settings = &self.settings;
+    fn on_authenticate(&self, request: &Request) -> Result<Authentication> {
         let Some(bearer) = request.authorization("Bearer") else {
-            return Ok(challenge(401, "Bearer", "a bearer token is required\n"));
+            return Ok(Authentication::skip_with_challenge("Bearer"));
         };
-        let token = if bearer.len() > MAX_TOKEN { None } else { Some(self.introspect(&bearer)?) };
-        let Some(token) = token.filter(|token| token.is_valid(settings.audience.as_deref())) else {
-            return Ok(challenge(401, r#"Bearer error="invalid_token""#, "the token is not valid\n"));
+        match self.admit(request, &bearer)? {
+            Ok(token) => Authentication::allow(&token.into_claims()?),
+            Err(denial) => Ok(Authentication::deny(denial)),
+        }
+    }
+
+    fn on_request(&self, request: &Request) -> Result<Verdict> {
+        let Some(bearer) = request.authorization("Bearer") else {
+            return Ok(challenge(401, "Bearer", "a bearer token is required\n").into());
         };
+        match self.admit(request, &bearer)? {
+            Ok(_) => Ok(Verdict::Next),
+            Err(denial) => Ok(denial.into()),
+        }
+    }
+}
+
+impl Introspect {
+    /// Checks the token and sets the identity headers. The inner error is the response to a token that is refused.
+    fn admit(&self, request: &Request, bearer: &str) -> Result<Result<Token, Response>> {
+        let settings = &self.settings;
+        if bearer.len() > MAX_TOKEN {
+            return Ok(Err(invalid_token()));
+        }
+        let token = self.introspect(bearer)?;
+        if !token.is_valid(settings.audience.as_deref()) {
+            return Ok(Err(invalid_token()));
+        }
         if !settings.scopes.iter().all(|scope| token.has_scope(scope)) {
             let header =
                 format!(r#"Bearer error="insufficient_scope", scope="{}""#, settings.scopes.join(" "));
-            return Ok(challenge(403, &header, "the token lacks a required scope\n"));
+            return Ok(Err(challenge(403, &header, "the token lacks a required scope\n")));
         }
         // Every identity header is replaced or removed, so that the client cannot supply one.
         for (header, member) in &settings.headers {
@@ -113,11 +139,9 @@ impl Plugin for Introspect {
         if !settings.forward_token {
             request.remove_header("authorization")?;
         }
-        Ok(Verdict::Next)
+        Ok(Ok(token))
     }
-}
 
-impl Introspect {
     fn introspect(&self, bearer: &str) -> Result<Token> {
         let key = hex::encode(Sha256::digest(bearer));
         if let Some(cached) = cache::get(&key) {
@@ -144,8 +168,12 @@ impl Introspect {
 }
 
 /// An error response as in RFC 6750, section 3.
-fn challenge(status: u16, header: &str, message: &str) -> Verdict {
-    Response::text(status, message).with_header("www-authenticate", header).into()
+fn challenge(status: u16, header: &str, message: &str) -> Response {
+    Response::text(status, message).with_header("www-authenticate", header)
+}
+
+fn invalid_token() -> Response {
+    challenge(401, r#"Bearer error="invalid_token""#, "the token is not valid\n")
 }
 
 #[cfg(test)]

@@ -101,3 +101,43 @@ fn a_client_id_needs_a_secret() {
     let error = mock::load::<Introspect>(json!({"client_id": "id"})).err().unwrap();
     assert_eq!(error.to_string(), "secrets.client_secret: is required");
 }
+
+#[test]
+fn the_response_becomes_the_claims() {
+    let response = json!({"active": true, "sub": "ada", "client_id": "cli", "scope": "read write"});
+    let plugin = load(json!({"forward_token": false, "headers": {"x-user": "sub"}}), response.clone());
+    let request = request();
+    assert_eq!(plugin.on_authenticate(&request).unwrap().claims().unwrap(), Some(response));
+    assert_eq!(request.headers(), [("x-user".into(), "ada".into())]);
+}
+
+#[test]
+fn the_client_is_the_user_of_a_token_without_a_subject() {
+    for (subject, user) in [(json!(null), "cli"), (json!(""), "cli"), (json!(42), "42")] {
+        let plugin = load(json!({}), json!({"active": true, "sub": subject, "client_id": "cli"}));
+        let claims: Value = plugin.on_authenticate(&request()).unwrap().claims().unwrap().unwrap();
+        assert_eq!(claims["sub"], user);
+    }
+    for response in [json!({"active": true}), json!({"active": true, "sub": "a\nb", "client_id": "cli"})] {
+        assert!(load(json!({}), response).on_authenticate(&request()).is_err());
+    }
+}
+
+#[test]
+fn a_request_without_a_bearer_token_is_left_to_other_methods() {
+    let plugin = load(json!({}), json!({"active": true, "sub": "ada"}));
+    for request in [Request::get("/"), Request::get("/").with_header("authorization", "Basic YTpi")] {
+        assert_eq!(plugin.on_authenticate(&request).unwrap(), Authentication::skip_with_challenge("Bearer"));
+    }
+    assert!(mock::fetches("idp").is_empty());
+}
+
+#[test]
+fn both_hooks_deny_a_token_alike() {
+    for (active, status) in [(false, 401), (true, 403)] {
+        let plugin = load(json!({"scopes": ["read"]}), json!({"active": active, "sub": "ada"}));
+        let authentication = plugin.on_authenticate(&request()).unwrap();
+        assert_eq!(authentication.status(), Some(status));
+        assert_eq!(authentication.response(), plugin.on_request(&request()).unwrap().response());
+    }
+}

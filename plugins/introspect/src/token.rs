@@ -61,6 +61,19 @@ impl Token {
         (!value.bytes().any(|b| b.is_ascii_control())).then_some(value)
     }
 
+    /// The members as claims. A token of the client credentials grant may have no `sub`, so its client is the user.
+    pub(crate) fn into_claims(mut self) -> Result<Value> {
+        let has_subject = !self.0["sub"].is_null() && self.0["sub"] != "";
+        let member = if has_subject { "sub" } else { "client_id" };
+        let Some(user) = self.header_value(member) else {
+            return Err(
+                "backend idp: expected `sub` or `client_id` to name the user of an active token".into()
+            );
+        };
+        self.0["sub"] = user.into();
+        Ok(self.0)
+    }
+
     fn text(&self, member: &str) -> &str {
         self.0[member].as_str().unwrap_or_default()
     }
