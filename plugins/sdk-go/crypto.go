@@ -1,6 +1,10 @@
 package piko
 
-import "piko/internal/abi"
+import (
+	"fmt"
+
+	"piko/internal/abi"
+)
 
 // Digest hashes data in the node, which is faster than WebAssembly. hash is SHA-256, SHA-384, SHA-512 or SHA-1.
 func Digest(hash string, data []byte) ([]byte, error) {
@@ -36,6 +40,33 @@ func Sign(algorithm string, key, data []byte) ([]byte, error) {
 	defer abi.End()
 	abi.CryptoSign(abi.Ptr(algorithm), abi.Len(algorithm), abi.Ptr(key), abi.Len(key), abi.Ptr(data), abi.Len(data), ret)
 	return liftBytes(operation{"Sign", algorithm}, ret)
+}
+
+// Encrypt returns the AES-GCM ciphertext of data, followed by its tag of 16 bytes. algorithm is A128GCM or A256GCM, with
+// a key of 16 or 32 bytes. nonce has 12 bytes, and must never be used twice with one key. aad is authenticated but not
+// encrypted.
+func Encrypt(algorithm string, key, nonce, aad, data []byte) ([]byte, error) {
+	ret := abi.Begin()
+	defer abi.End()
+	abi.CryptoEncrypt(abi.Ptr(algorithm), abi.Len(algorithm), abi.Ptr(key), abi.Len(key), abi.Ptr(nonce), abi.Len(nonce),
+		abi.Ptr(aad), abi.Len(aad), abi.Ptr(data), abi.Len(data), ret)
+	return liftBytes(operation{"Encrypt", algorithm}, ret)
+}
+
+// Decrypt is the inverse of Encrypt. The error is ErrNotAuthentic if data is not from Encrypt with these arguments.
+func Decrypt(algorithm string, key, nonce, aad, data []byte) ([]byte, error) {
+	ret := abi.Begin()
+	defer abi.End()
+	abi.CryptoDecrypt(abi.Ptr(algorithm), abi.Len(algorithm), abi.Ptr(key), abi.Len(key), abi.Ptr(nonce), abi.Len(nonce),
+		abi.Ptr(aad), abi.Len(aad), abi.Ptr(data), abi.Len(data), ret)
+	if err := (operation{"Decrypt", algorithm}).result(ret, 4, cryptoErrors); err != nil {
+		return nil, err
+	}
+	plaintext := abi.OptionalBytes(ret + 4)
+	if plaintext == nil {
+		return nil, fmt.Errorf("Decrypt %q: %w", algorithm, ErrNotAuthentic)
+	}
+	return plaintext, nil
 }
 
 func liftBytes(op operation, ret uint32) ([]byte, error) {

@@ -28,6 +28,7 @@ const (
 
 	ErrUnsupportedAlgorithm Error = "unsupported algorithm"
 	ErrInvalidKey           Error = "key is malformed, too weak or of another algorithm"
+	ErrNotAuthentic         Error = "data is not authentic"
 )
 
 // The cases of each WIT enum, in order.

@@ -1,6 +1,7 @@
 package piko
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"runtime"
@@ -52,13 +53,15 @@ func take(ptr, length uint32) []byte {
 }
 
 func lowerVerdict(v Verdict, err error) ([]uint32, error) {
-	r := v.response
 	if v.tag != 1 {
 		return []uint32{v.tag, 0, 0, 0, 0, 0}, err
 	}
-	return []uint32{
-		v.tag, lowerStatus(r.Status), r.Headers.lower(), uint32(len(r.Headers)), abi.Ptr(r.Body), abi.Len(r.Body),
-	}, err
+	return lowerResponseCase(v.tag, v.response), err
+}
+
+// lowerResponseCase returns the words of a variant whose case holds a response.
+func lowerResponseCase(tag uint32, r Response) []uint32 {
+	return []uint32{tag, lowerStatus(r.Status), r.Headers.lower(), uint32(len(r.Headers)), abi.Ptr(r.Body), abi.Len(r.Body)}
 }
 
 func lowerRequestVerdict(v Verdict, err error) ([]uint32, error) {
@@ -66,6 +69,27 @@ func lowerRequestVerdict(v Verdict, err error) ([]uint32, error) {
 		return nil, errors.New("ObserveBody applies only to responses")
 	}
 	return lowerVerdict(v, err)
+}
+
+func lowerAuthentication(a Authentication, err error) ([]uint32, error) {
+	// The cases of the WIT variant, in order.
+	const allow, skip, deny = 0, 1, 2
+	if err != nil {
+		return nil, err
+	}
+	switch a.outcome {
+	case allowed:
+		claims, err := json.Marshal(a.claims)
+		if err != nil {
+			return nil, fmt.Errorf("AllowAs: %w", err)
+		}
+		return []uint32{allow, abi.Ptr(claims), abi.Len(claims), 0, 0, 0}, nil
+	case denied:
+		return lowerResponseCase(deny, a.response), nil
+	default:
+		challenge := strings.ToValidUTF8(a.challenge, "\uFFFD")
+		return []uint32{skip, abi.Bool(challenge != ""), abi.Ptr(challenge), abi.Len(challenge), 0, 0}, nil
+	}
 }
 
 func lowerAdmission(a Admission, err error) ([]uint32, error) {
@@ -96,6 +120,12 @@ func moreHooks() uint32 {
 }
 
 func moreHookNames() (names []string) {
+	if registered.OnAuthenticate != nil {
+		names = append(names, "on-authenticate")
+	}
+	if registered.AuthenticateReplacesRequest {
+		names = append(names, "authenticate-replaces-request")
+	}
 	if registered.OnLocalResponse != nil {
 		names = append(names, "on-local-response")
 	}
@@ -111,11 +141,21 @@ func initialize(config, length uint32) uint32 {
 		if hooks() == 0 && len(moreHookNames()) == 0 {
 			return nil, errors.New("no hooks: call piko.Register from an init function")
 		}
+		if registered.AuthenticateReplacesRequest && registered.OnAuthenticate == nil {
+			return nil, errors.New("AuthenticateReplacesRequest needs OnAuthenticate")
+		}
 		if registered.Init == nil {
 			return nil, nil
 		}
 		return nil, registered.Init(take(config, length))
 	})
+}
+
+//go:wasmexport piko:plugin/authenticate-hook@0.2.0#on-authenticate
+func onAuthenticate(req uint32) uint32 {
+	abi.Reset()
+	defer abi.RequestDrop(req)
+	return run(func() ([]uint32, error) { return lowerAuthentication(registered.OnAuthenticate(&Request{handle(req)})) })
 }
 
 //go:wasmexport piko:plugin/request-hook@0.2.0#on-request

@@ -78,6 +78,9 @@ func (r *Request) ClientCertificate() *Certificate {
 // Claims returns the verified claims of the client's token, or nil.
 func (r *Request) Claims() json.RawMessage { return r.optional(abi.RequestClaims) }
 
+// Token returns the token that Claims are from. It is "" unless the operator has set token: true for this plugin.
+func (r *Request) Token() string { return string(r.optional(abi.RequestToken)) }
+
 // Endpoint returns the target endpoint, or "".
 func (r *Request) Endpoint() string { return string(r.optional(abi.RequestEndpoint)) }
 
@@ -97,6 +100,18 @@ func (r *Request) SetFallbacks(ids []string, anyMethod bool) error {
 	}
 	abi.RequestSetFallbacks(uint32(r.handle), abi.Words(words...), uint32(len(ids)), abi.Bool(anyMethod), ret)
 	return operation{function: "Request.SetFallbacks"}.result(ret, 1, editErrors)
+}
+
+// SetUpstream prefers one agent of the request's endpoint for this attempt. id is from ResponseHead.Upstream or
+// UpstreamIDs, and may come from a client. With strict, the request fails as no_upstream rather than go to another
+// agent. A later SetEndpoint clears the choice. The error is ErrInvalidValue if id does not have the form of an ID.
+func (r *Request) SetUpstream(id string, strict bool) error {
+	// A client's header may hold any bytes, and a string that is not UTF-8 would trap.
+	id = strings.ToValidUTF8(id, "\uFFFD")
+	ret := abi.Begin()
+	defer abi.End()
+	abi.RequestSetUpstream(uint32(r.handle), abi.Ptr(id), abi.Len(id), abi.Bool(strict), ret)
+	return operation{function: "Request.SetUpstream"}.result(ret, 1, editErrors)
 }
 
 // Retry discards the response, and runs this plugin's request hooks again on the request as they first received it.
@@ -195,6 +210,9 @@ func lowerStatus(status int) uint32 { return uint32(min(max(status, 0), math.Max
 
 // Endpoint returns the endpoint that responded, which may be a fallback.
 func (r *ResponseHead) Endpoint() string { return r.text(abi.ResponseHeadEndpoint) }
+
+// Upstream returns the ID of the agent that responded, for Request.SetUpstream, or "" if no agent did.
+func (r *ResponseHead) Upstream() string { return string(r.optional(abi.ResponseHeadUpstream)) }
 
 // Header returns the first value of a header, or "". Names are case-insensitive.
 func (r *ResponseHead) Header(name string) string {

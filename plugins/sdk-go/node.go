@@ -95,3 +95,11 @@ func Upstreams(endpoint string) int {
 	defer abi.End()
 	return int(abi.RouterUpstreams(abi.Ptr(endpoint), abi.Len(endpoint)))
 }
+
+// UpstreamIDs returns the sorted IDs of up to 1000 agents in the cluster that would take a new request for an endpoint.
+func UpstreamIDs(endpoint string) []string {
+	ret := abi.Begin()
+	defer abi.End()
+	abi.RouterUpstreamIds(abi.Ptr(endpoint), abi.Len(endpoint), ret)
+	return abi.Strings(ret)
+}

@@ -16,6 +16,12 @@ type Plugin struct {
 	// Init runs once in every new instance. It receives the plugin's config: text unchanged, a YAML mapping as JSON,
 	// or nothing. It may read secrets and files, but not wait for a backend or the store.
 	Init func(config []byte) error
+	// OnAuthenticate runs as a method of access.any_of, at each endpoint whose entry names the plugin. It may edit only
+	// headers, state and log fields, and its edits of headers apply only if it allows the request.
+	OnAuthenticate func(req *Request) (Authentication, error)
+	// AuthenticateReplacesRequest is for a plugin whose OnRequest makes the same check as its OnAuthenticate. OnRequest
+	// then runs only at endpoints where any_of does not name the plugin.
+	AuthenticateReplacesRequest bool
 	// OnRequest runs before an upstream is chosen.
 	OnRequest func(req *Request) (Verdict, error)
 	// OnRequestBody runs after OnRequest returned ReadBody, or for every request if OnRequest is not set.
@@ -71,6 +77,36 @@ func Respond(status int, text string) Verdict {
 
 // RespondWith stops and sends a complete response.
 func RespondWith(response Response) Verdict { return Verdict{tag: 1, response: response} }
+
+// Authentication is the result of OnAuthenticate. The zero value is Skip("").
+type Authentication struct {
+	outcome   outcome
+	claims    map[string]any
+	challenge string
+	response  Response
+}
+
+type outcome int
+
+const (
+	skipped outcome = iota
+	allowed
+	denied
+)
+
+// AllowAs admits the request as the user that the claim "sub" names. "email" and "groups" reach the service too. The
+// call fails if encoding/json cannot marshal the claims.
+func AllowAs(claims map[string]any) Authentication {
+	return Authentication{outcome: allowed, claims: claims}
+}
+
+// Skip reports that the request has no credential for this method. challenge is for WWW-Authenticate, or "".
+func Skip(challenge string) Authentication { return Authentication{challenge: challenge} }
+
+// DenyWith sends a response, unless another method allows the request. Its status must be 300 or more.
+func DenyWith(response Response) Authentication {
+	return Authentication{outcome: denied, response: response}
+}
 
 // Admission is a decision on a listener or a connection. The zero value refuses.
 type Admission struct {

@@ -31,11 +31,15 @@ func RequestClientCertificate(p0 uint32, p1 uint32) { panic(unavailable) }
 
 func RequestClaims(p0 uint32, p1 uint32) { panic(unavailable) }
 
+func RequestToken(p0 uint32, p1 uint32) { panic(unavailable) }
+
 func RequestEndpoint(p0 uint32, p1 uint32) { panic(unavailable) }
 
 func RequestSetEndpoint(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { panic(unavailable) }
 
 func RequestSetFallbacks(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32) { panic(unavailable) }
+
+func RequestSetUpstream(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32) { panic(unavailable) }
 
 func RequestRetry(p0 uint32, p1 uint32, p2 uint32) { panic(unavailable) }
 
@@ -86,6 +90,8 @@ func ResponseHeadStatus(p0 uint32) uint32 { panic(unavailable) }
 func ResponseHeadSetStatus(p0 uint32, p1 uint32, p2 uint32) { panic(unavailable) }
 
 func ResponseHeadEndpoint(p0 uint32, p1 uint32) { panic(unavailable) }
+
+func ResponseHeadUpstream(p0 uint32, p1 uint32) { panic(unavailable) }
 
 func ResponseHeadHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { panic(unavailable) }
 
@@ -143,6 +149,14 @@ func CryptoSign(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32
 	panic(unavailable)
 }
 
+func CryptoEncrypt(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32, p9 uint32, p10 uint32) {
+	panic(unavailable)
+}
+
+func CryptoDecrypt(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32, p9 uint32, p10 uint32) {
+	panic(unavailable)
+}
+
 func FetchSend(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32, p9 uint32, p10 uint32, p11 uint32) {
 	panic(unavailable)
 }
@@ -188,3 +202,5 @@ func CountersAdd(p0 uint32, p1 uint32, p2 uint64, p3 uint64, p4 uint32) { panic(
 func RouterEndpoints(p0 uint32, p1 uint32, p2 uint32, p3 uint32) { panic(unavailable) }
 
 func RouterUpstreams(p0 uint32, p1 uint32) uint32 { panic(unavailable) }
+
+func RouterUpstreamIds(p0 uint32, p1 uint32, p2 uint32) { panic(unavailable) }

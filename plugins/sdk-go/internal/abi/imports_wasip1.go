@@ -38,6 +38,9 @@ func RequestClientCertificate(p0 uint32, p1 uint32)
 //go:wasmimport piko:plugin/http@0.2.0 [method]request.claims
 func RequestClaims(p0 uint32, p1 uint32)
 
+//go:wasmimport piko:plugin/http@0.2.0 [method]request.token
+func RequestToken(p0 uint32, p1 uint32)
+
 //go:wasmimport piko:plugin/http@0.2.0 [method]request.endpoint
 func RequestEndpoint(p0 uint32, p1 uint32)
 
@@ -46,6 +49,9 @@ func RequestSetEndpoint(p0 uint32, p1 uint32, p2 uint32, p3 uint32)
 
 //go:wasmimport piko:plugin/http@0.2.0 [method]request.set-fallbacks
 func RequestSetFallbacks(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32)
+
+//go:wasmimport piko:plugin/http@0.2.0 [method]request.set-upstream
+func RequestSetUpstream(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32)
 
 //go:wasmimport piko:plugin/http@0.2.0 [method]request.retry
 func RequestRetry(p0 uint32, p1 uint32, p2 uint32)
@@ -103,6 +109,9 @@ func ResponseHeadSetStatus(p0 uint32, p1 uint32, p2 uint32)
 
 //go:wasmimport piko:plugin/http@0.2.0 [method]response-head.endpoint
 func ResponseHeadEndpoint(p0 uint32, p1 uint32)
+
+//go:wasmimport piko:plugin/http@0.2.0 [method]response-head.upstream
+func ResponseHeadUpstream(p0 uint32, p1 uint32)
 
 //go:wasmimport piko:plugin/http@0.2.0 [method]response-head.header
 func ResponseHeadHeader(p0 uint32, p1 uint32, p2 uint32, p3 uint32)
@@ -170,6 +179,12 @@ func CryptoVerify(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint
 //go:wasmimport piko:plugin/crypto@0.2.0 sign
 func CryptoSign(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32)
 
+//go:wasmimport piko:plugin/crypto@0.2.0 encrypt
+func CryptoEncrypt(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32, p9 uint32, p10 uint32)
+
+//go:wasmimport piko:plugin/crypto@0.2.0 decrypt
+func CryptoDecrypt(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32, p9 uint32, p10 uint32)
+
 //go:wasmimport piko:plugin/fetch@0.2.0 send
 func FetchSend(p0 uint32, p1 uint32, p2 uint32, p3 uint32, p4 uint32, p5 uint32, p6 uint32, p7 uint32, p8 uint32, p9 uint32, p10 uint32, p11 uint32)
 
@@ -223,3 +238,6 @@ func RouterEndpoints(p0 uint32, p1 uint32, p2 uint32, p3 uint32)
 
 //go:wasmimport piko:plugin/router@0.2.0 upstreams
 func RouterUpstreams(p0 uint32, p1 uint32) uint32
+
+//go:wasmimport piko:plugin/router@0.2.0 upstream-ids
+func RouterUpstreamIds(p0 uint32, p1 uint32, p2 uint32)
