@@ -9,17 +9,20 @@ from ._body import Chunk, Transform
 from ._errors import Error
 from ._framing import Event, events, lines
 from ._http import Certificate, Request, Response, ResponseHead
-from ._node import add_metric, endpoints, fetch, fetch_detached, file_size, read_file, secret, upstreams
+from ._node import add_metric, endpoints, fetch, fetch_detached, file_size, read_file, secret, upstream_ids, upstreams
 from ._plugin import (
     ALLOW,
     OBSERVE_BODY,
     READ_BODY,
     Admission,
+    AllowAs,
+    Authentication,
     Completion,
     Deny,
     Listener,
     Plugin,
     ResponseVerdict,
+    Skip,
     Verdict,
     register,
 )
@@ -29,6 +32,8 @@ __all__ = [
     "OBSERVE_BODY",
     "READ_BODY",
     "Admission",
+    "AllowAs",
+    "Authentication",
     "Certificate",
     "Chunk",
     "Completion",
@@ -41,6 +46,7 @@ __all__ = [
     "Response",
     "ResponseHead",
     "ResponseVerdict",
+    "Skip",
     "Transform",
     "Verdict",
     "add_metric",
@@ -57,5 +63,6 @@ __all__ = [
     "read_file",
     "register",
     "secret",
+    "upstream_ids",
     "upstreams",
 ]

@@ -1,6 +1,7 @@
 """The contract's exports. componentize-py finds each class by its interface's name."""
 
 import functools
+import json
 import random
 import sys
 from collections.abc import Callable
@@ -15,8 +16,12 @@ from ._body import Chunk, run_transform
 from ._errors import describe
 from ._http import Request, Response, ResponseHead, parse_claims
 from ._loader import load_plugin
-from ._plugin import ALLOW, OBSERVE_BODY, READ_BODY, Completion, Deny, Listener, Plugin
+from ._plugin import ALLOW, OBSERVE_BODY, READ_BODY, AllowAs, Completion, Deny, Listener, Plugin, Skip
 from ._values import encode, encode_headers, string
+
+# Only the world `full-plugin` has this module.
+if hasattr(exports, "AuthenticateHook"):
+    from wit_world.exports import authenticate_hook
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -29,7 +34,12 @@ def _overrides(method: str) -> bool:
     return getattr(_plugin_type, method) is not getattr(Plugin, method)
 
 
-_more_hooks = [name for name in ("on-local-response", "on-unload") if _overrides(name.replace("-", "_"))]
+_MORE_HOOKS = ("on-authenticate", "on-local-response", "on-unload")
+_more_hooks = [name for name in _MORE_HOOKS if _overrides(name.replace("-", "_"))]
+if _plugin_type.authenticate_replaces_request:
+    if not _overrides("on_authenticate"):
+        raise RuntimeError("authenticate_replaces_request needs on_authenticate")
+    _more_hooks.append("authenticate-replaces-request")
 if _more_hooks and not hasattr(exports, "MoreHooks"):
     raise RuntimeError(f"{_more_hooks[0]} needs the world full-plugin: pass `-w full-plugin` in the Makefile")
 
@@ -72,6 +82,16 @@ def _response_verdict(value: object) -> types.ResponseVerdict:
     if value is OBSERVE_BODY:
         return types.ResponseVerdict_ObserveBody()
     return types.ResponseVerdict_Respond(_response(value))
+
+
+def _authentication(value: object) -> "authenticate_hook.Authentication":
+    if isinstance(value, AllowAs):
+        return authenticate_hook.Authentication_Allow(json.dumps(dict(value.claims), allow_nan=False))
+    if isinstance(value, Skip):
+        return authenticate_hook.Authentication_Skip(None if value.challenge is None else string(value.challenge))
+    if isinstance(value, Response):
+        return authenticate_hook.Authentication_Deny(_response(value))
+    raise TypeError("invalid authentication: return piko.AllowAs(claims), piko.Skip() or a piko.Response")
 
 
 def _admission(value: object) -> types.Admission:
@@ -158,6 +178,12 @@ class TickHook(exports.TickHook):
 class MoreHooks:
     def more_hooks(self) -> list[str]:
         return _more_hooks
+
+
+class AuthenticateHook:
+    @_guard
+    def on_authenticate(self, req: http.Request) -> "authenticate_hook.Authentication":
+        return _authentication(_plugin.on_authenticate(Request(req)))
 
 
 class TransformHook:

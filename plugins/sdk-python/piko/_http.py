@@ -154,6 +154,11 @@ class Request(Message[http.Request]):
         return parse_claims(self._raw.claims())
 
     @property
+    def token(self) -> str | None:
+        """The token that `claims` are from. None unless the operator has set `token: true` for this plugin."""
+        return self._raw.token()
+
+    @property
     def endpoint(self) -> str | None:
         return self._raw.endpoint()
 
@@ -164,6 +169,17 @@ class Request(Message[http.Request]):
     def set_fallbacks(self, endpoints: list[str], *, any_method: bool = False) -> None:
         """Name up to 4 endpoints to try in order. `any_method` also resends requests that are not idempotent."""
         attempt("set fallbacks", self._raw.set_fallbacks, [string(name) for name in endpoints], any_method)
+
+    def set_upstream(self, upstream: str, *, strict: bool = False) -> None:
+        """Prefer one agent of the request's endpoint for this attempt. A later `set_endpoint` clears the choice.
+
+        `upstream` is an ID from `ResponseHead.upstream` or `upstream_ids`, and may come from a client. With `strict`,
+        the request fails as `no_upstream` rather than go to another agent. Raises `Error` with `invalid-value` if
+        `upstream` does not have the form of an ID.
+        """
+        # A client's header may hold bytes that are not UTF-8, which the node must reject like any other invalid ID.
+        upstream = encode(upstream).decode(errors="replace")
+        attempt("set upstream", self._raw.set_upstream, upstream, bool(strict))
 
     def retry(self, *, with_body: bool) -> None:
         """Discard the response, and run this plugin's request hooks again on the request as they first received it.
@@ -216,6 +232,11 @@ class ResponseHead(Message[http.ResponseHead]):
     def endpoint(self) -> str:
         """The endpoint that responded, which may be a fallback."""
         return self._raw.endpoint()
+
+    @property
+    def upstream(self) -> str | None:
+        """The ID of the agent that responded, for `Request.set_upstream`. None if no agent did."""
+        return self._raw.upstream()
 
     @property
     def error_code(self) -> str | None:

@@ -71,3 +71,8 @@ def endpoints(prefix: str = "", limit: int = 1000) -> list[str]:
 def upstreams(endpoint: str) -> int:
     """Return the number of upstreams of an endpoint."""
     return router.upstreams(string(endpoint))
+
+
+def upstream_ids(endpoint: str) -> list[str]:
+    """Return the sorted IDs of up to 1000 agents in the cluster that would take a new request for an endpoint."""
+    return router.upstream_ids(string(endpoint))

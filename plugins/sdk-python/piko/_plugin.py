@@ -1,7 +1,8 @@
 """The hooks that a plugin implements, and their results."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, ClassVar, Final, Literal, TypeVar
 
 from wit_world.exports import complete_hook
 
@@ -20,6 +21,23 @@ class Deny:
     reason: str
 
 
+@dataclass(frozen=True)
+class AllowAs:
+    """Admits a request as the user that the claim `sub` names. `email` and `groups` reach the service too."""
+
+    claims: Mapping[str, object]
+
+
+@dataclass(frozen=True)
+class Skip:
+    """Reports that a request has no credential for this method."""
+
+    challenge: str | None = None
+    """A challenge for `WWW-Authenticate`."""
+
+
+Authentication = AllowAs | Skip | Response
+"""A response denies the request, unless another method allows it. Its status must be 300 or more."""
 Verdict = Response | Literal[Action.READ_BODY] | None
 """None continues, a response stops, and READ_BODY calls the body hook."""
 ResponseVerdict = Verdict | Literal[Action.OBSERVE_BODY]
@@ -46,11 +64,24 @@ class Listener:
 class Plugin:
     """The node calls only the hooks that a subclass overrides. An exception fails the call."""
 
+    authenticate_replaces_request: ClassVar[bool] = False
+    """Set this in a class whose `on_request` makes the same check as its `on_authenticate`.
+
+    `on_request` then runs only at endpoints where `any_of` does not name the plugin.
+    """
+
     def __init__(self, config: str) -> None:
         """Runs once in every new instance. `config` is text unchanged, a YAML mapping as JSON, or empty.
 
         Read secrets, the clock and random numbers here or later: top-level code runs at build time.
         """
+
+    def on_authenticate(self, request: Request) -> Authentication:
+        """Runs as a method of `access.any_of`, at each endpoint whose entry names the plugin.
+
+        It may edit only headers, state and log fields, and its edits of headers apply only if it allows the request.
+        """
+        return Skip()
 
     def on_request(self, request: Request) -> Verdict:
         """Runs before an upstream is chosen."""

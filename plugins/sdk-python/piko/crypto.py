@@ -1,4 +1,4 @@
-"""Digests and signatures in the node. `hash_name` is `SHA-256`, `SHA-384`, `SHA-512` or `SHA-1`.
+"""Digests, signatures and encryption in the node. `hash_name` is `SHA-256`, `SHA-384`, `SHA-512` or `SHA-1`.
 
 An unknown algorithm or an unusable key raises `Error`.
 """
@@ -40,6 +40,20 @@ def sign(algorithm: str, key: Data | Mapping[str, object], data: Data) -> bytes:
     `key` is a private JWK, or an unencrypted PKCS #8, PKCS #1 or SEC 1 key in DER or PEM.
     """
     return attempt("sign", crypto.sign, string(algorithm), _encode_key(key), encode(data))
+
+
+def encrypt(algorithm: str, key: bytes, nonce: bytes, data: Data, *, aad: Data = b"") -> bytes:
+    """Return the AES-GCM ciphertext of `data`, followed by its tag of 16 bytes.
+
+    `algorithm` is `A128GCM` or `A256GCM`, with a key of 16 or 32 bytes. `nonce` has 12 bytes, and must never be used
+    twice with one key. `aad` is authenticated but not encrypted.
+    """
+    return attempt("encrypt", crypto.encrypt, string(algorithm), encode(key), encode(nonce), encode(aad), encode(data))
+
+
+def decrypt(algorithm: str, key: bytes, nonce: bytes, data: bytes, *, aad: Data = b"") -> bytes | None:
+    """The inverse of `encrypt`. Returns None if the data is not authentic."""
+    return attempt("decrypt", crypto.decrypt, string(algorithm), encode(key), encode(nonce), encode(aad), encode(data))
 
 
 def _encode_key(key: Data | Mapping[str, object]) -> bytes:
