@@ -21,7 +21,7 @@ const entry = `
   import plugin from ${JSON.stringify(resolve(source))};
   export const {
     lifecycle, requestHook, requestBodyHook, responseHook, responseBodyHook, responseChunkHook, completeHook,
-    listenHook, connectHook, tickHook, moreHooks, transformHook, localResponseHook, unloadHook,
+    listenHook, connectHook, tickHook, moreHooks, authenticateHook, transformHook, localResponseHook, unloadHook,
   } = bind(plugin, () => pikoSourcePositions);`;
 
 const { outputFiles } = await build({

@@ -7,7 +7,7 @@ import { connectHost } from './crypto/host.ts';
 import { describe } from './errors.ts';
 import { collector, resetLimits } from './heap.ts';
 import { Request, ResponseHead, parseClaims } from './http.ts';
-import type { Admission, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';
+import type { Admission, Authentication, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';
 import { Response, adopt, encodeHeaders } from './values.ts';
 
 const HOOKS = [
@@ -24,6 +24,7 @@ const HOOKS = [
 
 /** The hooks that the contract's `hook-set` has no flag for. */
 const MORE_HOOKS = [
+  ['onAuthenticate', 'on-authenticate'],
   ['onLocalResponse', 'on-local-response'],
   ['onUnload', 'on-unload'],
 ] as const;
@@ -36,15 +37,30 @@ interface RawCompletion {
   durationMs: bigint;
 }
 
+function moreHooks(plugin: Plugin): string[] {
+  const names: string[] = MORE_HOOKS.filter(([method]) => typeof plugin[method] === 'function').map(([, name]) => name);
+  if (plugin.authenticateReplacesRequest) names.push('authenticate-replaces-request');
+  return names;
+}
+
+const encodeResponse = ({ status, headers, body }: Response) => ({ status, headers: encodeHeaders(headers), body });
+
 // JavaScript plugins can return anything, and a mistake must not let a request through.
 function verdict(value: Verdict | ResponseVerdict) {
   if (value === undefined) return { tag: 'next' };
   if (value === 'read-body') return { tag: value };
   if (!(value instanceof Response)) throw new TypeError('invalid verdict: return nothing or respond(...)');
-  return { tag: 'respond', val: { status: value.status, headers: encodeHeaders(value.headers), body: value.body } };
+  return { tag: 'respond', val: encodeResponse(value) };
 }
 
 const responseVerdict = (value: ResponseVerdict) => (value === 'observe-body' ? { tag: value } : verdict(value));
+
+function authentication(value: Authentication | undefined) {
+  if (value instanceof Response) return { tag: 'deny', val: encodeResponse(value) };
+  if (value?.tag === 'allow' && typeof value.claims === 'object') return { tag: 'allow', val: JSON.stringify(value.claims) };
+  if (value?.tag === 'skip' && typeof (value.challenge ?? '') === 'string') return { tag: 'skip', val: value.challenge };
+  throw new TypeError('invalid authentication: return allowAs(claims), skip() or respond(...)');
+}
 
 function admission(value: Admission | undefined) {
   if (value === 'allow') return { tag: value };
@@ -59,6 +75,9 @@ function receive(body: Uint8Array): Uint8Array {
 
 /** `positions` returns the source position of each line of the bundle. */
 export function bind(plugin: Plugin, positions: () => string[]) {
+  if (plugin.authenticateReplacesRequest && typeof plugin.onAuthenticate !== 'function') {
+    throw new TypeError('authenticateReplacesRequest needs onAuthenticate');
+  }
   // The bindings turn a thrown string into the call's error, and trap on anything else.
   const guard =
     <Args extends unknown[], T>(hook: (...args: Args) => T) =>
@@ -78,8 +97,9 @@ export function bind(plugin: Plugin, positions: () => string[]) {
         return plugin.init?.(config);
       }),
     },
-    moreHooks: {
-      moreHooks: () => MORE_HOOKS.filter(([method]) => typeof plugin[method] === 'function').map(([, name]) => name),
+    moreHooks: { moreHooks: () => moreHooks(plugin) },
+    authenticateHook: {
+      onAuthenticate: guard(async (req: host.Request) => authentication(await plugin.onAuthenticate?.(new Request(req)))),
     },
     requestHook: {
       onRequest: guard(async (req: host.Request) => verdict(await plugin.onRequest?.(new Request(req)))),

@@ -1,6 +1,8 @@
 // `crypto.subtle` on the node's algorithms, with workarounds for the rest of it in ComponentizeJS 0.23.
 
-import { type Named, copy, named, unsupported, view } from './crypto/encoding.ts';
+import { AesKey } from './crypto/aes.ts';
+import { type Named, copy, nameOf, named, unsupported, view } from './crypto/encoding.ts';
+import { HkdfKey, derivedKeyBits } from './crypto/hkdf.ts';
 import * as host from './crypto/host.ts';
 import { type ImportArguments, Key, algorithmName } from './crypto/key.ts';
 import { PrivateKey, isPrivateKey } from './crypto/private-key.ts';
@@ -24,7 +26,6 @@ for (const name of ['digest', 'importKey', 'sign', 'verify']) {
 }
 
 const HOST_HASHES = new Set(['SHA-1', 'SHA-256', 'SHA-384', 'SHA-512']);
-const nameOf = (algorithm: unknown): string => String(named(algorithm as Named)?.name).toUpperCase();
 
 /** The engine does not reveal the bytes of its keys. */
 const hmacKeys = new WeakMap<object, { hash: string; secret: Uint8Array; usages: string[] }>();
@@ -47,6 +48,8 @@ subtle.importKey = async (...args) => {
   const name = algorithmName(algorithm);
   // The engine traps on RSA and EC keys at run time, and lacks RSA-PSS and Ed25519.
   if (name) return new (isPrivateKey(format, data) ? PrivateKey : PublicKey)(name, args as ImportArguments);
+  if (nameOf(algorithm) === 'AES-GCM') return new AesKey(args as ImportArguments);
+  if (nameOf(algorithm) === 'HKDF') return new HkdfKey(args as ImportArguments);
   const hash = nameOf(named(algorithm)?.hash);
   const secret = format === 'raw' && nameOf(algorithm) === 'HMAC' && HOST_HASHES.has(hash) && copy(data);
   const key = (await importKey(...args)) as object;
@@ -55,8 +58,8 @@ subtle.importKey = async (...args) => {
 };
 
 subtle.exportKey = async (format, key) => {
-  if (key instanceof Key) return key.export(format);
-  if (!exportKey) throw unsupported('only RSA, EC and Ed25519 keys can be exported');
+  if (key instanceof Key || key instanceof AesKey) return key.export(format);
+  if (!exportKey) throw unsupported('only RSA, EC, Ed25519 and AES-GCM keys can be exported');
   return exportKey.call(subtle, format, key);
 };
 
@@ -72,4 +75,28 @@ subtle.verify = async (algorithm, key, signature, data) => {
   return found
     ? host.verifyHmac(found.hash, found.secret, view(data), view(signature))
     : verify(algorithm, key, signature, data);
+};
+
+function aesKey(algorithm: unknown, key: unknown): AesKey {
+  if (nameOf(algorithm) !== 'AES-GCM') throw unsupported(`unsupported cipher ${nameOf(algorithm)}: use AES-GCM`);
+  if (!(key instanceof AesKey)) throw new DOMException('the key was not imported for AES-GCM', 'InvalidAccessError');
+  return key;
+}
+
+subtle.encrypt = async (algorithm, key, data) => aesKey(algorithm, key).encrypt(algorithm as AesGcmParams, data);
+
+subtle.decrypt = async (algorithm, key, data) => aesKey(algorithm, key).decrypt(algorithm as AesGcmParams, data);
+
+function hkdfKey(algorithm: unknown, key: unknown): HkdfKey {
+  if (nameOf(algorithm) !== 'HKDF') throw unsupported(`unsupported key derivation ${nameOf(algorithm)}: use HKDF`);
+  if (!(key instanceof HkdfKey)) throw new DOMException('the key was not imported for HKDF', 'InvalidAccessError');
+  return key;
+}
+
+subtle.deriveBits = async (algorithm, key, bits) =>
+  hkdfKey(algorithm, key).derive('deriveBits', algorithm as HkdfParams, bits).buffer;
+
+subtle.deriveKey = async (algorithm, key, target, extractable, usages) => {
+  const secret = hkdfKey(algorithm, key).derive('deriveKey', algorithm as HkdfParams, derivedKeyBits(target));
+  return subtle.importKey('raw', secret, target, extractable, usages);
 };

@@ -44,9 +44,11 @@ declare module 'piko:plugin/http@0.2.0' {
     sni(): string | undefined;
     clientCertificate(): Certificate | undefined;
     claims(): string | undefined;
+    token(): string | undefined;
     endpoint(): string | undefined;
     setEndpoint(id: string): void;
     setFallbacks(ids: string[], anyMethod: boolean): void;
+    setUpstream(id: string, strict: boolean): void;
     retry(withBody: boolean): void;
     setResponseHeader(name: string, value: Uint8Array): void;
     appendResponseHeader(name: string, value: Uint8Array): void;
@@ -58,6 +60,7 @@ declare module 'piko:plugin/http@0.2.0' {
     status(): number;
     setStatus(status: number): void;
     endpoint(): string;
+    upstream(): string | undefined;
     errorCode(): string | undefined;
   }
 }
@@ -76,6 +79,9 @@ declare module 'piko:plugin/crypto@0.2.0' {
   export function verifyHmac(hash: string, key: Uint8Array, data: Uint8Array, tag: Uint8Array): boolean;
   export function verify(algorithm: string, key: Uint8Array, data: Uint8Array, signature: Uint8Array): boolean;
   export function sign(algorithm: string, key: Uint8Array, data: Uint8Array): Uint8Array;
+  type Cipher = [algorithm: string, key: Uint8Array, nonce: Uint8Array, aad: Uint8Array, data: Uint8Array];
+  export function encrypt(...args: Cipher): Uint8Array;
+  export function decrypt(...args: Cipher): Uint8Array | undefined;
 }
 
 declare module 'piko:plugin/fetch@0.2.0' {
@@ -131,4 +137,5 @@ declare module 'piko:plugin/counters@0.2.0' {
 declare module 'piko:plugin/router@0.2.0' {
   export function endpoints(prefix: string, limit: number): string[];
   export function upstreams(endpoint: string): number;
+  export function upstreamIds(endpoint: string): string[];
 }

@@ -137,6 +137,11 @@ export class Request extends Message<host.Request> {
     return parseClaims(this.raw.claims());
   }
 
+  /** The token that `claims` are from. Undefined unless the operator has set `token: true` for this plugin. */
+  get token(): string | undefined {
+    return this.raw.token();
+  }
+
   get endpoint(): string | undefined {
     return this.raw.endpoint();
   }
@@ -149,6 +154,19 @@ export class Request extends Message<host.Request> {
   /** Names up to 4 endpoints to try in order. `anyMethod` also resends requests that are not idempotent. */
   setFallbacks(ids: string[], { anyMethod = false } = {}): void {
     attempt('set fallbacks', () => this.raw.setFallbacks(ids, anyMethod));
+  }
+
+  /**
+   * Prefers one agent of the request's endpoint for this attempt. A later `setEndpoint` clears the choice.
+   *
+   * `id` is from `ResponseHead.upstream` or `router.upstreamIds`, and may come from a client. With `strict`, the request
+   * fails as `no_upstream` rather than go to another agent. Throws `PikoError` with `invalid-value` if `id` does not
+   * have the form of an ID.
+   */
+  setUpstream(id: string, options: { strict?: boolean } = {}): void {
+    // In JavaScript, `setUpstream(id, true)` would otherwise not be strict.
+    if (typeof options !== 'object') throw new TypeError('setUpstream: expected { strict: true } or no options');
+    attempt('set upstream', () => this.raw.setUpstream(id, options.strict ?? false));
   }
 
   /**
@@ -211,6 +229,11 @@ export class ResponseHead extends Message<host.ResponseHead> {
   /** The endpoint that responded, which may be a fallback. */
   get endpoint(): string {
     return this.raw.endpoint();
+  }
+
+  /** The ID of the agent that responded, for `Request.setUpstream`. Undefined if no agent did. */
+  get upstream(): string | undefined {
+    return this.raw.upstream();
   }
 
   /** A code such as `no_upstream` if the node or an agent generated the response. */

@@ -6,6 +6,6 @@ export { events, lines, type Event } from './framing.ts';
 export type { Certificate, Claims, Protocol, Request, ResponseHead } from './http.ts';
 export { cache, count, fetch, fetchDetached, files, kv, log, metrics, router, secret } from './node.ts';
 export type { FetchOptions } from './node.ts';
-export { definePlugin, deny, respond } from './plugin.ts';
-export type { Admission, Completion, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';
+export { allowAs, definePlugin, deny, respond, skip } from './plugin.ts';
+export type { Admission, Authentication, Completion, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';
 export { Response, text, type Bytes, type HeadersInit } from './values.ts';

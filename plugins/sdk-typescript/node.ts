@@ -116,4 +116,6 @@ export const router = {
   endpoints: (prefix = '', limit = 1000): string[] => hostRouter.endpoints(prefix, limit),
   /** The number of upstreams of an endpoint. */
   upstreams: (endpoint: string): number => hostRouter.upstreams(endpoint),
+  /** The sorted IDs of up to 1000 agents in the cluster that would take a new request for an endpoint. */
+  upstreamIds: (endpoint: string): string[] => hostRouter.upstreamIds(endpoint),
 };

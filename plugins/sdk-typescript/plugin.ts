@@ -8,6 +8,11 @@ export type Verdict = void | Response | 'read-body';
 /** Like `Verdict`, with `'observe-body'` to have `onResponseChunk` called. */
 export type ResponseVerdict = Verdict | 'observe-body';
 export type Admission = 'allow' | { deny: string };
+/**
+ * Return `allowAs(claims)`, `skip()`, or a response to deny the request unless another method allows it. The status of
+ * that response must be 300 or more.
+ */
+export type Authentication = { tag: 'allow'; claims: Claims } | { tag: 'skip'; challenge?: string } | Response;
 
 /** How a request ended. */
 export interface Completion {
@@ -43,6 +48,16 @@ export interface Plugin {
    * string. Read secrets, the clock and random numbers here or later: top-level code runs at build time.
    */
   init?(config: string): Awaitable<void>;
+  /**
+   * Runs as a method of `access.any_of`, at each endpoint whose entry names the plugin. It may edit only headers, state
+   * and log fields, and its edits of headers apply only if it allows the request.
+   */
+  onAuthenticate?(request: Request): Awaitable<Authentication>;
+  /**
+   * For a plugin whose `onRequest` makes the same check as its `onAuthenticate`. `onRequest` then runs only at endpoints
+   * where `any_of` does not name the plugin.
+   */
+  authenticateReplacesRequest?: boolean;
   /** Runs before an upstream is chosen. */
   onRequest?(request: Request): Awaitable<Verdict>;
   /** Runs after `onRequest` returned `'read-body'`, or for every request without `onRequest`. */
@@ -84,3 +99,9 @@ export function respond(status: number, body: Bytes = '', headers: HeadersInit =
 
 /** Refuses a listener or connection, with a reason that the agent or client is shown. */
 export const deny = (reason: string): Admission => ({ deny: reason });
+
+/** Admits a request as the user that the claim `sub` names. `email` and `groups` reach the service too. */
+export const allowAs = (claims: Claims): Authentication => ({ tag: 'allow', claims });
+
+/** Reports that a request has no credential for this method. `challenge` is for `WWW-Authenticate`. */
+export const skip = (challenge?: string): Authentication => ({ tag: 'skip', challenge });

@@ -16,6 +16,9 @@ export const unsupported = (message: string): Error => new DOMException(message,
 export const named = (algorithm: string | Named): Named =>
   typeof algorithm === 'string' ? { name: algorithm } : algorithm;
 
+/** The name of an algorithm or a hash, in uppercase. */
+export const nameOf = (algorithm: unknown): string => String(named(algorithm as Named)?.name).toUpperCase();
+
 export function hashName(hash: Named['hash']): string {
   const name = named(hash ?? '').name.toUpperCase();
   if (!/^SHA-(256|384|512)$/.test(name)) throw unsupported(`unsupported hash ${name}: use SHA-256, SHA-384 or SHA-512`);
@@ -62,7 +65,7 @@ const decoding = Uint8Array as unknown as { fromBase64(text: string, options: { 
 type Encoding = { toBase64(options: { alphabet: string; omitPadding: boolean }): string };
 
 /** The members of a JWK that hold key material. */
-export type Member = 'n' | 'e' | 'd' | 'p' | 'q' | 'dp' | 'dq' | 'qi' | 'x' | 'y';
+export type Member = 'n' | 'e' | 'd' | 'p' | 'q' | 'dp' | 'dq' | 'qi' | 'x' | 'y' | 'k';
 
 export const base64url = (bytes: Uint8Array): string =>
   (bytes as unknown as Encoding).toBase64({ alphabet: 'base64url', omitPadding: true });
@@ -79,7 +82,8 @@ export function checkJwk(jwk: JsonWebKey, usage: string, kty: string, crv: strin
   if (jwk.kty !== kty) throw invalidKey(`"kty" must be ${kty}`);
   if (crv && jwk.crv !== crv) throw invalidKey(`"crv" must be ${crv}`);
   if (jwk.alg !== undefined && !algs.includes(jwk.alg)) throw invalidKey(`"alg" must be ${algs.join(' or ')}`);
-  if (jwk.use !== undefined && jwk.use !== 'sig') throw invalidKey('"use" must be sig');
+  const use = usage === 'sign' || usage === 'verify' ? 'sig' : 'enc';
+  if (jwk.use !== undefined && jwk.use !== use) throw invalidKey(`"use" must be ${use}`);
   if (jwk.key_ops !== undefined && !jwk.key_ops.includes(usage)) throw invalidKey(`"key_ops" must include ${usage}`);
 }
 

@@ -1,4 +1,4 @@
-// The node's digests and signatures.
+// The node's digests, signatures and encryption.
 
 import * as host from 'piko:plugin/crypto@0.2.0';
 import { attempt } from '../errors.ts';
@@ -35,4 +35,16 @@ export const hostVerifier =
 export function sign(algorithm: string, pkcs8: Uint8Array, data: Uint8Array): ArrayBufferLike {
   if (!isAvailable) throw new Error(`cannot sign with ${algorithm} at build time: do it in a hook`);
   return adopt(attempt('sign', () => host.sign(algorithm, pkcs8, data))).buffer;
+}
+
+/** `algorithm` is `A128GCM` or `A256GCM`. */
+export function encrypt(...args: Parameters<typeof host.encrypt>): ArrayBufferLike {
+  if (!isAvailable) throw new Error('cannot encrypt at build time: do it in a hook');
+  return adopt(attempt('encrypt', () => host.encrypt(...args))).buffer;
+}
+
+/** Returns undefined if the data is not authentic. */
+export function decrypt(...args: Parameters<typeof host.decrypt>): ArrayBufferLike | undefined {
+  if (!isAvailable) throw new Error('cannot decrypt at build time: do it in a hook');
+  return adopt(attempt('decrypt', () => host.decrypt(...args)))?.buffer;
 }

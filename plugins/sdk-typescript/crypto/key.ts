@@ -1,6 +1,6 @@
 // What public and private keys have in common.
 
-import { type Named, named, unsupported } from './encoding.ts';
+import { type Named, nameOf, unsupported } from './encoding.ts';
 
 const NAMES = ['RSASSA-PKCS1-v1_5', 'RSA-PSS', 'ECDSA', 'Ed25519'] as const;
 const BY_UPPERCASE = new Map(NAMES.map((name) => [name.toUpperCase(), name]));
@@ -9,8 +9,7 @@ export type AlgorithmName = (typeof NAMES)[number];
 export type ImportArguments = [format: string, data: unknown, algorithm: string | Named, extractable: boolean, usages: string[]];
 
 /** Returns undefined for an algorithm that the engine must handle, or reject. */
-export const algorithmName = (algorithm: unknown): AlgorithmName | undefined =>
-  BY_UPPERCASE.get(String(named(algorithm as Named)?.name).toUpperCase());
+export const algorithmName = (algorithm: unknown): AlgorithmName | undefined => BY_UPPERCASE.get(nameOf(algorithm));
 
 /** An imported key. */
 export interface Material {

@@ -23,7 +23,7 @@ pub(super) const GO: Files = sdk! { "sdk-go":
 pub(super) const TYPESCRIPT: Files = sdk! { "sdk-typescript":
     "body.ts", "build.mjs", "component.ts", "crypto.ts", "crypto/curves.ts", "crypto/encoding.ts",
     "crypto/host.ts", "crypto/key.ts", "crypto/no-random.ts", "crypto/private-key.ts", "crypto/public-key.ts",
-    "crypto/rsa.ts", "crypto/rsa-fallback.ts",
+    "crypto/rsa.ts", "crypto/rsa-fallback.ts", "crypto/aes.ts", "crypto/hkdf.ts", "crypto/secret-key.ts",
     "errors.ts", "host.d.ts", "http.ts", "index.ts", "node.ts", "plugin.ts",
     "engine.ts", "framing.ts", "heap.ts", "values.ts"
 };
