@@ -30,7 +30,7 @@ macro_rules! builtin {
 }
 
 /// All built-in plugins, sorted by name.
-pub static BUILTINS: [Builtin; 11] = [
+pub static BUILTINS: [Builtin; 12] = [
     builtin!("admission", "Asks the backend `policy` whether an agent may listen", "{opa: true}"),
     builtin!(
         "api-key",
@@ -60,6 +60,7 @@ pub static BUILTINS: [Builtin; 11] = [
         "{routes: [{path: /api, endpoint: api}], default: web}"
     ),
     builtin!("rate-limit", "Limits each client with a per-node token bucket", "{rate: 10, burst: 20}"),
+    builtin!("share-link", "Admits browsers by expiring links, signed with the secret `key`", "{}"),
     builtin!(
         "signed-url",
         "Accepts only unexpired URLs signed with HMAC-SHA256",
