@@ -54,6 +54,10 @@ llm-rewrite:
         headers: {content-type: text/event-stream}
         chunks: ['data: {"model"', ":1}\n\n"]
         expect: {body: "data: {\"model\":\"house-large\"}\n\n"}
+mcp-sessions:
+  cases:
+    - {request: POST /mcp, headers: {mcp-session-id: 0123abcd.s1}, expect: {headers: {mcp-session-id: s1}}}
+    - {request: POST /mcp, headers: {mcp-session-id: s1}, expect: {status: 404}}
 mirror:
   backends: {shadow: {status: 200}}
   cases: [{request: GET /, expect: {fetches: [{backend: shadow}]}}]

@@ -26,6 +26,8 @@ mod fallback;
 mod geo_ip;
 #[cfg(any(test, feature = "llm-rewrite"))]
 mod llm_rewrite;
+#[cfg(any(test, feature = "mcp-sessions"))]
+mod mcp_sessions;
 #[cfg(any(test, feature = "mirror"))]
 mod mirror;
 #[cfg(any(test, feature = "oidc"))]
