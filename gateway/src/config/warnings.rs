@@ -1,5 +1,6 @@
 //! Warnings about policies that are valid, but probably do not do what their author expects.
 
+mod limits;
 mod patterns;
 mod routers;
 
@@ -20,7 +21,7 @@ use crate::names::parent_domains;
 /// Each warning starts with its key.
 pub(super) fn of_policies(proxy: &ProxyConfig, plugins: &[PluginConfig]) -> Vec<String> {
     let entries: Vec<_> = proxy.endpoints.iter().map(|(name, entry)| (name.as_str(), entry)).collect();
-    of_entries(proxy, &entries, plugins)
+    [of_entries(proxy, &entries, plugins), limits::of_limits(proxy, plugins)].concat()
 }
 
 /// Like [`of_policies`], for entries from any source.

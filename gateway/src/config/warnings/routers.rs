@@ -6,10 +6,9 @@ use piko_plugin_host::{Builtin, PluginConfig};
 use piko_policy::config::qualify;
 use piko_units::spellings;
 use serde_json::Value;
-use wildmatch::WildMatch;
 
-use super::patterns::{matches_tenant, tenant_prefix};
-use crate::config::{ProxyConfig, weakened};
+use super::patterns::{covers, matches, matches_tenant, overlaps, tenant_prefix};
+use crate::config::ProxyConfig;
 
 /// Each warning starts with its key. `tenants` is `None` if any tenant may exist.
 pub(crate) fn of_routers(
@@ -84,15 +83,12 @@ fn early_key_check(plugin: &PluginConfig, later: &[PluginConfig]) -> Option<Stri
     let is_restricted =
         |key: &Value| key["endpoints"].as_array().is_some_and(|list| list.iter().all(|name| name != "*"));
     config["keys"].as_array()?.iter().find(|key| is_restricted(key))?;
-    let overlaps = |other: &PluginConfig| {
-        plugin
-            .endpoints
-            .iter()
-            .any(|own| other.endpoints.iter().any(|name| matches(own, name) || matches(name, own)))
+    let shares_endpoints = |other: &PluginConfig| {
+        plugin.endpoints.iter().any(|own| other.endpoints.iter().any(|name| overlaps(own, name)))
     };
     // Any plugin of the operator's may reroute, retry or set fallbacks.
     let is_router = |other| builtin(other).is_none_or(|(name, config)| targets(name, &config).is_some());
-    let router = later.iter().find(|other| overlaps(other) && is_router(other))?;
+    let router = later.iter().find(|other| shares_endpoints(other) && is_router(other))?;
     Some(format!(
         "a key's endpoints are checked before {0} runs, so they do not restrict where it sends the request; if it \
          reroutes, retries or sets fallbacks, move this plugin after it",
@@ -134,19 +130,6 @@ fn is_catch_all(route: &Value) -> bool {
     route["host"].as_str().is_none_or(|host| host == "*")
         && route["path"].as_str().is_none_or(|path| path == "/")
         && route["only_if_live"].as_bool() != Some(true)
-}
-
-/// Whether `outer` matches all that `inner` does, which may be a pattern too.
-fn covers(outer: &str, inner: &str) -> bool {
-    in_any_spelling(outer, inner, |outer, inner| weakened::covers(&[outer.into()], inner))
-}
-
-fn matches(pattern: &str, name: &str) -> bool {
-    in_any_spelling(pattern, name, |pattern, name| WildMatch::new(pattern).matches(name))
-}
-
-fn in_any_spelling(a: &str, b: &str, test: impl Fn(&str, &str) -> bool) -> bool {
-    spellings(a).iter().zip(spellings(b)).any(|(a, b)| test(a, &b))
 }
 
 #[cfg(test)]
