@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::value_parser;
-use piko_plugin_host::{Isolation, Outcome};
+use piko_plugin_host::{Authentication, Chain, Exchange, Isolation, Outcome, PluginError, RequestHead};
 use piko_telemetry::log::LogConfig;
 
 use super::harness::{self, Harness};
@@ -38,6 +38,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     for (name, isolation) in [("pooled", Isolation::Pooled), ("fresh", Isolation::PerRequest)] {
         let host = harness.host(isolation, args.chain).await?;
         let chain = host.current();
+        let methods = auth_methods(&chain);
         let mut latencies = Vec::new();
         let began = Instant::now();
         for n in 0.. {
@@ -46,9 +47,9 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
             }
             let head = head.clone();
             let started = Instant::now();
-            let (outcome, _) = chain.clone().on_request(head, &mut bytes::Bytes::new()).await;
+            let result = call_hooks(chain.clone().start(), &methods, head).await;
             let elapsed = started.elapsed();
-            if matches!(outcome, Outcome::Failed(_)) {
+            if result.is_err() {
                 bail!("the plugin failed on this request; see the log above");
             }
             if n >= WARM_UP {
@@ -69,4 +70,31 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
         )?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The names of the plugins that a node would run only as methods of `any_of`.
+fn auth_methods(chain: &Chain) -> Vec<String> {
+    let is_method = |name: &String| {
+        chain
+            .hooks_of(name)
+            .is_some_and(|hooks| hooks.authenticates() && !hooks.authenticate_replaces_request())
+    };
+    chain.matching(None, &[]).into_iter().filter(is_method).collect()
+}
+
+/// Asks each of the `methods`, and runs the request hooks if they all allow the request.
+async fn call_hooks(
+    mut exchange: Exchange,
+    methods: &[String],
+    head: RequestHead,
+) -> Result<(), PluginError> {
+    for name in methods {
+        if !matches!(exchange.authenticate(name, head.clone()).await?, Authentication::Allowed { .. }) {
+            return Ok(());
+        }
+    }
+    match exchange.on_request(head, &mut bytes::Bytes::new()).await {
+        Outcome::Failed(error) => Err(error),
+        Outcome::Next { .. } | Outcome::Answer(_) => Ok(()),
+    }
 }

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use piko_gateway::config::Config;
-use piko_plugin_host::PluginConfig;
+use piko_gateway::config::{AccessConfig, AuthMethodConfig, Config, EndpointConfig, PluginRuleConfig};
+use piko_plugin_host::{ComponentInfo, PluginConfig};
 use serde_yaml::Mapping;
 
 use super::args::Args;
-use crate::commands::plugin::local;
+use crate::commands::plugin::{inspect, local};
 
 const DEFAULT_KEYS: &str = "dev.yaml";
 
@@ -24,6 +24,26 @@ pub(super) fn read(args: &Args, wasm: &Path) -> anyhow::Result<Config> {
     let mut config = local::config::read(node)?;
     local::config::substitute(&mut config, wasm).with_context(|| node.display().to_string())?;
     Ok(config)
+}
+
+/// Makes a plugin that authenticates the only method of its endpoints, since no node's file is there to name it.
+pub(super) async fn name_in_any_of(config: &mut Config, wasm: &Path) {
+    // The node reports an invalid component when it loads it.
+    let Ok(ComponentInfo { hooks, .. }) = inspect::component(wasm).await else { return };
+    if !hooks.authenticates() {
+        return;
+    }
+    for plugin in &config.plugins {
+        let mut rule = PluginRuleConfig::default();
+        rule.name.clone_from(&plugin.name);
+        let method = AuthMethodConfig { plugin: Some(rule), ..AuthMethodConfig::default() };
+        let access = AccessConfig { any_of: Some(vec![method]), ..AccessConfig::default() };
+        let entry = EndpointConfig { access: Some(access), ..EndpointConfig::default() };
+        config
+            .proxy
+            .endpoints
+            .extend(plugin.endpoints.iter().map(|pattern| (pattern.clone(), entry.clone())));
+    }
 }
 
 fn read_keys(args: &Args, wasm: &Path) -> anyhow::Result<PluginConfig> {

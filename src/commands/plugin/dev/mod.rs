@@ -63,7 +63,10 @@ async fn rebuild_on_change(args: &Args, project: &Project, node: &mut DevNode) {
 }
 
 async fn rebuild(args: &Args, project: &Project, node: &mut DevNode) -> anyhow::Result<()> {
-    let config = keys::read(args, &project.wasm)?;
+    let mut config = keys::read(args, &project.wasm)?;
     project.build().await?;
+    if args.node.is_none() {
+        keys::name_in_any_of(&mut config, &project.wasm).await;
+    }
     node.load(config, &project.wasm).await
 }

@@ -12,8 +12,8 @@ use crate::commands::support::process;
 
 const ACCESS: &str = "piko::access";
 /// The access log fields that make up a verdict.
-pub(super) const ACCESS_FIELDS: [&str; 9] =
-    ["method", "path", "status", "endpoint", "plugin", "rule", "error", "tries", "duration_ms"];
+pub(super) const ACCESS_FIELDS: [&str; 10] =
+    ["method", "path", "status", "endpoint", "plugin", "rule", "user", "error", "tries", "duration_ms"];
 
 pub(super) fn init() {
     let filter = Targets::new()
@@ -64,7 +64,7 @@ impl Fields {
         };
         let [method, path, status, ms] =
             ["method", "path", "status", "duration_ms"].map(|name| self.get(name).unwrap_or("-"));
-        let details = ["plugin", "rule", "attempts"]
+        let details = ["plugin", "rule", "user", "attempts"]
             .map(|name| self.get(name).map(|value| format!("; {name}: {value}")));
         let details = String::from_iter(details.into_iter().flatten());
         format!("{method} {path} -> {status}, {verdict} ({ms} ms{details})")
