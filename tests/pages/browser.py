@@ -15,13 +15,13 @@ from testkit import free_port as free
 class Browser:
     """Chromium, spoken to by the DevTools protocol over two pipes."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, *flags):
         theirs, self.to = os.pipe()
         self.come, ours = os.pipe()
         for end in (theirs, ours):
             os.set_inheritable(end, True)
-        words = f'exec chromium --headless --no-sandbox --disable-gpu --user-data-dir={folder}/chromium --remote-debugging-pipe 3<&{theirs} 4>&{ours} 2>{folder}/log'
-        self.process = subprocess.Popen(["bash", "-c", words], pass_fds=(theirs, ours))
+        words = f'exec chromium --headless --no-sandbox --disable-gpu --user-data-dir={folder}/chromium --remote-debugging-pipe "$@" 3<&{theirs} 4>&{ours} 2>{folder}/log'
+        self.process = subprocess.Popen(["bash", "-c", words, "chromium", *flags], pass_fds=(theirs, ours))
         os.close(theirs)
         os.close(ours)
         self.rest, self.number, self.said = b"", 0, []
