@@ -1,8 +1,6 @@
 //! API key authentication with per-key endpoints. Passes the key's tenant to the service.
 
-use piko_plugin_sdk::{
-    Authentication, Config, Plugin, Request, Response, Result, Verdict, json, metrics, plugin,
-};
+use piko_plugin_sdk::{Authentication, Plugin, Request, Response, Result, Verdict, json, metrics, plugin};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use wildmatch::WildMatch;
@@ -11,7 +9,7 @@ const CHALLENGE: &str = "Bearer";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Settings {
+struct Config {
     /// The header that carries the key. `authorization` expects `Bearer KEY`.
     #[serde(default = "key_header")]
     header: String,
@@ -83,15 +81,15 @@ impl Key {
 impl Plugin for ApiKey {
     const AUTHENTICATE_REPLACES_REQUEST: bool = true;
 
-    fn new(config: &Config) -> Result<Self> {
-        let settings: Settings = config.parse()?;
-        if settings.keys.is_empty() {
+    fn new(config: &piko_plugin_sdk::Config) -> Result<Self> {
+        let config: Config = config.parse()?;
+        if config.keys.is_empty() {
             return Err("keys: has none, so nobody could pass".into());
         }
-        let keys = settings.keys.into_iter().enumerate().map(|(at, key)| Key::new(at, key));
+        let keys = config.keys.into_iter().enumerate().map(|(at, key)| Key::new(at, key));
         Ok(ApiKey {
-            header: settings.header.to_ascii_lowercase(),
-            tenant_header: settings.tenant_header.to_ascii_lowercase(),
+            header: config.header.to_ascii_lowercase(),
+            tenant_header: config.tenant_header.to_ascii_lowercase(),
             keys: keys.collect::<Result<_, _>>()?,
         })
     }

@@ -28,6 +28,7 @@ fn keys_are_found_by_text_or_digest() {
 fn config_errors_name_the_key() {
     for (config, expected) in [
         ("", "missing field `keys`"),
+        ("5", "expected struct Config"),
         (r#"{"keys":[]}"#, "has none"),
         (r#"{"keys":[{"tenant":"a"}]}"#, "keys[0]: has either"),
         (r#"{"keys":[{"sha256":"ab","tenant":"a"}]}"#, "64 hexadecimal digits"),
