@@ -220,6 +220,16 @@ def test_a_private_key_is_refused(_):
     assert result.returncode != 0 and "secrets.key: expected a secret" in result.stderr, result.stderr
 
 
+def test_a_new_key_withdraws_all_links(site):
+    token = new_token(APP, "app")
+    assert site.send(APP, token=token).status == 200
+    piko("token", "key", "new.key")
+    Path("new.key").replace("link.key")
+    for node in (0, 1):
+        wait_for("the new key", lambda node=node: site.send(APP, token=token, node=node).status == 401)
+    assert site.send(APP, token=new_token(APP, "app")).status == 200
+
+
 def check_no_token_has_leaked(site):
     assert site.send(APP, "/last-request", new_token(APP, "app")).status == 200
 
