@@ -1,0 +1,9 @@
+module example.com/key-or-login
+
+go 1.24
+
+require piko v0.0.0
+
+replace piko => ../../sdk-go
+
+tool piko/cmd/piko-build
