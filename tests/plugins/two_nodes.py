@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import http.server
 import json
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -97,8 +98,9 @@ def tried() -> list[str]:
     return [attempt.endpoint for attempt in received]
 
 
-def start_node(stack: contextlib.ExitStack, name: str, config: dict[str, Any]) -> dict[str, int]:
-    ports = {section: free_port() for section in ("proxy", "upstream", "admin", "gossip", "peer")}
+def start_node(stack: contextlib.ExitStack, name: str, config: dict[str, Any], port: int | None) -> dict[str, int]:
+    ports = {section: free_port() for section in ("upstream", "admin", "gossip", "peer")}
+    ports["proxy"] = port or free_port()
     bind = {section: {"bind_addr": f"127.0.0.1:{port}"} for section, port in ports.items()}
     config = config | {section: config.get(section, {}) | bind[section] for section in ("proxy", "upstream", "admin")}
     config["cluster"] = config.get("cluster", {}) | {section: bind[section] for section in ("gossip", "peer")}
@@ -110,15 +112,20 @@ def start_node(stack: contextlib.ExitStack, name: str, config: dict[str, Any]) -
 
 
 @contextlib.contextmanager
-def cluster(plugins: list[Any], proxy: dict[str, Any], endpoints: list[str], behavior: Behavior) -> Iterator[int]:
-    """Yield the proxy port of the node that has no agent."""
+def cluster(
+    plugins: list[Any], proxy: dict[str, Any], endpoints: list[str], behavior: Behavior, port: int | None = None
+) -> Iterator[int]:
+    """Yield the proxy port of the node that has no agent, which is `port` if that is given."""
     Path("users").write_text(HTPASSWD)
     Path("piko.log").write_text("")
+    if not Path("cluster.secret").exists():
+        subprocess.run([PIKO, "cluster", "secret", "new", "cluster.secret"], check=True, capture_output=True)
     with contextlib.ExitStack() as stack:
         try:
-            config = {"plugins": plugins, "proxy": proxy}
-            far = start_node(stack, "far", config)
-            near = start_node(stack, "near", config | {"cluster": {"join": [f"127.0.0.1:{far['gossip']}"]}})
+            config = {"plugins": plugins, "proxy": proxy, "cluster": {"secret_file": "cluster.secret"}}
+            far = start_node(stack, "far", config, None)
+            config["cluster"]["join"] = [f"127.0.0.1:{far['gossip']}"]
+            near = start_node(stack, "near", config, port)
             listeners = []
             for endpoint in endpoints:
                 server = stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Service))
