@@ -20,7 +20,7 @@ def equal(actual, expected):
 class Node(contextlib.ExitStack):
     """A node that runs hello.wasm, and an agent that serves `app`."""
 
-    def __init__(self, service, **keys):
+    def __init__(self, service, proxy=None, **keys):
         super().__init__()
         self.service = service
         self.proxy, self.upstream, self.admin, self.forward = (free_port() for _ in range(4))
@@ -29,6 +29,7 @@ class Node(contextlib.ExitStack):
         plugin = {key: value for key, value in plugin.items() if value is not None}
         plugin["backends"] = {"users": {"url": f"http://127.0.0.1:{service}"}}
         config = {name: {"bind_addr": f"127.0.0.1:{getattr(self, name)}"} for name in ("proxy", "upstream", "admin")}
+        config["proxy"] |= proxy or {}
         config["cluster"] = {name: {"bind_addr": "127.0.0.1:0"} for name in ("gossip", "peer")}
         Path("server.yaml").write_text(json.dumps(config | {"plugins": [plugin]}))
         Path("piko.log").write_text("")

@@ -76,6 +76,29 @@ var probes = map[string]func(r *piko.Request) any{
 		}
 		return data + "." + encode(must(signature, err))
 	},
+	"/cipher": func(r *piko.Request) any {
+		var c struct {
+			Alg                   string
+			Key, Nonce, AAD, Data []byte
+		}
+		must(0, json.Unmarshal([]byte(r.Header("x-case")), &c))
+		cipher := piko.Encrypt
+		if r.Header("x-way") == "decrypt" {
+			cipher = piko.Decrypt
+		}
+		output, err := cipher(c.Alg, c.Key, c.Nonce, c.AAD, c.Data)
+		switch {
+		case errors.Is(err, piko.ErrNotAuthentic):
+			return "not-authentic"
+		case errors.Is(err, piko.ErrInvalidKey):
+			return "invalid-key"
+		case errors.Is(err, piko.ErrUnsupportedAlgorithm):
+			return "unsupported-algorithm"
+		}
+		return must(output, err)
+	},
+	"/token":        func(r *piko.Request) any { return r.Token() },
+	"/upstream-ids": func(r *piko.Request) any { return piko.UpstreamIDs(r.Endpoint()) },
 	"/errors": func(r *piko.Request) any {
 		_, fetchErr := piko.Fetch("none", piko.FetchRequest{})
 		return []string{r.SetHeader("x-a", "secret\n").Error(), r.Retry(true).Error(), fetchErr.Error()}
@@ -149,12 +172,34 @@ func upper() piko.Transform {
 	}
 }
 
+func onAuthenticate(r *piko.Request) (piko.Authentication, error) {
+	must(0, r.SetHeader("x-a", "authenticated"))
+	switch r.Header("x-way") {
+	case "allow":
+		return piko.AllowAs(map[string]any{"sub": "ada", "groups": []string{"staff", "ops"}}), nil
+	case "challenge":
+		return piko.Skip("Probe"), nil
+	case "deny":
+		headers := piko.Headers{{Name: "x-reason", Value: "probe"}}
+		return piko.DenyWith(piko.Response{Status: 402, Headers: headers, Body: []byte("denied")}), nil
+	case "invalid":
+		return piko.AllowAs(map[string]any{"sub": func() {}}), nil
+	}
+	return piko.Skip(""), nil
+}
+
 func onRequest(r *piko.Request) (piko.Verdict, error) {
 	if probe := probes[r.Path()]; probe != nil {
 		return piko.Respond(200, string(must(json.Marshal(probe(r))))), nil
 	}
 	must(0, r.SetState("path", []byte(r.Path())))
 	switch r.Path() {
+	case "/upstream":
+		err := r.SetUpstream(r.Header("x-upstream"), r.Header("x-way") == "strict")
+		if errors.Is(err, piko.ErrInvalidValue) {
+			return piko.Respond(400, "invalid-value"), nil
+		}
+		return piko.Next, err
 	case "/upload":
 		return piko.ReadBody, nil
 	case "/upload-start":
@@ -174,6 +219,8 @@ func onRequest(r *piko.Request) (piko.Verdict, error) {
 
 func onResponse(r *piko.Request, resp *piko.ResponseHead) (piko.Verdict, error) {
 	switch string(r.State("path")) {
+	case "/upstream":
+		return piko.Next, resp.SetHeader("x-upstream", resp.Upstream())
 	case "/download":
 		return piko.ReadBody, nil
 	case "/download-start":
@@ -193,7 +240,9 @@ func onResponse(r *piko.Request, resp *piko.ResponseHead) (piko.Verdict, error) 
 
 func init() {
 	piko.Register(piko.Plugin{
-		OnRequest: onRequest,
+		OnAuthenticate:              onAuthenticate,
+		AuthenticateReplacesRequest: true,
+		OnRequest:                   onRequest,
 		OnRequestBody: func(r *piko.Request, body []byte) (piko.Verdict, error) {
 			if r.IsBodyPartial() {
 				return piko.Next, r.SetBody(fmt.Appendf(nil, "%d,", len(body)))

@@ -102,6 +102,16 @@ def sign(r: piko.Request) -> str:
         return "refused"
 
 
+def cipher(r):
+    case = json.loads(r.header("x-case"))
+    key, nonce, aad, data = (base64.b64decode(case[name]) for name in ("key", "nonce", "aad", "data"))
+    try:
+        output = getattr(crypto, r.header("x-way"))(case["alg"], key, nonce, data, aad=aad)
+    except piko.Error as error:
+        return error.code
+    return "not-authentic" if output is None else base64.b64encode(output).decode()
+
+
 def stdlib(r):
     """Functions that import a module or read a file on first use, or that need OpenSSL."""
     calls = {
@@ -137,9 +147,11 @@ class Upper:
         return data[:-1]
 
 
-NAMED = (library, throw, request, node, store, fetch, sleep, signature, sign, pyjwt, stdlib)
+NAMED = (library, throw, request, node, store, fetch, sleep, signature, sign, cipher, pyjwt, stdlib)
 PROBES = {f"/{probe.__name__}": probe for probe in NAMED} | {
     "/crypto": digests,
+    "/token": lambda r: r.token or "",
+    "/upstream-ids": lambda r: piko.upstream_ids(r.endpoint),
     "/time": lambda _: int(time.time()),
     "/random": lambda _: [random.random(), str(uuid.uuid4())],
     "/print": lambda _: print("probe output"),
@@ -148,10 +160,26 @@ PROBES = {f"/{probe.__name__}": probe for probe in NAMED} | {
 
 @piko.register
 class Probe(piko.Plugin):
+    authenticate_replaces_request = True
+
+    def on_authenticate(self, request):
+        request.set_header("x-a", "authenticated")
+        results = {
+            "allow": piko.AllowAs({"sub": "ada", "groups": ["staff", "ops"]}),
+            "challenge": piko.Skip("Probe"),
+            "deny": piko.Response(402, "denied", {"x-reason": "probe"}),
+            "invalid": piko.ALLOW,
+        }
+        return results.get(request.header("x-way"), piko.Skip())
+
     def on_request(self, request):
         if probe := PROBES.get(request.path):
             return piko.Response(200, json.dumps(probe(request)))
         request.set_state("path", request.path)
+        if request.path == "/upstream":
+            is_strict = request.header("x-way") == "strict"
+            if error := code(lambda: request.set_upstream(request.header("x-upstream"), strict=is_strict)):
+                return piko.Response(400, error)
         if request.path == "/upload":
             return piko.READ_BODY
         if request.path == "/upload-start":
@@ -174,6 +202,8 @@ class Probe(piko.Plugin):
 
     def on_response(self, request, response):
         path = request.state("path")
+        if path == b"/upstream":
+            response.set_header("x-upstream", response.upstream)
         if path == b"/download-start":
             return response.read_start_of_body()
         if path in (b"/download-stream", b"/finish", b"/abort"):

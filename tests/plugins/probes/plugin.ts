@@ -1,5 +1,6 @@
 // A plugin for tests/plugins/templates that uses every hook and import. The probes of all languages behave alike.
 
+import { EncryptJWT, compactDecrypt, jwtDecrypt } from 'jose';
 import { SignJWT, createLocalJWKSet, exportJWK, exportPKCS8, exportSPKI, importJWK, importPKCS8, importSPKI, jwtVerify } from 'jose';
 import * as piko from './sdk/index.ts';
 
@@ -71,6 +72,66 @@ async function subtleVerify(request: piko.Request) {
   return Promise.all(['data', 'other'].map((data) => crypto.subtle.verify(algorithm, imported, unbase64(signature), encode(data))));
 }
 
+const base64 = (buffer: ArrayBuffer) => btoa(String.fromCharCode(...new Uint8Array(buffer)));
+/** The contract's names for the errors of Web Crypto. */
+const CIPHER_ERRORS: Record<string, string> = {
+  OperationError: 'not-authentic', DataError: 'invalid-key', NotSupportedError: 'unsupported-algorithm',
+};
+
+async function cipher(request: piko.Request) {
+  const { key, nonce, aad, data, tagLength } = JSON.parse(request.header('x-case') ?? '');
+  const way = request.header('x-way') as 'encrypt' | 'decrypt';
+  const algorithm = { name: 'AES-GCM', iv: unbase64(nonce), additionalData: aad ? unbase64(aad) : undefined, tagLength };
+  try {
+    const imported = await crypto.subtle.importKey('raw', unbase64(key), 'AES-GCM', false, [way]);
+    return base64(await crypto.subtle[way](algorithm, imported, unbase64(data)));
+  } catch (error) {
+    return CIPHER_ERRORS[(error as Error).name] ?? String(error);
+  }
+}
+
+/** Imports an AES key as a JWK, exports it in both formats, and encrypts with it. */
+async function aesKey(request: piko.Request) {
+  const { subtle } = crypto;
+  const { jwk, extractable, usages } = JSON.parse(request.header('x-case') ?? '');
+  const name = (error: Error) => error.name;
+  const key = await subtle.importKey('jwk', jwk, { name: 'aes-gcm' }, extractable, usages).catch(name);
+  if (typeof key === 'string') return key;
+  return [
+    key.type, key.algorithm, await subtle.exportKey('jwk', key).catch(name), await subtle.exportKey('raw', key).then(hex, name),
+    await subtle.encrypt({ name: 'AES-GCM', iv: new Uint8Array(12) }, key, encode('')).then(hex, name),
+  ];
+}
+
+/** Opens a JWE in two ways, and encrypts its claims again. */
+async function jwe(request: piko.Request) {
+  const { enc, jwk, token } = JSON.parse(request.header('x-case') ?? '');
+  const bytes = (await importJWK(jwk)) as Uint8Array<ArrayBuffer>;
+  const keys = { bytes, jwk, imported: await crypto.subtle.importKey('raw', bytes, 'AES-GCM', false, ['encrypt', 'decrypt']) };
+  const key = keys[request.header('x-way') as keyof typeof keys];
+  try {
+    const { payload } = await jwtDecrypt(token, key);
+    const { plaintext } = await compactDecrypt(token, key);
+    return [text(plaintext), await new EncryptJWT(payload).setProtectedHeader({ alg: 'dir', enc }).encrypt(key)];
+  } catch (error) {
+    return (error as { code?: string }).code ?? String(error);
+  }
+}
+
+/** Derives bits, an AES key and an HMAC key. */
+async function hkdf(request: piko.Request) {
+  const { subtle } = crypto;
+  const { hash, key, salt, info, bits } = JSON.parse(request.header('x-case') ?? '');
+  const algorithm = { name: 'HKDF', hash, salt: unbase64(salt), info: unbase64(info) };
+  const base = await subtle.importKey('raw', unbase64(key), 'HKDF', false, ['deriveBits', 'deriveKey']);
+  const aes = await subtle.deriveKey(algorithm, base, { name: 'AES-GCM', length: 256 }, true, ['encrypt']);
+  const mac = await subtle.deriveKey(algorithm, base, { name: 'HMAC', hash: 'SHA-256' }, false, ['sign']);
+  return [
+    await subtle.deriveBits(algorithm, base, bits).then(hex, (error) => error.name),
+    hex(await subtle.exportKey('raw', aes)), hex(await subtle.sign('HMAC', mac, encode('data'))),
+  ];
+}
+
 async function sleep() {
   const start = performance.now();
   await new Promise((resolve) => setTimeout(resolve, 1200));
@@ -116,6 +177,12 @@ const probes: Record<string, (request: piko.Request) => unknown> = {
   '/export': exportKeys,
   '/crypto': digests,
   '/subtle': subtleVerify,
+  '/cipher': cipher,
+  '/aes-key': aesKey,
+  '/jwe': jwe,
+  '/hkdf': hkdf,
+  '/token': (r) => r.token ?? '',
+  '/upstream-ids': (r) => piko.router.upstreamIds(r.endpoint ?? ''),
   '/sleep': sleep,
   '/throw': () => {
     throw new Error('probe error');
@@ -149,10 +216,25 @@ const probes: Record<string, (request: piko.Request) => unknown> = {
 };
 
 export default piko.definePlugin({
+  authenticateReplacesRequest: true,
+  onAuthenticate(request) {
+    request.setHeader('x-a', 'authenticated');
+    const results: Record<string, piko.Authentication> = {
+      allow: piko.allowAs({ sub: 'ada', groups: ['staff', 'ops'] }),
+      challenge: piko.skip('Probe'),
+      deny: piko.respond(402, 'denied', { 'x-reason': 'probe' }),
+      invalid: 'allow' as never,
+    };
+    return results[request.header('x-way') ?? ''] ?? piko.skip();
+  },
   async onRequest(request) {
     const probe = probes[request.path];
     if (probe) return piko.respond(200, JSON.stringify((await probe(request)) ?? null));
     request.setState('path', request.path);
+    if (request.path === '/upstream') {
+      const error = code(() => request.setUpstream(request.header('x-upstream') ?? '', { strict: request.header('x-way') === 'strict' }));
+      if (error) return piko.respond(400, error);
+    }
     if (request.path === '/upload') return 'read-body';
     if (request.path === '/upload-start') return request.readStartOfBody();
     if (request.path === '/upload-stream') request.transformBody(upper());
@@ -170,6 +252,7 @@ export default piko.definePlugin({
   onRequestBody: (request, body) => request.setBody(request.isBodyPartial ? `${body.length},` : text(body).toUpperCase()),
   onResponse(request, response) {
     const path = text(request.state('path'));
+    if (path === '/upstream') response.setHeader('x-upstream', response.upstream ?? '');
     if (path === '/download') return 'read-body';
     if (path === '/observe') return 'observe-body';
     if (path === '/download-start') return response.readStartOfBody();
