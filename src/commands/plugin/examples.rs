@@ -15,8 +15,8 @@ const RUST: &[(&str, &str)] = sources! {
     "ab-test": ab_test, "allow-list": allow_list, "audit": audit, "ban": ban, "basic-auth": basic_auth,
     "block-list": block_list, "claim-router": claim_router, "client-cert": client_cert, "cors": cors,
     "error-format": error_format, "fallback": fallback, "geo-ip": geo_ip, "llm-rewrite": llm_rewrite,
-    "mirror": mirror, "oidc": oidc, "opa": opa, "quota": quota, "response-cache": response_cache,
-    "tcp-router": tcp_router, "token-count": token_count, "wake": wake
+    "mcp-sessions": mcp_sessions, "mirror": mirror, "oidc": oidc, "opa": opa, "quota": quota,
+    "response-cache": response_cache, "tcp-router": tcp_router, "token-count": token_count, "wake": wake
 };
 
 /// An example with a directory of its own in `plugins/`.
@@ -40,8 +40,11 @@ macro_rules! project {
 
 const PROJECTS: &[Project] = &[
     project! { "examples-go" / "internal-redirect", Go: "plugin.go" },
+    project! { "examples-go" / "key-or-login", Go: "plugin.go" },
     project! { "examples-typescript" / "model-failover", Ts: "plugin.ts" },
+    project! { "examples-typescript" / "session-cookie", Ts: "plugin.ts", "package.json" },
     project! { "examples-python" / "signed-identity", Python: "plugin.py", "requirements.txt", "test-jwks.json" },
+    project! { "examples-python" / "token-exchange", Python: "plugin.py" },
     project! { "examples-go" / "waf", Go: "plugin.go", "go.mod", "go.sum", "Makefile" },
 ];
 
@@ -105,7 +108,12 @@ fn relocate(project: &Project) -> Vec<(&'static str, String)> {
 /// Converts the keys of a cases file to those of a node. The echo service stands in for each backend.
 fn dev_keys(mut keys: Mapping) -> Mapping {
     let entry = |key: &str, value: Value| Value::Mapping(Mapping::from_iter([(Value::from(key), value)]));
-    keys.retain(|key, _| !matches!(key.as_str(), Some("cases" | "live" | "now")));
+    // Cases get their `token` without the grant that a node requires.
+    let cases = keys.get("cases").and_then(Value::as_sequence);
+    if cases.is_some_and(|cases| cases.iter().any(|case| case.get("token").is_some())) {
+        keys.insert("token".into(), true.into());
+    }
+    keys.retain(|key, _| !matches!(key.as_str(), Some("cases" | "live" | "now" | "upstreams")));
     for (_, backend) in keys.get_mut("backends").and_then(Value::as_mapping_mut).into_iter().flatten() {
         *backend = entry("endpoint", "app".into());
     }
