@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use http::HeaderName;
 use piko_units::{fold_name, spellings};
 use smol_str::SmolStr;
 use tokio_util::sync::CancellationToken;
@@ -26,7 +25,8 @@ use crate::instances::pool::Pool;
 use crate::load::cache::Cache;
 use crate::load::component::{self, CompiledPlugin, Contract, LoadError};
 use crate::load::engine::Runtime;
-use crate::load::{identity_headers, source};
+use crate::load::identity_headers::ReservedHeaders;
+use crate::load::source;
 use crate::node::shared::{Cause, Shared};
 
 /// A plugin loaded from one file with one configuration.
@@ -39,8 +39,8 @@ pub(crate) struct Version {
     pub(crate) contract: Contract,
     /// It imports `retry`, and has a hook that may call it.
     pub(crate) may_retry: bool,
-    /// The headers that no client may set where `any_of` names the plugin, beyond its `copy_headers`.
-    pub(crate) identity_headers: Vec<HeaderName>,
+    /// The headers that no client may send to a service where `any_of` names the plugin, beyond its `copy_headers`.
+    pub(crate) reserved_headers: ReservedHeaders,
     /// Whether its `on-tick` task has been started.
     pub(crate) is_ticking: AtomicBool,
     pub(crate) retired: CancellationToken,
@@ -79,7 +79,7 @@ impl Version {
                 .any(|hook| hooks.contains(hook));
         let mut version = Version { hooks, contract, may_retry, ..Version::new(config, shared) };
         if hooks.contains(Hook::Authenticate) {
-            version.identity_headers = identity_headers::of(&pool.factory.compiled.digest, &version.config);
+            version.reserved_headers = ReservedHeaders::of(&pool.factory.compiled.digest, &version.config);
         }
         version.pool = Some(pool);
         Ok(version)
@@ -105,7 +105,7 @@ impl Version {
             hooks: Hooks::default(),
             contract: Contract::V1,
             may_retry: false,
-            identity_headers: Vec::new(),
+            reserved_headers: ReservedHeaders::default(),
             is_ticking: AtomicBool::new(false),
             retired: CancellationToken::new(),
             requests: TaskTracker::new(),

@@ -75,9 +75,12 @@ impl Exchange {
         Ok(authentication)
     }
 
-    /// The headers in which a built-in plugin passes an identity on, and which no client may therefore set.
-    pub fn identity_headers(&self, name: &str) -> &[HeaderName] {
-        self.chain.find(name).map_or(&[], |(_, plugin)| &plugin.identity_headers)
+    /// Records that `any_of` names this plugin. Returns the headers that the caller must take from the client, because a
+    /// built-in plugin reads a key or passes an identity on in them.
+    pub fn reserve_headers(&mut self, name: &str) -> &[HeaderName] {
+        let Some((at, plugin)) = self.chain.find(name) else { return &[] };
+        self.waivers.record_named(at);
+        &plugin.reserved_headers.all
     }
 }
 

@@ -229,14 +229,27 @@ impl<'a> Pass<'a> {
         Subject::request(hook, &self.head)
     }
 
-    /// A plugin whose `on-request` repeats the check of its `on-authenticate` needs the credential that it has removed.
+    /// A plugin whose `on-request` repeats the check of its `on-authenticate` needs the credential that it or the
+    /// node has removed.
     fn request_subject(&mut self, plugin: &Version) -> Subject {
         let mut subject = self.subject(Hook::Request);
-        if plugin.hooks.authenticate_replaces_request()
-            && self.exchange.waivers.has_allowed(self.exchange.last)
+        if !plugin.hooks.authenticate_replaces_request() {
+            return subject;
+        }
+        let at = self.exchange.last;
+        if self.exchange.waivers.has_allowed(at)
             && let Some(authenticated) = &self.exchange.authenticated
         {
             subject.overlay = HeaderOverlay::new(authenticated.headers.clone());
+        } else if self.exchange.waivers.is_named(at)
+            && let Some(name) = &plugin.reserved_headers.key
+            && !self.head.headers.contains_key(name)
+        {
+            let mut headers = HeaderMap::clone(&self.head.headers);
+            for value in self.client_headers.get_all(name) {
+                headers.append(name, value.clone());
+            }
+            subject.overlay = HeaderOverlay::new(Arc::new(headers));
         }
         subject
     }

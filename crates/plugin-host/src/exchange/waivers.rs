@@ -12,6 +12,8 @@ pub(super) struct Waivers {
     required: u64,
     /// They have seen the request without their `on-request`.
     skipped: u64,
+    /// Some `any_of` on the way names them, so the node has removed the client's key.
+    named: u64,
     /// Their `on-authenticate` has allowed the request, and may have removed its credential.
     allowed: u64,
 }
@@ -41,6 +43,14 @@ impl Waivers {
             self.skipped |= 1 << at;
         }
         is_waived
+    }
+
+    pub(super) fn record_named(&mut self, at: usize) {
+        self.named |= 1 << at;
+    }
+
+    pub(super) fn is_named(self, at: usize) -> bool {
+        self.named & (1 << at) != 0
     }
 
     pub(super) fn record_allowed(&mut self, at: usize) {

@@ -22,8 +22,8 @@ pub trait AuthPlugins: Send + Sync {
     /// Calls a plugin's `on-authenticate`. The error is the client's response, unless another method allows the request.
     fn authenticate<'a>(&'a mut self, call: PluginCall<'a>) -> BoxFuture<'a, Result<PluginVerdict, Failure>>;
 
-    /// The headers that only this plugin may set, beyond the `copy_headers` of an entry.
-    fn identity_headers(&mut self, plugin: &str) -> &[HeaderName];
+    /// The headers that the caller must take from the client for this plugin, beyond the `copy_headers` of an entry.
+    fn reserve_headers(&mut self, plugin: &str) -> &[HeaderName];
 }
 
 /// The input of `on-authenticate`.

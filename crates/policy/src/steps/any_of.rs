@@ -106,7 +106,7 @@ impl AnyOf {
     /// Takes from the client the headers that only a method may set, also if another one or a public route admits it.
     fn reserve_headers(&self, method: &Method, cx: &mut Context<'_>, visit: &Visit) {
         let of_plugin = match (method, &mut cx.plugins) {
-            (Method::Plugin(plugin), Some(plugins)) => plugins.identity_headers(&plugin.name),
+            (Method::Plugin(plugin), Some(plugins)) => plugins.reserve_headers(&plugin.name),
             _ => &[],
         };
         for name in method.reserved_headers().iter().chain(of_plugin) {

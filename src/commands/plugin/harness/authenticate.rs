@@ -21,7 +21,7 @@ pub(super) async fn run(
     edits: &mut HeaderLog,
     head: RequestHead,
 ) -> Result<Claims, Verdict> {
-    for name in exchange.identity_headers(PLUGIN_NAME) {
+    for name in exchange.reserve_headers(PLUGIN_NAME) {
         edits.reserve(ENTRY, name);
     }
     match exchange.authenticate(PLUGIN_NAME, head).await.map_err(Verdict::Failed)? {

@@ -73,7 +73,7 @@ impl AuthPlugins for Authenticators<'_> {
         })
     }
 
-    fn identity_headers(&mut self, plugin: &str) -> &[HeaderName] {
-        self.exchange().map_or(&[], |exchange| exchange.identity_headers(plugin))
+    fn reserve_headers(&mut self, plugin: &str) -> &[HeaderName] {
+        self.exchange().map_or(&[], |exchange| exchange.reserve_headers(plugin))
     }
 }
