@@ -43,7 +43,11 @@ impl Denial {
             AuthResult::Unauthenticated(challenge) => {
                 self.unauthenticated.get_or_insert(Failure::Unauthenticated);
                 self.has_challenge |= challenge.is_some();
-                self.challenges.extend(challenge);
+                if let Some(challenge) = challenge
+                    && !self.challenges.contains(&challenge)
+                {
+                    self.challenges.push(challenge);
+                }
             }
             AuthResult::Respond(response) if self.logins.is_empty() => {
                 self.response.get_or_insert(Stop::Respond(response));
