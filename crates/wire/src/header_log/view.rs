@@ -262,14 +262,15 @@ impl<'a> Scope<'a> {
         let mut edits: Vec<&Edit> = Vec::new();
         let mut has_plugins_authorization = false;
         let mut has_plugins_cookies = false;
-        for (author, edit) in (0..self.passed).filter_map(|at| self.effective(at)) {
+        for at in 0..self.passed {
+            let Some((author, edit)) = self.effective(at) else { continue };
             match author {
                 Author::AuthService(_) => edits.push(edit),
                 Author::Plugin(_) if edit.name() == AUTHORIZATION => {
                     has_plugins_authorization = edit.added().is_some();
                 }
                 Author::Plugin(_) if edit.replaced() == Some(&COOKIE) => {
-                    has_plugins_cookies |= edits.iter().any(|earlier| earlier.name() == COOKIE);
+                    has_plugins_cookies |= self.entries[..at].iter().any(is_auth_edit_of_cookies);
                 }
                 _ => {}
             }
@@ -318,6 +319,10 @@ fn is_alias(name: &HeaderName, guarded: &HeaderName) -> bool {
     }
     let is_nodes_own = is_set_by_node(name) && !name.as_str().contains('_');
     !is_nodes_own && !is_not_forwarded(name)
+}
+
+fn is_auth_edit_of_cookies(entry: &Entry) -> bool {
+    matches!(entry.author, Author::AuthService(_)) && entry.edit().is_some_and(|edit| edit.name() == COOKIE)
 }
 
 fn is_restart_of(entry: &Entry, author: Author) -> bool {
