@@ -9,7 +9,7 @@
 
 use piko_plugin_sdk::{
     Chunk, Completion, Config, Plugin, Request, Response, ResponseHead, ResponseVerdict, Result, Verdict,
-    fetch, log, plugin,
+    fetch, log, plugin, router,
 };
 
 struct Actor(String);
@@ -51,9 +51,13 @@ impl Actor {
         }
     }
 
-    /// Adds its name to `x-seen-by`, and the result of a retry to `x-retry`.
+    /// Adds its name to `x-seen-by`, and the result of a retry to `x-retry`. With `x-NAME-upstream`, it names the agent in
+    /// `x-upstream`.
     fn decide(&self, request: &Request, response: &ResponseHead) -> Result<()> {
         response.append_header("x-seen-by", &self.0)?;
+        if self.header(request, "-upstream").is_some() {
+            response.set_header("x-upstream", response.upstream().unwrap_or_else(|| "none".into()))?;
+        }
         let Some(how) = self.header(request, "-retry") else {
             return Ok(());
         };
@@ -91,6 +95,32 @@ impl Plugin for Actor {
                 ["remove-header", name] => request.remove_header(name)?,
                 ["set-response-header", name, value] => request.append_response_header(name, value)?,
                 ["set-fallbacks", names] => request.set_fallbacks(&Vec::from_iter(names.split(',')), true)?,
+                ["set-upstream", id, mode] => request.set_upstream(id, mode == "strict")?,
+                ["set-upstream-of", endpoint, mode] => {
+                    let endpoint = if endpoint == "own" {
+                        request.endpoint().unwrap_or_default()
+                    } else {
+                        endpoint.into()
+                    };
+                    if let Some(id) = router::upstream_ids(&endpoint).first() {
+                        request.set_upstream(id, mode == "strict")?;
+                    }
+                }
+                ["list-upstreams", endpoint] => {
+                    return Ok(Response::text(203, router::upstream_ids(endpoint).join(",")).into());
+                }
+                ["copy-token", name] => {
+                    request.set_header(name, request.token().unwrap_or_else(|| "none".into()))?
+                }
+                ["copy-state", key] => request.set_header(key, request.state(key).unwrap_or_default())?,
+                ["leak-token"] => {
+                    let token = request.token().unwrap_or_default();
+                    log::warn!("{} logs {token}", self.0);
+                    request.set_log_field("token", &token)?;
+                }
+                ["fail-with-token"] => {
+                    return Err(format!("fails with {}", request.token().unwrap_or_default()).into());
+                }
                 ["read-body"] => return request.read_start_of_body(),
                 ["transform"] => {
                     request.transform_body(|_, Chunk { data, .. }| Ok(data.to_ascii_uppercase()))?
