@@ -155,3 +155,36 @@ async fn a_copied_key_and_a_released_domain_are_reported() {
     let deleted = call(node, "DELETE /config/tenants/acme", "").await;
     assert!(deleted["weakened_guards"].to_string().contains("under acme.test"), "{deleted}");
 }
+
+#[tokio::test]
+async fn an_entry_names_only_the_plugins_that_the_file_offers_and_lifts_none() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let plugin = |name: &str, pattern: &str| {
+        let config = json!({ "keys": [{ "key": "k", "tenant": "one" }] });
+        json!({ "name": name, "path": "builtin:api-key", "endpoints": [pattern], "config": config, "timeout": "5s" })
+    };
+    let router = json!({ "name": "all", "path": "builtin:canary", "config": { "endpoint": "x", "to": [{ "endpoint": "x", "weight": 1 }] } });
+    let plugins = json!([plugin("keys", "sh*"), router]);
+    let cluster = Cluster::with_store(1, &redis, json!({ "plugins": plugins })).await;
+    let node = &cluster.nodes[0];
+    let _agent = cluster.agent(&["shop"], &[]);
+    let entry =
+        |name: &str| format!("{{access: {{any_of: [{{ips: [127.0.0.1]}}, {{plugin: {{name: {name}}}}}]}}}}");
+    for (endpoint, name) in [("shop", "all"), ("shop", "unknown"), ("blog", "keys")] {
+        let response = call_with(node, &format!("PUT /config/endpoints/{endpoint}"), &[], &entry(name)).await;
+        let is_refused = response.text().contains("is not a plugin that the nodes allow");
+        assert!(response.status == 422 && is_refused, "{name}: {}", response.text());
+    }
+
+    call(node, "PUT /config/endpoints/shop", &entry("keys")).await;
+    let status = async |key: &str| {
+        let headers = [("x-piko-endpoint", "shop"), ("x-api-key", key)];
+        piko_test_support::client::get(node.proxy, "/", &headers).await.unwrap().status
+    };
+    eventually("a key passes", || async { (status("k").await == 200).then_some(()) }).await;
+    assert_eq!(status("wrong").await, 401);
+
+    cluster.reload(0, |config| config["plugins"] = json!([])).await;
+    assert_eq!(status("k").await, 503);
+}

@@ -1,4 +1,4 @@
-//! `piko plugin test` with ranges and with tokens.
+//! `piko plugin test` with ranges, tokens and agents.
 
 use std::path::Path;
 
@@ -55,4 +55,28 @@ fn the_token_of_a_case_is_forwarded_if_the_node_forwards_tokens() {
     assert!(has_passed, "{output}");
     let (has_passed, output) = run_case(true, json!({ "authorization": "Basic eA==" }), json!("Basic eA=="));
     assert!(has_passed, "{output}");
+}
+
+#[test]
+fn a_case_has_agents_and_a_token() {
+    let run_case = |expected: &str| {
+        let case = json!({
+            "request": "GET /",
+            "endpoint": "app",
+            "token": "verified",
+            "headers": { "x-actor": "copy-token x-own; set-upstream b strict", "x-actor-upstream": "yes" },
+            "response": { "status": 200, "expect": { "headers": { "x-upstream": "b" } } },
+            "expect": { "headers": { "x-own": "verified" }, "upstream": { "id": expected, "strict": true } },
+        });
+        let listing = json!({
+            "request": "GET /",
+            "headers": { "x-actor": "list-upstreams app" },
+            "expect": { "status": 203, "body": "a,b" },
+        });
+        test(json!({ "upstreams": { "app": ["b", "a"] }, "cases": [case, listing] }), json!({}))
+    };
+    let (has_passed, output) = run_case("b");
+    assert!(has_passed, "{output}");
+    let (has_passed, output) = run_case("a");
+    assert!(!has_passed && output.contains("upstream: expected"), "{output}");
 }

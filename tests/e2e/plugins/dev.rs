@@ -8,9 +8,29 @@ use piko_test_support::program::{Program, run};
 
 use crate::piko;
 use crate::plugins::hooks::component;
+use crate::plugins::method_setup::authenticator_path;
 
 async fn printed(dev: &Program, text: &str) {
     eventually(text, || async { dev.log().contains(text).then_some(()) }).await;
+}
+
+fn address(dev: &Program) -> SocketAddr {
+    dev.log().split("curl http://").nth(1).unwrap().split('/').next().unwrap().parse().unwrap()
+}
+
+#[tokio::test]
+async fn a_plugin_that_authenticates_is_the_only_method() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("cases.yaml"), "plugin: out.wasm").unwrap();
+    std::fs::write(dir.path().join("dev.yaml"), "{config: {name: auth}, timeout: 5s}").unwrap();
+    let build = format!("--build=cp '{}' out.wasm", authenticator_path().display());
+    let args = ["plugin", "dev", dir.path().to_str().unwrap(), "--port=0", &build];
+    let dev = Program::start(piko(), &args.map(String::from));
+    printed(&dev, "loaded version 1").await;
+
+    assert_eq!(get(address(&dev), "/", &[]).await.unwrap().status, 401);
+    let response = get(address(&dev), "/", &[("x-auth", r#"allow {"sub": "ada"}"#)]).await.unwrap();
+    assert!(response.text().contains(r#""x-piko-auth-user": "ada""#), "{}", response.text());
 }
 
 #[tokio::test]
@@ -26,8 +46,7 @@ async fn rebuilds_on_change_and_keeps_the_old_version_on_failure() {
     printed(&dev, "loaded version 1").await;
     let log = dev.log();
     assert!(!log.contains("weakened a guard"), "{log}");
-    let addr: SocketAddr =
-        log.split("curl http://").nth(1).unwrap().split('/').next().unwrap().parse().unwrap();
+    let addr = address(&dev);
     let with_key = |key| async move { get(addr, "/a", &[("x-api-key", key)]).await.unwrap() };
 
     assert_eq!(with_key("wrong").await.status, 401);

@@ -8,6 +8,7 @@ mod dev;
 mod faults;
 pub(crate) mod hooks;
 mod limits;
+mod method_setup;
 pub(crate) mod probe;
 mod registry;
 mod reroutes;

@@ -36,7 +36,8 @@ fn every_shipped_plugin_is_listed_and_accepts_its_example() {
         let path = format!("builtin:{name}");
         let at = lines.iter().position(|line| *line == path).unwrap_or_else(|| panic!("no {path}: {list}"));
         let config = lines[at + 2].strip_prefix("  config: ").unwrap();
-        let grants = ["--secret", "signing_key=secret", "--mock", "api={status: 404}"];
+        let key = format!("key={}", "k".repeat(32));
+        let grants = ["--secret", "signing_key=secret", "--secret", &key, "--mock", "api={status: 404}"];
         let run = ["plugin", "run", &path, "--config", config, "--endpoint", "app"];
         let (code, output) = cli(&[&run[..], &grants].concat());
         assert!(code == Some(0) && output.contains("verdict: "), "{path}: {output}");

@@ -63,6 +63,7 @@ fn wider_method_is_reported() {
             "{login: {name: s, claims: {email: ['a@b.test']}}}",
             "{login: {name: s, claims: {email: ['*@b.test']}}}",
         ),
+        ("{plugin: {name: p, claims: {a: [x]}}}", "{plugin: {name: p}}"),
         ("{client_cert: {ca_file: f, names: [a]}}", "{client_cert: {ca_file: f}}"),
         ("{client_cert: {ca_file: f, names: ['a?']}}", "{client_cert: {ca_file: f, names: ['a*']}}"),
         ("{forward_auth: {url: u}}", "{forward_auth: {url: u, tls: {insecure_skip_verify: true}}}"),
@@ -131,12 +132,26 @@ fn new_entry_that_replaces_tokens_is_reported() {
 }
 
 #[test]
+fn guard_that_becomes_an_alternative_is_reported() {
+    let with_methods = |methods: &str| {
+        format!(
+            "plugins: [{{name: keys, path: p}}]\nproxy: {{endpoints: {{app: {{access: {{any_of: [{methods}]}}}}}}}}"
+        )
+    };
+    let before = "plugins: [{name: keys, path: p}]";
+    let found = compare(before, &with_methods("{plugin: {name: keys}}, {ips: ['::1']}"));
+    assert!(found.len() == 1 && found[0].key == "proxy.endpoints.app.access.any_of", "{found:?}");
+    assert_eq!(compare(before, &with_methods("{plugin: {name: keys}}")), []);
+}
+
+#[test]
 fn plugin_names_the_patterns_that_it_leaves() {
     let plugin = |text: &str| format!("plugins: [{{name: keys, path: p, {text}}}]");
     for (before, after, key) in [
         (plugin("endpoints: [shop]"), "{}".to_owned(), "plugins[0]"),
         (plugin("endpoints: [app, shop]"), plugin("endpoints: [app]"), "plugins[0].endpoints"),
         (plugin("endpoints: [shop]"), plugin("endpoints: [shop], on_error: allow"), "plugins[0].on_error"),
+        (plugin("endpoints: [shop]"), plugin("endpoints: [shop], token: true"), "plugins[0].token"),
         (plugin("endpoints: [shop], sha256: a"), plugin("endpoints: [shop]"), "plugins[0].sha256"),
     ] {
         assert_eq!(assert_weakens(&before, &after, key).endpoint.as_deref(), Some("shop"));

@@ -2,6 +2,7 @@
 
 mod aliases;
 mod generated;
+mod methods;
 mod replaced;
 mod retries;
 mod site;

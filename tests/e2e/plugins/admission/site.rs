@@ -113,18 +113,27 @@ impl Site {
 
     /// Reloads with this `proxy` section, and with the plugins `p0`, `p1` and so on for these patterns.
     pub(super) async fn configure(&self, proxy: Value, patterns: &[&str]) {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plugins/actor.wasm");
-        let plugins = patterns.iter().enumerate().map(|(at, pattern)| {
-            json!({
-                "name": format!("p{at}"), "config": format!("p{at}"), "path": path, "endpoints": [pattern],
-                "secrets": { "own": { "value": SECRET } },
-                "timeout": "5s", "backends": { "witness": { "url": format!("http://{}", self.witness) } },
-            })
-        });
-        std::fs::write(self.dir.path().join("piko.yaml"), file_with(proxy, plugins.collect())).unwrap();
+        self.configure_with(proxy, patterns, &[]).await;
+    }
+
+    /// Like [`Site::configure`], with `others` before those plugins.
+    pub(super) async fn configure_with(&self, proxy: Value, patterns: &[&str], others: &[Value]) {
+        let actors = patterns.iter().enumerate().map(|(at, pattern)| self.actor(&format!("p{at}"), pattern));
+        let plugins = others.iter().cloned().chain(actors).collect();
+        std::fs::write(self.dir.path().join("piko.yaml"), file_with(proxy, plugins)).unwrap();
         for node in &self.nodes {
             reload(node).await;
         }
+    }
+
+    /// The entry of an actor in `plugins`.
+    pub(super) fn actor(&self, name: &str, pattern: &str) -> Value {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plugins/actor.wasm");
+        json!({
+            "name": name, "config": name, "path": path, "endpoints": [pattern],
+            "secrets": { "own": { "value": SECRET } },
+            "timeout": "5s", "backends": { "witness": { "url": format!("http://{}", self.witness) } },
+        })
     }
 
     /// Starts an agent for the endpoint `guarded`, whose listener has a flag, or a password.
