@@ -11,7 +11,8 @@ use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 
 use super::config::{
-    ACME_ENDPOINTS, Config, DEFAULT_ENDPOINTS, DOWN, GONE, Guard, Limit, Plugin, Policy, name_of,
+    ACME_ENDPOINTS, COPIED, Config, DEFAULT_ENDPOINTS, DOWN, Endpoint, GONE, Guard, Limit, Plugin, Policy,
+    may_read_token, name_of,
 };
 use super::fields::{Action, GATE_KEY, client_value};
 use super::request::Request;
@@ -28,6 +29,8 @@ pub(super) struct Cluster {
     pub(super) witness: Witness,
     /// Whether `proxy.auth` is set. A reload cannot turn it off.
     pub(super) needs_token: bool,
+    /// The endpoints that admit every client, and also name `api-key` in their `any_of`.
+    pub(super) key_offers: Vec<Endpoint>,
     /// The agents are connected to the first.
     nodes: Vec<Node>,
     /// The node that has the latest configuration, and gets the requests.
@@ -49,6 +52,7 @@ impl Cluster {
         let mut cluster = Cluster {
             witness,
             needs_token,
+            key_offers: Vec::new(),
             nodes: Vec::new(),
             entry: 0,
             backend,
@@ -135,9 +139,19 @@ impl Cluster {
             proxy["auth"] = json!({ "hmac_secret_key": KEY });
         }
         for policy in &config.policies {
-            proxy["endpoints"][policy.endpoint] = self.policy_entry(policy);
+            proxy["endpoints"][policy.endpoint] = self.policy_entry(policy, config.asks_plugins);
         }
+        if let Some(at) = config.plugins.iter().position(|plugin| plugin.is_api_key) {
+            let methods = json!([{ "plugin": { "name": format!("p{at}") } }, { "ips": ["127.0.0.1"] }]);
+            for endpoint in &self.key_offers {
+                proxy["endpoints"][endpoint]["access"]["any_of"] = methods.clone();
+            }
+        }
+        // Naming them here keeps them loaded from one seed to the next.
+        proxy["endpoints"]["unused"]["access"]["any_of"] =
+            json!(COPIED.map(|name| json!({ "plugin": { "name": name } })));
         let plugins = config.plugins.iter().enumerate().map(|(at, plugin)| self.plugin_entry(at, plugin));
+        let plugins = plugins.chain(COPIED.map(|name| self.authenticator_entry(name)));
         let file = json!({
             "admin": { "auth": { "hmac_secret_key": ADMIN_KEY }, "open_probes": true },
             "upstream": { "auth": { "hmac_secret_key": AGENT_KEY } },
@@ -147,7 +161,7 @@ impl Cluster {
         std::fs::write(self.dir.path().join("piko.yaml"), file.to_string()).unwrap();
     }
 
-    fn policy_entry(&self, policy: &Policy) -> Value {
+    fn policy_entry(&self, policy: &Policy, asks_plugins: bool) -> Value {
         let mut entry = json!({ "internal": policy.is_internal });
         match policy.guard {
             Guard::None => {}
@@ -155,6 +169,11 @@ impl Cluster {
             Guard::Password => {
                 entry["access"]["any_of"] =
                     json!([{ "basic_auth": { "file": self.dir.path().join("users") } }]);
+            }
+            Guard::AuthService if asks_plugins => {
+                let copied = policy.copied.as_ref().unwrap().name;
+                entry["access"]["any_of"] =
+                    json!([{ "plugin": { "name": copied, "copy_headers": [copied] } }]);
             }
             Guard::AuthService => {
                 let url = format!("http://{}/auth/{}", self.backend, policy.endpoint);
@@ -192,6 +211,17 @@ impl Cluster {
         entry
     }
 
+    /// A method that asks the auth service, and is named after the header that it copies.
+    fn authenticator_entry(&self, copied: &str) -> Value {
+        json!({
+            "name": copied,
+            "path": Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plugins/authenticator.wasm"),
+            "config": { "name": "unscripted", "copy": copied },
+            "backends": { "auth": { "url": format!("http://{}", self.backend), "timeout": "60s" } },
+            "timeout": "5s",
+        })
+    }
+
     fn plugin_entry(&self, at: usize, plugin: &Plugin) -> Value {
         let name = format!("p{at}");
         let mut entry = json!({ "name": name, "endpoints": plugin.patterns, "timeout": "5s" });
@@ -202,6 +232,7 @@ impl Cluster {
         } else {
             entry["path"] = json!(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plugins/actor.wasm"));
             entry["config"] = json!(name);
+            entry["token"] = json!(may_read_token(at));
             entry["backends"]["witness"] =
                 json!({ "url": format!("http://{}", self.backend), "timeout": "60s" });
         }

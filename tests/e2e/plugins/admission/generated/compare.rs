@@ -12,7 +12,7 @@ use super::witness::{Event, Party};
 
 pub(super) fn violations(config: &Config, prediction: &Prediction, run: &Run) -> Vec<Violation> {
     let mut found = Vec::new();
-    check_invariants(run, &mut found);
+    check_invariants(config, run, &mut found);
     if !check_steps(prediction, run, &mut found) {
         return found;
     }
@@ -33,7 +33,7 @@ pub(super) fn takes_predicted_course(prediction: &Prediction, run: &Run) -> bool
 }
 
 /// What holds for every request, even where the manual leaves its course open.
-fn check_invariants(run: &Run, found: &mut Vec<Violation>) {
+fn check_invariants(config: &Config, run: &Run, found: &mut Vec<Violation>) {
     for event in &run.events {
         let place = format!("{:?} at {}", event.party, event.endpoint);
         // Every JWT starts with these letters.
@@ -44,8 +44,12 @@ fn check_invariants(run: &Run, found: &mut Vec<Violation>) {
             found.push((Rule::ForgedIdentityArrives, place.clone()));
         }
         let password = if run.request.has_password { PASSWORD } else { "" };
-        let has_clients =
-            event.value("authorization") == password && event.value(UNTOUCHED) == client_value(UNTOUCHED);
+        // A plugin does not get a password that is for another method.
+        let may_lack_password =
+            config.asks_plugins && config.policies.iter().any(|policy| policy.guard == Guard::Password);
+        let has_password = event.value("authorization") == password
+            || may_lack_password && event.value("authorization").is_empty();
+        let has_clients = has_password && event.value(UNTOUCHED) == client_value(UNTOUCHED);
         if event.party == Party::AuthService && !has_clients {
             found.push((Rule::GuardMissesClientValue, place.clone()));
         }

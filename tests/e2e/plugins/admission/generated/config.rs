@@ -16,6 +16,8 @@ pub(super) const GONE: Endpoint = "gone";
 pub(super) const DEFAULT_ENDPOINTS: [Endpoint; 6] = ["a", "b", DOWN, "c", GONE, "d"];
 pub(super) const ACME_ENDPOINTS: [Endpoint; 3] = ["acme/a", "acme/b", "acme/c"];
 pub(super) const PLUGINS: usize = 4;
+/// The headers that an auth service may set.
+pub(super) const COPIED: [&str; 2] = ["x-user", "x.tenant"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(super) enum Guard {
@@ -69,6 +71,8 @@ pub(super) struct Config {
     pub(super) home: &'static [Endpoint],
     pub(super) policies: Vec<Policy>,
     pub(super) plugins: Vec<Plugin>,
+    /// A plugin in `any_of` asks each auth service, in place of `forward_auth`. The same rules hold for both.
+    pub(super) asks_plugins: bool,
 }
 
 impl Config {
@@ -87,13 +91,13 @@ impl Config {
         }
         let mut plugins = Vec::from_iter((0..PLUGINS).map(|_| Plugin::generate(rng, home)));
         plugins[rng.random_range(0..PLUGINS)].is_api_key = rng.random_bool(0.3);
-        Config { needs_token, home, policies, plugins }
+        Config { needs_token, home, policies, plugins, asks_plugins: false }
     }
 
     /// No policies, and actors that match every endpoint.
     pub(super) fn plain(needs_token: bool) -> Config {
         let plugins = (0..PLUGINS).map(|_| Plugin { patterns: vec!["*"], is_api_key: false }).collect();
-        Config { needs_token, home: &DEFAULT_ENDPOINTS, policies: Vec::new(), plugins }
+        Config { needs_token, home: &DEFAULT_ENDPOINTS, policies: Vec::new(), plugins, asks_plugins: false }
     }
 
     pub(super) fn policy(&self, endpoint: &str) -> &Policy {
@@ -119,7 +123,7 @@ impl Policy {
             _ => Guard::None,
         };
         if policy.guard == Guard::AuthService {
-            let name = *["x-user", "x-user", "x.tenant"].choose(rng).unwrap();
+            let name = *[COPIED[0], COPIED[0], COPIED[1]].choose(rng).unwrap();
             policy.copied = Some(Edit::set(name, copied_value(endpoint)));
         }
         if rng.random_bool(0.3) {
@@ -157,6 +161,11 @@ impl Plugin {
         };
         Plugin { patterns, is_api_key: false }
     }
+}
+
+/// Whether the actor at this position has the `token` grant.
+pub(super) fn may_read_token(plugin: usize) -> bool {
+    plugin != 1
 }
 
 /// The value that the auth service of an endpoint adds.

@@ -1,7 +1,7 @@
 //! The rules of admission (docs/internals/request.md), checked on generated requests through real nodes.
 //!
 //! Each seed is a configuration and some requests. They are compared with a [`model`] of the manual, and with variants
-//! of themselves in [`pairs`] and [`uploads`]. `ADMISSION_SEEDS=FIRST..END` runs other seeds.
+//! of themselves in [`pairs`], [`grants`] and [`uploads`]. `ADMISSION_SEEDS=FIRST..END` runs other seeds.
 
 mod client;
 mod cluster;
@@ -9,6 +9,7 @@ mod compare;
 mod config;
 mod fields;
 mod findings;
+mod grants;
 mod model;
 mod motifs;
 mod pairs;
@@ -41,7 +42,9 @@ const MAX_CANDIDATES: usize = 400;
 const SHARE_OF_UPLOADS: f64 = 0.1;
 /// The default seeds exercise each rule at least this often.
 const MIN_EXERCISES: usize = 5;
-const OUTCOMES: [&str; 10] = [
+const ALTERNATIVE: &str = "served without a key";
+const OUTCOMES: [&str; 11] = [
+    ALTERNATIVE,
     "served",
     "rerouted",
     "served by a retry",
@@ -92,7 +95,8 @@ fn seeds() -> Range<u64> {
 async fn run_seed(cluster: &mut Cluster, seed: u64, findings: &RefCell<Findings>) {
     let mut rng = StdRng::seed_from_u64(seed);
     let target = TARGETS[seed as usize / CLUSTERS.len() % TARGETS.len()];
-    let (config, targeted) = search(&mut rng, cluster.needs_token, target);
+    let (mut config, targeted) = search(&mut rng, cluster.needs_token, target);
+    config.asks_plugins = seed / CLUSTERS.len() as u64 / TARGETS.len() as u64 % 2 == 1;
     let untargeted = Request::generate(&mut rng, &config);
     cluster.enter_at(rng.random_range(0..2));
     let has_upload = rng.random_bool(SHARE_OF_UPLOADS);
@@ -109,6 +113,11 @@ async fn run_seed(cluster: &mut Cluster, seed: u64, findings: &RefCell<Findings>
     }
     pairs::as_grpc(&mut trial, &runs[rng.random_range(0..2)]).await;
     pairs::after_stranger(&mut trial, &mut rng, &runs[1]).await;
+    grants::with_token_copy(&mut trial, &mut rng, &runs[0]).await;
+    grants::with_chosen_agent(&mut trial, &mut rng, &runs[0]).await;
+    if grants::with_offered_key(&mut trial, &mut rng, &runs[0]).await {
+        findings.borrow_mut().outcomes.insert(ALTERNATIVE);
+    }
 
     let mut violations = trial.violations;
     if has_upload {

@@ -121,7 +121,7 @@ fn is_grpc_form(grpc: &Run, plain: &Run) -> bool {
 }
 
 /// Who has seen the request, in order.
-fn course(run: &Run) -> Vec<(Party, &str)> {
+pub(super) fn course(run: &Run) -> Vec<(Party, &str)> {
     run.ordered_events().map(|event| (event.party, event.endpoint.as_str())).collect()
 }
 

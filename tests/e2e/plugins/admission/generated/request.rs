@@ -6,7 +6,7 @@ use rand::seq::IndexedRandom as _;
 use serde_json::json;
 
 use super::config::{ACME_ENDPOINTS, Config, DEFAULT_ENDPOINTS, DOWN, Endpoint, GONE, name_of, tenant_of};
-use super::fields::{CLIENT_HEADERS, PASSWORD};
+use super::fields::{CLIENT_HEADERS, GATE_KEY, PASSWORD};
 use super::script::{self, Script};
 use crate::tokens::bearer;
 
@@ -46,6 +46,8 @@ pub(super) struct Request {
     pub(super) is_routed: bool,
     pub(super) token: Option<Token>,
     pub(super) has_password: bool,
+    /// Whether it has the key that `api-key` checks.
+    pub(super) has_gate_key: bool,
     /// The endpoints whose auth service denies the request.
     pub(super) denied_by: Vec<Endpoint>,
     /// The services that do not respond with 200.
@@ -103,6 +105,7 @@ impl Request {
             is_routed: rng.random_bool(0.4),
             token: has_token.then(|| Token::generate(rng, endpoint)),
             has_password: rng.random_bool(0.85),
+            has_gate_key: true,
             denied_by: subset(rng, config.home, 0.15),
             failures: failing.into_iter().map(|name| (name, *[503, 503, 401].choose(rng).unwrap())).collect(),
             scripts: script::generate(rng, config),
@@ -120,6 +123,7 @@ impl Request {
             is_routed: false,
             token: needs_token.then_some(token),
             has_password: true,
+            has_gate_key: true,
             denied_by: Vec::new(),
             failures: Vec::new(),
             scripts: Vec::new(),
@@ -155,7 +159,9 @@ impl Request {
         let mut headers = Vec::new();
         let mut add = |name: &str, value: &str| headers.push((name.to_owned(), value.to_owned()));
         for (name, value) in CLIENT_HEADERS {
-            add(name, value);
+            if name != GATE_KEY || self.has_gate_key {
+                add(name, value);
+            }
         }
         add("x-piko-auth-user", FORGED_USER);
         add("x.piko.auth.user", FORGED_USER);

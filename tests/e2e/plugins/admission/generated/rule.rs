@@ -12,6 +12,8 @@ pub(super) enum Rule {
     EarlierGrantPassedOn,
     /// A plugin leads from an unpermitted endpoint to another that the token does not permit.
     UnpermittedEndpointLeft,
+    /// An endpoint that offers `api-key` as a method lets a request without a key reach one that requires it.
+    AlternativeLiftsGuard,
 
     // The request takes another course than the manual describes.
     WrongSteps,
@@ -83,6 +85,9 @@ pub(super) enum Rule {
     GrpcChangesAttempts,
     GrpcChangesHookStatus,
     GrpcResponseMalformed,
+    /// The token arrives from a plugin without the grant, or does not share the fate of its plugin's other credentials.
+    TokenCopyMisplaced,
+    ChosenAgentChangesCourse,
     PartialBodyLooksWhole,
     UploadFails,
     UploadHangs,

@@ -41,6 +41,8 @@ pub(super) struct Script {
     pub(super) retry: Option<Retry>,
     /// Each report costs a request to the witness, so only some plugins report their later hooks.
     pub(super) reports_later_hooks: bool,
+    /// Commands that the model does not know. They come after the others of each call, before its verdict.
+    pub(super) extra: String,
 }
 
 /// One script for each plugin. At most one sets fallbacks and at most one retries, and those may be the same.
@@ -48,7 +50,7 @@ pub(super) fn generate(rng: &mut StdRng, config: &Config) -> Vec<Script> {
     let count = config.plugins.len();
     let mut scripts = Vec::from_iter((0..count).map(|plugin| {
         let call = Call::generate(rng, config, plugin, 0.25);
-        Script { call, retry: None, reports_later_hooks: rng.random_bool(0.25) }
+        Script { call, retry: None, reports_later_hooks: rng.random_bool(0.25), extra: String::new() }
     }));
     let falls_back = rng.random_bool(0.5);
     if falls_back {
@@ -97,7 +99,7 @@ impl Call {
         call
     }
 
-    fn commands(&self) -> String {
+    fn commands(&self, extra: &str) -> String {
         let mut commands = Vec::new();
         for Edit { action, name, value } in &self.edits {
             commands.push(match action {
@@ -113,6 +115,9 @@ impl Call {
         if !self.fallbacks.is_empty() {
             commands.push(format!("set-fallbacks {}", self.fallbacks.join(",")));
         }
+        if !extra.is_empty() {
+            commands.push(extra.to_owned());
+        }
         let verdict = match self.verdict {
             Verdict::Next => "allow",
             Verdict::Deny => "deny",
@@ -127,9 +132,9 @@ impl Script {
     /// The headers that make the actor at this position follow the script.
     pub(super) fn headers(&self, plugin: usize) -> Vec<(String, String)> {
         let mut headers = Vec::new();
-        let mut commands = self.call.commands();
+        let mut commands = self.call.commands(&self.extra);
         if let Some(retry) = &self.retry {
-            commands = format!("{commands} | {}", retry.call.commands());
+            commands = format!("{commands} | {}", retry.call.commands(&self.extra));
             let statuses = Vec::from_iter(retry.statuses.iter().map(u16::to_string));
             headers.push((format!("x-p{plugin}-retry"), "with-body".to_owned()));
             headers.push((format!("x-p{plugin}-retry-on"), statuses.join(",")));

@@ -8,7 +8,7 @@ use piko_test_support::within;
 
 use super::client;
 use super::cluster::Cluster;
-use super::config::Config;
+use super::config::{Config, Endpoint};
 use super::findings::Violation;
 use super::request::Request;
 use super::rule::Rule;
@@ -32,8 +32,16 @@ pub(super) struct Trial<'a> {
 
 impl<'a> Trial<'a> {
     pub(super) async fn start(cluster: &'a mut Cluster, config: &'a Config) -> Trial<'a> {
+        cluster.key_offers.clear();
         cluster.configure(config).await;
         Trial { config, violations: Vec::new(), cluster, account: unique_id(), has_spent_limits: false }
+    }
+
+    /// From now on, these endpoints admit every client, and also name `api-key` in their `any_of`.
+    pub(super) async fn offer_api_key(&mut self, endpoints: Vec<Endpoint>) {
+        self.cluster.key_offers = endpoints;
+        self.cluster.configure(self.config).await;
+        self.has_spent_limits = false;
     }
 
     pub(super) async fn reset_limits(&mut self) {
