@@ -8,7 +8,7 @@ from functools import partial
 from socket import socket
 from typing import BinaryIO
 
-from credentials import Token
+from credentials import Token, TokenCookie
 from fronts import Front, ProxyHeader, connect
 from lab import Lab
 from network import LOOPBACK, loopback_for
@@ -16,7 +16,7 @@ from servers import ID_HEADER, header, read_head, serve
 from testkit import wait_for
 from testkit.program import CheckError
 
-Header = tuple[str, str | Token]
+Header = tuple[str, str | Token | TokenCookie]
 WEBSOCKET: tuple[Header, ...] = (
     ("Connection", "Upgrade"),
     ("Upgrade", "websocket"),
@@ -69,7 +69,12 @@ class Request:
     def head(self, render_token: Callable[[Token], str]) -> list[str]:
         lines = [f"{self.method} {self.path} HTTP/1.1", f"Host: {self.host}"]
         for name, value in self.headers:
-            lines.append(f"{name}: Bearer {render_token(value)}" if isinstance(value, Token) else f"{name}: {value}")
+            if isinstance(value, Token):
+                lines.append(f"{name}: Bearer {render_token(value)}")
+            elif isinstance(value, TokenCookie):
+                lines.append(f"{name}: {value.name}={render_token(value.token)}")
+            else:
+                lines.append(f"{name}: {value}")
         return lines
 
     def perform(self, lab: Lab) -> Outcome:

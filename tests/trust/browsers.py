@@ -6,6 +6,7 @@ from random import Random
 from attempts import TCP_PATH, TCP_WEBSOCKET, WEBSOCKET, Header, Request
 from lab import DOMAIN, Lab
 from pairs import Pair
+from testkit.program import ROOT
 
 # Both are loopback addresses, so these pairs need no namespace.
 VISITOR, AUTHOR = "127.0.0.2", "127.0.0.3"
@@ -16,6 +17,14 @@ ACCESS = {
     "deny": {"deny_ips": [AUTHOR]},
     "any-of": {"any_of": [{"ips": [VISITOR]}]},
     "certificate": {"any_of": [{"client_cert": {"ca_file": "staff/ca.pem", "names": ["visitor"]}}]},
+    "plugin": {"any_of": [{"plugin": {"name": "by-address"}}]},
+}
+PLUGIN = {
+    "name": "by-address",
+    "path": str(ROOT / "tests/plugins/authenticator.wasm"),
+    "endpoints": ["plugin-*"],
+    "config": {"name": "by-address", "address": VISITOR},
+    "timeout": "5s",
 }
 RULES = {
     "allow": "allow_ips",
@@ -23,6 +32,7 @@ RULES = {
     "any-of": "ips in any_of",
     "listener": "a listener's allow_ips",
     "certificate": "client_cert",
+    "plugin": "a plugin in any_of",
 }
 
 
@@ -54,7 +64,7 @@ class Browsers:
             lab.run("cert", "new", "node")
             lab.run("cert", "new", "visitor", "--client", "--dir", "staff")
             proxy["tls"] = {"cert": "certs/node.pem", "key": "certs/node-key.pem"}
-        lab.write("server.yaml", {"proxy": proxy})
+        lab.write("server.yaml", {"proxy": proxy, "plugins": [PLUGIN]})
         lab.start_node()
         lab.start_agent(listeners)
 

@@ -41,6 +41,14 @@ class Token:
         return f"{message}.{encode(fixed_width(signature))}"
 
 
+@dataclass(frozen=True)
+class TokenCookie:
+    """A cookie whose value is a token."""
+
+    name: str
+    token: Token
+
+
 def encode(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).decode().rstrip("=")
 

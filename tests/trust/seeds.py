@@ -9,6 +9,7 @@ from random import Random
 import files
 from addresses import Addresses
 from browsers import Browsers
+from methods import Methods
 from pairs import Pair, Setup
 from tokens import Tokens
 
@@ -26,11 +27,12 @@ ADDRESSES = Family("addresses", Addresses, 54, needs_namespace=True)
 BROWSERS = Family("browsers", Browsers, 16)
 TOKENS = Family("tokens", Tokens, 26)
 FILES = Family("files", files.scenario)
-# Every hundred seeds have these setups, in this order.
-ROUND = [ADDRESSES, BROWSERS, TOKENS, FILES, FILES, FILES, FILES]
+METHODS = Family("methods", Methods, 20)
+# Every 120 seeds have these setups, in this order.
+ROUND = [ADDRESSES, BROWSERS, TOKENS, FILES, FILES, FILES, FILES, METHODS]
 POSITIONS = [position for position, family in enumerate(ROUND) for _ in range(family.seeds_per_setup)]
 # Seven rounds have each form of `trusted_proxies` once, and each damaged file twice.
-DEFAULT_SEEDS = "700"
+DEFAULT_SEEDS = "840"
 
 
 @dataclass(frozen=True)
