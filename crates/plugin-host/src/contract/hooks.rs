@@ -104,6 +104,12 @@ impl Hooks {
         self.authenticates() && self.0 & REPLACES_REQUEST_BIT != 0
     }
 
+    /// Whether a request has any use for the plugin beyond `on-authenticate` and `on-request`.
+    pub(crate) fn has_further_use_in_request(self) -> bool {
+        let others = Hooks::from_iter([Hook::Authenticate, Hook::Request, Hook::Listen, Hook::Tick]);
+        self.0 & !(others.0 | REPLACES_REQUEST_BIT) != 0
+    }
+
     pub(crate) fn with_authenticate_replacing_request(self) -> Hooks {
         Hooks(self.0 | REPLACES_REQUEST_BIT)
     }

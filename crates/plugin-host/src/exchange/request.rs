@@ -70,6 +70,11 @@ impl<'a> RequestHooks<'a> {
                     exchange.visited &= !(1 << at);
                 }
             }
+            // If it is the only plugin, this saves the copy of the request that a pass through the hooks starts with.
+            let is_pending = exchange.visited & (1 << at) == 0;
+            if is_pending && !plugin.hooks.has_further_use_in_request() && exchange.waivers.try_skip(at) {
+                exchange.visited |= 1 << at;
+            }
         }
     }
 

@@ -97,7 +97,10 @@ impl Identity {
     /// Like [`Identity::write`], during admission.
     pub(crate) fn record(&self, method: &'static str, log: &mut HeaderLog) {
         for edit in self.edits(method) {
-            log.record(Author::Node, edit);
+            // The client's own values are gone already, so only those of an earlier identity need a removal.
+            if edit.added().is_some() || log.has_edit_of(edit.name()) {
+                log.record(Author::Node, edit);
+            }
         }
     }
 
