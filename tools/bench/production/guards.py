@@ -51,9 +51,9 @@ def with_method(method: Settings, proxy: Mapping[str, object] = {}) -> Chain:
     return piko(proxy={"endpoints": {"app": {"access": {"any_of": [method]}}}, **proxy})
 
 
-def with_plugin(name: str, settings: Settings) -> Chain:
+def with_plugin(name: str, settings: Settings, proxy: Mapping[str, object] = {}) -> Chain:
     plugin = {"name": name, "path": f"builtin:{name}", **settings}
-    return piko(more={"plugins": [plugin], "plugin_cache_dir": f"{scratch}/cache"})
+    return piko(proxy=proxy, more={"plugins": [plugin], "plugin_cache_dir": f"{scratch}/cache"})
 
 
 def token(algorithm: str) -> Guarded:
@@ -94,9 +94,13 @@ def shared_rate_limit() -> Guarded:
     return rate_limit({"store": {"url": f"redis://127.0.0.1:{port}", "timeout": "5s"}})
 
 
-def api_key() -> Guarded:
+def api_key(proxy: Mapping[str, object] = {}) -> Guarded:
     keys = [{"key": tokens.SECRET, "tenant": "t"}]
-    return with_plugin("api-key", {"config": {"keys": keys}}), [f"X-Api-Key: {tokens.SECRET}\r\n"]
+    return with_plugin("api-key", {"config": {"keys": keys}}, proxy), [f"X-Api-Key: {tokens.SECRET}\r\n"]
+
+
+def api_key_as_method() -> Guarded:
+    return api_key({"endpoints": {"app": {"access": {"any_of": [{"plugin": {"name": "api-key"}}]}}}})
 
 
 def introspect() -> Guarded:
@@ -114,6 +118,7 @@ GUARDS: dict[str, Callable[[], Guarded]] = {
     "Rate limit": rate_limit,
     "Rate limit with a store": shared_rate_limit,
     "`api-key` plugin": api_key,
+    "`api-key` as a method of `any_of`": api_key_as_method,
     f"`introspect` plugin, {tokens.COUNT:,} cached tokens": introspect,
 }
 
