@@ -20,6 +20,8 @@ use crate::version::Version;
 
 /// Maximum size of the claims, in bytes of JSON.
 const MAX_CLAIMS: usize = 64 << 10;
+/// Maximum size of the claim `sub` in bytes.
+const MAX_SUBJECT: usize = 1 << 10;
 /// Maximum size of a challenge in bytes.
 const MAX_CHALLENGE: usize = 4 << 10;
 
@@ -68,8 +70,11 @@ impl Exchange {
         if let Some(later) = &mut self.head {
             Arc::make_mut(later).state.clone_from(&head.state);
         }
-        if matches!(authentication, Authentication::Allowed { .. }) {
+        if matches!(authentication, Authentication::Allowed { .. }) && !self.waivers.has_allowed(at) {
             self.waivers.record_allowed(at);
+            // The request hooks may complete the check, as for a signed body. They have already run if a reroute has
+            // led here from another of the plugin's endpoints.
+            self.visited &= !(1 << at);
         }
         self.authenticated = Some(head);
         Ok(authentication)
@@ -144,9 +149,20 @@ fn parse_claims(json: &str) -> Result<Map<String, Value>, &'static str> {
     let claims: Map<String, Value> =
         serde_json::from_str(json).map_err(|_| "allowed a request with claims that are not a JSON object")?;
     match claims.get("sub") {
-        Some(Value::String(subject)) if !subject.is_empty() => Ok(claims),
+        Some(Value::String(subject)) if !subject.is_empty() => {
+            if !fits_header(subject) {
+                return Err("named a user that no header can hold; sub must have at most 1 KiB, no control \
+                            characters and no outer blanks");
+            }
+            Ok(claims)
+        }
         _ => Err("allowed a request without naming the user; set the claim sub to a string"),
     }
+}
+
+/// Whether a service would get this name in `x-piko-auth-user`. A request without one would look anonymous.
+fn fits_header(name: &str) -> bool {
+    name.len() <= MAX_SUBJECT && name.trim_ascii() == name && !name.contains(char::is_control)
 }
 
 /// Leaves out the edits that a later one has undone. The header log applies a method's removals before its additions.
