@@ -291,6 +291,11 @@ pub fn is_basic_auth(authorization: &HeaderValue) -> bool {
     authorization.as_bytes().get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
 }
 
+/// Whether a value of `Authorization` has the scheme `Bearer`.
+pub fn is_bearer(authorization: &HeaderValue) -> bool {
+    authorization.as_bytes().get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer "))
+}
+
 /// Whether the response is a server-sent event stream, which stays open and mostly idle and does not count as load.
 pub fn is_event_stream(response: &HeaderMap) -> bool {
     response.get(header::CONTENT_TYPE).is_some_and(|value| has_token(value, "text/event-stream"))

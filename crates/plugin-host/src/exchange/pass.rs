@@ -8,6 +8,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, Method};
 use piko_body::metadata::DIGESTS;
 use piko_wire::header_log::{Author, Edit, HeaderLog, Recipient};
+use piko_wire::headers::is_basic_auth;
 use smol_str::SmolStr;
 
 use super::body::{BodyError, Buffered, EditedBody, ReadBody};
@@ -176,9 +177,8 @@ impl<'a> Pass<'a> {
         let step = if self.head.connection.is_some() && plugin.hooks.contains(Hook::Connect) {
             let called = Box::pin(on_connect(plugin, self.subject(Hook::Connect))).await;
             self.commit(plugin, called, body, None)?
-        } else if self.exchange.waivers.try_skip(self.exchange.last) {
-            Step::Next
-        } else if plugin.hooks.contains(Hook::Request) {
+        } else if !self.exchange.waivers.try_skip(self.exchange.last) && plugin.hooks.contains(Hook::Request)
+        {
             let subject = self.request_subject(plugin);
             let params = (handle(),);
             let called = match plugin.contract {
@@ -246,7 +246,8 @@ impl<'a> Pass<'a> {
             && !self.head.headers.contains_key(name)
         {
             let mut headers = HeaderMap::clone(&self.head.headers);
-            for value in self.client_headers.get_all(name) {
+            // A password is for another guard.
+            for value in self.client_headers.get_all(name).iter().filter(|value| !is_basic_auth(value)) {
                 headers.append(name, value.clone());
             }
             subject.overlay = HeaderOverlay::new(Arc::new(headers));

@@ -49,14 +49,14 @@ impl Builtin {
         names.into_iter().filter_map(|name| name.parse().ok()).collect()
     }
 
-    /// The header that only carries keys for this plugin. `Authorization` may also be meant for the service.
+    /// The header in which this plugin takes a credential, unless it passes that on to the service.
     fn key_header(&self, config: &PluginConfig) -> Option<HeaderName> {
-        if self.name != "api-key" {
-            return None;
+        let settings = settings(config);
+        match self.name {
+            "api-key" => settings["header"].as_str().unwrap_or(API_KEY_DEFAULT_KEY).parse().ok(),
+            "introspect" if settings["forward_token"] == false => Some(AUTHORIZATION),
+            _ => None,
         }
-        let name: HeaderName =
-            settings(config)["header"].as_str().unwrap_or(API_KEY_DEFAULT_KEY).parse().ok()?;
-        (name != AUTHORIZATION).then_some(name)
     }
 }
 

@@ -8,6 +8,7 @@ use piko_auth::Denied;
 use piko_units::Invalid;
 use piko_wire::Protocol;
 use piko_wire::header_log::{PasswordOwner, Recipient};
+use piko_wire::headers::is_bearer;
 use smol_str::{SmolStr, ToSmolStr as _};
 
 use super::token::has_escaped_denial;
@@ -109,6 +110,12 @@ impl AnyOf {
             (Method::Plugin(plugin), Some(plugins)) => plugins.reserve_headers(&plugin.name),
             _ => &[],
         };
+        // Of all that `Authorization` can hold, only a bearer value that is not the node's own token can be a plugin's key.
+        let may_be_key = || {
+            let mut values = cx.request.head.headers.get_all(AUTHORIZATION).iter();
+            cx.request.token.claims().is_none() && values.any(is_bearer)
+        };
+        let of_plugin = of_plugin.iter().filter(|name| *name != AUTHORIZATION || may_be_key());
         for name in method.reserved_headers().iter().chain(of_plugin) {
             if self.enforce || name != AUTHORIZATION {
                 cx.edits.reserve(visit.number, name);
