@@ -1,7 +1,7 @@
 //! The response to a request that no authentication method admits.
 
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Response};
+use http::{HeaderName, HeaderValue, Response, StatusCode};
 
 use super::request::{AuthResult, Identity};
 use crate::client_address::Distrust;
@@ -13,6 +13,8 @@ use crate::request::Stop;
 pub(crate) struct Denial {
     unavailable: Option<Failure>,
     forbidden: bool,
+    /// A plugin's 303, by which it exchanges a credential that it has accepted for a cookie.
+    exchange: Option<Box<Response<Bytes>>>,
     rejection: Option<Box<Response<Bytes>>>,
     response: Option<Stop>,
     /// The redirects of the logins, by name.
@@ -56,6 +58,9 @@ impl Denial {
                 self.logins.push((name, *redirect));
             }
             AuthResult::Respond(_) | AuthResult::Login(..) => {}
+            AuthResult::Rejected(response) if response.status() == StatusCode::SEE_OTHER => {
+                self.exchange.get_or_insert(response);
+            }
             AuthResult::Rejected(response) => {
                 self.rejection.get_or_insert(response);
             }
@@ -71,8 +76,11 @@ impl Denial {
         None
     }
 
-    /// An outage comes first, since the method that is down might have allowed the request.
+    /// An outage comes before any refusal, since the method that is down might have allowed the request.
     pub(crate) fn into_stop(mut self) -> Stop {
+        if let Some(response) = self.exchange {
+            return Stop::Respond(response);
+        }
         if self.unavailable.is_none()
             && let Some(response) = self.rejection
         {
