@@ -53,17 +53,34 @@ impl Candidate<'_> {
         self.target.kind().agent_key().map(RingMember::Agent)
     }
 
-    /// Whether it leads to any other agent than these. A node that has too many to list them does.
-    fn has_other_than(&self, keys: &[u32]) -> bool {
-        self.members(None).any(|member| !matches!(member, RingMember::Agent(key) if keys.contains(&key)))
+    /// How many of its agents are among these. A node that has too many to list them counts as having none.
+    fn overlap(&self, keys: &[u32]) -> Overlap {
+        let is_among = |member| matches!(member, RingMember::Agent(key) if keys.contains(&key));
+        if !self.members(None).any(is_among) {
+            Overlap::None
+        } else if self.members(None).all(is_among) {
+            Overlap::All
+        } else {
+            Overlap::Some
+        }
     }
 }
 
-/// Drops the candidates that lead only to the `avoided` agents, unless that would leave none.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Overlap {
+    None,
+    Some,
+    All,
+}
+
+/// Keeps the candidates that are least likely to lead to the `avoided` agents. A node that has one of them may have
+/// ejected its others since it has listed them.
 pub(super) fn avoid(candidates: &mut Vec<Candidate<'_>>, avoided: &[u32]) {
-    if !avoided.is_empty() && candidates.iter().any(|candidate| candidate.has_other_than(avoided)) {
-        candidates.retain(|candidate| candidate.has_other_than(avoided));
+    if avoided.is_empty() {
+        return;
     }
+    let least = candidates.iter().map(|candidate| candidate.overlap(avoided)).min();
+    candidates.retain(|candidate| Some(candidate.overlap(avoided)) == least);
 }
 
 /// Draws two candidates by weight and returns the one with the lower load per weight.

@@ -184,6 +184,23 @@ async fn a_retry_tries_each_agent_before_it_repeats_one() {
     assert_eq!(pool.served().iter().sum::<usize>(), 65, "with no other agent left, a retry repeats one");
 }
 
+/// A node's listing can be out of date, so its other agents may be of no use.
+#[tokio::test]
+async fn a_retry_prefers_a_node_that_it_has_not_tried() {
+    let mut pool = Pool::start(json!({})).await;
+    for node in [0, 0, 1] {
+        pool.add(node, "").await;
+    }
+    pool.ids(3).await;
+    for (_, service) in &pool.agents[..2] {
+        service.respond_with(429);
+    }
+    for _ in 0..30 {
+        let retry = [("x-p0-retry", "with-body"), ("x-p0-retry-limit", "1")];
+        assert_eq!(pool.send(1, "allow", &retry, 0).await.status, 200);
+    }
+}
+
 #[tokio::test]
 async fn affinity_keeps_a_retry_at_its_agent_unless_the_plugin_chooses_another() {
     let mut pool = Pool::start(json!({ "affinity": { "header": "x-user" } })).await;
