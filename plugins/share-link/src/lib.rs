@@ -100,6 +100,7 @@ fn refuse(refusal: Refusal) -> Response {
         }
         Refusal::TooLong => (401, "this link is too long for a cookie\n"),
         Refusal::Expired => (401, "this link has expired\n"),
+        Refusal::NotInSeconds => (401, "this link is not valid: exp must be in seconds\n"),
         Refusal::NotYetValid => (401, "this link is not valid yet\n"),
         Refusal::OtherHost => (403, "this link is for another host or port\n"),
         Refusal::OtherEndpoint => (403, "this link is not for this endpoint\n"),

@@ -9,6 +9,9 @@ use crate::origin;
 /// Browsers drop a cookie whose name and value exceed 4096 bytes.
 const MAX_TOKEN: usize = 4000;
 
+/// In seconds, this is the year 5138. In milliseconds, it is 1973.
+const MAX_EXPIRY: f64 = 1e11;
+
 /// The user of a link without `sub`.
 const DEFAULT_USER: &str = "link";
 
@@ -19,6 +22,7 @@ pub(crate) enum Refusal {
     Incomplete,
     TooLong,
     Expired,
+    NotInSeconds,
     NotYetValid,
     OtherHost,
     OtherEndpoint,
@@ -118,6 +122,9 @@ fn seconds_left(claims: &Value) -> Result<u64, Refusal> {
     let expiry = claims["exp"].as_f64().ok_or(Refusal::Invalid)?;
     if expiry <= now {
         return Err(Refusal::Expired);
+    }
+    if expiry > MAX_EXPIRY {
+        return Err(Refusal::NotInSeconds);
     }
     if let Some(start) = claims.get("nbf")
         && now < start.as_f64().ok_or(Refusal::Invalid)?

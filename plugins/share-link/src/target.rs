@@ -13,8 +13,8 @@ impl Target {
     /// None if the query does not have the parameter.
     pub(crate) fn with_token(target: &str) -> Option<Target> {
         let (path, query) = target.split_once('?')?;
-        let token = query.split('&').find_map(|pair| pair.strip_prefix(PARAMETER))?;
-        let others: Vec<&str> = query.split('&').filter(|pair| !pair.starts_with(PARAMETER)).collect();
+        let (_, token) = query.split('&').find_map(split_at_token)?;
+        let others: Vec<&str> = query.split('&').filter_map(without_token).collect();
         let rest = if others.is_empty() { path.to_owned() } else { format!("{path}?{}", others.join("&")) };
         Some(Target { token: token.to_owned(), rest })
     }
@@ -31,5 +31,24 @@ impl Target {
             [b'/', ..] => location,
             _ => format!("/{}", location.trim_start_matches(['/', '\\'])),
         }
+    }
+}
+
+/// Splits one pair of a query into the text before the parameter and the token. A link may have been escaped for HTML once
+/// too often, or appended to a URL that already had a query.
+fn split_at_token(pair: &str) -> Option<(&str, &str)> {
+    let (before, token) = pair.split_once(PARAMETER)?;
+    match before {
+        "" | "amp;" => Some(("", token)),
+        _ => Some((before.strip_suffix(['?', ';'])?, token)),
+    }
+}
+
+/// What remains of a pair, if anything.
+fn without_token(pair: &str) -> Option<&str> {
+    match split_at_token(pair) {
+        None => Some(pair),
+        Some(("", _)) => None,
+        Some((before, _)) => Some(before),
     }
 }

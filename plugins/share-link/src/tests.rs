@@ -133,6 +133,7 @@ fn refuses_invalid_links() {
         (token_with("piko", json!({"endpoints": ["app"], "hosts": [HOST]})), "not valid"),
         (token_with("exp", json!("never")), "not valid"),
         (token_with("exp", json!(1000)), "has expired"),
+        (token_with("exp", json!(1_800_000_000_000_u64)), "must be in seconds"),
         (token_with("nbf", json!(1001)), "not valid yet"),
         (token_with("nbf", json!("soon")), "not valid"),
         (token_with("sub", json!(7)), "not valid"),
@@ -300,4 +301,13 @@ fn refuses_unsafe_keys_and_unknown_settings() {
         assert!(error("").contains(expected), "{key}");
     }
     assert!(error(r#"{"key": "k"}"#).contains("unknown field `key`"));
+}
+
+#[test]
+fn finds_the_token_of_a_link_that_was_joined_wrongly() {
+    for (start, rest) in [("/?a=1&amp;", "/?a=1"), ("/?a=1?", "/?a=1"), ("/?a=1;", "/?a=1"), ("/??", "/")] {
+        let target = Target::with_token(&format!("{start}piko_link=T")).unwrap();
+        assert_eq!([target.token.as_str(), &target.location("")], ["T", rest], "{start}");
+    }
+    assert!(Target::with_token("/?my_piko_link=T").is_none());
 }

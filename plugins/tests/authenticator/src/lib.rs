@@ -4,7 +4,7 @@
 //! `address`, or asks the backend `auth` as `forward_auth` would, or else skips the request.
 
 use piko_plugin_sdk::{
-    Authentication, Completion, Config, Plugin, Request, Response, Result, fetch, json, log, plugin,
+    Authentication, Completion, Config, Plugin, Request, Response, Result, Verdict, fetch, json, log, plugin,
 };
 use serde::Deserialize;
 
@@ -34,6 +34,14 @@ impl Plugin for Authenticator {
             Some(header) => ask_backend(header, request),
             None => Ok(Authentication::skip()),
         }
+    }
+
+    /// Completes the check, as a plugin does whose credential covers the body.
+    fn on_request(&self, request: &Request) -> Result<Verdict> {
+        if request.state("deny-later").is_some() {
+            return Ok(Response::text(409, self.name.clone()).into());
+        }
+        Ok(Verdict::Next)
     }
 
     fn on_complete(&self, request: &Request, completion: &Completion) -> Result<()> {
