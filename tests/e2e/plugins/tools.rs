@@ -229,6 +229,9 @@ fn new_creates_every_example_of_the_cookbook() {
         "internal-redirect",
         "model-failover",
         "signed-identity",
+        "key-or-login",
+        "token-exchange",
+        "session-cookie",
     ]) {
         assert_output(plugin_without_tools(dir.path(), &["new", "--example", name]), 0, &["created"]);
         let read = |file: &str| std::fs::read_to_string(dir.path().join(name).join(file)).unwrap();

@@ -91,7 +91,11 @@ async fn each_result_has_its_response() {
     assert_eq!([&line["plugin"], &line["plugin_fields"]], ["auth", "why=auth"]);
     site.nodes[1].program.line_with("auth completed denied: 402").await;
     assert_eq!(status(&site, &[("x-auth", r#"allow {"sub": "eve"}"#)]).await, 403);
-    for invalid in ["fail", "deny 200", "allow []", "allow {}", r#"allow {"sub": ""}"#, r#"allow {"sub": 7}"#]
+    let subjects = [json!(""), json!(7), json!(" a"), json!("a\nb"), json!("a".repeat(1025))];
+    let invalid_subjects = subjects.map(|subject| format!("allow {}", json!({ "sub": subject })));
+    for invalid in ["fail", "deny 200", "allow []", "allow {}"]
+        .into_iter()
+        .chain(invalid_subjects.iter().map(String::as_str))
     {
         let (response, service) = send(&site, "/", &[("x-auth", invalid)]).await;
         assert_eq!((response.status, response.header("x-piko-error")), (503, "plugin_failed"), "{invalid}");
@@ -139,6 +143,57 @@ async fn the_hook_is_asked_again_after_a_reroute() {
     let falls_back = [("x-auth", script.as_str()), ("x-p0", "set-fallbacks c,d"), ("x-fail", "a")];
     let service = send(&site, "/", &falls_back).await.1.unwrap();
     assert_eq!([service.endpoint.as_str(), service.header("x-auth")], ["d", ""]);
+}
+
+#[tokio::test]
+async fn a_request_hook_follows_the_first_success_of_its_plugin() {
+    let site = Site::start().await;
+    let endpoints = json!({ "b": any_of(&[method("auth")]) });
+    site.configure_with(json!({ "endpoints": endpoints }), &["a"], &[authenticator("auth")]).await;
+    let denies_later = format!("set-state deny-later; {ALLOW_ADA}");
+    let router = ("x-p0", "set-endpoint b");
+    assert_eq!(status(&site, &[("x-auth", ALLOW_ADA), router]).await, 200);
+    assert_eq!(status(&site, &[("x-auth", &denies_later), router]).await, 409);
+    for (script, served_by) in [(ALLOW_ADA, "b"), (&denies_later, "a")] {
+        let falls_back = [("x-auth", script), ("x-p0", "set-fallbacks b"), ("x-fail", "a")];
+        assert_eq!(send(&site, "/", &falls_back).await.1.unwrap().endpoint, served_by);
+    }
+}
+
+#[tokio::test]
+async fn a_see_other_outranks_the_refusals_and_failures_of_other_methods() {
+    let site = Site::start().await;
+    let endpoints = json!({ "a": any_of(&[method("one"), method("two")]) });
+    let plugins = [authenticator("one"), authenticator("two")];
+    site.configure_with(json!({ "endpoints": endpoints }), &[], &plugins).await;
+    for (one, two, expected) in [
+        ("deny 401", "deny 303", 303),
+        ("fail", "deny 303", 303),
+        ("deny 401", "deny 302", 401),
+        ("fail", "deny 302", 503),
+    ] {
+        assert_eq!(status(&site, &[("x-one", one), ("x-two", two)]).await, expected, "{one}, {two}");
+    }
+}
+
+#[tokio::test]
+async fn a_bearer_value_for_a_built_in_plugin_reaches_no_service() {
+    let site = Site::start().await;
+    let mut keys = api_key(&["a", "b"]);
+    keys["config"]["header"] = json!("authorization");
+    let introspect = json!({
+        "name": "keys", "path": "builtin:introspect", "endpoints": ["a"], "config": { "forward_token": false },
+        "backends": { "idp": { "endpoint": "absent" } },
+    });
+    let endpoints = json!({ "a": any_of(&[json!({ "ips": ["127.0.0.1"] }), method("keys")]) });
+    for plugin in [introspect, keys] {
+        site.configure_with(json!({ "endpoints": endpoints }), &["a"], &[plugin]).await;
+        for (sent, expected) in [("Bearer k1", ""), (PASSWORD, PASSWORD)] {
+            let service = send(&site, "/", &[("authorization", sent)]).await.1.unwrap();
+            assert_eq!(service.header("authorization"), expected);
+        }
+    }
+    assert_eq!(status(&site, &[("authorization", "Bearer k1"), ("x-p0", "set-endpoint b")]).await, 200);
 }
 
 #[tokio::test]
