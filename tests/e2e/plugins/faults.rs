@@ -343,8 +343,11 @@ fn check_run_and_bench_work_without_a_node() {
     };
     let (keys, routes) = (component("api-key"), component("path-router"));
     let (keys, routes) = (keys.to_str().unwrap(), routes.to_str().unwrap());
-    let checked = cli(&["check", keys], 0);
+    let checked = cli(&["check", component("canary").to_str().unwrap()], 0);
     assert!(checked.contains("implements piko:plugin@0.1.0") && checked.contains("on-request"), "{checked}");
+    let checked = cli(&["check", keys], 0);
+    assert!(checked.contains("implements piko:plugin@0.2.0"), "{checked}");
+    assert!(checked.contains("on-request, on-authenticate"), "{checked}");
     assert!(cli(&["check", "Cargo.toml"], 78).contains("is not a WebAssembly component"));
     let config = "{routes: [{path: /a, endpoint: x, only_if_live: true}]}";
     let run = ["run", routes, "--config", config, "--request", "GET /a/b", "--live", "x"];
