@@ -17,19 +17,35 @@ use pingora_http::{RequestHeader, ResponseHeader};
 
 use super::exchange::{BodyChunk, ClientExchange, ExchangeStats};
 use super::h1::exchange::Http1;
+use crate::names::PublicPort;
 
 /// Request extension: the port or the server name selected this endpoint, and the client cannot send a token.
 #[derive(Clone)]
-pub(crate) struct PublicEndpoint(pub(crate) EndpointKey);
+pub(crate) struct PublicEndpoint {
+    pub(crate) endpoint: EndpointKey,
+    /// It is `None` for a server name.
+    pub(crate) port: Option<PublicPort>,
+}
 
-/// The request for a connection to `endpoint`. `host` is the server name from TLS, or empty.
-pub(crate) fn request(endpoint: &EndpointKey, host: &str, protocol: &'static str) -> Result<RequestHeader> {
+/// What has selected the endpoint of a connection.
+#[derive(Clone, Copy)]
+pub(crate) enum Entrance<'a> {
+    Port(PublicPort),
+    ServerName(&'a str),
+}
+
+/// The request for a connection to `endpoint`.
+pub(crate) fn request(endpoint: &EndpointKey, entrance: Entrance<'_>, protocol: &'static str) -> Result<RequestHeader> {
+    let (host, port) = match entrance {
+        Entrance::Port(port) => ("", Some(port)),
+        Entrance::ServerName(name) => (name, None),
+    };
     let path = format!("{TCP_PATH}{}", endpoint.endpoint);
     let mut head = RequestHeader::build_no_case(Method::GET, path.as_bytes(), Some(4))?;
     head.insert_header(header::HOST, host)?;
     head.insert_header(header::CONNECTION, http::HeaderValue::from_static("upgrade"))?;
     head.insert_header(header::UPGRADE, http::HeaderValue::from_static(protocol))?;
-    head.extensions_mut().insert(PublicEndpoint(endpoint.clone()));
+    head.extensions_mut().insert(PublicEndpoint { endpoint: endpoint.clone(), port });
     Ok(head)
 }
 

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{client_hello, h1, h2, raw};
+use crate::downstream::raw::Entrance;
 use crate::config::TlsMode;
 use crate::downstream::conn;
 use crate::names::PublicPort;
@@ -76,7 +77,7 @@ impl App {
         let Some(conn) = Conn::open(accepted, None, ConnLimits { http: false, ..limits }).await else {
             return;
         };
-        raw::serve(conn, endpoint, "", |table| table.port(port), &self.worker, &self.stopping).await;
+        raw::serve(conn, endpoint, Entrance::Port(port), &self.worker, &self.stopping).await;
     }
 
     /// Reads the PROXY protocol header, if one is expected.
@@ -133,8 +134,7 @@ impl App {
         let serving = Box::pin(raw::serve(
             conn,
             &endpoint,
-            name,
-            |table| Some(table.tls_endpoint(name)?.0),
+            Entrance::ServerName(name),
             &self.worker,
             &self.stopping,
         ));

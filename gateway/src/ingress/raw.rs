@@ -10,34 +10,42 @@ use pingora_core::apps::HttpServerApp as _;
 use pingora_core::server::ShutdownWatch;
 
 use crate::downstream::conn::ConnInfo;
-use crate::downstream::raw::{self, RawTcp};
+use crate::downstream::raw::{self, Entrance, RawTcp};
 use crate::downstream::session;
 use crate::proxy::worker::WorkerProxy;
 use crate::replicated::reservations::ReservationTable;
 
-/// `host` is the server name, or empty. `owner` finds the endpoint that is public there: a reload may have taken that
-/// away, together with its guards.
+/// Closes the connection if the endpoint is no longer public there: a reload may have taken that away, together with its
+/// guards.
 pub(super) async fn serve(
     conn: Conn,
     endpoint: &EndpointKey,
-    host: &str,
-    owner: impl FnOnce(&ReservationTable) -> Option<&EndpointKey>,
+    entrance: Entrance<'_>,
     worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
 ) {
     let serving = Arc::clone(&worker.load());
-    if owner(&serving.snapshot.reservations.load()) != Some(endpoint) {
+    if owner(&serving.snapshot.reservations.load(), entrance) != Some(endpoint) {
         return;
     }
-    let Ok(head) = raw::request(endpoint, host, TCP_UPGRADE_TOKEN) else { return };
+    let Ok(head) = raw::request(endpoint, entrance, TCP_UPGRADE_TOKEN) else { return };
     // The server may speak first, so no read timeout applies.
     conn.permit().set(ConnState::Busy);
     let mut info = ConnInfo::of(&conn);
     // A public port has counted it already.
-    info.share.take_if(|_| host.is_empty());
+    if let Entrance::Port(_) = entrance {
+        info.share = None;
+    }
     let exchange = Arc::new(RawTcp::new(conn, &head));
     serving.proxy.process_new_http(session::new(head, None, exchange.clone(), &info), shutdown).await;
     if let Some(exchange) = Arc::into_inner(exchange) {
         exchange.close().await;
+    }
+}
+
+fn owner<'a>(table: &'a ReservationTable, entrance: Entrance<'_>) -> Option<&'a EndpointKey> {
+    match entrance {
+        Entrance::Port(port) => table.port(port),
+        Entrance::ServerName(name) => table.tls_endpoint(name).map(|(endpoint, _)| endpoint),
     }
 }

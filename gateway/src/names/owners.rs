@@ -1,5 +1,6 @@
 //! The owner of each domain, host and port, and the lookup of a host.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::iter::once;
 use std::ops::Bound::{Included, Unbounded};
@@ -87,16 +88,21 @@ impl Owners {
         if self.hosts.is_empty() {
             return None;
         }
-        let host = host.split_once(':').map_or(host, |(name, _)| name);
-        let host = host.strip_suffix('.').unwrap_or(host);
-        if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
-            return self.lookup(&host.to_ascii_lowercase());
-        }
-        self.lookup(host)
+        let host = normalize(host);
+        self.hosts.get(&*host).or_else(|| self.wildcard(&host).map(|(_, owner)| owner))
     }
 
-    fn lookup(&self, host: &str) -> Option<&Owner> {
-        self.hosts.get(host).or_else(|| self.wildcard(host).map(|(_, owner)| owner))
+    /// The name or wildcard that selects the owner of a host, followed by that endpoint's wider wildcards. The host may
+    /// have any spelling, as for [`Owners::host`].
+    pub(crate) fn matches(&self, host: &str) -> Option<(&Owner, Resource, Vec<Resource>)> {
+        let host = normalize(host);
+        let wildcard = |domain: &str| Resource::Host(format!("*.{domain}").into());
+        let (owner, best, below) = match self.hosts.get_key_value(&*host) {
+            Some((name, owner)) => (owner, Resource::Host(name.clone()), &*host),
+            None => self.wildcard(&host).map(|(domain, owner)| (owner, wildcard(domain), domain))?,
+        };
+        let is_own = |domain: &&str| self.wildcards.get(*domain).is_some_and(|wider| wider.endpoint == owner.endpoint);
+        Some((owner, best, parent_domains(below).filter(is_own).map(wildcard).collect()))
     }
 
     /// The wildcard that serves a host.
@@ -186,4 +192,11 @@ impl Owners {
         let domains = self.domains.iter().filter(|(domain, _)| !next.domains.contains_key(*domain));
         hosts.chain(domains.map(|(domain, tenant)| (domain.clone(), tenant.clone()))).collect()
     }
+}
+
+/// A host in lowercase, without its port and its trailing dot.
+fn normalize(host: &str) -> Cow<'_, str> {
+    let host = host.split_once(':').map_or(host, |(name, _)| name);
+    let host = host.strip_suffix('.').unwrap_or(host);
+    if host.bytes().any(|byte| byte.is_ascii_uppercase()) { host.to_ascii_lowercase().into() } else { host.into() }
 }

@@ -18,6 +18,43 @@ pub(crate) enum Resource {
     Port(PublicPort),
 }
 
+/// A listener's claims of one kind say nothing about the requests that arrive by another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum ResourceKind {
+    Host,
+    TcpPort,
+    UdpPort,
+}
+
+impl Resource {
+    pub(crate) fn kind(&self) -> ResourceKind {
+        match self {
+            Resource::Host(_) => ResourceKind::Host,
+            Resource::Port(port) if port.udp => ResourceKind::UdpPort,
+            Resource::Port(_) => ResourceKind::TcpPort,
+        }
+    }
+
+    /// The form between nodes: `host:NAME`, `tcp:PORT` or `udp:PORT`.
+    pub(crate) fn encode(&self) -> String {
+        match self {
+            Resource::Host(host) => format!("host:{host}"),
+            Resource::Port(port) if port.udp => format!("udp:{}", port.number),
+            Resource::Port(port) => format!("tcp:{}", port.number),
+        }
+    }
+
+    /// The inverse of [`Resource::encode`].
+    pub(crate) fn decode(text: &str) -> Option<Resource> {
+        match text.split_once(':')? {
+            ("host", host) => Some(Resource::Host(host.into())),
+            ("tcp", number) => Some(Resource::Port(PublicPort { number: number.parse().ok()?, udp: false })),
+            ("udp", number) => Some(Resource::Port(PublicPort { number: number.parse().ok()?, udp: true })),
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Display for Resource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -182,6 +182,7 @@ impl Shared {
                 LastHop {
                     policies: snapshot.policies.clone(),
                     trusted_proxies: snapshot.trusted_proxies.clone(),
+                    remote_claims: snapshot.reservations.load().remote.clone(),
                 }
             }),
             router: self.routing.router.clone(),

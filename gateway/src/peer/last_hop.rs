@@ -12,11 +12,13 @@ use piko_wire::{Protocol, headers};
 use crate::config::TrustedProxies;
 use crate::downstream::head::connection::address_value;
 use crate::downstream::head::{client_chain, forwarded};
+use crate::names::RemoteClaims;
 
 /// The parts of the node's snapshot that a relayed request needs.
 pub(crate) struct LastHop {
     pub(crate) policies: Arc<PolicySet>,
     pub(crate) trusted_proxies: TrustedProxies,
+    pub(crate) remote_claims: Arc<RemoteClaims>,
 }
 
 /// Applies the listener's policy, and adds the user to `head`. Returns the headers to add to the response, or `None` if

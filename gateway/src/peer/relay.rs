@@ -99,7 +99,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         remote_retry: RemoteRetry::take(&mut head.headers, bodiless),
         head: Some(head),
         body: Some(body),
-        attempts: Attempts::with_preference(AgentPreference::read(&affinity)),
+        attempts: Attempts::with_preference(AgentPreference::read(&affinity, &last_hop.remote_claims)),
         generation: router.owners.generation(),
     };
     let Err(Some(mut reason)) = dispatch(&mut relay).await else { return };
@@ -107,7 +107,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
     if may_pass_on
         && relay.attempts.count == 0
         && !router.owners.has_changed(&endpoint, relay.generation)
-        && let Some((node, mut head)) = router.moved_to(route).zip(relay.head.take())
+        && let Some((node, mut head)) = router.moved_to(route, relay.attempts.claim()).zip(relay.head.take())
     {
         head.headers.insert(headers::FINAL_ATTEMPT, HeaderValue::from_static(PASSED_ON));
         head.headers.extend(affinity.into_iter().map(|value| (headers::AFFINITY, value)));
@@ -232,7 +232,7 @@ impl Dispatch for Relay<'_> {
 impl Relay<'_> {
     /// The reset code for a stream that no local agent can take.
     fn refusal(&self) -> Reason {
-        let (failure, _) = self.router.no_upstream_reason(self.route, &self.attempts.excluded);
+        let (failure, _) = self.router.no_upstream_reason(self.route, &self.attempts);
         let (endpoint, protocol) = (&self.route.endpoint, self.route.protocol_name());
         debug!(%endpoint, protocol, why = failure.reply().message, "refused a peer's request");
         if failure == Failure::TunnelOverloaded { overload_reason() } else { Reason::REFUSED_STREAM }

@@ -9,6 +9,8 @@ use piko_policy::{AsSent, ResolvedEndpoint, Token};
 use piko_units::Secret;
 use piko_wire::{EndpointKey, RouteId, TenantId};
 
+use crate::names::ClaimedName;
+
 /// What the client has presented and asked for, which is the same for every attempt.
 #[derive(Clone)]
 pub(super) struct Identified {
@@ -20,6 +22,9 @@ pub(super) struct Identified {
     pub(super) dialed: Option<EndpointKey>,
     /// The endpoint in a host of the form `PORT--NAME`. The port means nothing at another one.
     pub(super) port_owner: Option<EndpointKey>,
+    /// The host or public port, if an agent has claimed it, and the endpoint that holds it. It too means nothing at
+    /// another one.
+    pub(super) claim: Option<Box<(EndpointKey, ClaimedName)>>,
 }
 
 /// What policies and plugins may still change.

@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
-use piko_wire::RouteId;
+use piko_wire::{NodeId, RouteId};
 use tokio::time::{Instant, timeout_at};
 
 use super::pick::NodePath;
 use super::preference::ChosenAgent;
-use super::roster::{self, REFRESH_INTERVAL, RosterEntry};
+use super::roster::{self, REFRESH_INTERVAL, RosterEntry, RosterQuery};
 use super::state::CandidateState;
 use super::upstream::{LAST_RESORT, Upstream, UpstreamStatus};
 use super::{Criteria, InFlight, Kind, Router};
 use crate::cluster::RemoteRoute;
+use crate::names::ClaimedName;
 
 /// A way to the chosen agent.
 enum Way<'a> {
@@ -53,8 +54,11 @@ impl Router {
         let mut changes = self.subscribe();
         loop {
             self.refresh_rosters(route, roster::is_partial).await;
+            if let Some(claim) = criteria.claim() {
+                self.refresh_claimants(route, claim).await;
+            }
             let picked = self.pick_chosen(route, criteria, chosen);
-            let is_hopeless = self.is_full(route, criteria.excluded) && self.has_agent(route, chosen)
+            let is_hopeless = self.is_full(route, criteria) && self.has_agent(route, criteria.claim(), chosen)
                 || self.owners.is_closed(&route.endpoint);
             if picked.is_some() || !chosen.is_strict || is_hopeless || Instant::now() >= deadline {
                 return picked;
@@ -77,18 +81,21 @@ impl Router {
     }
 
     /// Whether the choice could lead to an agent that this node knows of, even if no path to it works.
-    pub(crate) fn has_agent(&self, route: &RouteId, chosen: ChosenAgent) -> bool {
-        let local = self.registry.lookup(route).unwrap_or_default();
+    pub(crate) fn has_agent(&self, route: &RouteId, claim: Option<&ClaimedName>, chosen: ChosenAgent) -> bool {
+        let local = self.local(route, claim).unwrap_or_default();
+        let active = self.active_priority(&local, &self.remote(route, claim).unwrap_or_default(), &[], &[]);
         let remote = self.table.remote(route).unwrap_or_default();
-        let active = self.active_priority(&local, &remote, &[], &[]);
+        let mut remote = remote.iter().filter(|peer| self.may_serve(peer, route, claim, chosen.key));
         let admits = |entry: &RosterEntry| chosen.admits(entry, active);
         local.iter().filter_map(|upstream| entry(upstream)).any(|entry| admits(&entry))
-            || remote.iter().any(|peer| !self.rosters.entries(peer, route, admits).is_empty())
+            || remote.any(|peer| !self.rosters.entries(peer, route, admits).is_empty())
     }
 
     /// Whether the agent with this key is known to be connected to that node.
-    pub(super) fn is_at(&self, peer: &RemoteRoute, route: &RouteId, key: u32) -> bool {
-        !self.rosters.entries(peer, route, |entry| entry.key == key).is_empty()
+    pub(super) fn is_at(&self, node: &NodeId, route: &RouteId, key: u32) -> bool {
+        let remote = self.table.remote(route).unwrap_or_default();
+        let peer = remote.iter().find(|peer| peer.node.id == *node);
+        peer.is_some_and(|peer| !self.rosters.entries(peer, route, |entry| entry.key == key).is_empty())
     }
 
     /// The key of the agent that a request is going to, unless another node has several to choose from.
@@ -102,15 +109,16 @@ impl Router {
     }
 
     /// This node's upstreams on the route, for another node.
-    pub(crate) fn roster(&self, route: &RouteId) -> Vec<RosterEntry> {
-        let local = self.registry.lookup(route).unwrap_or_default();
-        local.iter().filter_map(|upstream| entry(upstream)).collect()
+    pub(crate) fn roster(&self, query: &RosterQuery) -> Vec<RosterEntry> {
+        let local = self.registry.lookup(&query.route).unwrap_or_default();
+        let wanted = local.iter().filter(|upstream| query.claim.as_ref().is_none_or(|claim| upstream.serves(claim)));
+        wanted.filter_map(|upstream| entry(upstream)).collect()
     }
 
     /// Whether [`Router::usable_agents`] is complete without [`Router::learn_usable_agents`].
     pub(crate) fn knows_usable_agents(&self, route: &RouteId) -> bool {
         let remote = self.table.remote(route).unwrap_or_default();
-        remote.iter().all(|peer| !roster::lacks_healthy(&peer.listed) || self.rosters.is_fresh(peer, route))
+        remote.iter().all(|peer| !roster::lacks_healthy(&peer.listed) || self.rosters.is_fresh(peer, &RosterQuery::all(route)))
     }
 
     /// Asks the nodes that have too many agents to list them.
@@ -137,13 +145,15 @@ impl Router {
 
     /// Prefers a healthy way, then a local one, and then the least loaded.
     fn pick_chosen(&self, route: &RouteId, criteria: Criteria<'_>, chosen: ChosenAgent) -> Option<InFlight> {
-        let local = self.registry.lookup(route).unwrap_or_default();
+        let claim = criteria.claim();
+        let local = self.local(route, claim).unwrap_or_default();
+        let serving = self.remote(route, claim).unwrap_or_default();
+        let active = self.active_priority(&local, &serving, &[], criteria.excluded);
         let remote = self.table.remote(route).unwrap_or_default();
-        let active = self.active_priority(&local, &remote, &[], criteria.excluded);
         let tenant = self.tenancy.share_of(&route.endpoint.tenant);
         let here = best_tunnel(&local, criteria, chosen, active);
         let mut ways = Vec::from_iter(here.map(|(is_healthy, upstream)| (is_healthy, Way::Local(upstream))));
-        for peer in remote.iter() {
+        for peer in remote.iter().filter(|peer| self.may_serve(peer, route, claim, chosen.key)) {
             let entries = self.rosters.entries(peer, route, |entry| chosen.admits(entry, active));
             if !entries.is_empty()
                 && let Some(path) = self.path_to(&peer.node, criteria.excluded)
@@ -171,7 +181,8 @@ impl Router {
     async fn refresh_rosters(&self, route: &RouteId, is_needed: fn(&piko_cluster::Listing) -> bool) {
         let remote = self.table.remote(route).unwrap_or_default();
         let needed = remote.iter().filter(|peer| is_needed(&peer.listed));
-        join_all(needed.map(|peer| self.rosters.refresh(peer, route))).await;
+        let query = RosterQuery::all(route);
+        join_all(needed.map(|peer| self.rosters.refresh(peer, &query))).await;
     }
 }
 

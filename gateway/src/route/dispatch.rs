@@ -10,6 +10,7 @@ use super::in_flight::{Exclusion, InFlight};
 use super::preference::AgentPreference;
 use super::retry::{FailurePoint, RetryFacts, may_retry};
 use super::target::Target;
+use crate::names::ClaimedName;
 use crate::route::transport::{RequestSender, StreamError, Transport};
 
 /// A request or byte stream that needs an upstream.
@@ -74,6 +75,11 @@ pub(crate) async fn dispatch<D: Dispatch>(request: &mut D) -> Result<(), D::Erro
 impl Attempts {
     pub(crate) fn with_preference(preference: Option<Box<AgentPreference>>) -> Attempts {
         Attempts { preference, ..Attempts::default() }
+    }
+
+    /// The claimed host or port that the request has arrived by.
+    pub(crate) fn claim(&self) -> Option<&ClaimedName> {
+        self.preference.as_ref()?.claim.as_ref()
     }
 
     fn begin(&mut self, upstream: &InFlight) {

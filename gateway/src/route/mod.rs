@@ -3,6 +3,7 @@
 pub(crate) mod affinity;
 mod changes;
 mod chosen;
+mod claimed;
 pub(crate) mod dispatch;
 pub(crate) mod explain;
 mod in_flight;
@@ -40,6 +41,7 @@ use piko_wire::{EndpointKey, NodeId, Protocol, RouteId};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::{RemoteNode, Table};
+use crate::names::ClaimedName;
 use affinity::{Key, Rings};
 use changes::RoutingChanges;
 use dispatch::Attempts;
@@ -90,7 +92,7 @@ pub(crate) struct Criteria<'a> {
     pub generation: u64,
 }
 
-impl Criteria<'_> {
+impl<'a> Criteria<'a> {
     /// Whether a local upstream or a link accepts requests, is not full and is not excluded.
     fn is_available(&self, target: &Target) -> bool {
         is_available(self.excluded, target, None)
@@ -98,6 +100,10 @@ impl Criteria<'_> {
 
     fn chosen(&self) -> Option<ChosenAgent> {
         self.preference?.chosen
+    }
+
+    fn claim(&self) -> Option<&'a ClaimedName> {
+        self.preference?.claim.as_ref()
     }
 
     /// The keys of the agents to avoid. An affinity key takes precedence.
@@ -201,20 +207,23 @@ impl Router {
         }
         self.pick_or_wait(
             route,
-            !self.has_joined(),
+            criteria.claim(),
+            // The listener of a claim may be reconnecting, although its endpoint has had others throughout.
+            || !self.has_joined() || criteria.claim().is_some() && self.exists(route),
             || self.pick(route, criteria),
-            || self.is_full(route, criteria.excluded) || self.owners.is_closed(&route.endpoint),
+            || self.is_full(route, criteria) || self.owners.is_closed(&route.endpoint),
         )
         .await
         .filter(|_| !self.owners.has_changed(&route.endpoint, criteria.generation))
     }
 
-    /// Runs `pick` until it finds an upstream, the grace period ends or `give_up` returns true. With `always_wait`, it
-    /// waits even if the endpoint had no upstream recently.
+    /// Runs `pick` until it finds an upstream, the grace period ends or `give_up` returns true. If `always_wait` returns
+    /// true, it waits even if the endpoint had no upstream recently.
     async fn pick_or_wait(
         &self,
         route: &RouteId,
-        always_wait: bool,
+        claim: Option<&ClaimedName>,
+        always_wait: impl Fn() -> bool,
         pick: impl Fn() -> Option<InFlight>,
         give_up: impl Fn() -> bool,
     ) -> Option<InFlight> {
@@ -222,12 +231,12 @@ impl Router {
             self.recent.touch(route);
             return Some(upstream);
         }
-        let may_appear = always_wait || self.had_upstream_recently(route);
+        let may_appear = always_wait() || self.had_upstream_recently(route);
         if self.grace.is_zero() || !may_appear {
             return None;
         }
         // Boxed to keep the future small for the vast majority of requests, which never wait.
-        Box::pin(self.wait(route, pick, give_up)).await
+        Box::pin(self.wait(route, claim, pick, give_up)).await
     }
 
     /// Whether the endpoint had an upstream recently, judging by its last request or, if it was idle, by when its last
@@ -242,6 +251,7 @@ impl Router {
     async fn wait(
         &self,
         route: &RouteId,
+        claim: Option<&ClaimedName>,
         pick: impl Fn() -> Option<InFlight>,
         give_up: impl Fn() -> bool,
     ) -> Option<InFlight> {
@@ -249,6 +259,9 @@ impl Router {
         // Subscribe before picking again, so that no change in between is missed.
         let mut changes = self.subscribe();
         loop {
+            if let Some(claim) = claim {
+                self.refresh_claimants(route, claim).await;
+            }
             if let Some(upstream) = pick() {
                 self.recent.touch(route);
                 return Some(upstream);
@@ -276,17 +289,20 @@ impl Router {
     pub(crate) fn no_upstream_reason(
         &self,
         route: &RouteId,
-        excluded: &[Exclusion],
+        attempts: &Attempts,
     ) -> (Failure, Option<Duration>) {
+        let excluded = &attempts.excluded;
+        let claim = attempts.claim();
         let has_other =
             || RouteId::all(&route.endpoint).iter().any(|other| other != route && self.exists(other));
         let failure = match route.protocol {
-            _ if self.has_full_tunnel(route, excluded) => Failure::TunnelOverloaded,
-            _ if self.has_full_link(route, excluded) => Failure::LinkOverloaded,
+            _ if self.has_full_tunnel(route, claim, excluded) => Failure::TunnelOverloaded,
+            _ if self.has_full_link(route, claim, excluded) => Failure::LinkOverloaded,
             _ if !excluded.is_empty() => Failure::Unreachable,
-            _ if self.table.remote(route).is_some() || self.table.is_unreachable(route) => {
+            _ if self.remote(route, claim).is_some() || self.table.is_unreachable(route) => {
                 Failure::NodeUnreachable
             }
+            _ if claim.is_some() && self.exists(route) => Failure::NoUpstream,
             _ if !has_other() => match self.gone_for(&route.endpoint) {
                 Some(gone) => return (Failure::NoUpstream, Some(gone)),
                 None => Failure::EndpointUnknown,
@@ -304,7 +320,7 @@ impl Router {
 
     /// Fails if the endpoint has listeners, but none for this protocol.
     pub(crate) fn check_protocol(&self, route: &RouteId) -> Result<(), Failure> {
-        match self.no_upstream_reason(route, &[]) {
+        match self.no_upstream_reason(route, &Attempts::default()) {
             (failure @ (Failure::NotTcp | Failure::NotHttp), _) if !self.exists(route) => Err(failure),
             _ => Ok(()),
         }
@@ -312,17 +328,18 @@ impl Router {
 
     /// Whether an otherwise eligible tunnel or link is at its request limit. Requests do not wait for one to free up,
     /// because the concurrency limits in front of it ([`crate::config::LimitsConfig`]) already have a queue.
-    fn is_full(&self, route: &RouteId, excluded: &[Exclusion]) -> bool {
-        self.has_full_tunnel(route, excluded) || self.has_full_link(route, excluded)
+    fn is_full(&self, route: &RouteId, criteria: Criteria<'_>) -> bool {
+        self.has_full_tunnel(route, criteria.claim(), criteria.excluded)
+            || self.has_full_link(route, criteria.claim(), criteria.excluded)
     }
 
-    fn has_full_tunnel(&self, route: &RouteId, excluded: &[Exclusion]) -> bool {
+    fn has_full_tunnel(&self, route: &RouteId, claim: Option<&ClaimedName>, excluded: &[Exclusion]) -> bool {
         let is_full = |target: &Target| target.is_full() && is_eligible(excluded, target, None);
-        self.registry.lookup(route).is_some_and(|all| all.iter().any(|upstream| is_full(&upstream.target)))
+        self.local(route, claim).is_some_and(|all| all.iter().any(|upstream| is_full(&upstream.target)))
     }
 
-    fn has_full_link(&self, route: &RouteId, excluded: &[Exclusion]) -> bool {
-        let Some(remote) = self.table.remote(route) else { return false };
+    fn has_full_link(&self, route: &RouteId, claim: Option<&ClaimedName>, excluded: &[Exclusion]) -> bool {
+        let Some(remote) = self.remote(route, claim) else { return false };
         let tenant = self.tenancy.share_of(&route.endpoint.tenant);
         remote.iter().any(|peer| match self.path_to(&peer.node, excluded) {
             Some(path) => !path.target.has_share(tenant),
@@ -368,9 +385,9 @@ impl Router {
                 && !target.is_suspect()
                 && required.is_none_or(|key| target.kind().agent_key() == Some(key))
         };
-        let local = self.registry.lookup(route);
+        let local = self.local(route, attempts.claim());
         let mut local = local.iter().flat_map(|all| all.iter());
-        let remote = self.table.remote(route);
+        let remote = self.remote(route, attempts.claim());
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
         Alternatives {
             local: local.any(|upstream| available(&upstream.target)),
@@ -378,7 +395,7 @@ impl Router {
                 let has_path = self.path_to(&peer.node, excluded).is_some_and(|path| {
                     path.good && path.target.has_share(self.tenancy.share_of(&route.endpoint.tenant))
                 });
-                has_path && required.is_none_or(|key| self.is_at(peer, route, key))
+                has_path && required.is_none_or(|key| self.is_at(&peer.node.id, route, key))
             }),
         }
     }
@@ -390,10 +407,10 @@ impl Router {
     }
 
     /// The number of healthy upstreams on the node that `selected` leads to. 0 if it is an agent of this node.
-    pub(crate) fn remote_upstreams(&self, route: &RouteId, selected: &InFlight) -> u32 {
+    pub(crate) fn remote_upstreams(&self, route: &RouteId, attempts: &Attempts, selected: &InFlight) -> u32 {
         let Kind::Node { id } = selected.target().kind() else { return 0 };
         let id = selected.through().unwrap_or(id.as_str());
-        let remote = self.table.remote(route);
+        let remote = self.remote(route, attempts.claim());
         let mut peers = remote.iter().flat_map(|routes| routes.iter());
         peers.find(|peer| peer.node.id.as_str() == id).map_or(0, |peer| peer.listed.good())
     }
@@ -414,21 +431,24 @@ impl Router {
         // The sender may have admitted the request for the last owner.
         let is_new_owner = || self.owners.has_changed_within(&route.endpoint, self.grace);
         let is_served_elsewhere = || {
-            let Some(remote) = self.table.remote(route) else { return false };
+            let Some(remote) = self.remote(route, criteria.claim()) else { return false };
             let required = criteria.preference.and_then(AgentPreference::required);
-            required.is_none_or(|key| remote.iter().any(|peer| self.is_at(peer, route, key)))
+            required.is_none_or(|key| remote.iter().any(|peer| self.is_at(&peer.node.id, route, key)))
         };
         let give_up = || {
-            is_served_elsewhere() && !may_resume() || self.is_full(route, criteria.excluded) || is_new_owner()
+            is_served_elsewhere() && !may_resume() || self.is_full(route, criteria) || is_new_owner()
         };
-        self.pick_or_wait(route, false, || self.pick_local(route, criteria, remote_retry), give_up)
+        self.pick_or_wait(route, None, || false, || self.pick_local(route, criteria, remote_retry), give_up)
             .await
             .filter(|_| !self.owners.has_changed(&route.endpoint, criteria.generation))
     }
 
     /// A node that serves the route, if this one has no listener for it.
-    pub(crate) fn moved_to(&self, route: &RouteId) -> Option<NodeId> {
-        let remote = self.table.remote(route).filter(|_| self.registry.lookup(route).is_none())?;
+    pub(crate) fn moved_to(&self, route: &RouteId, claim: Option<&ClaimedName>) -> Option<NodeId> {
+        if self.local(route, claim).is_some() {
+            return None;
+        }
+        let remote = self.remote(route, claim)?;
         let healthy =
             remote.iter().filter(|peer| peer.listed.good() > 0 && self.links.good(&peer.node).is_some());
         healthy.min_by_key(|peer| peer.listed.priority).map(|peer| peer.node.id.clone())

@@ -51,8 +51,8 @@ impl Router {
         remote_retry: RemoteRetry,
     ) -> Option<InFlight> {
         let mut choices = Choices::default();
-        let local = self.registry.lookup(route)?;
-        let priority = self.relayed_priority(route, &local, criteria.excluded, remote_retry);
+        let local = self.local(route, criteria.claim())?;
+        let priority = self.relayed_priority(route, &local, criteria, remote_retry);
         if let Some(chosen) = criteria.chosen() {
             let picked = self.pick_chosen_here(&local, criteria, chosen, priority);
             if picked.is_some() || chosen.is_strict {
@@ -70,7 +70,7 @@ impl Router {
         {
             return Some(probe);
         }
-        let remote = self.table.remote(route);
+        let remote = self.remote(route, criteria.claim());
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
         let better_elsewhere =
             remote_retry != RemoteRetry::Impossible && remote.any(|peer| peer.listed.good() > 0);
@@ -78,8 +78,8 @@ impl Router {
     }
 
     pub(super) fn pick(&self, route: &RouteId, criteria: Criteria<'_>) -> Option<InFlight> {
-        let local = self.registry.lookup(route);
-        let remote = self.table.remote(route);
+        let local = self.local(route, criteria.claim());
+        let remote = self.remote(route, criteria.claim());
         // Fast path for a single local upstream. Even a suspect tunnel is used, since there is no other.
         if let (Some(local), None) = (&local, &remote)
             && let [only] = &local[..]

@@ -1,15 +1,21 @@
-//! The agents that a request prefers or avoids: a plugin's `set-upstream`, and those that a retry has left.
+//! The agents that a request prefers or avoids: a plugin's `set-upstream`, those that a retry has left, and those
+//! that have claimed its host or port.
 //!
 //! Agents are identified by their [keys](super::target::agent_key). A relaying node gets the preference as further values
 //! of [`AFFINITY`], since nodes of earlier releases remove that header and would pass a new one on to the service.
+
+use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue};
 use piko_wire::headers::AFFINITY;
 use smol_str::{SmolStr, format_smolstr};
 
+use crate::names::{ClaimedName, RemoteClaims, Resource};
+
 const PREFER: &str = "prefer";
 const REQUIRE: &str = "require";
 const AVOID: &str = "avoid";
+const CLAIM: &str = "claim";
 /// Maximum agents to avoid. Five attempts of a plugin, at six upstreams each, stay below it.
 const MAX_AVOIDED: usize = 32;
 /// No agent has this key.
@@ -21,6 +27,8 @@ pub(crate) struct AgentPreference {
     pub(crate) chosen: Option<ChosenAgent>,
     /// They get the request only if no other healthy agent can, or if its affinity key selects one of them.
     pub(crate) avoided: Vec<u32>,
+    /// Listeners that have claimed only other hosts or ports do not get the request.
+    pub(crate) claim: Option<ClaimedName>,
 }
 
 /// The agent that a plugin has chosen.
@@ -52,15 +60,20 @@ impl AgentPreference {
             let value = HeaderValue::try_from(format!("{verb} {}", agent_id(key)));
             headers.append(AFFINITY, value.expect("letters, digits and a space are valid in a header"));
         }
+        if let Some(claim) = &self.claim {
+            let value = HeaderValue::try_from(format!("{CLAIM} {}", claim.resource.encode()));
+            headers.append(AFFINITY, value.expect("a claimed host is ASCII"));
+        }
     }
 
     /// Reads the values of [`AFFINITY`]. Returns `None` if they have no preference.
-    pub(crate) fn read(values: &[HeaderValue]) -> Option<Box<AgentPreference>> {
+    pub(crate) fn read(values: &[HeaderValue], remote: &Arc<RemoteClaims>) -> Option<Box<AgentPreference>> {
         let mut preference = AgentPreference::default();
         for (verb, id) in values.iter().filter_map(|value| value.to_str().ok()?.split_once(' ')) {
             match verb {
                 PREFER | REQUIRE => preference.chosen = Some(ChosenAgent::new(id, verb == REQUIRE)),
                 AVOID if preference.avoided.len() < MAX_AVOIDED => preference.avoided.extend(parse_id(id)),
+                CLAIM => preference.claim = Resource::decode(id).map(|claim| ClaimedName::new(claim, remote.clone())),
                 _ => {}
             }
         }
@@ -91,12 +104,14 @@ mod tests {
     fn a_preference_crosses_a_link_beside_the_affinity_key() {
         for is_strict in [false, true] {
             let chosen = Some(ChosenAgent { key: 0xab, is_strict });
-            let preference = AgentPreference { chosen, avoided: vec![1, u32::MAX] };
+            let remote = Arc::<RemoteClaims>::default();
+            let claim = Some(ClaimedName::new(Resource::Host("*.example.org".into()), remote.clone()));
+            let preference = AgentPreference { chosen, avoided: vec![1, u32::MAX], claim };
             let mut headers = HeaderMap::from_iter([(AFFINITY, Key::of(b"alice").write())]);
             preference.write(&mut headers);
             let values = Vec::from_iter(headers.get_all(AFFINITY).iter().cloned());
-            assert_eq!(AgentPreference::read(&values).as_deref(), Some(&preference));
-            assert_eq!(AgentPreference::read(&values[..1]), None);
+            assert_eq!(AgentPreference::read(&values, &remote).as_deref(), Some(&preference));
+            assert_eq!(AgentPreference::read(&values[..1], &remote), None);
             let keys = Vec::from_iter(values.iter().filter_map(Key::read));
             assert_eq!(keys, [Key::of(b"alice")], "an earlier release must not take a preference for a key");
         }

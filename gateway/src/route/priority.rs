@@ -7,7 +7,7 @@ use piko_wire::RouteId;
 use super::pick::RemoteAgents;
 use super::state::CandidateState;
 use super::upstream::Upstream;
-use super::{Exclusion, RemoteRetry, Router, is_eligible};
+use super::{Criteria, Exclusion, RemoteRetry, Router, is_eligible};
 use crate::cluster::RemoteRoute;
 
 impl Router {
@@ -46,14 +46,15 @@ impl Router {
         &self,
         route: &RouteId,
         local: &[Arc<Upstream>],
-        excluded: &[Exclusion],
+        criteria: Criteria<'_>,
         remote_retry: RemoteRetry,
     ) -> u8 {
         if !has_standby(local) {
             return 0;
         }
+        let excluded = criteria.excluded;
         let may_defer = !excluded.is_empty() && remote_retry == RemoteRetry::Possible;
-        let remote = self.table.remote(route).filter(|_| may_defer);
+        let remote = if may_defer { self.remote(route, criteria.claim()) } else { None };
         let agents: Vec<_> = local.iter().filter_map(|upstream| upstream.target.kind().agent_key()).collect();
         self.active_priority(local, remote.as_deref().unwrap_or_default(), &agents, excluded)
     }

@@ -1,7 +1,8 @@
 //! The agents of other nodes, beyond those that gossip lists.
 //!
 //! A listing names only the healthy agents of the best priority, and none if there are more than eight. A node asks for
-//! the whole roster when a plugin needs another agent, and keeps it for as long as the listing stays the same.
+//! the whole roster when a plugin needs another agent, and keeps it for as long as the listing stays the same. It
+//! does the same for the upstreams that may serve a claimed host or port.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::{RemoteNode, RemoteRoute};
+use crate::cluster::{MAX_AGENTS, RemoteNode, RemoteRoute};
+use crate::names::Resource;
 
 /// A roster is not requested again sooner, however many requests name an unknown agent.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,7 +28,21 @@ const MAX_ROSTERS: usize = 4096;
 
 /// Asks a node for its agents on a route. The result is `None` if it does not respond, or is of an earlier release.
 pub(crate) type FetchRoster =
-    Box<dyn Fn(Arc<RemoteNode>, RouteId) -> BoxFuture<'static, Option<Vec<RosterEntry>>> + Send + Sync>;
+    Box<dyn Fn(Arc<RemoteNode>, RosterQuery) -> BoxFuture<'static, Option<Vec<RosterEntry>>> + Send + Sync>;
+
+/// The upstreams that a node is asked for.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct RosterQuery {
+    pub(crate) route: RouteId,
+    /// Only the upstreams that may serve this host or port are wanted.
+    pub(crate) claim: Option<Resource>,
+}
+
+impl RosterQuery {
+    pub(super) fn all(route: &RouteId) -> RosterQuery {
+        RosterQuery { route: route.clone(), claim: None }
+    }
+}
 
 /// One upstream of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,17 +56,23 @@ pub(crate) struct RosterEntry {
 /// The rosters that this node has requested.
 pub(crate) struct Rosters {
     fetch: FetchRoster,
-    known: Mutex<HashMap<(NodeId, RouteId), Arc<Roster>>>,
+    known: Mutex<HashMap<(NodeId, RosterQuery), Arc<Roster>>>,
 }
 
 struct Roster {
     /// The node's listing at the time of the request.
     listed: Listing,
-    /// The entries and their time of arrival. Concurrent requests share one query.
-    response: OnceCell<(Vec<RosterEntry>, Instant)>,
+    /// The entries, unless the query failed, and their time of arrival. Concurrent requests share one query.
+    response: OnceCell<(Option<Arc<[RosterEntry]>>, Instant)>,
+    /// The entries of the roster that this one renews. They stay in use until the response arrives.
+    previous: Option<Arc<[RosterEntry]>>,
 }
 
 impl Roster {
+    fn entries(&self) -> Option<Arc<[RosterEntry]>> {
+        self.response.get().map_or(&self.previous, |(entries, _)| entries).clone()
+    }
+
     fn is_due(&self) -> bool {
         self.response.get().is_some_and(|(_, arrived)| arrived.elapsed() >= REFRESH_INTERVAL)
     }
@@ -71,57 +93,76 @@ impl Rosters {
         let priority = peer.listed.priority;
         let listed = peer.listed.agents().map(|key| RosterEntry { key, priority, is_healthy: true });
         let mut entries = Vec::from_iter(listed.filter(&filter));
-        if let Some(roster) = self.current(peer, route)
-            && let Some((all, _)) = roster.response.get()
+        if is_partial(&peer.listed)
+            && let Some(all) = self.response(peer, &RosterQuery::all(route))
         {
             entries.extend(all.iter().copied().filter(&filter));
         }
         entries
     }
 
+    /// The node's last response to the query, if its listing has not changed since.
+    pub(super) fn response(&self, peer: &RemoteRoute, query: &RosterQuery) -> Option<Arc<[RosterEntry]>> {
+        self.current(peer, query)?.entries()
+    }
+
     /// Whether [`Rosters::refresh`] would return at once.
-    pub(super) fn is_fresh(&self, peer: &RemoteRoute, route: &RouteId) -> bool {
-        self.current(peer, route).is_some_and(|roster| roster.response.initialized() && !roster.is_due())
+    pub(super) fn is_fresh(&self, peer: &RemoteRoute, query: &RosterQuery) -> bool {
+        self.current(peer, query).is_some_and(|roster| roster.response.initialized() && !roster.is_due())
     }
 
     /// Requests the node's roster, unless a recent one is known.
-    pub(super) async fn refresh(&self, peer: &RemoteRoute, route: &RouteId) {
-        let query = || async {
-            let fetched = timeout(QUERY_TIMEOUT, (self.fetch)(peer.node.clone(), route.clone())).await;
-            (fetched.ok().flatten().unwrap_or_default(), Instant::now())
+    pub(super) async fn refresh(&self, peer: &RemoteRoute, query: &RosterQuery) {
+        let fetch = || async {
+            let fetched = timeout(QUERY_TIMEOUT, (self.fetch)(peer.node.clone(), query.clone())).await;
+            (fetched.ok().flatten().map(Arc::from), Instant::now())
         };
-        self.renew(peer, route).response.get_or_init(query).await;
+        self.renew(peer, query).response.get_or_init(fetch).await;
     }
 
-    fn current(&self, peer: &RemoteRoute, route: &RouteId) -> Option<Arc<Roster>> {
-        if !is_partial(&peer.listed) {
-            return None;
-        }
+    fn current(&self, peer: &RemoteRoute, query: &RosterQuery) -> Option<Arc<Roster>> {
         let known = self.known.lock();
-        known
-            .get(&(peer.node.id.clone(), route.clone()))
-            .filter(|roster| roster.listed == peer.listed)
-            .cloned()
+        known.get(&(peer.node.id.clone(), query.clone())).filter(|roster| roster.listed == peer.listed).cloned()
     }
 
     /// The roster to wait for. It is a new one if the last is outdated.
-    fn renew(&self, peer: &RemoteRoute, route: &RouteId) -> Arc<Roster> {
-        let key = (peer.node.id.clone(), route.clone());
+    fn renew(&self, peer: &RemoteRoute, query: &RosterQuery) -> Arc<Roster> {
+        let key = (peer.node.id.clone(), query.clone());
         let mut known = self.known.lock();
+        let mut previous = None;
         if let Some(roster) = known.get(&key)
             && roster.listed == peer.listed
-            && !roster.is_due()
         {
-            return roster.clone();
+            if !roster.is_due() {
+                return roster.clone();
+            }
+            previous = roster.entries();
         }
         if known.len() >= MAX_ROSTERS {
             // Each one costs only a query to restore.
             known.clear();
         }
-        let roster = Arc::new(Roster { listed: peer.listed, response: OnceCell::new() });
+        let roster = Arc::new(Roster { listed: peer.listed, response: OnceCell::new(), previous });
         known.insert(key, roster.clone());
         roster
     }
+}
+
+/// The listing of a node with these upstreams.
+pub(super) fn summarize(all: &[RosterEntry]) -> Listing {
+    let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+    let healthy = || all.iter().filter(|entry| entry.is_healthy);
+    let lowest = healthy().map(|entry| entry.priority).min();
+    let priority = lowest.or_else(|| all.iter().map(|entry| entry.priority).min()).unwrap_or_default();
+    let mut keys = Vec::from_iter(healthy().filter(|entry| entry.priority == priority).map(|entry| entry.key));
+    keys.sort_unstable();
+    keys.dedup();
+    let mut agents = [0; MAX_AGENTS];
+    if keys.len() <= MAX_AGENTS {
+        agents[..keys.len()].copy_from_slice(&keys);
+    }
+    let out = count(all.len() - healthy().count());
+    Listing { upstreams: count(all.len()), out, agents, priority, duplicates: 0 }
 }
 
 /// Whether the node may have an agent that this listing does not name.

@@ -102,7 +102,7 @@ impl Dispatch for Subrequest<'_> {
         let criteria =
             Criteria { excluded, repeatable, key: None, preference: None, generation: self.generation };
         let selected = self.router.select(&self.route, criteria).await;
-        selected.ok_or_else(|| unreachable(self.router.no_upstream_reason(&self.route, excluded).0))
+        selected.ok_or_else(|| unreachable(self.router.no_upstream_reason(&self.route, &self.attempts).0))
     }
 
     async fn attempt(
@@ -141,7 +141,7 @@ impl Dispatch for Subrequest<'_> {
                 let not_reached = matches!(class, Some(FailureClass::NotReached));
                 let point =
                     if not_reached { FailurePoint::NotReached } else { FailurePoint::ResponseStarted };
-                let upstreams = self.router.remote_upstreams(&self.route, &upstream);
+                let upstreams = self.router.remote_upstreams(&self.route, &self.attempts, &upstream);
                 self.attempts.readmit_relay(point, !self.body.is_empty(), upstreams);
                 return Err(Failed {
                     point,

@@ -13,6 +13,7 @@ use piko_wire::RouteId;
 
 use super::outlier::{Ejection, Health};
 use super::target::Target;
+use crate::names::{ClaimSet, Resource};
 use piko_policy::ListenerGuard;
 
 /// The priority of an upstream that is about to leave.
@@ -25,6 +26,8 @@ pub(crate) struct ListenerOptions {
     pub(crate) priority: u8,
     /// The listener's own access rules.
     pub(crate) policy: Option<Arc<ListenerGuard>>,
+    /// The hosts and the port that it has asked for, if any.
+    pub(crate) claims: Option<Arc<ClaimSet>>,
     /// For a Go agent, the round-trip time to it. That of its tunnel session is only in memory.
     pub(crate) yamux: Option<RoundTrip>,
     /// This TCP upstream is a listener that is also registered for HTTP, and is counted there.
@@ -37,6 +40,7 @@ pub(crate) struct Upstream {
     pub(super) route: RouteId,
     pub(super) priority: u8,
     pub(super) policy: Option<Arc<ListenerGuard>>,
+    pub(super) claims: Option<Arc<ClaimSet>>,
     pub(super) yamux: Option<RoundTrip>,
     pub(super) is_duplicate: bool,
     pub(super) load: Load,
@@ -72,6 +76,7 @@ impl Upstream {
             route,
             priority: options.priority,
             policy: options.policy,
+            claims: options.claims,
             yamux: options.yamux,
             is_duplicate: options.is_duplicate,
             load,
@@ -86,6 +91,11 @@ impl Upstream {
     /// The combined status from outlier detection and the agent's health check.
     pub(super) fn status(&self) -> UpstreamStatus {
         if self.is_down() { UpstreamStatus::Ejected } else { self.passive_status() }
+    }
+
+    /// Whether it may get the requests for a claimed host or port of its endpoint.
+    pub(super) fn serves(&self, resource: &Resource) -> bool {
+        self.claims.as_ref().is_none_or(|claims| claims.serves(resource))
     }
 
     pub(super) fn has_basic_auth(&self) -> bool {

@@ -163,7 +163,7 @@ impl Explainer {
             candidates.into_iter().map(|candidate| Row::of(candidate, &explanation.node)).collect();
         explanation.candidates.extend(self.unreachable_nodes(route));
         if !explanation.served {
-            let (failure, gone) = self.router.no_upstream_reason(route, &[]);
+            let (failure, gone) = self.router.no_upstream_reason(route, &Default::default());
             explanation.error = Some(ErrorView::of(failure, gone.map(|gone| gone.as_secs())));
         }
         explanation.notes.extend(self.same_name_notes(&listener));

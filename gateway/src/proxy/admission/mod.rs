@@ -50,19 +50,23 @@ impl<'a> Admission<'a> {
         let head = session.req_header();
         let snapshot = &gateway.snapshot;
         let is_tcp = ctx.head.protocol() == Protocol::Tcp;
-        let selector = if is_tcp && let Some(PublicEndpoint(endpoint)) = head.extensions.get() {
-            Selector::Public(endpoint)
-        } else {
-            ctx.head.selector(head)
+        let public = if is_tcp { head.extensions.get::<PublicEndpoint>() } else { None };
+        let selector = match public {
+            Some(public) => Selector::Public(&public.endpoint),
+            None => ctx.head.selector(head),
         };
         let request = RequestHead { host: ctx.head.host(), headers: &head.headers, selector };
-        let resolution = {
+        let (resolution, claim) = {
             let hosts = snapshot.reservations.load();
             let resolution = resolve(&snapshot.policies.domains, &**hosts, request);
             if resolution.is_for_tls_host(&**hosts) && exchange::tls_of(head).is_some() {
                 return Err(Failure::Misdirected);
             }
-            resolution
+            let claim = match public.and_then(|public| public.port) {
+                Some(port) => hosts.claimed_port(port),
+                None => request.host.and_then(|host| hosts.claimed_host(host)),
+            };
+            (resolution, claim.map(Box::new))
         };
         let admitted = match resolution.exempt() {
             Some(exempt) => Ok(exempt),
@@ -114,7 +118,7 @@ impl<'a> Admission<'a> {
         }
         let dialed = if is_tcp { requested() } else { None };
         let pending = Pending {
-            client: Identified { token, bearer, as_sent, dialed, port_owner },
+            client: Identified { token, bearer, as_sent, dialed, port_owner, claim },
             destination,
             body: None,
         };
@@ -204,11 +208,13 @@ impl<'a> Admission<'a> {
         };
         ctx.current.endpoint = Some(destination.endpoint);
         ctx.current.listener = Some(listener.clone());
-        if ctx.current.chosen_agent.is_some() || ctx.reroutes.is_some() {
+        let claim = client.claim.as_deref().filter(|(holder, _)| *holder == listener);
+        if ctx.current.chosen_agent.is_some() || ctx.reroutes.is_some() || claim.is_some() {
+            let claim = claim.map(|(_, claim)| claim.clone());
             let avoided =
                 ctx.reroutes.as_ref().map(|reroutes| reroutes.tried_agents(&listener)).unwrap_or_default();
             ctx.current.upstreams.preference =
-                AgentPreference { chosen: ctx.current.chosen_agent, avoided }.into_option();
+                AgentPreference { chosen: ctx.current.chosen_agent, avoided, claim }.into_option();
         }
         // An empty body that was only read must not gain a length.
         body.take_if(|body| matches!(ctx.head.body, Framing::Absent) && !body.is_transformed());

@@ -84,7 +84,7 @@ impl Attempt<'_> {
 
     /// Whether readmitting the relaying node leaves an alternative.
     pub(super) fn readmit_relay(&mut self, point: FailurePoint, has_body: bool) -> bool {
-        let upstreams = self.gateway.router.remote_upstreams(&self.admitted.route, &self.upstream);
+        let upstreams = self.gateway.router.remote_upstreams(&self.admitted.route, &self.ctx.current.upstreams, &self.upstream);
         // The relaying node itself retries a byte stream to a destination.
         let has_body = has_body || self.ctx.head.upgrade.is_some() && self.ctx.head.destination.is_none();
         self.ctx.current.upstreams.readmit_relay(point, has_body, upstreams) && self.has_alternative()

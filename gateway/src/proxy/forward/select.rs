@@ -10,6 +10,7 @@ use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::route::{Criteria, InFlight, Kind};
 use piko_policy::Failure;
+use piko_tunnel::boxed::boxed;
 use piko_wire::RouteId;
 
 /// Holds a request until the concurrency limits have room for it, or sheds it.
@@ -46,6 +47,12 @@ pub(super) async fn select_upstream(
     if let Some(previous) = ctx.attempt_started {
         ctx.retried += start - previous;
     }
+    if let Some(preference) = &mut ctx.current.upstreams.preference
+        && let Some(claim) = &mut preference.claim
+        && gateway.router.needs_preparation(route, claim)
+    {
+        boxed(|| gateway.router.prepare_claim(route, claim)).await;
+    }
     let criteria = Criteria {
         excluded: &ctx.current.upstreams.excluded,
         repeatable: ctx.repeatable,
@@ -64,12 +71,12 @@ pub(super) async fn select_upstream(
         }
         if let Some(chosen) = ctx.current.chosen_agent
             && chosen.is_strict
-            && !gateway.router.has_agent(route, chosen)
+            && !gateway.router.has_agent(route, ctx.current.upstreams.claim(), chosen)
         {
             gateway.router.check_protocol(route)?;
             return Err(if gateway.is_draining() { Failure::Draining } else { Failure::NoUpstream });
         }
-        let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.current.upstreams.excluded);
+        let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.current.upstreams);
         ctx.current.gone = gone;
         // Below a lost wildcard, the client chooses the name.
         if gone.is_some() && gateway.router.has_served(&route.endpoint) {

@@ -45,6 +45,9 @@ pub(crate) struct Record {
     /// In place of a claim: a name that has just left the configuration, and its tenant. Only between nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) former: Option<(String, Option<TenantId>)>,
+    /// In place of a claim: the endpoint's listeners on the node differ in their claims. Only between nodes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    mixed: bool,
     /// Why the port is not open on this node. Only in status.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -89,6 +92,15 @@ impl Record {
 
     pub(super) fn of_former((name, tenant): (&String, &Option<TenantId>)) -> Record {
         Record { former: Some((name.clone(), tenant.clone())), ..Record::default() }
+    }
+
+    pub(super) fn of_mixed(endpoint: &EndpointKey) -> Record {
+        Record { endpoint: endpoint.to_string(), mixed: true, ..Record::default() }
+    }
+
+    /// The inverse of [`Record::of_mixed`].
+    pub(super) fn mixed_endpoint(&self) -> Option<EndpointKey> {
+        if self.mixed { self.endpoint.parse().ok() } else { None }
     }
 
     pub(super) fn set_error(&mut self, errors: &BTreeMap<PublicPort, String>) {

@@ -2,6 +2,7 @@
 
 mod binder;
 mod claim;
+mod claimants;
 mod replicate;
 mod request;
 mod saved;

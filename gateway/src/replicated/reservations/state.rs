@@ -10,8 +10,9 @@ use piko_wire::{EndpointKey, NodeId, TenantId};
 use tokio::time::Instant;
 
 use super::claim::{Claim, Record};
+use super::claimants::Claimants;
 use super::table::ReservationTable;
-use crate::names::{FormerOwners, Resource};
+use crate::names::{FormerOwners, NodeClaims, Resource};
 
 /// Maximum claims of one node's agents, including reservations. Every node stores them.
 pub(super) const MAX_CLAIMS: usize = 10_000;
@@ -24,6 +25,7 @@ pub(super) struct State {
     /// The table as requests see it. Each configuration has its own, so that the two change together.
     pub(super) live: Arc<ArcSwap<ReservationTable>>,
     pub(super) local: BTreeMap<(EndpointKey, Resource), Local>,
+    pub(super) claimants: Claimants,
     /// Identifies the contents of `local`. Random, so that it also differs after a restart; 0 before the first claim.
     pub(super) version: u64,
     pub(super) remote: HashMap<NodeId, Remote>,
@@ -53,6 +55,7 @@ pub(super) struct Local {
 pub(super) struct Remote {
     pub(super) version: u64,
     pub(super) claims: Vec<Claim>,
+    pub(super) by_endpoint: Arc<NodeClaims>,
     /// When the node left the cluster.
     pub(super) left: Option<Instant>,
     /// What its recent reloads have removed, which a node that has started since cannot know.
@@ -88,7 +91,10 @@ impl State {
         };
         let saved: Vec<_> = remote(true).map(|claim| Claim { since: now + 1, ..claim.clone() }).collect();
         let claims = self.local.values().map(|local| &local.claim).chain(remote(false)).chain(&saved);
-        self.configured.resolve(claims.collect(), former.collect())
+        let mut table = self.configured.resolve(claims.collect(), former.collect());
+        let by_node = self.remote.iter().map(|(node, remote)| (node.clone(), remote.by_endpoint.clone()));
+        table.remote = Arc::new(by_node.collect());
+        table
     }
 
     /// Removes the reservations that `is_gone` selects by tenant and age, and returns whether there were any.

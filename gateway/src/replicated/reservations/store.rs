@@ -15,11 +15,12 @@ use tracing::warn;
 
 use super::binder::{PortBinder, PortErrors};
 use super::claim::{Claim, Record, ReservationState};
+use super::claimants;
 use super::request::{Permissions, Refusal, ReservationRequest};
 use super::state::{Local, MAX_CLAIMS, Remote, State};
 use super::table::ReservationTable;
 use crate::config::ProxyConfig;
-use crate::names::{PublicPort, Resource};
+use crate::names::{ClaimSet, PublicPort, Resource};
 use crate::runtime::clock::unix_millis;
 
 /// How long a claim outlives its listener or its node, so that an agent gets it back after a reconnect or a restart.
@@ -225,6 +226,7 @@ impl Reservations {
         if let Some(table) = updated {
             self.publish(&state, table);
         }
+        state.claimants.add(endpoint, resources.iter().chain(&configured));
         self.announce(&mut state);
         Ok(Lease { claims: self.clone(), endpoint: endpoint.clone(), resources, configured, port })
     }
@@ -247,7 +249,12 @@ impl Reservations {
         let state = self.state.lock();
         let claims = state.local.values().map(|local| local.claim.export());
         let records = claims.chain(state.removed_records().map(|(record, _)| record));
-        (known != Some(state.version)).then(|| (state.version, records.collect()))
+        if known == Some(state.version) {
+            return None;
+        }
+        let held = state.local.values().map(|local| (&local.claim, local.listeners));
+        let mixed = state.claimants.mixed_endpoints(held).into_iter().map(Record::of_mixed);
+        Some((state.version, records.chain(mixed.take(MAX_CLAIMS)).collect()))
     }
 
     /// The version of a node's claims that this node has.
@@ -258,9 +265,11 @@ impl Reservations {
     /// Replaces a node's claims. They take effect with [`Reservations::refresh`].
     pub(crate) fn import(&self, node: NodeId, version: u64, mut records: Vec<Record>) {
         let former = records.iter_mut().filter_map(|record| record.former.take()).take(MAX_CLAIMS).collect();
-        let claims = records.into_iter().take(MAX_CLAIMS).filter_map(Record::parse).collect();
+        let mixed = Vec::from_iter(records.iter().filter_map(Record::mixed_endpoint).take(MAX_CLAIMS));
+        let claims = Vec::from_iter(records.into_iter().take(MAX_CLAIMS).filter_map(Record::parse));
+        let by_endpoint = Arc::new(claimants::by_endpoint(&claims, mixed));
         let mut state = self.state.lock();
-        state.remote.insert(node, Remote { version, claims, former, ..Remote::default() });
+        state.remote.insert(node, Remote { version, claims, by_endpoint, former, ..Remote::default() });
         state.stale = true;
         self.unsaved.notify_one();
     }
@@ -379,6 +388,11 @@ fn is_withdrawn(revocations: &RevocationList, tenant: &Option<TenantId>, made: u
 }
 
 impl Lease {
+    /// Everything that its listener has asked for.
+    pub(crate) fn claims(&self) -> ClaimSet {
+        self.resources.iter().chain(&self.configured).cloned().collect()
+    }
+
     /// Whether the endpoint still has everything that `request` was granted.
     pub(crate) fn check(&self, request: &ReservationRequest) -> Result<(), Refusal> {
         let (table, endpoint) = (self.claims.table(), &self.endpoint);
@@ -398,6 +412,7 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let mut state = self.claims.state.lock();
+        state.claimants.remove(&self.endpoint, self.resources.iter().chain(&self.configured));
         for resource in self.resources.drain(..) {
             let Some(local) = state.local.get_mut(&(self.endpoint.clone(), resource)) else { continue };
             local.listeners -= 1;

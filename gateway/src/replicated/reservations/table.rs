@@ -9,7 +9,7 @@ use piko_wire::{EndpointKey, TenantId};
 
 use super::claim::{Claim, Record, ReservationState};
 use crate::config::{ProxyConfig, TlsMode, normal_domain, parse_host};
-use crate::names::{Conflict, FormerOwners, Name, Owner, Owners, PublicPort, Resource, Source};
+use crate::names::{ClaimedName, Conflict, FormerOwners, Name, Owner, Owners, PublicPort, RemoteClaims, Resource, Source};
 
 /// The settings that constrain agents' claims.
 #[derive(Debug, Clone, Default)]
@@ -31,6 +31,7 @@ pub(crate) struct ReservationTable {
     /// The entries that come from agents. All others are configured.
     agents: HashMap<Resource, Claim>,
     has_tls_hosts: bool,
+    pub(crate) remote: Arc<RemoteClaims>,
 }
 
 impl Deref for ReservationTable {
@@ -158,6 +159,27 @@ impl ReservationTable {
     pub(crate) fn tls_endpoint(&self, name: &str) -> Option<(&EndpointKey, TlsMode)> {
         let claim = self.host(name).filter(|claim| !claim.is_reserved)?;
         Some((&claim.endpoint, claim.tls?))
+    }
+
+    /// The agent's claim that a host selects, and the endpoint that holds it.
+    pub(crate) fn claimed_host(&self, host: &str) -> Option<(EndpointKey, ClaimedName)> {
+        if self.agents.is_empty() {
+            return None;
+        }
+        let (owner, best, mut matches) = self.matches(host)?;
+        if owner.source != Source::Agent {
+            return None;
+        }
+        if !matches.is_empty() {
+            matches.insert(0, best.clone());
+        }
+        Some((owner.endpoint.clone(), ClaimedName { matches, ..ClaimedName::new(best, self.remote.clone()) }))
+    }
+
+    /// The agent's claim to a public port, and the endpoint that holds it.
+    pub(crate) fn claimed_port(&self, port: PublicPort) -> Option<(EndpointKey, ClaimedName)> {
+        let claim = self.claim(&Resource::Port(port))?;
+        Some((claim.endpoint.clone(), ClaimedName::new(claim.resource.clone(), self.remote.clone())))
     }
 
     /// Whether the port is kept for a listener that has disconnected.

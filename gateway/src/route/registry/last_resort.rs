@@ -11,6 +11,7 @@ impl Registration {
         let options = ListenerOptions {
             priority: LAST_RESORT,
             policy: old.policy.clone(),
+            claims: old.claims.clone(),
             ..ListenerOptions::default()
         };
         let upstream = Upstream::new(old.target.clone(), old.route.clone(), options);

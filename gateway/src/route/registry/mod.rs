@@ -23,7 +23,8 @@ use tracing::{info, warn};
 use super::outlier;
 use super::outlier::{Fault, HealthState, Outcome, OutlierConfig};
 use super::recent::Recent;
-use crate::cluster::{Listing, MAX_AGENTS, Table};
+use super::roster::{RosterEntry, summarize};
+use crate::cluster::{Listing, Table};
 use crate::route::target::Target;
 pub(crate) use crate::route::upstream::ListenerOptions;
 use crate::route::upstream::{Upstream, UpstreamStatus};
@@ -285,27 +286,14 @@ fn is_counted(all: &[Arc<Upstream>]) -> bool {
 
 /// The summary of an endpoint's upstreams that is advertised to other nodes.
 pub(super) fn listed(all: &[Arc<Upstream>]) -> Listing {
-    let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-    let ejected = all.iter().filter(|upstream| upstream.status() == UpstreamStatus::Ejected).count();
-    let remaining = || all.iter().filter(|upstream| upstream.status() != UpstreamStatus::Ejected);
-    let lowest = remaining().map(|upstream| upstream.priority).min();
-    let priority = lowest.or_else(|| all.iter().map(|upstream| upstream.priority).min()).unwrap_or_default();
-    let agents = agents(remaining().filter(|upstream| upstream.priority == priority));
+    let entry = |upstream: &Arc<Upstream>| RosterEntry {
+        key: upstream.target.kind().agent_key().unwrap_or_default(),
+        priority: upstream.priority,
+        is_healthy: upstream.status() != UpstreamStatus::Ejected,
+    };
     let duplicates = all.iter().filter(|upstream| upstream.is_duplicate).count();
     let duplicates = u16::try_from(duplicates).unwrap_or(u16::MAX);
-    Listing { upstreams: count(all.len()), out: count(ejected), agents, priority, duplicates }
-}
-
-/// The distinct agent keys of these upstreams, or all zeros if there are too many to list.
-fn agents<'u>(upstreams: impl Iterator<Item = &'u Arc<Upstream>>) -> [u32; MAX_AGENTS] {
-    let mut keys: Vec<_> = upstreams.filter_map(|upstream| upstream.target.kind().agent_key()).collect();
-    keys.sort_unstable();
-    keys.dedup();
-    let mut listed = [0; MAX_AGENTS];
-    if keys.len() <= MAX_AGENTS {
-        listed[..keys.len()].copy_from_slice(&keys);
-    }
-    listed
+    Listing { duplicates, ..summarize(&Vec::from_iter(all.iter().map(entry))) }
 }
 
 impl Registration {

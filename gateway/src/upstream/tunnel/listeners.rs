@@ -245,7 +245,7 @@ impl<'a> Listeners<'a> {
     }
 
     fn listen(&mut self, id: u64, accepted: Accepted) -> Result<Message, Refusal> {
-        let Accepted { route, request, options, policy, plugin_allowed } = accepted;
+        let Accepted { route, request, mut options, policy, plugin_allowed } = accepted;
         let (endpoint, protocol, policy, priority) =
             (route.endpoint.clone(), route.protocol, policy.as_deref(), options.priority);
         let lease = self.claim(&endpoint, &request, plugin_allowed).inspect_err(|_| {
@@ -259,6 +259,7 @@ impl<'a> Listeners<'a> {
             self.details = (self.reads_details && details.needs_endpoint.is_some()).then_some(details);
         })?;
         let (hosts, port) = (request.hosts.clone(), lease.as_ref().and_then(|lease| lease.port));
+        options.claims = lease.as_ref().map(|lease| Arc::new(lease.claims()));
         if lease.is_some() || request.udp {
             self.claimed.insert(id, Claimed { request, lease, plugin_allowed });
         }
