@@ -1,5 +1,7 @@
 //! The public URL of an endpoint, as reported by the node (`proxy.public_url`).
 
+use piko_units::text::is_control;
+
 use crate::config::ServerUrl;
 
 /// Maximum URL length in bytes: room for a 253-byte host name plus scheme, port and path.
@@ -44,7 +46,7 @@ impl Public {
 
 /// Makes a node's text safe for a terminal.
 pub(crate) fn printable(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(MAX_URL).collect()
+    text.chars().filter(|c| !is_control(*c)).take(MAX_URL).collect()
 }
 
 #[cfg(test)]

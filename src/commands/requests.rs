@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use piko_units::text::escape_bidi;
 use serde::Serialize;
 use serde_json::Value;
 use url::form_urlencoded::Serializer;
@@ -285,8 +286,9 @@ fn message(message: &Value) -> String {
     text
 }
 
-/// Replaces terminal control characters in untrusted text.
+/// Replaces terminal control characters in untrusted text, and escapes the bidirectional ones.
 fn sanitize(text: &str) -> String {
+    let text = escape_bidi(text);
     text.chars().map(|c| if c.is_control() && !matches!(c, '\n' | '\t') { '·' } else { c }).collect()
 }
 
@@ -320,5 +322,13 @@ mod tests {
         }
         let differs = json!({ "what": "request body .a\u{1b}", "a": "one\ntwo\u{7}", "b": null });
         assert_eq!(difference(&differs), "request body .a·\n- one\n- two·\n");
+    }
+
+    #[test]
+    fn bidirectional_controls_are_escaped() {
+        let entry = json!({ "path": "/a\u{202e}b", "request": { "headers": [["x-a", "c\u{2067}d"]] } });
+        let shown = details(&entry);
+        assert!(!shown.contains(['\u{202e}', '\u{2067}']), "{shown:?}");
+        assert!(shown.contains(r"/a\u202eb") && shown.contains(r"x-a: c\u2067d"), "{shown:?}");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Debug};
 
+use piko_units::text::is_control;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
@@ -53,7 +54,7 @@ impl Visit for Fields<'_, '_> {
 /// Writes one pair. Paths and headers are untrusted, so anything that could end the value or the line, or control a
 /// terminal, is quoted and escaped.
 fn pair(to: &mut impl fmt::Write, key: &str, value: &str) -> fmt::Result {
-    let plain = |char: char| !char.is_control() && !matches!(char, ' ' | '"' | '=' | '\\');
+    let plain = |char: char| !is_control(char) && !matches!(char, ' ' | '"' | '=' | '\\');
     if !value.is_empty() && value.chars().all(plain) {
         return write!(to, " {key}={value}");
     }
@@ -81,6 +82,7 @@ mod tests {
             ("plain/42", r#" k=plain/42"#),
             ("", r#" k="""#),
             ("two words", r#" k="two words""#),
+            ("/a\u{202e}b", r#" k="/a\u202eb""#),
             ("a=b", r#" k="a=b""#),
             ("say \"no\"\\", r#" k="say \"no\"\\""#),
             ("a\nlevel\t\u{1b}[2J", r#" k="a\nlevel\t\u001b[2J""#),

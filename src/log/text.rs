@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Debug, Write};
 
+use piko_units::text::is_control;
 use tracing::field::Field;
 use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::FormatFields;
@@ -38,7 +39,7 @@ pub(super) fn put(to: &mut impl Write, char: char) -> fmt::Result {
         '\n' => to.write_str("\\n"),
         '\r' => to.write_str("\\r"),
         '\t' => to.write_str("\\t"),
-        char if char.is_control() => write!(to, "\\u{:04x}", u32::from(char)),
+        char if is_control(char) => write!(to, "\\u{:04x}", u32::from(char)),
         char => to.write_char(char),
     }
 }
@@ -74,10 +75,10 @@ mod tests {
             tracing_subscriber::fmt::layer().with_writer(move || to.clone()).fmt_fields(super::fields());
         let log =
             tracing_subscriber::registry().with(layer.without_time().with_target(false).with_ansi(false));
-        let evil = "a\n WARN forged\u{1b}[2J";
+        let evil = "a\n WARN forged\u{1b}[2J\u{202e}";
         tracing::subscriber::with_default(log, || tracing::info!(code = 1, path = %evil, "{evil}"));
         let line = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
-        let evil = "a\\n WARN forged\\u001b[2J";
+        let evil = "a\\n WARN forged\\u001b[2J\\u202e";
         assert_eq!(line, format!(" INFO {evil} code=1 path={evil}\n"));
     }
 }

@@ -89,11 +89,8 @@ fn host_selects_endpoint(host: &str, endpoint: &str) -> bool {
 /// The bytes as text, if they are safe to paste. A terminal acts on control characters even inside quotes (Ctrl-C ends the
 /// quote, Tab completes), and bidirectional controls make a command read differently from what it does.
 fn printable(bytes: &[u8]) -> Option<&str> {
-    let is_control = |c: char| {
-        c.is_control() && c != '\n'
-            || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    str::from_utf8(bytes).ok().filter(|text| !text.contains(is_control))
+    let is_unsafe = |c: char| c != '\n' && piko_units::text::is_control(c);
+    str::from_utf8(bytes).ok().filter(|text| !text.contains(is_unsafe))
 }
 
 /// One shell word, in printable characters, that expands to exactly these bytes.

@@ -11,6 +11,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use piko_tunnel::handshake::INSPECT_PATH;
 use piko_tunnel::stream::send::send_response;
+use piko_units::text::escape_json;
 use piko_wire::headers;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -139,8 +140,9 @@ pub(crate) fn error_response((status, message): (StatusCode, String)) -> Respons
     response
 }
 
+/// A JSON response, which is safe to print on a terminal whatever a client has sent.
 pub(crate) fn json(value: &Value) -> Response<Full<Bytes>> {
-    typed_response(format!("{value}\n"), "application/json")
+    typed_response(format!("{}\n", escape_json(&value.to_string())), "application/json")
 }
 
 pub(crate) fn typed_response(body: impl Into<Bytes>, kind: &'static str) -> Response<Full<Bytes>> {

@@ -1,16 +1,14 @@
 //! File contents in messages: escaped, and without passwords.
 
 use piko_units::Secret;
+use piko_units::text::is_control;
 
 /// Escapes control characters and invisible ones, so that text from a file stays on one line of a terminal.
 pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        let is_invisible = matches!(
-            c,
-            '\u{A0}' | '\u{200B}'..='\u{200F}' | '\u{2028}'..='\u{202F}' | '\u{2066}'..='\u{2069}' | '\u{FEFF}'
-        );
-        if c.is_control() || is_invisible {
+        let is_invisible = matches!(c, '\u{A0}' | '\u{200B}'..='\u{200D}' | '\u{202F}' | '\u{FEFF}');
+        if is_control(c) || is_invisible {
             escaped.extend(c.escape_default());
         } else {
             escaped.push(c);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use piko_units::text::is_bidi_formatting;
 use serde::{Deserialize, Serialize};
 
 /// In the request: JSON in Base64, since names and labels need not be ASCII.
@@ -70,12 +71,10 @@ pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
     })
 }
 
-/// Bidirectional overrides could make one agent's row read as another's.
+/// Bidirectional overrides could make one agent's row read as another's. The directional marks are allowed, because
+/// names in right-to-left scripts have them.
 fn check_printable(text: &str) -> Result<(), String> {
-    match text
-        .chars()
-        .find(|c| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
-    {
+    match text.chars().find(|c| c.is_control() || is_bidi_formatting(*c)) {
         Some(c) => Err(format!("has the control character {}; remove it", c.escape_unicode())),
         None => Ok(()),
     }

@@ -1,5 +1,5 @@
-//! Configuration value types, and [`Backoff`]. Loading from files lives in `piko-config`, so a program that embeds an
-//! agent can build a configuration without it.
+//! Configuration value types, [`Backoff`], and the escaping of untrusted [`text`]. Loading from files lives in
+//! `piko-config`, so a program that embeds an agent can build a configuration without it.
 
 mod backoff;
 mod duration;
@@ -8,6 +8,7 @@ pub mod file;
 pub mod fuzz;
 mod name;
 mod spec;
+pub mod text;
 mod types;
 
 pub use backoff::Backoff;

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use piko_units::text::escape_bidi;
 use serde::Serialize;
 
 /// The outcome of a check.
@@ -89,7 +90,7 @@ impl Report {
 
 /// Replaces control characters, since some text comes from a remote server.
 fn sanitize(text: &str) -> String {
-    text.chars().map(|char| if char.is_control() { ' ' } else { char }).collect()
+    escape_bidi(text).chars().map(|char| if char.is_control() { ' ' } else { char }).collect()
 }
 
 #[cfg(test)]
@@ -100,14 +101,14 @@ mod tests {
     fn warnings_are_not_problems_and_hints_follow() {
         let mut report = Report::default();
         report.good("dns", "it has an address".to_owned());
-        report.warn("clock", "late\x1b[2J".to_owned(), "set it");
+        report.warn("clock", "late\x1b[2J\u{202e}".to_owned(), "set it");
         assert!(report.is_healthy());
         report.problem("tcp", "refused".to_owned(), "");
         assert!(!report.is_healthy());
         let output = report.render();
         assert_eq!(
             output,
-            "ok       dns: it has an address\nWARNING  clock: late [2J\n         hint: set it\n\
+            "ok       dns: it has an address\nWARNING  clock: late [2J\\u202e\n         hint: set it\n\
              PROBLEM  tcp: refused\n1 problem, 1 warning\n"
         );
     }

@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal as _;
 
+use piko_units::text::escape_bidi;
 use serde_json::Value;
 
 use crate::color;
@@ -140,9 +141,9 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// Replaces control characters, so that text from agents cannot inject terminal escape sequences.
+/// Replaces control characters, so that text from agents cannot inject terminal escape sequences or reverse a row.
 fn sanitize(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{FFFD}' } else { c }).collect()
+    escape_bidi(text).chars().map(|c| if c.is_control() { '\u{FFFD}' } else { c }).collect()
 }
 
 #[cfg(test)]
@@ -191,5 +192,11 @@ mod tests {
         let nodes = json!([{ "id": "n", "status": "unreachable", "x": 1 }]);
         let colored = table(&nodes, Look { width: None, colours: true });
         assert!(colored.contains("\x1b[31munreachable\x1b[0m  1"), "{colored:?}");
+    }
+
+    #[test]
+    fn bidirectional_controls_are_escaped() {
+        let drawn = table(&json!([{ "subject": "a\u{202e}b", "x": 1 }]), plain(80));
+        assert_eq!(drawn, "SUBJECT   X\na\\u202eb  1\n");
     }
 }

@@ -268,3 +268,15 @@ async fn tunnel_logs_one_line_for_all_its_endpoints() {
     assert_eq!(line["agent.version"], env!("CARGO_PKG_VERSION"));
     assert!(!node.program.log().contains("\"e9\""), "{}", node.program.log());
 }
+
+/// U+202E would show the rest of the line from right to left.
+#[tokio::test]
+async fn a_path_cannot_reverse_a_line_in_any_format() {
+    for format in ["text", "logfmt", "json"] {
+        let node = Node::start(piko(), &[], &[&format!("--log.format={format}")]);
+        node.ready().await;
+        get(node.proxy, "/reversed\u{202e}gnp.exe", &[ENDPOINT]).await.unwrap();
+        let logged = node.program.line_with("/reversed").await;
+        assert!(logged.contains("202e") && !logged.contains('\u{202e}'), "{format}: {logged:?}");
+    }
+}

@@ -2,19 +2,24 @@
 
 export const $ = (id) => document.getElementById(id);
 
-/** An element: `el("td", {class: "a"}, "text", child)`. */
+/** Escapes the bidirectional controls, which would reverse the text after them. The logs write them in the same form. */
+export const escapeBidi = (text) => text.replace(/\p{Bidi_Control}/gu, (char) => `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
+/** An element: `el("td", {class: "a"}, "text", child)`. Its texts pass through `escapeBidi`. */
 export function el(name, attributes = {}, ...children) {
   const made = document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {
     if (key.startsWith("on")) made.addEventListener(key.slice(2), value);
     else made.setAttribute(key, value);
   }
-  made.append(...children.filter((child) => child !== null));
+  for (const child of children) {
+    if (child !== null) made.append(typeof child === "string" ? escapeBidi(child) : child);
+  }
   return made;
 }
 
 export function say(words) {
-  $("toast").textContent = words;
+  $("toast").textContent = escapeBidi(words);
   clearTimeout(say.timer);
   say.timer = setTimeout(() => { $("toast").textContent = ""; }, 4000);
 }
