@@ -122,6 +122,11 @@ impl Registry {
         entries.by_id.get(entries.ids.get(endpoint)?).cloned()
     }
 
+    /// The listeners, in the order in which they were added.
+    pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
+        self.0.borrow().by_id.values().cloned().collect()
+    }
+
     /// Returns a follower that knows no listener yet.
     pub(crate) fn follow(&self) -> Follower {
         let mut entries = self.0.subscribe();

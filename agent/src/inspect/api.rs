@@ -3,6 +3,7 @@
 //! | Route | Purpose |
 //! |---|---|
 //! | `GET /`, `/inspect.js`, `/message.js`, `/inspect.css`, `/base.js`, `/base.css` | the page |
+//! | `GET /api/endpoints` | the listeners and their public URLs |
 //! | `GET /api/requests?FILTER` | list exchanges, newest first |
 //! | `GET /api/requests/ID` | one exchange in full |
 //! | `GET /api/requests/ID/request`, `…/response` | the raw body, with its encoding if the client accepts it |
@@ -23,7 +24,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use piko_telemetry::page;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::exchange::{CapturedExchange, Recording};
@@ -34,7 +35,8 @@ use super::ring::Ring;
 use super::{guard, view};
 use crate::local_server;
 use crate::local_server::LocalServer;
-use crate::registry::Registry;
+use crate::registry::{Entry, Registry};
+use crate::service::Target;
 use crate::threads::Threads;
 
 /// The page is static. Its script fetches the data and the token.
@@ -117,6 +119,10 @@ impl ApiState {
             (&Method::GET, ["base.js"]) => Ok(typed_response(page::SCRIPT, "text/javascript; charset=utf-8")),
             (&Method::GET, ["base.css"]) => Ok(typed_response(page::STYLE, "text/css; charset=utf-8")),
             (&Method::GET, ["api", "token"]) => Ok(json(&json!({ "token": self.token }))),
+            (&Method::GET, ["api", "endpoints"]) => {
+                let endpoints: Vec<_> = self.registry.all().iter().map(|entry| endpoint(entry)).collect();
+                Ok(json(&json!({ "endpoints": endpoints })))
+            }
             (&Method::DELETE, ["api", "requests"]) => {
                 self.ring.clear();
                 Ok(json(&query::state(&self.ring)))
@@ -145,6 +151,26 @@ impl ApiState {
         // Run on the thread where tunnels start, to reuse its pooled connections.
         self.replays.begin(&self.ring, service, (exchange, edit), self.threads.first())
     }
+}
+
+/// A listener, and where clients reach it according to the last report of a node.
+fn endpoint(entry: &Entry) -> Value {
+    let service = entry.service.current();
+    let public = entry.status.borrow().public.clone();
+    let mut url = public.url;
+    if matches!(service.target, Target::HttpPorts(_)) {
+        // Clients of such a listener name the service's port in the host.
+        url = url.map(|url| url.replacen("://", "://PORT--", 1));
+    }
+    json!({
+        "endpoint": service.endpoint.as_str(),
+        "service": service.addr,
+        "url": url,
+        "address": public.address,
+        "hosts": public.hosts,
+        "no_url": public.no_url,
+        "refused": public.refused,
+    })
 }
 
 async fn edit(body: Incoming) -> Result<Edit, (StatusCode, String)> {

@@ -388,3 +388,36 @@ async fn follow_reports_slow_requests_and_exits_on_closed_stdout() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn endpoints_have_no_url_until_a_node_reports_one() {
+    let upstream = piko_test_support::free_addr();
+    let flags = ["--inspect.bind-addr=127.0.0.1:0", "--log.format=text"];
+    let agent = agent(piko(), upstream, "web/localhost:1", &flags);
+    let at = inspector(&agent).await;
+    let first_endpoint = || async {
+        let response = get(at, "/api/endpoints", &[]).await.unwrap();
+        serde_json::from_slice::<Value>(&response.body).unwrap()["endpoints"][0].clone()
+    };
+    let before = first_endpoint().await;
+    assert_eq!(before["endpoint"], "web", "{before}");
+    assert!(before["service"].as_str().unwrap().contains("localhost:1"), "{before}");
+    assert!(before["url"].is_null() && before["address"].is_null(), "{before}");
+
+    let bind_addr = format!("--upstream.bind-addr={upstream}");
+    let _node = Node::start(piko(), &[], &[&bind_addr, "--proxy.public-url=https://*.example.com"]);
+    eventually("the URL that the node reports", || async {
+        (first_endpoint().await["url"] == "https://web.example.com").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_api_escapes_bidirectional_controls_and_keeps_their_value() {
+    let fixture = Fixture::start(&[]).await;
+    fixture.visit("GET", "/reversed", &[("x-note", "a\u{202e}b")], b"").await;
+    let one = fixture.ended("path=reversed").await;
+    assert_eq!(value(&one["request"], "x-note"), Some("a\u{202e}b"));
+    let text = get(fixture.at, &format!("/api/requests/{}", one["id"]), &[]).await.unwrap().text();
+    assert!(text.contains(r"a\u202eb") && !text.contains('\u{202e}'), "{text:?}");
+}

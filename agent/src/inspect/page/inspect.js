@@ -10,6 +10,10 @@ const BUCKETS = [1, 3, 10, 30, 100, 300, 1000, 3000, 10000, Infinity];
 const ALL = 1_000_000;
 // Fetch timeout in milliseconds. The agent responds to a long poll within 25 s.
 const TIMEOUT_MS = 40_000;
+// How often the endpoints are fetched, in milliseconds. The long poll reports only requests.
+const ENDPOINTS_INTERVAL_MS = 3000;
+// Endpoints beyond this number are folded.
+const FIRST_ENDPOINTS = 3;
 
 let token = "";
 // The token of the agent run that the listed requests belong to. Each run has a new token and restarts IDs at 1.
@@ -25,6 +29,8 @@ let selected = null;
 let drawn = "";
 // The request to compare with the next one selected.
 let marked = null;
+// The JSON that the list of endpoints shows.
+let drawnEndpoints = "";
 
 const fetchUncached = (path, options) => fetch(path, { ...options, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
 
@@ -68,6 +74,40 @@ async function refresh(wait) {
   drawList();
   drawHistogram();
   if (selected !== null) await show(selected, wait);
+}
+
+/** Fetches the endpoints, and renders them if they have changed. */
+async function refreshEndpoints() {
+  const text = await (await fetchOk("/api/endpoints")).text();
+  if (text === drawnEndpoints) return;
+  drawnEndpoints = text;
+  const rows = JSON.parse(text).endpoints.map(endpointRow);
+  const parts = [el("ul", {}, ...rows.slice(0, FIRST_ENDPOINTS))];
+  if (rows.length > FIRST_ENDPOINTS) {
+    const rest = rows.slice(FIRST_ENDPOINTS);
+    const folded = el("details", {}, el("summary", {}, `${rest.length} more`), el("ul", { tabindex: 0 }, ...rest));
+    folded.open = Boolean($("endpoints").querySelector("details")?.open);
+    parts.push(folded);
+  }
+  $("endpoints").replaceChildren(...parts);
+  $("endpoints").hidden = rows.length === 0;
+}
+
+function endpointRow(one) {
+  return el("li", {}, publicLocation(one), el("span", { class: "service" }, `→ ${one.service}`));
+}
+
+/** Where clients reach an endpoint, or why they cannot. */
+function publicLocation(one) {
+  if (one.refused) return el("span", { class: "error" }, `${one.endpoint} (refused: ${one.refused})`);
+  if (one.url) {
+    // A URL with a placeholder leads nowhere.
+    if (/:\/\/PORT--|\*/.test(one.url)) return one.url;
+    return el("a", { href: one.url, target: "_blank", rel: "noreferrer" }, one.url);
+  }
+  const address = one.address ?? one.hosts.join(", ");
+  if (address) return `${one.endpoint} at ${address}`;
+  return `${one.endpoint} (no public URL${one.no_url ? `: ${one.no_url}` : ""})`;
 }
 
 const failed = (one) => one.error || (one.grpc_status ?? "0") !== "0";
@@ -308,7 +348,7 @@ async function poll() {
         // After a restart the selected ID refers to a different request, which `r` would replay.
         if (agent && agent !== newToken) resetView();
         token = agent = newToken;
-        await refresh();
+        await Promise.all([refreshEndpoints(), refresh()]);
         // Restore the selection from a link or a reload.
         if (selected === null && /^#\d+$/.test(location.hash)) select(Number(location.hash.slice(1)));
       }
@@ -324,4 +364,15 @@ async function poll() {
     }
   }
 }
+/** A node may report a URL at any time, such as when the agent connects. */
+async function pollEndpoints() {
+  for (;;) {
+    await new Promise((done) => setTimeout(done, ENDPOINTS_INTERVAL_MS));
+    await whenVisible();
+    // If the agent does not respond, `poll` reports it.
+    if (token) await refreshEndpoints().catch(() => {});
+  }
+}
+
 poll();
+pollEndpoints();

@@ -5,7 +5,12 @@ import { el } from "/base.js";
 // Maximum body bytes to render. More would slow the page down.
 const MAX_RENDERED_BYTES = 512 * 1024;
 
+// The request headers that Piko adds, or completes for a load balancer.
+const PROXY_HEADER = /^(x-forwarded-.*|x-piko-.*|forwarded|x-real-ip|x-request-id)$/;
+
 let imageUrl = null;
+// Whether the proxy headers are unfolded. The choice outlasts the selected request.
+let areProxyHeadersOpen = false;
 
 /** Frees the most recently displayed image. */
 export function releaseImage() {
@@ -32,12 +37,23 @@ export async function side(one, name, load) {
   const title = name === "request" ? "Request" : "Response";
   const missing = message.incomplete ? ", incomplete" : message.cut ? `, truncated to ${bytes(message.kept)}` : "";
   const size = message.size === 0 ? (message.cut ? "body not read" : "no body") : bytes(message.size) + missing;
-  const shown = [
-    el("h3", {}, `${title} (${size})`),
-    pairs(rows),
-  ];
+  const shown = [el("h3", {}, `${title} (${size})`)];
+  if (name === "request") shown.push(...requestHeaders(rows));
+  else shown.push(pairs(rows));
   if (message.kept > 0) shown.push(...await body(one, name, load));
   return shown;
+}
+
+/** Renders the client's headers, and folds those of the proxy, which would outnumber them. */
+function requestHeaders(rows) {
+  const added = rows.filter(([name]) => PROXY_HEADER.test(name));
+  const own = pairs(rows.filter(([name]) => !PROXY_HEADER.test(name)));
+  if (added.length === 0) return [own];
+  const title = `${added.length} proxy ${added.length === 1 ? "header" : "headers"}`;
+  const folded = el("details", {}, el("summary", {}, title), pairs(added));
+  folded.open = areProxyHeadersOpen;
+  folded.addEventListener("toggle", () => { areProxyHeadersOpen = folded.open; });
+  return [own, folded];
 }
 
 async function body(one, name, load) {
