@@ -13,7 +13,9 @@ use super::access::joining::{self, Diagnostic};
 use super::control::{commands, config_api, revocations};
 use super::events::{self, event_stream};
 use super::message::query::value;
-use super::message::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
+use super::message::response::{
+    AdminResponse, BoxedResponse, boxed, error, json, name_node, status, with_type,
+};
 use super::overview::{self, endpoint, stats};
 use super::page;
 use super::remote::{forward, requests};
@@ -37,19 +39,32 @@ pub(super) async fn handle(
     if let Some(response) = early_response(&request, state, probes_only).await {
         return boxed(response);
     }
+    // A probe may come without a token, so it does not learn the node's ID.
+    let is_probe = PROBES.contains(&request.uri().path());
+    let mut response = route(request, state, stop).await;
+    if !is_probe {
+        name_node(&mut response, &state.table.local_id());
+    }
+    response
+}
+
+/// Handles an authorized request.
+async fn route(request: Request<Incoming>, state: &Arc<State>, stop: &CancellationToken) -> BoxedResponse {
     if let Some(resource) = config_api::Resource::of(request.uri().path()) {
         return boxed(config_api::handle(resource, request, state).await);
     }
     let request = &request;
+    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     // Every node serves these routes for the whole cluster, so they ignore `?forward=`.
     match (request.method(), request.uri().path()) {
         (&Method::GET, event_stream::PATH) => event_stream::open(request, state, stop).await,
         (&Method::GET, "/status/events") => boxed(events::list(request.uri().query(), state).await),
         (&Method::GET, "/status/overview") => {
-            let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
             boxed(json(&overview::collect(state, request.uri().query(), host).await))
         }
-        (&Method::GET, "/status/endpoint") => boxed(endpoint::handle(state, request.uri().query()).await),
+        (&Method::GET, "/status/endpoint") => {
+            boxed(endpoint::handle(state, request.uri().query(), host).await)
+        }
         _ => boxed(dispatch(request, state).await),
     }
 }

@@ -43,3 +43,20 @@ async fn an_endpoint_is_reported_across_the_cluster() {
         assert!(response.header("content-type").starts_with("text/javascript"), "{script}");
     }
 }
+
+#[tokio::test]
+async fn an_endpoint_has_its_url_its_protection_and_the_names_of_its_agents() {
+    let nodes = cluster(piko(), 1, &["--proxy.public-url=https://*.example.com"]).await;
+    let _agent = agent(piko(), nodes[0].upstream, "shop/localhost:1", &["--connect.name=till"]);
+    let view = eventually("the agent is listed", || async {
+        let view = nodes[0].status("/status/endpoint?name=shop").await;
+        (view["upstreams"] == 1 && view["agents"][0].is_object()).then_some(view)
+    })
+    .await;
+    assert_eq!(view["url"], "https://shop.example.com", "{view}");
+    assert_eq!(view["protection"], "open", "{view}");
+    assert_eq!(view["agents"][0]["name"], "till", "{view}");
+
+    let unknown = nodes[0].status("/status/endpoint?name=nobody").await;
+    assert!(unknown["url"].is_null() && unknown["protection"].is_null(), "{unknown}");
+}

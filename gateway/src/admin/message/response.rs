@@ -6,7 +6,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
-use piko_wire::headers;
+use piko_tunnel::handshake::NODE_ID;
+use piko_wire::{NodeId, headers};
 use serde::Serialize;
 
 pub(crate) type AdminResponse = Response<Full<Bytes>>;
@@ -38,6 +39,13 @@ pub(crate) fn with_type(status: StatusCode, kind: &'static str, body: Bytes) -> 
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response
+}
+
+/// Names the node whose state a response shows, unless the response already names one.
+pub(crate) fn name_node<B>(response: &mut Response<B>, node: &NodeId) {
+    if let Ok(id) = HeaderValue::from_str(node.as_str()) {
+        response.headers_mut().entry(NODE_ID).or_insert(id);
+    }
 }
 
 /// An error response. The stable `code` is in both the body and `x-piko-error`.

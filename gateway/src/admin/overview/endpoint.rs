@@ -1,4 +1,4 @@
-//! One endpoint across the cluster (`GET /status/endpoint?name=NAME`): its policy, agents and request rates.
+//! One endpoint across the cluster (`GET /status/endpoint?name=NAME`): its URL, policy, agents and request rates.
 //!
 //! Built from the same statistics as the overview, so nodes of earlier versions are included.
 
@@ -10,12 +10,14 @@ use piko_wire::{EndpointKey, NodeId, RouteId};
 use serde::Serialize;
 use serde_json::Value;
 
+use super::exposure::{self, AddressSource, Exposure};
 use super::fetch_stats;
 use super::stats::NodeStats;
 use crate::admin::message::query::value;
 use crate::admin::message::response::{AdminResponse, error, json};
 use crate::admin::state::State;
 use crate::admin::state::rates::Rate;
+use crate::admin::status::config_status;
 use crate::cluster::{NodeView, Status};
 
 #[derive(Serialize)]
@@ -24,6 +26,8 @@ struct EndpointView {
     /// The node that served this request, and whose configuration `policy` shows.
     node: NodeId,
     policy: Value,
+    #[serde(flatten)]
+    exposure: Exposure,
     #[serde(flatten)]
     traffic: Traffic,
     nodes: Vec<NodeRow>,
@@ -53,6 +57,7 @@ struct NodeRow {
 #[derive(Serialize)]
 struct AgentRow {
     agent: Value,
+    name: Value,
     node: NodeId,
     tunnel: Value,
     version: Value,
@@ -61,8 +66,9 @@ struct AgentRow {
     rtt_ms: Value,
 }
 
-/// Queries all nodes. An endpoint without agents is not an error, since it may still have a policy.
-pub(crate) async fn handle(state: &State, query: Option<&str>) -> AdminResponse {
+/// Queries all nodes. An endpoint without agents is not an error, since it may still have a policy. `host` is the
+/// request's `Host`.
+pub(crate) async fn handle(state: &State, query: Option<&str>, host: Option<&str>) -> AdminResponse {
     let Some(endpoint) = value(query, "name").and_then(|name| name.parse::<EndpointKey>().ok()) else {
         let message = "specify a valid endpoint as ?name=NAME or ?name=TENANT/NAME";
         return error(StatusCode::BAD_REQUEST, "bad_query", message);
@@ -76,10 +82,18 @@ pub(crate) async fn handle(state: &State, query: Option<&str>) -> AdminResponse 
     // Without their tables, since their upstreams get no requests from here.
     nodes.extend(state.table.other_members().into_iter().filter(|node| node.status != Status::Active));
     let reports = join_all(nodes.iter().map(|node| fetch_stats(state, node, Some(search.as_str())))).await;
+    for node in &mut nodes {
+        node.endpoints.retain(|route, _| route.endpoint == endpoint);
+    }
+    let snapshot = state.snapshot.load_full();
+    let mut exposures = exposure::collect(&snapshot, &nodes, &reports, &config_status::digest(state));
+    let mut exposure = exposures.remove(&name).unwrap_or_default();
+    exposure.add_addresses(&endpoint, &AddressSource::new(&snapshot, host));
     let mut view = EndpointView {
         endpoint: name,
         node: local,
         policy: serde_json::to_value(state.explainer.policy_of(&endpoint)).unwrap_or_default(),
+        exposure,
         traffic: Traffic::default(),
         nodes: Vec::new(),
         agents: Vec::new(),
@@ -92,12 +106,13 @@ pub(crate) async fn handle(state: &State, query: Option<&str>) -> AdminResponse 
 }
 
 impl EndpointView {
+    /// `node` lists only the routes of this endpoint.
     fn add_node(&mut self, endpoint: &EndpointKey, node: &NodeView, report: Option<NodeStats>) {
         let (id, responded) = (&node.identity.id, report.is_some());
         let mut report = report.unwrap_or_default();
         let rate = report.endpoints.remove(&self.endpoint).unwrap_or_default();
         let mut traffic = Traffic { rate, ..Traffic::default() };
-        for (_, listed) in node.endpoints.iter().filter(|(route, _)| route.endpoint == *endpoint) {
+        for listed in node.endpoints.values() {
             traffic.upstreams += u64::from(listed.distinct());
             traffic.ejected += u64::from(listed.out);
         }
@@ -124,6 +139,7 @@ fn agent_row(endpoint: &EndpointKey, node: &NodeId, tunnel: &Value) -> Option<Ag
         routes.filter(|route| route.endpoint == *endpoint).map(|route| route.protocol_name()).collect();
     (!protocols.is_empty()).then(|| AgentRow {
         agent: tunnel["agent"].clone(),
+        name: tunnel["name"].clone(),
         node: node.clone(),
         tunnel: tunnel["id"].clone(),
         version: tunnel["version"].clone(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use http::uri::Authority;
 use piko_policy::Protection;
 use piko_wire::{EndpointKey, Protocol};
 use serde::Serialize;
@@ -30,6 +31,13 @@ struct Claimed {
     hosts: Vec<String>,
     has_tls_host: bool,
     port: Option<u16>,
+}
+
+/// The addresses from which the URLs of endpoints are built.
+pub(crate) struct AddressSource<'a> {
+    configured: &'a Addresses,
+    /// Those that follow from the host under which the operator has reached the admin port.
+    derived: Option<Addresses>,
 }
 
 /// By endpoint, without addresses. `reports` has an item for each node.
@@ -89,9 +97,28 @@ fn claims(snapshot: &Snapshot) -> HashMap<EndpointKey, Claimed> {
     claims
 }
 
+impl<'a> AddressSource<'a> {
+    /// `host` is the `Host` of the admin request.
+    pub(crate) fn new(snapshot: &'a Snapshot, host: Option<&str>) -> AddressSource<'a> {
+        let host = host.and_then(|host| host.parse::<Authority>().ok());
+        let derived = host.and_then(|host| {
+            Addresses::at_host(&snapshot.config.proxy, host.host().trim_matches(['[', ']']))
+        });
+        AddressSource { configured: &snapshot.addresses, derived }
+    }
+
+    fn of(&self, endpoint: &EndpointKey) -> &Addresses {
+        match &self.derived {
+            Some(derived) if endpoint.tenant.is_none() => derived,
+            _ => self.configured,
+        }
+    }
+}
+
 impl Exposure {
     /// Separate from [`collect`], because building URLs is too slow for rows that are not shown.
-    pub(crate) fn add_addresses(&mut self, endpoint: &EndpointKey, addresses: &Addresses) {
+    pub(crate) fn add_addresses(&mut self, endpoint: &EndpointKey, source: &AddressSource<'_>) {
+        let addresses = source.of(endpoint);
         self.claimed.hosts.sort_unstable();
         let Claimed { hosts, has_tls_host, port } = &self.claimed;
         if self.protocols.contains("http") {

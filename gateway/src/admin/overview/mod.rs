@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use http::uri::Authority;
 use piko_policy::Protection;
 use piko_wire::{EndpointKey, NodeId};
 use serde::Serialize;
@@ -24,8 +23,7 @@ use crate::admin::remote::peers;
 use crate::admin::state::rates::{Failures, Rate};
 use crate::admin::status::config_status;
 use crate::cluster::{NodeView, Status};
-use crate::config::Addresses;
-use exposure::Exposure;
+use exposure::{AddressSource, Exposure};
 use stats::NodeStats;
 
 /// Maximum endpoint rows and tunnel rows. The busiest are kept.
@@ -108,13 +106,10 @@ pub(super) async fn collect(state: &State, query: Option<&str>, host: Option<&st
         exposures,
         &Search::of(query),
     );
-    let host = host.and_then(|host| host.parse::<Authority>().ok());
-    let derived = host
-        .and_then(|host| Addresses::at_host(&snapshot.config.proxy, host.host().trim_matches(['[', ']'])));
+    let addresses = AddressSource::new(&snapshot, host);
     for row in &mut overview.endpoints {
         if let Ok(endpoint) = row.endpoint.parse::<EndpointKey>() {
-            let derived = derived.as_ref().filter(|_| endpoint.tenant.is_none());
-            row.exposure.add_addresses(&endpoint, derived.unwrap_or(&*snapshot.addresses));
+            row.exposure.add_addresses(&endpoint, &addresses);
         }
     }
     overview

@@ -10,7 +10,7 @@ use piko_wire::NodeId;
 use tracing::debug;
 
 use crate::admin::message::query::target;
-use crate::admin::message::response::{AdminResponse, error, status};
+use crate::admin::message::response::{AdminResponse, error, name_node, status};
 use crate::admin::state::State;
 use crate::peer::query;
 use crate::peer::query::QueryError;
@@ -30,6 +30,7 @@ pub(crate) async fn to_node(node: &NodeId, state: &State, request: &Request<Inco
                     response.headers_mut().insert(name, value.clone());
                 }
             }
+            name_node(&mut response, node);
             response
         }
         Err(e) => {
