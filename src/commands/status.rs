@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::support::table::{Look, table};
 use super::support::time::timestamp;
 use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::client::responder::{Responder, SEE_CLUSTER, SEE_OTHER_NODE};
 use crate::commands::support::process;
 
 /// Show the status of the cluster.
@@ -120,6 +121,15 @@ struct Query {
 }
 
 impl Subject {
+    /// Where to find more, if the subject covers only the node that responds.
+    fn advice(&self) -> Option<&'static str> {
+        match self {
+            Subject::Proxy(_) | Subject::Upstream(_) => Some(SEE_CLUSTER),
+            Subject::Plugins | Subject::Certificates => Some(SEE_OTHER_NODE),
+            Subject::Endpoints | Subject::Cluster(_) | Subject::Config | Subject::Gossip(_) => None,
+        }
+    }
+
     fn query(&self) -> Query {
         let of = |name, path: &str, list| Query { name, path: path.to_owned(), list };
         match self {
@@ -191,19 +201,40 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             (Output::Yaml, None) => serde_yaml::to_string(&response)?,
         })
     };
+    let print_note = |responder: &Responder| {
+        if let Some(advice) = args.subject.advice() {
+            responder.print_note(advice);
+        }
+    };
     process::block_on(async {
         let fetch = || async {
-            let result = admin.get(&path).await;
-            show(result.with_context(|| format!("failed to get {name}"))?)
+            let result = admin.get_with_responder(&path).await;
+            let (response, responder) = result.with_context(|| format!("failed to get {name}"))?;
+            anyhow::Ok((show(response)?, responder))
         };
         // Fail immediately if the first request fails, even with --watch.
-        let mut text = fetch().await?;
-        let Some(pause) = watch else { return process::print(text.as_bytes()).map_err(anyhow::Error::from) };
-        while process::try_print(frame(&text).as_bytes())? {
+        let (text, responder) = fetch().await?;
+        let Some(pause) = watch else {
+            process::print(text.as_bytes())?;
+            print_note(&responder);
+            return anyhow::Ok(());
+        };
+        let mut result = anyhow::Ok((text, responder));
+        loop {
+            let text = match &result {
+                Ok((text, _)) => frame(text),
+                Err(error) => frame(&format!("{error:#}\n")),
+            };
+            if !process::try_print(text.as_bytes())? {
+                return Ok(());
+            }
+            // The note comes last, because a frame clears the terminal.
+            if let Ok((_, responder)) = &result {
+                print_note(responder);
+            }
             tokio::time::sleep(pause).await;
-            text = fetch().await.unwrap_or_else(|e| format!("{e:#}\n"));
+            result = fetch().await;
         }
-        Ok(())
     })??;
     Ok(ExitCode::from(u8::from(may_differ.get() && watch.is_none())))
 }

@@ -6,6 +6,7 @@ use hyper::Method;
 
 use super::support::table::{Look, table};
 use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::client::responder::SEE_CLUSTER;
 use crate::commands::support::process;
 
 /// List a node's tunnels, or make an agent reconnect.
@@ -44,7 +45,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         process::print(format!("tunnel {id}: asked its agent to reconnect\n").as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
-    let tunnels = process::block_on_current_thread(admin.get("/status/upstream/tunnels"))??;
+    let (tunnels, responder) =
+        process::block_on_current_thread(admin.get_with_responder("/status/upstream/tunnels"))??;
     let shown = match args.json {
         true => crate::json::pretty(&tunnels)?,
         false if tunnels.as_array().is_some_and(Vec::is_empty) => {
@@ -53,5 +55,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         false => table(&tunnels, Look::of_stdout()),
     };
     process::print(shown.as_bytes())?;
+    responder.print_note(SEE_CLUSTER);
     Ok(ExitCode::SUCCESS)
 }

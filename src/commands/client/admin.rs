@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::{Method, Request, header};
+use hyper::{Method, Request, Response, header};
 use piko_agent::config::ServerUrl;
 use piko_config::ConfigError;
 use piko_net::tls::{ClientTls, ClientTlsConfig};
@@ -16,6 +16,7 @@ use serde_json::Value;
 use url::Url;
 
 use super::error::ClientError;
+use super::responder::Responder;
 use super::transport::{collect, send};
 use crate::commands::support::process::TOKEN_VARIABLE;
 
@@ -110,6 +111,17 @@ impl Admin {
         self.send(Method::GET, path, &[]).await
     }
 
+    /// Fetches `path` as JSON, together with the node that has responded to this very request.
+    pub(crate) async fn get_with_responder(&self, path: &str) -> anyhow::Result<(Value, Responder)> {
+        self.with_timeout(async {
+            let response = self.request(Method::GET, path, &[], Bytes::new()).await?;
+            let responder = Responder::of(response.headers());
+            let body = collect(response.into_body(), MAX_RESPONSE).await?;
+            Ok((parse(&body)?, responder))
+        })
+        .await
+    }
+
     /// Sends a request without a body and parses the JSON response.
     pub(crate) async fn send(
         &self,
@@ -128,8 +140,7 @@ impl Admin {
         query: &[(&str, &str)],
         body: Bytes,
     ) -> anyhow::Result<Value> {
-        let body = self.bytes(method, path, query, body).await?;
-        serde_json::from_slice(&body).context("response is not JSON; is this an admin port?")
+        parse(&self.bytes(method, path, query, body).await?)
     }
 
     /// Fetches `path` as text.
@@ -139,7 +150,7 @@ impl Admin {
 
     /// Fetches `path` without buffering the body. The timeout covers only the response head.
     pub(crate) async fn stream(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Incoming> {
-        self.with_timeout(self.request(Method::GET, path, query, Bytes::new())).await
+        Ok(self.with_timeout(self.request(Method::GET, path, query, Bytes::new())).await?.into_body())
     }
 
     async fn bytes(
@@ -150,7 +161,7 @@ impl Admin {
         body: Bytes,
     ) -> anyhow::Result<Bytes> {
         self.with_timeout(async {
-            collect(self.request(method, path, query, body).await?, MAX_RESPONSE).await
+            collect(self.request(method, path, query, body).await?.into_body(), MAX_RESPONSE).await
         })
         .await
     }
@@ -162,14 +173,14 @@ impl Admin {
         }
     }
 
-    /// Returns the body of a successful response.
+    /// Returns the response if it is successful.
     async fn request(
         &self,
         method: Method,
         path: &str,
         query: &[(&str, &str)],
         body: Bytes,
-    ) -> anyhow::Result<Incoming> {
+    ) -> anyhow::Result<Response<Incoming>> {
         let url = &self.url;
         let invalid_url =
             || format!("{url:?} is not a valid admin URL; expected a URL like http://localhost:8002");
@@ -196,6 +207,10 @@ impl Admin {
             let body = body.ok().and_then(|body| serde_json::from_slice::<Value>(&body).ok());
             return Err(ClientError::status(url, status, &body.unwrap_or_default()).into());
         }
-        Ok(response.into_body())
+        Ok(response)
     }
+}
+
+fn parse(body: &[u8]) -> anyhow::Result<Value> {
+    serde_json::from_slice(body).context("response is not JSON; is this an admin port?")
 }

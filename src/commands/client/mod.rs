@@ -3,4 +3,5 @@
 pub(crate) mod admin;
 pub(crate) mod error;
 pub(crate) mod inspector;
+pub(crate) mod responder;
 pub(crate) mod transport;

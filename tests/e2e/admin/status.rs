@@ -266,3 +266,29 @@ async fn the_overview_keeps_an_endpoint_that_went_offline() {
     })
     .await;
 }
+
+/// Behind a load balancer, the user cannot tell otherwise which node a list comes from.
+#[tokio::test]
+async fn lists_of_one_node_name_it_on_standard_error() {
+    let nodes = cluster(piko(), 2, &[]).await;
+    let first = nodes[0].id().await;
+    let second = nodes[1].id().await;
+    let url = format!("http://{}", nodes[0].admin);
+    let cli = |args: &[&str]| run(piko(), &[args, &["--server.url", &url]].concat());
+    let note = |args: &[&str]| String::from_utf8(cli(args).stderr).unwrap();
+
+    for args in [&["tunnels"][..], &["status", "proxy", "endpoints"], &["status", "upstream", "agents"]] {
+        let note = note(args);
+        assert!(note.contains(&format!("only node {first};")), "{args:?}: {note}");
+        assert!(note.contains("`piko status endpoints` or `piko agents`"), "{args:?}: {note}");
+    }
+    assert!(note(&["status", "plugins"]).contains(&format!("only node {first};")));
+    eventually("a forwarded list names the node that it comes from", || async {
+        note(&["tunnels", "--node", &second]).contains(&format!("only node {second};")).then_some(())
+    })
+    .await;
+    assert_eq!(note(&["status", "endpoints"]), "");
+    assert_eq!(cli(&["tunnels", "--json"]).stdout, b"[]\n");
+    assert_eq!(cli(&["status", "proxy", "endpoints"]).stdout, b"endpoints: {}\n");
+    assert_eq!(get(nodes[0].admin, "/health", &[]).await.unwrap().header("x-piko-node-id"), "");
+}
