@@ -1,19 +1,22 @@
 //! Table columns of `piko top`, most important first. A narrow terminal shows only those that fit.
 
+use piko_units::text::escape_bidi;
 use serde_json::Value;
 
 /// A table column. ratatui strips control characters from its text.
 pub(super) struct Column {
     pub(super) title: &'static str,
     /// Width in characters. The first column also gets any remaining space.
-    pub(super) width: u16,
-    pub(super) text: fn(&Value) -> String,
+    width: u16,
+    /// Whether the column widens to its longest text, at the cost of the columns after it.
+    grows: bool,
+    text: fn(&Value) -> String,
     /// Whether to highlight the cell as a problem.
     pub(super) bad: fn(&Value) -> bool,
 }
 
 const fn column(title: &'static str, width: u16, text: fn(&Value) -> String) -> Column {
-    Column { title, width, text, bad: |_| false }
+    Column { title, width, grows: false, text, bad: |_| false }
 }
 
 const fn highlighted(
@@ -22,7 +25,7 @@ const fn highlighted(
     text: fn(&Value) -> String,
     bad: fn(&Value) -> bool,
 ) -> Column {
-    Column { title, width, text, bad }
+    Column { title, width, grows: false, text, bad }
 }
 
 pub(super) const ENDPOINTS: &[Column] = &[
@@ -30,8 +33,9 @@ pub(super) const ENDPOINTS: &[Column] = &[
     column("REQ/S", 6, |item| rate(&item["per_s"])),
     highlighted("FAIL/S", 6, |item| rate(&item["failed_per_s"]), |item| number(&item["failed_per_s"]) > 0.0),
     column("LATENCY", 8, latency),
-    highlighted("UPS", 4, |item| display(&item["upstreams"]), |item| item["upstreams"] == 0),
-    highlighted("EJECTED", 7, |item| display(&item["aside"]), |item| item["aside"] != 0),
+    highlighted("UPS", 7, upstreams, |item| item["upstreams"] == 0),
+    highlighted("EJECTED", 7, ejected, |item| item["aside"] != 0),
+    Column { grows: true, ..column("URL", 20, url) },
     column("ACTIVE", 6, |item| display(&item["in_flight"])),
     column("NODES", 16, |item| list(&item["nodes"])),
 ];
@@ -64,23 +68,45 @@ pub(super) const PLUGINS: &[Column] = &[
     column("NODE", 16, |item| display(&item["node"])),
 ];
 
-/// The leading columns that fit in `room` characters, with one space between them.
-pub(super) fn fitting(columns: &'static [Column], room: u16) -> &'static [Column] {
+/// The leading columns that fit in `room` characters with one space between them, and their widths. A column that is
+/// empty in all `rows` is left out.
+pub(super) fn fitting(columns: &'static [Column], rows: &[Value], room: u16) -> Vec<(&'static Column, u16)> {
+    let mut fitted = Vec::new();
     let mut left = room;
-    let fits = columns.iter().take_while(|column| match left.checked_sub(column.width) {
-        Some(rest) => {
-            left = rest.saturating_sub(1);
-            true
+    for column in columns {
+        let longest = rows.iter().map(|row| (column.text)(row).chars().count()).max().unwrap_or(0);
+        if longest == 0 {
+            continue;
         }
-        None => false,
-    });
-    &columns[..fits.count().max(1)]
+        if column.width > left && !fitted.is_empty() {
+            break;
+        }
+        let mut width = column.width;
+        if column.grows {
+            width = width.max(u16::try_from(longest).unwrap_or(u16::MAX).min(left));
+        }
+        fitted.push((column, width));
+        left = left.saturating_sub(width).saturating_sub(1);
+    }
+    fitted
+}
+
+impl Column {
+    /// The text of a cell. A URL that is too long ends in an ellipsis, so that nobody copies half of it.
+    pub(super) fn cell(&self, item: &Value, width: u16) -> String {
+        let text = (self.text)(item);
+        let width = usize::from(width);
+        if self.grows && text.chars().count() > width {
+            return text.chars().take(width.saturating_sub(1)).chain(['…']).collect();
+        }
+        text
+    }
 }
 
 /// Formats a JSON value for display.
 pub(super) fn display(value: &Value) -> String {
     match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => escape_bidi(text).into_owned(),
         Value::Null => "-".to_owned(),
         other => other.to_string(),
     }
@@ -113,6 +139,20 @@ fn millis(value: Option<f64>) -> String {
 fn latency(endpoint: &Value) -> String {
     let per_s = number(&endpoint["per_s"]);
     millis((per_s > 0.0).then(|| 1000.0 * number(&endpoint["busy"]) / per_s))
+}
+
+fn upstreams(endpoint: &Value) -> String {
+    if endpoint["upstreams"] == 0 { "offline".to_owned() } else { display(&endpoint["upstreams"]) }
+}
+
+fn ejected(endpoint: &Value) -> String {
+    if endpoint["aside"] == 0 { String::new() } else { display(&endpoint["aside"]) }
+}
+
+/// The endpoint's URL, or else its public port or TLS server name.
+fn url(endpoint: &Value) -> String {
+    let url = endpoint["url"].as_str().or(endpoint["address"].as_str());
+    escape_bidi(url.unwrap_or_default()).into_owned()
 }
 
 fn phase(node: &Value) -> String {

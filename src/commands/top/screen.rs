@@ -115,12 +115,13 @@ impl Screen {
             self.overview[name].as_array().into_iter().flatten().map(|item| number(&item[by])).sum()
         };
         let nodes = self.overview["nodes"].as_array().map_or(0, Vec::len);
+        let noun = if nodes == 1 { "node" } else { "nodes" };
         let requests = rate(&sum("nodes", "per_s").into());
         let errors = sum("errors", "per_minute");
         let errors_style = if errors > 0.0 { self.bad() } else { Style::new() };
         Line::from(vec![
             Span::styled("piko", Style::new().add_modifier(Modifier::BOLD)),
-            format!("  {nodes} nodes  {requests} req/s  ").into(),
+            format!("  {nodes} {noun}  {requests} req/s  ").into(),
             Span::styled(format!("{} errors/min", rate(&errors.into())), errors_style),
             format!("  {}", self.url).into(),
         ])
@@ -149,18 +150,18 @@ impl Screen {
     }
 
     fn table(&self, frame: &mut Frame, area: Rect, columns: &'static [Column]) {
-        let columns = fitting(columns, area.width);
-        let widths = columns.iter().enumerate().map(|(n, column)| match n {
-            0 => Constraint::Min(column.width),
-            _ => Constraint::Length(column.width),
+        let columns = fitting(columns, self.rows(), area.width);
+        let widths = columns.iter().enumerate().map(|(n, (_, width))| match n {
+            0 => Constraint::Min(*width),
+            _ => Constraint::Length(*width),
         });
         let row = |item: &Value| {
-            Row::new(columns.iter().map(|column| {
+            Row::new(columns.iter().map(|(column, width)| {
                 let style = if (column.bad)(item) { self.bad() } else { Style::new() };
-                Cell::new((column.text)(item)).style(style)
+                Cell::new(column.cell(item, *width)).style(style)
             }))
         };
-        let head = Row::new(columns.iter().map(|column| column.title));
+        let head = Row::new(columns.iter().map(|(column, _)| column.title));
         let head = head.style(Style::new().add_modifier(Modifier::BOLD));
         let rows = self.rows().iter().skip(self.scroll).take(area.height.into()).map(row);
         frame.render_widget(Table::new(rows, widths).header(head).column_spacing(1), area);
@@ -246,6 +247,28 @@ mod tests {
         assert_eq!(shop, ["shop", "40", "2.0", "12", "ms", "2", "1", "3", "piko-1-abcdefg"]);
         assert!(lines[4].starts_with("quiet[2J"), "control characters are stripped: {:?}", lines[4]);
         assert_eq!(lines[23], "Tab switch  \u{2191}\u{2193} scroll  q quit");
+    }
+
+    #[test]
+    fn endpoints_show_their_url_or_that_they_are_offline() {
+        let long = format!("https://{}.example.com", "a".repeat(40));
+        let overview = json!({
+            "nodes": [{ "id": "piko-1" }],
+            "endpoints": [
+                { "endpoint": "web", "upstreams": 1, "aside": 0, "url": "http://my-endpoint.localhost:8000" },
+                { "endpoint": "ssh", "upstreams": 1, "aside": 0, "url": null, "address": "example.com:2222" },
+                { "endpoint": "long", "upstreams": 1, "aside": 0, "url": long },
+                { "endpoint": "gone", "upstreams": 0, "aside": 0 },
+            ],
+        });
+        let screen = Screen::new("http://localhost:8002", overview, false);
+        let lines = drawn(&screen, 80, 24);
+        assert!(lines[0].starts_with("piko  1 node  "), "{lines:#?}");
+        assert!(lines[3].ends_with(" http://my-endpoint.localhost:8000"), "{lines:#?}");
+        assert!(lines[4].ends_with(" example.com:2222"), "{lines:#?}");
+        assert!(lines[5].ends_with("aaa…"), "{lines:#?}");
+        assert!(lines[6].ends_with(" offline"), "{lines:#?}");
+        assert!(drawn(&screen, 160, 24)[5].contains(&long));
     }
 
     #[test]
