@@ -6,7 +6,7 @@ from browser import eventually
 
 
 def check_endpoint_view(browser, page, token, send_request, evil, shots):
-    """Expects an endpoint `web` with one agent, to which `send_request` sends a request."""
+    """Expects an endpoint `web` with one agent named `laptop`, to which `send_request` sends a request."""
 
     def text():
         return browser.js("document.body ? document.body.innerText : ''")
@@ -28,7 +28,9 @@ def check_endpoint_view(browser, page, token, send_request, evil, shots):
 
     sign_in(page, 1280)
     click("#endpoints a[href='#endpoint=web']")
-    eventually("the endpoint's agent", lambda: "Endpoint web" in text() and "agent-" in text())
+    eventually("the endpoint's agent", lambda: "Endpoint web" in text() and "laptop (agent-" in text())
+    assert browser.js("document.querySelector('#endpoint-url a').href").startswith("http://web.localhost:")
+    assert browser.js("document.querySelector('#endpoint-protection .badge').textContent") == "Open"
     assert browser.js("document.activeElement.id") == "endpoint-title"
     eventually("a line in the latency chart", has_latency_line)
     labels = browser.js("[...document.querySelectorAll('#endpoint [role=img]')].map((chart) => chart.ariaLabel)")

@@ -1,4 +1,4 @@
-"""Checks of the cluster page's health and endpoints, and of the error page."""
+"""Checks of the cluster page's health, endpoints and certificates, and of the error page."""
 
 import json
 import subprocess
@@ -47,6 +47,36 @@ def check_overview(browser, page, token, agent_command, folder, shots):
     finally:
         agent.terminate()
         agent.wait()
+
+
+def check_certificates(browser, page, token, shots):
+    """Gives the page 17 valid certificates, an expired one and one that has failed."""
+
+    def names():
+        return browser.js("[...document.querySelectorAll('#certificates td:first-child')].map((td) => td.textContent)")
+
+    valid = {"source": "acme", "state": "valid", "expires_at": 4_000_000_000}
+    certificates = [{**valid, "name": f"site-{n}.example.com"} for n in range(17)]
+    certificates.append({**valid, "name": "old.example.com", "expires_at": 1})
+    certificates.append({**valid, "name": "bad.example.com", "error": "no such host"})
+    browser.visit(page, 1280)
+    eventually("the login form", lambda: browser.js("document.querySelector('#login')?.hidden === false"))
+    browser.js(f"""(() => {{
+        const real = window.fetch;
+        window.fetch = async (path, options) =>
+            path === "status/certificates" ? Response.json({json.dumps(certificates)}) : real(path, options);
+    }})()""")
+    browser.js(f"token.value = {json.dumps(token)}; document.querySelector('#login button').click()")
+    eventually("only the certificates with a problem", lambda: names() == ["old.example.com", "bad.example.com"])
+    browser.js("document.querySelector('#certificates').scrollIntoView()")
+    browser.audit()
+    browser.picture(shots / "certificates.png")
+    browser.js("document.querySelector('#certificates .unfold').click()")
+    assert len(names()) == 19
+    browser.js("document.querySelector('#certificates .unfold').click()")
+    browser.js("filter.value = 'site-16'; filter.dispatchEvent(new Event('input'))")
+    eventually("a folded certificate that the filter finds", lambda: names() == ["site-16.example.com"])
+    browser.quiet()
 
 
 def check_error_page(browser, proxy_port, shots):

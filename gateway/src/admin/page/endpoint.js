@@ -5,11 +5,12 @@ import { WINDOW, drawChart } from "./chart.js";
 
 /**
  * @typedef {{upstreams: number, ejected: number, per_s: number, failed_per_s: number, busy: number, in_flight: number}} Traffic
- * @typedef {{agent: string, node: string, version: string | null, addr: string, protocols: string[], rtt_ms: number | null}} Agent
+ * @typedef {{agent: string, name?: string | null, node: string, version: string | null, addr: string, protocols: string[], rtt_ms: number | null}} Agent
  * @typedef {{pattern: string, rules: {rule: string, summary: string}[]}} Policy
  * @typedef {Traffic & {endpoint: string, node: string, policy: Policy[], agents: Agent[], more_upstreams: number,
  *   nodes: (Traffic & {id: string, responded: boolean})[]}} Report The response of `/status/endpoint`.
- * @typedef {{rate: (value: number) => string, ms: (value: number | null) => string}} Formats
+ * @typedef {{rate: (value: number) => string, ms: (value: number | null) => string, agentOf: (agent: Agent) => string,
+ *   escapeBidi: (text: string) => string}} Formats
  */
 
 /** @type {{time: number, traffic: Traffic}[]} */
@@ -74,7 +75,7 @@ function drawTable(id, rows, hint) {
  * @param {Report} report
  * @param {Formats} formats
  */
-export function showEndpoint(report, { rate, ms }) {
+export function showEndpoint(report, { rate, ms, agentOf, escapeBidi }) {
   const now = Date.now(), { upstreams, ejected, per_s, failed_per_s, busy, in_flight } = report;
   samples = samples.filter((sample) => now - sample.time < WINDOW);
   if (hasBaseline) samples.push({ time: now, traffic: { upstreams, ejected, per_s, failed_per_s, busy, in_flight } });
@@ -88,13 +89,13 @@ export function showEndpoint(report, { rate, ms }) {
   drawChart(byId("chart-errors"), series((traffic) => traffic.failed_per_s), perSecond);
   drawChart(byId("chart-latency"), series(latency), ms);
 
-  const rules = report.policy.flatMap((policy) => policy.rules.map(({ rule, summary }) => [policy.pattern, rule, summary]));
+  const rules = report.policy.flatMap((policy) => policy.rules.map(({ rule, summary }) => [policy.pattern, rule, summary].map(escapeBidi)));
   drawTable("endpoint-policy", rules, rules.length
     ? `As configured on node ${report.node}. Listeners may restrict access further.`
     : `No rule in proxy.endpoints of node ${report.node} applies.`);
 
   const agents = report.agents.map((agent) =>
-    [agent.agent, agent.node, agent.protocols.join(", "), agent.version ?? "–", agent.addr, ms(agent.rtt_ms)]);
+    [agentOf(agent), agent.node, agent.protocols.join(", "), agent.version ?? "–", agent.addr, ms(agent.rtt_ms)].map(escapeBidi));
   const none = agents.length ? "" : "No agent listens on this endpoint.";
   drawTable("endpoint-agents", agents, report.more_upstreams ? `Upstreams not listed: ${report.more_upstreams}.` : none);
 

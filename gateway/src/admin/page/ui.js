@@ -1,6 +1,6 @@
 // The cluster page. Names of nodes, agents and endpoints are untrusted, so they are only ever set through textContent.
 
-import { $, el, fill, say, still } from "./base.js";
+import { $, el, escapeBidi, fill, say, still } from "./base.js";
 import { endpointLink, selectedEndpoint, showEndpoint, switchView } from "./endpoint.js";
 import { showHealth, showTotals } from "./summary.js";
 
@@ -35,6 +35,8 @@ let turn = 0;
 // The filter that the overview was fetched with, and when it arrived.
 let found = "", came = null;
 let typing;
+// Whether the certificates without a problem are listed too.
+let areCertificatesUnfolded = false;
 
 async function ask(path, method = "GET") {
   const headers = token ? { authorization: `Bearer ${token}` } : {};
@@ -64,6 +66,8 @@ const size = (bytes) => {
 const known = (value) => value ?? "no response";
 const number = (title, text, look) => ({ title, text, look, class: "number" });
 const protectionOf = (one) => one.upstreams ? (Object.hasOwn(PROTECTION, one.protection) ? one.protection : "unknown") : null;
+const protectionText = (one) => [PROTECTION[protectionOf(one)]?.[0], one.guards?.join(", ")].filter(Boolean).join(": ");
+const linkOf = (one) => /^https?:\/\//.test(one.url) ? one.url : null;
 const isFailing = (one) => one.failed_per_s > 0 || one.aside > 0 || one.upstreams === 0 && one.per_s + one.in_flight > 0;
 const isPast = (error) => error.per_minute === 0;
 const listOf = (names, max, more = 0) => {
@@ -71,6 +75,13 @@ const listOf = (names, max, more = 0) => {
   return names.slice(0, max).join(", ") + (rest ? ` and ${rest.toLocaleString("en")} more` : "");
 };
 const agentOf = (tunnel) => tunnel.name ? `${tunnel.name} (${tunnel.agent})` : tunnel.agent;
+
+/** Nodes do not keep the names that clients make up, since there is no bound to them. */
+function lastSeenOn(error) {
+  const names = listOf(error.endpoints ?? [], 5);
+  if (names || error.code !== "endpoint_unknown") return names;
+  return "See the field “host” in the access log or the JSON error";
+}
 
 // Whether a node's policies differ from those of most nodes. Without a majority, all differ.
 function hasDrifted(node) {
@@ -102,7 +113,7 @@ const PARTS = {
     key: (error) => error.code,
     columns: [
       { title: "Code", text: (error) => error.code, look: (error) => error.per_minute > 0 ? "worst" : "" },
-      { title: "Last seen on", text: (error) => listOf(error.endpoints ?? [], 5), class: "wrap" },
+      { title: "Last seen on", text: lastSeenOn, class: "wrap" },
       number("Per minute", (error) => rate(error.per_minute)),
       number("Since start", (error) => error.total),
       { title: "Meaning", text: (error) => error.means ?? "", class: "wrap", folded: isPast },
@@ -114,10 +125,9 @@ const PARTS = {
     key: (one) => one.endpoint,
     columns: [
       { title: "Endpoint", text: (one) => one.endpoint, link: (one) => one.upstreams === null ? null : endpointLink(one.endpoint) },
-      { title: "URL", text: (one) => one.url ?? one.address ?? "", link: (one) => /^https?:\/\//.test(one.url) ? one.url : null },
+      { title: "URL", text: (one) => one.url ?? one.address ?? "", link: linkOf },
       { title: "Protocol", text: (one) => (one.protocols ?? []).join(", ").toUpperCase() },
-      { title: "Protection", look: protectionOf, badge: (one) => PROTECTION[protectionOf(one)]?.[1],
-        text: (one) => [PROTECTION[protectionOf(one)]?.[0], one.guards?.join(", ")].filter(Boolean).join(": ") },
+      { title: "Protection", look: protectionOf, badge: (one) => PROTECTION[protectionOf(one)]?.[1], text: protectionText },
       number("Upstreams", (one) => one.upstreams === 0 ? "offline" : one.upstreams ?? "–", (one) => one.upstreams === 0 ? "worst" : ""),
       number("Ejected", (one) => one.aside || "", (one) => one.aside ? "bad" : ""),
       number("Requests/s", (one) => rate(one.per_s)),
@@ -240,7 +250,7 @@ function draw(id, more) {
   const shown = overview[id].filter((one) => matches(part, one, wanted));
   fill($(id).querySelector("tbody"), shown.slice(0, part.limit), part.key, () => row(part), (made, one) => {
     part.columns.forEach((column, at) => {
-      const cell = made.cells[at], text = String(column.text(one));
+      const cell = made.cells[at], text = escapeBidi(String(column.text(one)));
       const href = column.link?.(one), title = column.badge?.(one);
       if (cell.textContent !== text) {
         // Leaving the page would discard the token.
@@ -291,7 +301,7 @@ function offer(cell, order, one) {
 }
 
 function makeSure(order, one) {
-  $("sure-title").textContent = order.name(one);
+  $("sure-title").textContent = escapeBidi(order.name(one));
   $("sure-words").textContent = order.words;
   $("sure-yes").textContent = order.label;
   $("sure").returnValue = "";
@@ -306,16 +316,48 @@ function makeSure(order, one) {
   $("sure").showModal();
 }
 
-/** A node may have thousands of certificates. Those that need attention come first, then those that expire soonest. */
+/**
+ * A node may have thousands of certificates. Those that need attention come first, then those that expire soonest. The
+ * latter are folded, unless the filter searches them.
+ */
 function showCertificates() {
-  const wanted = filter(), isFine = (one) => Number(one.state === "valid" && !one.error);
+  const wanted = filter();
+  const isFine = (one) => one.state === "valid" && !one.error && !isExpired(one);
   const matching = certificates.filter((one) => matches(PARTS.certificates, one, wanted))
     .sort((a, b) => isFine(a) - isFine(b) || (a.expires_at ?? 0) - (b.expires_at ?? 0));
-  overview.certificates = matching.slice(0, MANY);
+  const listed = areCertificatesUnfolded || wanted ? matching : matching.filter((one) => !isFine(one));
+  overview.certificates = listed.slice(0, MANY);
   draw("certificates");
-  const more = matching.length > MANY ? ` ${matching.length - MANY} more hidden.` : "";
-  $("certificates").querySelector(".hint").textContent = matching.length ? `On this node.${more}` : "No rows match the filter.";
-  $("certificates").hidden = certificates.length === 0;
+  const section = $("certificates");
+  const more = listed.length > MANY ? ` ${listed.length - MANY} more hidden.` : "";
+  section.querySelector(".count").textContent = matching.length.toLocaleString("en");
+  section.querySelector(".hint").textContent = matching.length ? `On this node.${more}` : "No rows match the filter.";
+  const fine = matching.filter(isFine).length;
+  const button = section.querySelector(".unfold");
+  button.textContent = `${areCertificatesUnfolded ? "Hide" : "Show"} ${fine} valid ${fine === 1 ? "certificate" : "certificates"}`;
+  button.hidden = fine === 0 || wanted !== "";
+  section.hidden = certificates.length === 0;
+}
+
+function toggleCertificates() {
+  areCertificatesUnfolded = !areCertificatesUnfolded;
+  showCertificates();
+}
+
+/** Renders the URL and the protection in the endpoint view. Unchanged ones keep their element, and so a selection. */
+function showExposure(report) {
+  const url = report.url ?? report.address ?? "–";
+  if ($("endpoint-url").textContent !== url) {
+    const href = linkOf(report);
+    $("endpoint-url").replaceChildren(href ? el("a", { href, target: "_blank", rel: "noreferrer" }, url) : el("span", {}, url));
+  }
+  const protection = protectionOf(report);
+  const badge = el("span", { class: "badge" }, protection ? protectionText(report) : "Offline");
+  const meaning = el("span", { class: "hint" }, PROTECTION[protection]?.[1] ?? "");
+  $("endpoint-protection").className = protection ?? "worst";
+  if ($("endpoint-protection").textContent !== badge.textContent + meaning.textContent) {
+    $("endpoint-protection").replaceChildren(badge, meaning);
+  }
 }
 
 /** The nodes filter and page the agents, of which there may be thousands. */
@@ -367,7 +409,7 @@ function findProblems() {
 }
 
 function show() {
-  showHealth(findProblems());
+  showHealth(findProblems().map(escapeBidi));
   sortEndpoints();
   draw("nodes");
   draw("errors");
@@ -396,7 +438,8 @@ async function refresh(wait) {
       if (mine !== turn) return;
       came = new Date();
       $("login").hidden = true;
-      $("state").textContent = showEndpoint(report, { rate, ms });
+      showExposure(report);
+      $("state").textContent = showEndpoint(report, { rate, ms, agentOf, escapeBidi });
       return;
     }
     const wanted = filter();
@@ -453,6 +496,7 @@ addEventListener("keydown", (event) => {
 });
 addEventListener("hashchange", () => { if (switchView()) refresh(); });
 Object.keys(PARTS).forEach(table);
+$("certificates").append(el("button", { type: "button", class: "unfold", onclick: toggleCertificates }));
 switchView();
 for (;;) {
   // Do not poll while the page is hidden or waiting for a token.
