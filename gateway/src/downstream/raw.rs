@@ -35,7 +35,11 @@ pub(crate) enum Entrance<'a> {
 }
 
 /// The request for a connection to `endpoint`.
-pub(crate) fn request(endpoint: &EndpointKey, entrance: Entrance<'_>, protocol: &'static str) -> Result<RequestHeader> {
+pub(crate) fn request(
+    endpoint: &EndpointKey,
+    entrance: Entrance<'_>,
+    protocol: &'static str,
+) -> Result<RequestHeader> {
     let (host, port) = match entrance {
         Entrance::Port(port) => ("", Some(port)),
         Entrance::ServerName(name) => (name, None),

@@ -11,9 +11,9 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{client_hello, h1, h2, raw};
-use crate::downstream::raw::Entrance;
 use crate::config::TlsMode;
 use crate::downstream::conn;
+use crate::downstream::raw::Entrance;
 use crate::names::PublicPort;
 use crate::proxy::worker::WorkerProxy;
 use crate::runtime::phase::Phase;
@@ -131,13 +131,8 @@ impl App {
             _ => return Some(accepted),
         };
         let client = self.raw_tls.client(&conn);
-        let serving = Box::pin(raw::serve(
-            conn,
-            &endpoint,
-            Entrance::ServerName(name),
-            &self.worker,
-            &self.stopping,
-        ));
+        let serving =
+            Box::pin(raw::serve(conn, &endpoint, Entrance::ServerName(name), &self.worker, &self.stopping));
         self.while_trusted(client, serving).await;
         None
     }

@@ -109,7 +109,9 @@ impl UdpPort {
         let (serving, endpoint) = (Arc::clone(&app.worker.load()), self.owner.borrow().endpoint.clone());
         // A reload may have closed the port, together with its guards.
         let is_public = serving.snapshot.reservations.load().port(self.port) == Some(&endpoint);
-        let head = raw::request(&endpoint, raw::Entrance::Port(self.port), UDP_UPGRADE_TOKEN).ok().filter(|_| is_public);
+        let head = raw::request(&endpoint, raw::Entrance::Port(self.port), UDP_UPGRADE_TOKEN)
+            .ok()
+            .filter(|_| is_public);
         async move {
             let Some(head) = head else { return id };
             let session = session::new(head, None, flow.clone(), &info);

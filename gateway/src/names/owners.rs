@@ -101,7 +101,8 @@ impl Owners {
             Some((name, owner)) => (owner, Resource::Host(name.clone()), &*host),
             None => self.wildcard(&host).map(|(domain, owner)| (owner, wildcard(domain), domain))?,
         };
-        let is_own = |domain: &&str| self.wildcards.get(*domain).is_some_and(|wider| wider.endpoint == owner.endpoint);
+        let is_own =
+            |domain: &&str| self.wildcards.get(*domain).is_some_and(|wider| wider.endpoint == owner.endpoint);
         Some((owner, best, parent_domains(below).filter(is_own).map(wildcard).collect()))
     }
 
@@ -198,5 +199,9 @@ impl Owners {
 fn normalize(host: &str) -> Cow<'_, str> {
     let host = host.split_once(':').map_or(host, |(name, _)| name);
     let host = host.strip_suffix('.').unwrap_or(host);
-    if host.bytes().any(|byte| byte.is_ascii_uppercase()) { host.to_ascii_lowercase().into() } else { host.into() }
+    if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        host.to_ascii_lowercase().into()
+    } else {
+        host.into()
+    }
 }

@@ -58,7 +58,8 @@ impl Router {
                 self.refresh_claimants(route, claim).await;
             }
             let picked = self.pick_chosen(route, criteria, chosen);
-            let is_hopeless = self.is_full(route, criteria) && self.has_agent(route, criteria.claim(), chosen)
+            let is_hopeless = self.is_full(route, criteria)
+                && self.has_agent(route, criteria.claim(), chosen)
                 || self.owners.is_closed(&route.endpoint);
             if picked.is_some() || !chosen.is_strict || is_hopeless || Instant::now() >= deadline {
                 return picked;
@@ -81,7 +82,12 @@ impl Router {
     }
 
     /// Whether the choice could lead to an agent that this node knows of, even if no path to it works.
-    pub(crate) fn has_agent(&self, route: &RouteId, claim: Option<&ClaimedName>, chosen: ChosenAgent) -> bool {
+    pub(crate) fn has_agent(
+        &self,
+        route: &RouteId,
+        claim: Option<&ClaimedName>,
+        chosen: ChosenAgent,
+    ) -> bool {
         let local = self.local(route, claim).unwrap_or_default();
         let active = self.active_priority(&local, &self.remote(route, claim).unwrap_or_default(), &[], &[]);
         let remote = self.table.remote(route).unwrap_or_default();
@@ -111,14 +117,17 @@ impl Router {
     /// This node's upstreams on the route, for another node.
     pub(crate) fn roster(&self, query: &RosterQuery) -> Vec<RosterEntry> {
         let local = self.registry.lookup(&query.route).unwrap_or_default();
-        let wanted = local.iter().filter(|upstream| query.claim.as_ref().is_none_or(|claim| upstream.serves(claim)));
+        let wanted =
+            local.iter().filter(|upstream| query.claim.as_ref().is_none_or(|claim| upstream.serves(claim)));
         wanted.filter_map(|upstream| entry(upstream)).collect()
     }
 
     /// Whether [`Router::usable_agents`] is complete without [`Router::learn_usable_agents`].
     pub(crate) fn knows_usable_agents(&self, route: &RouteId) -> bool {
         let remote = self.table.remote(route).unwrap_or_default();
-        remote.iter().all(|peer| !roster::lacks_healthy(&peer.listed) || self.rosters.is_fresh(peer, &RosterQuery::all(route)))
+        remote.iter().all(|peer| {
+            !roster::lacks_healthy(&peer.listed) || self.rosters.is_fresh(peer, &RosterQuery::all(route))
+        })
     }
 
     /// Asks the nodes that have too many agents to list them.

@@ -22,7 +22,8 @@ impl Router {
         if all.iter().all(|upstream| upstream.serves(&claim.resource)) {
             return Some(all);
         }
-        let serving = Upstreams::from_iter(all.iter().filter(|upstream| upstream.serves(&claim.resource)).cloned());
+        let serving =
+            Upstreams::from_iter(all.iter().filter(|upstream| upstream.serves(&claim.resource)).cloned());
         if serving.is_empty() { None } else { Some(serving) }
     }
 
@@ -38,7 +39,13 @@ impl Router {
     }
 
     /// Whether the agent with this key may serve the claim on that node, as far as this node knows.
-    pub(super) fn may_serve(&self, peer: &RemoteRoute, route: &RouteId, claim: Option<&ClaimedName>, key: u32) -> bool {
+    pub(super) fn may_serve(
+        &self,
+        peer: &RemoteRoute,
+        route: &RouteId,
+        claim: Option<&ClaimedName>,
+        key: u32,
+    ) -> bool {
         let Some(claim) = claim else { return true };
         let coverage = claim.coverage(&peer.node.id, &route.endpoint);
         if coverage == Coverage::Full {

@@ -435,9 +435,8 @@ impl Router {
             let required = criteria.preference.and_then(AgentPreference::required);
             required.is_none_or(|key| remote.iter().any(|peer| self.is_at(&peer.node.id, route, key)))
         };
-        let give_up = || {
-            is_served_elsewhere() && !may_resume() || self.is_full(route, criteria) || is_new_owner()
-        };
+        let give_up =
+            || is_served_elsewhere() && !may_resume() || self.is_full(route, criteria) || is_new_owner();
         self.pick_or_wait(route, None, || false, || self.pick_local(route, criteria, remote_retry), give_up)
             .await
             .filter(|_| !self.owners.has_changed(&route.endpoint, criteria.generation))

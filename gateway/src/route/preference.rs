@@ -73,7 +73,10 @@ impl AgentPreference {
             match verb {
                 PREFER | REQUIRE => preference.chosen = Some(ChosenAgent::new(id, verb == REQUIRE)),
                 AVOID if preference.avoided.len() < MAX_AVOIDED => preference.avoided.extend(parse_id(id)),
-                CLAIM => preference.claim = Resource::decode(id).map(|claim| ClaimedName::new(claim, remote.clone())),
+                CLAIM => {
+                    preference.claim =
+                        Resource::decode(id).map(|claim| ClaimedName::new(claim, remote.clone()))
+                }
                 _ => {}
             }
         }

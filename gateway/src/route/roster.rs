@@ -122,7 +122,10 @@ impl Rosters {
 
     fn current(&self, peer: &RemoteRoute, query: &RosterQuery) -> Option<Arc<Roster>> {
         let known = self.known.lock();
-        known.get(&(peer.node.id.clone(), query.clone())).filter(|roster| roster.listed == peer.listed).cloned()
+        known
+            .get(&(peer.node.id.clone(), query.clone()))
+            .filter(|roster| roster.listed == peer.listed)
+            .cloned()
     }
 
     /// The roster to wait for. It is a new one if the last is outdated.
@@ -154,7 +157,8 @@ pub(super) fn summarize(all: &[RosterEntry]) -> Listing {
     let healthy = || all.iter().filter(|entry| entry.is_healthy);
     let lowest = healthy().map(|entry| entry.priority).min();
     let priority = lowest.or_else(|| all.iter().map(|entry| entry.priority).min()).unwrap_or_default();
-    let mut keys = Vec::from_iter(healthy().filter(|entry| entry.priority == priority).map(|entry| entry.key));
+    let mut keys =
+        Vec::from_iter(healthy().filter(|entry| entry.priority == priority).map(|entry| entry.key));
     keys.sort_unstable();
     keys.dedup();
     let mut agents = [0; MAX_AGENTS];

@@ -20,7 +20,11 @@ impl Claimants {
     }
 
     /// Undoes [`Claimants::add`].
-    pub(super) fn remove<'a>(&mut self, endpoint: &EndpointKey, resources: impl Iterator<Item = &'a Resource>) {
+    pub(super) fn remove<'a>(
+        &mut self,
+        endpoint: &EndpointKey,
+        resources: impl Iterator<Item = &'a Resource>,
+    ) {
         for kind in kinds(resources) {
             let key = (endpoint.clone(), kind);
             let Some(count) = self.0.get_mut(&key) else { continue };
@@ -34,13 +38,17 @@ impl Claimants {
     /// The endpoints for which the node's active claims do not tell what each listener serves. Either a listener lacks one
     /// of them, or the listeners have asked only for what the configuration assigns. `held` has each claim with the number
     /// of its listeners.
-    pub(super) fn mixed_endpoints<'a>(&self, held: impl Iterator<Item = (&'a Claim, usize)>) -> HashSet<&EndpointKey> {
+    pub(super) fn mixed_endpoints<'a>(
+        &self,
+        held: impl Iterator<Item = (&'a Claim, usize)>,
+    ) -> HashSet<&EndpointKey> {
         let mut fewest = HashMap::new();
         for (claim, listeners) in held.filter(|(_, listeners)| *listeners > 0) {
             let count = fewest.entry((&claim.endpoint, claim.resource.kind())).or_insert(listeners);
             *count = listeners.min(*count);
         }
-        let mixed = self.0.iter().filter(|((endpoint, kind), all)| fewest.get(&(endpoint, *kind)) != Some(*all));
+        let mixed =
+            self.0.iter().filter(|((endpoint, kind), all)| fewest.get(&(endpoint, *kind)) != Some(*all));
         mixed.map(|((endpoint, _), _)| endpoint).collect()
     }
 }
@@ -57,7 +65,10 @@ pub(super) fn by_endpoint(claims: &[Claim], mixed: Vec<EndpointKey>) -> NodeClai
     }
     let mut all = NodeClaims::new();
     for (endpoint, resources) in grouped {
-        all.insert(endpoint.clone(), EndpointClaims { active: resources.into_iter().collect(), is_mixed: false });
+        all.insert(
+            endpoint.clone(),
+            EndpointClaims { active: resources.into_iter().collect(), is_mixed: false },
+        );
     }
     for endpoint in mixed {
         all.entry(endpoint).or_default().is_mixed = true;
