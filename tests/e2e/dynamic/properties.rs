@@ -1,5 +1,6 @@
 //! Properties of the compiled document, over seeded sequences of writes, deletions, invalid entries and restarts.
 
+mod listeners;
 mod tenants;
 
 use piko_test_support::require;

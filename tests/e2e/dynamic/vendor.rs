@@ -53,9 +53,19 @@ pub(super) async fn listen(
     token: &str,
     listener: &str,
 ) -> Result<Program, String> {
+    start_agent(cluster, tenant, token, &format!("{listener} {}", cluster.service.addr)).await
+}
+
+/// Like [`listen`], for a listener that names its service.
+pub(super) async fn start_agent(
+    cluster: &Cluster,
+    tenant: &str,
+    token: &str,
+    listener: &str,
+) -> Result<Program, String> {
     let args = format!(
-        "agent {listener} {} --connect.url=http://{} --connect.tenant-id={tenant} --connect.token={token}",
-        cluster.service.addr, cluster.nodes[0].upstream
+        "agent {listener} --connect.url=http://{} --connect.tenant-id={tenant} --connect.token={token}",
+        cluster.nodes[0].upstream
     );
     let agent = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
     eventually("the node decides on the listener", || async {

@@ -53,7 +53,8 @@ struct World {
     last_block: BTreeMap<Tenant, usize>,
     /// Active or reserved.
     claims: BTreeMap<&'static str, Tenant>,
-    agents: Vec<(Tenant, Program)>,
+    /// With the host that each has claimed, which is also the name of its service.
+    agents: Vec<(Tenant, &'static str, Service, Program)>,
 }
 
 fn covers(claim: &str, name: &str) -> bool {
@@ -98,7 +99,7 @@ impl World {
     }
 
     fn withdraw(&mut self, tenant: Tenant) {
-        self.agents.retain(|(own, _)| *own != tenant);
+        self.agents.retain(|(own, ..)| *own != tenant);
         self.claims.retain(|_, own| *own != tenant);
     }
 
@@ -111,7 +112,7 @@ impl World {
                 self.write(&format!("PUT /config/endpoints/{tenant}/site"), &entry).await?;
                 self.stored.assigned.insert(tenant);
             }
-            Step::Disconnect(tenant) => self.agents.retain(|(own, _)| *own != tenant),
+            Step::Disconnect(tenant) => self.agents.retain(|(own, ..)| *own != tenant),
             Step::Block(tenant) => {
                 self.write(&format!("POST /revocations?tenant={tenant}&block=true"), "").await?;
                 self.blocked.insert(tenant);
@@ -164,9 +165,11 @@ impl World {
         let is_taken =
             |(other, own): (&&str, &Tenant)| *own != tenant && (covers(other, host) || covers(host, other));
         let expected = self.is_valid(tenant, *issued) && !self.claims.iter().any(is_taken);
-        match vendor::listen(&self.cluster, tenant, token, &format!("http shop --host={host}")).await {
+        let service = Service::start(host).await;
+        let listener = format!("http shop --host={host} {}", service.addr);
+        match vendor::start_agent(&self.cluster, tenant, token, &listener).await {
             Ok(agent) if expected => {
-                self.agents.push((tenant, agent));
+                self.agents.push((tenant, host, service, agent));
                 self.claims.insert(host, tenant);
                 Ok(())
             }
@@ -251,6 +254,20 @@ impl World {
         }
         Ok(())
     }
+
+    /// All of a tenant's agents share one endpoint, but each host reaches only those that have claimed it.
+    async fn check_listeners(&self) -> Result<(), String> {
+        for (_, claim, ..) in &self.agents {
+            let host = claim.replace('*', "any");
+            for _ in 0..8 {
+                let response = get(self.node().proxy, "/", &[("host", &host)]).await.unwrap();
+                if body(&response)["name"] != *claim {
+                    return Err(format!("{host} reaches another listener: {}", response.text()));
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 /// `SEED=N` runs another sequence.
@@ -283,6 +300,7 @@ async fn names_and_tokens_stay_with_their_tenant() {
             }
             // The model stays valid after these faults, so they hide no later one.
             faults.extend(world.check_tokens().await.and(world.check_names().await).err());
+            faults.extend(world.check_listeners().await.err());
         }
         faults.dedup();
         assert!(faults.is_empty(), "seed {seed}: {faults:#?}\nafter {:?}", world.steps);
