@@ -32,6 +32,7 @@ pub use piko_telemetry::access_log::{AccessLogConfig, HeaderLists};
 pub use piko_telemetry::log::{LogConfig, LogFormat};
 pub use piko_telemetry::traces::{TracesConfig, TracesProtocol};
 pub use piko_tunnel::TunnelConfig;
+use piko_tunnel::stream::timeout::DEFAULT_SERVICE_TIMEOUT;
 pub use piko_units::{
     BindAddr, ByteSize, ConfigSpec, HumanDuration, Invalid, InvalidValue, Secret, UnexpandedSecret,
 };
@@ -79,7 +80,8 @@ pub struct AgentConfig {
     /// The connection to the cluster.
     pub connect: ConnectConfig,
     /// Default time limit for a service's response headers. Does not apply to requests that accept `text/event-stream`,
-    /// or to gRPC calls, which use their own deadline if they have one.
+    /// or to gRPC calls, which use their own deadline if they have one. Unless this is changed, a TCP service has one
+    /// minute to accept a connection.
     pub timeout: HumanDuration,
     /// Default connection pool settings for HTTP services.
     pub http_client: HttpClientConfig,
@@ -117,8 +119,7 @@ impl Default for AgentConfig {
             endpoints: Vec::new(),
             discovery: DiscoveryConfig::default(),
             connect: ConnectConfig::default(),
-            // Matches the node's default.
-            timeout: HumanDuration::secs(60),
+            timeout: HumanDuration::secs(DEFAULT_SERVICE_TIMEOUT.as_secs()),
             http_client: HttpClientConfig::default(),
             server: ServerConfig::default(),
             inspect: InspectConfig::default(),

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use piko_service::client::header_case::HeaderCase;
 use piko_telemetry::access_log::Side;
 use piko_tunnel::limits::MAX_LISTENERS;
-use piko_units::Invalid;
+use piko_tunnel::stream::timeout::{DEFAULT_CONNECT_TIMEOUT, DEFAULT_SERVICE_TIMEOUT};
+use piko_units::{HumanDuration, Invalid};
 use piko_wire::EndpointId;
 
 use super::address::{Protocol, ServiceAddr, directory, parse_addr};
@@ -122,6 +123,7 @@ impl AgentConfig {
         let health = config.health.as_ref();
         let health = health.map(|health| health.resolve(&format!("{key}.health"), &service, host.as_ref()));
         let health = health.transpose()?;
+        let timeout = config.timeout.unwrap_or_else(|| self.default_timeout(&service));
         let listener = Listener {
             endpoint,
             service,
@@ -129,7 +131,7 @@ impl AgentConfig {
             hosts: config.hosts,
             remote_port,
             proxy_protocol: config.proxy_protocol,
-            timeout: config.timeout.unwrap_or(self.timeout),
+            timeout,
             access_log,
             http_client,
             tls: config.tls,
@@ -155,6 +157,13 @@ impl AgentConfig {
             host_owners: Default::default(),
             header_case: if config.lowercase_headers { HeaderCase::Lower } else { HeaderCase::Capitalized },
         })
+    }
+
+    fn default_timeout(&self, service: &ServiceAddr) -> HumanDuration {
+        if matches!(service, ServiceAddr::Tcp(_)) && self.timeout.get() == DEFAULT_SERVICE_TIMEOUT {
+            return HumanDuration::secs(DEFAULT_CONNECT_TIMEOUT.as_secs());
+        }
+        self.timeout
     }
 }
 
@@ -196,6 +205,25 @@ mod tests {
         let twice = endpoints(&["a/localhost:1", "a/localhost:2"]).resolve().unwrap_err();
         assert!(twice.message.contains("two services"), "{twice:?}");
         assert!(endpoints(&["a"]).resolve().unwrap_err().message.contains("my-endpoint/localhost:4000"));
+    }
+
+    #[test]
+    fn keywords_of_ngrok_are_no_host_names() {
+        assert_eq!(HostHeader::from("preserve".to_owned()), HostHeader::Keep);
+        assert_eq!(HostHeader::from("rewrite".to_owned()), HostHeader::Service);
+    }
+
+    #[test]
+    fn only_http_gets_ten_minutes_by_default() {
+        let seconds = |agent: &str, listener: &str| {
+            let config =
+                format!(r#"{{{agent} "listeners": [{{"endpoint_id": "a", "addr": 1, {listener}}}]}}"#);
+            listeners(&config).unwrap()[0].timeout.get().as_secs()
+        };
+        assert_eq!(seconds("", r#""protocol": "http""#), 600);
+        assert_eq!(seconds("", r#""protocol": "tcp""#), 60);
+        assert_eq!(seconds("", r#""protocol": "tcp", "timeout": "10m""#), 600);
+        assert_eq!(seconds(r#""timeout": "2m","#, r#""protocol": "tcp""#), 120);
     }
 
     #[test]

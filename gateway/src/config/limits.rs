@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsConfig {
     /// Maximum in-flight client requests on this node, across all endpoints. WebSockets, TCP connections, event streams
-    /// and gRPC calls count only until they are established, the last two for at most `proxy.timeout`. 0: no limit.
+    /// and gRPC calls count only until they are established, the last two for at most a minute, or for
+    /// `proxy.timeout` if that is set. 0: no limit.
     pub in_flight: u32,
     /// Maximum in-flight requests per endpoint (or wildcard listener), so that a slow service cannot starve others.
     /// Override it with `proxy.endpoints.NAME.in_flight`. 0: no limit.

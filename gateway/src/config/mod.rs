@@ -22,6 +22,7 @@ mod proxy;
 mod public_ports;
 mod public_url;
 pub(crate) mod secret;
+mod timeouts;
 mod trusted_proxies;
 mod values;
 pub(crate) mod warnings;
@@ -64,6 +65,7 @@ pub use ports::{AdminConfig, NodeTlsConfig, PeerConfig, RebalanceConfig, TenantC
 pub use proxy::{HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, UnderscoreHeaders};
 pub use public_ports::PublicPortsConfig;
 pub use public_url::{Public, PublicUrl};
+pub(crate) use timeouts::ResponseTimeouts;
 pub(crate) use trusted_proxies::TrustScope;
 pub use trusted_proxies::TrustedProxies;
 

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acme::{AcmeConfig, CertificateConfig};
 use super::ineffective::check_auth;
+use super::timeouts::DEFAULT_TIMEOUT;
 use super::trusted_proxies::{self, TrustedProxies};
 use super::values::{bind, check_domain};
 use super::{ConnectionsConfig, LimitsConfig, PublicPortsConfig, PublicUrl};
@@ -31,9 +32,11 @@ pub struct ProxyConfig {
     /// interfaces.
     pub advertise_addr: String,
     /// Timeout for response headers, measured from the last request byte transferred. It does not apply to requests
-    /// that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. 0: no limit.
+    /// that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. Unless this is
+    /// changed, a TCP connection has one minute, and a request that has waited as long counts against its upstream's health
+    /// until it gets a response. 0: no limit.
     pub timeout: HumanDuration,
-    /// Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 10m}` or `"acme/*": {…}`.
+    /// Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 1h}` or `"acme/*": {…}`.
     /// See docs/reference/policies/README.md.
     pub endpoints: BTreeMap<String, EndpointConfig>,
     /// OpenID Connect and GitHub providers by name, for `access.any_of` and agents' listeners. See
@@ -177,8 +180,7 @@ impl Default for ProxyConfig {
         ProxyConfig {
             bind_addr: bind(":8000"),
             advertise_addr: String::new(),
-            // Matches NGINX, and is about as long as most clients wait for a response.
-            timeout: HumanDuration::secs(60),
+            timeout: DEFAULT_TIMEOUT,
             endpoints: BTreeMap::new(),
             logins: BTreeMap::new(),
             trusted_proxies: trusted_proxies::default_ranges(),

@@ -183,6 +183,7 @@ impl Shared {
                     policies: snapshot.policies.clone(),
                     trusted_proxies: snapshot.trusted_proxies.clone(),
                     remote_claims: snapshot.reservations.load().remote.clone(),
+                    timeout: snapshot.config.proxy.timeout,
                 }
             }),
             router: self.routing.router.clone(),

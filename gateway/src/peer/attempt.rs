@@ -1,13 +1,17 @@
 //! One attempt of a relayed stream at a local agent: the wait for its response head, and the outcome.
 
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use h2::Reason;
 use http::{HeaderMap, HeaderValue};
 use piko_tunnel::liveness::lifecycle::PING_AFTER;
 use piko_tunnel::stream::classify::{FailureClass, overload_reason, tunnel_lost_reason};
+use piko_tunnel::stream::progress::Progress;
 use piko_wire::{DestinationAddr, RouteId, headers};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::route::dispatch::Attempts;
 use crate::route::outlier::{Fault, Outcome};
@@ -62,6 +66,10 @@ pub(super) struct RelayAttempt<'a> {
     pub(super) may_retry: bool,
     /// Set for a half-open probe of an ejected agent.
     pub(super) probe_timeout: Option<Duration>,
+    /// After this time without progress, the request counts against the agent's health, and goes on waiting.
+    pub(super) overdue_after: Option<Duration>,
+    /// The progress of the request body, once that is being sent.
+    pub(super) upload: OnceLock<Arc<Progress>>,
 }
 
 impl RelayAttempt<'_> {
@@ -102,6 +110,7 @@ impl RelayAttempt<'_> {
                 biased;
                 head = head => Ok(head?),
                 stop = Box::pin(self.fail_over()) => Err(stop),
+                never = Box::pin(self.report_when_overdue()) => match never {},
             }
         };
         let head = match self.probe_timeout {
@@ -125,6 +134,19 @@ impl RelayAttempt<'_> {
             }
         }
         Ok(head)
+    }
+
+    async fn report_when_overdue(&self) -> Infallible {
+        if let Some(overdue) = self.overdue_after {
+            sleep(overdue.saturating_sub(PING_AFTER)).await;
+            if let Some(progress) = self.upload.get() {
+                progress.within(Some(overdue), pending::<()>()).await;
+            }
+            if !self.transport.line().is_suspended() {
+                self.upstream.record_overdue();
+            }
+        }
+        pending().await
     }
 
     /// Completes when the tunnel is unresponsive and the request can move.

@@ -1,15 +1,18 @@
 //! The policy of the listener that a relayed request goes to.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use h2::server::SendResponse;
-use http::{HeaderName, HeaderValue, Response, header, request};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, header, request};
 use piko_policy::{AsSent, Distrust, ListenerGuard, PolicySet, PolicyState, Stop};
+use piko_tunnel::stream::timeout::{self, ResponseTimeout};
+use piko_units::HumanDuration;
 use piko_wire::failure::BodyFields;
-use piko_wire::{Protocol, headers};
+use piko_wire::{Protocol, RouteId, headers};
 
-use crate::config::TrustedProxies;
+use crate::config::{ResponseTimeouts, TrustedProxies};
 use crate::downstream::head::connection::address_value;
 use crate::downstream::head::{client_chain, forwarded};
 use crate::names::RemoteClaims;
@@ -19,6 +22,20 @@ pub(crate) struct LastHop {
     pub(crate) policies: Arc<PolicySet>,
     pub(crate) trusted_proxies: TrustedProxies,
     pub(crate) remote_claims: Arc<RemoteClaims>,
+    /// `proxy.timeout`.
+    pub(crate) timeout: HumanDuration,
+}
+
+impl LastHop {
+    /// When a request counts against its upstream's health, if that is before the first hop gives up on it.
+    pub(super) fn overdue_after(&self, route: &RouteId, headers: &HeaderMap) -> Option<Duration> {
+        let of_endpoint = self.policies.policy(&route.endpoint).timeout();
+        let overdue = ResponseTimeouts::new(self.timeout, of_endpoint, route.protocol).overdue_before_limit();
+        match timeout::with(headers, overdue) {
+            ResponseTimeout::Idle(overdue) => Some(overdue),
+            ResponseTimeout::Unlimited | ResponseTimeout::Deadline(_) => None,
+        }
+    }
 }
 
 /// Applies the listener's policy, and adds the user to `head`. Returns the headers to add to the response, or `None` if

@@ -75,7 +75,7 @@ pub(super) async fn pump(
         }
         match body.take() {
             None => Ok(()),
-            Some(body) => send_up(body, upload).await,
+            Some(body) => send_up(body, upload, attempt).await,
         }
     };
     let down = send_down(response, transfer, respond, windows, connect, attempt, &responded);
@@ -105,10 +105,12 @@ pub(super) async fn pump(
 }
 
 /// Copies the request body. It also succeeds if the agent stops reading, since the response then decides the outcome.
-async fn send_up(body: Receiver, upload: Sender) -> Result<(), Reason> {
+async fn send_up(body: Receiver, upload: Sender, attempt: &RelayAttempt<'_>) -> Result<(), Reason> {
     let stalled = body.stalled();
+    let body = RecvBody::new(body, None);
+    attempt.upload.get_or_init(|| body.progress());
     tokio::select! {
-        sent = upload.body(RecvBody::new(body, None)) => match sent {
+        sent = upload.body(body) => match sent {
             // The client aborted. `Sender::body` has reset the agent's stream.
             Err(SendBodyError::Source(e)) => Err(e.reset_reason()),
             Ok(()) | Err(SendBodyError::Stream(_)) => Ok(()),

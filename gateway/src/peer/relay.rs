@@ -5,7 +5,7 @@
 //! method.
 
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use h2::Reason;
@@ -183,6 +183,8 @@ impl Dispatch for Relay<'_> {
                     && (bodiless || wants_byte_stream(&head) || fits_retry_buffer(&head.headers)),
             repeatable,
             probe_timeout: None,
+            overdue_after: self.last_hop.overdue_after(route, &head.headers),
+            upload: OnceLock::new(),
             response_headers: Vec::new(),
         };
         attempt.probe_timeout = attempt.upstream.probe().filter(|_| repeatable && attempt.has_alternative());
@@ -293,6 +295,8 @@ async fn detour(
         repeatable: false,
         may_retry: false,
         probe_timeout: None,
+        overdue_after: None,
+        upload: OnceLock::new(),
         response_headers: Vec::new(),
     };
     match pump(request, respond, windows, sender, &attempt).await {

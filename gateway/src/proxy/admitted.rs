@@ -1,7 +1,5 @@
 //! A request during admission, and after it.
 
-use std::time::Duration;
-
 use http::HeaderValue;
 use piko_auth::Claims;
 use piko_body::BodyStream;
@@ -9,6 +7,7 @@ use piko_policy::{AsSent, ResolvedEndpoint, Token};
 use piko_units::Secret;
 use piko_wire::{EndpointKey, RouteId, TenantId};
 
+use crate::config::ResponseTimeouts;
 use crate::names::ClaimedName;
 
 /// What the client has presented and asked for, which is the same for every attempt.
@@ -48,8 +47,7 @@ pub(super) enum Progress {
 pub(super) struct Admitted {
     /// The listener that serves the endpoint, which may be a wildcard.
     pub(super) route: RouteId,
-    /// The time to the response head. `None` is unlimited.
-    pub(super) timeout: Option<Duration>,
+    pub(super) timeouts: ResponseTimeouts,
     /// The listener's own limit on requests in flight.
     pub(super) in_flight: Option<u32>,
     pub(super) body: Option<Box<BodyStream>>,

@@ -8,7 +8,7 @@ use piko_cluster::Load;
 use piko_policy::share::{Share, Tenant};
 use piko_wire::NodeId;
 
-use super::outlier::Outcome;
+use super::outlier::{Fault, Outcome};
 use super::registry::Registry;
 use super::target::{Target, TargetId};
 use super::upstream::Upstream;
@@ -60,6 +60,8 @@ struct Local {
     /// The upstream's success counter when the request was sent.
     successes_at_send: u64,
     recorded: AtomicBool,
+    /// A timeout has been recorded, which a late response takes back.
+    is_overdue: AtomicBool,
 }
 
 impl InFlight {
@@ -79,7 +81,9 @@ impl InFlight {
         let (target, load) = (upstream.target.clone(), upstream.load.clone());
         let (registry, recorded) = (registry.clone(), AtomicBool::new(false));
         let successes_at_send = upstream.successes.load(Relaxed);
-        InFlight::enter(target, load, Some(Local { registry, upstream, probe, successes_at_send, recorded }))
+        let is_overdue = AtomicBool::new(false);
+        let local = Local { registry, upstream, probe, successes_at_send, recorded, is_overdue };
+        InFlight::enter(target, load, Some(local))
     }
 
     fn enter(target: Arc<Target>, load: Load, local: Option<Local>) -> InFlight {
@@ -130,12 +134,23 @@ impl InFlight {
     /// Records the outcome for outlier detection. Only the first call counts. The failure of one destination says
     /// nothing about a listener's others.
     pub(crate) fn record(&self, outcome: Outcome) {
-        if let Some(local) = &self.local
-            && !self.policy().is_some_and(|guard| guard.has_destinations())
-            && !local.recorded.swap(true, Relaxed)
-        {
-            local.registry.record(&local.upstream, outcome, local.successes_at_send, local.probe.is_some());
+        let Some(local) = &self.local else { return };
+        if self.policy().is_some_and(|guard| guard.has_destinations()) {
+            return;
         }
+        if !local.recorded.swap(true, Relaxed) {
+            local.registry.record(&local.upstream, outcome, local.successes_at_send, local.probe.is_some());
+        } else if local.is_overdue.swap(false, Relaxed) && outcome == Outcome::Good {
+            local.registry.record_late_success(&local.upstream);
+        }
+    }
+
+    /// Records a timeout for a request that goes on waiting. If it gets a good response after all, the service was only
+    /// slow, and an ejection for timeouts ends.
+    pub(crate) fn record_overdue(&self) {
+        let Some(local) = self.local.as_ref().filter(|local| !local.recorded.load(Relaxed)) else { return };
+        self.record(Outcome::Bad(Fault::Timeout));
+        local.is_overdue.store(true, Relaxed);
     }
 
     /// Stops counting the stream as load while it stays open. A WebSocket may be idle for days.

@@ -235,6 +235,18 @@ impl Health {
         }
     }
 
+    /// Ends an ejection for timeouts, because a response has arrived after all. Returns whether it did. A probe in flight
+    /// decides by itself.
+    pub(crate) fn responded_late(&mut self) -> bool {
+        let ends =
+            self.ejection.is_some_and(|ejection| ejection.fault == Fault::Timeout && !ejection.probing);
+        if ends {
+            self.ejection = None;
+            self.ejection_count = 0;
+        }
+        ends
+    }
+
     /// Ejects the upstream again, for twice as long.
     pub(crate) fn probe_failed(&mut self, fault: Fault, now: Instant, rules: &OutlierConfig) {
         if let Some(ejection) = self.ejection {

@@ -11,6 +11,7 @@ mod restart;
 mod rotation;
 mod security;
 mod shutdown;
+mod slow_services;
 mod startup;
 mod store;
 mod suspicion;

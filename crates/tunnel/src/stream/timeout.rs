@@ -6,6 +6,10 @@ use http::{HeaderMap, header};
 
 use piko_wire::{grpc, headers};
 
+/// The time that a service has for its response head by default. A language model that does not stream needs minutes.
+pub const DEFAULT_SERVICE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time that a TCP service has to accept a connection by default.
+pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest gRPC deadline enforced here. Longer ones are effectively unlimited and are left to the client and service.
 const MAX_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 

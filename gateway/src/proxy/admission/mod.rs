@@ -24,6 +24,7 @@ use super::filter::wasm::authenticate::Authenticators;
 use super::filter::{affinity, wasm};
 use super::gateway::Gateway;
 use super::views;
+use crate::config::ResponseTimeouts;
 use crate::downstream::exchange;
 use crate::downstream::raw::PublicEndpoint;
 use crate::route::preference::AgentPreference;
@@ -225,7 +226,7 @@ impl<'a> Admission<'a> {
         let token = &mut client.token.admitted;
         Ok(Admitted {
             route: RouteId::new(listener, ctx.head.protocol()),
-            timeout: policy.timeout().unwrap_or(gateway.config().timeout).limit(),
+            timeouts: ResponseTimeouts::new(gateway.config().timeout, policy.timeout(), ctx.head.protocol()),
             in_flight,
             body: body.take(),
             as_sent: std::mem::take(&mut client.as_sent),

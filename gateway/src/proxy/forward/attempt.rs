@@ -84,7 +84,11 @@ impl Attempt<'_> {
 
     /// Whether readmitting the relaying node leaves an alternative.
     pub(super) fn readmit_relay(&mut self, point: FailurePoint, has_body: bool) -> bool {
-        let upstreams = self.gateway.router.remote_upstreams(&self.admitted.route, &self.ctx.current.upstreams, &self.upstream);
+        let upstreams = self.gateway.router.remote_upstreams(
+            &self.admitted.route,
+            &self.ctx.current.upstreams,
+            &self.upstream,
+        );
         // The relaying node itself retries a byte stream to a destination.
         let has_body = has_body || self.ctx.head.upgrade.is_some() && self.ctx.head.destination.is_none();
         self.ctx.current.upstreams.readmit_relay(point, has_body, upstreams) && self.has_alternative()
@@ -137,17 +141,31 @@ impl Attempt<'_> {
             head = head => head.ok_or_else(|| self.timed_out()),
             () = self.fail_over() => Err(AttemptError::Upstream(FailurePoint::Suspect, Failure::Unreachable)),
             never = self.release_when_long_lived() => match never {},
+            never = self.report_when_overdue(progress) => match never {},
         }
     }
 
-    /// A gRPC call or an event stream may wait days for its head. It releases its permits after the normal timeout, or a
-    /// few thousand of them would starve other requests.
+    /// A gRPC call or an event stream may wait days for its head. It releases its permits when a request would be
+    /// overdue, or a few thousand of them would starve other requests.
     async fn release_when_long_lived(&self) -> Infallible {
-        if let Some(normal) = self.admitted.timeout
+        if let Some(overdue) = self.admitted.timeouts.overdue
             && !matches!(self.timeout, ResponseTimeout::Idle(_))
         {
-            sleep(normal).await;
+            sleep(overdue).await;
             self.release_permits();
+        }
+        std::future::pending().await
+    }
+
+    /// Lets other requests avoid an upstream that may be hanging, while this one goes on waiting.
+    async fn report_when_overdue(&self, progress: &Progress) -> Infallible {
+        if let Some(overdue) = self.admitted.timeouts.overdue_before_limit()
+            && matches!(self.timeout, ResponseTimeout::Idle(_))
+        {
+            progress.within(Some(overdue), std::future::pending::<()>()).await;
+            if self.counts_timeouts() {
+                self.upstream.record_overdue();
+            }
         }
         std::future::pending().await
     }

@@ -222,7 +222,7 @@ impl Forward<'_> {
 
     fn attempt_at(&mut self, upstream: InFlight, transport: Transport) -> (Attempt<'_>, &mut RequestBody) {
         let Forward { gateway, session, ctx, client, admitted, body, .. } = self;
-        let timeout = timeout::with(&session.req_header().headers, admitted.timeout);
+        let timeout = timeout::with(&session.req_header().headers, admitted.timeouts.limit);
         let attempt = Attempt {
             gateway,
             session,

@@ -151,6 +151,18 @@ impl Registry {
         }
     }
 
+    /// Records a good response to a request that had been recorded as a timeout.
+    pub(super) fn record_late_success(&self, upstream: &Upstream) {
+        upstream.successes.fetch_add(1, Relaxed);
+        let _ejection_lock = self.ejection_lock.lock();
+        let has_recovered = upstream.health.lock().responded_late();
+        if has_recovered {
+            self.set_status(upstream, UpstreamStatus::Healthy);
+            let agent = upstream.target.kind().name();
+            info!(endpoint = %upstream.route, agent, "upstream recovered: a slow response has arrived");
+        }
+    }
+
     fn failed(&self, upstream: &Arc<Upstream>, fault: Fault, successes_at_send: u64, now: Instant) {
         let ejection_lock = self.ejection_lock.lock();
         let successes = upstream.successes.load(Relaxed);
@@ -242,6 +254,8 @@ impl Registry {
             });
             let now = Instant::now();
             for upstream in all {
+                // Without the lock, a late success could end the ejection between the check and the change.
+                let _ejection_lock = self.ejection_lock.lock();
                 let half_open = matches!(upstream.health.lock().state(now), HealthState::HalfOpen(_));
                 if half_open && upstream.passive_status() == UpstreamStatus::Ejected {
                     self.set_status(&upstream, UpstreamStatus::HalfOpen);

@@ -18,7 +18,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         owner: Owner::ClientOrService,
         meaning: "No agent has registered the endpoint since this node started. A node remembers up to 65,536 former \
             endpoints.",
-        hint: "Compare the name with `piko status proxy endpoints`; a name in a header is case-sensitive. Check \
+        hint: "Compare the name with `piko status endpoints`; a name in a header is case-sensitive. Check \
             that the host is under one of `proxy.domains`, and that the agent has connected as the same \
             tenant.",
     },
@@ -44,7 +44,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         statuses: &[504],
         owner: Owner::Cluster,
         meaning: "The node timed out waiting for response headers, and the agent reported no error.",
-        hint: "Check that `proxy.timeout` (1 min by default) is longer than the agent's `timeout`. Otherwise the \
+        hint: "Check that `proxy.timeout` (10 min 30 s by default) is longer than the agent's `timeout`. Otherwise the \
             tunnel may be stalled: check the agent's log.",
     },
     Entry {
