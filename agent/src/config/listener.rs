@@ -143,8 +143,8 @@ pub enum HostHeader {
 impl From<String> for HostHeader {
     fn from(text: String) -> Self {
         match text.as_str() {
-            "keep" | "" => HostHeader::Keep,
-            // `rewrite` is ngrok's keyword; it must not be taken for a host name.
+            // `preserve` and `rewrite` are ngrok's keywords, which must not be taken for host names.
+            "keep" | "preserve" | "" => HostHeader::Keep,
             "service" | "rewrite" => HostHeader::Service,
             _ => HostHeader::Name(text),
         }
