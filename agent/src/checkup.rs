@@ -13,14 +13,15 @@ pub use piko_tunnel::handshake::DRAINING;
 use piko_wire::NodeId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 use crate::config::{AgentConfig, ConnectConfig, HttpScheme, Listener, ServiceAddr, Transport};
+use crate::dial::client_hello::{HelloFallback, Tls};
 use crate::dial::cluster::Cluster;
 use crate::dial::proxy_env;
 use crate::dial::token::Tokens;
 use crate::dial::{NodeConnection, Purpose};
 use crate::error::AgentError;
+use crate::error::dial::DialError;
 #[doc(hidden)] // For `piko doctor`; not part of the stable API.
 pub use crate::tunnel::dry_run::dry_run;
 use crate::tunnel::plan::MAX_ATTEMPTS;
@@ -153,8 +154,15 @@ pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Res
     };
     let mut config = (*tls.config).clone();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let stream = TcpStream::connect(addr).await?;
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+    let handshake = |tls: Tls| async move {
+        let stream = TcpStream::connect(addr).await.map_err(|e| DialError::Connect(addr.to_string(), e))?;
+        tls.connect(stream).await.map_err(|e| DialError::tls(addr.to_string(), e))
+    };
+    let stream = match HelloFallback::default().connect(Tls::new(Arc::new(config), name), handshake).await {
+        Ok(stream) => stream,
+        Err(DialError::Connect(_, error) | DialError::Certificate(_, error)) => return Err(error),
+        Err(other) => return Err(io::Error::other(other)),
+    };
     let (_, session) = stream.get_ref();
     let certificates = session.peer_certificates().unwrap_or_default();
     Ok(ShownTls {

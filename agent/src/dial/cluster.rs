@@ -14,6 +14,7 @@ use piko_wire::TenantId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::client_hello::HelloFallback;
 use super::connections::Connections;
 use super::describe::describe;
 use super::instance::Instance;
@@ -74,6 +75,7 @@ impl Cluster {
             transport: connect.transport,
             tls: first.as_ref().map(|tls| tls.config.clone()),
             server_name: first.and_then(|tls| tls.server_name),
+            hello_fallback: HelloFallback::default(),
             proxy,
             prefer_websocket: false,
             tunnel: None,

@@ -11,9 +11,8 @@ use piko_net::socket::{SILENCE, limit_unsent};
 use piko_service::io::dns;
 use piko_tunnel::io::BoxIo;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::ServerName;
 
+use super::client_hello::{HelloFallback, Tls};
 use super::proxy::Proxy;
 use super::purpose::Purpose;
 use crate::config::ServerUrl;
@@ -22,26 +21,37 @@ use crate::error::dial::DialError;
 /// How long the other addresses have after one has failed its TLS handshake. A timeout would hide that error.
 const AFTER_TLS_FAILURE: Duration = Duration::from_secs(2);
 
-pub(super) type Tls = (TlsConnector, ServerName<'static>);
-
 /// Returns the stream and the address at its other end. `proxy` comes with the `User-Agent` for it.
 pub(super) async fn connect(
     url: &ServerUrl,
-    tls: Option<Tls>,
+    tls: Option<(Tls, &HelloFallback)>,
     proxy: Option<(&Proxy, HeaderValue)>,
     purpose: &Purpose,
 ) -> Result<(BoxIo, SocketAddr), DialError> {
-    let (name, limit) = (url.to_string(), purpose.timeout());
+    let attempt = |tls| attempt(url, tls, proxy.as_ref(), purpose);
     let whole = async {
-        if let Some((proxy, user_agent)) = proxy {
-            let (io, addr) = proxy.connect(url.host(), url.port(), &user_agent).await?;
-            return Ok((secure(io, tls).await.map_err(|e| DialError::tls(name.clone(), e))?, addr));
+        match tls {
+            Some((tls, fallback)) => Box::pin(fallback.connect(tls, |tls| attempt(Some(tls)))).await,
+            None => attempt(None).await,
         }
-        let found =
-            dns::lookup(url.host(), url.port()).await.map_err(|e| DialError::Connect(name.clone(), e))?;
-        race(&name, purpose.in_order(found.into_iter()), tls).await
     };
-    timeout(limit, whole).await.map_err(|_| DialError::Late(name.clone(), limit))?
+    let limit = purpose.timeout();
+    timeout(limit, whole).await.map_err(|_| DialError::Late(url.to_string(), limit))?
+}
+
+async fn attempt(
+    url: &ServerUrl,
+    tls: Option<Tls>,
+    proxy: Option<&(&Proxy, HeaderValue)>,
+    purpose: &Purpose,
+) -> Result<(BoxIo, SocketAddr), DialError> {
+    let name = url.to_string();
+    if let Some((proxy, user_agent)) = proxy {
+        let (io, addr) = proxy.connect(url.host(), url.port(), user_agent).await?;
+        return Ok((secure(io, tls).await.map_err(|e| DialError::tls(name, e))?, addr));
+    }
+    let found = dns::lookup(url.host(), url.port()).await.map_err(|e| DialError::Connect(name.clone(), e))?;
+    race(&name, purpose.in_order(found.into_iter()), tls).await
 }
 
 async fn race(
@@ -76,7 +86,7 @@ async fn race(
 
 async fn secure(io: BoxIo, tls: Option<Tls>) -> std::io::Result<BoxIo> {
     match tls {
-        Some((connector, name)) => Ok(Box::new(connector.connect(name, io).await?)),
+        Some(tls) => Ok(Box::new(tls.connect(io).await?)),
         None => Ok(io),
     }
 }
@@ -100,7 +110,7 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client =
             ClientTls::load(&ClientTlsConfig { insecure_skip_verify: true, ..Default::default() }).unwrap();
-        let tls = (client.config.into(), "node.test".try_into().unwrap());
+        let tls = Tls::new(client.config, "node.test".try_into().unwrap());
         let addrs = vec![silent.local_addr().unwrap(), second.local_addr().unwrap()];
         Ok(within("the race", race("node", addrs, Some(tls))).await?.1)
     }

@@ -1,5 +1,6 @@
 //! Connections to a node: TCP, TLS, and the agent's side of the upgrade handshake.
 
+pub(crate) mod client_hello;
 pub(crate) mod cluster;
 mod connect;
 pub(crate) mod connections;
@@ -37,6 +38,7 @@ use tokio_rustls::rustls::{ClientConfig, pki_types::ServerName};
 
 use crate::config::{ServerUrl, Transport};
 use crate::error::dial::{DialError, refused};
+use client_hello::{HelloFallback, Tls};
 pub(crate) use lost::LostTunnels;
 use proxy::Proxy;
 pub(crate) use purpose::{Bundle, LaneKind, Purpose};
@@ -67,6 +69,7 @@ pub(crate) struct DialOptions {
     pub tls: Option<Arc<ClientConfig>>,
     /// The TLS server name to use instead of the URL's host.
     pub server_name: Option<ServerName<'static>>,
+    hello_fallback: HelloFallback,
     /// The forward proxy to connect through.
     pub proxy: Option<Proxy>,
     /// [`Transport::Auto`] tries WebSocket first.
@@ -78,7 +81,7 @@ pub(crate) struct DialOptions {
 }
 
 impl DialOptions {
-    fn tls(&self) -> Result<Option<connect::Tls>, DialError> {
+    fn tls(&self) -> Result<Option<(Tls, &HelloFallback)>, DialError> {
         let invalid = || DialError::Url(self.url.to_string());
         let config = match self.url.scheme() {
             "http" => return Ok(None),
@@ -86,7 +89,7 @@ impl DialOptions {
             _ => return Err(invalid()),
         };
         let name = self.server_name.clone().or_else(|| self.url.host().to_owned().try_into().ok());
-        Ok(Some((config.into(), name.ok_or_else(invalid)?)))
+        Ok(Some((Tls::new(config, name.ok_or_else(invalid)?), &self.hello_fallback)))
     }
 
     fn user_agent(&self) -> HeaderValue {
