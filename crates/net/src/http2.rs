@@ -56,6 +56,8 @@ pub(crate) struct FrameMonitor {
     outbound: FrameScanner,
     control: TokenBucket,
     resets: TokenBucket,
+    /// The number of empty DATA frames that are free. Some clients send one after each message.
+    free_empty_frames: u32,
     /// Streams whose response is not complete.
     open: HashSet<u32>,
     last_stream: u32,
@@ -84,6 +86,7 @@ impl FrameMonitor {
             outbound: FrameScanner::default(),
             control: TokenBucket::new(CONTROL_BURST, CONTROL_PER_SECOND),
             resets: TokenBucket::new(RESET_BURST, RESETS_PER_SECOND),
+            free_empty_frames: 0,
             open: HashSet::new(),
             last_stream: 0,
             block: None,
@@ -93,8 +96,17 @@ impl FrameMonitor {
 
     /// Processes bytes received from the client. Returns the kind of flood if a limit is exceeded.
     pub(crate) fn read(&mut self, bytes: &[u8]) -> Result<(), Reason> {
-        let FrameMonitor { inbound, control, resets, open, last_stream, block, awaits_continuation, .. } =
-            self;
+        let FrameMonitor {
+            inbound,
+            control,
+            resets,
+            free_empty_frames,
+            open,
+            last_stream,
+            block,
+            awaits_continuation,
+            ..
+        } = self;
         let mut result = Ok(());
         inbound.feed(bytes, |frame| {
             let mut spend = |budget: &mut TokenBucket, reason| {
@@ -104,9 +116,15 @@ impl FrameMonitor {
             };
             let end_headers = frame.flags & END_HEADERS != 0;
             match frame.kind {
-                DATA if frame.len >= MIN_CREDITED_DATA => control.refill(DATA_IN_CREDIT),
-                // Small chunks (events, keystrokes) are free. An empty frame without END_STREAM is charged below.
-                DATA if frame.len > 0 || frame.flags & END_STREAM != 0 => {}
+                // Small chunks, such as events and keystrokes, are free but earn no control frames.
+                DATA if frame.len > 0 => {
+                    *free_empty_frames = CONTROL_BURST.min(*free_empty_frames + 1);
+                    if frame.len >= MIN_CREDITED_DATA {
+                        control.refill(DATA_IN_CREDIT);
+                    }
+                }
+                DATA if frame.flags & END_STREAM != 0 => {}
+                DATA if *free_empty_frames > 0 => *free_empty_frames -= 1,
                 HEADERS if frame.stream > *last_stream => {
                     *last_stream = frame.stream;
                     open.insert(frame.stream);
@@ -296,6 +314,18 @@ mod tests {
         monitor.read(&frame(HEADERS, END_HEADERS, 1, b"x")).unwrap();
         let (n, reason) = first_rejected(&mut monitor, &frame(DATA, 0, 1, &[])).unwrap();
         assert!(n <= CONTROL_BURST as usize && reason == Reason::ControlFlood, "empty DATA");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_empty_frame_is_free_after_each_with_data() {
+        let mut monitor = begun();
+        monitor.read(&frame(HEADERS, END_HEADERS, 1, b"x")).unwrap();
+        let (message, empty) = (frame(DATA, 0, 1, b"small"), frame(DATA, 0, 1, &[]));
+        for _ in 0..10 * CONTROL_BURST {
+            monitor.read(&[&message[..], &empty].concat()).unwrap();
+        }
+        let flood = first_rejected(&mut monitor, &[&message[..], &empty, &empty].concat());
+        assert_eq!(flood.map(|(_, reason)| reason), Some(Reason::ControlFlood));
     }
 
     #[tokio::test(start_paused = true)]

@@ -50,7 +50,7 @@ const MAX_SEND_BUFFER: usize = 256 << 10;
 const MAX_PENDING_RESETS: usize = 32;
 /// Maximum streams that we reset because of the client's protocol errors (CVE-2025-8671).
 const MAX_ERROR_RESETS: usize = 16;
-/// Maximum reset streams whose in-flight frames are tolerated for a second, as after an early response to an upload.
+/// Maximum reset streams whose in-flight frames are tolerated for five seconds, as after an early response to an upload.
 const MAX_REMEMBERED_RESETS: usize = 1_000;
 /// Maximum malformed requests before the connection is closed.
 const MAX_MALFORMED: usize = 32;
