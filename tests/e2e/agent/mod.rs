@@ -14,4 +14,5 @@ mod reload;
 mod served_secrets;
 mod service_connect;
 mod services;
+mod small_frames;
 pub(crate) mod warnings;

@@ -15,6 +15,7 @@ use h2::{Reason, RecvStream};
 use http::{HeaderMap, Request, Response};
 use http_body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
+use piko_tunnel::flow::recv_buffer::RecvBuffer;
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::io::write_buffer::BufferedIo;
 use piko_tunnel::limits::{MAX_FRAME, MAX_HEADER_LIST, MAX_REMEMBERED_RESETS, MAX_SEND_BUFFER};
@@ -136,7 +137,8 @@ impl SharedConnection {
         let (mut parts, stream) = head.into_parts();
         let challenge = auth_challenge(&parts);
         normalize(&mut parts)?;
-        let body = Http2Body { stream, unreleased: 0, data_done: false, in_flight };
+        let body =
+            Http2Body { stream: RecvBuffer::new(stream, 0), unreleased: 0, data_done: false, in_flight };
         Ok((ResponseHead { parts, challenge }, Box::new(H2Stream { upload, body, _connection: self })))
     }
 }
@@ -209,10 +211,19 @@ impl Upload {
 
 /// A response body. A chunk's flow-control capacity is released when the next chunk is polled.
 pub(crate) struct Http2Body {
-    stream: RecvStream,
+    stream: RecvBuffer,
     unreleased: usize,
     data_done: bool,
     in_flight: OpenRequest,
+}
+
+impl Http2Body {
+    /// Merges the small frames that arrive while the reader waits for a slow client. In h2, each costs hundreds of bytes.
+    pub(crate) fn read_ahead(&mut self, cx: &mut Context<'_>) {
+        if !self.data_done {
+            self.stream.read_ahead(cx);
+        }
+    }
 }
 
 impl HttpBody for Http2Body {
@@ -225,8 +236,7 @@ impl HttpBody for Http2Body {
     ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         let unreleased = std::mem::take(&mut self.unreleased);
         if unreleased > 0 {
-            // Fails only when releasing more than is held.
-            let _ = self.stream.flow_control().release_capacity(unreleased);
+            self.stream.release(unreleased);
         }
         if !self.data_done {
             if let Some(data) = ready!(self.stream.poll_data(cx)) {

@@ -39,7 +39,11 @@ impl ResponseBody {
         let mut sending = pin!(stream.body(self));
         poll_fn(|cx| {
             self.drive_upload(cx).map_err(SendBodyError::Source)?;
-            sending.as_mut().poll(cx)
+            let sent = sending.as_mut().poll(cx);
+            if sent.is_pending() {
+                self.0.lock().pooled.read_ahead(cx);
+            }
+            sent
         })
         .await
     }

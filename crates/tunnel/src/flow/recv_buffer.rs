@@ -6,7 +6,7 @@
 //! h2 stores each DATA frame separately, at about 256 bytes of overhead, against one budget for the whole connection
 //! ([`MAX_SMALL_FRAMES`](crate::limits::MAX_SMALL_FRAMES)). An unread stream of single-byte frames would exhaust that
 //! budget and close the tunnel, so `session/maintenance.rs` gathers all streams well before that. A node does the same
-//! for its HTTP/2 clients.
+//! for its HTTP/2 clients, and an agent for its HTTP/2 services.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
@@ -66,6 +66,14 @@ impl RecvBuffer {
     /// Whether everything has been read, including trailers.
     pub fn is_end_stream(&self) -> bool {
         self.queue.is_empty() && self.stream.is_end_stream()
+    }
+
+    /// Like [`RecvBuffer::gather`], for the reader's own task, which is woken when more data arrives.
+    pub fn read_ahead(&mut self, cx: &mut Context<'_>) {
+        while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(cx) {
+            self.unreleased += data.len();
+            self.queue.push(data);
+        }
     }
 
     /// Moves all pending data out of h2, merging small frames. Does not release any window; the reader does that.

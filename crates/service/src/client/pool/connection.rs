@@ -36,6 +36,13 @@ impl PooledConnection {
         matches!(self, PooledConnection::Http1(conn) if conn.pin_guard.is_some())
     }
 
+    /// Keeps the unread part of a response compact. An HTTP/1.1 response stays in its socket.
+    pub(crate) fn read_ahead(&mut self, cx: &mut Context<'_>) {
+        if let PooledConnection::Http2(stream) = self {
+            stream.body.read_ahead(cx);
+        }
+    }
+
     /// Drives the upload. Ready once there is nothing more to send.
     pub(crate) fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), UploadAborted>> {
         match self {
