@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_wire::EndpointId;
-use piko_wire::failure::AgentFailure;
+use piko_wire::failure::Row;
 use tokio::time::Instant;
 use tracing::warn;
 
 /// Minimum interval between log lines for the same failure of a service.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Logs each kind of service failure immediately, then at most once per [`LOG_INTERVAL`].
+/// Logs each kind of service failure, by its hint, immediately, then at most once per [`LOG_INTERVAL`].
 #[derive(Default)]
-pub(crate) struct FailureLog(Mutex<HashMap<AgentFailure, LastLogged>>);
+pub(crate) struct FailureLog(Mutex<HashMap<&'static str, LastLogged>>);
 
 struct LastLogged {
     at: Instant,
@@ -24,13 +24,12 @@ struct LastLogged {
 
 impl FailureLog {
     /// `addr` is the service address as configured.
-    pub(crate) fn log(&self, failure: AgentFailure, endpoint: &EndpointId, addr: &str) {
-        let row = failure.row();
+    pub(crate) fn log(&self, row: Row, endpoint: &EndpointId, addr: &str) {
         if row.hint.is_empty() {
             // Client errors appear only in the access log.
             return;
         }
-        if let Some(times) = self.should_log(failure, Instant::now()) {
+        if let Some(times) = self.should_log(row, Instant::now()) {
             warn!(
                 %endpoint, service = %addr, code = row.code, times,
                 "{}: {}", row.message, row.hint
@@ -39,10 +38,10 @@ impl FailureLog {
     }
 
     /// Counts an occurrence. If a log line is due, returns the number of occurrences since the last one.
-    fn should_log(&self, failure: AgentFailure, now: Instant) -> Option<u64> {
+    fn should_log(&self, row: Row, now: Instant) -> Option<u64> {
         let mut all = self.0.lock();
-        let Some(last) = all.get_mut(&failure) else {
-            all.insert(failure, LastLogged { at: now, suppressed: 0 });
+        let Some(last) = all.get_mut(row.hint) else {
+            all.insert(row.hint, LastLogged { at: now, suppressed: 0 });
             return Some(1);
         };
         last.suppressed += 1;
@@ -56,6 +55,8 @@ impl FailureLog {
 
 #[cfg(test)]
 mod tests {
+    use piko_wire::failure::AgentFailure;
+
     use super::*;
 
     #[test]
@@ -63,11 +64,11 @@ mod tests {
         let failure_log = FailureLog::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(0)), Some(1));
-        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(1)), None);
-        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(59)), None);
-        assert_eq!(failure_log.should_log(AgentFailure::Dns, at(59)), Some(1));
-        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(60)), Some(3));
-        assert_eq!(failure_log.should_log(AgentFailure::Refused, at(61)), None);
+        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(0)), Some(1));
+        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(1)), None);
+        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(59)), None);
+        assert_eq!(failure_log.should_log(AgentFailure::Dns.row(), at(59)), Some(1));
+        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(60)), Some(3));
+        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(61)), None);
     }
 }

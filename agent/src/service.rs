@@ -158,9 +158,22 @@ impl Service {
         self.metrics.begin(self.endpoint.as_str(), method)
     }
 
+    /// The endpoint's URL as clients write it. For a listener with destinations, they name the port in the host.
+    pub(crate) fn client_url(&self, url: &str) -> String {
+        match self.target {
+            Target::HttpPorts(_) => url.replacen("://", "://PORT--", 1),
+            _ => url.to_owned(),
+        }
+    }
+
+    /// Whether the service gets the client's `Host`.
+    pub(crate) fn keeps_host(&self) -> bool {
+        self.rewriter.as_ref().is_none_or(|rewriter| rewriter.host.is_none())
+    }
+
     /// Logs a failure of the service at `addr`; see [`FailureLog`].
     pub(crate) fn log_failure(&self, failure: AgentFailure, addr: &str) {
-        self.failure_log.log(failure, &self.endpoint, addr);
+        self.failure_log.log(failure.row(), &self.endpoint, addr);
     }
 
     /// Checks a request's host, and returns its backend if the listener has rules.

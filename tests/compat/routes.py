@@ -52,6 +52,7 @@ NODE_ROUTES = (
 AGENT_ROUTES = ("/health", "/ready", "/metrics")
 INSPECTOR_ROUTES = (
     "/",
+    "/api/endpoints",
     "/api/har",
     "/api/news?after=0",
     "/api/requests",

@@ -36,7 +36,6 @@ use super::{guard, view};
 use crate::local_server;
 use crate::local_server::LocalServer;
 use crate::registry::{Entry, Registry};
-use crate::service::Target;
 use crate::threads::Threads;
 
 /// The page is static. Its script fetches the data and the token.
@@ -157,11 +156,7 @@ impl ApiState {
 fn endpoint(entry: &Entry) -> Value {
     let service = entry.service.current();
     let public = entry.status.borrow().public.clone();
-    let mut url = public.url;
-    if matches!(service.target, Target::HttpPorts(_)) {
-        // Clients of such a listener name the service's port in the host.
-        url = url.map(|url| url.replacen("://", "://PORT--", 1));
-    }
+    let url = public.url.map(|url| service.client_url(&url));
     json!({
         "endpoint": service.endpoint.as_str(),
         "service": service.addr,

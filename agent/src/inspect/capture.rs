@@ -7,16 +7,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
 use piko_service::client::body::BodyTap;
 use piko_service::client::request::ServiceRequest;
 use piko_service::relay::Direction;
+use piko_tunnel::stream::receive::ReceiveError;
+use piko_wire::grpc;
+use tokio::time::{Instant, timeout_at};
 
-use super::exchange::{CapturedExchange, RequestHead, ResponseHead, header_size};
+use super::exchange::{CapturedExchange, RequestBody, RequestHead, ResponseHead, header_size};
 use super::ring::Ring;
+
+/// How long a failure waits for the next part of a body. Clients send a webhook without pauses.
+const UNREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a failure waits for all of the body.
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handle to a request being recorded. Dropping it ends the exchange.
 pub(crate) struct RecordedRequest {
@@ -66,6 +76,7 @@ impl RecordedRequest {
 
     /// Records the response head. Headers are recorded only if memory is available.
     pub(crate) fn response_head(&self, status: StatusCode, headers: &HeaderMap) {
+        self.discard_unread();
         let bytes = header_size(headers);
         let reserved = self.ring.reserve(bytes);
         let kept = if reserved { headers.clone() } else { HeaderMap::new() };
@@ -90,12 +101,39 @@ impl RecordedRequest {
         self.response_head(status, &HeaderMap::new());
     }
 
+    /// Records a remedy that fits this request better than the usual one for its failure.
+    pub(crate) fn set_hint(&self, hint: &'static str) {
+        self.exchange.hint.get_or_init(|| hint);
+    }
+
     /// Records that the request's body was not read.
     pub(crate) fn body_unread(&self) {
         self.exchange.up.truncated.store(true, Relaxed);
     }
 
-    /// Boxed, because bodies are moved often and should grow by only a pointer when the inspector is disabled.
+    /// Records the rest of a body that the service has not taken, so that the request can be replayed. The failure must
+    /// wait for this, because the node sends no more of the body once it has a response.
+    pub(crate) async fn record_unread(&self) {
+        let Some(mut body) = self.exchange.unread.lock().take() else { return };
+        let tap = self.tap(Direction::Up);
+        let deadline = Instant::now() + UNREAD_TIMEOUT;
+        while tap.wants_more_of(&body) {
+            match timeout_at(deadline.min(Instant::now() + UNREAD_IDLE_TIMEOUT), body.frame()).await {
+                Ok(Some(Ok(frame))) => tap.on_frame(&frame),
+                Ok(None) => return,
+                Ok(Some(Err(_))) | Err(_) => self.body_unread(),
+            }
+        }
+    }
+
+    fn discard_unread(&self) {
+        let unread = self.exchange.unread.lock().take();
+        if unread.is_some() {
+            self.body_unread();
+        }
+    }
+
+    /// It is boxed, because bodies are moved often.
     pub(crate) fn tap(&self, direction: Direction) -> Box<Tap> {
         Box::new(Tap { ring: self.ring.clone(), exchange: self.exchange.clone(), direction })
     }
@@ -103,6 +141,7 @@ impl RecordedRequest {
 
 impl Drop for RecordedRequest {
     fn drop(&mut self) {
+        self.discard_unread();
         self.exchange.end();
         self.ring.notify_change();
     }
@@ -116,6 +155,22 @@ pub(crate) struct Tap {
 }
 
 impl Tap {
+    /// Whether a request body has more data, and all of it so far has been recorded.
+    fn wants_more_of(&self, body: &impl Body) -> bool {
+        !self.exchange.up.truncated.load(Relaxed)
+            && !body.is_end_stream()
+            && body.size_hint().exact() != Some(0)
+    }
+
+    /// Whether waiting for the rest of a request body could make the request replayable. A gRPC stream may never end.
+    fn is_worth_waiting_for(&self, body: &impl Body) -> bool {
+        let exchange = &self.exchange;
+        exchange.up.size.load(Relaxed) + body.size_hint().lower() <= self.ring.max_body as u64
+            && exchange.response_head.get().is_none()
+            && exchange.duration().is_none()
+            && grpc::content_type(&exchange.request_head.headers).is_none()
+    }
+
     /// Reserves space for `wanted` more bytes, with exact accounting.
     fn grow(&self, kept: &mut Vec<u8>, wanted: usize) -> bool {
         let (old_capacity, needed) = (kept.capacity(), kept.len() + wanted);
@@ -182,50 +237,62 @@ impl BodyTap for Tap {
     }
 }
 
-/// A request body that is recorded as it is read, if it has a tap.
-pub(crate) struct TappedBody<B: Body<Data = Bytes> + Unpin> {
-    pub(crate) inner: B,
-    pub(crate) tap: Option<Box<Tap>>,
+/// A request body that is recorded as it is read.
+pub(crate) struct TappedBody {
+    /// It is taken only by `drop`.
+    inner: Option<Box<RequestBody>>,
+    tap: Box<Tap>,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Drop for TappedBody<B> {
-    /// Records what has arrived but was not read, so that a request can be replayed once its service is back.
+impl TappedBody {
+    pub(crate) fn new(
+        inner: impl Body<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin + 'static,
+        tap: Box<Tap>,
+    ) -> Self {
+        TappedBody { inner: Some(Box::new(inner)), tap }
+    }
+}
+
+impl Drop for TappedBody {
+    /// Records what has arrived but was not read, and leaves the rest to [`RecordedRequest::record_unread`].
     fn drop(&mut self) {
-        let Some(tap) = &self.tap else { return };
-        let truncated = &tap.exchange.up.truncated;
-        while !truncated.load(Relaxed)
-            && !self.inner.is_end_stream()
-            && self.inner.size_hint().exact() != Some(0)
-        {
-            match Pin::new(&mut self.inner).poll_frame(&mut Context::from_waker(Waker::noop())) {
+        let Some(mut body) = self.inner.take() else { return };
+        let tap = &self.tap;
+        while tap.wants_more_of(&body) {
+            match Pin::new(&mut body).poll_frame(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(Some(Ok(frame))) if !tap.exchange.is_evicted() => tap.on_frame(&frame),
                 Poll::Ready(None) => return,
-                _ => truncated.store(true, Relaxed),
+                Poll::Pending if tap.is_worth_waiting_for(&body) => {
+                    *tap.exchange.unread.lock() = Some(body);
+                    return;
+                }
+                _ => tap.exchange.up.truncated.store(true, Relaxed),
             }
         }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for TappedBody<B> {
+impl Body for TappedBody {
     type Data = Bytes;
-    type Error = B::Error;
+    type Error = ReceiveError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let frame = ready!(Pin::new(&mut self.inner).poll_frame(cx));
-        if let (Some(tap), Some(Ok(frame))) = (&self.tap, &frame) {
-            tap.on_frame(frame);
+    ) -> Poll<Option<Result<Frame<Bytes>, ReceiveError>>> {
+        let Some(inner) = &mut self.inner else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(inner).poll_frame(cx));
+        if let Some(Ok(frame)) = &frame {
+            self.tap.on_frame(frame);
         }
         Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
+        self.inner.as_ref().is_none_or(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
+        self.inner.as_ref().map_or(SizeHint::with_exact(0), Body::size_hint)
     }
 }

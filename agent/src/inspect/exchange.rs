@@ -5,9 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http_body::Body;
 use parking_lot::Mutex;
+use piko_tunnel::stream::receive::ReceiveError;
 use piko_wire::{grpc, headers};
 
 /// Estimated fixed memory overhead of an exchange, in bytes.
@@ -49,6 +52,9 @@ pub(super) struct ResponseHead {
     pub(super) headers: HeaderMap,
 }
 
+/// A request body that is arriving through a tunnel.
+pub(super) type RequestBody = dyn Body<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin;
+
 /// One request and its response.
 pub(super) struct CapturedExchange {
     pub(super) id: u64,
@@ -59,6 +65,10 @@ pub(super) struct CapturedExchange {
     pub(super) response_head: OnceLock<ResponseHead>,
     /// The error code, if the agent generated the response or the client went away.
     pub(super) failure: OnceLock<&'static str>,
+    /// The remedy for that error.
+    pub(super) hint: OnceLock<&'static str>,
+    /// The rest of the request body, between the service's failure and the response.
+    pub(super) unread: Mutex<Option<Box<RequestBody>>>,
     pub(super) trailers: OnceLock<HeaderMap>,
     pub(super) up: Recording,
     pub(super) down: Recording,
@@ -111,6 +121,8 @@ impl CapturedExchange {
             request_head,
             response_head: OnceLock::new(),
             failure: OnceLock::new(),
+            hint: OnceLock::new(),
+            unread: Mutex::new(None),
             trailers: OnceLock::new(),
             up: Recording::default(),
             down: Recording::default(),

@@ -203,6 +203,9 @@ mod tests {
     use http_body_util::{Full, StreamBody};
     use piko_units::HumanDuration;
 
+    use http_body_util::BodyExt as _;
+    use piko_tunnel::stream::receive::ReceiveError;
+
     use super::super::capture::TappedBody;
     use super::super::exchange::RequestHead;
     use super::*;
@@ -225,18 +228,22 @@ mod tests {
 
     #[test]
     fn body_that_the_service_never_read_is_replayed_or_reported() {
-        fn replay(inner: impl http_body::Body<Data = Bytes> + Unpin) -> Result<Bytes, String> {
+        fn replay(
+            inner: impl http_body::Body<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin + 'static,
+        ) -> Result<Bytes, String> {
             let ring = Arc::new(Ring::new(&InspectConfig::default()));
             let request =
                 ServiceRequest::new(Method::POST, "/".parse().unwrap(), None, HeaderMap::new(), Some(4));
             let recorded = RecordedRequest::of(&ring, "a", &request).unwrap();
-            drop(TappedBody { inner, tap: Some(recorded.tap(Direction::Up)) });
+            drop(TappedBody::new(inner, recorded.tap(Direction::Up)));
+            drop(recorded);
             build_request(&ring.one(1).unwrap(), Edit::default())
                 .map(|(_, body)| body)
                 .map_err(|(_, message)| message)
         }
-        assert_eq!(replay(Full::new(Bytes::from("paid"))).unwrap(), "paid");
-        let late = StreamBody::new(futures_util::stream::pending::<Result<http_body::Frame<Bytes>, ()>>());
+        assert_eq!(replay(Full::new(Bytes::from("paid")).map_err(|never| match never {})).unwrap(), "paid");
+        let late =
+            StreamBody::new(futures_util::stream::pending::<Result<http_body::Frame<Bytes>, ReceiveError>>());
         assert!(replay(late).unwrap_err().contains("ended after 0 bytes"));
     }
 

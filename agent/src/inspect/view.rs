@@ -47,7 +47,7 @@ pub(super) fn whole(exchange: &CapturedExchange, secrets: &Secrets) -> Value {
     let mut whole = line(exchange, secrets);
     if let Some(failure) = exchange.failure.get().and_then(|code| AgentFailure::of(code.as_bytes())) {
         whole["means"] = failure.row().message.into();
-        whole["helps"] = failure.row().hint.into();
+        whole["helps"] = exchange.hint.get().copied().unwrap_or(failure.row().hint).into();
     }
     whole["request"] = message(exchange, &exchange.request_head.headers, &exchange.up, secrets);
     if let Some(response_head) = exchange.response_head.get() {

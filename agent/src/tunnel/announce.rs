@@ -9,7 +9,7 @@ use tracing::{info, warn};
 use crate::config::AgentConfig;
 use crate::public_url::{Public, printable};
 use crate::registry::Entry;
-use crate::service::{IN_PROCESS, Service, Target};
+use crate::service::{IN_PROCESS, Service};
 
 const NO_REASON: &str =
     "the node reports none; check its proxy.public_url, and that the name can be a subdomain";
@@ -19,10 +19,7 @@ pub(super) const MAX_WARNINGS: usize = 16;
 /// Logs where clients reach the listener, or why they cannot.
 pub(super) fn urls(entry: &Entry, public: &Public) {
     let (endpoint, service) = (entry.service.endpoint.as_str(), entry.service.addr.as_str());
-    let url = public.url.as_ref().map(|url| match entry.service.target {
-        Target::HttpPorts(_) => url.replacen("://", "://PORT--", 1),
-        _ => url.clone(),
-    });
+    let url = public.url.as_deref().map(|url| entry.service.client_url(url));
     let (url, address) = (url.as_deref(), public.address.as_deref());
     let proxy = public.proxy.as_deref().filter(|_| url.is_none());
     let no_url = public.no_url.as_deref().or(proxy.is_none().then_some(NO_REASON));

@@ -421,3 +421,41 @@ async fn the_api_escapes_bidirectional_controls_and_keeps_their_value() {
     let text = get(fixture.at, &format!("/api/requests/{}", one["id"]), &[]).await.unwrap().text();
     assert!(text.contains(r"a\u202eb") && !text.contains('\u{202e}'), "{text:?}");
 }
+
+/// The body arrives only after the agent has found that its service is down.
+#[tokio::test]
+async fn a_webhook_that_the_service_missed_can_be_replayed() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let node = Node::start(piko(), &[], &[]);
+    node.ready().await;
+    let addr = piko_test_support::free_addr();
+    let flags = ["--inspect.bind-addr=127.0.0.1:0", "--log.format=text"];
+    let agent = agent(piko(), node.upstream, &format!("web/{addr}"), &flags);
+    let at = inspector(&agent).await;
+    node.upstreams(1).await;
+    let mut client = tokio::net::TcpStream::connect(node.proxy).await.unwrap();
+    client
+        .write_all(b"POST /hook HTTP/1.1\r\nhost: web.example.com\r\ncontent-length: 12\r\n\r\n")
+        .await
+        .unwrap();
+    agent.line_with("service_refused").await;
+    client.write_all(b"invoice.paid").await.unwrap();
+    let mut status = [0; 12];
+    client.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 502");
+
+    let service = tokio::net::TcpListener::bind(addr).await.unwrap();
+    let _replay = Program::start(piko(), &["replay".into(), "1".into(), format!("--url=http://{at}")]);
+    let (mut connection, _) =
+        piko_test_support::within("the replay arrives", service.accept()).await.unwrap();
+    let mut request = Vec::new();
+    while !request.ends_with(b"invoice.paid") {
+        assert_ne!(
+            connection.read_buf(&mut request).await.unwrap(),
+            0,
+            "{}",
+            String::from_utf8_lossy(&request)
+        );
+    }
+}

@@ -42,8 +42,10 @@ impl RequestContext for ListenerContext<'_> {
     }
 
     fn request_body(&self, body: RecvBody) -> Body {
-        let tap = self.recording.map(|recording| recording.tap(Direction::Up));
-        Body::streaming(TappedBody { inner: body, tap })
+        match self.recording {
+            Some(recording) => Body::streaming(TappedBody::new(body, recording.tap(Direction::Up))),
+            None => Body::streaming(body),
+        }
     }
 
     fn tap(&self, direction: Direction) -> Option<Box<dyn BodyTap>> {

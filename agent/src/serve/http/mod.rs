@@ -8,8 +8,8 @@ mod trace;
 use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
-use http::{HeaderMap, Request, StatusCode};
-use piko_service::client::error::{AgentFailure, NoResponse, reply, reply_with};
+use http::{HeaderMap, Request, StatusCode, header};
+use piko_service::client::error::{AgentFailure, NoResponse, reply_with};
 use piko_service::client::pool::Pool;
 use piko_service::client::request::ServiceRequest;
 use piko_service::relay::exchange::ResponseSummary;
@@ -33,6 +33,10 @@ pub(crate) const CLIENT_GONE: StatusCode = match StatusCode::from_u16(499) {
     Ok(status) => status,
     Err(_) => StatusCode::BAD_REQUEST,
 };
+
+/// The development server of Next.js ends a WebSocket handshake from an origin that it does not know without a response.
+const FOREIGN_ORIGIN_HINT: &str = "a development server may refuse a WebSocket from the public host name; start the agent \
+                                   with --host-header service, or set the listener's host_header to service";
 
 /// Where a request goes.
 #[derive(Clone, Copy)]
@@ -119,6 +123,9 @@ pub(crate) async fn serve(
     {
         recording.body_unread();
     }
+    let is_from_foreign_page = head.as_ref().is_ok_and(|(_, head)| {
+        head.upgrade.is_some() && head.headers.contains_key(header::ORIGIN) && service.keeps_host()
+    });
     let served = match head {
         _ if is_denied => {
             Ok(reply_with(&mut respond, &method, (grpc.as_ref(), request_id.as_ref()), ACCESS_DENIED).into())
@@ -161,9 +168,17 @@ pub(crate) async fn serve(
                 Backend::Pool(pool) => Box::pin(pool.diagnose(failure)).await,
                 Backend::Handler(_) | Backend::Refused(_) => failure,
             };
-            service.log_failure(failure, addr);
+            let mut row = failure.row();
+            if is_from_foreign_page && matches!(failure, AgentFailure::BadResponse | AgentFailure::Closed) {
+                row.hint = FOREIGN_ORIGIN_HINT;
+            }
+            service.failure_log.log(row, &service.endpoint, addr);
+            if let Some(recording) = &recording {
+                recording.set_hint(row.hint);
+                Box::pin(recording.record_unread()).await;
+            }
             let about = (grpc.as_ref(), request_id.as_ref());
-            (reply(&mut respond, &method, about, failure).into(), Some(failure))
+            (reply_with(&mut respond, &method, about, row).into(), Some(failure))
         }
         Err(NoResponse::ClientGone) => (CLIENT_GONE.into(), None),
     };
