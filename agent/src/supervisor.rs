@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{self, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::agent::{Agent, Event, report_dial_failure};
 use crate::dial::Bundle;
@@ -138,6 +138,10 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     self.tunnels.get(&id).inspect(|tunnel| {
                         agent.cluster.connections.abort(&tunnel.line, CloseReason::TooManyReplaced)
                     });
+                    continue;
+                }
+                Next::ReportDegraded if self.plan.is_cluster_of_one() => {
+                    debug!("keeping one tunnel, because the cluster has one node");
                     continue;
                 }
                 Next::ReportDegraded if agent.cluster.connections.spare().is_none() => {

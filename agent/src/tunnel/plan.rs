@@ -259,6 +259,11 @@ impl Plan {
         (attempts, self.dial_at - now)
     }
 
+    /// Whether the node has reported that it has no peers, so that one tunnel is all there can be.
+    pub(crate) fn is_cluster_of_one(&self) -> bool {
+        self.cluster_size == Some(1)
+    }
+
     /// Records the size of the cluster, and restarts the search if a node has joined.
     pub(crate) fn set_cluster_size(&mut self, nodes: usize, now: Instant) {
         if self.cluster_size.replace(nodes).is_some_and(|before| nodes > before) {
@@ -305,7 +310,7 @@ impl Plan {
         let is_new = |tunnel: &OpenTunnel| tunnel.id == id && now < tunnel.since + RESUME_HEAD_START;
         if self.closing().count() >= MANY_REPLACED {
             self.head_start = now + LONG_HEAD_START;
-        } else if self.cluster_size == Some(1) {
+        } else if self.is_cluster_of_one() {
             self.dial_at = now + RESUME_HEAD_START;
         } else if self.tunnels.iter().any(is_new) {
             self.dial_at = self.dial_at.max(now + self.flap_backoff.pause());

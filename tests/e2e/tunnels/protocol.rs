@@ -71,12 +71,14 @@ async fn single_node_gets_a_single_tunnel() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
-    let agent =
-        agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &["--connect.tunnels=3"]);
-    eventually("the agent logs the shortfall", || async {
-        agent.log().contains("fewer tunnels than wanted").then_some(())
-    })
-    .await;
+    let agent = agent(
+        piko(),
+        node.upstream,
+        &format!("my-endpoint/{}", service.addr),
+        &["--connect.tunnels=3", "--log.level=debug"],
+    );
+    assert!(agent.line_with("the cluster has one node").await.contains("DEBUG"));
+    assert!(!agent.log().contains("fewer tunnels than wanted"));
     assert_eq!(node.metric("piko_upstream_tunnels").await, 1.0);
     node.routes("my-endpoint", 200).await;
     let log = agent.log();
