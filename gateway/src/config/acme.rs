@@ -185,6 +185,9 @@ impl AcmeConfig {
             return invalid("dns_command", "must start with a program".into());
         }
         for name in &self.names {
+            if name.parse::<std::net::IpAddr>().is_ok() {
+                return invalid("names", format!("{name}: {NO_ADDRESS_CERTIFICATES}"));
+            }
             if certificate_name(name).is_none() {
                 let message = format!("{name:?} is not a valid name; expected a value like app.example.com");
                 return invalid("names", message);
@@ -196,6 +199,10 @@ impl AcmeConfig {
         Ok(())
     }
 }
+
+/// Why an IP address gets no certificate.
+pub(crate) const NO_ADDRESS_CERTIFICATES: &str =
+    "ordering a certificate for an IP address is not supported; use a host name, or a certificate file";
 
 /// Converts a host or `*.host` to lowercase ASCII. Returns `None` if a certificate cannot have it as a DNS name.
 pub(crate) fn certificate_name(name: &str) -> Option<String> {

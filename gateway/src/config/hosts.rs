@@ -30,6 +30,11 @@ pub fn parse_host(text: &str) -> Result<String, String> {
             return Ok(format!("{star}{name}"));
         }
     }
+    if text.parse::<std::net::IpAddr>().is_ok() {
+        return Err(format!(
+            "{text} is an IP address, not a host name; see \"Without a domain\" in docs/guides/http.md"
+        ));
+    }
     let shown: String = text.chars().take(MAX_NAME).collect();
     Err(format!(
         "{shown:?} is not a valid host name; expected a value like shop.example.org or *.example.org"

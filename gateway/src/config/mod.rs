@@ -39,6 +39,7 @@ use piko_units::{ConfigSpec, HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use acme::NO_ADDRESS_CERTIFICATES;
 pub(crate) use acme::certificate_name;
 pub use acme::{AcmeChallenge, AcmeConfig, CertificateConfig, ExternalAccountConfig};
 pub(crate) use addresses::{Addresses, FORWARD_LABEL};

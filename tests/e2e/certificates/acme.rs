@@ -260,13 +260,17 @@ async fn three_commands_publish_a_service() {
     // The name does not resolve here, so the agent dials the address and verifies the name.
     let service = Service::start(BODY).await;
     let (token, args) = command("PIKO_CONNECT_TOKEN=").split_once(" piko ").unwrap();
-    let args =
-        args.replace(" 3000 ", &format!(" {} ", service.addr)).replace("agents.piko.test", "127.0.0.1");
-    let mut args: Vec<_> = args.split(' ').map(str::to_owned).collect();
-    args.push("--connect.tls.server-name=agents.piko.test".to_owned());
-    args.push(format!("--connect.tls.root-cas={}", pebble.root()));
-    let status = Program::start(piko(), &args).ended("an agent without the token exits").await;
+    let mut save =
+        Vec::from_iter(args.replace("agents.piko.test", "127.0.0.1").split(' ').map(str::to_owned));
+    save.push("--connect.tls.server-name=agents.piko.test".to_owned());
+    save.push(format!("--connect.tls.root-cas={}", pebble.root()));
+    let status = Program::start(piko(), &save).ended("nothing is saved without the token").await;
     assert_eq!(status.code(), Some(77));
-    let _agent = Program::start_with(piko(), &args, &[("PIKO_CONNECT_TOKEN", token.to_owned())]);
+    let laptop = ("XDG_CONFIG_HOME", dir.path().join("laptop").display().to_string());
+    let variables = [laptop, ("PIKO_CONNECT_TOKEN", token.to_owned())];
+    assert!(Program::start_with(piko(), &save, &variables).ended("the connection is saved").await.success());
+    let agent = format!("agent {}", command("piko agent ").replace("3000", &service.addr.to_string()));
+    let _agent =
+        Program::start_with(piko(), &Vec::from_iter(agent.split(' ').map(str::to_owned)), &variables[..1]);
     serves(tls, "app.piko.test", &pebble.root(), BODY).await;
 }

@@ -9,7 +9,9 @@ use piko_wire::{EndpointKey, Protocol, RouteId};
 use url::Url;
 
 use crate::cluster::Table;
-use crate::config::{FORWARD_LABEL, ProxyConfig, TlsMode, certificate_name, normal_domain};
+use crate::config::{
+    FORWARD_LABEL, NO_ADDRESS_CERTIFICATES, ProxyConfig, TlsMode, certificate_name, normal_domain,
+};
 use crate::replicated::reservations::Reservations;
 use crate::snapshot::Current;
 
@@ -150,6 +152,7 @@ fn select(listed: &[String], found: &[String], has_wildcards: bool) -> Selection
             continue;
         }
         let (name, reason) = match valid {
+            None if name.parse::<std::net::IpAddr>().is_ok() => (lowercase, NO_ADDRESS_CERTIFICATES),
             None => (lowercase, INVALID),
             Some(valid) if is_wildcard(&name) && !has_wildcards => (valid, NEEDS_DNS),
             Some(valid) => {
