@@ -8,7 +8,8 @@ use piko_wire::headers;
 use rustls::AlertDescription;
 
 use super::hint::{
-    for_certificate, for_connect, for_http, for_https, for_refusal, is_certificate, is_not_valid_yet,
+    AGENT_URL_PREFIX, for_certificate, for_connect, for_http, for_https, for_refusal, is_certificate,
+    is_not_valid_yet,
 };
 
 /// The reason a connection to a node failed.
@@ -124,8 +125,11 @@ impl DialError {
 
 /// Builds the error for a response other than 101, from a node or an intermediary.
 pub(crate) fn refused(status: StatusCode, headers: &HeaderMap, body: &[u8], forwards: bool) -> DialError {
-    let message = serde_json::from_slice::<serde_json::Value>(body).ok();
-    let message = message.and_then(|json| json.get("error")?.as_str().map(str::to_owned));
+    let json = serde_json::from_slice::<serde_json::Value>(body).unwrap_or_default();
+    let message = match json["agent_url"].as_str().filter(|url| is_plain_url(url)) {
+        Some(url) => Some(format!("{AGENT_URL_PREFIX}{url}")),
+        None => json["error"].as_str().map(str::to_owned),
+    };
     let plain = || std::str::from_utf8(body).ok().filter(|text| is_one_line(text)).map(str::to_owned);
     let message = message.or_else(plain);
     let message = message.unwrap_or_else(|| status.canonical_reason().unwrap_or("refused").to_lowercase());
@@ -140,6 +144,14 @@ pub(super) fn duplicate_io(error: &io::Error) -> io::Error {
         (None, Some(tls)) => io::Error::new(error.kind(), tls.clone()),
         (None, None) => io::Error::new(error.kind(), error.to_string()),
     }
+}
+
+/// Whether a URL from a response is safe to print as an argument of a command.
+fn is_plain_url(url: &str) -> bool {
+    let is_plain = |authority: &str| {
+        authority.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:".contains(&byte))
+    };
+    url.strip_prefix("https://").is_some_and(is_plain)
 }
 
 /// Whether a body is a short line of plain text, as other Piko ports send, rather than a load balancer's error page.

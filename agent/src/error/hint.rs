@@ -6,6 +6,9 @@ use std::io;
 use http::StatusCode;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError};
 
+/// In the message of a refusal, it precedes the URL that the node has named for agents.
+pub(super) const AGENT_URL_PREFIX: &str = "that address is for clients; use --connect.url ";
+
 /// Returns a hint for an error or one of its sources, or an empty string if none is known.
 pub fn advice(error: &(dyn Error + 'static)) -> &'static str {
     let mut cause = Some(error);
@@ -140,16 +143,23 @@ pub(crate) fn for_refusal(
         404 | 421 if forwards && is_wrong_port => {
             " (that port does not accept clients; use the proxy port, 8000 by default, or the URL that the agent prints)"
         }
-        400 if code == "missing_endpoint" => {
-            " (that port is for clients; agents connect to the upstream port, 8001 by default, or to proxy.agent_host)"
+        426 if by_node => {
+            " (a load balancer or reverse proxy on the way has dropped the Upgrade header; make it pass WebSockets on. \
+             NGINX needs `proxy_http_version 1.1;`, `proxy_set_header Upgrade $http_upgrade;` and \
+             `proxy_set_header Connection upgrade;`)"
+        }
+        400 if message.contains(AGENT_URL_PREFIX) => "",
+        400 | 502 if !forwards && is_about_endpoint(code) => {
+            " (that address is for clients; agents connect to the upstream port, 8001 by default, or to proxy.agent_host, \
+             which is agents.DOMAIN after `piko init`)"
         }
         400 if forwards && code == "invalid_endpoint" => " (nodes up to 0.3.0 do not support destinations)",
         400 if code == "invalid_destination" => {
             " (name one with --to HOST:PORT, or use `piko forward proxy`)"
         }
         401 if forwards && code == "missing_authorization" => {
-            " (set --connect.token-file; if you did, the node has no proxy.auth to verify tokens: set that, or open a \
-             public port with the agent's --remote-port auto)"
+            " (set --connect.token-file; if you did, the node verifies no tokens: give this endpoint an access.any_of as in \
+             \"Private access\" in docs/guides/tcp.md, or open a public port with the agent's --remote-port auto)"
         }
         401 if code == "missing_authorization" => {
             " (the node requires a token: set --connect.token-file; to create one, see `piko token new -h`)"
@@ -172,10 +182,19 @@ pub(crate) fn for_refusal(
             " (if the port uses TLS, use https://; otherwise check the address and any intermediary)"
         }
         _ if !by_node && !status.is_server_error() => {
-            " (the response is not from a Piko node: check the address and any intermediary)"
+            " (the response is not from a Piko node: check that the address is the one for agents and not an endpoint's \
+             public URL, and check any intermediary)"
         }
         _ => "",
     }
+}
+
+/// Whether only a proxy port, or an agent behind one, responds with this code.
+fn is_about_endpoint(code: &str) -> bool {
+    matches!(
+        code,
+        "missing_endpoint" | "endpoint_unknown" | "no_upstream" | "endpoint_not_http" | "service_refused"
+    )
 }
 
 /// Whether the error concerns the server or client certificate.

@@ -42,6 +42,8 @@ pub(crate) struct RequestContext {
     pub(super) request_size: usize,
     pub(super) trace: Option<Box<Recording>>,
 
+    /// The request is an agent's handshake, which belongs on the upstream port.
+    pub(super) has_agent_token: bool,
     /// The attempt that is being admitted or sent.
     pub(super) current: EndpointAttempt,
     /// What outlasts an attempt. It exists once a plugin can retry the request, or has set fallbacks.
@@ -78,6 +80,7 @@ impl RequestContext {
             expects_continue: false,
             request_size: 0,
             trace: None,
+            has_agent_token: false,
             current: EndpointAttempt::default(),
             reroutes: None,
             admitted: None,

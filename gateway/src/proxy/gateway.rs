@@ -23,6 +23,7 @@ use super::distrust;
 use super::filter::{request_id, wasm};
 use super::grpc_error;
 use super::local_reply::{self, LocalReply};
+use super::{agent_token, error_fields};
 use crate::config::ProxyConfig;
 use crate::downstream::client::Client;
 use crate::metrics::Metrics;
@@ -126,9 +127,18 @@ impl Gateway {
             reply.message = "endpoint serves only UDP datagrams";
         }
         let request = session.req_header();
-        let hint = distrust::hint(failure, ctx);
+        let mut hint = distrust::hint(failure, ctx);
+        let mut agent_url = None;
+        if ctx.has_agent_token {
+            hint = Some("this address is for clients, and the request has an agent's token".to_owned());
+            agent_url = agent_token::agent_url(&self.snapshot, ctx.head.host().unwrap_or_default());
+        }
+        let (host, endpoint) = error_fields::seen(failure, &self.snapshot, request, ctx);
         let fields = BodyFields {
             gone: ctx.current.gone,
+            host,
+            endpoint,
+            agent_url: agent_url.as_deref(),
             hint: hint.as_deref(),
             request_id: request.headers.get(headers::REQUEST_ID),
         };

@@ -10,12 +10,14 @@
 mod access_log;
 mod admission;
 mod admitted;
+mod agent_token;
 mod aliases;
 mod body_buffer;
 mod compress;
 mod context;
 mod distrust;
 mod endpoint_attempt;
+mod error_fields;
 mod filter;
 mod forward;
 #[cfg(any(test, fuzzing))]

@@ -11,7 +11,8 @@ use crate::snapshot::Snapshot;
 pub(super) const MAX_HOST: usize = 253;
 
 const NO_FORWARD: &str = "the node admits no anonymous clients to TCP and UDP endpoints; open a public port with \
-                          --remote-port auto, or set the node's proxy.auth";
+                          --remote-port auto, or keep this endpoint private with a password in its own access.any_of on \
+                          the node: see \"Private access\" in docs/guides/tcp.md";
 
 /// The URLs that work for a listener, and its details. `dialed` is the node's host, according to the agent.
 pub(super) fn listener(

@@ -1,6 +1,7 @@
 //! Error codes, logs, metrics and traces.
 
 mod codes;
+mod error_fields;
 mod errors;
 mod lasting_faults;
 mod logs;

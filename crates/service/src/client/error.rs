@@ -147,7 +147,8 @@ pub fn reply_with(
         let _ = respond.send_response(response, true);
         return row.status;
     }
-    let fields = failure::BodyFields { request_id, ..failure::BodyFields::default() };
+    let hint = Some(row.hint).filter(|hint| !hint.is_empty());
+    let fields = failure::BodyFields { hint, request_id, ..failure::BodyFields::default() };
     let body = Bytes::from(failure::body(row.message, row.code, fields));
     let mut response = Response::new(());
     *response.status_mut() = row.status;

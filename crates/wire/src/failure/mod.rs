@@ -2,6 +2,7 @@
 //! uses it for logs and metrics. The [`catalog`] documents these codes and the node's.
 
 pub mod catalog;
+mod hints;
 
 use std::time::Duration;
 
@@ -283,7 +284,13 @@ impl AgentFailure {
 pub struct BodyFields<'a> {
     /// How long the endpoint has had no upstream.
     pub gone: Option<Duration>,
-    /// What would prevent the error.
+    /// The host that the request named.
+    pub host: Option<&'a str>,
+    /// The endpoint that the request named.
+    pub endpoint: Option<&'a str>,
+    /// Where an agent that has dialed the proxy port should connect.
+    pub agent_url: Option<&'a str>,
+    /// What would prevent the error, in place of the usual hint for its code.
     pub hint: Option<&'a str>,
     /// The request's ID, which the client may have chosen.
     pub request_id: Option<&'a HeaderValue>,
@@ -291,13 +298,23 @@ pub struct BodyFields<'a> {
 
 /// The JSON body of an error response from a node or an agent. `message` and `code` must not need escaping.
 pub fn body(message: &str, code: &str, fields: BodyFields<'_>) -> String {
-    let text_field = |name: &str, text: Option<&str>| {
-        text.map(|text| format!(",\"{name}\":{}", serde_json::Value::from(text))).unwrap_or_default()
-    };
-    let gone = fields.gone.map(|gone| format!(",\"gone_s\":{}", gone.as_secs())).unwrap_or_default();
-    let hint = text_field("hint", fields.hint);
-    let id = text_field("request_id", fields.request_id.and_then(|id| id.to_str().ok()));
-    format!("{{\"error\":\"{message}\",\"code\":\"{code}\"{gone}{hint}{id}}}\n")
+    let mut body = format!("{{\"error\":\"{message}\",\"code\":\"{code}\"");
+    if let Some(gone) = fields.gone {
+        body += &format!(",\"gone_s\":{}", gone.as_secs());
+    }
+    let texts = [
+        ("host", fields.host),
+        ("endpoint", fields.endpoint),
+        ("agent_url", fields.agent_url),
+        ("hint", fields.hint.or_else(|| hints::of_code(code))),
+        ("request_id", fields.request_id.and_then(|id| id.to_str().ok())),
+    ];
+    for (name, text) in texts {
+        if let Some(text) = text {
+            body += &format!(",\"{name}\":{}", serde_json::Value::from(text));
+        }
+    }
+    body + "}\n"
 }
 
 const fn row(status: StatusCode, code: &'static str, message: &'static str, hint: &'static str) -> Row {

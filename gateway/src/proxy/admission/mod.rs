@@ -23,7 +23,7 @@ use super::context::RequestContext;
 use super::filter::wasm::authenticate::Authenticators;
 use super::filter::{affinity, wasm};
 use super::gateway::Gateway;
-use super::views;
+use super::{agent_token, views};
 use crate::config::ResponseTimeouts;
 use crate::downstream::exchange;
 use crate::downstream::raw::PublicEndpoint;
@@ -107,6 +107,11 @@ impl<'a> Admission<'a> {
         );
         if let Some(name) = &token.admitted.consumed_header {
             session.req_header_mut().remove_header(name);
+        }
+        let head = session.req_header();
+        if agent_token::is_handshake(head) && boxed(|| agent_token::is_present(snapshot, head)).await {
+            ctx.has_agent_token = true;
+            return Err(Failure::MissingEndpoint);
         }
         let requested = || destination.as_ref().map(|destination| destination.endpoint.clone());
         let mut port_owner = None;

@@ -1,0 +1,59 @@
+//! What the JSON body of an error repeats of its request, so that a typo can be told from a load balancer's fault.
+//!
+//! It has only what has arrived with the request. A tenant, the endpoint behind a custom domain and the target of a route or
+//! a plugin stay private.
+
+use piko_policy::{CustomDomains as _, Failure};
+use piko_wire::headers;
+use pingora_http::RequestHeader;
+
+use super::context::RequestContext;
+use crate::downstream::head::parse::Upgrade;
+use crate::snapshot::Snapshot;
+
+/// A longer host is no DNS name with a port (RFC 1035, section 2.3.4).
+const MAX_HOST: usize = 260;
+
+/// The host and the endpoint, for an error that they may have caused.
+pub(super) fn seen<'a>(
+    failure: Failure,
+    snapshot: &Snapshot,
+    request: &RequestHeader,
+    ctx: &'a RequestContext,
+) -> (Option<&'a str>, Option<&'a str>) {
+    let is_about_address = matches!(
+        failure,
+        Failure::MissingEndpoint
+            | Failure::InvalidEndpoint
+            | Failure::EndpointUnknown
+            | Failure::NoUpstream
+            | Failure::NotHttp
+            | Failure::NotTcp
+            | Failure::Misdirected
+    );
+    if !is_about_address {
+        return (None, None);
+    }
+    let host = ctx.head.host().filter(|host| host.len() <= MAX_HOST);
+    let endpoint = ctx.current.endpoint.as_ref().map(|key| key.endpoint.as_str());
+    (host, endpoint.filter(|name| is_named_by_client(name, snapshot, request, ctx)))
+}
+
+fn is_named_by_client(
+    name: &str,
+    snapshot: &Snapshot,
+    request: &RequestHeader,
+    ctx: &RequestContext,
+) -> bool {
+    if let Some(Upgrade::Tcp(dialed, _)) = &ctx.head.upgrade {
+        return dialed.as_str() == name;
+    }
+    if let Some(named) = request.headers.get(headers::ENDPOINT) {
+        return named == name && !ctx.current.edits.has_edit_of(&headers::ENDPOINT);
+    }
+    let host = ctx.head.host().unwrap_or_default();
+    let Some((labels, rest)) = host.split_at_checked(name.len()) else { return false };
+    labels.eq_ignore_ascii_case(name)
+        && rest.starts_with('.')
+        && snapshot.reservations.load().endpoint(host).is_none()
+}
