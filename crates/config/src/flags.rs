@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::marker::PhantomData;
+use std::path::Path;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
@@ -15,7 +16,22 @@ use crate::typed::scalars;
 pub struct Flags<T> {
     /// The matches of the command, then of its parent. The first that sets a flag wins.
     matches: Vec<ArgMatches>,
+    /// The file that is read unless a flag or a variable names one.
+    default_file: Option<String>,
+    /// The keys of that file that are not read.
+    pub(crate) ignored_keys: Vec<String>,
     config: PhantomData<fn() -> T>,
+}
+
+impl<T> Flags<T> {
+    fn new(matches: Vec<ArgMatches>) -> Flags<T> {
+        Flags { matches, default_file: None, ignored_keys: Vec::new(), config: PhantomData }
+    }
+
+    /// Reads this file, without the `ignored_keys`. It is for flags that name no file.
+    pub fn with_default_file(self, path: &Path, ignored_keys: Vec<String>) -> Flags<T> {
+        Flags { default_file: Some(path.to_string_lossy().into_owned()), ignored_keys, ..self }
+    }
 }
 
 impl<T: ConfigSpec> Args for Flags<T> {
@@ -31,7 +47,7 @@ impl<T: ConfigSpec> Args for Flags<T> {
 
 impl<T: ConfigSpec> FromArgMatches for Flags<T> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Flags { matches: vec![matches.clone()], config: PhantomData })
+        Ok(Flags::new(vec![matches.clone()]))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -52,13 +68,14 @@ impl<T: ConfigSpec> Flags<T> {
     /// Combines these flags with those of the parent command, as in `piko agent --log.level debug http 4000`. This
     /// command's flags take precedence, and lists add up.
     pub fn with_parent(&self, parent: &Flags<T>) -> Flags<T> {
-        Flags { matches: [&self.matches[..], &parent.matches[..]].concat(), config: PhantomData }
+        Flags::new([&self.matches[..], &parent.matches[..]].concat())
     }
 
     /// The path of the configuration file, if one is set.
     pub fn path(&self) -> Option<String> {
         let path = self.matches.iter().find_map(|matches| matches.get_one::<String>("config.path").cloned());
-        path.or_else(|| std::env::var("PIKO_CONFIG_PATH").ok()).filter(|path| !path.is_empty())
+        let named = path.or_else(|| std::env::var("PIKO_CONFIG_PATH").ok()).filter(|path| !path.is_empty());
+        named.or_else(|| self.default_file.clone())
     }
 
     /// Whether variable references in the file are expanded.

@@ -32,6 +32,13 @@ pub fn load_with_keys<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys), 
     Ok((config, file_keys))
 }
 
+/// The keys that variables and flags set, as a file would have them. It includes secrets.
+pub fn overrides<T: ConfigSpec>(flags: &Flags<T>) -> Result<Value, ConfigError> {
+    let mut root = Value::Mapping(Mapping::new());
+    Overrides::apply(&mut root, &Positions::default(), Some(flags))?;
+    Ok(root)
+}
+
 /// Applies all layers. The result is valid, but may be incomplete.
 pub(crate) fn layered<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys, Positions), ConfigError> {
     let (mut root, positions) = match flags.path() {
@@ -39,6 +46,9 @@ pub(crate) fn layered<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys, P
         None => (Value::Mapping(Mapping::new()), Positions::default()),
     };
     let file_keys = FileKeys::of(&root, &positions);
+    for key in &flags.ignored_keys {
+        keys::take(&mut root, key);
+    }
     let overrides = Overrides::apply(&mut root, &positions, Some(flags))?;
     overrides.check_guards::<T>(&root)?;
     if flags.expands() {

@@ -5,7 +5,11 @@ use serde_json::Value as Json;
 
 use crate::inline_secrets::no_file_hint;
 use crate::keys::{self, Shape, below, scalar};
+use crate::similar::is_misspelling;
 use crate::typed::deserialize::TypeError;
+
+/// The keys of a policy's `access`. A listener has `allow_ips` without that section, so users write it beside it.
+const ACCESS_KEYS: [&str; 4] = ["allow_ips", "deny_ips", "any_of", "allow_destinations"];
 
 /// Replaces the message about an unknown key that `text` does not write as one. In `{secret: a,b}`, the key `b` is the
 /// rest of the secret, and in `{secret:a}` the key holds all of it.
@@ -101,12 +105,17 @@ fn nearest(unknown: &str, listed: &str) -> String {
     {
         return format!("did you mean `{for_file}`?");
     }
-    let near = |known: &str| strsim::jaro_winkler(known, unknown);
-    match known.iter().max_by(|a, b| near(a).total_cmp(&near(b))) {
-        Some(known) if near(known) > 0.7 => {
-            no_file_hint(unknown, known).unwrap_or_else(|| format!("did you mean `{known}`?"))
-        }
-        _ => format!("expected one of: {}", known.join(", ")),
+    if ACCESS_KEYS.contains(&unknown) && known.contains(&"access") {
+        return format!("put it under `access`, as in `access: {{{unknown}: […]}}`");
+    }
+    let by_likeness =
+        |a: &&&str, b: &&&str| strsim::jaro_winkler(a, unknown).total_cmp(&strsim::jaro_winkler(b, unknown));
+    if let Some(hint) = known.iter().max_by(by_likeness).and_then(|closest| no_file_hint(unknown, closest)) {
+        return hint;
+    }
+    match known.iter().filter(|known| is_misspelling(unknown, known)).max_by(by_likeness) {
+        Some(known) => format!("did you mean `{known}`?"),
+        None => format!("expected one of: {}", known.join(", ")),
     }
 }
 

@@ -73,7 +73,9 @@ fn no_break_space(text: &str, error: Option<Position>) -> Option<Position> {
 fn hint(text: &str, at: Option<Position>) -> &'static str {
     let line = at.and_then(|at| text.lines().nth(at.line.checked_sub(1)?)).unwrap_or_default();
     let value = line.split_once(": ").map_or_else(|| line.trim_start_matches([' ', '-']), |(_, value)| value);
-    if line.trim_start_matches(' ').starts_with('\t') {
+    if text.lines().any(|line| line.starts_with("```")) {
+        " (the file has a Markdown code fence: remove the lines that begin with ```)"
+    } else if line.trim_start_matches(' ').starts_with('\t') {
         " (the line begins with a tab: indent with spaces)"
     } else if line.contains('\u{A0}') {
         " (the line has a no-break space: replace it with a space)"

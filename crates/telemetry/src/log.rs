@@ -43,6 +43,7 @@ const MOVED_MODULES: [(&[&str], &str); 7] = [
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
     /// `debug`, `info`, `warn` or `error`.
+    #[serde(deserialize_with = "lowercase")]
     pub level: String,
     /// `text`, `json`, `logfmt`, or `auto`: text on a terminal, otherwise JSON.
     pub format: LogFormat,
@@ -118,6 +119,11 @@ impl LogConfig {
             }
         }
     }
+}
+
+/// Reads a level in any case. Logs write it as `INFO`.
+pub(crate) fn lowercase<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(String::deserialize(deserializer)?.to_ascii_lowercase())
 }
 
 /// Checks that `level`, the value of `key`, is a supported log level.

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use piko_config::no_file_hint;
+use piko_config::{is_misspelling, no_file_hint};
 
 /// Unknown subcommands and their equivalents.
 const COMMANDS: [(&str, &str); 10] = [
@@ -13,8 +13,8 @@ const COMMANDS: [(&str, &str); 10] = [
     ("tunnel", "piko agent http 8080"),
     ("start", "piko agent start --config.path agent.yaml"),
     ("run", "piko agent start --config.path agent.yaml"),
-    ("login", "piko agent http 8080 --connect.token-file FILE"),
-    ("add-authtoken", "piko agent http 8080 --connect.token-file FILE"),
+    ("login", SAVE),
+    ("add-authtoken", SAVE),
     ("nodes", "piko status cluster nodes"),
     ("test", "piko demo"),
     ("version", "piko --version"),
@@ -36,10 +36,20 @@ const FLAGS: [(&str, &str); 13] = [
     ("--subdomain", NAME),
     ("--name", NAME),
 ];
+const SAVE: &str = "piko config save --connect.url URL --connect.token-file FILE";
 const PASSWORD: &str = "PIKO_BASIC_AUTH=USER:PASSWORD in the environment, or --basic-auth-file FILE";
 const NAME: &str = "piko agent http NAME 8080, where NAME is the first label of the host";
 
-/// Replaces clap's suggestion in `error` if a better one is known.
+/// Unknown flags of one kind of listener, and their equivalents.
+const LISTENER_FLAGS: [(&str, &str, &str); 4] = [
+    ("tcp", "--port", PUBLIC_PORT),
+    ("udp", "--port", PUBLIC_PORT),
+    ("http", "--oauth", "--login NAME, where NAME is one of the nodes' proxy.logins"),
+    ("http", "--remote-port", "piko agent tcp for a public port; an HTTP endpoint has a host name instead"),
+];
+const PUBLIC_PORT: &str = "--remote-port PORT for a public port; the service's own port needs no flag";
+
+/// Replaces clap's suggestion in `error` if a better one is known, and removes one that is a mere guess.
 pub(crate) fn with_suggestion(mut error: clap::Error, args: &[OsString]) -> clap::Error {
     let args: Vec<_> = args.iter().map(|word| word.to_string_lossy()).collect();
     let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
@@ -65,8 +75,29 @@ pub(crate) fn with_suggestion(mut error: clap::Error, args: &[OsString]) -> clap
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::SuggestedArg);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    } else if error.kind() == ErrorKind::UnknownArgument {
+        remove_guesses(&mut error);
+    }
+    if error.kind() == ErrorKind::UnknownArgument && error.get(ContextKind::SuggestedArg).is_none() {
+        // It would show the flag that clap has guessed.
+        error.remove(ContextKind::Usage);
     }
     error
+}
+
+/// Removes a flag that only shares some letters with the unknown one, and the tip to pass that as a value.
+fn remove_guesses(error: &mut clap::Error) {
+    let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let is_guess = !is_misspelling(&text(ContextKind::InvalidArg), &text(ContextKind::SuggestedArg));
+    if is_guess {
+        error.remove(ContextKind::SuggestedArg);
+    }
+    if let Some(ContextValue::StyledStrs(mut tips)) = error.remove(ContextKind::Suggested) {
+        tips.retain(|tip| !tip.to_string().contains("as a value"));
+        if !tips.is_empty() {
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+        }
+    }
 }
 
 /// Completes a command that lacks only the protocol (`piko agent 8080`, `piko forward 5432 my-database`) or the
@@ -93,6 +124,12 @@ fn under_agent(args: &[&str]) -> Option<String> {
 }
 
 fn flag(args: &[&str], unknown: &str) -> Option<String> {
+    let applies = |(protocol, flag, _): &&(&str, &str, &str)| {
+        *flag == unknown && args.get(1) == Some(&"agent") && args.contains(protocol)
+    };
+    if let Some((.., tip)) = LISTENER_FLAGS.iter().find(applies) {
+        return Some((*tip).to_owned());
+    }
     let known = match args.get(1) {
         Some(&("agent" | "forward")) => &FLAGS[..],
         Some(&"server") => &FLAGS[..2],
@@ -119,6 +156,10 @@ mod tests {
             ("piko http 3000 --basic-auth a:b", "tip: use piko agent http 3000\n"),
             ("piko agent http 3000 --url app.example.com", "--host NAME"),
             ("piko agent http 3000 --password x", "tip: use PIKO_BASIC_AUTH"),
+            ("piko agent tcp 22 --port 2222", "tip: use --remote-port PORT"),
+            ("piko agent http 3000 --oauth google", "tip: use --login NAME"),
+            ("piko agent http 3000 --remote-port 80", "tip: use piko agent tcp"),
+            ("piko config add-authtoken x", "tip: use piko config save"),
             ("piko bench http", "tip: use make bench"),
             ("piko agent 8080", "tip: use piko agent http 8080\n"),
             ("/bin/piko agent my-endpoint 8080", "tip: use piko agent http my-endpoint 8080\n"),
@@ -135,6 +176,18 @@ mod tests {
             let output = with_suggestion(error, &argv).to_string();
             assert!(output.contains(suggestion), "{args}: {output}");
             assert_eq!(output.matches("tip:").count(), 1, "{output}");
+        }
+    }
+
+    #[test]
+    fn a_flag_that_resembles_none_gets_no_tip() {
+        for args in
+            ["piko agent http 3000 --port 80", "piko agent tcp 22 --region eu", "piko agent http 3000 --zzz"]
+        {
+            let argv: Vec<_> = args.split(' ').map(OsString::from).collect();
+            let error = cli().try_get_matches_from(&argv).expect_err(args);
+            let output = with_suggestion(error, &argv).to_string();
+            assert!(!output.contains("tip:") && !output.contains("--priority"), "{args}: {output}");
         }
     }
 }

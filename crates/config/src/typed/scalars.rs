@@ -19,7 +19,7 @@ const NO_IMPLICIT_DEFAULT: [&str; 9] = [
     "sha256",
 ];
 
-/// Reads `1001` as text and `no` as false where the schema says so, and drops keys that have no value.
+/// Reads `1001` as text, `"2"` as a number and `no` as false where the schema says so, and drops keys that have no value.
 pub(crate) fn coerce(value: &mut Value, schema: &Json) {
     let takes = |kind| keys::takes(schema, kind);
     match value {
@@ -34,6 +34,11 @@ pub(crate) fn coerce(value: &mut Value, schema: &Json) {
         Value::Sequence(items) => items.iter_mut().for_each(|item| coerce(item, &schema["items"])),
         Value::Null => {}
         Value::Number(number) if takes("integer") && !number.is_f64() => {}
+        Value::String(text) if takes("integer") && !takes("string") => {
+            if let Ok(number) = text.parse::<u64>() {
+                *value = number.into();
+            }
+        }
         Value::String(_) if !takes("boolean") => {}
         _ => {
             let Some(text) = yaml::scalar_text(value) else { return };

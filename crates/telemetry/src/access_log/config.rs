@@ -24,6 +24,7 @@ const SECRET: [HeaderName; 7] = [
 #[serde(deny_unknown_fields, default)]
 pub struct AccessLogConfig {
     /// `debug`, `info`, `warn` or `error`.
+    #[serde(deserialize_with = "crate::log::lowercase")]
     pub level: String,
     /// Fields to log; see docs/reference/access-log.md. Default: the most commonly used fields.
     pub fields: Vec<String>,
