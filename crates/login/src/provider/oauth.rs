@@ -12,6 +12,9 @@ use url::{Url, form_urlencoded};
 use super::transport::Transport;
 use crate::error::{LoginError, error_code};
 
+/// Entra sends one or two `error_codes`, which its documentation lists as `AADSTS` numbers.
+const MAX_ERROR_NUMBERS: usize = 8;
+
 /// What it takes to redeem an authorization code.
 pub(crate) struct Grant<'a> {
     pub(crate) code: &'a str,
@@ -37,8 +40,8 @@ pub(super) struct Tokens {
 
 enum TokenError {
     Outage(String),
-    /// The error code, or else a description.
-    Refused(String),
+    /// The error code, or else a description, and then the provider's own numbers for the error.
+    Refused(String, Vec<u64>),
 }
 
 /// A client that is registered at a provider.
@@ -65,13 +68,13 @@ impl Client {
             ("redirect_uri", grant.redirect_uri),
         ];
         self.request(endpoint, &params, None).await.map_err(|error| match error {
-            TokenError::Refused(code) if matches!(&*code, "invalid_grant" | "bad_verification_code") => {
+            TokenError::Refused(code, _) if matches!(&*code, "invalid_grant" | "bad_verification_code") => {
                 LoginError::invalid("the provider rejected the login as expired or already used")
             }
-            TokenError::Refused(code) if code == "unverified_user_email" => {
+            TokenError::Refused(code, _) if code == "unverified_user_email" => {
                 LoginError::invalid("the user has not verified their primary email address at the provider")
             }
-            TokenError::Refused(cause) | TokenError::Outage(cause) => LoginError::unavailable(failed(&cause)),
+            error => LoginError::unavailable(error.describe(endpoint)),
         })
     }
 
@@ -84,8 +87,8 @@ impl Client {
     ) -> Result<Tokens, LoginError> {
         let params = [("grant_type", "refresh_token"), ("refresh_token", token)];
         self.request(endpoint, &params, subject).await.map_err(|error| match error {
-            TokenError::Refused(code) => LoginError::invalid(failed(&code)),
-            TokenError::Outage(cause) => LoginError::unavailable(failed(&cause)),
+            TokenError::Refused(..) => LoginError::invalid(error.describe(endpoint)),
+            TokenError::Outage(_) => LoginError::unavailable(error.describe(endpoint)),
         })
     }
 
@@ -117,7 +120,10 @@ impl Client {
             (Some(code), _) if matches!(&*code, "server_error" | "temporarily_unavailable") => {
                 Err(TokenError::Outage(code))
             }
-            (Some(code), _) => Err(TokenError::Refused(code)),
+            (Some(code), _) => {
+                let numbers = body["error_codes"].as_array().into_iter().flatten().filter_map(Value::as_u64);
+                Err(TokenError::Refused(code, numbers.take(MAX_ERROR_NUMBERS).collect()))
+            }
             (None, Some(access_token)) if response.status().is_success() => Ok(Tokens {
                 access_token,
                 refresh_token: text("refresh_token"),
@@ -126,17 +132,48 @@ impl Client {
                 expires_in: (body["expires_in"].as_f64().or_else(|| text("expires_in")?.parse().ok()))
                     .map(|seconds| seconds as u64),
             }),
-            (None, _) => Err(TokenError::Refused(format!("status {} without tokens", response.status()))),
+            (None, _) => {
+                Err(TokenError::Refused(format!("status {} without tokens", response.status()), Vec::new()))
+            }
         }
     }
 }
 
-fn failed(cause: &str) -> String {
-    let hint = match cause {
-        "invalid_client" | "unauthorized_client" | "incorrect_client_credentials" => {
-            "; check client_id and the client secret"
+impl TokenError {
+    fn describe(&self, endpoint: &TokenEndpoint) -> String {
+        let (TokenError::Outage(cause) | TokenError::Refused(cause, _)) = self;
+        let mut message = format!("token request failed: {cause}");
+        if let TokenError::Refused(_, numbers) = self {
+            if !numbers.is_empty() {
+                message += &format!(", error_codes {numbers:?}");
+            }
+            // The query could hold a secret.
+            message +=
+                &format!(", from {}{}", endpoint.url.origin().ascii_serialization(), endpoint.url.path());
         }
-        _ => "",
-    };
-    format!("token request failed: {cause}{hint}")
+        if matches!(cause.as_str(), "invalid_client" | "unauthorized_client" | "incorrect_client_credentials")
+        {
+            let method =
+                if endpoint.takes_secret_in_body { "client_secret_post" } else { "client_secret_basic" };
+            message +=
+                &format!("; check client_id and the client secret, and that the client may use {method}");
+        }
+        message
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_its_url_numbers_and_method() {
+        let url = "https://user:secret@id.test/token?key=secret".parse().unwrap();
+        let endpoint = TokenEndpoint { url, takes_secret_in_body: false };
+        let message = TokenError::Refused("invalid_client".into(), vec![7_000_215]).describe(&endpoint);
+        let expected = "token request failed: invalid_client, error_codes [7000215], from https://id.test/token; check \
+                        client_id and the client secret, and that the client may use client_secret_basic";
+        assert_eq!(message, expected);
+    }
 }
