@@ -1,6 +1,7 @@
 //! OTLP exporter construction, for gRPC and HTTP.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,9 +9,11 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Ur
 use opentelemetry_otlp::{
     Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _, WithTonicConfig as _,
 };
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use piko_net::http_client::{HttpClient, Limits};
 use piko_net::tls::{LiveClientTls, LiveConnector};
 use piko_telemetry::traces::TracesProtocol;
+use prost::Message as _;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Endpoint;
 
@@ -21,7 +24,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE: usize = 4 << 20;
 const TRACES_PATH: &str = "/v1/traces";
 
-pub(super) fn build(settings: &Settings) -> anyhow::Result<SpanExporter> {
+/// An HTTP collector adds the number of spans that it has rejected to `rejected`.
+pub(super) fn build(settings: &Settings, rejected: Arc<AtomicU64>) -> anyhow::Result<SpanExporter> {
     let Settings { config, exact_endpoint } = settings;
     let tls = LiveClientTls::load(&config.tls)?;
     let mut headers = HeaderMap::new();
@@ -44,6 +48,7 @@ pub(super) fn build(settings: &Settings) -> anyhow::Result<SpanExporter> {
         headers,
         fallback: (url != config.endpoint && configured.path() != "/").then_some(configured),
         use_fallback: AtomicBool::new(false),
+        rejected,
     };
     let builder = SpanExporter::builder().with_http().with_protocol(Protocol::HttpBinary);
     Ok(builder
@@ -71,11 +76,29 @@ struct Collector {
     /// The endpoint as configured, for collectors with a non-standard path. Tried if the standard path does not exist.
     fallback: Option<Uri>,
     use_fallback: AtomicBool,
+    rejected: Arc<AtomicU64>,
 }
 
 #[async_trait::async_trait]
 impl opentelemetry_http::HttpClient for Collector {
     async fn send_bytes(
+        &self,
+        request: Request<Bytes>,
+    ) -> Result<Response<Bytes>, opentelemetry_http::HttpError> {
+        let response = self.send(request).await?;
+        if response.status().is_success()
+            && let Ok(ExportTraceServiceResponse { partial_success: Some(partial) }) =
+                ExportTraceServiceResponse::decode(response.body().as_ref())
+        {
+            self.rejected
+                .fetch_add(u32::try_from(partial.rejected_spans).unwrap_or_default().into(), Relaxed);
+        }
+        Ok(response)
+    }
+}
+
+impl Collector {
+    async fn send(
         &self,
         mut request: Request<Bytes>,
     ) -> Result<Response<Bytes>, opentelemetry_http::HttpError> {

@@ -4,6 +4,8 @@ mod convert;
 mod environment;
 mod exporter;
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -41,6 +43,8 @@ pub(crate) struct UnsentSpans {
     exporter: SpanExporter,
     /// The collector's host, for logs.
     endpoint: String,
+    /// The spans that the collector has rejected since the last export.
+    rejected: Arc<AtomicU64>,
 }
 
 /// Handle to the export task.
@@ -57,11 +61,12 @@ pub(crate) fn new(config: &TracesConfig) -> anyhow::Result<(Traces, Option<Unsen
     let Some(settings) = environment::settings(config, &environment::process)? else {
         return Ok((Traces::default(), None));
     };
-    let exporter = exporter::build(&settings).context("traces")?;
+    let rejected = Arc::<AtomicU64>::default();
+    let exporter = exporter::build(&settings, rejected.clone()).context("traces")?;
     let (traces, spans) = Traces::new(settings.config.sample_ratio);
     let endpoint =
         url::Url::parse(&settings.config.endpoint).context("traces")?.origin().ascii_serialization();
-    Ok((traces.clone(), Some(UnsentSpans { traces, spans, exporter, endpoint })))
+    Ok((traces.clone(), Some(UnsentSpans { traces, spans, exporter, endpoint, rejected })))
 }
 
 /// The effective sample ratio, for a reload.
@@ -72,7 +77,7 @@ pub(crate) fn sample_ratio(config: &TracesConfig) -> f64 {
 impl UnsentSpans {
     /// Starts the export task. `name` is the default `service.name`, and `instance` the `service.instance.id`.
     pub(crate) fn start(self, config: &TracesConfig, name: &str, instance: &str) -> Export {
-        let UnsentSpans { traces, spans, mut exporter, endpoint } = self;
+        let UnsentSpans { traces, spans, mut exporter, endpoint, rejected } = self;
         let defaults = [
             KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
             KeyValue::new("service.instance.id", instance.to_owned()),
@@ -83,7 +88,7 @@ impl UnsentSpans {
             resource.with_attributes(configured.into_iter().map(|(key, value)| KeyValue::new(key, value)));
         exporter.set_resource(&resource.build());
         let stop = CancellationToken::new();
-        let sending = send(traces, spans, exporter, endpoint, stop.clone());
+        let sending = send(traces, spans, exporter, endpoint, rejected, stop.clone());
         Export { stop, task: AbortOnDropHandle::new(tokio::spawn(sending)) }
     }
 }
@@ -103,6 +108,7 @@ async fn send(
     mut spans: Receiver<Span>,
     exporter: SpanExporter,
     endpoint: String,
+    rejected: Arc<AtomicU64>,
     stop: CancellationToken,
 ) {
     let (mut unsent, mut last_warning) = (0, None::<Instant>);
@@ -114,13 +120,13 @@ async fn send(
         let size = batch.len() as u64;
         let sent =
             timeout(exporter::TIMEOUT, exporter.export(batch.into_iter().map(convert::span).collect())).await;
-        let failed = match sent {
-            Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(error.to_string()),
-            Err(_) => Some("timed out".to_owned()),
+        let (dropped, failed) = match (sent, rejected.swap(0, Relaxed)) {
+            (Ok(Ok(())), 0) => (0, None),
+            (Ok(Ok(())), rejected) => (rejected.min(size), Some("the collector rejected them".to_owned())),
+            (Ok(Err(error)), _) => (size, Some(error.to_string())),
+            (Err(_), _) => (size, Some("timed out".to_owned())),
         };
-        let lost = traces.take_lost();
-        unsent += lost + if failed.is_some() { size } else { 0 };
+        unsent += traces.take_lost() + dropped;
         if unsent > 0 && last_warning.is_none_or(|last_warning| last_warning.elapsed() >= WARN_INTERVAL) {
             let error = failed.unwrap_or_else(|| "export queue is full".to_owned());
             warn!(%endpoint, spans = unsent, %error, "traces: dropped spans; check that the collector is reachable and not overloaded");

@@ -15,7 +15,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
 use opentelemetry_proto::tonic::collector::trace::v1::{
-    ExportTraceServiceRequest, ExportTraceServiceResponse,
+    ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
 };
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
@@ -33,6 +33,9 @@ use crate::piko;
 
 /// The example `traceparent` from the W3C specification, with the sampled flag set.
 const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+/// The collector rejects a span with this endpoint.
+const REJECTED: &str = "rejected-by-collector";
 
 /// Spans, each with the name of the program that sent it.
 #[derive(Clone, Default)]
@@ -90,7 +93,14 @@ async fn collect(request: Request<Incoming>, log: SpanLog) -> Result<Response<Bo
     }
     assert_eq!(request.uri().path(), "/v1/traces");
     let message = request.into_body().collect().await?.to_bytes();
+    let is_rejected = message.windows(REJECTED.len()).any(|part| part == REJECTED.as_bytes());
     log.keep(ExportTraceServiceRequest::decode(message).unwrap());
+    if is_rejected {
+        let partial_success =
+            Some(ExportTracePartialSuccess { rejected_spans: 1, error_message: "too old".into() });
+        let response = ExportTraceServiceResponse { partial_success }.encode_to_vec();
+        return Ok(Response::new(Body::new(Full::new(Bytes::from(response)))));
+    }
     Ok(Response::default())
 }
 
@@ -264,4 +274,15 @@ async fn reload_changes_the_sample_ratio() {
     .await;
     let log = nodes[0].program.log();
     assert!(!log.contains("need a restart"), "{log}");
+}
+
+#[tokio::test]
+async fn spans_that_a_collector_rejects_count_as_dropped() {
+    let collector = Collector::start().await;
+    let (_dir, flag) = config(&collector, "http", 1.0);
+    let nodes = cluster(piko(), 1, &[&flag]).await;
+    client::get(nodes[0].proxy, "/", &[("x-piko-endpoint", REJECTED)]).await.unwrap();
+    assert!(
+        nodes[0].program.line_with("traces: dropped spans").await.contains("the collector rejected them")
+    );
 }
