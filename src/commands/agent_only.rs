@@ -54,7 +54,7 @@ pub(super) enum Command {
                       Exit codes: 0 no problems (there may be warnings), 1 problems found, 78 invalid configuration"
     )]
     Doctor(doctor::Command),
-    /// Check and print configuration.
+    /// Check, print and save configuration.
     #[command(subcommand)]
     Config(config::Command),
     /// Inspect authentication tokens.

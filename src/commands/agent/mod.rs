@@ -12,6 +12,7 @@ mod lookup;
 pub(super) mod name;
 mod own_files;
 mod probe;
+mod refusal;
 mod reload;
 mod screen;
 #[cfg(unix)]
@@ -32,9 +33,10 @@ use piko_agent::{Agent, Event};
 use piko_config::{ConfigError, Flags};
 use piko_units::{ConfigSpec as _, Invalid, Secret};
 use tokio::sync::mpsc;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::commands::support::process::BASIC_AUTH_VARIABLE;
+use crate::commands::support::saved_connection::SavedConnection;
 use crate::commands::support::{process, secrets};
 use crate::{signal, traces};
 use own_files::OwnFiles;
@@ -176,8 +178,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             | Command::Start(flags),
         ) => flags.with_parent(&args.flags),
     };
+    // Closing the terminal must stop an agent that reads a file only because it has been saved.
+    let may_reload = flags.path().is_some() || matches!(args.command, Some(Command::Start(_)));
+    let (flags, saved) = SavedConnection::apply(flags)?;
     let (mut config, started_with) = process::load_with_keys(&flags)?;
     let own_files = OwnFiles::default();
+    if let Some(path) = saved.path() {
+        own_files.add(path);
+    }
     own_files.add_sources(&flags);
     own_files.add_secrets(&config);
     let listener = match &args.command {
@@ -207,8 +215,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Some(http.listener(&config.connect)?)
         }
     };
-    let has_address = listener.is_some();
-    let has_file = !has_address && flags.path().is_some();
+    let has_file = listener.is_none() && may_reload && flags.path().is_some();
     if let Some(listener) = listener {
         checks::reject_dropped_guards(&config, &listener)?;
         config.listeners = vec![listener];
@@ -220,6 +227,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         checks::reject_unused_basic_auth(&config)?;
     }
     process::init(&config.log, &flags, &config);
+    if let Some(message) = saved.describe() {
+        info!("{message}");
+    }
+    let needs = refusal::Needs::of(&config);
     let file = has_file.then(|| ConfigFile::new(flags, started_with, own_files.clone()));
     process::block_on_current_thread(serve(
         config,
@@ -228,7 +239,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         args.command.as_ref(),
         process::threads()?,
     ))?
-    .map_err(|error| if has_address { name::with_hint(error) } else { error })
+    .map_err(|error| needs.add_hint(error, &saved))
 }
 
 /// Resolves the positional arguments. The endpoint name is chosen if omitted, and `--serve` replaces the address.

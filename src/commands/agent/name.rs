@@ -1,11 +1,10 @@
 //! The endpoint of a command that names none: the token's, or a random one that is easy to read aloud.
 
+use piko_agent::checkup;
 use piko_agent::config::ConnectConfig;
-use piko_agent::{AgentError, checkup};
 use piko_auth::{EndpointGrant, sign};
 use piko_wire::{EndpointId, MAX_LABEL};
 
-use crate::commands::support::exit::NotPermitted;
 use crate::commands::support::process;
 
 /// Short words that sound distinct.
@@ -52,15 +51,6 @@ pub(super) fn choose(connect: &ConnectConfig) -> anyhow::Result<String> {
         // A guess among several could take another service's traffic, and a node without authentication accepts any name.
         (_, None) => Ok(random),
     }
-}
-
-/// Adds a hint if the node has refused the name.
-pub(super) fn with_hint(error: anyhow::Error) -> anyhow::Error {
-    if error.downcast_ref::<AgentError>().is_none_or(|e| e.code() != "endpoint_not_permitted") {
-        return error;
-    }
-    let refusal = process::error_chain(&error);
-    NotPermitted(format!("{refusal}: name an endpoint that the token permits; see `piko token show`")).into()
 }
 
 /// Generates a name like `quiet-otter-x7k2`, one of 2^30.

@@ -1,4 +1,7 @@
-//! The `piko config` command: validation, default and effective configuration, and JSON Schema.
+//! The `piko config` command: validation, default and effective configuration, JSON Schema, and the saved connection.
+
+mod save;
+mod section;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -16,8 +19,9 @@ use crate::commands::support::exit::{BAD_CONFIG, BadConfig};
 use crate::commands::support::gateway::{self, Config};
 use crate::commands::support::preflight::Preflight;
 use crate::commands::support::process;
+use crate::commands::support::saved_connection::SavedConnection;
 
-/// Check, test and print configuration.
+/// Check, test, print and save configuration.
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Validate a configuration file and report every error with its location.
@@ -41,6 +45,7 @@ pub(crate) enum Command {
     },
     #[cfg(feature = "server")]
     Test(policy_cases::Args),
+    Save(save::Args),
     /// Print every key with its default and description, or the effective configuration.
     #[command(
         after_help = "Example: piko config print --effective server -- --config.path server.yaml --log.level debug"
@@ -74,10 +79,11 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         #[cfg(feature = "server")]
         Command::Test(args) => return policy_cases::run(&args),
+        Command::Save(args) => return save::run(&args),
         Command::Print { kind, effective: true, flags } => match kind {
-            Kind::Server => effective::<Config>(&flags)?,
-            Kind::Agent => effective::<AgentConfig>(&flags)?,
-            Kind::Forward => effective::<ForwardConfig>(&flags)?,
+            Kind::Server => config::effective(&parse::<Config>(&flags))?,
+            Kind::Agent => config::effective(&SavedConnection::apply(parse(&flags))?.0)?,
+            Kind::Forward => config::effective(&parse::<ForwardConfig>(&flags))?,
         },
         Command::Print { kind, .. } => match kind {
             Kind::Server => config::commented::<Config>(),
@@ -97,11 +103,10 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Renders the effective configuration for `flags`.
-fn effective<T: ConfigSpec>(flags: &[String]) -> anyhow::Result<String> {
+/// Parses the flags of another command, and exits as it would if they are invalid.
+fn parse<T: ConfigSpec>(flags: &[String]) -> Flags<T> {
     let argv = std::iter::once("piko").chain(flags.iter().map(String::as_str));
-    let flags = Flags::<T>::parse(argv).unwrap_or_else(|e| e.exit());
-    Ok(config::effective(&flags)?)
+    Flags::parse(argv).unwrap_or_else(|e| e.exit())
 }
 
 fn check(

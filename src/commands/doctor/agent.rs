@@ -12,13 +12,17 @@ use super::report::Report;
 use super::{common, discovery, listeners, net};
 use crate::commands::agent::checks;
 use crate::commands::support::preflight::Preflight;
+use crate::commands::support::saved_connection::SavedConnection;
 
 /// Enough for the metrics of an agent with the maximum number of listeners.
 const MAX_METRICS: usize = 64 << 20;
 
-/// Runs all checks for an agent with this configuration. Without a file, it may be for the connection alone.
-pub(super) async fn check(config: &AgentConfig, has_file: bool) -> Report {
+/// Runs all checks for an agent with this configuration. Without a named file, it may be for the connection alone.
+pub(super) async fn check(config: &AgentConfig, has_file: bool, saved: &SavedConnection) -> Report {
     let mut report = Report::default();
+    if let Some(message) = saved.describe() {
+        report.good("saved connection", message);
+    }
     // Not a live check: a running agent holds its port, and names are resolved below.
     common::check(&mut report, &Preflight::for_agent(config), false);
     let agent = common::startup(&mut report, checks::startup(config).await).flatten();

@@ -35,6 +35,7 @@ use piko_config::Flags;
 use piko_units::ConfigSpec;
 
 use crate::commands::support::process;
+use crate::commands::support::saved_connection::SavedConnection;
 
 /// Diagnose a node or an agent: DNS, ports, TLS, clocks, load balancers and limits.
 #[derive(clap::Subcommand)]
@@ -71,7 +72,9 @@ pub(crate) struct Args<T: ConfigSpec> {
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (report, json) = match command {
         Command::Agent(Args { json, flags }) => {
-            (process::block_on(agent::check(&process::load(&flags)?, flags.path().is_some()))?, json)
+            let has_file = flags.path().is_some();
+            let (flags, saved) = SavedConnection::apply(flags)?;
+            (process::block_on(agent::check(&process::load(&flags)?, has_file, &saved))?, json)
         }
         #[cfg(feature = "server")]
         Command::Server { idle, args: Args { json, flags } } => {

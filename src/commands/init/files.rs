@@ -125,7 +125,7 @@ proxy:
   agent_host: "{AGENT_LABEL}.{domain}"
   # Clients connect directly, so their forwarding headers are not trusted.
   trusted_proxies: []
-  # Without proxy.auth, `piko forward` would let anyone reach TCP and UDP endpoints. See docs/guides/tcp.md.
+  # Otherwise, anyone could reach TCP and UDP endpoints with `piko forward`. See docs/guides/tcp.md.
   anonymous_forward: false
   ports:
     # For agents with --remote-port, if their token grants it.

@@ -5,6 +5,7 @@ use std::path::Path;
 use super::files::{ADMIN_TOKEN, CONFIG, KEY, TOKEN, TOKEN_DAYS};
 use super::package;
 use super::site::{AGENT_LABEL, Site};
+use crate::commands::support::shell_word::shell_word;
 
 /// The agent's token is passed in its environment, because other users can read a process's arguments.
 pub(super) fn render(site: &Site, token: &str) -> String {
@@ -25,16 +26,17 @@ pub(super) fn render(site: &Site, token: &str) -> String {
 
 2. {start}
 
-3. Next to your service, start an agent. Replace 3000 with the service's port:
+3. On the machine that runs your service, save the connection. This is needed only once:
 
-   PIKO_CONNECT_TOKEN={token} piko agent http {endpoint} 3000 --connect.url {agent_url}
+   PIKO_CONNECT_TOKEN={token} piko config save --connect.url {agent_url}
+
+4. There, start an agent. Replace 3000 with the service's port:
+
+   piko agent http {endpoint} 3000
 
 Within seconds it has a certificate, and is public at {url}
 
 The token is a secret, and is also in {TOKEN}. It permits `{endpoint}`, `{endpoint}-*` and public ports for {TOKEN_DAYS} days.
-To share more, first run this in each terminal:
-
-   export PIKO_CONNECT_URL={agent_url} PIKO_CONNECT_TOKEN={token}
 
 Another port, under a generated name:
    piko agent http 4000
@@ -78,23 +80,4 @@ fn start_step(site: &Site, config: &str) -> String {
         false => format!("\n\n   For a systemd service, run `sudo piko init --dir {}` instead.", package::DIR),
     };
     format!("Start the server{privileges}.\n   {terms}\n\n   piko server --config.path {config}{systemd}")
-}
-
-/// Quotes `text` for a POSIX shell, if necessary.
-fn shell_word(text: &str) -> String {
-    match text.chars().all(|char| char.is_ascii_alphanumeric() || "/._-".contains(char)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::shell_word;
-
-    #[test]
-    fn paths_are_single_words() {
-        assert_eq!(shell_word("/etc/piko/server.yaml"), "/etc/piko/server.yaml");
-        assert_eq!(shell_word("/it's $HOME"), r"'/it'\''s $HOME'");
-    }
 }

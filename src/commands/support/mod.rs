@@ -15,7 +15,9 @@ pub(crate) mod raw_path;
 pub(crate) mod repeated;
 #[cfg(any(unix, feature = "server"))]
 pub(crate) mod sandbox;
+pub(crate) mod saved_connection;
 pub(crate) mod secrets;
+pub(crate) mod shell_word;
 pub(crate) mod short_help;
 #[cfg(feature = "server")]
 pub(crate) mod static_directory;
@@ -23,3 +25,4 @@ pub(crate) mod suggest;
 pub(crate) mod table;
 #[cfg(feature = "server")]
 pub(crate) mod time;
+pub(crate) mod token_grants;

@@ -47,6 +47,7 @@ impl WorkDir {
     pub(crate) fn run_args<'a>(&self, args: impl Iterator<Item = &'a str>, env: &[(&str, &str)]) -> Outcome {
         let mut command = Command::new(piko());
         command.args(args).current_dir(self.path()).env("HOME", self.path());
+        command.env("XDG_CONFIG_HOME", self.path().join(".config"));
         let output = command.envs(env.iter().copied()).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         Outcome { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }

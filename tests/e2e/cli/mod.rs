@@ -14,6 +14,8 @@ mod migrate_defaults;
 mod migrate_go;
 mod migrate_policies;
 mod printed;
+mod public_server;
+mod saved_connection;
 mod secret_paths;
 mod service_unit;
 pub(crate) mod walkthrough;

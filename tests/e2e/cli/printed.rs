@@ -1,17 +1,14 @@
 //! The commands and URLs that Piko prints, pasted into a shell.
 
-use std::net::SocketAddr;
 use std::path::Path;
 
-use piko_test_support::pebble::Pebble;
 use piko_test_support::program::{Node, Program};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, free_addr, installed, require};
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, TcpStream};
 
+use super::public_server::PublicServer;
 use crate::piko;
 
 const BODY: &str = "the-service";
@@ -20,7 +17,7 @@ const BODY: &str = "the-service";
 pub(super) struct Shell {
     dir: TempDir,
     /// The lines that run before each command.
-    profile: String,
+    pub(super) profile: String,
 }
 
 impl Shell {
@@ -28,11 +25,22 @@ impl Shell {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(piko(), dir.path().join("piko")).unwrap();
         let proxies = "http_proxy https_proxy all_proxy no_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY";
-        let profile = format!("cd {}; PATH=$PWD:$PATH; unset {proxies}\n", dir.path().display());
+        let profile = format!(
+            "cd {}; PATH=$PWD:$PATH; unset {proxies}; export XDG_CONFIG_HOME=$PWD/config\n",
+            dir.path().display()
+        );
         Shell { dir, profile }
     }
 
-    fn start(&self, command: &str) -> Program {
+    pub(super) fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    pub(super) fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.path().join(name), text).unwrap();
+    }
+
+    pub(super) fn start(&self, command: &str) -> Program {
         if command.starts_with("curl ") {
             installed("curl");
         }
@@ -44,7 +52,7 @@ impl Shell {
         self.start(&format!("script -qfc \"exec env --default-signal=HUP {command}\" /dev/null"))
     }
 
-    async fn run(&self, command: &str, code: i32) -> String {
+    pub(super) async fn run(&self, command: &str, code: i32) -> String {
         let mut program = self.start(command);
         assert_eq!(program.ended(command).await.code(), Some(code), "{command}");
         program.output()
@@ -65,55 +73,19 @@ async fn suggestion(agent: &Program) -> String {
     agent.line_with("Try: ").await.replace("Try: ", "")
 }
 
-async fn published(agent: &Program, field: &str) -> String {
+pub(super) async fn published(agent: &Program, field: &str) -> String {
     let line: Value = serde_json::from_str(&agent.line_with("endpoint published").await).unwrap();
     line[field].as_str().unwrap().to_owned()
-}
-
-/// A CONNECT proxy that leads every name to `target`, in place of the wildcard DNS record.
-async fn proxy_to(target: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                let mut client = BufReader::new(client);
-                while client.read_line(&mut String::new()).await? > 2 {}
-                client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
-                tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(target).await?).await
-            });
-        }
-    });
-    addr
 }
 
 /// Only ports differ from the printed commands.
 #[tokio::test]
 async fn init_leads_to_shared_services_and_a_revoked_token() {
     require!("curl", "pebble");
-    let (mut shell, mut pebble) = (Shell::new(), Pebble::new(piko()));
-    let (http, tls, public) = (free_addr(), free_addr(), free_addr());
-    pebble.start(http.port(), tls.port()).await;
-    let init = format!(
-        "piko init --domain piko.test --email ops@piko.test --acme-directory {} --acme-ca {} --http-port {} --https-port {}",
-        pebble.directory(),
-        pebble.api_ca(),
-        http.port(),
-        tls.port()
-    );
-    let printed = shell.run(&init, 0).await;
-    let command = |text: &str| printed.lines().find(|line| line.contains(text)).unwrap().trim().to_owned();
-    let server = format!(
-        "{} --proxy.bind-addr={tls} --proxy.redirect-bind-addr={http} --proxy.ports.range={1}-{1}",
-        command("piko server "),
-        public.port()
-    );
-    let node = Node::start(piko(), &[], &server.split(' ').skip(2).collect::<Vec<_>>());
-    node.ready().await;
-    let (proxy, root) = (proxy_to(tls).await, pebble.root());
-    shell.profile += &format!(
-        "export HTTPS_PROXY=http://{proxy} CURL_CA_BUNDLE={root} PIKO_CONNECT_TLS_ROOT_CAS={root}\n"
-    );
+    let server = PublicServer::start().await;
+    let PublicServer { shell, node, printed, http, .. } = &server;
+    let command = |text: &str| server.command(text);
+    shell.run(&command("piko config save"), 0).await;
     let service = Service::start(BODY).await;
     let share = |port: &str| {
         let line = printed.lines().find(|line| line.contains("piko agent ") && line.contains(port)).unwrap();
@@ -123,7 +95,6 @@ async fn init_leads_to_shared_services_and_a_revoked_token() {
     let first = shell.on_terminal(&share(" 3000"));
     shell.prints(&suggestion(&first).await, BODY).await;
     shell.prints(&format!("curl {}", command("is public at").rsplit(' ').next().unwrap()), BODY).await;
-    shell.profile += &format!("{}\n", command("export "));
     let [second, private, ssh] = [" 4000", " 5000", " 22"].map(|port| shell.start(&share(port)));
     let url = published(&second, "url").await;
     assert!(url.starts_with("https://app-"), "{url}");
@@ -187,9 +158,9 @@ async fn agent_warns_about_a_closed_port_and_a_preempted_timeout() {
     let ((_node, shell), closed) = (local_node().await, free_addr());
     let open = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = open.local_addr().unwrap();
-    let agent = shell.start(&format!("piko agent http app {addr} --route /api={closed} --timeout 5m"));
+    let agent = shell.start(&format!("piko agent http app {addr} --route /api={closed} --timeout 20m"));
     assert!(agent.line_with("nothing is listening").await.contains(&closed.to_string()));
-    agent.line_with("504 after 1m").await;
+    agent.line_with("504 after 10m30s").await;
     open.set_nonblocking(true).unwrap();
     assert!(open.accept().is_err(), "a listening service gets no probe");
 }

@@ -56,6 +56,8 @@ impl Program {
         let both = log.try_clone().expect("duplicate the log file handle");
         let child = Command::new(binary)
             .args(args)
+            // The developer's saved connection must not lead a test to a real server.
+            .env("XDG_CONFIG_HOME", dir.path())
             .envs(variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(both)
@@ -137,7 +139,10 @@ impl Drop for Program {
 
 /// Runs a command to completion.
 pub fn run(binary: &Path, args: &[&str]) -> Output {
-    Command::new(binary).args(args).stdin(Stdio::null()).output().expect("the program starts")
+    let config_dir = tempfile::tempdir().expect("create a temporary directory");
+    let mut command = Command::new(binary);
+    command.args(args).env("XDG_CONFIG_HOME", config_dir.path());
+    command.stdin(Stdio::null()).output().expect("the program starts")
 }
 
 /// A running node.
