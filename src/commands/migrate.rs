@@ -5,14 +5,16 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use piko_agent::config::{AgentConfig, ForwardConfig};
-use piko_config::{MigratedFile, escape, migrated};
+use piko_config::{MigratedFile, escape, migrated, scalar_text};
 use piko_units::Invalid;
+use serde_yaml::Value;
 
 use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BAD_CONFIG;
 use crate::commands::support::gateway::Config;
 #[cfg(feature = "server")]
 use crate::commands::support::preflight::Preflight;
+use crate::commands::support::token_grants::TokenGrants;
 use crate::commands::support::{process, secrets};
 
 /// Convert a configuration file from Piko in Go, frp, ngrok or cloudflared, and report unsupported settings.
@@ -51,6 +53,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         report.add("not converted", &translation.omitted);
         report.add_errors("must be fixed, affects access control", &translation.kept);
         report.add_errors("must be fixed", &translation.errors);
+        if !translation.is_node {
+            report.add_token_command(&translation.yaml);
+        }
         if let Some(snippet) = &translation.node_yaml {
             let redacted = translation.redacted_node_yaml.as_ref().filter(|_| args.node_out.is_none());
             report.add(
@@ -114,6 +119,21 @@ impl Report {
     fn add_errors(&mut self, label: &str, errors: &[impl std::fmt::Display]) {
         self.failed |= !errors.is_empty();
         self.add(label, errors);
+    }
+
+    /// Adds the command for a token that grants what the listeners of an agent's file need.
+    fn add_token_command(&mut self, yaml: &str) {
+        let root: Value = serde_yaml::from_str(yaml).unwrap_or_default();
+        let Some(listeners) = root["listeners"].as_sequence().filter(|all| !all.is_empty()) else { return };
+        let text = |value: &Value| scalar_text(value).unwrap_or_default();
+        let mut grants = TokenGrants::default();
+        for listener in listeners {
+            let hosts = Vec::from_iter(listener["hosts"].as_sequence().into_iter().flatten().map(text));
+            grants.add_listener(&text(&listener["endpoint_id"]), &hosts, &text(&listener["remote_port"]));
+        }
+        self.text +=
+            "create the agent's token where you keep the signing key, and name it in connect.token_file:\n";
+        self.text += &format!("  {}\n", escape(&grants.command("migrated.token")));
     }
 
     /// Writes the snippet to `out`, or else appends it to the report.

@@ -9,7 +9,9 @@ use piko_units::{ConfigSpec, Invalid};
 use serde_yaml::{Mapping, Value};
 
 use crate::frp_template;
+use crate::names::{domain, endpoint_id, first_label, host_endpoint, lowercase};
 use crate::node::{CLIENT_ID, NodeSnippet};
+use crate::ports::port_ranges;
 use crate::service::Service;
 
 /// An unknown key that lists the lost protections. No agent starts until someone removes it.
@@ -17,6 +19,8 @@ const GUARDED: &str = "remove_once_guarded";
 
 /// The listeners that one agent may have.
 pub(crate) const MAX_LISTENERS: usize = 10_000;
+/// A `connect.timeout` that does not end in practice. The key has no value for "never".
+const UNLIMITED_WAIT: &str = "365d";
 
 /// The result of a translation. Messages are escaped and show no secrets.
 #[derive(Debug, Default)]
@@ -40,6 +44,8 @@ pub struct Translation {
 #[derive(Default)]
 pub(crate) struct Agent {
     pub(crate) url: Option<String>,
+    /// The agent waits for the nodes at its start, instead of exiting.
+    pub(crate) waits_for_nodes: bool,
     listeners: Vec<(String, Service)>,
     /// The index in `listeners` of each endpoint.
     endpoints: HashMap<String, usize>,
@@ -125,19 +131,54 @@ impl Agent {
         self.listeners.len() > MAX_LISTENERS || self.bytes > MAX_BYTES
     }
 
-    /// Publishes a service under the first label of a host. An HTTP service also gets the host as a custom domain.
+    /// Publishes a service under a name made of its whole host. An HTTP service also gets the host as a custom domain.
     pub(crate) fn listen_on_host(&mut self, host: &str, service: &Service) {
-        let domain = host.split(':').next().unwrap_or_default().trim_end_matches('.');
-        if service.has("protocol") || !domain.contains('.') || is_ip(domain) {
-            return self.listen_on_label(host, service);
-        }
+        let domain = domain(host);
         let name = host_endpoint(host);
-        if name.is_empty() || name.contains('*') {
+        if !domain.contains('.') || name.contains('*') {
             return self.listen_on_label(host, service);
         }
-        if let Some(index) = self.add(host, &name, service) {
+        let Some(index) = self.add(host, &name, service) else { return };
+        if is_ip(domain) {
+            self.note_address(domain);
+        } else if service.has("protocol") {
+            let hint = "a host name selects only an HTTP service";
+            self.note(format!("{}: is not served, and its endpoint is {}; {hint}", clip(host), clip(&name)));
+        } else {
+            self.note_reserved_host(&lowercase(domain));
             self.bytes += domain.len();
             self.hosts.entry(index).or_default().insert(lowercase(domain));
+        }
+    }
+
+    /// Publishes a service that is named after its host, but must not claim it.
+    pub(crate) fn listen_without_host(&mut self, host: &str, service: &Service) {
+        self.add(host, &host_endpoint(host), service);
+    }
+
+    /// Names the loss of an IP address that clients have used as a site's host.
+    pub(crate) fn note_address(&mut self, address: &str) {
+        self.note(format!(
+            "{address}: is not served, because a node selects a site by its host name; see \"Without a domain\" in \
+             docs/guides/http.md"
+        ));
+    }
+
+    /// Names a host that the nodes keep for themselves, if they have the same domain.
+    fn note_reserved_host(&mut self, host: &str) {
+        if let Some(parent) = host.strip_prefix("*.") {
+            self.note(format!(
+                "{0}: is refused if the nodes have {1} or a domain above it in proxy.domains, as after `piko init --domain \
+                 {1}`; then replace it by one listener for each name, with the labels before that domain as its endpoint_id. \
+                 Under another domain, its certificate needs proxy.acme.dns_command",
+                clip(host),
+                clip(parent)
+            ));
+        } else if host.starts_with("agents.") {
+            self.note(format!(
+                "{}: is refused if it is the nodes' proxy.agent_host, as after `piko init`",
+                clip(host)
+            ));
         }
     }
 
@@ -228,15 +269,7 @@ impl Agent {
             let unused = std::mem::take(&mut self.protections);
             self.notes.extend(unused.iter().map(|(key, _)| format!("{key}: is not translated")));
         }
-        if !self.hosts.is_empty() {
-            self.note("hosts: the agent's token must grant them (`piko token new --hosts`)");
-        }
-        if self.listeners.iter().any(|(_, service)| service.has("remote_port")) {
-            self.note(
-                "remote_port: must be in `proxy.ports.range` of the nodes, and granted by the agent's token \
-                 (`piko token new --ports`)",
-            );
-        }
+        self.note_ports();
         self.note("connect.url: set this to the URL of the nodes' upstream port");
         let mut listeners = Vec::new();
         for (index, (endpoint, service)) in std::mem::take(&mut self.listeners).into_iter().enumerate() {
@@ -246,11 +279,29 @@ impl Agent {
             listeners.push(listener);
         }
         let url = self.url.take().unwrap_or_else(|| "http://localhost:8001".into());
+        let mut connect = Mapping::from_iter([("url".into(), url.into())]);
+        if self.waits_for_nodes {
+            connect.insert("timeout".into(), UNLIMITED_WAIT.into());
+        }
         let root = Value::from(Mapping::from_iter([
-            ("connect".into(), Mapping::from_iter([("url".into(), url.into())]).into()),
+            ("connect".into(), connect.into()),
             ("listeners".into(), listeners.into()),
         ]));
         self.report::<T>(root, |_| Vec::new())
+    }
+
+    fn note_ports(&mut self) {
+        let port = |(_, service): &(String, Service)| {
+            u16::try_from(service.listener.get("remote_port")?.as_u64()?).ok()
+        };
+        let ports = port_ranges(BTreeSet::from_iter(self.listeners.iter().filter_map(port)));
+        if !ports.is_empty() {
+            self.note(format!(
+                "remote_port: the nodes refuse a port outside proxy.ports.range, which is 15000-15099 after `piko init`; \
+                 make it include {}",
+                ports.join(", ")
+            ));
+        }
     }
 
     /// Checks `root` as a configuration of type `T`, also with `check`, and adds the lost protections to it.
@@ -288,31 +339,6 @@ impl Agent {
             errors: errors.iter().map(shown).collect(),
         }
     }
-}
-
-fn first_label(host: &str) -> String {
-    lowercase(host.split(['.', ':']).next().unwrap_or_default())
-}
-
-/// The endpoint of a custom domain.
-fn host_endpoint(host: &str) -> String {
-    match host.strip_prefix("*.") {
-        Some(domain) => format!("wildcard-{}", lowercase(domain).replace('.', "-")),
-        None => first_label(host),
-    }
-}
-
-/// The name of a variable keeps its case.
-pub(crate) fn lowercase(host: &str) -> String {
-    if frp_template::is_in(host) { host.to_owned() } else { host.to_ascii_lowercase() }
-}
-
-fn endpoint_id(name: &str) -> String {
-    let fits = |c: char| c.is_ascii_alphanumeric() || "-_.~".contains(c) || frp_template::is_mark(c);
-    // Punycode keeps such names distinct, and browsers turn a host name into it.
-    let encoded =
-        (!name.is_ascii() && !frp_template::is_in(name)).then(|| idna::domain_to_ascii(name).ok()).flatten();
-    encoded.as_deref().unwrap_or(name).replace(|c| !fits(c), "-")
 }
 
 /// Shortens a name for messages, which may repeat it for every key.

@@ -7,10 +7,11 @@ use piko_config::{scalar_text, switch};
 use piko_units::ByteSize;
 use serde_yaml::Value;
 
-use crate::agent::{Agent, clip, host_port, is_ip, lowercase};
+use crate::agent::{Agent, clip, host_port, is_ip};
 use crate::frp_ini;
 use crate::frp_plugin::{self, Backend};
 use crate::headers::Headers;
+use crate::names::{host_endpoint, lowercase};
 use crate::paths::{self, PathRule, ROOT, Sites, Target, WHOLE_SEGMENTS};
 use crate::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
 use crate::service::Service;
@@ -20,7 +21,10 @@ const PROXY_PROTOCOL: &str = "proxyProtocolVersion";
 
 /// Settings of the client. They concern its connection to frps, not who reaches a service.
 const CLIENT: [Harmless; 8] = [
-    ("user", "does not prefix names here, so agents with the same endpoint share its requests; use tenants"),
+    (
+        "user",
+        "does not prefix names here, so agents with the same endpoint share its name; each host and port still leads to its own",
+    ),
     ("auth token auth_token privilege_* authenticat* oidc_*", USE_TOKEN),
     ("log log_* disable_log_color", "is `log` here"),
     ("visitors", "are `piko forward tcp PORT NAME` here"),
@@ -28,8 +32,8 @@ const CLIENT: [Harmless; 8] = [
     ("transport protocol http_proxy tls_* disable_custom_tls_first_byte", "see `connect` and `connect.tls`"),
     ("webServer admin_* assets_dir pprof_enable", "see `server` and `inspect`"),
     (
-        "clientID dnsServer featureGates loginFailExit metadatas natHoleStunServer store udpPacketSize version \
-         virtualNet connect_server_local_ip dial_server_* dns_server heartbeat_* login_fail_exit meta_* \
+        "clientID dnsServer featureGates metadatas natHoleStunServer store udpPacketSize version \
+         virtualNet connect_server_local_ip dial_server_* dns_server heartbeat_* meta_* \
          nat_hole_stun_server pool_count quic_* tcp_mux* udp_packet_size",
         NO_EQUIVALENT,
     ),
@@ -57,6 +61,8 @@ pub(crate) fn translate(root: &Value, agent: &mut Agent) {
     }
     agent.url = Some(format!("{scheme}://{}", host_port(&server, "8001")));
     client.ignore(&["serverPort"]);
+    agent.waits_for_nodes =
+        client.flag("loginFailExit").or_else(|| client.flag("login_fail_exit")) == Some(false);
     let started: HashSet<String> = client.texts("start").into_iter().collect();
     let mut sites = Sites::default();
     let mut tls_hosts = HashSet::new();
@@ -68,7 +74,7 @@ pub(crate) fn translate(root: &Value, agent: &mut Agent) {
         for service in services(rules, agent) {
             if tls_hosts.contains(&lowercase(&host)) {
                 agent.note(format!("{}: a host has one endpoint, and its https proxy keeps it", clip(&host)));
-                agent.listen_on_label(&host, &service);
+                agent.listen_without_host(&host, &service);
             } else {
                 agent.listen_on_host(&host, &service);
             }
@@ -116,7 +122,13 @@ fn translate_proxy(
     let kind = proxy.text("type").unwrap_or_else(|| "tcp".into());
     let is_site = matches!(kind.as_str(), "http" | "https");
     let domains = if is_site { proxy.texts("customDomains") } else { Vec::new() };
-    let subdomain = proxy.text("subdomain").filter(|_| is_site);
+    let subdomain = if is_site { proxy.text("subdomain") } else { None };
+    if !is_site {
+        for key in ["customDomains", "subdomain"].into_iter().filter(|key| proxy.has(key)) {
+            proxy.ignore(&[key]);
+            agent.note(format!("{}: selects only proxies of type http and https", proxy.key(key)));
+        }
+    }
     let hosts: Vec<String> = domains.iter().chain(&subdomain).cloned().collect();
     let mut headers = Headers::default();
     let backend = match frp_plugin::backend(proxy, &mut headers, agent) {
@@ -198,6 +210,7 @@ fn translate_proxy(
                 ));
             }
             tls_hosts.extend(hosts.iter().cloned());
+            let name = format!("{}-tls", host_endpoint(&hosts[0]));
             let service = Service::tcp(addr)
                 .with("proxy_protocol", proxy_protocol())
                 .with_node_key("hosts", Some(hosts))
@@ -209,8 +222,9 @@ fn translate_proxy(
         ("http" | "https" | "tcp", Backend::Http(service)) => {
             if kind == "tcp" {
                 agent.note(format!(
-                    "{}: is an HTTP endpoint here, which has a host name and no port",
-                    proxy.name()
+                    "{}: is an HTTP endpoint here, which has a host name in place of port {}",
+                    proxy.name(),
+                    clip(&proxy.text("remotePort").unwrap_or_else(|| "0".into()))
                 ));
             }
             http(service, agent);
@@ -253,6 +267,9 @@ fn publish_http(
         path: path.clone(),
         target: Target::Service(service.clone()),
     };
+    for address in hosts.iter().filter(|host| is_ip(host)) {
+        agent.note_address(address);
+    }
     if (hosts.is_empty() || hosts.iter().any(|host| is_ip(host)))
         && agent.reserve(service.size().saturating_mul(locations.len()))
     {

@@ -7,9 +7,8 @@ use crate::agent::{Agent, host_port};
 use crate::section::{Harmless, NO_EQUIVALENT, Section};
 
 /// Settings that do not restrict access.
-const SERVER: [Harmless; 6] = [
+const SERVER: [Harmless; 5] = [
     ("log log_* disable_log_color", "is `log` here"),
-    ("vhostHTTPTimeout vhost_http_timeout", "is `proxy.timeout` here"),
     ("custom404Page custom_404_page", "is `proxy.error_pages` here"),
     ("enablePrometheus enable_prometheus", "the admin port always serves /metrics"),
     ("authenticate_*", "a token authenticates the whole tunnel"),
@@ -32,6 +31,12 @@ pub(crate) fn translate(root: &Value, report: &mut Agent) -> Value {
     node["proxy"]["trusted_proxies"] = Value::Sequence(Vec::new());
     if let Some(domain) = either(&file, "subDomainHost", "subdomain_host") {
         node["proxy"]["domains"] = vec![domain].into();
+    }
+    // frp takes 0 for its default.
+    if let Some(seconds) =
+        either(&file, "vhostHTTPTimeout", "vhost_http_timeout").filter(|seconds| seconds != "0")
+    {
+        node["proxy"]["timeout"] = format!("{seconds}s").into();
     }
     allowed_ports(&file, &mut node, report);
     if either(&file, "maxPortsPerClient", "max_ports_per_client").is_some_and(|limit| limit != "0") {

@@ -7,14 +7,17 @@ mod frp;
 mod frp_ini;
 mod frp_keys;
 mod frp_plugin;
+mod frp_range;
 mod frp_server;
 mod frp_template;
 mod headers;
+mod names;
 mod ngrok;
 mod ngrok_expression;
 mod ngrok_policy;
 mod node;
 mod paths;
+mod ports;
 mod section;
 mod service;
 
@@ -28,6 +31,11 @@ use serde_yaml::Value;
 
 pub use agent::Translation;
 use agent::{Agent, MAX_LISTENERS};
+use frp_range::Repeat;
+pub use ports::port_ranges;
+
+/// Top-level keys of files that are easily mistaken for a configuration, and that no file of Piko has.
+const FOREIGN_KEYS: [&str; 3] = ["apiVersion", "services", "version"];
 
 /// Translates a file of another tool to an agent's configuration `T`, or that of frps to a node's configuration `N`.
 /// Returns `None` for any other YAML file. `port_conflicts` checks the node, whose other ports may collide with frp's.
@@ -41,7 +49,15 @@ pub fn translated<T: ConfigSpec, N: ConfigSpec>(
     let file_error =
         |message: &str| ConfigError::File { path: path.to_owned(), at: None, message: message.into() };
     let mut root = parse(path)?;
-    let Some(tool) = Tool::of(&root) else { return Ok(None) };
+    let Some(tool) = Tool::of(&root) else {
+        if FOREIGN_KEYS.iter().any(|key| root.get(key).is_some()) {
+            return Err(file_error(
+                "not recognized: expected a file of frp, ngrok, cloudflared or Piko in Go that publishes a service; of a \
+                 Kubernetes ConfigMap, convert the file under its `data`",
+            ));
+        }
+        return Ok(None);
+    };
     if tool == Tool::Frp {
         frp_keys::normalize(&mut root);
     }
@@ -76,11 +92,10 @@ fn parse(path: &Path) -> Result<Value, ConfigError> {
     let is_ini = extension == "ini" || is_frp_ini(&text);
     let is_toml = !is_ini && (extension == "toml" || has_frp_key(&text, '='));
     if is_ini || is_toml || has_frp_key(&text, ':') || text.contains(".Envs.") {
-        text = frp_template::mark(&text, is_toml).map_err(|line| {
-            let message =
-                "only templates like {{ .Envs.NAME }} are translated; write out what frp renders here";
-            file_error(Some(line), message.into())
-        })?;
+        // The first pass keeps the line numbers for an error.
+        render(&text, Repeat::Once, is_toml).map_err(|(line, message)| file_error(line, message))?;
+        text = render(&text, Repeat::ForEachPort, is_toml)
+            .map_err(|(line, message)| file_error(line, message))?;
     }
     if !is_ini && !is_toml {
         return text::parse_yaml(path, &text, &budget);
@@ -92,5 +107,16 @@ fn parse(path: &Path) -> Result<Value, ConfigError> {
     toml::from_str(&text).map_err(|e| {
         let line = e.span().map(|at| text[..at.start].matches('\n').count() + 1);
         file_error(line, format!("not valid TOML: {}", e.message()))
+    })
+}
+
+/// Translates frp's templates. An error has its line, if it has one.
+fn render(text: &str, repeat: Repeat, is_toml: bool) -> Result<String, (Option<usize>, String)> {
+    let too_large = || (None, format!("its port ranges exceed {} MiB; split the file", MAX_BYTES >> 20));
+    let expanded = frp_range::expand(text, repeat).ok_or_else(too_large)?;
+    frp_template::mark(&expanded, is_toml).map_err(|line| {
+        let message = "only templates like {{ .Envs.NAME }} and loops over parseNumberRangePair are translated; write out \
+                       what frp renders here";
+        (Some(line), message.to_owned())
     })
 }

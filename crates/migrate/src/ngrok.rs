@@ -131,6 +131,7 @@ fn publish(
         Some(endpoint) => agent.listen(&endpoint, &service),
         None if host.is_empty() => agent.listen(name, &service),
         None if is_public && !belongs_to_ngrok(host) => agent.listen_on_host(host, &service),
+        None if host.contains('.') && !belongs_to_ngrok(host) => agent.listen_without_host(host, &service),
         None => agent.listen_on_label(host, &service),
     }
 }

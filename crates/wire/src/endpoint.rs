@@ -7,6 +7,13 @@ use std::sync::Arc;
 /// Maximum length of an endpoint name, in bytes: two DNS labels.
 pub const MAX_ENDPOINT_LEN: usize = 128;
 
+/// The name of the endpoint that is named after a whole host, such as `www-example-org`. The host must be in lowercase ASCII.
+/// A name that would be too long keeps its end, which tells sites apart.
+pub fn endpoint_of_host(host: &str) -> String {
+    let excess = host.chars().count().saturating_sub(MAX_ENDPOINT_LEN);
+    host.chars().skip(excess).map(|char| if char == '.' { '-' } else { char }).collect()
+}
+
 /// A case-sensitive endpoint name: 1 to 128 bytes of `A-Z a-z 0-9 . _ ~ -` (RFC 3986 unreserved). A listener may use a
 /// wildcard, `*.name`, which matches any name below `name` that has no listener of its own.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -39,7 +39,7 @@ mod test_headers;
 mod text;
 
 pub use destination::{DestinationAddr, DestinationHost, DestinationList, InvalidDestination, MAX_LABEL};
-pub use endpoint::{EndpointId, InvalidEndpoint, MAX_ENDPOINT_LEN};
+pub use endpoint::{EndpointId, InvalidEndpoint, MAX_ENDPOINT_LEN, endpoint_of_host};
 pub use key::{EndpointKey, InvalidTenant, LISTENER, RouteKey, TENANT_ID, TenantId};
 pub use node::{InvalidNode, NodeId};
 pub use protocol::Protocol;

@@ -1,6 +1,6 @@
 //! The rule that decides whether a tenant may have a name. Callers only word the result.
 
-use piko_wire::{EndpointId, TenantId};
+use piko_wire::{EndpointId, TenantId, endpoint_of_host};
 
 use super::owners::{Owner, Owners, Source};
 use super::resource::{PublicPort, parent_domains};
@@ -57,7 +57,7 @@ impl Owners {
                 Some(owner) => claimant.taken(owner, endpoint),
                 None => claimant
                     .wildcard_above(host, endpoint)
-                    .or_else(|| claimant.domain_above(host))
+                    .or_else(|| claimant.domain_above(host, endpoint))
                     .or_else(|| claimant.hosts_below(host)),
             },
             Name::Port(port, endpoint) => claimant.taken(self.ports.get(&port)?, endpoint),
@@ -89,14 +89,16 @@ impl<'a> Claimant<'a, '_> {
         (self.is_foreign(above) || has_precedence).then_some(Conflict::UnderWildcard(domain, above))
     }
 
-    fn domain_above(&self, host: &'a str) -> Option<Conflict<'a>> {
+    fn domain_above(&self, host: &'a str, endpoint: &EndpointId) -> Option<Conflict<'a>> {
         let (domain, owner) = self.owners.domain(host)?;
         let is_allowed = match (owner, self.source) {
             (None, Source::File) => true,
-            // Names under `proxy.domains` select endpoints. The domain itself does only if it is under another.
+            // Names under `proxy.domains` select endpoints. The domain itself does only if it is under another. The
+            // exception is the endpoint that is named after the whole host, for which the token must name that host.
             (None, Source::Agent) => {
                 let outer = parent_domains(host).next().and_then(|parent| self.owners.domain(parent));
-                self.tenant.is_none() && !matches!(outer, Some((_, None)))
+                let is_namesake = endpoint.as_str() == endpoint_of_host(host);
+                self.tenant.is_none() && (is_namesake || !matches!(outer, Some((_, None))))
             }
             _ => owner == self.tenant,
         };

@@ -54,7 +54,8 @@ proxies = [
 "#;
     let expected = "- {endpoint_id: nas.shell, addr: '[::1]:22', protocol: tcp, proxy_protocol: v2}\n\
                     - {endpoint_id: nas.files, addr: '127.0.0.1:445', protocol: tcp, remote_port: 6000}\n\
-                    - {endpoint_id: shop, addr: '127.0.0.1:80', basic_auth: 'me:hunter2', hosts: [shop.example.com, shop.lan]}\n";
+                    - {endpoint_id: shop-example-com, addr: '127.0.0.1:80', basic_auth: 'me:hunter2', hosts: [shop.example.com]}\n\
+                    - {endpoint_id: shop-lan, addr: '127.0.0.1:80', basic_auth: 'me:hunter2', hosts: [shop.lan]}\n";
     let outcome = assert_listeners("frpc.toml", file, expected);
     assert_eq!(yaml(&outcome.stdout)["connect"]["url"], "https://[::1]:8001");
     for name in ["off", "unlisted", "dns"] {
@@ -104,13 +105,13 @@ fn ports_and_custom_domains_carry_over() {
                 - {name: all, type: http, localPort: 80, customDomains: ['*.example.org']}\n";
     let expected = "- {endpoint_id: dns, addr: '127.0.0.1:53', protocol: udp, remote_port: 5353}\n\
                     - {endpoint_id: any, addr: '127.0.0.1:22', protocol: tcp, remote_port: auto}\n\
-                    - {endpoint_id: vault, addr: '127.0.0.1:8200', protocol: tcp}\n\
+                    - {endpoint_id: vault-example-org-tls, addr: '127.0.0.1:8200', protocol: tcp}\n\
                     - {endpoint_id: wildcard-example-org, addr: '127.0.0.1:80', hosts: ['*.example.org']}\n";
     let outcome = assert_listeners("frpc.yaml", file, expected);
     let (_, snippet) = outcome.stderr.split_once("configuration of every node:\n").unwrap();
     assert_eq!(
         yaml(snippet)["proxy"],
-        yaml("endpoints: {vault: {hosts: [vault.example.org], tls: passthrough}}")
+        yaml("endpoints: {vault-example-org-tls: {hosts: [vault.example.org], tls: passthrough}}")
     );
 
     let file = "[common]\n[range:game]\ntype = udp\nlocal_port = 6000-6001\nremote_port = 7000,7005\n";
@@ -121,7 +122,7 @@ fn ports_and_custom_domains_carry_over() {
     let file = "tunnels: {ssh: {proto: tcp, addr: 22, remote_addr: '1.tcp.ngrok.io:20022'}, \
                 web: {addr: 80, domain: www.example.org}}";
     let expected = "- {endpoint_id: ssh, addr: '22', protocol: tcp, remote_port: 20022}\n\
-                    - {endpoint_id: www, addr: '80', hosts: [www.example.org]}\n";
+                    - {endpoint_id: www-example-org, addr: '80', hosts: [www.example.org]}\n";
     assert_listeners("ngrok.yml", file, expected);
 }
 
@@ -194,9 +195,9 @@ fn cloudflared_rules_become_listeners_in_order() {
                 - {hostname: '*.old.example.com', service: 'http_status:404'}\n\
                 - {hostname: blocked.old.example.com, service: 'http://localhost:9001'}\n\
                 - {service: 'http_status:404'}\n";
-    let expected = "- {endpoint_id: app, addr: 'http://localhost:8000', hosts: [app.example.com]}\n\
-                    - {endpoint_id: tls, addr: 'https://localhost:8443', tls: {insecure_skip_verify: true}, hosts: [tls.example.com]}\n\
-                    - {endpoint_id: ssh, addr: '[::1]:22', protocol: tcp}\n";
+    let expected = "- {endpoint_id: app-example-com, addr: 'http://localhost:8000', hosts: [app.example.com]}\n\
+                    - {endpoint_id: tls-example-com, addr: 'https://localhost:8443', tls: {insecure_skip_verify: true}, hosts: [tls.example.com]}\n\
+                    - {endpoint_id: ssh-example-com, addr: '[::1]:22', protocol: tcp}\n";
     assert_listeners("config.yml", file, expected);
     for only in ["url: localhost:1", "ingress: [{service: 'http://localhost:1'}]"] {
         let expected = "[{endpoint_id: home, addr: 'http://localhost:1'}]";
@@ -211,11 +212,11 @@ fn whatever_a_published_service_loses_counts_as_a_protection() {
         (", unheardOf: false}", "proxies.a.unheardOf"),
         (", locations: [/public]}", "proxies.a.locations"),
         (", httpPassword: [hunter2]}", "proxies.a.httpPassword"),
-        ("}, {name: b, type: http, subdomain: files, locations: [/admin], plugin: {type: x}}", "proxies.b"),
         (
-            "}, {type: http, localPort: 1, customDomains: [files.org], httpUser: u, httpPassword: p}",
-            "files.org",
+            "}, {name: b, type: http, customDomains: [files.lan], locations: [/admin], plugin: {type: x}}",
+            "proxies.b",
         ),
+        ("}, {type: http, localPort: 1, subdomain: files-lan, httpUser: u, httpPassword: p}", "files-lan"),
     ] {
         assert_guarded("frpc.yaml", &format!("proxies: [{site}{rest}]"), protection);
     }
@@ -283,4 +284,30 @@ fn a_cloudflared_wildcard_is_published_unless_it_bypasses_a_rule() {
     }
     let access = format!("ingress: [{{{rule}, originRequest: {{access: {{required: true}}}}}}]");
     assert_guarded("config.yml", &access, "ingress[0].originRequest.access");
+}
+
+#[test]
+fn frp_loops_and_timeouts_are_converted() {
+    let file = "loginFailExit = false\n{{- range $_, $v := parseNumberRangePair \"22-23\" \"6000,6005\" }}\n\
+                [[proxies]]\nname = \"tcp-{{ $v.First }}\"\nlocalPort = {{ $v.First }}\nremotePort = {{ $v.Second }}\n\
+                {{- end }}\n";
+    let expected = "- {endpoint_id: tcp-22, addr: '127.0.0.1:22', protocol: tcp, remote_port: 6000}\n\
+                    - {endpoint_id: tcp-23, addr: '127.0.0.1:23', protocol: tcp, remote_port: 6005}\n";
+    let outcome = assert_listeners("frpc.toml", file, expected);
+    assert_eq!(yaml(&outcome.stdout)["connect"]["timeout"], "365d");
+    let (outcome, _) = migrate("frpc.toml", &format!("{file}{{{{ printf \"x\" }}}}\n"));
+    assert!(outcome.code == Some(78) && outcome.stderr.contains("frpc.toml:8:"), "{outcome:?}");
+    let (outcome, _) = migrate("frps.toml", "bindPort = 7000\nvhostHTTPTimeout = 300\n");
+    assert_eq!(yaml(&outcome.stdout)["proxy"]["timeout"], "300s");
+}
+
+#[test]
+fn a_file_of_no_known_tool_is_not_recognized() {
+    for text in
+        ["apiVersion: v1\nkind: ConfigMap\ndata: {config.yaml: 'tunnel: home'}", "version: '2'\nregion: eu"]
+    {
+        let (outcome, _) = migrate("old.yaml", text);
+        assert!(outcome.code == Some(78) && outcome.stderr.contains("not recognized"), "{outcome:?}");
+        assert_eq!(outcome.stdout, "");
+    }
 }

@@ -43,7 +43,7 @@ fn frp_plugins_become_listeners() {
                 [web]\ntype = https\ncustom_domains = a.example.org\nplugin = https2http\n\
                 plugin_local_addr = 127.0.0.1:80\nplugin_crt_path = a.crt\nplugin_key_path = a.key\n";
     let expected = "- {endpoint_id: docker, addr: 'unix:/run/a.sock', protocol: tcp, remote_port: 6000}\n\
-                    - {endpoint_id: a, addr: 'http://127.0.0.1:80', hosts: [a.example.org]}";
+                    - {endpoint_id: a-example-org, addr: 'http://127.0.0.1:80', hosts: [a.example.org]}";
     let outcome = assert_listeners("frpc.ini", file, expected);
     assert_eq!(snippet(&outcome), yaml("certificates: [{cert: a.crt, key: a.key}]"));
 }
@@ -102,7 +102,7 @@ fn ngrok_header_rules_move_to_the_nodes_and_credentials_stay_out_of_the_report()
 #[test]
 fn cloudflared_applies_tls_settings_only_where_it_reads_them() {
     let site = "{hostname: a.example.org, service: 'https://b:1'}";
-    let verified = "endpoint_id: a, addr: 'https://b:1', hosts: [a.example.org]";
+    let verified = "endpoint_id: a-example-org, addr: 'https://b:1', hosts: [a.example.org]";
     assert_listeners(
         "config.yml",
         &format!("no-tls-verify: true\ningress: [{site}]"),

@@ -36,11 +36,11 @@ fn assert_migrates(file: &str, listeners: &str, proxy: &str, guards: &[&str]) {
 fn cloudflared_path_rules_become_routes() {
     let api = "{hostname: a.example.com, path: '^/api(/|$)', service: 'http://localhost:2'}";
     let rest = "{hostname: a.example.com, service: 'http://localhost:1'}";
-    let routed = "[{endpoint_id: a, addr: 'http://localhost:1', hosts: [a.example.com], routes: [{path: /api, addr: 'http://localhost:2'}]}]";
+    let routed = "[{endpoint_id: a-example-com, addr: 'http://localhost:1', hosts: [a.example.com], routes: [{path: /api, addr: 'http://localhost:2'}]}]";
     assert_migrates(&format!("ingress: [{api}, {rest}]"), routed, "null", &[]);
 
     let blocked = "{hostname: a.example.com, path: ^/admin, service: 'http_status:403'}";
-    let node = "endpoints: {a: {routes: [{path: /admin, respond: {status: 403}}]}}";
+    let node = "endpoints: {a-example-com: {routes: [{path: /admin, respond: {status: 403}}]}}";
     assert_migrates(&format!("ingress: [{blocked}, {api}, {rest}]"), routed, node, &["ingress[0]"]);
 
     let exact = "{hostname: a.example.com, path: '^/health$', service: 'http://localhost:3'}";
@@ -48,8 +48,8 @@ fn cloudflared_path_rules_become_routes() {
 
     assert_migrates(
         &format!("ingress: [{api}, {{service: 'http_status:404'}}]"),
-        "[{endpoint_id: a, addr: 'http://localhost:2', hosts: [a.example.com]}]",
-        "endpoints: {a: {routes: [{path: /api}, {path: /, respond: {status: 404}}]}}",
+        "[{endpoint_id: a-example-com, addr: 'http://localhost:2', hosts: [a.example.com]}]",
+        "endpoints: {a-example-com: {routes: [{path: /api}, {path: /, respond: {status: 404}}]}}",
         &["ingress[1]"],
     );
 }

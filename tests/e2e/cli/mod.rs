@@ -13,6 +13,7 @@ pub(crate) mod migrate;
 mod migrate_defaults;
 mod migrate_go;
 mod migrate_policies;
+mod migrate_served;
 mod printed;
 mod public_server;
 mod saved_connection;

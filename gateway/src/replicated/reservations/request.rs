@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use piko_policy::share::{Holdings, has_room};
 use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
-use piko_wire::{EndpointKey, Protocol, TenantId};
+use piko_wire::{EndpointKey, Protocol, TenantId, endpoint_of_host};
 use sha2::{Digest as _, Sha256};
 
 use super::binder::PortBinder;
@@ -126,7 +126,11 @@ impl ReservationRequest {
                 if !self.permits(port, permissions)
                     && !table.is_configured(&self.resource(port), endpoint) =>
             {
-                let message = format!("the token does not grant port {port}; see `piko token new --ports`");
+                let mut message =
+                    format!("the token does not grant port {port}; see `piko token new --ports`");
+                if let Err(other_cause) = table.check_range(port) {
+                    message += &format!("; also, {other_cause}");
+                }
                 Err((PORT_UNAVAILABLE, message))
             }
             _ => Ok(()),
@@ -177,6 +181,9 @@ impl ReservationRequest {
             let name = table.labels(host, tenant).filter(|name| *name != endpoint.endpoint.as_str())?;
             let is_needed = match tenant {
                 Some(tenant) => !permissions.may_take(host, name, tenant),
+                None if endpoint.endpoint.as_str() == endpoint_of_host(host) => {
+                    !permissions.hosts().contains(host)
+                }
                 // No endpoint could claim the others.
                 None => !self.needs_tls_mode && !name.starts_with('*'),
             };

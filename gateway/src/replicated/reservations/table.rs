@@ -9,7 +9,9 @@ use piko_wire::{EndpointKey, TenantId};
 
 use super::claim::{Claim, Record, ReservationState};
 use crate::config::{ProxyConfig, TlsMode, normal_domain, parse_host};
-use crate::names::{ClaimedName, Conflict, FormerOwners, Name, Owner, Owners, PublicPort, RemoteClaims, Resource, Source};
+use crate::names::{
+    ClaimedName, Conflict, FormerOwners, Name, Owner, Owners, PublicPort, RemoteClaims, Resource, Source,
+};
 
 /// The settings that constrain agents' claims.
 #[derive(Debug, Clone, Default)]
@@ -296,7 +298,7 @@ impl ReservationTable {
         displaced.collect()
     }
 
-    fn check_range(&self, number: u16) -> Result<(), String> {
+    pub(super) fn check_range(&self, number: u16) -> Result<(), String> {
         match &self.settings.range {
             Some(range) if range.contains(&number) => Ok(()),
             Some(range) => {
