@@ -1,5 +1,6 @@
 //! Commands, configuration files and migration.
 
+mod advice;
 mod commands;
 mod config;
 pub(crate) mod config_input;
