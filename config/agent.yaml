@@ -57,8 +57,9 @@ connect:
     # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
     insecure_skip_verify: false
 # Default time limit for a service's response headers. Does not apply to requests that accept `text/event-stream`,
-# or to gRPC calls, which use their own deadline if they have one.
-timeout: 1m
+# or to gRPC calls, which use their own deadline if they have one. Unless this is changed, a TCP service has one
+# minute to accept a connection.
+timeout: 10m
 
 http_client:
   # Interval of TCP keepalive probes on a silent connection.

@@ -5,9 +5,11 @@ proxy:
   # interfaces.
   advertise_addr: ""
   # Timeout for response headers, measured from the last request byte transferred. It does not apply to requests
-  # that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. 0: no limit.
-  timeout: 1m
-  # Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 10m}` or `"acme/*": {…}`.
+  # that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. Unless this is
+  # changed, a TCP connection has one minute, and a request that has waited as long counts against its upstream's health
+  # until it gets a response. 0: no limit.
+  timeout: 10m30s
+  # Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 1h}` or `"acme/*": {…}`.
   # See docs/reference/policies/README.md.
   endpoints: {}
   # OpenID Connect and GitHub providers by name, for `access.any_of` and agents' listeners. See
@@ -52,7 +54,8 @@ proxy:
     udp_max_flows: 1000
   limits:
     # Maximum in-flight client requests on this node, across all endpoints. WebSockets, TCP connections, event streams
-    # and gRPC calls count only until they are established, the last two for at most `proxy.timeout`. 0: no limit.
+    # and gRPC calls count only until they are established, the last two for at most a minute, or for
+    # `proxy.timeout` if that is set. 0: no limit.
     in_flight: 16384
     # Maximum in-flight requests per endpoint (or wildcard listener), so that a slow service cannot starve others.
     # Override it with `proxy.endpoints.NAME.in_flight`. 0: no limit.

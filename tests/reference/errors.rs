@@ -11,7 +11,12 @@ service.
 
 The JSON body repeats the code and the request ID. The code also appears in the node's access log (`error`) and in
 `piko_proxy_errors_total{code}`. Codes that start with `service_` come from the agent, which also logs a warning with a
-hint and a count, once a minute per listener and code.";
+hint and a count, once a minute per listener and code.
+
+Most JSON bodies also have a `hint` with the next step. It is meant for people, and its text can change. If the address may \
+be the cause, `host` and `endpoint` say what the node saw. They only repeat what the request named, so they never reveal a \
+tenant, the endpoint behind a custom domain or the target of a route. An agent that connects to the proxy port with a valid \
+token is refused, and gets `agent_url` if the node has a `proxy.agent_host`.";
 
 const ERROR_PAGES: &str = "\
 A browser (`Accept: text/html`) gets the same message, code and request ID as an HTML page, from both nodes and agents.
