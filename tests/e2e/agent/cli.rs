@@ -265,7 +265,7 @@ async fn connect_errors_include_a_hint() {
         Program::start(piko(), &["agent", "http", "a", "1", "--connect.url", &url].map(str::to_owned))
     };
     for (port, hint) in
-        [(node.proxy, "that port is for clients"), (node.admin, "that port does not accept agents")]
+        [(node.proxy, "that address is for clients"), (node.admin, "that port does not accept agents")]
     {
         let mut refused = agent(format!("http://{port}"));
         assert!(!refused.ended("the agent gives up").await.success());

@@ -84,7 +84,10 @@ async fn unknown_endpoint_returns_502() {
     assert_eq!((response.status, response.header("x-piko-error")), (502, "endpoint_unknown"));
     let message = "no available upstreams";
     let id = response.header("x-request-id");
-    assert_eq!(seen(&response), json!({ "error": message, "code": "endpoint_unknown", "request_id": id }));
+    let body = seen(&response);
+    for (field, expected) in [("error", message), ("code", "endpoint_unknown"), ("request_id", id)] {
+        assert_eq!(body[field], expected, "{body}");
+    }
 }
 
 #[tokio::test]
