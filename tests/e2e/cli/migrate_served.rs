@@ -106,3 +106,23 @@ async fn cloudflared_and_ngrok_keep_hosts_under_the_domain_of_the_server() {
             .await;
     }
 }
+
+#[tokio::test]
+async fn a_converted_host_does_not_escape_the_policy_of_its_label() {
+    require!("curl", "pebble");
+    let server = PublicServer::start().await;
+    let shell = &server.shell;
+    let service = Service::start("admin").await;
+    let file = format!("version: 2\ntunnels: {{a: {{addr: '{}', domain: admin.piko.test}}}}", service.addr);
+    let (agent, _) = migrate(&server, "ngrok.yml", &file).await;
+    let url = server.url("admin.piko.test");
+    assert_only(&server, &url, "admin").await;
+
+    server.add_endpoints("{admin: {access: {allow_ips: [203.0.113.0/24]}}}").await;
+    agent.line_with("it needs the endpoint admin").await;
+    let flags =
+        format!("--connect.url {} --connect.token-file admin-site.token", server.url("agents.piko.test"));
+    shell.run("piko token new --key-file agents.key --endpoints admin --out admin-site.token", 0).await;
+    let _advised = shell.start(&format!("piko agent http admin {} {flags}", service.addr));
+    shell.prints(&format!("curl {url}"), "access_denied").await;
+}

@@ -62,6 +62,15 @@ impl PublicServer {
         line_with(&self.printed, text)
     }
 
+    /// Sets `proxy.endpoints` in the server's file, and reloads it.
+    pub(super) async fn add_endpoints(&self, endpoints: &str) {
+        let config = std::fs::read_to_string(self.shell.path().join("server.yaml")).unwrap();
+        let section = format!("\nproxy:\n  endpoints: {endpoints}\n");
+        self.shell.write("server.yaml", &config.replace("\nproxy:\n", &section));
+        let reload = format!("piko reload --token-file admin.token --server.url http://{}", self.node.admin);
+        self.shell.run(&reload, 0).await;
+    }
+
     pub(super) fn url(&self, host: &str) -> String {
         format!("https://{host}:{}", self.tls.port())
     }

@@ -23,6 +23,9 @@ impl Overlay {
         if !self.tenants.is_empty() {
             table.set_has_tenants();
         }
+        if !config.proxy.domains.is_empty() {
+            table.add_patterns(self.endpoints.keys().map(EntryKey::name));
+        }
         let mut free_ports = MAX_PORTS.saturating_sub(table.ports().count());
         for same in claims.chunk_by(|a, b| a.address == b.address) {
             let (first, last) = (same[0], same[same.len() - 1]);

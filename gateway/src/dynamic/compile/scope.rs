@@ -42,6 +42,9 @@ impl Scope {
         if !file.upstream.tenants.is_empty() {
             hosts.set_has_tenants();
         }
+        if !file.proxy.domains.is_empty() {
+            hosts.add_patterns(file.proxy.endpoints.keys().map(String::as_str).chain(plugins.clone()));
+        }
         Scope {
             digest: FileDigest::read(&file),
             guarded: patterns(names.clone().chain(plugins)),

@@ -5,12 +5,13 @@ use std::ops::{Deref, RangeInclusive};
 use std::sync::Arc;
 
 use piko_policy::CustomDomains;
-use piko_wire::{EndpointKey, TenantId};
+use piko_wire::{EndpointKey, TenantId, endpoint_of_host};
 
 use super::claim::{Claim, Record, ReservationState};
 use crate::config::{ProxyConfig, TlsMode, normal_domain, parse_host};
 use crate::names::{
-    ClaimedName, Conflict, FormerOwners, Name, Owner, Owners, PublicPort, RemoteClaims, Resource, Source,
+    ClaimedName, Conflict, EndpointPatterns, FormerOwners, Name, Owner, Owners, PublicPort, RemoteClaims,
+    Resource, Source,
 };
 
 /// The settings that constrain agents' claims.
@@ -23,6 +24,8 @@ struct Settings {
     /// The owner of what an entry and an agent contest.
     closed: Option<EndpointKey>,
     has_tenants: bool,
+    /// The patterns of the file and of the dynamic document.
+    patterns: Vec<Arc<EndpointPatterns>>,
 }
 
 /// An immutable snapshot of the claims in effect.
@@ -97,6 +100,11 @@ impl ReservationTable {
     /// Records that the configuration has a named tenant, which need not own anything.
     pub(crate) fn set_has_tenants(&mut self) {
         Arc::make_mut(&mut self.settings).has_tenants = true;
+    }
+
+    /// Records the endpoint patterns of a source's entries and plugins.
+    pub(crate) fn add_patterns<'p>(&mut self, patterns: impl Iterator<Item = &'p str>) {
+        Arc::make_mut(&mut self.settings).patterns.push(Arc::new(EndpointPatterns::new(patterns)));
     }
 
     /// Whether shares apply. Some tenants are named only by tokens.
@@ -243,7 +251,8 @@ impl ReservationTable {
         let Some(conflict) = self.agent_conflict(resource, endpoint) else {
             return match resource {
                 Resource::Port(port) if self.port(*port).is_none() => self.check_range(port.number),
-                _ => Ok(()),
+                Resource::Port(_) => Ok(()),
+                Resource::Host(host) => self.check_guards_stay(host, endpoint),
             };
         };
         let is_foreign = conflict.is_foreign_to(endpoint.tenant.as_ref());
@@ -269,6 +278,19 @@ impl ReservationTable {
                 format!("{resource} belongs to another tenant")
             }
         })
+    }
+
+    /// Refuses a host under `proxy.domains` that would leave the entries or plugins of the endpoint that it selects.
+    fn check_guards_stay(&self, host: &str, endpoint: &EndpointKey) -> Result<(), String> {
+        let claimant = endpoint.endpoint.as_str();
+        if endpoint.tenant.is_some() || claimant != endpoint_of_host(host) {
+            return Ok(());
+        }
+        let Some(selected) = self.labels(host, None) else { return Ok(()) };
+        if self.settings.patterns.iter().any(|patterns| patterns.singles_out(selected, claimant)) {
+            return Err(format!("the node has settings for {host}, so it needs the endpoint {selected}"));
+        }
+        Ok(())
     }
 
     /// Whether a dynamic entry gives the claim's resource to another tenant. The table must have no agents' claims.
