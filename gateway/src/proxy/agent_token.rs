@@ -2,7 +2,9 @@
 //!
 //! Only a token that this node accepts from agents is refused. The service may be another cluster's upstream port.
 
+use http::{HeaderMap, HeaderValue};
 use piko_tunnel::handshake::{TUNNEL_PATH, YAMUX_PATH};
+use piko_wire::{TENANT_ID, TenantId};
 use pingora_http::RequestHeader;
 
 use crate::snapshot::Snapshot;
@@ -13,9 +15,21 @@ pub(super) fn is_handshake(head: &RequestHeader) -> bool {
     path.ends_with(TUNNEL_PATH) || path.starts_with(YAMUX_PATH)
 }
 
-/// Whether the request carries a token that is valid on the upstream port.
-pub(super) async fn is_present(snapshot: &Snapshot, head: &RequestHeader) -> bool {
-    let admitted = snapshot.guards.agents.admit(&head.headers, None).await;
+/// Whether the request carries a token that is valid on the upstream port. `tenant` owns the endpoint that the request
+/// would reach.
+pub(super) async fn is_present(snapshot: &Snapshot, head: &RequestHeader, tenant: Option<&TenantId>) -> bool {
+    if is_admitted(snapshot, &head.headers).await {
+        return true;
+    }
+    // An agent that has the wrong URL may lack its tenant's ID too.
+    let Some(Ok(id)) = tenant.map(|tenant| HeaderValue::from_str(tenant.as_str())) else { return false };
+    let mut headers = head.headers.clone();
+    headers.insert(TENANT_ID, id);
+    is_admitted(snapshot, &headers).await
+}
+
+async fn is_admitted(snapshot: &Snapshot, headers: &HeaderMap) -> bool {
+    let admitted = snapshot.guards.agents.admit(headers, None).await;
     admitted.is_ok_and(|admitted| admitted.claims.is_some())
 }
 

@@ -5,6 +5,7 @@ use piko_test_support::program::Node;
 use serde_json::{Value, json};
 
 use crate::piko;
+use crate::tokens::{KEY, token_for};
 
 #[tokio::test]
 async fn an_error_repeats_only_what_the_client_has_named() {
@@ -38,5 +39,24 @@ async fn an_error_repeats_only_what_the_client_has_named() {
         assert!(body["hint"].as_str().unwrap().contains("Host header"), "{body}");
         assert!(body["error"].is_string() && body["request_id"].is_string(), "{body}");
         assert!(!response.text().contains("secret"), "{body}");
+    }
+}
+
+#[tokio::test]
+async fn a_handshake_with_a_tenants_token_is_refused_without_its_id() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let config = json!({
+        "proxy": { "tenants": { "acme": { "domains": ["acme.test"] } } },
+        "upstream": { "tenants": [{ "id": "acme", "auth": { "hmac_secret_key": KEY } }] },
+    });
+    std::fs::write(file.path(), config.to_string()).unwrap();
+    let node = Node::start(piko(), &[], &[&format!("--config.path={}", file.path().display())]);
+    node.ready().await;
+    for (token, code) in
+        [(token_for(&["shop"]), "missing_endpoint"), ("foreign".to_owned(), "endpoint_unknown")]
+    {
+        let headers = [("host", "shop.acme.test"), ("authorization", &format!("Bearer {token}"))];
+        let response = get(node.proxy, piko_tunnel::handshake::TUNNEL_PATH, &headers).await.unwrap();
+        assert_eq!(response.header("x-piko-error"), code);
     }
 }

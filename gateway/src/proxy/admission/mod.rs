@@ -109,9 +109,12 @@ impl<'a> Admission<'a> {
             session.req_header_mut().remove_header(name);
         }
         let head = session.req_header();
-        if agent_token::is_handshake(head) && boxed(|| agent_token::is_present(snapshot, head)).await {
-            ctx.has_agent_token = true;
-            return Err(Failure::MissingEndpoint);
+        if agent_token::is_handshake(head) {
+            let tenant = destination.as_ref().and_then(|destination| destination.endpoint.tenant.as_ref());
+            if boxed(|| agent_token::is_present(snapshot, head, tenant)).await {
+                ctx.has_agent_token = true;
+                return Err(Failure::MissingEndpoint);
+            }
         }
         let requested = || destination.as_ref().map(|destination| destination.endpoint.clone());
         let mut port_owner = None;
