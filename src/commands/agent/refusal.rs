@@ -57,6 +57,10 @@ impl Needs {
 
     /// The grants of the present token, which its other agents may rely on, and those of the listeners.
     fn wider_grants(&self) -> Option<TokenGrants> {
+        // A tenant has a signing key of its own, whose file is unknown here.
+        if !self.connect.tenant_id.is_empty() {
+            return None;
+        }
         let token = process::block_on_current_thread(checkup::token(&self.connect)).ok()??;
         let mut grants = TokenGrants::of_claims(&sign::read(&token).ok()?.claims)?;
         for (endpoint, hosts, remote_port) in &self.listeners {
