@@ -127,14 +127,24 @@ fn read_files(given: &mut Value) -> anyhow::Result<Option<String>> {
             given["tls"][key] = absolute(&path)?.into();
         }
     }
-    if let Some(program) = path_of(&given["token_command"][0]).filter(|program| program.contains(['/', '\\']))
-    {
-        given["token_command"][0] = absolute(&program)?.into();
+    let command = given.get_mut("token_command").and_then(Value::as_sequence_mut);
+    for (position, word) in command.into_iter().flatten().enumerate() {
+        if let Some(path) = word.as_str().filter(|word| is_path(word, position)) {
+            *word = absolute(path)?.into();
+        }
     }
     let Some(ca_file) = path_of(&given["tls"]["root_cas"]) else { return Ok(None) };
     let pem = file::read_text(Path::new(&ca_file))
         .with_context(|| format!("connect.tls.root_cas: read {ca_file}"))?;
     Ok(Some(pem))
+}
+
+/// Whether the word at this position of a command names a file. An argument such as `secret/piko` may be anything.
+fn is_path(word: &str, position: usize) -> bool {
+    if position == 0 {
+        return word.contains(['/', '\\']);
+    }
+    word.starts_with("./") || word.starts_with("../")
 }
 
 fn absolute(path: &str) -> anyhow::Result<String> {
@@ -207,5 +217,19 @@ impl Drop for NewFiles {
             // The command is already failing for another reason.
             let _ = std::fs::remove_file(path);
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_command_does_not_depend_on_the_directory() {
+        let mut given = serde_yaml::from_str("token_command: [sh, ./get.sh, secret/piko]").unwrap();
+        read_files(&mut given).unwrap();
+        let script = std::env::current_dir().unwrap().join("get.sh");
+        assert_eq!(given["token_command"], Value::from(vec!["sh", script.to_str().unwrap(), "secret/piko"]));
     }
 }

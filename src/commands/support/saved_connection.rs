@@ -8,6 +8,8 @@ use serde_yaml::Value;
 
 /// The keys of `connect` that supply a token. They exclude each other.
 const TOKEN_SOURCES: [&str; 3] = ["token", "token_file", "token_command"];
+/// A shell may still export a token that has been replaced.
+const TOKEN_VARIABLE: &str = "PIKO_CONNECT_TOKEN";
 
 /// What has become of the saved connection.
 pub(crate) enum SavedConnection {
@@ -48,6 +50,9 @@ impl SavedConnection {
         Some(match self {
             SavedConnection::ForAnotherUrl(_) => {
                 format!("not using {path}, which was saved for another connect.url")
+            }
+            _ if std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty()) => {
+                format!("using the saved connection in {path}, but {TOKEN_VARIABLE} overrides its token")
             }
             _ => format!("using the saved connection in {path}"),
         })

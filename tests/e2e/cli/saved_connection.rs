@@ -55,6 +55,8 @@ async fn an_agent_needs_no_flags_after_a_save() {
     assert!(agent.line_with("using the saved connection").await.contains(SAVED));
     let doctor = home.run("doctor agent", &[]);
     assert!(doctor.code == Some(0) && doctor.stdout.contains(SAVED), "{doctor:?}");
+    let stale = home.run("doctor agent", &[("PIKO_CONNECT_TOKEN", "stale")]);
+    assert!(stale.stdout.contains("PIKO_CONNECT_TOKEN overrides its token"), "{stale:?}");
 
     // Another source of the token replaces the saved one, for one command or for good.
     home.write("api.token", &token_for(&["api"]));
