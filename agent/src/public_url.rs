@@ -37,6 +37,11 @@ impl Public {
         Public { url: url.and_then(checked), proxy: proxy.and_then(checked), ..Public::default() }
     }
 
+    /// Whether clients have a URL, a host or a port for the endpoint. If so, [`Public::no_url`] is no problem to report.
+    pub(crate) fn has_address(&self) -> bool {
+        self.url.is_some() || self.address.is_some() || !self.hosts.is_empty()
+    }
+
     /// Adds the hosts and the port that the node granted.
     pub(crate) fn with_grants(self, hosts: &[String], port: Option<u16>, address: Option<&str>) -> Public {
         let address = address.map(printable).or_else(|| port.map(|port| format!(":{port}")));

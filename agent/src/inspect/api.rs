@@ -156,14 +156,15 @@ impl ApiState {
 fn endpoint(entry: &Entry) -> Value {
     let service = entry.service.current();
     let public = entry.status.borrow().public.clone();
-    let url = public.url.map(|url| service.client_url(&url));
+    let url = public.url.as_ref().map(|url| service.client_url(url));
+    let no_url = if public.has_address() { None } else { public.no_url };
     json!({
         "endpoint": service.endpoint.as_str(),
         "service": service.addr,
         "url": url,
         "address": public.address,
         "hosts": public.hosts,
-        "no_url": public.no_url,
+        "no_url": no_url,
         "refused": public.refused,
     })
 }

@@ -22,8 +22,8 @@ pub(super) fn urls(entry: &Entry, public: &Public) {
     let url = public.url.as_deref().map(|url| entry.service.client_url(url));
     let (url, address) = (url.as_deref(), public.address.as_deref());
     let proxy = public.proxy.as_deref().filter(|_| url.is_none());
-    let no_url = public.no_url.as_deref().or(proxy.is_none().then_some(NO_REASON));
-    let no_url = no_url.filter(|_| url.or(address).is_none() && public.hosts.is_empty());
+    let reason = public.no_url.as_deref().or(proxy.is_none().then_some(NO_REASON));
+    let no_url = if public.has_address() { None } else { reason };
     if entry.required {
         // A terminal omits this target, because the command lists the initial listeners itself.
         info!(target: "piko_agent::agent", endpoint, service, url, address, proxy, no_url, "endpoint published");
