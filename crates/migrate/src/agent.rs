@@ -21,6 +21,9 @@ const GUARDED: &str = "remove_once_guarded";
 pub(crate) const MAX_LISTENERS: usize = 10_000;
 /// A `connect.timeout` that does not end in practice. The key has no value for "never".
 const UNLIMITED_WAIT: &str = "365d";
+/// A listener that names no port is a replica of the others with its endpoint, and names such as `ssh` are common.
+const SHARED_PORT: &str =
+    "if another machine has this endpoint too, rename one, or a public port reaches both";
 
 /// The result of a translation. Messages are escaped and show no secrets.
 #[derive(Debug, Default)]
@@ -234,8 +237,10 @@ impl Agent {
         } else if service.has("protocol") && !service.has("remote_port") {
             let name = clip(&endpoint);
             self.note(format!(
-                "{name}: has no public port; set `remote_port`, or use `piko forward tcp PORT {name}`"
+                "{name}: has no public port; set `remote_port`, or use `piko forward tcp PORT {name}`; {SHARED_PORT}"
             ));
+        } else if service.listener.get("remote_port").is_some_and(|port| port == "auto") {
+            self.note(format!("{}: gets a port that the nodes choose; {SHARED_PORT}", clip(&endpoint)));
         }
         if service.node.contains_key("bandwidth") {
             self.note(format!(

@@ -23,7 +23,7 @@ const PROXY_PROTOCOL: &str = "proxyProtocolVersion";
 const CLIENT: [Harmless; 8] = [
     (
         "user",
-        "does not prefix names here, so agents with the same endpoint share its name; each host and port still leads to its own",
+        "does not prefix names here, so agents with the same endpoint share it; only different hosts and fixed ports stay apart",
     ),
     ("auth token auth_token privilege_* authenticat* oidc_*", USE_TOKEN),
     ("log log_* disable_log_color", "is `log` here"),
@@ -231,7 +231,7 @@ fn translate_proxy(
         }
         ("stcp" | "xtcp" | "sudp", _) => {
             let hint = "write a listener of protocol tcp or udp, and `piko forward` for its visitors; \
-                        tokens (`proxy.auth`) replace secretKey";
+                        a password replaces secretKey, as in \"Private access\" in docs/guides/tcp.md";
             return skip(agent, hint);
         }
         ("http" | "tcp" | "udp", _) => {

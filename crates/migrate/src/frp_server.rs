@@ -6,6 +6,9 @@ use serde_yaml::{Mapping, Value};
 use crate::agent::{Agent, host_port};
 use crate::section::{Harmless, NO_EQUIVALENT, Section};
 
+/// The default of an agent's `timeout`, which also limits a response.
+const AGENT_TIMEOUT_S: u64 = 600;
+
 /// Settings that do not restrict access.
 const SERVER: [Harmless; 5] = [
     ("log log_* disable_log_color", "is `log` here"),
@@ -37,6 +40,9 @@ pub(crate) fn translate(root: &Value, report: &mut Agent) -> Value {
         either(&file, "vhostHTTPTimeout", "vhost_http_timeout").filter(|seconds| seconds != "0")
     {
         node["proxy"]["timeout"] = format!("{seconds}s").into();
+        if seconds.parse().is_ok_and(|seconds: u64| seconds > AGENT_TIMEOUT_S) {
+            report.note("vhostHTTPTimeout: is longer than the agents' default, so raise their `timeout` too");
+        }
     }
     allowed_ports(&file, &mut node, report);
     if either(&file, "maxPortsPerClient", "max_ports_per_client").is_some_and(|limit| limit != "0") {

@@ -113,7 +113,9 @@ pub(crate) fn combine(rules: Vec<PathRule>, agent: &mut Agent) -> Option<Service
                 rule.target = Target::Status(NOT_FOUND);
             }
             Target::Status(_) if rule.path == ROOT => {
-                agent.node_protection(&rule.source, "leaves the other paths of its host unpublished");
+                let what = "leaves the other paths of its host unpublished (if another machine serves those, give each \
+                            an endpoint of its own, and join them with `routes` on the nodes)";
+                agent.node_protection(&rule.source, what);
             }
             Target::Status(_) => {
                 let what =

@@ -108,6 +108,10 @@ fn ports_and_custom_domains_carry_over() {
                     - {endpoint_id: vault-example-org-tls, addr: '127.0.0.1:8200', protocol: tcp}\n\
                     - {endpoint_id: wildcard-example-org, addr: '127.0.0.1:80', hosts: ['*.example.org']}\n";
     let outcome = assert_listeners("frpc.yaml", file, expected);
+    assert!(
+        outcome.stderr.contains("any: gets a port that the nodes choose; if another machine"),
+        "{outcome:?}"
+    );
     let (_, snippet) = outcome.stderr.split_once("configuration of every node:\n").unwrap();
     assert_eq!(
         yaml(snippet)["proxy"],
