@@ -161,11 +161,15 @@ pub(crate) fn for_refusal(
             " (set --connect.token-file; if you did, the node verifies no tokens: give this endpoint an access.any_of as in \
              \"Private access\" in docs/guides/tcp.md, or open a public port with the agent's --remote-port auto)"
         }
+        401 if forwards && code == "unauthenticated" => {
+            " (send the endpoint's password in PIKO_CONNECT_HEADERS, as in \"Private access\" in docs/guides/tcp.md)"
+        }
         401 if code == "missing_authorization" => {
             " (the node requires a token: set --connect.token-file; to create one, see `piko token new -h`)"
         }
         401 if !forwards && code == "unknown_tenant" => {
-            " (the node has tenants: set --connect.tenant-id to one that exists and has not been deleted)"
+            " (the node has tenants: set --connect.tenant-id to one that exists and has not been deleted, and check that \
+             the address is the one for agents)"
         }
         401 if code == "revoked_token" => {
             " (create a new one; see `piko token new -h`. A block refuses those too, until it is lifted)"

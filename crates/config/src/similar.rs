@@ -10,8 +10,15 @@ pub fn is_misspelling(unknown: &str, known: &str) -> bool {
     let known = letters(known);
     let max_edits = if unknown.len() <= 5 { 1 } else { 2 };
     strsim::damerau_levenshtein(&unknown, &known) <= max_edits
+        || sorted(&unknown) == sorted(&known)
         || unknown.len() >= MIN_PREFIX && known.starts_with(&unknown)
         || known.len() >= MIN_PREFIX && unknown.starts_with(&known) && unknown.len() <= 2 * known.len()
+}
+
+fn sorted(name: &str) -> Vec<char> {
+    let mut letters = Vec::from_iter(name.chars());
+    letters.sort_unstable();
+    letters
 }
 
 #[cfg(test)]
@@ -23,6 +30,7 @@ mod tests {
         for (unknown, known) in [
             ("tiemout", "timeout"),
             ("adr", "addr"),
+            ("adnim", "admin"),
             ("address", "addr"),
             ("hostHeader", "host_header"),
             ("endpoint", "endpoint_id"),

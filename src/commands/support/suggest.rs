@@ -31,12 +31,16 @@ const FLAGS: [(&str, &str); 13] = [
     ("--password", PASSWORD),
     ("--basic-auth", PASSWORD),
     ("--auth", PASSWORD),
-    ("--domain", NAME),
-    ("--hostname", NAME),
+    ("--domain", HOST),
+    ("--hostname", HOST),
     ("--subdomain", NAME),
     ("--name", NAME),
 ];
+const SAVE_FLAGS: [(&str, &str); 2] =
+    [("--url", "--connect.url URL"), ("--token", "--connect.token-file FILE")];
 const SAVE: &str = "piko config save --connect.url URL --connect.token-file FILE";
+const HOST: &str =
+    "piko agent http NAME 8080 for a name under the nodes' domain, or --host NAME for a custom domain";
 const PASSWORD: &str = "PIKO_BASIC_AUTH=USER:PASSWORD in the environment, or --basic-auth-file FILE";
 const NAME: &str = "piko agent http NAME 8080, where NAME is the first label of the host";
 
@@ -133,6 +137,7 @@ fn flag(args: &[&str], unknown: &str) -> Option<String> {
     let known = match args.get(1) {
         Some(&("agent" | "forward")) => &FLAGS[..],
         Some(&"server") => &FLAGS[..2],
+        Some(&"config") if args.get(2) == Some(&"save") => &SAVE_FLAGS[..],
         _ => &[],
     };
     find(known, unknown)
@@ -160,6 +165,7 @@ mod tests {
             ("piko agent http 3000 --oauth google", "tip: use --login NAME"),
             ("piko agent http 3000 --remote-port 80", "tip: use piko agent tcp"),
             ("piko config add-authtoken x", "tip: use piko config save"),
+            ("piko config save --url x", "tip: use --connect.url URL"),
             ("piko bench http", "tip: use make bench"),
             ("piko agent 8080", "tip: use piko agent http 8080\n"),
             ("/bin/piko agent my-endpoint 8080", "tip: use piko agent http my-endpoint 8080\n"),

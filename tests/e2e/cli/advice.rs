@@ -107,17 +107,19 @@ async fn the_hint_of_a_failing_service_names_the_cure() {
     let with_identity =
         json!({ "root_cas": "certs/ca.pem", "cert": "certs/agent.pem", "key": "certs/agent-key.pem" });
     let plain = site.service.addr.to_string();
-    let trusted = json!({ "addr": format!("https://{tls}"), "tls": { "root_cas": "certs/ca.pem" } });
+    // An admin port refuses a foreign host.
+    let with_tls = |addr: &str, tls: Value| json!({ "addr": addr, "tls": tls, "host_header": "service" });
+    let trusted = with_tls(&format!("https://{tls}"), json!({ "root_cas": "certs/ca.pem" }));
     let at = |addr: String| json!({ "addr": addr });
     let cases = [
         ("service_refused", "addr", "/", at(free_addr().to_string()), at(plain.clone())),
         ("service_tls_untrusted", "tls.root_cas", "/health", at(format!("https://{tls}")), trusted.clone()),
         (
-            "service_tls_failed",
-            "tls.",
+            "service_closed",
+            "tls.cert",
             "/health",
-            json!({ "addr": mtls, "tls": { "root_cas": "certs/ca.pem" } }),
-            json!({ "addr": mtls, "tls": with_identity }),
+            with_tls(&mtls, json!({ "root_cas": "certs/ca.pem" })),
+            with_tls(&mtls, with_identity),
         ),
         ("service_speaks_tls", "use https://", "/health", at(format!("http://{tls}")), trusted),
         (
@@ -153,8 +155,9 @@ async fn the_hint_of_a_failing_service_names_the_cure() {
     }
     assert_eq!(site.get("other", "/", &[]).await.status, 200);
 
-    // These are cured in the network or in the list of destinations, which `agent::` tests.
-    let elsewhere = ["service_no_route", "service_dns", "destination_not_allowed"];
+    // The first is a missing client certificate in TLS 1.2, with the cure of `service_closed`. The others are cured in the
+    // network or in the list of destinations, which `agent::` tests.
+    let elsewhere = ["service_tls_failed", "service_no_route", "service_dns", "destination_not_allowed"];
     let followed = BTreeSet::from_iter(cases.iter().map(|(code, ..)| *code).chain(elsewhere));
     for row in AgentFailure::ALL.map(AgentFailure::row) {
         let names_a_key = row.hint.contains("listener's") || row.hint.contains("tls.");
@@ -320,13 +323,7 @@ async fn private_ssh_leaves_the_public_sites_open() {
     assert!(guide.contains(&format!("## {}\n", advice.split('"').nth(1).unwrap())));
 
     shell.write("ssh.htpasswd", PASSWORD_FILE);
-    let policy =
-        "\nproxy:\n  endpoints: {app-ssh: {access: {any_of: [{basic_auth: {file: ssh.htpasswd}}]}}}\n";
-    let config = std::fs::read_to_string(shell.path().join("server.yaml")).unwrap();
-    shell.write("server.yaml", &config.replace("\nproxy:\n", policy));
-    shell
-        .run(&format!("piko reload --token-file admin.token --server.url http://{}", server.node.admin), 0)
-        .await;
+    server.add_endpoints("{app-ssh: {access: {any_of: [{basic_auth: {file: ssh.htpasswd}}]}}}").await;
 
     let [anonymous, signed_in] = [free_addr(), free_addr()];
     let forward =
@@ -337,7 +334,7 @@ async fn private_ssh_leaves_the_public_sites_open() {
     let refused = shell.start(&forward(anonymous));
     eventually("a client without the password is refused", || async {
         assert!(get(anonymous, "/", &[]).await.is_err());
-        refused.log().contains("401").then_some(())
+        refused.log().contains("PIKO_CONNECT_HEADERS").then_some(())
     })
     .await;
     shell.prints(&format!("curl {}", server.url("app.piko.test")), BODY).await;

@@ -243,7 +243,8 @@ impl AgentFailure {
                 bad_gateway,
                 "service_closed",
                 "the service closed the connection before responding",
-                "check the service's log, and that the port serves HTTP/1.1 without TLS",
+                "check the service's log; with http://, the port must serve HTTP/1.1 without TLS, and with https://, it \
+                 may require a client certificate (tls.cert and tls.key)",
             ),
             AgentFailure::Truncated => row(
                 bad_gateway,
