@@ -3,12 +3,10 @@
 //! A hint depends only on the error code, so it reveals nothing more than the code does. An error whose cause the code does
 //! not determine has none. The [catalog](super::catalog) has the longer advice for operators.
 
-use super::AgentFailure;
-
 const RETRY_OR_REPORT: &str = "try again; if it keeps happening, send the request ID to the site's owner";
 const RETRY_LATER: &str = "try again after the time in Retry-After";
 
-/// The hint for an error code of a node or an agent.
+/// The hint for an error code of a node.
 pub(super) fn of_code(code: &str) -> Option<&'static str> {
     let hint = match code {
         "missing_endpoint" => {
@@ -57,7 +55,7 @@ pub(super) fn of_code(code: &str) -> Option<&'static str> {
         | "plugin_backend_failed"
         | "too_many_connections"
         | "internal" => RETRY_OR_REPORT,
-        _ => AgentFailure::of(code.as_bytes())?.row().hint,
+        _ => return None,
     };
-    if hint.is_empty() { None } else { Some(hint) }
+    Some(hint)
 }

@@ -307,7 +307,7 @@ pub fn body(message: &str, code: &str, fields: BodyFields<'_>) -> String {
         ("host", fields.host),
         ("endpoint", fields.endpoint),
         ("agent_url", fields.agent_url),
-        ("hint", fields.hint.or_else(|| hints::of_code(code))),
+        ("hint", fields.hint.or_else(|| usual_hint(code))),
         ("request_id", fields.request_id.and_then(|id| id.to_str().ok())),
     ];
     for (name, text) in texts {
@@ -316,6 +316,11 @@ pub fn body(message: &str, code: &str, fields: BodyFields<'_>) -> String {
         }
     }
     body + "}\n"
+}
+
+fn usual_hint(code: &str) -> Option<&'static str> {
+    let of_agent = || Some(AgentFailure::of(code.as_bytes())?.row().hint);
+    hints::of_code(code).or_else(of_agent).filter(|hint| !hint.is_empty())
 }
 
 const fn row(status: StatusCode, code: &'static str, message: &'static str, hint: &'static str) -> Row {
