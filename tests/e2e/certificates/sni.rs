@@ -77,7 +77,11 @@ fn self_signed(dir: &Path, file: &str, host: &str) -> (String, String) {
 }
 
 /// A service that terminates TLS itself, in front of `inner`.
-async fn tls_service(cert: &str, key: &str, inner: SocketAddr) -> (SocketAddr, AbortOnDropHandle<()>) {
+pub(crate) async fn tls_service(
+    cert: &str,
+    key: &str,
+    inner: SocketAddr,
+) -> (SocketAddr, AbortOnDropHandle<()>) {
     let (chain, key) =
         (vec![CertificateDer::from_pem_file(cert).unwrap()], PrivateKeyDer::from_pem_file(key).unwrap());
     let builder = ServerConfig::builder_with_provider(piko_net::tls::provider());

@@ -16,6 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::printed::{Shell, published};
 use super::public_server::PublicServer;
+use crate::certificates::sni::tls_service;
 use crate::piko;
 use crate::tokens::{KEY, token_for};
 
@@ -91,16 +92,19 @@ async fn the_hint_of_a_failing_service_names_the_cure() {
     let site = Site::start().await;
     site.shell.run("piko cert new service --host localhost", 0).await;
     let certs = site.shell.path().join("certs").display().to_string();
-    let tls_flags =
-        [format!("--admin.tls.cert={certs}/service.pem"), format!("--admin.tls.key={certs}/service-key.pem")];
-    // The admin port of a second node stands in for a service with TLS.
-    let tls_service = Node::start(piko(), &[], &tls_flags.each_ref().map(String::as_str));
-    let tls = format!("localhost:{}", tls_service.admin.port());
-    site.shell.prints(&format!("curl -k -i https://{tls}/health"), "200").await;
+    let cert = format!("{certs}/service.pem");
+    let key = format!("{certs}/service-key.pem");
+    let (tls_addr, _tls_service) = tls_service(&cert, &key, site.service.addr).await;
+    let tls = format!("localhost:{}", tls_addr.port());
     let (h2c, _h2c_service) = h2c_service().await;
     site.shell.run("piko cert new agent --client", 0).await;
-    let client_cas = format!("--admin.tls.client-cas={certs}/ca.pem");
-    let mtls_service = Node::start(piko(), &[], &[&tls_flags[0], &tls_flags[1], &client_cas]);
+    // The admin port of a second node stands in for a service that requires a client certificate.
+    let flags = [
+        format!("--admin.tls.cert={cert}"),
+        format!("--admin.tls.key={key}"),
+        format!("--admin.tls.client-cas={certs}/ca.pem"),
+    ];
+    let mtls_service = Node::start(piko(), &[], &flags.each_ref().map(String::as_str));
     let mtls = format!("https://localhost:{}", mtls_service.admin.port());
     let identity = "--cert certs/agent.pem --key certs/agent-key.pem";
     site.shell.prints(&format!("curl -k -i {identity} {mtls}/health"), "200").await;
@@ -113,7 +117,7 @@ async fn the_hint_of_a_failing_service_names_the_cure() {
     let at = |addr: String| json!({ "addr": addr });
     let cases = [
         ("service_refused", "addr", "/", at(free_addr().to_string()), at(plain.clone())),
-        ("service_tls_untrusted", "tls.root_cas", "/health", at(format!("https://{tls}")), trusted.clone()),
+        ("service_tls_untrusted", "tls.root_cas", "/", at(format!("https://{tls}")), trusted.clone()),
         (
             "service_closed",
             "tls.cert",
@@ -121,7 +125,7 @@ async fn the_hint_of_a_failing_service_names_the_cure() {
             with_tls(&mtls, json!({ "root_cas": "certs/ca.pem" })),
             with_tls(&mtls, with_identity),
         ),
-        ("service_speaks_tls", "use https://", "/health", at(format!("http://{tls}")), trusted),
+        ("service_speaks_tls", "use https://", "/", at(format!("http://{tls}")), trusted),
         (
             "service_speaks_no_tls",
             "use http://",
