@@ -201,8 +201,8 @@ pub(crate) fn put(root: &mut Value, path: &str, value: Value) {
     *at = value;
 }
 
-/// Removes and returns the value at a path.
-pub(crate) fn take(root: &mut Value, path: &str) -> Option<Value> {
+/// Removes and returns the value at a dotted path.
+pub fn take(root: &mut Value, path: &str) -> Option<Value> {
     match path.split_once('.') {
         Some((first, rest)) => take(root.get_mut(first)?, rest),
         None => root.as_mapping_mut()?.shift_remove(path),

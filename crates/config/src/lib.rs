@@ -52,6 +52,7 @@ pub use include::{files_of_source, sources};
 pub use inline_secrets::{no_file_hint, reject_paths_as_secrets};
 pub use input::limits;
 pub use input::yaml::scalar_text;
+pub use keys::take as take_key;
 pub use line_index::Position;
 pub use load::{check_file, load, load_with_keys, overrides};
 pub use migrate::{MigratedFile, migrated, validated};

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use piko_agent::checkup;
 use piko_agent::config::{AgentConfig, ConnectConfig};
-use piko_config::{ConfigError, Flags, escape, text};
+use piko_config::{ConfigError, Flags, escape, take_key, text};
 use piko_units::{ConfigSpec, Invalid, file};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -102,7 +102,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         // If stderr is closed, the connection is saved all the same.
         let _ = writeln!(std::io::stderr(), "warning: {}", escape(&warning));
     }
-    let (url, node) = (connect.shown_url(), reached.node_id);
+    let url = connect.shown_url();
+    let node = reached.node_id;
     let summary = format!(
         "Connected to {url} (node {node}), and saved the connection to {}.\nTo share port 3000, run: piko agent http 3000\n",
         path.display()
@@ -120,7 +121,7 @@ fn read_files(given: &mut Value) -> anyhow::Result<Option<String>> {
             bail!(BadConfig("connect.token and connect.token_file exclude each other: set only one".into()));
         }
         given["token"] = secrets::read(&token_file)?.trim().into();
-        section::remove(given, "token_file");
+        take_key(given, "token_file");
     }
     for key in ["cert", "key"] {
         if let Some(path) = path_of(&given["tls"][key]) {
@@ -161,7 +162,7 @@ fn merged(saved: &Value, given: Value) -> Value {
     }
     let mut section = Value::from(kept);
     for key in saved_connection::replaced_keys(&given) {
-        section::remove(&mut section, key);
+        take_key(&mut section, key);
     }
     section::overlay(&mut section, given);
     section

@@ -25,22 +25,6 @@ pub(super) fn replace(text: &str, key: &str, section: &Value) -> Option<String> 
     if serde_yaml::from_str::<Mapping>(&edited).ok()? == expected { Some(edited) } else { None }
 }
 
-/// Removes a dotted key.
-pub(super) fn remove(section: &mut Value, key: &str) {
-    match key.split_once('.') {
-        Some((first, rest)) => {
-            if let Some(inner) = section.get_mut(first) {
-                remove(inner, rest);
-            }
-        }
-        None => {
-            if let Some(fields) = section.as_mapping_mut() {
-                fields.shift_remove(key);
-            }
-        }
-    }
-}
-
 /// Sets the keys of `given` in `section`, and keeps the others at every depth.
 pub(super) fn overlay(section: &mut Value, given: Value) {
     match (section, given) {
