@@ -87,7 +87,7 @@ async fn h2c_service() -> (String, AbortOnDropHandle<()>) {
 }
 
 #[tokio::test]
-async fn the_hint_of_a_failing_service_names_the_cure() {
+async fn the_hint_of_a_failing_service_names_the_fix() {
     require!("curl");
     let site = Site::start().await;
     site.shell.run("piko cert new service --host localhost", 0).await;
@@ -149,9 +149,9 @@ async fn the_hint_of_a_failing_service_names_the_cure() {
             json!({ "addr": plain, "timeout": "1m" }),
         ),
     ];
-    for (number, (code, advice, path, wrong, cured)) in cases.iter().enumerate() {
+    for (number, (code, advice, path, wrong, fixed)) in cases.iter().enumerate() {
         let [before, after] = ["before", "after"].map(|name| format!("{name}{number}"));
-        let _agents = [site.listen(&before, wrong.clone()).await, site.listen(&after, cured.clone()).await];
+        let _agents = [site.listen(&before, wrong.clone()).await, site.listen(&after, fixed.clone()).await];
         let response = site.get(&before, path, &[]).await;
         assert_eq!(response.header("x-piko-error"), *code);
         assert!(hint_of(&response).contains(advice), "{}", response.text());
@@ -159,7 +159,7 @@ async fn the_hint_of_a_failing_service_names_the_cure() {
     }
     assert_eq!(site.get("other", "/", &[]).await.status, 200);
 
-    // The first is a missing client certificate in TLS 1.2, with the cure of `service_closed`. The others are cured in the
+    // The first is a missing client certificate in TLS 1.2, with the hint of `service_closed`. The others are fixed in the
     // network or in the list of destinations, which `agent::` tests.
     let elsewhere = ["service_tls_failed", "service_no_route", "service_dns", "destination_not_allowed"];
     let followed = BTreeSet::from_iter(cases.iter().map(|(code, ..)| *code).chain(elsewhere));
