@@ -134,6 +134,15 @@ impl Tunnels {
         let _ = self.draining().wait_for(Option::is_some).await.map(drop);
     }
 
+    /// Waits until the node has news for a tunnel in this role: any drain, or a shutdown if it is leaving already.
+    pub(super) async fn until_drain_concerns(&self, role: Role) {
+        let is_news = move |grace: &Option<Duration>| {
+            grace.is_some_and(|grace| role < Role::Leaving || !grace.is_zero())
+        };
+        // Cannot fail: `self` is the sender.
+        let _ = self.draining().wait_for(is_news).await.map(drop);
+    }
+
     /// Marks a draining tunnel as still taking requests, until the guard is dropped.
     pub(super) fn keep_serving(&self) -> watch::Receiver<()> {
         self.serving.subscribe()

@@ -24,6 +24,7 @@ pub(super) async fn serve(
     let mut changes = tunnel.line().changes();
     let mut losses = shared.options.reservations.subscribe_losses();
     let mut cluster_size = shared.cluster_size.subscribe();
+    let mut has_announced_shutdown = false;
     loop {
         let message = async {
             listeners.changes.ready().await;
@@ -52,9 +53,13 @@ pub(super) async fn serve(
                 Err(e) => return e,
             },
             change = changes.next() => apply(change, listeners),
-            () = shared.options.tunnels.until_draining(), if tunnel.line().role() < Role::Leaving => {
+            () = shared.options.tunnels.until_drain_concerns(tunnel.line().role()),
+                if !has_announced_shutdown && tunnel.line().role() <= Role::Leaving =>
+            {
+                // An agent that has stayed through a drain gets a second notice, which has the deadline.
+                let is_leaving = tunnel.line().role() == Role::Leaving;
                 tunnel.line().advance(Role::Leaving);
-                None
+                is_leaving.then(|| drain_notice(listeners))
             }
             () = sleep(REGISTRATION_PAUSE), if tunnel.line().role() == Role::Registering => {
                 tunnel.line().advance(Role::Serving);
@@ -69,6 +74,7 @@ pub(super) async fn serve(
             count = tunnel.target.bulk.wanted() => Some(Message::BulkLanes { count }),
             warning = listeners.warnings.next(shared) => Some(warning),
         };
+        has_announced_shutdown |= matches!(reply, Some(Message::Drain { grace_ms: 1.. }));
         if let Some(reply) = reply
             && let Err(e) = sender.send(&reply).await
         {
@@ -86,14 +92,17 @@ fn apply(change: Change, listeners: &mut Listeners<'_>) -> Option<Message> {
     let is_retired = listeners.tunnel.line().role() >= Role::Retired;
     match change {
         Change::Role(Role::Serving) => listeners.log_connected(),
-        Change::Role(Role::Leaving) if !is_retired => {
-            // Without a deadline, the agent disconnects once it has another tunnel.
-            let grace = listeners.shared.options.tunnels.draining().borrow().unwrap_or_default();
-            return Some(Message::Drain { grace_ms: grace.as_millis() as u64 });
-        }
+        Change::Role(Role::Leaving) if !is_retired => return Some(drain_notice(listeners)),
         Change::Suspended => listeners.suspend(),
         Change::Recovered if !is_retired => listeners.restore(),
         _ => {}
     }
     None
+}
+
+/// Without a deadline, the agent disconnects once it has another tunnel.
+fn drain_notice(listeners: &Listeners<'_>) -> Message {
+    let grace = listeners.shared.options.tunnels.draining().borrow().unwrap_or_default();
+    // A shutdown whose grace period has less than a millisecond left must still look like one.
+    Message::Drain { grace_ms: grace.as_nanos().div_ceil(1_000_000) as u64 }
 }
