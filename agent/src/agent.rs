@@ -27,7 +27,7 @@ use crate::registry::Registry;
 use crate::service_factory::{InProcess, ServiceFactory};
 use crate::threads::ThreadSlot;
 use crate::tunnel::accept::Streams;
-use crate::tunnel::session::{DialResult, Search, Tunnel};
+use crate::tunnel::session::{DialResult, Placement, Tunnel};
 
 /// An event that an agent reports to the embedding program.
 #[derive(Debug, Clone)]
@@ -215,10 +215,11 @@ impl Agent {
     pub(crate) async fn open(
         &self,
         slot: ThreadSlot,
-        search: Search,
+        placement: Placement,
     ) -> Result<(DialResult, ThreadSlot), AgentError> {
         let (listeners, streams) = (self.registry.follow(), self.streams.clone());
-        let opening = Tunnel::open(self.cluster.clone(), self.settings.clone(), listeners, streams, search);
+        let opening =
+            Tunnel::open(self.cluster.clone(), self.settings.clone(), listeners, streams, placement);
         Ok((slot.run(opening).await?, slot))
     }
 }

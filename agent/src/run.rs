@@ -22,7 +22,7 @@ use crate::local_server::LocalServer;
 use crate::serve::health::UnhealthyEndpoints;
 use crate::threads::{ThreadSlot, Threads};
 use crate::tunnel::plan::RECONNECT_BACKOFF;
-use crate::tunnel::session::{DialResult, Search, Tunnel};
+use crate::tunnel::session::{DialResult, Placement, Tunnel};
 use crate::{maintenance, metrics, supervisor};
 
 /// No new attempt at the first connection starts with less than this left of `connect.timeout`.
@@ -148,7 +148,7 @@ impl Agent {
         let mut last = None;
         for attempts in 1_u32.. {
             let left = deadline.saturating_duration_since(Instant::now());
-            match timeout(left, self.open(threads.first(), Search::default())).await {
+            match timeout(left, self.open(threads.first(), Placement::default())).await {
                 Ok(Ok((DialResult::Tunnel(tunnel), slot))) => {
                     return match tunnel.registrations.all_refused() {
                         Some(refusal) => Err(refusal),

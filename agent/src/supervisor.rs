@@ -27,7 +27,7 @@ use crate::tunnel::notice::{Granted, Notice};
 use crate::tunnel::plan::{Next, Plan};
 use crate::tunnel::renewal::Renewal;
 use crate::tunnel::resume::Verdict;
-use crate::tunnel::session::{DialResult, Search, Tunnel};
+use crate::tunnel::session::{DialResult, Placement, Tunnel};
 
 /// Capacity of the channel for the tunnels' notices.
 const MAX_NOTICES: usize = 16;
@@ -116,8 +116,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                         .map(|tunnel| tunnel.line.clone())
                         .filter(|line| line.accepts())
                         .collect();
-                    let search = Search { parks: self.plan.parks(&known), known, tunnels };
-                    dial = Some(Box::pin(agent.open(self.threads.first(), search)));
+                    let placement = Placement { parks: self.plan.parks(&known), known, tunnels };
+                    dial = Some(Box::pin(agent.open(self.threads.first(), placement)));
                     continue;
                 }
                 Next::Close(id) => {

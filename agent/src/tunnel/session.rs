@@ -44,7 +44,7 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where a new tunnel may go. See [`Cluster::search`].
 #[derive(Default)]
-pub(crate) struct Search {
+pub(crate) struct Placement {
     pub(crate) known: Vec<NodeId>,
     pub(crate) parks: bool,
     pub(crate) tunnels: Vec<Arc<Line>>,
@@ -87,7 +87,7 @@ impl Tunnel {
         settings: Settings,
         mut listeners: Follower,
         streams: Streams,
-        Search { known, parks, tunnels }: Search,
+        Placement { known, parks, tunnels }: Placement,
     ) -> Result<DialResult, AgentError> {
         let Ok(permit) = timeout(PERMIT_TIMEOUT, cluster.connections.acquire()).await else {
             return Ok(DialResult::AtLimit);
