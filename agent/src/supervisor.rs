@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use piko_tunnel::SessionError;
+use piko_tunnel::handshake::DRAINING;
 use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::rtt::RoundTrip;
 use piko_tunnel::liveness::state::{CloseReason, Link, Role};
@@ -24,7 +25,7 @@ use crate::threads::{ThreadSlot, Threads};
 use crate::tunnel::control::SupervisorChannels;
 use crate::tunnel::lanes::Lanes;
 use crate::tunnel::notice::{Granted, Notice};
-use crate::tunnel::plan::{Next, Plan};
+use crate::tunnel::plan::{Next, Plan, Resumption};
 use crate::tunnel::renewal::Renewal;
 use crate::tunnel::resume::Verdict;
 use crate::tunnel::session::{DialResult, Placement, Tunnel};
@@ -55,6 +56,7 @@ pub(crate) async fn run(
         threads,
         plan: Plan::new(agent.tunnels, Instant::now()),
         node_stops_at: Instant::now(),
+        has_reported_restart: false,
         network: NetworkWatch::new(),
         serving: JoinSet::new(),
         tunnels: HashMap::new(),
@@ -86,6 +88,8 @@ struct Supervisor<'a, T> {
     plan: Plan,
     /// Until then, refusals may come from a load balancer without nodes, and the open streams must finish.
     node_stops_at: Instant,
+    /// This is cleared by the next tunnel.
+    has_reported_restart: bool,
     network: NetworkWatch,
     serving: Serving,
     /// By tunnel ID.
@@ -124,7 +128,12 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     self.tunnels.get(&id).inspect(|tunnel| tunnel.line.advance(Role::Finishing));
                     // It still finishes its streams, but no longer counts for readiness.
                     agent.metrics.closed(id);
-                    if !self.plan.is_serving() {
+                    if self.plan.is_serving() {
+                        continue;
+                    }
+                    if self.plan.expects_restart(Instant::now()) {
+                        self.report_restart();
+                    } else {
                         (self.on_event)(Event::Disconnected { reason: "the node is draining".to_owned() });
                     }
                     continue;
@@ -199,17 +208,21 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         match notice {
             Notice::Drain(grace) => {
                 self.node_stops_at = self.node_stops_at.max(now.checked_add(grace).unwrap_or(now));
-                self.plan.drain(id, now);
+                self.plan.drain(id, grace, now);
+            }
+            Notice::PortsClosed => {
+                metrics.closed(id);
+                if self.plan.depends_on_stopping() {
+                    self.report_restart();
+                }
             }
             Notice::BulkLanes(count) => drop(bulk_lanes.send_replace(count)),
             Notice::Cluster(nodes) => self.plan.set_cluster_size(nodes, now),
-            Notice::Reached { is_resumed } => self.plan.reached(id, is_resumed, now),
+            Notice::Reached(resumption) => self.plan.reached(id, resumption, now),
             Notice::Moved { may_serve } => self.plan.moved(id, may_serve, now),
             Notice::Suspended => {
-                if self.plan.set_suspended(id, true, now) {
-                    if *is_resumable {
-                        self.plan.resuming(id, now);
-                    }
+                let resumption = if *is_resumable { Resumption::Pending } else { Resumption::Unsupported };
+                if self.plan.suspended(id, resumption, now) {
                     let reason = if !matches!(line.link(), Link::Suspended { .. }) {
                         warn!(node.id = %node_id, reason = "connection lost; keeping its streams", "disconnected");
                         "connection lost"
@@ -227,7 +240,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             Notice::Recovered(public) => {
                 info!(node.id = %node_id, "tunnel recovered");
                 bundle.iter().for_each(|bundle| cluster.suspended.remove(node_id, bundle));
-                if self.plan.set_suspended(id, false, now) {
+                if self.plan.recovered(id, now) {
                     metrics.opened(id, node_id, round_trip.clone());
                     (self.on_event)(Event::Connected { node_id: node_id.clone(), public });
                 }
@@ -248,8 +261,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 }
             }
             Err(e) => {
-                let (attempts, pause) = self.plan.dial_failed(Instant::now());
-                report_dial_failure(&e, attempts, pause, self.on_event);
+                self.dial_failed(&e);
                 let is_limited = Verdict::of(&e) == Verdict::Limited
                     && Instant::now() >= self.node_stops_at
                     && connections.is_at_peak()
@@ -261,6 +273,37 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         }
     }
 
+    /// Reports a failed dial, unless it is what a node has announced.
+    fn dial_failed(&mut self, error: &AgentError) {
+        let now = Instant::now();
+        let had_no_other_node = self.plan.has_no_other_node();
+        let (attempts, pause) = self.plan.dial_failed(now);
+        let is_closed = error.code() == DRAINING
+            || matches!(Verdict::of(error), Verdict::NotListening | Verdict::Limited);
+        let is_announced = self.plan.depends_on_draining() || self.plan.expects_restart(now);
+        if !is_closed || !is_announced {
+            return report_dial_failure(error, attempts, pause, self.on_event);
+        }
+        debug!(%error, tries = attempts, "failed to connect while the node drains or restarts");
+        if self.plan.depends_on_draining()
+            && self.plan.has_no_other_node()
+            && !had_no_other_node
+            && now >= self.node_stops_at
+        {
+            warn!(%error, "keeping the tunnel to a drained node, because connect.url leads to no other node");
+        }
+    }
+
+    fn report_restart(&mut self) {
+        if self.has_reported_restart {
+            return;
+        }
+        self.has_reported_restart = true;
+        let reason = "the node is restarting or has stopped";
+        info!("{reason}; reconnecting");
+        (self.on_event)(Event::Disconnected { reason: reason.to_owned() });
+    }
+
     /// Serves a tunnel whose listeners are registered.
     fn opened(&mut self, tunnel: Tunnel, slot: ThreadSlot) {
         let agent = self.agent;
@@ -270,6 +313,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         if let Some(nodes) = tunnel.nodes {
             self.plan.set_cluster_size(nodes, Instant::now());
         }
+        self.has_reported_restart = false;
         self.network.add(tunnel.addr);
         if self.tunnels.values().any(|tunnel| tunnel.line.is_suspended()) {
             agent.cluster.path_changes.send_replace(());
@@ -322,14 +366,20 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         if let Some(bundle) = bundle.filter(|_| !has_finished) {
             self.agent.cluster.lost.add(&node_id, &bundle);
         }
-        match line.role() >= Role::Retired {
-            true => info!(node.id = %node_id, reason, "replaced tunnel closed"),
-            false => warn!(node.id = %node_id, reason, "disconnected"),
+        let is_restart = self.plan.expects_restart(Instant::now());
+        if is_restart {
+            debug!(node.id = %node_id, reason, "disconnected");
+        } else if line.role() >= Role::Retired {
+            info!(node.id = %node_id, reason, "replaced tunnel closed");
+        } else {
+            warn!(node.id = %node_id, reason, "disconnected");
         }
         // For its lanes.
         line.advance(Role::Finishing);
         self.count();
-        if alone {
+        if alone && is_restart {
+            self.report_restart();
+        } else if alone {
             (self.on_event)(Event::Disconnected { reason });
         }
     }

@@ -70,7 +70,7 @@ fn summary(now: &Value, remaining: u64) -> String {
         0 => format!("{id} is drained: no agents remain, {requests} client requests are in flight\n"),
         remaining => format!(
             "{id} is drained, but {remaining} tunnels remain: long-lived streams, or agents that found no other node \
-                (see `piko tunnels`)\n"
+                (see `piko tunnels`)\nStopping the node closes those streams, and takes those agents' endpoints offline.\n"
         ),
     }
 }

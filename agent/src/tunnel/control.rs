@@ -8,6 +8,7 @@ use piko_tunnel::control::{ControlReceiver, ControlSender, Message};
 use piko_tunnel::liveness::line::{Change, Changes, Line};
 use piko_tunnel::liveness::state::{CloseReason, Role};
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 use super::accept::Streams;
@@ -17,6 +18,9 @@ use super::registrations::Registrations;
 use super::renewal::Renewal;
 use crate::registry::Follower;
 use crate::serve::health::UnhealthyEndpoints;
+
+/// A node of any release closes its ports within this time of announcing its shutdown.
+const PORTS_CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The channels between a tunnel and the supervisor.
 pub(crate) struct SupervisorChannels {
@@ -41,6 +45,8 @@ pub(super) struct Control<'a> {
     pub(super) reported: UnhealthyEndpoints,
     pub(super) resumer: mpsc::Receiver<Notice>,
     pub(super) supervisor: SupervisorChannels,
+    /// This is set from the announcement of a shutdown until that time.
+    pub(super) ports_close_at: Option<Instant>,
 }
 
 impl Control<'_> {
@@ -60,6 +66,12 @@ impl Control<'_> {
                 next = next_role(line, streams) => {
                     line.advance(next);
                     Vec::new()
+                }
+                () = sleep_until(self.ports_close_at.unwrap_or_else(Instant::now)), if self.ports_close_at.is_some() => {
+                    self.ports_close_at = None;
+                    // The node waits for its streams, and a flow has no end to wait for.
+                    streams.end_flows.cancel();
+                    self.notify(Notice::PortsClosed).await
                 }
                 renew = self.supervisor.renewal.next(), if role < Role::Finishing => vec![renew],
                 message = register::next_message(&mut self.receiver, &mut self.received) => self.on_message(message?).await,
@@ -107,6 +119,9 @@ impl Control<'_> {
     async fn on_message(&mut self, message: Message) -> Vec<Message> {
         match message {
             Message::Drain { grace_ms } => {
+                if grace_ms > 0 {
+                    self.ports_close_at = Some(Instant::now() + PORTS_CLOSE_WITHIN);
+                }
                 return self.notify(Notice::Drain(Duration::from_millis(grace_ms))).await;
             }
             Message::BulkLanes { count } => return self.notify(Notice::BulkLanes(count)).await,

@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info};
 
 use super::notice::Notice;
+use super::plan::Resumption;
 use crate::dial::Purpose;
 use crate::dial::cluster::Cluster;
 use crate::dial::connections::Session;
@@ -112,7 +113,7 @@ impl Resumer {
         if !self.session.delivery.is_pending() {
             self.after_tunnel().await;
         }
-        let (mut refused_since, mut reached) = (None, Some(Notice::Reached { is_resumed: false }));
+        let (mut refused_since, mut reached) = (None, Some(Notice::Reached(Resumption::Refused)));
         let mut is_owner_missing = false;
         let mut replace_at = Some(Instant::now() + REPLACE_AFTER);
         loop {
@@ -253,7 +254,7 @@ impl Resumer {
     async fn attempt(&self, attempt: u64) -> Result<(), AgentError> {
         let request = ResumeRequest::new(self.ticket.clone(), attempt, self.handle.received());
         // The greeting may share a packet with bytes that the path blocks.
-        let reached = || drop(self.notices.try_send(Notice::Reached { is_resumed: true }));
+        let reached = || drop(self.notices.try_send(Notice::Reached(Resumption::Accepted)));
         let (connection, greeting) =
             self.cluster.dial_resumable(&Purpose::Resume(self.addr), request.headers(), reached).await?;
         let Some(Greeting::Resumed { received, replace, may_serve }) = greeting else {

@@ -240,6 +240,7 @@ impl Tunnel {
             receiver,
             registrations,
             supervisor,
+            ports_close_at: None,
         };
         tokio::select! {
             ended = accept_all(&mut session, &services, &streams) => return ended,

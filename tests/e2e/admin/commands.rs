@@ -148,6 +148,21 @@ async fn drain_loses_no_request_and_can_be_undone() {
     load.assert_nothing_failed().await;
 }
 
+#[tokio::test]
+async fn drain_reports_an_agent_that_has_no_other_node_and_keeps_its_endpoint_up() {
+    let operator = Operator::new();
+    let nodes = operator.cluster(2, &[SECRET]).await;
+    let service = Service::start("one").await;
+    let agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
+    nodes[1].routes("my-endpoint", 200).await;
+    let (code, output) = operator.cli(&nodes[0], &["drain", "--within=4"]).await;
+    assert!(code == Some(1) && output.contains("agents that found no other node"), "{code:?} {output}");
+    agent.line_with("keeping the tunnel to a drained node").await;
+    assert_eq!(get(nodes[1].proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap().status, 200);
+    nodes[0].program.signal("TERM");
+    agent.line_with("the node is restarting").await;
+}
+
 /// Worst case: the only agent of the only node, with nowhere else to connect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kicked_agent_reconnects_without_failed_requests() {
