@@ -33,9 +33,13 @@ impl Shutdown {
 
     /// Aborts the remaining streams once they are idle. With a replacement, waiting costs nothing, so they stay.
     pub(crate) async fn abort_idle(&self) {
-        if !self.replaced.is_cancelled() {
+        if self.replaced.is_cancelled() {
+            return;
+        }
+        let abort_long_lived = async {
             self.streams.wait_until_idle().await;
             self.streams.abort_long_lived();
-        }
+        };
+        tokio::join!(abort_long_lived, self.streams.abandon_unanswered());
     }
 }

@@ -132,14 +132,18 @@ impl Proxy {
     /// Like [`Proxy::stop`], but after `from` closes long-lived streams as soon as only idle ones remain.
     pub(crate) async fn stop_when_idle(self, grace: Duration, from: impl Future<Output = ()>) -> usize {
         let Parts { streams, close_websockets, .. } = self.parts.clone();
-        let close_idle = async {
-            from.await;
+        let close_long_lived = async {
             streams.wait_until_idle().await;
             close_websockets.cancel();
             sleep(WEBSOCKET_CLOSE_GRACE).await;
             streams.abort_long_lived();
-            std::future::pending::<Infallible>().await
         };
+        let close_idle = async {
+            from.await;
+            let ((), never) = tokio::join!(close_long_lived, streams.abandon_unanswered());
+            never
+        };
+        let port = self.port.clone();
         tokio::select! {
             aborted = self.stop(grace) => aborted,
             never = close_idle => match never {},

@@ -20,6 +20,7 @@ use piko_service::relay::exchange::{
 };
 use piko_service::relay::plain::upload;
 use piko_service::relay::{Direction, RequestContext as _};
+use piko_tunnel::shutdown::activity::unless_abandoned;
 use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::send::{SendBodyError, Sender};
 use tracing::debug;
@@ -43,9 +44,12 @@ pub(super) async fn serve(
     let progress = progress.unwrap_or_default();
     let response = {
         let calling = pin!(handler.call(head.in_process(Body::from_tunnel(body)), client));
+        let calling = pin!(progress.with(response_timeout, calling));
         tokio::select! {
             biased;
-            called = progress.with(response_timeout, calling) => called.ok_or(AgentFailure::Timeout)??,
+            called = unless_abandoned(&method, calling) => {
+                called.ok_or(AgentFailure::Draining)?.ok_or(AgentFailure::Timeout)??
+            }
             _ = poll_fn(|cx| respond.poll_reset(cx)) => return Err(NoResponse::ClientGone),
         }
     };

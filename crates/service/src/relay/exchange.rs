@@ -71,10 +71,12 @@ pub(super) async fn await_response(
     let on_informational = |status, headers| client.lock().send_informational(status, headers);
     // Pinned before wrapping, or each wrapper would store the future twice.
     let sending = pin!(pool.send(&head, body, &on_informational));
-    let mut sending = pin!(progress.with(response_timeout, sending));
+    let sending = pin!(progress.with(response_timeout, sending));
+    let mut sending = pin!(activity::unless_abandoned(&head.method, sending));
     poll_fn(|cx| match sending.as_mut().poll(cx) {
-        Poll::Ready(Some(result)) => Poll::Ready(result),
-        Poll::Ready(None) => Poll::Ready(Err(connect::timed_out().into())),
+        Poll::Ready(Some(Some(result))) => Poll::Ready(result),
+        Poll::Ready(Some(None)) => Poll::Ready(Err(connect::timed_out().into())),
+        Poll::Ready(None) => Poll::Ready(Err(AgentFailure::Draining.into())),
         Poll::Pending => client.lock().respond.poll_reset(cx).map(|_| Err(NoResponse::ClientGone)),
     })
     .await

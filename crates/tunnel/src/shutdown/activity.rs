@@ -1,8 +1,13 @@
 //! Whether a stream is busy or idle. Its two halves report to the activity of the task that polls them.
 
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::task::AtomicWaker;
 use http::{HeaderMap, Method};
 use parking_lot::Mutex;
 use piko_wire::headers;
@@ -17,9 +22,18 @@ tokio::task_local! {
     pub(super) static CURRENT: Arc<Activity>;
 }
 
-/// Empty for a request, which is busy until it ends.
 #[derive(Default)]
-pub(super) struct Activity(OnceLock<Mutex<Traffic>>);
+pub(super) struct Activity {
+    /// This is set only for a long-lived stream. A request is busy until it ends.
+    traffic: OnceLock<Mutex<Traffic>>,
+    /// The stream is a GET or HEAD that waits for its response. It may be a long poll, and is safe to repeat.
+    is_unanswered: AtomicBool,
+    is_abandoned: AtomicBool,
+    waker: AtomicWaker,
+}
+
+/// Marks a stream as unanswered until it is dropped.
+struct Unanswered(Arc<Activity>);
 
 struct Traffic {
     busy_at: Instant,
@@ -37,21 +51,68 @@ pub(crate) enum Half {
 
 impl Activity {
     pub(super) fn is_long_lived(&self) -> bool {
-        self.0.get().is_some()
+        self.traffic.get().is_some()
     }
 
     /// `None` while it has work in progress.
     pub(super) fn quiet_for(&self) -> Option<Duration> {
-        let traffic = self.0.get()?.lock();
+        let traffic = self.traffic.get()?.lock();
         (!traffic.has_backlog.contains(&true)).then(|| traffic.busy_at.elapsed())
     }
+
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.is_unanswered.load(Relaxed)
+    }
+
+    /// Ends the stream's present or next wait in [`unless_abandoned`].
+    pub(super) fn abandon(&self) {
+        self.is_abandoned.store(true, Relaxed);
+        self.waker.wake();
+    }
+}
+
+impl Unanswered {
+    fn mark(activity: &Arc<Activity>) -> Unanswered {
+        activity.is_unanswered.store(true, Relaxed);
+        Unanswered(activity.clone())
+    }
+}
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        self.0.is_unanswered.store(false, Relaxed);
+    }
+}
+
+/// Waits for the head of the current task's response. Returns `None` if the request is a GET or HEAD, and the shutdown
+/// stops waiting for it: see [`super::StreamTracker::abandon_unanswered`].
+pub fn unless_abandoned<'a, F: Future>(
+    method: &Method,
+    mut head: Pin<&'a mut F>,
+) -> impl Future<Output = Option<F::Output>> + use<'a, F> {
+    let mut unanswered = None;
+    if matches!(*method, Method::GET | Method::HEAD) {
+        unanswered = CURRENT.try_with(Unanswered::mark).ok();
+    }
+    poll_fn(move |cx| {
+        let polled = head.as_mut().poll(cx).map(Some);
+        if polled.is_pending()
+            && let Some(Unanswered(activity)) = &unanswered
+        {
+            activity.waker.register(cx.waker());
+            if activity.is_abandoned.load(Relaxed) {
+                return Poll::Ready(None);
+            }
+        }
+        polled
+    })
 }
 
 /// Marks the current task's stream as one that need not end by itself, such as a TCP connection or a WebSocket.
 pub fn mark_long_lived() {
     let now = Instant::now();
     let traffic = Traffic { busy_at: now, counted_since: now, bytes: 0, has_backlog: [false; 2] };
-    let _ = CURRENT.try_with(|activity| activity.0.set(Mutex::new(traffic)).is_ok());
+    let _ = CURRENT.try_with(|activity| activity.traffic.set(Mutex::new(traffic)).is_ok());
 }
 
 /// Marks a subscription to events as long-lived. Events in response to a POST are a result, which has an end.
@@ -64,7 +125,7 @@ pub fn mark_if_subscription(method: &Method, response: &HeaderMap) {
 /// Records a poll of one half: the bytes that it moved, and whether data now waits to be passed on.
 pub(crate) fn record(half: Half, bytes: usize, has_backlog: bool) {
     let _ = CURRENT.try_with(|activity| {
-        let Some(mut traffic) = activity.0.get().map(Mutex::lock) else { return };
+        let Some(mut traffic) = activity.traffic.get().map(Mutex::lock) else { return };
         traffic.has_backlog[half as usize] = has_backlog;
         if bytes == 0 {
             return;

@@ -1,5 +1,6 @@
 //! The open streams of a process, and how long its shutdown waits for them.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -57,7 +58,8 @@ impl StreamTracker {
         let rounds = async {
             for _ in 0..MAX_ROUNDS {
                 // A connection may have sent a short query just before the shutdown.
-                self.wait_for_open(|quiet| quiet.min(started.elapsed()) >= IDLE_AFTER).await;
+                let is_idle = |quiet: Duration| quiet.min(started.elapsed()) >= IDLE_AFTER;
+                self.wait_for_open(|stream| stream.quiet_for().is_some_and(is_idle)).await;
                 // Another round may take as long, and so may the requests that it accepts.
                 if started.elapsed() > grace / 3 {
                     break;
@@ -67,9 +69,26 @@ impl StreamTracker {
         let _ = timeout(grace - RESERVE.min(grace / 2), rounds).await;
     }
 
-    /// Waits until only idle streams remain. Call it after the process has stopped accepting streams.
+    /// Waits until only idle streams remain, among which a GET or HEAD without a response counts. Call it after the
+    /// process has stopped accepting streams.
     pub async fn wait_until_idle(&self) {
-        self.wait_for_open(|quiet| quiet >= FINAL_IDLE_AFTER).await;
+        self.wait_for_open(|stream| {
+            stream.is_unanswered() || stream.quiet_for().is_some_and(|quiet| quiet >= FINAL_IDLE_AFTER)
+        })
+        .await;
+    }
+
+    /// Gives each GET and HEAD two more seconds for its response, or as long as busy streams keep the process running
+    /// anyway. Call it when the process stops accepting streams.
+    pub async fn abandon_unanswered(&self) -> Infallible {
+        // A request that is still being admitted is tracked only later.
+        loop {
+            sleep(FINAL_IDLE_AFTER).await;
+            self.wait_until_idle().await;
+            for stream in self.open().iter().filter_map(Weak::upgrade) {
+                stream.abandon();
+            }
+        }
     }
 
     /// Aborts long-lived streams, now and from now on.
@@ -78,17 +97,19 @@ impl StreamTracker {
     }
 
     /// Waits until each stream that is open now has ended or been idle. Thousands are never all idle at once.
-    async fn wait_for_open(&self, is_idle: impl Fn(Duration) -> bool) {
-        let mut open: Vec<_> = self.shards.iter().flat_map(|shard| shard.streams.lock().clone()).collect();
+    async fn wait_for_open(&self, is_idle: impl Fn(&Activity) -> bool) {
+        let mut open = self.open();
         loop {
-            open.retain(|stream| {
-                stream.upgrade().is_some_and(|stream| !stream.quiet_for().is_some_and(&is_idle))
-            });
+            open.retain(|stream| stream.upgrade().is_some_and(|stream| !is_idle(&stream)));
             if open.is_empty() {
                 return;
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    fn open(&self) -> Vec<Weak<Activity>> {
+        self.shards.iter().flat_map(|shard| shard.streams.lock().clone()).collect()
     }
 
     fn register(&self) -> (Arc<Activity>, &Shard) {
@@ -110,8 +131,9 @@ mod tests {
     use std::future::pending;
 
     use futures_util::future::join_all;
+    use http::Method;
 
-    use super::super::activity::{Half, mark_long_lived, record};
+    use super::super::activity::{Half, mark_long_lived, record, unless_abandoned};
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -167,6 +189,37 @@ mod tests {
         assert_eq!(beside_connection(72, false).await, 5);
         assert_eq!(beside_connection(200, false).await, 57);
         assert_eq!(beside_connection(0, true).await, 57);
+    }
+
+    /// Each request is its method, and the seconds that its head and its body take. Returns the second at which each is
+    /// abandoned, if it is.
+    async fn abandoned_at(requests: &[(Method, u32, u32)]) -> Vec<Option<u64>> {
+        let tracker = &StreamTracker::default();
+        let started = Instant::now();
+        let requests = requests.iter().map(|(method, head, body)| async move {
+            let request = pin!(async {
+                if unless_abandoned(method, pin!(sleep(*head * SECOND))).await.is_none() {
+                    return Some(started.elapsed().as_secs());
+                }
+                sleep(*body * SECOND).await;
+                None
+            });
+            tracker.track(request).await.flatten()
+        });
+        tokio::select! {
+            biased;
+            results = join_all(requests) => results,
+            never = tracker.abandon_unanswered() => match never {},
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_reads_without_a_response_are_abandoned() {
+        let polls = [(Method::GET, 25, 0), (Method::HEAD, 25, 0), (Method::GET, 1, 0)];
+        assert_eq!(abandoned_at(&polls).await, [Some(2), Some(2), None]);
+        let beside_write = [(Method::POST, 10, 0), (Method::GET, 5, 0), (Method::GET, 25, 0)];
+        assert_eq!(abandoned_at(&beside_write).await, [None, None, Some(10)]);
+        assert_eq!(abandoned_at(&[(Method::GET, 1, 20), (Method::DELETE, 25, 0)]).await, [None, None]);
     }
 
     #[test]

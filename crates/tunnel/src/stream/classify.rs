@@ -71,7 +71,8 @@ impl FailureClass {
             | AgentFailure::DestinationNotAllowed
             | AgentFailure::ResponseHeaders
             | AgentFailure::UnexpectedUpgrade
-            | AgentFailure::ConnectionAuth => FailureClass::Unrelated,
+            | AgentFailure::ConnectionAuth
+            | AgentFailure::Draining => FailureClass::Unrelated,
         }
     }
 

@@ -65,6 +65,8 @@ pub enum AgentFailure {
     UnexpectedUpgrade,
     /// The service uses connection-based authentication, and the client's connection cannot be identified.
     ConnectionAuth,
+    /// The endpoint's last agent shuts down, and no longer waits for the response to a GET or HEAD.
+    Draining,
 }
 
 /// The response and the log hint for a [`AgentFailure`].
@@ -86,7 +88,7 @@ pub const LOGIN_REQUIRED: Row =
 
 impl AgentFailure {
     /// All failures.
-    pub const ALL: [AgentFailure; 28] = [
+    pub const ALL: [AgentFailure; 29] = [
         AgentFailure::Framing(BadFraming::Length),
         AgentFailure::Framing(BadFraming::UpgradeWithBody),
         AgentFailure::Framing(BadFraming::UpgradeBodyTooLarge),
@@ -115,6 +117,7 @@ impl AgentFailure {
         AgentFailure::ResponseHeaders,
         AgentFailure::UnexpectedUpgrade,
         AgentFailure::ConnectionAuth,
+        AgentFailure::Draining,
     ];
 
     /// Looks up a failure by its code.
@@ -270,6 +273,9 @@ impl AgentFailure {
                 "the service switched protocols without an upgrade request",
                 "fix the service: it responded with 101 to a request without Upgrade",
             ),
+            AgentFailure::Draining => {
+                row(StatusCode::SERVICE_UNAVAILABLE, "draining", "the agent is shutting down", "")
+            }
             AgentFailure::ConnectionAuth => row(
                 StatusCode::NOT_IMPLEMENTED,
                 "service_connection_auth",

@@ -10,6 +10,7 @@ use http::{Response, StatusCode, Version};
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::liveness::lifecycle::PING_AFTER;
+use piko_tunnel::shutdown::activity::unless_abandoned;
 use piko_tunnel::stream::classify::FailureClass;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
@@ -130,15 +131,18 @@ impl Attempt<'_> {
     ) -> Result<T, AttemptError> {
         // Upload progress restarts the timeouts.
         let head = progress.with(self.timeout, head);
-        let head = async {
+        let head = pin!(async {
             match self.probe_timeout {
                 Some(timeout) => progress.within(Some(timeout), head).await.flatten(),
                 None => head.await,
             }
-        };
+        });
         tokio::select! {
             biased;
-            head = head => head.ok_or_else(|| self.timed_out()),
+            head = unless_abandoned(&self.session.req_header().method, head) => match head {
+                Some(head) => head.ok_or_else(|| self.timed_out()),
+                None => Err(AttemptError::fatal(Failure::Draining)),
+            },
             () = self.fail_over() => Err(AttemptError::Upstream(FailurePoint::Suspect, Failure::Unreachable)),
             never = self.release_when_long_lived() => match never {},
             never = self.report_when_overdue(progress) => match never {},

@@ -50,7 +50,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         owner: Owner::Nobody,
         meaning: "The node is shutting down or drained. A client gets 503 with `Retry-After: 1` if the endpoint's \
             agents have left the node, or if the request outlasted the grace period; in that case the service \
-            may have processed it. A connecting agent gets 503. The admin port responds with 409 during a \
+            may have processed it. When the last node or agent stops, a GET or HEAD without a response gets 503 \
+            after 2 s. A connecting agent gets 503. The admin port responds with 409 during a \
             shutdown, which cannot be undone.",
         hint: "Clients and agents retry on another node. Check that the load balancer probes `/ready`, and that \
             `grace_period` is longer than requests take.",
