@@ -53,7 +53,7 @@ use crate::upstream::{Tunnels, UpstreamOptions};
 use piko_policy::PolicyLoader;
 use ports::Ports;
 use reloader::Reloader;
-use shutdown::Parts;
+use shutdown::{Parts, TrafficParts};
 
 use check::Loaded;
 use compile::Compiler;
@@ -306,15 +306,17 @@ impl Node {
             commands: Mutex::new(commands),
             sockets: Some(sockets.traffic).into(),
             parts: Parts {
-                proxy,
-                upstream,
-                peer,
+                traffic: TrafficParts {
+                    proxy,
+                    upstream,
+                    peer,
+                    lifecycle,
+                    plugins: shared.plugins.clone(),
+                    handover,
+                },
                 cluster: cluster.clone(),
                 admin,
-                lifecycle,
                 background,
-                plugins: shared.plugins.clone(),
-                handover,
             },
             cluster,
         };
@@ -344,8 +346,8 @@ impl Node {
             info!(redirect.addr = %addr, "redirecting to HTTPS");
             self.admin.proxy_certificates.listen(listener, &self.parts.background)?;
         }
-        self.parts.proxy.listen(&proxy)?;
-        Ok(self.parts.upstream.listen(upstream)?)
+        self.parts.traffic.proxy.listen(&proxy)?;
+        Ok(self.parts.traffic.upstream.listen(upstream)?)
     }
 
     /// Joins the cluster. If other nodes exist, waits for the first routing table and the revocations. A node with
@@ -419,7 +421,7 @@ impl Node {
             dynamic.loaded().await;
         }
         self.wait_for_keys().await;
-        self.parts.lifecycle.joined();
+        self.parts.traffic.lifecycle.joined();
     }
 
     /// Waits for the next command from the admin port.

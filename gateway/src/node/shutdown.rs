@@ -46,13 +46,18 @@ const AFTER_GRACE: Duration = Duration::from_secs(8);
 
 /// The running components of a node.
 pub(crate) struct Parts {
+    pub(crate) traffic: TrafficParts,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) admin: Admin,
+    pub(crate) background: Tasks,
+}
+
+/// The components that carry requests.
+pub(crate) struct TrafficParts {
     pub(crate) proxy: Proxy,
     pub(crate) upstream: UpstreamPort,
     pub(crate) peer: PeerPort,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) admin: Admin,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) background: Tasks,
     pub(crate) plugins: Arc<Plugins>,
     pub(crate) handover: Handover,
 }
@@ -68,7 +73,21 @@ pub(crate) async fn within(parts: Parts, delay: Duration, grace: Duration) {
 
 /// Runs the sequence. `delay` is `shutdown_delay` and `grace` is `grace_period`.
 async fn run(parts: Parts, delay: Duration, grace: Duration) {
-    let Parts { proxy, upstream, peer, cluster, admin, lifecycle, background, plugins, handover } = parts;
+    let Parts { traffic, cluster, admin, background } = parts;
+    let links = traffic.handover.links.clone();
+    stop_traffic(traffic, delay, grace).await;
+
+    info!("shutting down: leaving the cluster");
+    tokio::join!(cluster.leave(LEAVE_TIMEOUT), goodbye::send(&links));
+    cluster.shutdown().await;
+    background.stop().await;
+    admin.stop().await;
+    info!("shut down");
+}
+
+/// Runs the sequence up to the point at which the node can leave the cluster.
+pub(super) async fn stop_traffic(parts: TrafficParts, delay: Duration, grace: Duration) {
+    let TrafficParts { proxy, upstream, peer, lifecycle, plugins, handover } = parts;
     info!("shutting down: no longer ready");
     lifecycle.leave();
     sleep(delay).await;
@@ -110,11 +129,4 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
     // Only now, because in-flight requests need the tunnels.
     upstream.stop().await;
     handover.run().await;
-
-    info!("shutting down: leaving the cluster");
-    tokio::join!(cluster.leave(LEAVE_TIMEOUT), goodbye::send(&links));
-    cluster.shutdown().await;
-    background.stop().await;
-    admin.stop().await;
-    info!("shut down");
 }
