@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::limiter::{Limiter, LimiterConfig, Permit};
+use crate::limiter::{ConnState, Limiter, LimiterConfig, Permit};
 use crate::stats::{Counts, Reason};
 
 /// Initial delay after `accept` fails for lack of file descriptors or memory, when an immediate retry would fail too.
@@ -171,6 +171,11 @@ impl Port {
     /// Aborts every connection and returns their number. Each closes when its thread next polls it.
     pub fn abort(&self) -> usize {
         self.limiter.abort_all()
+    }
+
+    /// Aborts the connections that have been in one of these states for at least `duration`.
+    pub fn abort_lasting(&self, states: &[ConnState], duration: Duration) {
+        self.limiter.abort_lasting(states, duration);
     }
 
     /// Closes the port, waits until `deadline` for its connections to end, and aborts the rest. Returns the number

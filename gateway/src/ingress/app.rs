@@ -23,6 +23,7 @@ use crate::upstream::AgentHandoff;
 pub(super) struct App {
     pub(super) worker: WorkerProxy,
     pub(super) close_idle: CancellationToken,
+    pub(super) close_kept_alive: CancellationToken,
     pub(super) tls: Acceptor,
     /// The same certificates without ALPN, for protocols other than HTTP.
     pub(super) raw_tls: Acceptor,
@@ -59,7 +60,7 @@ impl App {
             let tasks = self.port.tasks().clone();
             Box::pin(h2::serve(conn, tasks, &self.worker, &self.stopping, self.phase.clone()))
         } else {
-            Box::pin(h1::serve(conn, &self.worker, &self.stopping, &self.close_idle))
+            Box::pin(h1::serve(conn, &self.worker, &self.stopping, &self.close_idle, &self.close_kept_alive))
         };
         self.while_trusted(client, serving).await;
     }

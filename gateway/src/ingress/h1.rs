@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use piko_net::Conn;
 use piko_net::limiter::ConnState;
 use pingora_core::apps::HttpServerApp as _;
@@ -17,18 +18,22 @@ use crate::downstream::{conn, session};
 use crate::proxy::worker::WorkerProxy;
 
 /// Serves a client connection until it closes. [`Conn`] enforces the header, idle and write timeouts. Each request uses
-/// the current snapshot. `close_idle` closes the connection between requests.
+/// the current snapshot. `close_idle` closes the connection before its first request, and `close_kept_alive` between
+/// requests.
 pub(crate) async fn serve(
     conn: Conn,
     worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
     close_idle: &CancellationToken,
+    close_kept_alive: &CancellationToken,
 ) {
     let (watch, info) = (conn.watch(), conn::ConnInfo::of(&conn));
     let connection = Arc::<connection::Connection>::default();
     let mut exchange = Arc::new(Http1::new(conn));
     // Registered once, not for every request.
     let mut close_idle = pin!(close_idle.cancelled());
+    let mut is_first_request = true;
+    let mut is_lingering_needed = true;
     loop {
         // The exchange is not shared between requests.
         let Some(next) = Arc::get_mut(&mut exchange) else { return };
@@ -45,7 +50,11 @@ pub(crate) async fn serve(
                 break None;
             }
         };
-        let Some(head) = head else { break };
+        let Some(head) = head else {
+            // No response is at risk, and an idle client may not notice the close for the whole of a lingering one.
+            is_lingering_needed = !closing;
+            break;
+        };
         watch.set(ConnState::Busy);
         let (head, framing) = match head {
             Ok(mut head) => {
@@ -63,6 +72,10 @@ pub(crate) async fn serve(
         if !done.finish() {
             break;
         }
+        if is_first_request {
+            is_first_request = false;
+            close_idle.set(close_kept_alive.cancelled());
+        }
         let pipelined = done.has_buffered_input();
         watch.set(if pipelined { ConnState::Head } else { ConnState::Idle });
         if pipelined {
@@ -73,6 +86,12 @@ pub(crate) async fn serve(
     if let Some(exchange) = Arc::into_inner(exchange) {
         // It counts against no tenant's share while it lingers.
         watch.set(ConnState::Closing);
-        exchange.close().await;
+        let closing = exchange.close();
+        if is_lingering_needed {
+            closing.await;
+        } else {
+            // One poll sends the end of the stream.
+            closing.now_or_never();
+        }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use piko_net::Port;
+use piko_net::limiter::ConnState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -32,8 +33,14 @@ pub(crate) struct ProxyParts {
 }
 
 /// Time that idle connections stay open after the port closes, for requests that are already in transit.
-const IDLE_GRACE: Duration = Duration::from_millis(250);
+pub(crate) const IDLE_GRACE: Duration = Duration::from_millis(250);
 
+/// At shutdown, a connection is aborted once it has had no request for this long. Until then, the end of its last response may
+/// still be on its way.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(2);
+const UNUSED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Once the port has been closed for that long, a client has only this time to complete a lingering close.
+const SHORT_LINGER: Duration = Duration::from_millis(500);
 /// Time for the WebSocket closing handshake, one round trip, before the shutdown deadline.
 const WEBSOCKET_CLOSE_GRACE: Duration = Duration::from_millis(500);
 
@@ -45,6 +52,8 @@ pub(crate) struct Proxy {
     public_ports: Arc<PublicPorts>,
     /// Closes idle connections.
     close_idle: CancellationToken,
+    /// Closes only those that have served a request.
+    close_kept_alive: CancellationToken,
     stop: watch::Sender<bool>,
     parts: Parts,
     /// One per worker.
@@ -64,12 +73,14 @@ impl Proxy {
         let port = descriptors.proxy.clone();
         let (stop, stopping) = watch::channel(false);
         let close_idle = CancellationToken::new();
+        let close_kept_alive = close_idle.child_token();
         // All workers accept from the same socket. A worker hands a connection over only if it has too many.
         let loads = WorkerLoads::new(workers);
         let app = |_| App {
             worker: WorkerProxy::new(parts.clone()),
             // A child token per worker avoids contention on the waiter list.
             close_idle: close_idle.child_token(),
+            close_kept_alive: close_kept_alive.child_token(),
             tls: tls.clone(),
             raw_tls: raw_tls.clone(),
             agents: agents.clone(),
@@ -87,7 +98,17 @@ impl Proxy {
             workers.clone(),
             parts.metrics.clone(),
         )?;
-        Ok(Proxy { port, public_ports, close_idle, stop, parts, apps, loads, workers: workers.clone() })
+        Ok(Proxy {
+            port,
+            public_ports,
+            close_idle,
+            close_kept_alive,
+            stop,
+            parts,
+            apps,
+            loads,
+            workers: workers.clone(),
+        })
     }
 
     /// Accepts clients, also on the public ports.
@@ -129,7 +150,14 @@ impl Proxy {
         self.parts.streams.wait_while_serving(grace).await;
     }
 
-    /// Like [`Proxy::stop`], but after `from` closes long-lived streams as soon as only idle ones remain.
+    /// Closes the connections that wait for a further request, so that [`Proxy::stop`] need not wait for them. Call it
+    /// once responses have carried `Connection: close` for [`IDLE_GRACE`].
+    pub(crate) fn close_kept_alive(&self) {
+        self.close_kept_alive.cancel();
+        self.port.abort_lasting(&[ConnState::Idle], UNUSED_TIMEOUT);
+    }
+
+    /// Like [`Proxy::stop`], but after `from` ends long-lived streams and long polls as soon as only idle ones remain.
     pub(crate) async fn stop_when_idle(self, grace: Duration, from: impl Future<Output = ()>) -> usize {
         let Parts { streams, close_websockets, .. } = self.parts.clone();
         let close_long_lived = async {
@@ -146,6 +174,7 @@ impl Proxy {
         let port = self.port.clone();
         tokio::select! {
             aborted = self.stop(grace) => aborted,
+            never = abort_unused(&port) => match never {},
             never = close_idle => match never {},
         }
     }
@@ -175,5 +204,20 @@ impl Proxy {
         let aborted = self.port.tasks().len();
         self.parts.abort_requests.cancel();
         self.port.drain(Instant::now() + ABORT_GRACE).await.max(aborted)
+    }
+}
+
+/// Ends the connections that would otherwise keep a closed port's node running without a request: those of HTTP/2 clients
+/// that do not read the GOAWAY, those with an unfinished handshake or request head, and those that their clients do not close.
+async fn abort_unused(port: &Port) -> Infallible {
+    let closed_at = Instant::now();
+    sleep(IDLE_GRACE).await;
+    loop {
+        port.abort_lasting(&[ConnState::Idle], UNUSED_TIMEOUT);
+        if closed_at.elapsed() >= UNUSED_TIMEOUT {
+            port.abort_lasting(&[ConnState::New, ConnState::Head], UNUSED_TIMEOUT);
+            port.abort_lasting(&[ConnState::Closing], SHORT_LINGER);
+        }
+        sleep(UNUSED_CHECK_INTERVAL).await;
     }
 }

@@ -15,4 +15,4 @@ mod udp;
 mod worker_balance;
 
 pub(crate) use self::descriptors::ClientDescriptors;
-pub(crate) use self::http::{Proxy, ProxyParts};
+pub(crate) use self::http::{IDLE_GRACE, Proxy, ProxyParts};

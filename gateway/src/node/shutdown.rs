@@ -4,7 +4,7 @@
 //! 2. Wait `shutdown_delay` for load balancers to notice. If no other node is ready, go on serving while
 //!    waiting for the streams, and close idle ones early in step 4: see [`piko_tunnel::shutdown`].
 //! 3. Drain agents: each connects to another node before it disconnects. Wait at most `AGENT_MOVE_TIMEOUT`,
-//!    because an agent with a long-lived stream stays until that ends.
+//!    because an agent with a long-lived stream stays until that ends. An agent that finds no other node stays too.
 //! 4. Stop accepting connections and requests: listeners close, HTTP/1 responses carry `Connection: close`, and
 //!    HTTP/2 clients and peers get GOAWAY. In-flight requests have until the end of `grace_period`. Half a second
 //!    before that, WebSockets get close frame 1001 and TCP connections are half-closed. Whatever remains gets
@@ -21,7 +21,7 @@ use tracing::{error, info, warn};
 use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::events::Handover;
-use crate::ingress::Proxy;
+use crate::ingress::{IDLE_GRACE, Proxy};
 use crate::peer::{PeerPort, goodbye, readiness};
 use crate::plugins::Plugins;
 use crate::runtime::phase::Lifecycle;
@@ -96,16 +96,21 @@ pub(super) async fn stop_traffic(parts: TrafficParts, delay: Duration, grace: Du
     let remaining = || deadline.saturating_duration_since(Instant::now());
     let links = handover.links.clone();
     let is_alone = || async { readiness::any_ready(&links).await == Some(false) };
-    if tokio::time::timeout(grace / 4, is_alone()).await == Ok(true) {
+    let is_last = tokio::time::timeout(grace / 4, is_alone()).await == Ok(true);
+    if is_last {
         info!("shutting down: no other node; serving until open streams finish");
         proxy.wait_while_serving(remaining()).await;
     }
     info!("shutting down: draining agents");
     upstream.drain(remaining());
-    let moved =
-        timeout_at(deadline.min(Instant::now() + AGENT_MOVE_TIMEOUT), upstream.drained()).await.is_ok();
+    // The last node's agents stay. It waits only for the notice to reach them, and for clients to close their connections.
+    let move_timeout = if is_last { IDLE_GRACE } else { AGENT_MOVE_TIMEOUT };
+    let moved = timeout_at(deadline.min(Instant::now() + move_timeout), upstream.drained()).await.is_ok();
+    if is_last && !moved {
+        proxy.close_kept_alive();
+    }
 
-    info!(agents.left = moved, "shutting down: finishing requests");
+    info!(agents.moved = moved, "shutting down: finishing requests");
     let stop_peer = async {
         let _ = timeout_at(deadline, upstream.stopped_serving()).await;
         peer.stop(remaining()).await;

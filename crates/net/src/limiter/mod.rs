@@ -238,11 +238,28 @@ impl Limiter {
 
     /// Aborts every connection, whatever its state, and returns their number.
     pub(crate) fn abort_all(&self) -> usize {
-        // Copied, so that no lock is held while tasks are aborted.
-        let all: Vec<_> =
-            self.entries.iter().flat_map(|m| m.lock().values().cloned().collect::<Vec<_>>()).collect();
-        all.iter().for_each(|entry| self.abort(entry));
-        all.len()
+        self.abort_matching(|_| true)
+    }
+
+    /// Aborts the connections that have been in one of these states for at least `duration`.
+    pub(crate) fn abort_lasting(&self, states: &[ConnState], duration: Duration) {
+        let now = self.now();
+        self.abort_matching(|entry| {
+            let (state, since) = entry.state();
+            states.contains(&state) && Duration::from_millis(now.saturating_sub(since)) >= duration
+        });
+    }
+
+    fn abort_matching(&self, is_match: impl Fn(&Entry) -> bool) -> usize {
+        // The entries are copied, so that no lock is held while tasks are aborted.
+        let mut matching = Vec::new();
+        for entries in &self.entries {
+            matching.extend(entries.lock().values().filter(|entry| is_match(entry)).cloned());
+        }
+        for entry in &matching {
+            self.abort(entry);
+        }
+        matching.len()
     }
 
     fn abort(&self, entry: &Entry) {
