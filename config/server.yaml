@@ -33,7 +33,8 @@ proxy:
   # `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port (except under
   # `localhost`), using `https` if this port has a certificate.
   public_url: ""
-  # How long a request waits for an upstream if its endpoint has just lost its last one. 0: do not wait.
+  # How long a request waits for an upstream if its endpoint has just lost its last one. A node that starts alone also
+  # gives its agents this long to reconnect. 0: do not wait.
   endpoint_grace: 1s
   # Host name under which agents may also connect through this port, such as `agents.example.com`. Needs TLS.
   agent_host: ""

@@ -22,6 +22,8 @@ OFFICE = "203.0.113.7"
 # `trusted_proxies` keeps its default, which includes CLIENT. A load balancer that only appends to a client's
 # X-Forwarded-For therefore fails the checks, as it would for a client on a private network.
 PROXY = {
+    # A node that has just started would wait the whole grace for the endpoint that any other host names.
+    "domains": ["example.test"],
     # No timeout may end a request in place of the client's close.
     "endpoint_grace": "10m",
     "timeout": "10m",

@@ -37,6 +37,10 @@ impl App {
     /// Serves a connection to the proxy port.
     pub(super) async fn serve(&self, accepted: AcceptedConnection) {
         let Some((mut accepted, mut limits)) = self.prepare(accepted).await else { return };
+        // With `agent_host`, the connection may be an agent's, which must not wait.
+        if self.worker.load().snapshot.config.proxy.agent_host.is_empty() {
+            self.hold(&accepted).await;
+        }
         let has_other_names = {
             let snapshot = &self.worker.load().snapshot;
             !snapshot.config.proxy.agent_host.is_empty() || snapshot.reservations.load().has_tls_hosts()
@@ -75,10 +79,20 @@ impl App {
         // Shutdown waits for it as for a connection to the proxy port.
         let _tracked = self.port.tasks().token();
         let Some((accepted, limits)) = self.prepare(accepted).await else { return };
+        self.hold(&accepted).await;
         let Some(conn) = Conn::open(accepted, None, ConnLimits { http: false, ..limits }).await else {
             return;
         };
         raw::serve(conn, endpoint, Entrance::Port(port), &self.worker, &self.stopping).await;
+    }
+
+    /// Holds a client while the node's agents reconnect after its start. That time does not count against the client's
+    /// timeouts.
+    async fn hold(&self, accepted: &AcceptedConnection) {
+        if self.worker.startup().hold().await {
+            let (state, _) = accepted.permit.state();
+            accepted.permit.set(state);
+        }
     }
 
     /// Reads the PROXY protocol header, if one is expected.
@@ -107,22 +121,23 @@ impl App {
             return None;
         };
         limits.tls = limits.tls.saturating_sub(started.elapsed());
-        let Some(hello) = hello else { return Some(accepted) };
-        let name = hello.server_name.as_str();
-        let (is_agent, claim) = {
-            let snapshot = &self.worker.load().snapshot;
-            let agent_host = &snapshot.config.proxy.agent_host;
-            let owner = snapshot
-                .reservations
-                .load()
-                .tls_endpoint(name)
-                .map(|(endpoint, mode)| (endpoint.clone(), mode));
-            (!agent_host.is_empty() && agent_host.eq_ignore_ascii_case(name), owner)
-        };
-        if is_agent && !hello.is_acme_challenge {
+        let is_agent = hello.as_ref().is_some_and(|hello| {
+            let agent_host = &self.worker.load().snapshot.config.proxy.agent_host;
+            !agent_host.is_empty()
+                && agent_host.eq_ignore_ascii_case(&hello.server_name)
+                && !hello.is_acme_challenge
+        });
+        if is_agent {
             self.agents.adopt(accepted, self.raw_tls.clone());
             return None;
         }
+        self.hold(&accepted).await;
+        let Some(hello) = hello else { return Some(accepted) };
+        let name = hello.server_name.as_str();
+        let claim = {
+            let reservations = self.worker.load().snapshot.reservations.load();
+            reservations.tls_endpoint(name).map(|(endpoint, mode)| (endpoint.clone(), mode))
+        };
         let limits = ConnLimits { http: false, ..*limits };
         let (endpoint, conn) = match claim {
             Some((endpoint, TlsMode::Passthrough)) => (endpoint, Conn::open(accepted, None, limits).await?),

@@ -145,6 +145,11 @@ impl Proxy {
         })
     }
 
+    /// Waits until the clients that are held after the node's start have gone on.
+    pub(crate) async fn wait_for_held_clients(&self) {
+        self.parts.router.startup.hold().await;
+    }
+
     /// Waits for the open streams while new ones are still served, for less than `grace`.
     pub(crate) async fn wait_while_serving(&self, grace: Duration) {
         self.parts.streams.wait_while_serving(grace).await;

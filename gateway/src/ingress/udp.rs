@@ -106,14 +106,18 @@ impl UdpPort {
         id: FlowId,
     ) -> impl Future<Output = FlowId> + use<> {
         let (app, idle_timeout) = (self.app.clone(), self.idle_timeout);
-        let (serving, endpoint) = (Arc::clone(&app.worker.load()), self.owner.borrow().endpoint.clone());
-        // A reload may have closed the port, together with its guards.
-        let is_public = serving.snapshot.reservations.load().port(self.port) == Some(&endpoint);
-        let head = raw::request(&endpoint, raw::Entrance::Port(self.port), UDP_UPGRADE_TOKEN)
-            .ok()
-            .filter(|_| is_public);
+        let endpoint = self.owner.borrow().endpoint.clone();
+        let port = self.port;
         async move {
-            let Some(head) = head else { return id };
+            app.worker.startup().hold().await;
+            let serving = Arc::clone(&app.worker.load());
+            // A reload may have closed the port, together with its guards.
+            if serving.snapshot.reservations.load().port(port) != Some(&endpoint) {
+                return id;
+            }
+            let Ok(head) = raw::request(&endpoint, raw::Entrance::Port(port), UDP_UPGRADE_TOKEN) else {
+                return id;
+            };
             let session = session::new(head, None, flow.clone(), &info);
             let (proxy, stopping) = (serving.proxy.clone(), app.stopping.clone());
             let mut lifecycle = Box::pin(async move {

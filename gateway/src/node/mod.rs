@@ -321,6 +321,7 @@ impl Node {
             cluster,
         };
         if config.cluster.join.is_empty() {
+            node.reloader.router.startup.start();
             node.listen()?;
         }
         info!(
@@ -382,6 +383,9 @@ impl Node {
         self.reloader.shared_keys.save(&guards).await;
         if let Some(warning) = guards.former_key_warning() {
             warn!("{warning}");
+        }
+        if joined == 0 {
+            self.reloader.router.startup.start();
         }
         self.listen()?;
         self.admin.proxy_certificates.allow_orders();

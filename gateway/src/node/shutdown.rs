@@ -94,6 +94,8 @@ pub(super) async fn stop_traffic(parts: TrafficParts, delay: Duration, grace: Du
 
     let deadline = Instant::now() + grace;
     let remaining = || deadline.saturating_duration_since(Instant::now());
+    // Held clients need the agents that are still connecting.
+    let _ = timeout_at(deadline, proxy.wait_for_held_clients()).await;
     let links = handover.links.clone();
     let is_alone = || async { readiness::any_ready(&links).await == Some(false) };
     let is_last = tokio::time::timeout(grace / 4, is_alone()).await == Ok(true);

@@ -22,7 +22,7 @@ use tracing::debug;
 use super::gateway::{Gateway, Timeouts};
 use crate::metrics::Metrics;
 use crate::replicated::revocation::Revocations;
-use crate::route::{Router, Tenancy};
+use crate::route::{Router, StartupGrace, Tenancy};
 use crate::runtime::phase::Phase;
 use crate::runtime::recheck::Holder;
 use crate::snapshot::{Current, Snapshot};
@@ -77,6 +77,10 @@ impl WorkerProxy {
 
     pub(crate) fn tenancy(&self) -> &Tenancy {
         &self.parts.router.tenancy
+    }
+
+    pub(crate) fn startup(&self) -> &StartupGrace {
+        &self.parts.router.startup
     }
 
     /// Runs a connection until the CA of its client certificate is removed. That closes it, with all of its requests.

@@ -21,6 +21,7 @@ pub(crate) mod registry;
 mod remote_retry;
 pub(crate) mod retry;
 pub(crate) mod roster;
+mod startup;
 pub(crate) mod state;
 pub(crate) mod subrequest;
 pub(crate) mod target;
@@ -57,6 +58,7 @@ pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;
 pub(crate) use remote_retry::{MAX_RETRY_BUFFER, RemoteRetry, fits_retry_buffer};
 use roster::Rosters;
+pub(crate) use startup::StartupGrace;
 pub(crate) use target::{Kind, Target};
 pub(crate) use tenancy::Tenancy;
 
@@ -72,6 +74,7 @@ pub(crate) struct Router {
     /// Set once the other nodes' tables have arrived or the wait for them has ended. From then on, an endpoint missing
     /// from the table does not exist.
     has_joined: AtomicBool,
+    pub(crate) startup: StartupGrace,
     pub(crate) tenancy: Tenancy,
     pub(crate) owners: OwnerChanges,
 }
@@ -143,6 +146,7 @@ impl Router {
             rosters,
             grace,
             has_joined,
+            startup: StartupGrace::new(grace),
             tenancy: Tenancy::default(),
             owners: OwnerChanges::default(),
         }
@@ -194,7 +198,7 @@ impl Router {
     /// Selects an upstream for the route and counts the request as in flight there.
     ///
     /// Waits up to the grace period if the endpoint had an upstream recently, so that a reconnecting agent loses no
-    /// requests, or if this node has not joined the cluster yet.
+    /// requests, or if this node has only just started.
     pub(crate) async fn select(&self, route: &RouteId, criteria: Criteria<'_>) -> Option<InFlight> {
         if let Some(chosen) = criteria.chosen() {
             let selected = boxed(|| self.select_chosen(route, criteria, chosen)).await;
@@ -209,7 +213,11 @@ impl Router {
             route,
             criteria.claim(),
             // The listener of a claim may be reconnecting, although its endpoint has had others throughout.
-            || !self.has_joined() || criteria.claim().is_some() && self.exists(route),
+            || {
+                !self.has_joined()
+                    || self.startup.is_active()
+                    || criteria.claim().is_some() && self.exists(route)
+            },
             || self.pick(route, criteria),
             || self.is_full(route, criteria) || self.owners.is_closed(&route.endpoint),
         )

@@ -1,10 +1,14 @@
-//! The restart of the only node or agent: it serves while it waits, and does not wait for idle connections.
+//! The restart of the only node or agent: it serves while it waits, and does not wait for idle connections. Its
+//! successor waits for the agents.
 
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
 use futures_util::{SinkExt as _, StreamExt as _};
 use piko_test_support::client::get;
 use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, within};
+use piko_test_support::{eventually, free_ports, within};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -75,7 +79,7 @@ async fn logs(program: &Program, text: &str) {
 
 /// Lets more time pass than it takes to close an idle connection.
 async fn outlast_idle_timeout() {
-    tokio::time::sleep(std::time::Duration::from_secs(9)).await;
+    tokio::time::sleep(Duration::from_secs(9)).await;
 }
 
 #[tokio::test]
@@ -146,4 +150,108 @@ async fn agent_with_a_replacement_keeps_its_idle_connections() {
         assert_eq!(socket.next().await.unwrap().unwrap(), Message::text("still here"));
     };
     tokio::join!(check(0), check(1));
+}
+
+/// Stops the node gracefully, and starts it again.
+async fn restart(node: &mut Node) {
+    node.program.signal("TERM");
+    assert!(node.program.ended("the node exits").await.success());
+    node.restart();
+    node.ready().await;
+}
+
+#[tokio::test]
+async fn restarted_node_waits_for_an_agent_that_it_has_never_seen() {
+    let mut deployment = Deployment::start(true).await;
+    deployment.agent.signal("STOP");
+    restart(&mut deployment.node).await;
+    let proxy = deployment.node.proxy;
+    let request = tokio::spawn(async move { get(proxy, "/", &[ENDPOINT]).await.unwrap().status });
+    // This is longer than the node holds all of its clients.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    deployment.agent.signal("CONT");
+    assert_eq!(request.await.unwrap(), 200);
+}
+
+/// The requests arrive when only the standbys are back. On a busy machine the preferred agents may miss the hold, so the
+/// restart is repeated until they have not.
+#[tokio::test]
+async fn node_that_starts_alone_holds_clients_although_a_standby_is_back() {
+    let port = free_ports(1);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let config = serde_json::json!({"proxy": {"endpoint_grace": "3s", "endpoints": {"db": {"port": port}}}});
+    std::fs::write(file.path(), config.to_string()).unwrap();
+    let mut node = Node::start(piko(), &[], &["--config.path", file.path().to_str().unwrap()]);
+    node.ready().await;
+    let url = format!("--connect.url=http://{}", node.upstream);
+    let agents = |service: &Service, priority: &str| {
+        let addr = service.addr.to_string();
+        [["http", "my-endpoint"], ["tcp", "db"]].map(|[protocol, endpoint]| {
+            Program::start(piko(), &["agent", protocol, endpoint, &addr, &url, priority].map(str::to_owned))
+        })
+    };
+    let preferred_service = Service::start("preferred").await;
+    let standby_service = Service::start("standby").await;
+    let preferred = agents(&preferred_service, "--priority=0");
+    let _standbys = agents(&standby_service, "--priority=1");
+    let addrs = [node.proxy, (node.proxy.ip(), port).into()];
+
+    for _ in 0..10 {
+        node.upstreams(4).await;
+        for agent in &preferred {
+            agent.signal("STOP");
+        }
+        restart(&mut node).await;
+        node.upstreams(2).await;
+        let requests = addrs
+            .map(|addr| tokio::spawn(async move { get(addr, "/slow/0", &[ENDPOINT]).await.unwrap().text() }));
+        // Without the hold, the standbys have responded by now.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        for agent in &preferred {
+            agent.signal("CONT");
+        }
+        if try_join_all(requests).await.unwrap() == ["preferred"; 2] {
+            return;
+        }
+    }
+    panic!("a standby responded after every restart");
+}
+
+#[tokio::test]
+async fn announced_restart_is_one_line_in_the_agents_log() {
+    let mut deployment = Deployment::start(true).await;
+    restart(&mut deployment.node).await;
+    deployment.node.upstreams(2).await;
+    let log = deployment.agent.log();
+    assert_eq!(log.matches("the node is restarting").count(), 1, "{log}");
+    assert!(!log.contains("failed to connect") && !log.contains("disconnected"), "{log}");
+}
+
+/// Like libcurl between two transfers, these clients do not read their connections.
+#[tokio::test]
+async fn connections_without_a_request_do_not_delay_the_exit() {
+    let mut node = Node::start(piko(), &[], &[GRACE, "--proxy.http.read-header-timeout=1h"]);
+    node.ready().await;
+    let mut http2 = TcpStream::connect(node.proxy).await.unwrap();
+    // The preface, empty SETTINGS, and a HEADERS frame of `GET http://x/`.
+    http2.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    http2.write_all(b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01x").await.unwrap();
+    let mut partial = TcpStream::connect(node.proxy).await.unwrap();
+    partial.write_all(b"GET / HT").await.unwrap();
+    node.program.line_with("missing_endpoint").await;
+    node.program.signal("TERM");
+    assert!(node.program.ended("the node exits").await.success());
+}
+
+#[tokio::test]
+async fn second_restart_waits_for_the_clients_that_the_node_holds() {
+    let started = Instant::now();
+    let node = Node::start(piko(), &[], &["--proxy.endpoint-grace=3s"]);
+    node.ready().await;
+    node.program.signal("TERM");
+    logs(&node.program, "draining agents").await;
+    assert!(
+        started.elapsed() >= Duration::from_secs(3),
+        "agents could no longer connect for the held clients"
+    );
 }

@@ -1,0 +1,73 @@
+//! The first moments of a node that starts alone. Its agents have yet to reconnect, so a host may seem unknown, or lead to
+//! a wildcard or a standby, only because the right agent is a little later than the others.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+/// Running agents dial at least every 2 s during a restart. A longer hold would only delay the clients of those that are
+/// back.
+const MAX_HOLD: Duration = Duration::from_secs(3);
+
+/// `proxy.endpoint_grace`, counted from the moment at which the ports open.
+pub(crate) struct StartupGrace {
+    grace: Duration,
+    /// This stays unset on a node that has joined others, whose table is complete.
+    started_at: OnceLock<Instant>,
+}
+
+impl StartupGrace {
+    pub(super) fn new(grace: Duration) -> StartupGrace {
+        StartupGrace { grace, started_at: OnceLock::new() }
+    }
+
+    /// Starts the period. Only the first call counts.
+    pub(crate) fn start(&self) {
+        self.started_at.get_or_init(Instant::now);
+    }
+
+    /// Holds a new client, before its host or port is looked up. Returns whether it had to wait.
+    pub(crate) async fn hold(&self) -> bool {
+        let Some(started_at) = self.started_at.get() else { return false };
+        let end = *started_at + self.grace.min(MAX_HOLD);
+        if Instant::now() >= end {
+            return false;
+        }
+        // Boxed, so that the timer takes no room in the future of every connection.
+        Box::pin(sleep_until(end)).await;
+        true
+    }
+
+    /// Whether any endpoint may still get its first upstream.
+    pub(super) fn is_active(&self) -> bool {
+        self.started_at.get().is_some_and(|at| at.elapsed() < self.grace)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    async fn held_for(startup: &StartupGrace) -> Duration {
+        let began = Instant::now();
+        startup.hold().await;
+        began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_hold_counts_from_the_start_and_is_bounded() {
+        for (grace, arrival, held) in [(0, 0, 0), (2, 0, 2), (2, 1, 1), (2, 5, 0), (60, 1, 2)] {
+            let startup = StartupGrace::new(grace * SECOND);
+            assert_eq!(held_for(&startup).await, Duration::ZERO, "a node that has joined others");
+            startup.start();
+            sleep(arrival * SECOND).await;
+            assert_eq!(held_for(&startup).await, held * SECOND);
+            assert_eq!(startup.is_active(), grace == 60);
+        }
+    }
+}
