@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode, request};
-use piko_gateway::node::simulated::{Client, Received, WORKERS};
+use parking_lot::Mutex;
+use piko_gateway::node::simulated::{Client, Received, SimulatedNode, WORKERS};
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -19,12 +21,66 @@ pub(crate) const PROBE_TIMEOUT: f64 = 3.0;
 /// The time that a session has to finish once the network is sound.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(200);
 
+/// A request that got no 200.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Failure {
+    pub(crate) began: f64,
+    pub(crate) method: String,
+    pub(crate) cause: Cause,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Cause {
+    /// No node accepted it.
+    Refused,
+    Error,
+    Timeout,
+}
+
 impl World {
     /// Sends a request to the node and the worker whose turn it is.
     fn open(&self, turn: usize, request: request::Builder, body: Bytes) -> Option<Client> {
         let nodes = self.nodes.lock();
         let request = request.header("host", "localhost").body(body).unwrap();
-        Some(nodes[turn % nodes.len()].as_ref()?.request(request, turn / nodes.len() % WORKERS))
+        let node = nodes[turn % nodes.len()].as_ref().filter(|node| node.accepts_clients())?;
+        Some(node.request(request, turn / nodes.len() % WORKERS))
+    }
+
+    /// Sends a request through a load balancer that skips closed ports. Returns its failure, if it has one.
+    pub(crate) async fn balanced_request(self: Arc<Self>, method: &str) -> Option<Failure> {
+        let began = now();
+        let (id, request) = self.begin(method, "probe");
+        let is_open = |turn: &usize| {
+            let nodes = self.nodes.lock();
+            nodes[turn % nodes.len()].as_ref().is_some_and(SimulatedNode::accepts_clients)
+        };
+        let turn = (id..id + self.scenario.nodes).find(is_open);
+        let mut cause = Cause::Refused;
+        if let Some(mut client) =
+            turn.and_then(|turn| self.open(turn, request.header("content-length", 0), Bytes::new()))
+        {
+            cause = match timeout(Duration::from_secs_f64(PROBE_TIMEOUT), client.receive.recv()).await {
+                Ok(Some(Received::Head(StatusCode::OK))) => return None,
+                Ok(_) => Cause::Error,
+                Err(_) => Cause::Timeout,
+            };
+        }
+        debug!(id, method, ?cause, "request failed");
+        self.service.requests.lock()[id].ended_at = Some(now());
+        Some(Failure { began, method: method.to_owned(), cause })
+    }
+
+    /// Keeps a long poll open, and records the status of each response.
+    pub(crate) async fn long_polls(self: Arc<Self>, statuses: Arc<Mutex<Vec<u16>>>) {
+        loop {
+            let (id, request) = self.begin("GET", "poll");
+            if let Some(mut client) = self.open(id, request, Bytes::new())
+                && let Some(Received::Head(status)) = client.receive.recv().await
+            {
+                statuses.lock().push(status.as_u16());
+            }
+            sleep(0.01).await;
+        }
     }
 
     fn begin(&self, method: &str, action: &str) -> (usize, request::Builder) {
@@ -55,9 +111,7 @@ impl World {
         let head = timeout(Duration::from_secs_f64(seconds), client.receive.recv()).await;
         debug!(id, method, action, ?head, "request ended");
         self.service.requests.lock()[id].ended_at = Some(now());
-        if (method, action) == ("GET", "forbidden")
-            && matches!(self.scenario.faults[..], [(Fault::Reload(Ends::Neither), _)])
-        {
+        if action == "forbidden" && matches!(self.scenario.faults[..], [(Fault::Reload(Ends::Neither), _)]) {
             let is_denied = head == Ok(Some(Received::Head(StatusCode::FORBIDDEN)));
             check(4, is_denied, format_args!("request {id} did not reach the new listener: {head:?}"));
         }

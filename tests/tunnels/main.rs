@@ -7,19 +7,22 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test may panic and print")]
 
+mod cases;
 mod clients;
 mod network;
 mod run;
+mod runner;
 mod scenario;
 mod service;
 mod trace;
 mod world;
 
-use std::process::Command;
-use std::sync::Mutex;
+use std::io::Write as _;
 
-use run::{Mode, Outcome};
-use scenario::Scenario;
+use parking_lot::Mutex;
+use run::Mode;
+use runner::Runner;
+use scenario::{Scenario, Signal};
 
 const SEEDS: u64 = 200;
 /// Later seeds that have found a fault.
@@ -31,62 +34,75 @@ const MAX_DELAY: f64 = 5.0;
 const DETECTION: f64 = 7.0;
 /// Without sessions, the time to recover still depends on the jitter of the agent's backoff, which this many runs cover.
 const BASELINES: u64 = 40;
+/// Each seed of rule 6 takes longer, so there is one for this many of the others.
+const SEEDS_PER_RESTART: usize = 4;
+/// By how many seconds a graceful stop may recover later than a kill. The requests that measure it are 0.2 s apart.
+const MAX_RESTART_DELAY: f64 = 0.5;
 
-/// Runs each simulation in a process of its own, since some sources of randomness are process-wide.
-struct Runner(tempfile::TempDir);
+/// The results of the comparisons for rule 4, in seconds.
+#[derive(Default)]
+struct Differences {
+    /// How much later requests were served than in the first run without sessions.
+    from_first_baseline: Vec<f64>,
+    /// The number of seeds that needed further runs without sessions.
+    repeated: usize,
+}
 
-impl Runner {
-    fn new() -> Runner {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tunnels/deterministic.c");
-        let flags = ["-shared", "-fPIC", "-Wall", "-Werror", "-o", "deterministic.so", source];
-        assert!(Command::new("cc").args(flags).current_dir(&dir).status().unwrap().success());
-        Runner(dir)
+/// Checks rules 1 to 5.
+fn check_seed(runner: &Runner, seed: u64, differences: &Mutex<Differences>) -> Result<(), String> {
+    let scenario = Scenario::new(seed);
+    let outcome = runner.run(&scenario, Mode::KeepsSessions, seed);
+    let failure = |violation| Err(format!("seed {seed}: {violation}\n{scenario:?}\n{}", outcome.trace));
+    if let Some(violation) = outcome.violation.clone() {
+        return failure(violation);
     }
+    let recovery = outcome.recovery;
+    let first = runner.run(&scenario, Mode::Baseline, seed).recovery;
+    differences.lock().from_first_baseline.push(recovery[0] - first[0]);
 
-    fn run(&self, seed: u64, mode: Mode, jitter: u64) -> Outcome {
-        let clock = tempfile::NamedTempFile::new_in(&self.0).unwrap();
-        let output = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "every_seed_obeys_the_rules", "--nocapture", "--test-threads=1"])
-            .current_dir(&self.0)
-            .env("LD_PRELOAD", "./deterministic.so")
-            .env("SIMULATED_CLOCK", clock.path())
-            .env("SIMULATED_ENTROPY", (seed + jitter).to_string())
-            .env("SIMULATED_RUN", serde_json::json!([seed, mode]).to_string())
-            .output()
-            .unwrap();
-        let printed = String::from_utf8_lossy(&output.stdout);
-        match printed.lines().find_map(|line| serde_json::from_str(line).ok()) {
-            Some(outcome) if output.stderr.is_empty() => outcome,
-            _ => Outcome {
-                violation: Some(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr))),
-                ..Outcome::default()
-            },
-        }
+    let allowed = MAX_DELAY + if scenario.limit.is_some() { DETECTION } else { 0.0 };
+    let floor = if scenario.faults.len() > 1 || scenario.has_standby { DETECTION } else { 0.0 };
+    let is_late = |slowest: [f64; 2]| (0..2).any(|kind| recovery[kind] > slowest[kind] + allowed);
+    let mut slowest = first.map(|seconds| seconds.max(floor));
+    differences.lock().repeated += usize::from(is_late(slowest));
+    // A baseline that reconnects later has no tunnel for the last fault to break, and so escapes it.
+    let modes = [Some(Mode::Baseline), outcome.has_reconnected.then_some(Mode::ConnectedBaseline)];
+    let baselines =
+        (0..BASELINES).flat_map(|jitter| modes.into_iter().flatten().map(move |mode| (mode, jitter)));
+    let mut baselines = baselines.skip(1);
+    while is_late(slowest) {
+        let Some((mode, jitter)) = baselines.next() else {
+            return failure(format!(
+                "rule 4: requests and flows are served after {recovery:?} s; without sessions, {slowest:?} s"
+            ));
+        };
+        let baseline = runner.run(&scenario, mode, seed + jitter).recovery;
+        slowest = [0, 1].map(|kind| baseline[kind].max(slowest[kind]));
     }
+    Ok(())
+}
 
-    fn failure(&self, seed: u64) -> Option<String> {
-        let Outcome { violation, recovery, has_reconnected, trace } = self.run(seed, Mode::KeepsSessions, 0);
-        let violation = violation.or_else(|| {
-            let Scenario { limit, faults, has_standby, .. } = Scenario::new(seed);
-            let allowed = MAX_DELAY + if limit.is_some() { DETECTION } else { 0.0 };
-            let floor = if faults.len() > 1 || has_standby { DETECTION } else { 0.0 };
-            // A baseline that reconnects later has no tunnel for the last fault to break, and so escapes it.
-            let modes = [Some(Mode::Baseline), has_reconnected.then_some(Mode::ConnectedBaseline)];
-            let mut baselines =
-                (0..BASELINES).flat_map(|jitter| modes.into_iter().flatten().map(move |mode| (mode, jitter)));
-            let mut slowest = [floor; 2];
-            while (0..2).any(|kind| recovery[kind] > slowest[kind] + allowed) {
-                let Some((mode, jitter)) = baselines.next() else {
-                    return Some(format!("rule 4: requests and flows are served after {recovery:?} s; without sessions, {slowest:?} s"));
-                };
-                let baseline = self.run(seed, mode, jitter).recovery;
-                slowest = [0, 1].map(|kind| baseline[kind].max(slowest[kind]));
-            }
-            None
-        })?;
-        Some(format!("seed {seed}: {violation}\n{:?}\n{trace}", Scenario::new(seed)))
+/// Checks rule 6, by running the same seed with SIGTERM and with a kill.
+fn check_restart(runner: &Runner, seed: u64) -> Result<(), String> {
+    let scenario = Scenario::restart(seed, Signal::Term);
+    let outcome = runner.run(&scenario, Mode::KeepsSessions, seed);
+    let failure = |violation| Err(format!("seed {seed}: {violation}\n{scenario:?}\n{}", outcome.trace));
+    if let Some(violation) = outcome.violation.clone() {
+        return failure(violation);
     }
+    let outage = outcome.outage();
+    let crash = Scenario::restart(seed, Signal::Kill);
+    let mut jitters = 0..BASELINES;
+    let mut slowest = 0.0;
+    while outage > slowest + MAX_RESTART_DELAY {
+        let Some(jitter) = jitters.next() else {
+            return failure(format!(
+                "rule 6: requests fail for {outage:.1} s after the start; after a kill, {slowest:.1} s"
+            ));
+        };
+        slowest = runner.run(&crash, Mode::KeepsSessions, seed + jitter).outage().max(slowest);
+    }
+    Ok(())
 }
 
 fn seeds() -> impl Iterator<Item = u64> {
@@ -98,33 +114,61 @@ fn seeds() -> impl Iterator<Item = u64> {
     (start..end).chain(Vec::new())
 }
 
-#[test]
-fn every_seed_obeys_the_rules() {
-    if let Ok(arguments) = std::env::var("SIMULATED_RUN") {
-        let (seed, mode) = serde_json::from_str(&arguments).unwrap();
-        return println!("\n{}", serde_json::json!(run::run(Scenario::new(seed), mode)));
-    }
-    let (runner, seeds, failed) = (Runner::new(), Mutex::new(seeds()), Mutex::new(Vec::new()));
+/// Checks the seeds on all cores, and prints each failure.
+fn check_all(seeds: impl Iterator<Item = u64> + Send, check: impl Fn(u64) -> Result<(), String> + Sync) {
+    let seeds = Mutex::new(seeds);
+    let failed = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().unwrap().get() {
             scope.spawn(|| {
-                for seed in std::iter::from_fn(|| seeds.lock().unwrap().next()) {
-                    if let Some(failure) = runner.failure(seed) {
+                for seed in std::iter::from_fn(|| seeds.lock().next()) {
+                    if let Err(failure) = check(seed) {
                         println!("{failure}");
-                        failed.lock().unwrap().push(seed);
+                        failed.lock().push(seed);
                     }
                 }
             });
         }
     });
-    assert_eq!(failed.into_inner().unwrap(), [0; 0], "these seeds failed");
+    assert_eq!(failed.into_inner(), [0; 0], "these seeds failed");
+}
+
+#[test]
+fn every_seed_obeys_the_rules() {
+    if runner::run_if_child() {
+        return;
+    }
+    let runner = Runner::new();
+    let differences = Mutex::default();
+    check_all(seeds(), |seed| check_seed(&runner, seed, &differences));
+    let Differences { from_first_baseline: mut all, repeated } = differences.into_inner();
+    all.sort_by(f64::total_cmp);
+    let at = |fraction: f64| all[(fraction * (all.len() - 1) as f64) as usize];
+    // The test harness would hide `println!` from a test that passes.
+    writeln!(
+        std::io::stdout(),
+        "rule 4: with sessions, requests recover a median of {:+.1} s later than without (p10 {:+.1} s, p90 {:+.1} s); \
+         {repeated} of {} seeds needed more than one baseline",
+        at(0.5),
+        at(0.1),
+        at(0.9),
+        all.len()
+    )
+    .unwrap();
+}
+
+#[test]
+fn a_graceful_stop_recovers_no_later_than_a_crash() {
+    let runner = Runner::new();
+    check_all(seeds().step_by(SEEDS_PER_RESTART), |seed| check_restart(&runner, seed));
 }
 
 #[test]
 fn a_seed_always_takes_the_same_course() {
     let runner = Runner::new();
     for seed in 0..3 {
-        let [first, second] = [(); 2].map(|()| runner.run(seed, Mode::KeepsSessions, 0).trace);
+        let [first, second] =
+            [(); 2].map(|()| runner.run(&Scenario::new(seed), Mode::KeepsSessions, seed).trace);
         assert!(first.contains("connected") && first == second, "{first}\n{second}");
     }
 }

@@ -49,7 +49,7 @@ pub(crate) struct State {
     /// What [`BLOCKED`] bytes do, and how many messages have them.
     pub(crate) filter: Option<(Ends, usize)>,
     blocked: usize,
-    dials: Vec<f64>,
+    pub(crate) dials: Vec<f64>,
     breaks: Vec<f64>,
     turn: usize,
     connections: Vec<Connection>,
@@ -156,7 +156,9 @@ impl Network {
             _ => 0,
         };
         let in_turn = (0..nodes.len()).map(|offset| (first + offset) % nodes.len());
-        let node = in_turn.filter(|node| nodes[*node].is_some()).min_by_key(load)?;
+        let node = in_turn
+            .filter(|node| nodes[*node].as_ref().is_some_and(SimulatedNode::accepts_agents))
+            .min_by_key(load)?;
         let earlier =
             state.connections.iter().filter(|other| other.at_node.as_ref().is_some_and(|at| at.0 == node));
         let (io, line) = duplex(SEGMENT);

@@ -13,7 +13,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
 use tracing::info;
 
-use crate::clients::PROBE_TIMEOUT;
+use crate::clients::{Failure, PROBE_TIMEOUT};
 use crate::scenario::{Balancer, Scenario};
 use crate::service::pattern;
 use crate::trace::{self, check, now, sleep};
@@ -35,6 +35,10 @@ pub(crate) enum Mode {
     ConnectedBaseline,
 }
 
+/// The number of tunnels on each node, with each time at which it changed.
+type TunnelHistory = Vec<(f64, Vec<usize>)>;
+
+/// Its points in time count from the start of the first fault.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     pub(crate) violation: Option<String>,
@@ -42,7 +46,28 @@ pub(crate) struct Outcome {
     pub(crate) recovery: [f64; 2],
     /// Whether the nodes gained a tunnel between the last two faults.
     pub(crate) has_reconnected: bool,
+    /// When the last fault ended.
+    pub(crate) ended_at: f64,
+    /// The failed requests of a scenario with a `load_interval`.
+    pub(crate) failures: Vec<Failure>,
+    /// The statuses of the long polls.
+    pub(crate) polls: Vec<u16>,
+    /// When the agent dialed.
+    pub(crate) dials: Vec<f64>,
+    /// This is recorded only with a `load_interval`.
+    pub(crate) tunnels: TunnelHistory,
     pub(crate) trace: String,
+}
+
+impl Outcome {
+    pub(crate) fn tunnels_at(&self, time: f64) -> &[usize] {
+        &self.tunnels.iter().rfind(|(at, _)| *at <= time).unwrap().1
+    }
+
+    /// The seconds from the end of the last fault to the start of the last failed request.
+    pub(crate) fn outage(&self) -> f64 {
+        self.failures.iter().map(|failure| failure.began - self.ended_at).fold(0.0, f64::max)
+    }
 }
 
 pub(crate) fn run(scenario: Scenario, mode: Mode) -> Outcome {
@@ -125,6 +150,20 @@ async fn suffer(world: &Arc<World>, mode: Mode) -> Outcome {
     let (failed_at, mut probes, mut faults) =
         (Arc::new(Mutex::new([0.0; 2])), JoinSet::new(), JoinSet::new());
     let (mut ended_at, mut tunnels) = (0.0, Vec::new());
+    let failures = Arc::<Mutex<Vec<Failure>>>::default();
+    let history = Arc::<Mutex<TunnelHistory>>::default();
+    if let Some(interval) = world.scenario.load_interval {
+        probes.spawn(watch_tunnels(world.clone(), history.clone()));
+        probes.spawn(load(world.clone(), interval, failures.clone()));
+    }
+    let polls = Arc::<Mutex<Vec<u16>>>::default();
+    if world.scenario.has_long_polls {
+        probes.spawn(world.clone().long_polls(polls.clone()));
+        // A second client is in the middle of a poll whenever one of the first client's ends.
+        let second = world.clone().long_polls(polls.clone());
+        probes.spawn(sleep(12.0).then(|()| second));
+    }
+    let mut began_at = None;
     let mut start_probes = || {
         probes.spawn(world.clone().flow());
         probes.spawn(probe(world.clone(), failed_at.clone()));
@@ -151,6 +190,7 @@ async fn suffer(world: &Arc<World>, mode: Mode) -> Outcome {
             within(LONGEST_TIMEOUT, || total(world, SimulatedNode::tunnels) > 0).await;
         }
         tunnels.push(total(world, SimulatedNode::tunnels));
+        began_at.get_or_insert_with(now);
         info!("FAULT {fault:?}");
         let (world, is_survivable) = (world.clone(), world.scenario.is_survivable);
         if !is_quiet {
@@ -166,6 +206,8 @@ async fn suffer(world: &Arc<World>, mode: Mode) -> Outcome {
         sleep(pause).await;
     }
     ended_at = faults.join_all().await.into_iter().fold(ended_at, f64::max);
+    let began_at = began_at.unwrap();
+    let duration = ended_at - began_at;
     if is_quiet {
         start_probes();
         ended_at = now();
@@ -175,7 +217,44 @@ async fn suffer(world: &Arc<World>, mode: Mode) -> Outcome {
         within(LONGEST_TIMEOUT, || recovery().iter().all(|took| now() > ended_at + took + STABLE)).await;
     check(4, is_served, format_args!("new work is never served"));
     let has_reconnected = matches!(tunnels[..], [.., before, after] if after > before);
-    Outcome { recovery: recovery(), has_reconnected, ..Outcome::default() }
+    let failures = std::mem::take(&mut *failures.lock());
+    let dials = world.network.state.lock().dials.clone();
+    Outcome {
+        recovery: recovery(),
+        has_reconnected,
+        ended_at: duration,
+        failures: failures
+            .into_iter()
+            .map(|failure| Failure { began: failure.began - began_at, ..failure })
+            .collect(),
+        polls: polls.lock().clone(),
+        dials: dials.into_iter().map(|at| at - began_at).filter(|at| *at >= 0.0).collect(),
+        tunnels: history.lock().iter().map(|(at, tunnels)| (at - began_at, tunnels.clone())).collect(),
+        ..Outcome::default()
+    }
+}
+
+async fn watch_tunnels(world: Arc<World>, history: Arc<Mutex<TunnelHistory>>) {
+    loop {
+        let tunnels = world.tunnels();
+        if history.lock().last().is_none_or(|(_, last)| *last != tunnels) {
+            history.lock().push((now(), tunnels));
+        }
+        sleep(0.1).await;
+    }
+}
+
+/// Sends GETs and POSTs in turn, and records those that fail.
+async fn load(world: Arc<World>, interval: f64, failures: Arc<Mutex<Vec<Failure>>>) {
+    for method in ["GET", "POST"].into_iter().cycle() {
+        let request = world.clone().balanced_request(method);
+        let failures = failures.clone();
+        world.clients.spawn(async move {
+            let failure = request.await;
+            failures.lock().extend(failure);
+        });
+        sleep(interval).await;
+    }
 }
 
 /// Writes that a node retries, and writes whose clients leave.

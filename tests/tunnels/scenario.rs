@@ -3,11 +3,12 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
+use serde::{Deserialize, Serialize};
 
 /// The seeds of [`Scenario::rare`].
 const RARE: std::ops::Range<u64> = 100..106;
 
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Balancer {
     RoundRobin,
     /// All nodes but the first have this many connections of other agents.
@@ -16,7 +17,7 @@ pub(crate) enum Balancer {
 }
 
 /// The ends that learn of a broken connection. Any other sees silence.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Ends {
     Neither,
     Agent,
@@ -24,7 +25,7 @@ pub(crate) enum Ends {
     Both,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Fault {
     /// Nothing passes for this long, and nothing is lost.
     Silence(u64),
@@ -51,14 +52,31 @@ pub(crate) enum Fault {
     Clone,
     Drain(u64),
     Kick,
+    /// The tunnels are kicked this many times, each after a new session.
+    Kicks(u64),
     Revoke,
     /// A node is down for this long, and takes as long again to join.
     RestartNode(u64),
     /// The agent is killed, and starts again after this long.
     RestartAgent(Ends, u64),
+    /// A service manager stops the process, and starts it again this long after its exit.
+    Stop(Process, Signal, u64),
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Process {
+    /// The node with the most tunnels.
+    Node,
+    Agent,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Signal {
+    Term,
+    Kill,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Scenario {
     pub(crate) nodes: usize,
     pub(crate) tunnels: usize,
@@ -79,6 +97,10 @@ pub(crate) struct Scenario {
     pub(crate) has_transfers: bool,
     /// Only sessions are open during the faults, and of a busy agent's only the last.
     pub(crate) is_quiet: bool,
+    /// Two clients always have a GET open, to which the service responds after 25 s.
+    pub(crate) has_long_polls: bool,
+    /// The time between the GETs and POSTs of [`crate::run::Outcome::failures`], if there are any.
+    pub(crate) load_interval: Option<f64>,
     /// The manual promises that sessions survive all of the faults.
     pub(crate) is_survivable: bool,
     /// Each with the pause after its start, or after its end in a survivable scenario.
@@ -117,13 +139,33 @@ impl Scenario {
             is_busy: rng.random_bool(0.25),
             has_transfers: rng.random_bool(0.25),
             is_quiet: rng.random_bool(0.15),
+            has_long_polls: false,
+            load_interval: None,
             is_survivable,
         }
     }
 
-    /// Combinations that are too rare among a few hundred seeds.
-    fn rare(number: u64) -> Scenario {
-        let plain = |fault| Scenario {
+    /// A scenario for rule 6, with one node or three. Its last fault is a [`Fault::Stop`] with this signal.
+    pub(crate) fn restart(seed: u64, signal: Signal) -> Scenario {
+        let mut scenario = Scenario::new(seed);
+        let rng = &mut StdRng::seed_from_u64(!seed);
+        scenario.nodes = pick(rng, &[1, 1, 3]);
+        scenario.has_standby = false;
+        scenario.has_transfers = false;
+        scenario.is_survivable = false;
+        scenario.has_long_polls = rng.random_bool(0.2);
+        scenario.load_interval = Some(0.2);
+        let process = pick(rng, &[Process::Node, Process::Node, Process::Node, Process::Agent]);
+        let stop = (Fault::Stop(process, signal, pick(rng, &[0, 0, 0, 3, 10, 40])), 0.0);
+        // A second fault gives the scenario an open session.
+        scenario.faults =
+            if rng.random() { vec![stop] } else { vec![(Fault::BreakOne(Ends::Both), 20.0), stop] };
+        scenario
+    }
+
+    /// One node, one agent with one tunnel, and a fault that its sessions survive.
+    pub(crate) fn plain(fault: Fault) -> Scenario {
+        Scenario {
             nodes: 1,
             tunnels: 1,
             balancer: Balancer::RoundRobin,
@@ -137,9 +179,16 @@ impl Scenario {
             is_busy: false,
             has_transfers: false,
             is_quiet: true,
+            has_long_polls: false,
+            load_interval: None,
             is_survivable: true,
             faults: vec![(fault, 25.0)],
-        };
+        }
+    }
+
+    /// Combinations that are too rare among a few hundred seeds.
+    fn rare(number: u64) -> Scenario {
+        let plain = Scenario::plain;
         match number {
             // The only session is on a lane of a replaced tunnel, and outlasts its token.
             0 => Scenario { is_busy: true, token_lifetime: 20, ..plain(Fault::NewAddress) },

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 
 use crate::network::BLOCKED;
-use crate::trace::{check, now};
+use crate::trace::{check, now, sleep};
 
 /// The part of every stream that starts at `offset`. Its period is a prime, so a gap or a repetition shows.
 pub(crate) fn pattern(offset: usize, length: usize) -> Bytes {
@@ -61,13 +61,16 @@ impl Service {
                     self.requests.lock()[id].tail = length;
                     return Ok(());
                 }
+                "poll" => sleep(25.0).await,
                 _ => {}
             }
             let head = head.to_ascii_lowercase();
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
             let mut body = vec![0; length.unwrap_or_default()];
             io.read_exact(&mut body).await?;
-            self.check_on_time(id, format_args!("the body of {method} {id}"));
+            if action != "poll" {
+                self.check_on_time(id, format_args!("the body of {method} {id}"));
+            }
             check(
                 1,
                 action != "write" || body == pattern(0, body.len()),

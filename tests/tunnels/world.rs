@@ -16,11 +16,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::network::{BLOCKED, Network, Nodes, QUEUE};
-use crate::scenario::{Balancer, Ends, Fault, Scenario};
+use crate::scenario::{Balancer, Ends, Fault, Process, Scenario, Signal};
 use crate::service::Service;
 use crate::trace::{now, sleep};
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
+/// The seconds that a process takes to start.
+const STARTUP: f64 = 0.1;
 
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
@@ -43,11 +45,18 @@ pub(crate) struct World {
 
 #[derive(Default)]
 struct State {
-    agent: Option<(AbortOnDropHandle<()>, Reconciler)>,
+    agent: Option<MainAgent>,
     is_guarded: bool,
     /// The ID of the agent's tokens. All lower ones are revoked.
     token_id: u32,
     tokens_hang_until: f64,
+}
+
+/// Dropping it kills the agent.
+struct MainAgent {
+    task: AbortOnDropHandle<()>,
+    reconciler: Reconciler,
+    shutdown: CancellationToken,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -163,6 +172,8 @@ impl World {
         );
         let (agent, world) = (agent.unwrap(), self.clone());
         let reconciler = agent.reconciler();
+        let shutdown = self.shutdown.child_token();
+        let signal = shutdown.clone();
         let task = tokio::spawn(async move {
             let serve = async {
                 while let Some(io) = connections.recv().await {
@@ -172,21 +183,60 @@ impl World {
             tokio::select! {
                 () = serve => {}
                 // As a service manager would, if the first handshake meets a revocation.
-                ended = agent.run(world.shutdown.clone(), drop) => if ended.is_err() {
+                ended = agent.run(signal, drop) => if ended.is_err() {
                     sleep(1.0).await;
                     world.start_agent(site);
                 },
             }
         });
         if site == Site::Main {
-            self.state.lock().agent = Some((AbortOnDropHandle::new(task), reconciler));
+            self.state.lock().agent =
+                Some(MainAgent { task: AbortOnDropHandle::new(task), reconciler, shutdown });
         }
     }
 
     /// Stops every agent, and drops what would keep their connections to the service.
     pub(crate) fn stop_agents(&self) {
         self.shutdown.cancel();
-        self.state.lock().agent.take().map(|(task, _)| task.detach());
+        if let Some(agent) = self.state.lock().agent.take() {
+            agent.task.detach();
+        }
+    }
+
+    async fn kill_node(&self, number: usize) {
+        let killed = self.nodes.lock()[number].take().unwrap();
+        for network in [&self.network, &self.sound] {
+            network.state.lock().break_node(number);
+        }
+        killed.kill().await;
+    }
+
+    /// Returns when the node has exited.
+    async fn stop_node(&self, number: usize, signal: Signal) {
+        if signal == Signal::Kill {
+            return self.kill_node(number).await;
+        }
+        let shutdown = self.nodes.lock()[number].as_mut().unwrap().shutdown();
+        shutdown.await;
+        let exited = self.nodes.lock()[number].take().unwrap();
+        exited.kill().await;
+    }
+
+    /// Returns when the agent has exited.
+    async fn stop_agent(&self, signal: Signal) {
+        let agent = self.state.lock().agent.take().unwrap();
+        if signal == Signal::Term {
+            agent.shutdown.cancel();
+            agent.task.await.unwrap();
+            // What is still on the line arrives.
+            sleep(2.0 * self.scenario.latency_ms as f64 / 1e3).await;
+        }
+        self.network.state.lock().break_all(Ends::Both);
+    }
+
+    /// The number of open tunnels on each node.
+    pub(crate) fn tunnels(&self) -> Vec<usize> {
+        self.nodes.lock().iter().map(|node| node.as_ref().map_or(0, SimulatedNode::tunnels)).collect()
     }
 
     async fn silence(&self, seconds: f64) {
@@ -246,7 +296,7 @@ impl World {
                         .lock()
                         .agent
                         .iter()
-                        .for_each(|(_, agent)| drop(agent.reload(&config).unwrap()));
+                        .for_each(|agent| drop(agent.reconciler.reload(&config).unwrap()));
                     for method in ["POST", "POST", "GET", "GET"].repeat(3) {
                         sleep(0.4).await;
                         self.clients.spawn(self.clone().request(method, "forbidden", Bytes::new(), 20.0));
@@ -265,6 +315,14 @@ impl World {
                 self.on_node(node, |node| node.set_drained(false));
             }
             Fault::Kick => self.on_node(node, SimulatedNode::kick),
+            Fault::Kicks(times) => {
+                for _ in 0..times {
+                    self.clients.spawn(self.clone().session(10, 60.0));
+                    sleep(1.0).await;
+                    self.on_node(node, SimulatedNode::kick);
+                    sleep(4.0).await;
+                }
+            }
             Fault::Revoke => {
                 let id = &mut self.state.lock().token_id;
                 self.nodes.lock().iter().flatten().for_each(|node| node.revoke(id.to_string()));
@@ -272,11 +330,21 @@ impl World {
             }
             Fault::RestartNode(seconds) => {
                 let Ok(_one_at_a_time) = self.restart.try_lock() else { return };
-                let killed = self.nodes.lock()[node].take().unwrap();
-                [&self.network, &self.sound].iter().for_each(|network| network.state.lock().break_node(node));
-                killed.kill().await;
+                self.kill_node(node).await;
                 sleep(seconds as f64).await;
                 self.start_node(node, seconds as f64).await;
+            }
+            Fault::Stop(Process::Node, signal, seconds) => {
+                let tunnels = self.tunnels();
+                let busiest = (0..tunnels.len()).max_by_key(|node| tunnels[*node]).unwrap();
+                self.stop_node(busiest, signal).await;
+                sleep(STARTUP + seconds as f64).await;
+                self.start_node(busiest, 0.0).await;
+            }
+            Fault::Stop(Process::Agent, signal, seconds) => {
+                self.stop_agent(signal).await;
+                sleep(STARTUP + seconds as f64).await;
+                self.start_agent(Site::Main);
             }
             Fault::RestartAgent(ends, seconds) => {
                 if self.state.lock().agent.take().is_some() {

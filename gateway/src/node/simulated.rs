@@ -1,5 +1,5 @@
 //! A node for `tests/tunnels`: the upstream port, the proxy lifecycle, routing and peer links, all on the current runtime
-//! and on streams in memory. It has no admin port, and no memberlist.
+//! and on streams in memory. It shuts down like a real node, but has no admin port and no memberlist.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -11,9 +11,10 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use http::Request;
+use http::{Request, StatusCode};
 use parking_lot::Mutex;
 use piko_auth::{Revocation, RevocationKind};
+use piko_net::fd_limit::ClientShares;
 use piko_net::limiter::Limiter;
 use piko_net::{Counts, LimiterConfig, Port, Rejections};
 use piko_policy::PolicyLoader;
@@ -29,13 +30,15 @@ use super::compile::Compiler;
 use super::error::StartError;
 use super::membership;
 use super::shared::{Routing, Shared};
+use super::shutdown::{self, TrafficParts};
 use super::sockets::LocalAddrs;
 use crate::cluster::simulated::Members;
 use crate::cluster::trust::{LinkAuth, Purpose};
 use crate::cluster::{Caps, Table};
 use crate::config::Config;
 pub use crate::downstream::simulated::{Client, Received};
-use crate::events::{Events, Spool};
+use crate::events::{Events, Handover, Spool};
+use crate::ingress::{ClientDescriptors, Proxy, ProxyParts};
 use crate::metrics::Metrics;
 use crate::peer::query::QueryHandler;
 use crate::peer::{self, PeerPort};
@@ -47,11 +50,12 @@ use crate::runtime::phase::Lifecycle;
 use crate::runtime::tasks::Tasks;
 use crate::runtime::tls::Acceptor;
 use crate::runtime::workers::{self, Workers};
-use crate::upstream::{Tunnels, UpstreamOptions, UpstreamPort, replaced};
+use crate::upstream::{AgentHandoff, Tunnels, UpstreamOptions, replaced};
 
 /// The workers of each node. See [`workers::set_current`].
 pub const WORKERS: usize = 2;
 const LIMITS: LimiterConfig = LimiterConfig { max: 1000, address_share: 1.0, reserve: 0 };
+const CLIENT_SHARES: ClientShares = ClientShares { proxy: LIMITS.max, ports: 0, connections: 0 };
 
 /// The network between the nodes, which has no faults.
 #[derive(Default)]
@@ -77,8 +81,12 @@ pub struct SimulatedNode {
     tunnels: Arc<Tunnels>,
     revocations: Arc<Revocations>,
     limiter: Arc<Limiter>,
-    upstream: UpstreamPort,
+    agents: AgentHandoff,
     proxy: WorkerProxy,
+    proxy_port: Port,
+    /// `None` once the node shuts down.
+    traffic: Option<TrafficParts>,
+    grace: Duration,
     background: Tasks,
 }
 
@@ -149,13 +157,42 @@ impl SimulatedNode {
             || TcpListener::bind("127.0.0.1:0"),
             || Port::with_limiter(limiter.clone(), Rejections::default()),
         );
-        let parts = shared.peer_parts(tunnels.clone(), query_handler(table.clone(), tunnels.clone()));
-        mesh.peer_ports
-            .lock()
-            .insert(addr.to_string(), PeerPort::start(listener()?, port(), parts, shared.workers.clone())?);
+        let lifecycle = Arc::new(Lifecycle::new());
+        let query_handler = query_handler(table.clone(), tunnels.clone(), lifecycle.clone());
+        let peer_parts = shared.peer_parts(tunnels.clone(), query_handler);
+        let peer = PeerPort::start(listener()?, port(), peer_parts, shared.workers.clone())?;
+        mesh.peer_ports.lock().insert(addr.to_string(), peer.clone());
+        let upstream = shared.upstream(port(), options);
+        let worker_parts = shared.worker_parts(revocations.clone(), lifecycle.watch());
+        let proxy_parts = ProxyParts {
+            tls: Acceptor::new(None)?,
+            raw_tls: Acceptor::new(None)?,
+            reservations: shared.reservations.clone(),
+            agents: upstream.handoff(),
+            parts: worker_parts.clone(),
+        };
+        let proxy_port = port();
+        let descriptors = ClientDescriptors::new(proxy_port.clone(), LIMITS.max, CLIENT_SHARES);
+        let proxy = Proxy::start(descriptors, proxy_parts, &shared.workers)?;
+        let handover = Handover {
+            events: shared.events.clone(),
+            table: table.clone(),
+            links: shared.routing.links.clone(),
+            links_authenticated: false,
+        };
         Ok(SimulatedNode {
-            upstream: shared.upstream(port(), options),
-            proxy: WorkerProxy::new(shared.worker_parts(revocations.clone(), Lifecycle::new().watch())),
+            agents: upstream.handoff(),
+            proxy: WorkerProxy::new(worker_parts),
+            proxy_port,
+            traffic: Some(TrafficParts {
+                proxy,
+                upstream,
+                peer,
+                lifecycle,
+                plugins: shared.plugins.clone(),
+                handover,
+            }),
+            grace: config.grace_period.into(),
             background: shared.spawn_background(&tls, dial),
             routing: shared.routing,
             addr,
@@ -169,9 +206,25 @@ impl SimulatedNode {
 
     /// Joins the other nodes of the mesh.
     pub fn join(&self) {
+        if self.mesh.peer_ports.lock().len() == 1 {
+            self.routing.router.startup.start();
+        }
         let (mesh, addr, table) = (self.mesh.clone(), self.addr, self.table.clone());
         self.spawn(async move { mesh.members.join(addr, table).await });
         self.routing.router.joined();
+        if let Some(traffic) = &self.traffic {
+            traffic.lifecycle.joined();
+        }
+    }
+
+    /// Whether the upstream port is open.
+    pub fn accepts_agents(&self) -> bool {
+        self.agents.is_accepting()
+    }
+
+    /// Whether the proxy port is open.
+    pub fn accepts_clients(&self) -> bool {
+        !self.proxy_port.tasks().is_closed()
     }
 
     /// Accepts a connection on the upstream port.
@@ -179,7 +232,7 @@ impl SimulatedNode {
         if let Ok(permit) = self.limiter.enter(from) {
             let watch = permit.watch();
             // The stream owns the permit, as a `Conn` does.
-            self.upstream.adopt(InspectReader::new(io, move |_| _ = permit.state()), from, watch);
+            self.agents.adopt_simulated(InspectReader::new(io, move |_| _ = permit.state()), from, watch);
         }
     }
 
@@ -187,11 +240,15 @@ impl SimulatedNode {
     pub fn request(&self, request: Request<Bytes>, worker: usize) -> Client {
         let (client, session) = crate::downstream::simulated::open(request);
         let (proxy, (_, shutdown)) = (self.proxy.load().proxy.clone(), tokio::sync::watch::channel(false));
-        let mut lifecycle = Box::pin(async move { drop(proxy.process_new_http(session, &shutdown).await) });
-        self.spawn(poll_fn(move |cx| {
+        let router = self.routing.router.clone();
+        let mut lifecycle = Box::pin(async move {
+            router.startup.hold().await;
+            proxy.process_new_http(session, &shutdown).await;
+        });
+        self.spawn(self.proxy_port.tasks().track_future(poll_fn(move |cx| {
             workers::set_current(worker);
             lifecycle.poll_unpin(cx)
-        }));
+        })));
         client
     }
 
@@ -233,14 +290,28 @@ impl SimulatedNode {
         self.tunnels.entries() + self.routing.registry.counts().upstreams
     }
 
+    /// Returns what the node does after SIGTERM, while it goes on serving. [`SimulatedNode::kill`] is then its exit.
+    pub fn shutdown(&mut self) -> impl Future<Output = ()> + use<> {
+        let traffic = self.traffic.take();
+        let links = self.routing.links.clone();
+        let grace = self.grace;
+        async move {
+            if let Some(traffic) = traffic {
+                shutdown::stop_traffic(traffic, Duration::ZERO, grace).await;
+                peer::goodbye::send(&links).await;
+            }
+        }
+    }
+
     /// Ends all tasks, without draining.
     pub async fn kill(self) {
         self.background.stop().await;
         self.mesh.members.remove(self.addr);
-        self.upstream.stop().await;
-        let peer = self.mesh.peer_ports.lock().remove(&self.addr.to_string());
-        if let Some(peer) = peer {
+        self.mesh.peer_ports.lock().remove(&self.addr.to_string());
+        if let Some(TrafficParts { proxy, upstream, peer, .. }) = self.traffic {
+            upstream.stop().await;
             peer.stop(Duration::ZERO).await;
+            proxy.stop_when_idle(Duration::ZERO, std::future::pending()).await;
         }
     }
 
@@ -249,10 +320,15 @@ impl SimulatedNode {
     }
 }
 
-fn query_handler(table: Arc<Table>, tunnels: Arc<Tunnels>) -> QueryHandler {
+fn query_handler(table: Arc<Table>, tunnels: Arc<Tunnels>, lifecycle: Arc<Lifecycle>) -> QueryHandler {
     Arc::new(move |method, path, query| {
-        let response = peer::sync::respond(&method, &path, query.as_deref(), &table)
-            .or_else(|| replaced::handle_peer_request(&method, &path, query.as_deref(), &tunnels));
-        std::future::ready(response.unwrap_or_default()).boxed()
+        let mut response = peer::sync::respond(&method, &path, query.as_deref(), &table)
+            .or_else(|| peer::goodbye::respond(&method, &path, query.as_deref(), &table))
+            .or_else(|| replaced::handle_peer_request(&method, &path, query.as_deref(), &tunnels))
+            .unwrap_or_default();
+        if path == "/ready" && !lifecycle.now().is_ready() {
+            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        }
+        std::future::ready(response).boxed()
     })
 }

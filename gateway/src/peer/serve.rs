@@ -47,6 +47,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 type ResumeHandler = Arc<dyn Fn(Incoming) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A running peer port. Everything it started ends with [`PeerPort::stop`].
+#[cfg_attr(feature = "simulation", derive(Clone))]
 pub(crate) struct PeerPort {
     port: Port,
     shared: Shared,
@@ -126,9 +127,12 @@ impl PeerPort {
         Ok(peer)
     }
 
-    /// Serves a link that needs no authentication.
+    /// Serves a link that needs no authentication, unless the port is closed.
     #[cfg(feature = "simulation")]
     pub(crate) fn adopt(&self, io: BoxIo, from: SocketAddr) {
+        if self.shared.leaving.is_cancelled() {
+            return;
+        }
         let link = serve_link(io, from, self.shared.clone());
         self.shared.tasks.spawn(self.shared.abort.clone().run_until_cancelled_owned(link));
     }

@@ -137,17 +137,6 @@ impl UpstreamPort {
         })
     }
 
-    /// Serves a connection that has no socket.
-    #[cfg(feature = "simulation")]
-    pub(crate) fn adopt(&self, io: impl Io, from: SocketAddr, watch: StateHandle) {
-        // In place of the timeouts of `Conn`.
-        let connection = tokio::time::timeout(
-            LIMITS.first_byte.unwrap_or_default(),
-            serve_http(io, from, None, watch, self.shared.clone()),
-        );
-        self.port.tasks().spawn(self.shared.abort.clone().run_until_cancelled_owned(connection));
-    }
-
     pub(crate) fn handoff(&self) -> AgentHandoff {
         AgentHandoff { shared: self.shared.clone(), port: self.port.clone() }
     }
@@ -206,6 +195,23 @@ impl AgentHandoff {
                 abort.run_until_cancelled(serve_handshake(accepted, &tls, shared)).await;
             }
         });
+    }
+
+    /// Whether the upstream port still accepts agents.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn is_accepting(&self) -> bool {
+        !self.port.tasks().is_closed()
+    }
+
+    /// Serves a connection that has no socket.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn adopt_simulated(&self, io: impl Io, from: SocketAddr, watch: StateHandle) {
+        // This stands in for the timeouts of `Conn`.
+        let connection = tokio::time::timeout(
+            LIMITS.first_byte.unwrap_or_default(),
+            serve_http(io, from, None, watch, self.shared.clone()),
+        );
+        self.port.tasks().spawn(self.shared.abort.clone().run_until_cancelled_owned(connection));
     }
 }
 
