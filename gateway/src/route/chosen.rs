@@ -114,6 +114,21 @@ impl Router {
         agents.next().is_none().then_some(first)
     }
 
+    /// Whether more than one agent may serve a request. Several tunnels of one agent count once.
+    pub(crate) fn has_several_agents(&self, route: &RouteId, claim: Option<&ClaimedName>) -> bool {
+        let local = self.local(route, claim);
+        let remote = self.remote(route, claim).unwrap_or_default();
+        // A node lists its agents unless it has too many.
+        if remote.iter().any(|peer| peer.listed.good() > 1 && peer.listed.agents().next().is_none()) {
+            return true;
+        }
+        let here =
+            local.iter().flat_map(|all| all.iter()).filter_map(|upstream| upstream.target.kind().agent_key());
+        let mut keys = here.chain(remote.iter().flat_map(|peer| peer.listed.agents()));
+        let first = keys.next();
+        keys.any(|key| Some(key) != first)
+    }
+
     /// This node's upstreams on the route, for another node.
     pub(crate) fn roster(&self, query: &RosterQuery) -> Vec<RosterEntry> {
         let local = self.registry.lookup(&query.route).unwrap_or_default();

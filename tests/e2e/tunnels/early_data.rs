@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use h2::Reason;
+use piko_test_support::program::Program;
 use piko_test_support::{eventually, free_ports, within};
 use piko_tunnel::session::agent::{AgentSession, Incoming};
 use piko_tunnel::{Settings, TunnelConfig};
@@ -14,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::public_ports::{PortNode, assert_serves, service};
 use super::tcp::tcp_agent;
+use crate::piko;
 
 const FIRST: &[u8] = b"INCR hits\r\n";
 
@@ -114,5 +116,35 @@ async fn first_bytes_that_a_service_may_have_read_are_not_sent_again() {
         drop(scripted);
         within("the connection ends without a greeting", client.read_u8()).await.unwrap_err();
         assert_serves(addr).await;
+    }
+}
+
+#[tokio::test]
+async fn connection_with_first_bytes_leaves_a_frozen_agent_for_its_standby() {
+    for is_relayed in [false, true] {
+        let port = free_ports(1);
+        let endpoints = format!("db: {{port: {port}}}");
+        let mut nodes = vec![PortNode::start(2, &[], "", &endpoints).await];
+        if is_relayed {
+            nodes.push(PortNode::start(3, &[nodes[0].node.gossip], "", &endpoints).await);
+        }
+        let addr = nodes[0].addr(port);
+        let (service, _task) = service().await;
+        let preferred = tcp_agent(nodes.last().unwrap().node.upstream, "db", service);
+        assert_serves(addr).await;
+        let url = format!("--connect.url=http://{}", nodes[0].node.upstream);
+        let _standby = Program::start(
+            piko(),
+            &["agent", "tcp", "db", &service.to_string(), &url, "--priority=1"].map(str::to_owned),
+        );
+        nodes[0].node.upstreams(if is_relayed { 1 } else { 2 }).await;
+        preferred.signal("STOP");
+
+        let mut client = TcpStream::connect(addr).await.unwrap();
+        client.write_all(FIRST).await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut received = Vec::new();
+        within("the echo", client.read_to_end(&mut received)).await.unwrap();
+        assert_eq!(received, [b"hello\n", FIRST].concat());
     }
 }

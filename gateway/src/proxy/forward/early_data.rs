@@ -33,6 +33,10 @@ pub(super) async fn send(attempt: &Attempt<'_>, stream: &mut Sender) -> Box<Erro
 fn is_allowed(attempt: &Attempt<'_>) -> bool {
     attempt.probe_timeout.is_none()
         && !attempt.upstream.target().is_suspect()
+        && !attempt
+            .gateway
+            .router
+            .has_several_agents(&attempt.admitted.route, attempt.ctx.current.upstreams.claim())
         && attempt.ctx.body_filters(Body::Upgraded).is_none()
         && !attempt.ctx.current.plugins.as_ref().is_some_and(|plugins| plugins.wants_response())
 }
