@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::in_flight::{Exclusion, InFlight};
 use super::preference::AgentPreference;
 use super::retry::{FailurePoint, RetryFacts, may_retry};
-use super::target::Target;
+use super::target::{Kind, Target};
 use crate::names::ClaimedName;
 use crate::route::transport::{RequestSender, StreamError, Transport};
 
@@ -97,6 +97,15 @@ impl Attempts {
             self.readmit_last();
         }
         has_other_agent
+    }
+
+    /// Gives a relaying node that refused the first attempt a second one. Its agent may have just replaced the listener,
+    /// and that node cannot replay a body itself.
+    pub(crate) fn readmit_refusing_relay(&mut self) {
+        let is_relay = |target: &Arc<Target>| matches!(target.kind(), Kind::Node { .. }) && target.accepts();
+        if self.count == 1 && self.last.as_ref().is_some_and(is_relay) {
+            self.readmit_last();
+        }
     }
 
     /// Whether the last target has registered a listener since its attempt began. An agent refuses what was routed by a

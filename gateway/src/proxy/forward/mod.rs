@@ -267,6 +267,13 @@ impl Forward<'_> {
                 body.forbid_replay();
                 return Err(error);
             }
+            Err(error @ AttemptError::Upstream(FailurePoint::Refused, Failure::Unreachable)) => {
+                // For an idempotent request, the relaying node reports a new listener as a lost tunnel.
+                if !idempotent && !attempt.has_alternative() {
+                    attempt.ctx.current.upstreams.readmit_refusing_relay();
+                }
+                return Err(error);
+            }
             result => return result,
         };
         let facts = RetryFacts {
