@@ -23,7 +23,7 @@ use super::lanes::Lanes;
 use super::{query, sync};
 use crate::cluster::{self, POLL_INTERVAL, POLL_RETRY_DELAY, RemoteNode, Table};
 use crate::route::target::{Kind, Target, Targets};
-use crate::route::{Entry, Links};
+use crate::route::{Entry, Links, distance};
 use crate::runtime::workers::Workers;
 
 /// The initial reconnect delay. It is short so that a restarted node is reached quickly.
@@ -158,6 +158,7 @@ impl Dialer {
             never = watch_liveness(&node.id, &target, &entry) => match never {},
             never = lanes.keep(node, &target) => match never {},
             never = target.relieve() => match never {},
+            never = distance::measure(&target) => match never {},
         };
         // Open streams go on if a partition heals. Also, the announcement that a node has left may overtake its last
         // responses.

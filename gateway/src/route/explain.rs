@@ -1,6 +1,7 @@
 //! A dry run of [`Router::select`]: every candidate for an endpoint, with its state and share of traffic.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use piko_wire::{NodeId, RouteId};
@@ -11,7 +12,7 @@ use super::pick::RemoteAgents;
 use super::state::CandidateState;
 use super::target::Kind;
 use super::upstream::Upstream;
-use super::{Router, weight};
+use super::{Router, distance, weight};
 use crate::cluster::RemoteRoute;
 
 #[derive(Debug)]
@@ -28,6 +29,9 @@ pub(crate) struct CandidateView {
     /// Whether the listener has access rules of its own. `None` for another node, which does not advertise them.
     pub has_policy: Option<bool>,
     weight: u32,
+    /// The requests of this endpoint that are in flight there.
+    load: usize,
+    is_far: bool,
 }
 
 /// The agent or node behind a candidate.
@@ -56,8 +60,8 @@ pub(crate) enum CandidateTarget {
 }
 
 impl Router {
-    /// All candidates, local ones first.
-    pub(crate) fn candidates(&self, route: &RouteId) -> Vec<CandidateView> {
+    /// All candidates, local ones first. With `has_affinity`, distance plays no part.
+    pub(crate) fn candidates(&self, route: &RouteId, has_affinity: bool) -> Vec<CandidateView> {
         let local = self.registry.lookup(route);
         let local = local.as_deref().unwrap_or_default();
         let remote = self.table.remote(route);
@@ -71,6 +75,17 @@ impl Router {
         for view in &mut views {
             if view.state == CandidateState::Good && view.priority > active {
                 view.state = CandidateState::Standby;
+            }
+        }
+        let keeps_traffic_near = |view: &CandidateView| {
+            view.state == CandidateState::Good
+                && distance::keeps_traffic_near(view.is_far, view.load, view.weight)
+        };
+        if !has_affinity && views.iter().any(keeps_traffic_near) {
+            for view in &mut views {
+                if view.state == CandidateState::Good && view.is_far {
+                    view.state = CandidateState::Far;
+                }
             }
         }
         // If no candidate is healthy, the fallbacks share the traffic.
@@ -110,6 +125,7 @@ impl Router {
                 Kind::Agent { .. } => None,
             }),
         };
+        let is_far = path.as_ref().is_some_and(|path| path.target.is_far());
         let inflight = path.map_or(0, |path| path.target.inflight());
         CandidateView {
             to,
@@ -119,6 +135,8 @@ impl Router {
             priority: peer.listed.priority,
             has_policy: None,
             weight,
+            load: peer.load.load(Relaxed),
+            is_far,
         }
     }
 }
@@ -143,5 +161,7 @@ fn local_view(upstream: &Upstream, local_agents: &[u32]) -> Option<CandidateView
         priority: upstream.priority,
         has_policy: Some(upstream.policy.is_some()),
         weight,
+        load: upstream.load.load(Relaxed),
+        is_far: false,
     })
 }

@@ -5,6 +5,7 @@ mod changes;
 mod chosen;
 mod claimed;
 pub(crate) mod dispatch;
+pub(crate) mod distance;
 pub(crate) mod explain;
 mod in_flight;
 pub(crate) mod lane;

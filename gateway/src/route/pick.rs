@@ -13,7 +13,7 @@ use super::p2c::{Candidate, Choices, Location};
 use super::registry::{self, Upstreams};
 use super::state::CandidateState;
 use super::upstream::{Upstream, UpstreamStatus};
-use super::{Criteria, Exclusion, InFlight, RemoteRetry, Router, Target, is_available, weight};
+use super::{Criteria, Exclusion, InFlight, RemoteRetry, Router, Target, distance, is_available, weight};
 use crate::cluster::{RemoteNode, RemoteRoute};
 
 /// How long a half-open upstream waits for a repeatable request. After that, any request may probe it.
@@ -190,6 +190,7 @@ impl Router {
     ) -> Option<InFlight> {
         let Some(key) = criteria.key else {
             p2c::avoid(&mut choices.good, criteria.avoided());
+            distance::prefer_near(&mut choices.good);
             return p2c::by_load(std::mem::take(&mut choices.good)).map(|chosen| self.enter(chosen));
         };
         while let Some(chosen) = p2c::by_key(&self.rings, key, local_member, &mut choices.good) {

@@ -9,6 +9,8 @@ pub(crate) enum CandidateState {
     Good,
     /// Healthy, but unused while an upstream with a lower priority number is usable.
     Standby,
+    /// Healthy, but behind a far link, and unused while a nearer upstream has room.
+    Far,
     /// Was ejected and awaits a probe.
     HalfOpen,
     /// Used only if no candidate is healthy.
@@ -40,6 +42,7 @@ impl CandidateState {
         match self {
             CandidateState::Good => "good",
             CandidateState::Standby => "standby",
+            CandidateState::Far => "far",
             CandidateState::HalfOpen => "due",
             CandidateState::Ejected => "set_aside",
             CandidateState::Suspect => "doubted",

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -119,6 +119,8 @@ pub(crate) struct Target {
     pub(super) shares: Option<Shares>,
     /// Counts the listeners that were ever registered on it.
     pub(super) registrations: AtomicU32,
+    /// Only a link can be far: see [`super::distance`].
+    pub(super) is_far: AtomicBool,
 }
 
 /// Creates targets and assigns their IDs, which exclusions refer to.
@@ -153,6 +155,7 @@ impl Targets {
             inflight: AtomicUsize::new(0),
             max_inflight,
             registrations: AtomicU32::new(0),
+            is_far: AtomicBool::new(false),
         })
     }
 }
@@ -268,6 +271,11 @@ impl Target {
         let lanes = self.lanes.load();
         let worker_lane = workers::current().and_then(|worker| lanes.get(worker)?.as_ref());
         worker_lane.filter(|lane| lane.line().accepts()).unwrap_or(&self.primary).is_suspect()
+    }
+
+    /// Whether this is a link to another region.
+    pub(super) fn is_far(&self) -> bool {
+        self.is_far.load(Relaxed)
     }
 
     /// The round-trip time of the last PING. Returns `None` before the first one.

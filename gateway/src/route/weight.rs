@@ -3,7 +3,7 @@
 use crate::cluster::RemoteRoute;
 
 /// The weight of one agent. It divides evenly among two, three or four paths.
-const AGENT: u32 = 12;
+pub(super) const AGENT: u32 = 12;
 
 /// The weight of one local tunnel of `agent`. `local_agents` has the agent key of each local upstream.
 pub(super) fn local(agent: Option<u32>, local_agents: &[u32]) -> u32 {

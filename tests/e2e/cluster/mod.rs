@@ -6,6 +6,7 @@ mod local_users;
 mod membership;
 mod partition;
 mod rebalance;
+mod regions;
 mod reload;
 mod restart;
 mod rotation;

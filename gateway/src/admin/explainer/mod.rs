@@ -152,7 +152,8 @@ impl Explainer {
                 "a limit is reached: requests wait for a permit (proxy.limits.queue_timeout), or get 503";
             explanation.notes.push(note.to_owned());
         }
-        let candidates = self.router.candidates(route);
+        let has_affinity = snapshot.policies.policy(&destination.endpoint).affinity().is_some();
+        let candidates = self.router.candidates(route, has_affinity);
         explanation.served = candidates.iter().any(|candidate| {
             !matches!(
                 candidate.state,

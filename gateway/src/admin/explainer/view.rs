@@ -138,6 +138,10 @@ impl Row {
                     CandidateState::Good => {
                         format!("agents connected to another node{by}; {ejected} ejected there")
                     }
+                    CandidateState::Far => {
+                        "that node is over 20 ms away, and a nearer agent has fewer than 8 requests in flight"
+                            .to_owned()
+                    }
                     CandidateState::AlsoLocal => {
                         "its agents are also connected to this node, so no hop is needed".to_owned()
                     }
