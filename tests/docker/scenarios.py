@@ -342,5 +342,35 @@ def churn(host):
             wait_for(name, lambda name=name: host.get(f"{name}.churn") == name)
 
 
+def node_restart(host):
+    """`docker restart` of the only node fails no request that it accepts."""
+    ports = enumerate(["proxy", "upstream", "admin", "cluster.gossip", "cluster.peer"], 9000)
+    flags = [f"--{name}.bind-addr=127.0.0.1:{port}" for port, name in ports]
+    host.docker("run", "--detach", "--name=node", "--network=host", "piko-agent:latest", "server", *flags)
+    host.docker("run", "--detach", "--name=web", "--network=host", "nginx:stable")
+    listener = ["http", "web", "127.0.0.1:80", "--connect.url=http://127.0.0.1:9001", "--inspect.disable"]
+    host.docker("run", "--detach", "--name=agent", "--network=host", "piko-agent:latest", "agent", *listener)
+
+    def status():
+        try:
+            return request("127.0.0.1:9000", "POST", "/", {"x-piko-endpoint": "web"}).status
+        except ConnectionRefusedError:
+            return None
+
+    wait_for("the endpoint", lambda: status() == 200)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        for _ in range(3):
+            restart = pool.submit(host.docker, "restart", "node")
+            statuses = []
+            while not restart.done():
+                statuses.append(status())
+                time.sleep(0.02)
+            statuses.append(wait_for("the new process", status))
+            check(set(statuses) <= {200, None}, f"statuses: {statuses}")
+            report(f"{statuses.count(None)} of {len(statuses)} connections were refused")
+    host.docker("rm", "--force", "node", "web", "agent")
+
+
 SCENARIOS = [compose, health, slow_replica, labels, engine_restart, churn, edited_labels]
-SCENARIOS += [stale_address, dead_socket, ownership, networks, standby_and_signals, stopping_replica, podman]
+SCENARIOS += [stale_address, dead_socket, ownership, networks, standby_and_signals, stopping_replica]
+SCENARIOS += [node_restart, podman]

@@ -6,7 +6,7 @@ Everything runs in a network namespace of its own, is bounded in time, and ends 
 """
 import argparse, asyncio, collections, json, os, re, subprocess, sys
 
-import balance_cases, guard_cases, lab, membership_cases, outage_cases, page, probes, resume_cases
+import balance_cases, guard_cases, lab, membership_cases, outage_cases, page, probes, restart_cases, resume_cases
 from cases import CASES, CONCURRENT
 from peers import PEERS
 

@@ -13,7 +13,10 @@ SECTIONS = {
         *("outage_one_node", "outage_behind_nginx", "resume_one_node", "resume_behind_nginx", "resume_behind_haproxy"),
         *("posts_one_node", "posts_five_nodes"),
     },
-    "Restarts and reloads": {"drain_with_streams", "rolling", "reloads", "rotate_secret"},
+    "Restarts and reloads": {
+        *("drain_with_streams", "rolling", "reloads", "rotate_secret"),
+        *("restart_only_node", "restart_with_long_polls", "restart_with_many_agents"),
+    },
     "Balancing": {
         *("rebalance_behind_nginx", "rebalance_behind_haproxy"),
         *("second_tunnel_behind_nginx", "second_tunnel_behind_haproxy"),
