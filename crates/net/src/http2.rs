@@ -65,6 +65,8 @@ pub(crate) struct FrameMonitor {
     block: Option<Instant>,
     /// The last frame of that block has not started.
     awaits_continuation: bool,
+    /// When the client last sent something while no stream was open.
+    idle_input_at: Option<Instant>,
 }
 
 /// A frame header (RFC 9113, section 4.1).
@@ -91,6 +93,7 @@ impl FrameMonitor {
             last_stream: 0,
             block: None,
             awaits_continuation: false,
+            idle_input_at: None,
         }
     }
 
@@ -147,6 +150,9 @@ impl FrameMonitor {
         let is_partial =
             *awaits_continuation || matches!(inbound.partial_payload(), Some(HEADERS | CONTINUATION));
         *block = is_partial.then(|| block.unwrap_or_else(Instant::now));
+        if self.is_idle() {
+            self.idle_input_at = Some(Instant::now());
+        }
         result
     }
 
@@ -178,6 +184,11 @@ impl FrameMonitor {
     /// Whether no request is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.open.is_empty()
+    }
+
+    /// When the client last sent something while no stream was open, such as credit for a response that it still reads.
+    pub(crate) fn idle_input_at(&self) -> Option<Instant> {
+        self.idle_input_at
     }
 
     /// When the current incomplete header block started, or `None` if there is none.

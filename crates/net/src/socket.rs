@@ -51,6 +51,31 @@ pub(crate) fn set_max_unsent(socket: &TcpStream, bytes: u32) {
     let _ = (socket, bytes);
 }
 
+/// Whether Linux has yet to send some of what was written to a socket with [`limit_unsent`]. It is always false on other
+/// systems, and once the write side is shut down.
+pub(crate) fn has_unsent(socket: &TcpStream) -> bool {
+    // With this limit, the socket is writable only if nothing is queued.
+    set_max_unsent(socket, 1);
+    let is_empty = is_writable(socket);
+    limit_unsent(socket);
+    !is_empty
+}
+
+/// Asks the kernel, because the runtime considers a socket writable until a write fails.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_writable(socket: &TcpStream) -> bool {
+    use std::os::fd::AsFd as _;
+
+    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+    poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) != Ok(0)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_writable(_: &TcpStream) -> bool {
+    true
+}
+
 /// Binds a nonblocking listener whose connections use TCP keepalive.
 ///
 /// # Errors
@@ -117,7 +142,9 @@ mod tests {
         let unread = unread.listen(1).unwrap();
         let stream = connect([unread.local_addr().unwrap()], None).await.unwrap();
         limit_unsent(&stream);
+        assert!(!has_unsent(&stream));
         let taken: usize = std::iter::from_fn(|| stream.try_write(&[0; 4 << 10]).ok()).sum();
         assert!((1..=2 * MAX_UNSENT as usize).contains(&taken), "{taken} bytes");
+        assert!(has_unsent(&stream));
     }
 }

@@ -104,6 +104,11 @@ impl LingeringConnection {
         LingeringConnection { conn: Some(conn), tasks }
     }
 
+    /// See [`Conn::release_if_unused`].
+    pub(crate) fn release_if_unused(&mut self) -> bool {
+        self.conn.as_mut().is_some_and(Conn::release_if_unused)
+    }
+
     fn io(&mut self) -> io::Result<Pin<&mut Conn>> {
         self.conn.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
@@ -116,10 +121,12 @@ impl Drop for LingeringConnection {
             // There is no runtime during shutdown, so the connection just closes.
             && let Ok(runtime) = Handle::try_current()
         {
+            let watch = conn.watch();
             let lingering = async move {
                 let _ = conn.shutdown().await;
             };
-            self.tasks.spawn_on(lingering, &runtime);
+            // A full port can evict the connection only through its task.
+            watch.set_task(self.tasks.spawn_on(lingering, &runtime).abort_handle());
         }
     }
 }

@@ -62,7 +62,14 @@ impl App {
         // Boxed so that a connection only pays for the protocol it uses, and a silent client for neither.
         let serving: BoxFuture<'_, ()> = if http2 {
             let tasks = self.port.tasks().clone();
-            Box::pin(h2::serve(conn, tasks, &self.worker, &self.stopping, self.phase.clone()))
+            Box::pin(h2::serve(
+                conn,
+                tasks,
+                &self.worker,
+                &self.stopping,
+                self.phase.clone(),
+                &self.close_kept_alive,
+            ))
         } else {
             Box::pin(h1::serve(conn, &self.worker, &self.stopping, &self.close_idle, &self.close_kept_alive))
         };

@@ -11,6 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use h2::Reason;
 use piko_net::Conn;
 use piko_net::socket::limit_unsent;
@@ -21,7 +22,8 @@ use pingora_http::RequestHeader;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
@@ -58,15 +60,18 @@ const MAX_MALFORMED: usize = 32;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that requests may outlive their connection.
 const REQUEST_GRACE: Duration = Duration::from_secs(1);
+/// How often a stopping node checks whether a client still needs its connection.
+const RELEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves a client connection until it closes. [`Conn`] enforces the idle timeout and frame flood protection: see
-/// `piko_net::http2`.
+/// `piko_net::http2`. After `close_kept_alive`, an unused connection is closed even if its client ignores the GOAWAY.
 pub(crate) async fn serve(
     mut conn: Conn,
     tasks: TaskTracker,
     worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
     phase: watch::Receiver<Phase>,
+    close_kept_alive: &CancellationToken,
 ) {
     limit_unsent(conn.io().tcp());
     let info = conn::ConnInfo::of(&conn);
@@ -90,6 +95,7 @@ pub(crate) async fn serve(
     // Created outside the loop, because all connections contend on the channels that it waits on.
     let mut shutdown_signal = pin!(wait_for_shutdown(shutdown.clone(), None));
     let (mut phase, mut closing) = (Some(phase), false);
+    let mut unused = None;
     let mut malformed = 0;
     let mut requests = JoinSet::new();
     let mut unread = UnreadBodies::new();
@@ -106,9 +112,11 @@ pub(crate) async fn serve(
             () = &mut shutdown_signal, if !closing => {
                 closing = true;
                 connection.graceful_shutdown();
+                unused = Some(Box::pin(wait_until_unused(io.clone(), close_kept_alive)));
                 continue;
             }
             accepted = accept => accepted,
+            Some(()) = OptionFuture::from(unused.as_mut()) => break,
         };
         // Watch for draining only after the first request, so that a new client of a draining node is served once.
         if phase.is_some() {
@@ -147,8 +155,16 @@ pub(crate) async fn serve(
     }
     // Let in-flight requests notice the disconnect, so that they are logged and counted. Dropping the set aborts the
     // rest.
-    drop((connection, io));
+    drop((connection, io, unused));
     let _ = timeout(REQUEST_GRACE, async { while requests.join_next().await.is_some() {} }).await;
+}
+
+/// A client such as libcurl reads only during a transfer, so it would keep a stopping node running for its grace period.
+async fn wait_until_unused(io: BufferedIo<LingeringConnection>, close_kept_alive: &CancellationToken) {
+    close_kept_alive.cancelled().await;
+    while !io.with_io(LingeringConnection::release_if_unused) {
+        sleep(RELEASE_CHECK_INTERVAL).await;
+    }
 }
 
 /// Resolves when the client should stop opening streams: the port is closing, or `phase` reports draining.

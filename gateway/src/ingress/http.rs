@@ -35,8 +35,7 @@ pub(crate) struct ProxyParts {
 /// Time that idle connections stay open after the port closes, for requests that are already in transit.
 pub(crate) const IDLE_GRACE: Duration = Duration::from_millis(250);
 
-/// At shutdown, a connection is aborted once it has had no request for this long. Until then, the end of its last response may
-/// still be on its way.
+/// At shutdown, a connection has this long to complete its handshake and its request head.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(2);
 const UNUSED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Once the port has been closed for that long, a client has only this time to complete a lingering close.
@@ -159,7 +158,6 @@ impl Proxy {
     /// once responses have carried `Connection: close` for [`IDLE_GRACE`].
     pub(crate) fn close_kept_alive(&self) {
         self.close_kept_alive.cancel();
-        self.port.abort_lasting(&[ConnState::Idle], UNUSED_TIMEOUT);
     }
 
     /// Like [`Proxy::stop`], but after `from` ends long-lived streams and long polls as soon as only idle ones remain.
@@ -212,17 +210,13 @@ impl Proxy {
     }
 }
 
-/// Ends the connections that would otherwise keep a closed port's node running without a request: those of HTTP/2 clients
-/// that do not read the GOAWAY, those with an unfinished handshake or request head, and those that their clients do not close.
+/// Ends the connections that would otherwise keep a closed port's node running without a request: those with an unfinished
+/// handshake or request head, and those that their clients do not close.
 async fn abort_unused(port: &Port) -> Infallible {
-    let closed_at = Instant::now();
-    sleep(IDLE_GRACE).await;
+    sleep(UNUSED_TIMEOUT).await;
     loop {
-        port.abort_lasting(&[ConnState::Idle], UNUSED_TIMEOUT);
-        if closed_at.elapsed() >= UNUSED_TIMEOUT {
-            port.abort_lasting(&[ConnState::New, ConnState::Head], UNUSED_TIMEOUT);
-            port.abort_lasting(&[ConnState::Closing], SHORT_LINGER);
-        }
+        port.abort_lasting(&[ConnState::New, ConnState::Head], UNUSED_TIMEOUT);
+        port.abort_lasting(&[ConnState::Closing], SHORT_LINGER);
         sleep(UNUSED_CHECK_INTERVAL).await;
     }
 }

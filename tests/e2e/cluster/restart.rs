@@ -10,7 +10,7 @@ use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, free_ports, within};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio_tungstenite::tungstenite::Message;
 
 use super::shutdown::{close_code, websocket};
@@ -241,6 +241,30 @@ async fn connections_without_a_request_do_not_delay_the_exit() {
     node.program.line_with("missing_endpoint").await;
     node.program.signal("TERM");
     assert!(node.program.ended("the node exits").await.success());
+}
+
+/// The node writes the whole response at once, and the kernel then sends it as the client reads.
+#[tokio::test]
+async fn slow_http2_client_gets_the_end_of_its_download() {
+    const LENGTH: usize = 48 << 10;
+    let mut deployment = Deployment::start(true).await;
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(2 << 10).unwrap();
+    let mut stream = socket.connect(deployment.node.proxy).await.unwrap();
+    // The preface, empty SETTINGS, and a HEADERS frame of `GET http://x/bytes/49152` for the endpoint.
+    let headers = b"\x82\x86\x04\x0c/bytes/49152\x01\x01x\0\x0fx-piko-endpoint\x0bmy-endpoint";
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    stream.write_all(&[&[0, 0, headers.len() as u8, 1, 5, 0, 0, 0, 1], &headers[..]].concat()).await.unwrap();
+    deployment.node.program.line_with("/bytes/49152").await;
+    deployment.node.program.signal("TERM");
+    outlast_idle_timeout().await;
+
+    // A closed socket would answer this WINDOW_UPDATE with a reset.
+    stream.write_all(b"\0\0\x04\x08\0\0\0\0\0\0\0\x40\0").await.unwrap();
+    let mut received = Vec::new();
+    within("the download", stream.read_to_end(&mut received)).await.unwrap();
+    assert!(received.len() > LENGTH, "{} bytes", received.len());
+    assert!(deployment.node.program.ended("the node exits").await.success());
 }
 
 #[tokio::test]

@@ -86,10 +86,14 @@ struct ReadAhead {
 /// State of the lingering close.
 enum Linger {
     Open,
+    /// An HTTP/2 connection waits for the kernel to send the rest, which cannot be observed after the shutdown.
+    Sending,
     /// The write side is shut down, and incoming bytes are discarded.
     Closing {
         left: usize,
         until: Instant,
+        /// The latest time to which `until` can be extended.
+        limit: Instant,
     },
     /// The client has closed, or the linger limits were reached.
     Done,
@@ -389,6 +393,60 @@ mod tests {
         });
         conn.shutdown().await.unwrap();
         assert!(received.await.unwrap().starts_with("HTTP/1.1 408 "));
+    }
+
+    /// An HTTP/2 connection whose only request has its response.
+    async fn idle_http2_pair() -> (Conn, TcpStream) {
+        let (mut conn, mut client) = pair(limits()).await;
+        crate::socket::limit_unsent(conn.io.tcp());
+        conn.watch_http2();
+        let head = [0, 0, 0, 1, 5, 0, 0, 0, 1];
+        client.write_all(&[&PREFACE[..], &head].concat()).await.unwrap();
+        conn.read_exact(&mut [0; PREFACE.len() + 9]).await.unwrap();
+        conn.write_all(&head).await.unwrap();
+        (conn, client)
+    }
+
+    /// Polls the lingering close until `is_reached` holds. It keeps the runtime busy, so that a paused clock stands still.
+    async fn linger_until(conn: &mut Conn, is_reached: impl Fn(&Linger) -> bool) {
+        while !is_reached(&conn.linger) {
+            let _ = std::future::poll_fn(|cx| Poll::Ready(conn.poll_linger(cx))).await;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn http2_close_waits_until_the_kernel_has_sent_everything() {
+        let (mut conn, mut client) = idle_http2_pair().await;
+        while conn.io.tcp().try_write(&[0; 4096]).is_ok() {}
+        let _ = std::future::poll_fn(|cx| Poll::Ready(conn.poll_linger(cx))).await;
+        assert!(matches!(conn.linger, Linger::Sending));
+        let reader = tokio::spawn(async move { client.read_to_end(&mut Vec::new()).await });
+        within("the close", conn.shutdown()).await.unwrap();
+        reader.await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn http2_client_prolongs_the_lingering_close_up_to_a_limit() {
+        let (mut conn, mut client) = idle_http2_pair().await;
+        client.set_nodelay(true).unwrap();
+        tokio::time::pause();
+        linger_until(&mut conn, |linger| matches!(linger, Linger::Closing { .. })).await;
+        let mut seconds = 0;
+        while let Linger::Closing { left: before, .. } = conn.linger {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            seconds += 1;
+            assert!(!conn.release_if_unused());
+            client.write_all(b"x").await.unwrap();
+            linger_until(
+                &mut conn,
+                |linger| !matches!(linger, Linger::Closing { left, .. } if *left == before),
+            )
+            .await;
+        }
+        // The timer rounds its deadline up.
+        assert!((30..=31).contains(&seconds), "{seconds}");
     }
 
     /// Reads before writing, as h2 does. The idle timeout must be armed even if the response outlasts all earlier

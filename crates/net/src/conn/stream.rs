@@ -112,7 +112,9 @@ impl AsyncWrite for Conn {
         match this.poll_linger(cx) {
             Poll::Ready(done) => Poll::Ready(done),
             // The shutdown is blocked on unsent data. The lingering phase has its own timeout.
-            Poll::Pending if matches!(this.linger, Linger::Open) => this.poll_stall(cx).map(Err),
+            Poll::Pending if matches!(this.linger, Linger::Open | Linger::Sending) => {
+                this.poll_stall(cx).map(Err)
+            }
             Poll::Pending => Poll::Pending,
         }
     }

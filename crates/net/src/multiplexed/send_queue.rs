@@ -108,16 +108,10 @@ impl<I: AsyncWrite + Unpin> ShortQueue<I> {
     }
 }
 
-/// The runtime considers a socket writable until a write fails, so this queries the kernel.
 #[cfg(target_os = "linux")]
 fn poll_below_mark(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<Result<()>> {
-    use std::os::fd::AsFd as _;
-
-    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
-    let check = || match poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) {
-        Ok(0) => Err(std::io::ErrorKind::WouldBlock.into()),
-        _ => Ok(()),
+    let check = || {
+        if crate::socket::is_writable(socket) { Ok(()) } else { Err(std::io::ErrorKind::WouldBlock.into()) }
     };
     // A failed check clears the readiness, so the next iteration waits.
     loop {

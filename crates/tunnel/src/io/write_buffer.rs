@@ -104,6 +104,11 @@ impl<I: Io> BufferedIo<I> {
         buffered
     }
 
+    /// Calls `inspect` with the underlying stream. It must not read or write.
+    pub fn with_io<T>(&self, inspect: impl FnOnce(&mut I) -> T) -> T {
+        inspect(&mut self.state.lock().io)
+    }
+
     /// Whether the last turn wrote all that h2 had to send.
     pub(crate) fn is_flushed(&self) -> bool {
         self.state.lock().is_flushed()
