@@ -155,6 +155,9 @@ pub fn reply_with(
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
     response.headers_mut().insert(headers::ERROR, HeaderValue::from_static(row.code));
+    if row.code == AgentFailure::Draining.row().code {
+        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    }
     let head = *method == Method::HEAD;
     if let Ok(mut send) = respond.send_response(response, head)
         && !head
@@ -168,6 +171,24 @@ pub fn reply_with(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn draining_invites_a_retry() -> Result<(), h2::Error> {
+        let (client, server) = tokio::io::duplex(4096);
+        let (mut sender, connection) = h2::client::handshake(client).await?;
+        let mut request = http::Request::new(());
+        *request.uri_mut() = http::Uri::from_static("http://service/");
+        let (response, _) = sender.send_request(request, true)?;
+        tokio::spawn(connection);
+        let mut server = h2::server::handshake(server).await?;
+        tokio::spawn(async move {
+            while let Some(Ok((_, mut respond))) = server.accept().await {
+                reply(&mut respond, &Method::GET, (None, None), AgentFailure::Draining);
+            }
+        });
+        assert_eq!(response.await?.headers()[header::RETRY_AFTER], "1");
+        Ok(())
+    }
 
     #[test]
     fn connect_and_tls_errors_are_classified() {
