@@ -69,8 +69,9 @@ fn summary(now: &Value, remaining: u64) -> String {
     match remaining {
         0 => format!("{id} is drained: no agents remain, {requests} client requests are in flight\n"),
         remaining => format!(
-            "{id} is drained, but {remaining} tunnels remain: long-lived streams, or agents that found no other node \
-                (see `piko tunnels`)\nStopping the node closes those streams, and takes those agents' endpoints offline.\n"
+            "{id} is drained, but tunnels remain ({remaining}): long-lived streams, or agents that found no other node \
+                (see `piko tunnels`)\nStopping the node closes those streams and disconnects those agents. Their endpoints \
+                go offline, unless they have an agent on another node.\n"
         ),
     }
 }
