@@ -112,7 +112,7 @@ pub(super) async fn stop_traffic(parts: TrafficParts, delay: Duration, grace: Du
         proxy.close_kept_alive();
     }
 
-    info!(agents.moved = moved, "shutting down: finishing requests");
+    info!(agents.left = moved, "shutting down: finishing requests");
     let stop_peer = async {
         let _ = timeout_at(deadline, upstream.stopped_serving()).await;
         peer.stop(remaining()).await;
