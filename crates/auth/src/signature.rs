@@ -1,6 +1,6 @@
 //! The signature algorithms of tokens (RFC 7518, section 3), mapped to the cryptography library.
 
-#[cfg(feature = "aws-lc-rs")]
+#[cfg(aws_lc)]
 use aws_lc_rs as native;
 use jsonwebtoken::Algorithm::{self, *};
 use jsonwebtoken::{DecodingKey, DecodingKeyKind, EncodingKey};
@@ -10,7 +10,7 @@ use native::signature::{
     UnparsedPublicKey,
 };
 use native::{hmac, signature};
-#[cfg(not(feature = "aws-lc-rs"))]
+#[cfg(not(aws_lc))]
 use ring as native;
 use rsa::pkcs1::der::Decode as _;
 use rsa::{BigUint, Pkcs1v15Sign, Pss, RsaPublicKey};
@@ -70,7 +70,7 @@ fn verify_weak_rsa(
 
 /// Whether this is an elliptic curve key in compressed form (SEC 1, section 2.3.3), and the library cannot read that.
 pub(crate) fn is_unreadable_point(key: &DecodingKey) -> bool {
-    !cfg!(feature = "aws-lc-rs") && matches!(key.as_bytes(), [2 | 3, ..])
+    !cfg!(aws_lc) && matches!(key.as_bytes(), [2 | 3, ..])
 }
 
 /// The modulus and the exponent of an RSA key, without the leading zeros that some issuers publish.
@@ -140,7 +140,7 @@ fn ecdsa_pair(algorithm: Algorithm, key: &EncodingKey) -> Option<EcdsaKeyPair> {
     EcdsaKeyPair::from_pkcs8(
         scheme,
         key.inner(),
-        #[cfg(not(feature = "aws-lc-rs"))]
+        #[cfg(not(aws_lc))]
         &SystemRandom::new(),
     )
     .ok()

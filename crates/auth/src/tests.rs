@@ -102,7 +102,7 @@ async fn a_token_does_not_choose_its_algorithm() {
 async fn a_compressed_public_key_verifies_or_is_refused() {
     let public = include_str!("testdata/ec-public-compressed.pem");
     let config = AuthConfig { ecdsa_public_key: public.to_owned(), ..AuthConfig::default() };
-    if cfg!(feature = "aws-lc-rs") {
+    if cfg!(aws_lc) {
         let key = EncodingKey::from_ec_pem(include_bytes!("testdata/ec-private.pem")).unwrap();
         let good = jsonwebtoken::encode(&Header::new(Algorithm::ES256), &json!({}), &key).unwrap();
         verifier(config).verify(&good).await.unwrap();

@@ -174,7 +174,7 @@ impl Keys {
         }
         let ecdsa = pem("ecdsa_public_key", &config.ecdsa_public_key, DecodingKey::from_ec_pem)?;
         if ecdsa.as_deref().is_some_and(is_unreadable_point) {
-            let message = "is a compressed point, which a build without the feature aws-lc-rs cannot read; \
+            let message = "is a compressed point, which a build without AWS-LC cannot read; \
                            convert it with `openssl ec -pubin -conv_form uncompressed`";
             return Err(KeyError::new("ecdsa_public_key", message));
         }

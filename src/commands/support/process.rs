@@ -109,6 +109,12 @@ pub(crate) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T)
     log::init(log, on_terminal());
     memory::protect_secrets();
     fd_limit::raise();
+    if piko_net::tls::IS_AWS_LC_DISABLED {
+        warn!(
+            "this build has no post-quantum key exchange; to get it, install again with \
+             AWS_LC_SYS_NO_JITTER_ENTROPY=1 in the environment of `cargo install`"
+        );
+    }
     warnings(flags, config).iter().for_each(|message| warn!("{message}"));
 }
 

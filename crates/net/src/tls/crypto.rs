@@ -1,4 +1,5 @@
-//! The cryptography library: AWS-LC with the `aws-lc-rs` feature, and otherwise ring.
+//! The cryptography libraries: AWS-LC with the `aws-lc-rs` feature, and otherwise ring. Where ring's AES-GCM is the faster
+//! one, it encrypts the records in either case.
 
 #![allow(deprecated, reason = "rustls deprecates ring only for its lack of post-quantum key exchange")]
 
@@ -6,15 +7,22 @@ use std::sync::Arc;
 
 use rustls::NamedGroup::{self, X25519, secp256r1, secp384r1};
 use rustls::crypto::CryptoProvider;
-#[cfg(feature = "aws-lc-rs")]
+#[cfg(aws_lc)]
 use rustls::crypto::aws_lc_rs as native;
-#[cfg(not(feature = "aws-lc-rs"))]
+#[cfg(not(aws_lc))]
 use rustls::crypto::ring as native;
 use rustls::server::ProducesTickets;
+
+/// Whether this build uses ring although it has the `aws-lc-rs` feature. The crate's `build.rs` gives the reason.
+pub const IS_AWS_LC_DISABLED: bool = cfg!(all(feature = "aws-lc-rs", not(aws_lc)));
 
 /// The provider of every TLS configuration that Piko builds. The process's default is neither read nor set.
 pub fn provider() -> Arc<CryptoProvider> {
     let mut provider = native::default_provider();
+    #[cfg(all(aws_lc, target_arch = "x86_64"))]
+    if super::aes::is_ring_faster() {
+        super::aes::use_ring(&mut provider);
+    }
     // A client sends a key share for its first group, and P-384 takes several times the CPU time of X25519.
     provider.kx_groups.sort_by_key(|group| group.name() == secp384r1);
     Arc::new(provider)

@@ -2,6 +2,8 @@
 //! [`accept`] for listening ports.
 
 mod accept;
+#[cfg(all(aws_lc, target_arch = "x86_64"))]
+mod aes;
 mod cert_files;
 mod cert_store;
 mod client;
@@ -28,7 +30,7 @@ pub use cert_store::ACME_TLS_ALPN;
 pub use client::{ClientTls, ClientTlsConfig};
 pub use client_auth::ClientCas;
 pub use client_trust::VerifiedClient;
-pub use crypto::provider;
+pub use crypto::{IS_AWS_LC_DISABLED, provider};
 pub use files::TlsError;
 pub use hints::describe;
 #[cfg(feature = "https")]
