@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::HeaderValue;
 use piko_net::dial;
 use piko_net::socket::{SILENCE, limit_unsent};
+use piko_net::tls::Batched;
 use piko_service::io::dns;
 use piko_tunnel::io::BoxIo;
 use tokio::time::timeout;
@@ -86,7 +87,7 @@ async fn race(
 
 async fn secure(io: BoxIo, tls: Option<Tls>) -> std::io::Result<BoxIo> {
     match tls {
-        Some(tls) => Ok(Box::new(tls.connect(io).await?)),
+        Some(tls) => Ok(Box::new(Batched::new(tls.connect(io).await?))),
         None => Ok(io),
     }
 }

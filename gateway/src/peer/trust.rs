@@ -4,7 +4,7 @@ use std::any::Any;
 use std::io;
 use std::sync::Arc;
 
-use piko_net::tls::{RootCas, ServerTls, VerifiedClient, VerifiedServer};
+use piko_net::tls::{Batched, RootCas, ServerTls, VerifiedClient, VerifiedServer};
 use piko_tunnel::io::Io;
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
@@ -41,7 +41,7 @@ impl PeerCas {
 
     /// The trust in a link that was just accepted.
     pub(super) fn inbound(&self, io: &dyn Io) -> LinkTrust {
-        let stream = (io as &dyn Any).downcast_ref::<server::TlsStream<TcpStream>>();
+        let stream = (io as &dyn Any).downcast_ref::<Batched<server::TlsStream<TcpStream>>>();
         let client =
             self.port.as_ref().zip(stream).and_then(|(port, stream)| port.client(stream.get_ref().1));
         self.trust(client.map(Certificate::Client))
@@ -49,7 +49,7 @@ impl PeerCas {
 
     /// The trust in a link that was just dialed to `addr`.
     pub(super) fn outbound(&self, addr: &str, io: &dyn Io) -> io::Result<LinkTrust> {
-        let stream = (io as &dyn Any).downcast_ref::<client::TlsStream<TcpStream>>();
+        let stream = (io as &dyn Any).downcast_ref::<Batched<client::TlsStream<TcpStream>>>();
         let Some(((connector, roots), stream)) = self.client.as_ref().zip(stream) else {
             return Ok(self.trust(None));
         };

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use piko_net::tls::{
-    ACME_TLS_ALPN, ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, RootCas, ServerAcceptor,
-    ServerTls, ServerTlsConfig, TlsError, VerifiedClient,
+    ACME_TLS_ALPN, Batched, ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, RootCas,
+    ServerAcceptor, ServerTls, ServerTlsConfig, TlsError, VerifiedClient,
 };
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Io};
 use piko_tunnel::io::BoxIo;
@@ -193,6 +193,6 @@ impl Connector {
         let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
         let stream = timeout(HANDSHAKE_TIMEOUT, connect).await.map_err(|_| timed_out())??;
         let binding = binding(stream.get_ref().1)?;
-        Ok((Box::new(stream), Some(binding)))
+        Ok((Box::new(Batched::new(stream)), Some(binding)))
     }
 }

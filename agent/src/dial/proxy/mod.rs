@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ::http::{HeaderValue, Uri};
 use piko_net::dial;
 use piko_net::socket::{SILENCE, limit_unsent};
-use piko_net::tls::LiveClientTls;
+use piko_net::tls::{Batched, LiveClientTls};
 use piko_service::io::dns;
 use piko_tunnel::io::BoxIo;
 use rand::seq::SliceRandom as _;
@@ -143,7 +143,7 @@ impl Proxy {
         let server = ServerName::try_from(host.to_owned());
         let server = server.map_err(|e| failed(io::Error::other(e)))?;
         match TlsConnector::from(tls.current().config).connect(server, stream).await {
-            Ok(stream) => Ok((Box::new(stream), addr)),
+            Ok(stream) => Ok((Box::new(Batched::new(stream)), addr)),
             Err(e) => Err(ProxyError::Tls(name(), e)),
         }
     }

@@ -83,7 +83,7 @@ impl Conn {
                     // Read below TLS: the bytes are discarded, so invalid records do not matter.
                     let read = match &mut self.io {
                         Io::Plain(io) => Pin::new(io).poll_read(cx, &mut discard),
-                        Io::Tls(io) => Pin::new(io.get_mut().0).poll_read(cx, &mut discard),
+                        Io::Tls(io) => Pin::new(io.transport_mut()).poll_read(cx, &mut discard),
                     };
                     let n = discard.filled().len();
                     // Every iteration reduces `left`, so the loop ends whatever the client sends.

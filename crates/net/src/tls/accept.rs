@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 
-use super::ServerAcceptor;
+use super::{Batched, ServerAcceptor};
 
 /// Time limit for a TLS handshake, which needs only two round trips and a signature.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ pub enum Io {
     /// Plaintext.
     Plain(TcpStream),
     /// Boxed, or its kilobyte of state would be part of every future that holds a connection, even a plaintext one.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<Batched<TlsStream<TcpStream>>>),
 }
 
 /// Peeks at the first byte, waiting for it up to `within`.
@@ -61,7 +61,7 @@ async fn handshake(acceptor: &ServerAcceptor, mut stream: TcpStream) -> io::Resu
         stream.shutdown().await?;
         return Err(io::Error::new(io::ErrorKind::InvalidData, "no TLS"));
     }
-    Ok(Io::Tls(Box::new(acceptor.accept(stream).await?)))
+    Ok(Io::Tls(Box::new(Batched::new(acceptor.accept(stream).await?))))
 }
 
 impl Io {

@@ -17,6 +17,7 @@ mod https;
 mod live;
 mod optional_client_auth;
 mod pinned;
+mod records;
 mod reload;
 mod resumption;
 mod server;
@@ -36,6 +37,7 @@ pub use hints::describe;
 #[cfg(feature = "https")]
 pub use https::{Connector, LiveConnector};
 pub use live::LiveClientTls;
+pub use records::{Batched, TlsStream};
 pub use server::{ServerAcceptor, ServerTls, ServerTlsConfig};
 pub use server_trust::{RootCas, VerifiedServer};
 pub use verifier::AnyCertificate;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use piko_net::tls::Batched;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
@@ -34,11 +35,11 @@ pub type BoxIo = Box<dyn Io>;
 /// Returns the TCP socket below a stream and its TLS, if there is one.
 pub fn socket(io: &dyn Io) -> Option<&TcpStream> {
     let any: &dyn Any = io;
-    if let Some(tls) = any.downcast_ref::<client::TlsStream<BoxIo>>() {
+    if let Some(tls) = any.downcast_ref::<Batched<client::TlsStream<BoxIo>>>() {
         return socket(&**tls.get_ref().0);
     }
-    let client = || any.downcast_ref::<client::TlsStream<TcpStream>>().map(|tls| tls.get_ref().0);
-    let server = || any.downcast_ref::<server::TlsStream<TcpStream>>().map(|tls| tls.get_ref().0);
+    let client = || any.downcast_ref::<Batched<client::TlsStream<TcpStream>>>().map(|tls| tls.get_ref().0);
+    let server = || any.downcast_ref::<Batched<server::TlsStream<TcpStream>>>().map(|tls| tls.get_ref().0);
     any.downcast_ref().or_else(client).or_else(server)
 }
 

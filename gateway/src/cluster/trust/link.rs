@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piko_net::LogThrottle;
+use piko_net::tls::Batched;
 use piko_tunnel::io::BoxIo;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -134,7 +135,7 @@ impl LinkAuth {
         let Some(acceptor) = &self.acceptor else { return Ok((Box::new(stream), None)) };
         let stream = acceptor.accept(stream).await?;
         let binding = tls::binding(stream.get_ref().1)?;
-        Ok((Box::new(stream), Some(binding)))
+        Ok((Box::new(Batched::new(stream)), Some(binding)))
     }
 
     /// Rate-limits logging of rejected peers, so that they cannot flood the log.
