@@ -1,5 +1,6 @@
 //! The byte stream below a session: TCP, TLS, or WebSocket messages.
 
+mod batch;
 pub(crate) mod coalesce;
 mod fragments;
 #[cfg(any(test, fuzzing))]

@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Io;
+use super::batch::Batch;
 use super::poll_budget::PollBudget;
 use super::read_ahead::ReadAhead;
 use crate::limits::{MAX_OVERFLOW, SMALL_FRAME};
@@ -50,8 +51,8 @@ struct State<I> {
     io: I,
     ahead: ReadAhead,
     budget: PollBudget,
-    /// Bytes accepted but not yet written. Freed when empty, since there can be many idle tunnels.
-    out: Vec<u8>,
+    /// Bytes accepted but not yet written.
+    out: Batch,
     max_buffered: usize,
     phase: Phase,
     /// h2 was left with something to write in the last turn. Batching would then only lengthen the queue.
@@ -87,7 +88,7 @@ impl<I: Io> BufferedIo<I> {
             io,
             ahead,
             budget,
-            out: Vec::new(),
+            out: Batch::default(),
             max_buffered: MAX_BUFFERED,
             phase: Phase::Outside,
             was_blocked: false,
@@ -118,7 +119,7 @@ impl<I: Io> BufferedIo<I> {
     pub(crate) fn send_if_idle(&self, cx: &mut Context<'_>, frame: &[u8]) {
         let state = &mut *self.state.lock();
         if state.is_flushed() {
-            state.out.extend_from_slice(frame);
+            state.out.push(frame);
             if let Poll::Ready(Err(error)) = state.poll_out(cx) {
                 state.fail(error, cx);
             }
@@ -147,7 +148,7 @@ impl<I: Io> State<I> {
 
     fn fail(&mut self, error: Error, cx: &Context<'_>) {
         self.failed = Some(error);
-        self.out = Vec::new();
+        self.out = Batch::default();
         // Nothing else is guaranteed to wake the reader of a broken stream.
         cx.waker().wake_by_ref();
     }
@@ -158,7 +159,10 @@ impl<I: Io> State<I> {
         }
         // Terminates because `wrote` fails on a zero-length write.
         while !self.out.is_empty() {
-            let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))?;
+            let Poll::Ready(written) = Pin::new(&mut self.io).poll_write(cx, self.out.bytes())? else {
+                self.out.shrink();
+                return Poll::Pending;
+            };
             self.wrote(written)?;
         }
         Pin::new(&mut self.io).poll_flush(cx)
@@ -168,11 +172,7 @@ impl<I: Io> State<I> {
         if bytes == 0 {
             return Err(ErrorKind::WriteZero.into());
         }
-        if bytes < self.out.len() {
-            self.out.drain(..bytes);
-        } else {
-            self.out = Vec::new();
-        }
+        self.out.consume(bytes);
         Ok(())
     }
 
@@ -195,11 +195,9 @@ impl<I: Io> State<I> {
                 return written;
             }
         }
-        if self.out.len() + len > self.out.capacity() {
-            let capacity = if self.out.len() + len > MAX_BUFFERED { self.max_buffered } else { MAX_BUFFERED };
-            self.out.reserve_exact(capacity.saturating_sub(self.out.len()));
+        for slice in data {
+            self.out.push(slice);
         }
-        data.iter().for_each(|slice| self.out.extend_from_slice(slice));
         Poll::Ready(Ok(len))
     }
 
@@ -215,7 +213,7 @@ impl<I: Io> State<I> {
             let before = self.out.len();
             let mut slices = [IoSlice::new(&[]); SLICES];
             let mut count = 0;
-            let buffered = (before > 0).then(|| IoSlice::new(&self.out));
+            let buffered = (before > 0).then(|| IoSlice::new(self.out.bytes()));
             for (slot, slice) in slices.iter_mut().zip(buffered.into_iter().chain(data.iter().copied())) {
                 *slot = slice;
                 count += 1;
