@@ -11,7 +11,7 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{BufMut as _, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use piko_net::loopback;
 use piko_tunnel::io::{BoxIo, rewind};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
@@ -32,7 +32,8 @@ pub(super) struct Transport {
     io: DeferredWriteError<BoxIo>,
     /// Bytes read but not yet consumed.
     pub(super) read: BytesMut,
-    /// The size of the next read. It follows the previous one, because a chunk pins the buffer that it was read into.
+    /// The size of the next read. It follows the previous one, because a chunk pins the buffer that it was read into. It
+    /// carries over to the next response, so that a series of large ones each arrive with their head in one read.
     read_size: usize,
     /// A small segment arrived, and nothing has acknowledged it since.
     pub(super) ack_pending: bool,
@@ -114,13 +115,13 @@ impl Transport {
 
     /// Ends an exchange and frees the buffer. Returns false if a write failed, or if bytes followed the response.
     pub(super) fn reset(&mut self) -> bool {
-        self.read_size = 0;
         std::mem::take(&mut self.read).is_empty() && !self.write_closed && !self.io.write_failed()
     }
 
     /// Returns the stream after a 101, including any data that the service sent right after it.
     pub(super) fn into_upgraded(self) -> BoxIo {
-        rewind(self.read.freeze(), Box::new(AbortOnDrop::new(self.io.into_inner())))
+        // The copy frees the read buffer, which the stream would otherwise keep for its lifetime.
+        rewind(Bytes::copy_from_slice(&self.read), Box::new(AbortOnDrop::new(self.io.into_inner())))
     }
 }
 
