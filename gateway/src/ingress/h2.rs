@@ -74,7 +74,7 @@ pub(crate) async fn serve(
     close_kept_alive: &CancellationToken,
 ) {
     limit_unsent(conn.io().tcp());
-    let info = conn::ConnInfo::of(&conn);
+    let info = Arc::new(conn::ConnInfo::of(&conn));
     conn.watch_http2();
     let io = BufferedIo::for_client(LingeringConnection::new(conn, tasks));
     let mut builder = h2::server::Builder::new();
@@ -146,9 +146,14 @@ pub(crate) async fn serve(
         if !exchange.request_done() {
             unread.add(&exchange);
         }
-        let session = session::new(head, failure, exchange, &info);
-        let (proxy, shutdown) = (worker.load().proxy.clone(), shutdown.clone());
-        requests.spawn(async move { proxy.process_new_http(session, &shutdown).await });
+        let proxy = worker.load().proxy.clone();
+        let shutdown = shutdown.clone();
+        let info = info.clone();
+        // A task is moved several times before it runs, so it creates Pingora's large session itself.
+        requests.spawn(async move {
+            let serving = proxy.process_new_http(session::new(head, failure, exchange, &info), &shutdown);
+            serving.await;
+        });
         if malformed > MAX_MALFORMED {
             connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         }
