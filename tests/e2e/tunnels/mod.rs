@@ -4,6 +4,7 @@ mod abandoned;
 mod early_data;
 mod go_access;
 pub(crate) mod go_tunnels;
+mod header_compression;
 mod lanes;
 pub(crate) mod lines;
 pub(crate) mod protocol;
