@@ -169,21 +169,20 @@ impl Agent {
         let registry = Registry::new(factory.all(&listeners)?);
         let endpoints: Vec<_> =
             listeners.iter().map(|resolved| resolved.listener.endpoint.to_string()).collect();
+        let settings = Settings {
+            stalled: metrics.stalled.clone(),
+            moved: metrics.moved.clone(),
+            ..Settings::from(&config.tunnel)
+        };
         Ok(Agent {
             listeners: listeners.iter().map(|resolved| resolved.listener.clone()).collect(),
             reconciler: Reconciler::new(registry.clone(), factory.clone(), config, listeners),
             registry,
             factory,
             cluster: Arc::new(
-                Cluster::new(&config.connect)?
-                    .for_tunnels(Settings::from(&config.tunnel))
-                    .with_instance(endpoints),
+                Cluster::new(&config.connect)?.for_tunnels(settings.clone()).with_instance(endpoints),
             ),
-            settings: Settings {
-                stalled: metrics.stalled.clone(),
-                moved: metrics.moved.clone(),
-                ..Settings::from(&config.tunnel)
-            },
+            settings,
             first_connect: config.connect.timeout.into(),
             tunnels: config.connect.wanted_tunnels(),
             threads,

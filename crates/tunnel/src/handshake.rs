@@ -53,8 +53,10 @@ pub const BUNDLE: HeaderName = HeaderName::from_static("x-piko-bundle");
 /// In the 101: the maximum number of lanes in the bundle, one per worker thread of the node.
 pub const LANES: HeaderName = HeaderName::from_static("x-piko-lanes");
 /// In the request for a lane: it is for transfers, and not for a worker thread. In the response on the control stream:
-/// the agent can move transfers.
+/// the agent can move transfers, which is once if the value is 1, and repeatedly if it is 2.
 pub const BULK: HeaderName = HeaderName::from_static("x-piko-bulk");
+/// In the response on the control stream: the agent sends with BBR, so one connection should fill its line.
+pub const BBR: HeaderName = HeaderName::from_static("x-piko-bbr");
 /// In the 101: the node makes the sampling decision for every request, so one without `traceparent` is not traced.
 pub const TRACES: HeaderName = HeaderName::from_static("x-piko-traces");
 

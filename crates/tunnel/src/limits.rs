@@ -87,6 +87,9 @@ pub const MAX_PING_INTERVAL: Duration = Duration::from_secs(600);
 pub const TRANSFER: u32 = 64 << 10;
 /// Maximum bulk lanes per tunnel or peer link. With CUBIC, eight connections fill 10 Mbit/s at 60 ms and 2 % loss.
 pub const MAX_BULK_LANES: usize = 8;
+/// Maximum moves of one transfer. It takes up to four to get from the tunnel to the last of [`MAX_BULK_LANES`], and each move
+/// keeps a little state until the transfer ends.
+pub const MAX_MOVES: usize = 8;
 /// Bytes in all replay buffers of a node or agent. `tunnel.connection_window` limits each. A full one blocks its sender.
 pub const REPLAY_BUDGET: usize = 512 << 20;
 /// Bytes that a replay buffer may hold beyond that budget, so that every tunnel makes progress.

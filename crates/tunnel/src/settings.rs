@@ -1,7 +1,7 @@
 //! Runtime settings of a tunnel, and the h2 builders derived from them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use piko_net::multiplexed::{self, ShortQueue};
@@ -33,6 +33,8 @@ pub struct Settings {
     pub replay: Arc<ReplayBudget>,
     /// The value of `tunnel.congestion_control`.
     pub congestion_control: Arc<str>,
+    /// Set once [`Settings::tune`] has seen a connection that sends with BBR. The system may refuse that algorithm.
+    pub uses_bbr: Arc<AtomicBool>,
     /// Counts the stalled streams evicted on all tunnels that share these settings.
     pub stalled: Arc<AtomicU64>,
     /// Counts the bytes of all tunnels that share these settings.
@@ -88,6 +90,7 @@ impl From<&TunnelConfig> for Settings {
             resume: config.resume && !config.session_timeout.get().is_zero(),
             replay: Arc::default(),
             congestion_control: config.congestion_control.as_str().into(),
+            uses_bbr: Arc::default(),
             stalled: Arc::default(),
             moved: Arc::default(),
         }
@@ -99,6 +102,9 @@ impl Settings {
     pub fn tune<I: AsyncWrite + Unpin>(&self, io: I, socket: fn(&I) -> Option<&TcpStream>) -> ShortQueue<I> {
         if let Some(socket) = socket(&io) {
             multiplexed::set_congestion_control(socket, &self.congestion_control);
+            if multiplexed::congestion_control(socket).is_some_and(|name| name.starts_with("bbr")) {
+                self.uses_bbr.store(true, Relaxed);
+            }
             multiplexed::outlast(socket, self.max_outage());
         }
         ShortQueue::new(io, socket)

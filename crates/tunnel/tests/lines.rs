@@ -86,14 +86,21 @@ impl Tunnel {
 
     /// Dials bulk lanes on demand, and returns them as they open.
     fn dial_lanes(&self, line: &Arc<Line>) -> mpsc::UnboundedReceiver<Tunnel> {
+        self.dial_lanes_with(line, defaults())
+    }
+
+    fn dial_lanes_with(&self, line: &Arc<Line>, settings: Settings) -> mpsc::UnboundedReceiver<Tunnel> {
         let (opener, line, (opened, all)) = (self.opener.clone(), line.clone(), mpsc::unbounded_channel());
         tokio::spawn(async move {
-            let (lanes, mut registered) = (BulkLanes::default(), Vec::new());
+            let lanes = Arc::new(BulkLanes::default());
             tokio::join!(lanes.relieve(&opener), async {
                 while !opened.is_closed() {
                     if lanes.wanted().await > lanes.count() {
-                        let lane = Tunnel::open(&line).await;
-                        registered.push(lanes.add(lane.opener.clone()));
+                        let lane = Tunnel::with(&line, settings.clone(), settings.clone()).await;
+                        let registered = lanes.add(lane.opener.clone()).unwrap();
+                        let lanes = lanes.clone();
+                        let tunnel = opener.clone();
+                        tokio::spawn(async move { lanes.split_when_saturated(&registered, &tunnel).await });
                         let _ = opened.send(lane);
                     }
                 }
@@ -253,6 +260,41 @@ async fn moved_transfers_arrive_whole() {
         }
         let moved: u64 = std::iter::from_fn(|| lanes.try_recv().ok()).map(|lane| lane.bytes()).sum();
         assert!(moved > 500_000, "seed {seed}: {moved} bytes");
+    }
+}
+
+/// Runs transfers in one direction to their end, beside a session. Returns the number of lanes that have carried a part.
+async fn lanes_used(line: &Arc<Line>, direction: usize, transfers: usize, uses_bbr: bool) -> usize {
+    let settings = Settings { uses_bbr: Arc::new(uses_bbr.into()), ..defaults() };
+    let mut tunnel = Tunnel::with(line, settings.clone(), settings.clone()).await;
+    let mut lanes = tunnel.dial_lanes_with(line, settings);
+    let _session = tunnel.stream(None).await;
+    let mut running = Vec::new();
+    let mut idle_directions = Vec::new();
+    for _ in 0..transfers {
+        let mut directions = Vec::from(tunnel.stream(None).await);
+        let trailers = HeaderMap::from_iter([(header::ETAG, 7.into())]);
+        running.push(tokio::spawn(transfer(directions.remove(direction), 8 << 20, Some(trailers))));
+        idle_directions.push(directions);
+    }
+    for transfer in running {
+        timeout(600 * SECOND, transfer).await.unwrap().unwrap().unwrap();
+    }
+    std::iter::from_fn(|| lanes.try_recv().ok()).filter(|lane| lane.bytes() > 100_000).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfers_on_a_full_line_share_one_lane() {
+    for (direction, uses_bbr) in [(0, false), (1, false), (1, true)] {
+        assert_eq!(lanes_used(&Line::shared(1 << 20), direction, 4, uses_bbr).await, 1);
+    }
+}
+
+/// Each connection has the same rate here, as it does under random loss or with small socket buffers.
+#[tokio::test(start_paused = true)]
+async fn transfers_spread_over_lanes_while_the_line_has_room() {
+    for (direction, uses_bbr) in [(0, false), (1, false), (1, true)] {
+        assert_eq!(lanes_used(&Line::new(1 << 20), direction, 4, uses_bbr).await, 4);
     }
 }
 

@@ -38,7 +38,7 @@ async fn until_unused(lane: LaneGuard, control: ControlStream) {
         // The control stream carries no messages. Its end means that the remote side accepts no more streams.
         () = async { while let Ok(Some(_)) = receiver.recv().await {} } => true,
         () = idle(&lane) => is_worker,
-        never = target.bulk.relieve(transport.opener()), if is_worker => match never {},
+        never = lane.balance_transfers() => match never {},
     };
     // Unregister first: no request may start on the lane after the acknowledgment.
     drop(lane);

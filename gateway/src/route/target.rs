@@ -320,6 +320,17 @@ pub(super) enum LaneKind {
     Bulk(BulkLane),
 }
 
+impl LaneGuard {
+    /// Moves transfers off this lane whenever another would serve them better.
+    pub(super) async fn balance_transfers(&self) -> std::convert::Infallible {
+        let Target { bulk, primary, .. } = &*self.target;
+        match &self.kind {
+            LaneKind::Worker(_) => bulk.relieve(self.transport.opener()).await,
+            LaneKind::Bulk(lane) => bulk.split_when_saturated(lane, primary.opener()).await,
+        }
+    }
+}
+
 impl Drop for LaneGuard {
     fn drop(&mut self) {
         match &self.kind {

@@ -16,6 +16,8 @@ const DELAY: Duration = Duration::from_millis(20);
 /// Its tasks end with the test's runtime.
 pub struct Line {
     bytes_per_second: u32,
+    /// If set, all connections wait in one queue for each direction. It is empty again at this time.
+    bottleneck: Option<[Arc<Mutex<Instant>>; 2]>,
     /// Connections with a lower number deliver nothing.
     blocked: watch::Sender<usize>,
     connections: AtomicUsize,
@@ -25,8 +27,18 @@ pub struct Line {
 impl Line {
     /// Each direction of each connection has this rate.
     pub fn new(bytes_per_second: u32) -> Arc<Line> {
+        Line::with_bottleneck(bytes_per_second, None)
+    }
+
+    /// All connections together have this rate in each direction.
+    pub fn shared(bytes_per_second: u32) -> Arc<Line> {
+        Line::with_bottleneck(bytes_per_second, Some(empty_queues()))
+    }
+
+    fn with_bottleneck(bytes_per_second: u32, bottleneck: Option<[Arc<Mutex<Instant>>; 2]>) -> Arc<Line> {
         Arc::new(Line {
             bytes_per_second,
+            bottleneck,
             blocked: watch::Sender::new(0),
             connections: AtomicUsize::new(0),
             tasks: Mutex::default(),
@@ -82,13 +94,16 @@ impl Line {
 
     fn join<S: AsyncRead + AsyncWrite + Send + 'static>(self: &Arc<Self>, a: S, b: S) {
         let ((a, b), number) = ((split(a), split(b)), self.connections.fetch_add(1, SeqCst));
-        for (mut from, mut to) in [(a.0, b.1), (b.0, a.1)] {
+        let [forward, backward] = self.bottleneck.clone().unwrap_or_else(empty_queues);
+        for (mut from, mut to, empty_at) in [(a.0, b.1, forward), (b.0, a.1, backward)] {
             let (queue, mut queued) = mpsc::unbounded_channel();
             let (rate, mut blocked) = (self.bytes_per_second, self.blocked.subscribe());
             let reader = tokio::spawn(async move {
                 let (mut packet, mut free_at) = ([0; 1400], Instant::now());
                 while let Ok(length @ 1..) = from.read(&mut packet).await {
-                    free_at = free_at.max(Instant::now()) + Duration::from_secs(length as u64) / rate;
+                    let mut empty_at = empty_at.lock().expect("no holder panics");
+                    free_at = Instant::now().max(*empty_at) + Duration::from_secs(length as u64) / rate;
+                    *empty_at = free_at;
                     queue.send((free_at + DELAY, packet[..length].to_vec())).ok()?;
                 }
                 queue.send((free_at + DELAY, Vec::new())).ok()
@@ -107,4 +122,8 @@ impl Line {
                 .extend([reader.abort_handle(), writer.abort_handle()]);
         }
     }
+}
+
+fn empty_queues() -> [Arc<Mutex<Instant>>; 2] {
+    std::array::from_fn(|_| Arc::new(Mutex::new(Instant::now())))
 }

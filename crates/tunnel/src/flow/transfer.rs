@@ -15,13 +15,15 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::windows::{Registered, Windows};
-use crate::limits::TRANSFER;
+use crate::limits::{MAX_MOVES, TRANSFER};
 use crate::liveness::line::Line;
 
 /// Bytes of progress after which [`Windows::transferring`] is notified.
 const NOTIFY_AFTER: u64 = 16 << 10;
 /// A line that holds data for this long explains why a transfer has made no progress.
 const SLOW_LINE: Duration = Duration::from_secs(1);
+/// A transfer without progress for this long does not compete for its connection.
+const ACTIVE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The transfers that started on one connection.
 type Table = Arc<Mutex<BTreeMap<Key, Arc<Transfer>>>>;
@@ -44,8 +46,9 @@ pub struct Transfer {
     sender: AtomicWaker,
     progress: Mutex<Progress>,
     pub(crate) carrier: Mutex<Carrier>,
-    /// Marks its bulk lane as in use, until the last byte is written.
-    pub(crate) lane: Mutex<Option<Arc<()>>>,
+    /// Marks the bulk lanes to which it has moved as in use, until the last byte is written. The last one is the current
+    /// one. An earlier one may still hold data that a paused reader has not taken.
+    pub(crate) lanes: Mutex<Vec<Arc<()>>>,
 }
 
 #[derive(Debug)]
@@ -58,7 +61,10 @@ struct Progress {
     excused: u64,
     /// The declared length, or 0.
     length: u64,
+    /// The connection on which it last made progress.
     line: Arc<Line>,
+    /// How often this end has switched to a carrier.
+    moves: usize,
 }
 
 /// The stream on a bulk lane with which a transfer continues.
@@ -69,7 +75,7 @@ pub(crate) enum Carrier {
     Send(SendStream<Bytes>, Arc<Windows>),
     /// For the receiver, which switches when the sender has.
     Receive(oneshot::Receiver<Registered>),
-    /// The transfer has moved or ended, or cannot move.
+    /// The transfer is switching to a carrier, has ended, or cannot move.
     Closed,
 }
 
@@ -95,9 +101,10 @@ impl Windows {
                 excused: u64::MAX,
                 length: 0,
                 line: self.line().clone(),
+                moves: 0,
             }),
             carrier: Mutex::new(Carrier::None),
-            lane: Mutex::default(),
+            lanes: Mutex::default(),
         });
         let table = self.table().clone();
         table.lock().insert(transfer.key, transfer.clone());
@@ -150,10 +157,20 @@ impl Transfer {
         progress.bytes - std::mem::replace(&mut progress.sampled, progress.bytes)
     }
 
-    pub(crate) fn is_movable(&self) -> bool {
-        self.progress.lock().bytes >= TRANSFER.into()
-            && self.lane.lock().is_none()
-            && matches!(*self.carrier.lock(), Carrier::None)
+    /// Whether it has made progress recently.
+    pub(crate) fn is_active(&self) -> bool {
+        self.progress.lock().at.elapsed() < ACTIVE_WITHIN
+    }
+
+    /// Whether it runs on this connection, and could leave it. That excludes a transfer whose last move is incomplete.
+    pub(crate) fn can_leave(&self, connection: &Windows) -> bool {
+        let assigned_lanes = self.lanes.lock().len();
+        let can_take_carrier = matches!(*self.carrier.lock(), Carrier::None);
+        let progress = self.progress.lock();
+        can_take_carrier
+            && progress.bytes >= TRANSFER.into()
+            && progress.moves == assigned_lanes
+            && Arc::ptr_eq(&progress.line, connection.line())
     }
 
     /// Returns false, and drops the carrier, if the transfer cannot take one.
@@ -170,6 +187,17 @@ impl Transfer {
         match &mut *self.carrier.lock() {
             Carrier::None => Carrier::None,
             carrier => std::mem::replace(carrier, Carrier::Closed),
+        }
+    }
+
+    /// Records that this end has switched to the carrier that it took. It then accepts another, up to [`MAX_MOVES`].
+    pub(crate) fn complete_move(&self) {
+        let mut progress = self.progress.lock();
+        progress.moves += 1;
+        let can_move_again = progress.moves < MAX_MOVES;
+        drop(progress);
+        if can_move_again {
+            *self.carrier.lock() = Carrier::None;
         }
     }
 

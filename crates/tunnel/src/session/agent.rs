@@ -17,7 +17,7 @@ use super::carrier;
 pub use super::carrier::Siblings;
 use super::maintenance::Maintenance;
 use crate::control::ControlStream;
-use crate::handshake::{BULK, CONTROL_PATH, PING_INTERVAL};
+use crate::handshake::{BBR, BULK, CONTROL_PATH, PING_INTERVAL};
 use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
@@ -258,7 +258,10 @@ fn accept_control(
     if let Some(id) = request.uri().query().and_then(carrier::read_id) {
         windows.id.get_or_init(|| id);
         windows.can_move.store(true, Relaxed);
-        response.headers_mut().insert(BULK, 1.into());
+        response.headers_mut().insert(BULK, 2.into());
+    }
+    if settings.uses_bbr.load(Relaxed) {
+        response.headers_mut().insert(BBR, 1.into());
     }
     if settings.ping_interval > DEFAULT_PING_INTERVAL {
         response.headers_mut().insert(PING_INTERVAL, settings.ping_interval.as_secs().into());

@@ -3,5 +3,6 @@
 pub mod agent;
 pub mod bulk_lanes;
 mod carrier;
+mod lane_demand;
 mod maintenance;
 pub mod node;

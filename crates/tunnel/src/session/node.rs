@@ -17,9 +17,10 @@ use piko_wire::headers::SENT;
 use tokio::time::{Instant, timeout};
 
 use super::carrier;
+use super::lane_demand::{CongestionControl, Ends};
 use super::maintenance::Maintenance;
 use crate::control::ControlStream;
-use crate::handshake::{BULK, CONTROL_PATH, PING_INTERVAL};
+use crate::handshake::{BBR, BULK, CONTROL_PATH, PING_INTERVAL};
 use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
@@ -37,6 +38,7 @@ pub struct Opener {
     sender: SendRequest<Bytes>,
     windows: Arc<Windows>,
     load: Arc<Load>,
+    pub(super) ends: Ends,
 }
 
 /// Drives a tunnel's I/O. The tunnel makes progress only while this runs.
@@ -68,6 +70,7 @@ pub async fn handshake<I: Io>(
             load.timestamps.get_or_init(Timestamps::default);
         }
         windows.can_move.store(headers.contains_key(BULK), Relaxed);
+        let ends = describe_ends(settings, &headers);
         let settings =
             &Settings { ping_interval: ping_interval(settings.ping_interval, &headers), ..settings.clone() };
         windows.line().update(|lifecycle| {
@@ -76,11 +79,20 @@ pub async fn handshake<I: Io>(
         });
         let pings = connection.ping_pong().expect("ping_pong is called only once");
         let maintenance = Box::new(Maintenance::new(windows.clone(), load.clone(), pings, settings));
-        Ok((Opener { sender, windows, load }, Driver { connection, io, maintenance }, control))
+        Ok((Opener { sender, windows, load, ends }, Driver { connection, io, maintenance }, control))
     };
     // Boxed, or its kilobytes would stay in the caller's future for the tunnel's lifetime.
     let whole = timeout(HANDSHAKE_TIMEOUT, Box::pin(whole));
     whole.await.map_err(|_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT))?
+}
+
+fn describe_ends(settings: &Settings, response: &HeaderMap) -> Ends {
+    let algorithm = |is_bbr: bool| if is_bbr { CongestionControl::Bbr } else { CongestionControl::LossBased };
+    Ends {
+        local: algorithm(settings.uses_bbr.load(Relaxed)),
+        remote: algorithm(response.contains_key(BBR)),
+        can_move_again: response.get(BULK).is_some_and(|version| version != "1"),
+    }
 }
 
 /// An agent on a metered line may lengthen the interval, unless the node's operator has shortened it.

@@ -181,7 +181,7 @@ impl Receiver {
             return Poll::Ready(end?.map(Ok));
         }
         let mut chunk = ready!(self.poll_source(cx)).transpose()?;
-        if chunk.is_none() && ready!(self.poll_move(cx))? {
+        while chunk.is_none() && ready!(self.poll_move(cx))? {
             chunk = ready!(self.poll_source(cx)).transpose()?;
         }
         if !self.length.admits(chunk.as_ref().map(Bytes::len)) {
@@ -226,6 +226,7 @@ impl Receiver {
         };
         source.slot.continue_in(&carrier);
         *source = carrier;
+        bulk.transfer.0.complete_move();
         Poll::Ready(Ok(true))
     }
 

@@ -32,7 +32,7 @@ pub struct Sender {
 struct Bulk {
     transfer: Listed,
     frame_size: usize,
-    /// The stream that the transfer has left. It still carries the other direction.
+    /// The stream on which the transfer began, once it has moved. It still carries the other direction.
     origin: Option<SendStream<Bytes>>,
 }
 
@@ -203,7 +203,10 @@ impl Sender {
             && carrier.poll_reset(cx).is_pending()
         {
             self.stream.send_trailers(HeaderMap::from_iter([(MOVED, 1.into())]))?;
-            (bulk.origin, *windows) = (Some(std::mem::replace(&mut self.stream, carrier)), lane);
+            let left = std::mem::replace(&mut self.stream, carrier);
+            bulk.origin.get_or_insert(left);
+            *windows = lane;
+            bulk.transfer.0.complete_move();
         }
         let max;
         (bulk.frame_size, max) = windows.frame_size().of_transfer();

@@ -2,17 +2,20 @@
 //!
 //! Streams on one TCP connection share its queues, its congestion window and the wait for each lost packet. Which stream
 //! will be large is not known when it opens, so all start on the tunnel, and small ones never leave it.
+//!
+//! Transfers share one lane at first. A lane that cannot fill the line passes some of them on to others.
 
-use std::convert::Infallible;
+mod relief;
+mod split;
+
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
 
 use super::carrier;
 use super::node::Opener;
@@ -21,13 +24,7 @@ use crate::limits::MAX_BULK_LANES;
 
 /// Minimum time between two samples of a connection's transfers.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
-/// A connection is congested if two PINGs in a row are delayed by this much. Less is not worth a handshake.
-const MAX_DELAY: Duration = Duration::from_millis(15);
-/// Above this many bytes per sample (about 330 Mbit/s), the delay is from a lack of CPU.
-const FAST: u64 = 8 << 20;
-/// Sampling stops after this long without progress.
-const QUIET: Duration = Duration::from_secs(5);
-/// How long a transfer waits for a lane of its own before it shares one.
+/// How long transfers wait for a new lane before they make do with the open ones.
 const LANE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The bulk lanes of one tunnel or peer link.
@@ -40,15 +37,64 @@ pub struct BulkLanes {
 
 struct Lane {
     opener: Opener,
-    /// Has a clone for this entry, for its [`BulkLane`], and for each transfer.
+    /// Has a clone for this entry, for its [`BulkLane`], and for each transfer that has used the lane.
+    users: Arc<()>,
+    /// The transfers that were sent here. Some may have ended or moved on.
+    transfers: Vec<Weak<Transfer>>,
+    /// The new lanes for which it waits, to pass transfers on to them.
+    missing_lanes: usize,
+}
+
+/// A lane's registration. Pass it to [`BulkLanes::split_when_saturated`], and finally to [`BulkLanes::remove`].
+pub struct BulkLane {
+    opener: Opener,
     users: Arc<()>,
 }
 
-/// A lane's registration. Pass it to [`BulkLanes::remove`].
-pub struct BulkLane(Arc<()>);
+impl Lane {
+    fn is(&self, lane: &BulkLane) -> bool {
+        Arc::ptr_eq(&self.users, &lane.users)
+    }
 
-fn transfers(users: &Arc<()>) -> usize {
-    Arc::strong_count(users).saturating_sub(2)
+    fn is_healthy(&self) -> bool {
+        !self.opener.windows().line().is_suspended()
+    }
+
+    fn is_free(&self) -> bool {
+        self.is_healthy() && self.active_transfers().is_empty()
+    }
+
+    /// The transfers that compete for this lane, or are on their way to it.
+    fn active_transfers(&self) -> Vec<Arc<Transfer>> {
+        let is_here = |transfer: &Transfer| {
+            transfer.lanes.lock().last().is_some_and(|users| Arc::ptr_eq(users, &self.users))
+        };
+        let mut transfers: Vec<_> = self.transfers.iter().filter_map(Weak::upgrade).collect();
+        transfers.retain(|transfer| is_here(transfer) && transfer.is_active());
+        transfers
+    }
+
+    /// Starts moving transfers to this lane. One whose move fails stays where it is.
+    fn admit(&mut self, transfers: impl IntoIterator<Item = Arc<Transfer>>) {
+        for transfer in transfers {
+            transfer.lanes.lock().push(self.users.clone());
+            self.transfers.push(Arc::downgrade(&transfer));
+            let opener = self.opener.clone();
+            // The task is detached, since it must outlive the first connection. It ends with the transfer or the lane.
+            tokio::spawn(async move {
+                let moved = async {
+                    carrier::open(&transfer, opener.ready().await.ok()?, opener.windows().clone()).await
+                };
+                if moved.await.is_none() {
+                    transfer.lanes.lock().pop();
+                }
+            });
+        }
+        // A transfer that returns to this lane is listed twice by now.
+        self.transfers.retain(|transfer| transfer.strong_count() > 0);
+        self.transfers.sort_unstable_by_key(Weak::as_ptr);
+        self.transfers.dedup_by_key(|transfer| transfer.as_ptr());
+    }
 }
 
 impl BulkLanes {
@@ -59,21 +105,28 @@ impl BulkLanes {
 
     /// Returns `None` at [`MAX_BULK_LANES`].
     pub fn add(&self, opener: Opener) -> Option<BulkLane> {
-        let (mut lanes, users) = (self.lanes.lock(), Arc::new(()));
-        (lanes.len() < MAX_BULK_LANES).then(|| {
-            lanes.push(Lane { opener, users: users.clone() });
-            BulkLane(users)
-        })
+        let mut lanes = self.lanes.lock();
+        if lanes.len() >= MAX_BULK_LANES {
+            return None;
+        }
+        let users = Arc::new(());
+        lanes.push(Lane {
+            opener: opener.clone(),
+            users: users.clone(),
+            transfers: Vec::new(),
+            missing_lanes: 0,
+        });
+        Some(BulkLane { opener, users })
     }
 
     /// Moves no more transfers to the lane.
     pub fn remove(&self, lane: &BulkLane) {
-        self.lanes.lock().retain(|other| !Arc::ptr_eq(&other.users, &lane.0));
+        self.lanes.lock().retain(|other| !other.is(lane));
     }
 
     /// Removes the lane if it has no transfer, and returns whether it did.
     pub fn remove_if_unused(&self, lane: &BulkLane) -> bool {
-        let is_unused = |other: &mut Lane| Arc::ptr_eq(&other.users, &lane.0) && transfers(&other.users) == 0;
+        let is_unused = |other: &mut Lane| other.is(lane) && Arc::strong_count(&other.users) <= 2;
         self.lanes.lock().extract_if(.., is_unused).count() > 0
     }
 
@@ -88,78 +141,8 @@ impl BulkLanes {
         })
     }
 
-    /// Moves transfers off a connection whenever they congest it.
-    pub async fn relieve(&self, connection: &Opener) -> Infallible {
-        while connection.windows().can_move() {
-            connection.windows().transferring.notified().await;
-            // Boxed to keep an idle tunnel small.
-            Box::pin(self.sample(connection)).await;
-        }
-        std::future::pending().await
+    fn request(&self, count: usize) {
+        self.wanted.fetch_max(count.min(MAX_BULK_LANES), SeqCst);
+        self.dialer.wake();
     }
-
-    /// Returns when the connection's transfers have paused.
-    async fn sample(&self, connection: &Opener) {
-        let (windows, requests) = (connection.windows(), connection.requests());
-        let mut congested_since = None;
-        loop {
-            // A transfer that has the connection to itself would only lose its congestion window.
-            let is_shared = connection.streams() > 1 || connection.requests() != requests;
-            let is_delayed = async {
-                is_shared
-                    && timeout(windows.line().min_rtt() + MAX_DELAY, windows.line().queueing_delay())
-                        .await
-                        .is_err()
-            };
-            let (is_delayed, ()) = tokio::join!(is_delayed, sleep(SAMPLE_INTERVAL));
-            let heavy = heaviest(windows.transfers());
-            match congested_since {
-                _ if !is_delayed || heavy.is_empty() => congested_since = None,
-                None => congested_since = Some(Instant::now()),
-                Some(since) => self.assign(heavy, since.elapsed() >= LANE_TIMEOUT),
-            }
-            if timeout(QUIET, windows.transferring.notified()).await.is_err() {
-                return;
-            }
-        }
-    }
-
-    fn assign(&self, heavy: Vec<Arc<Transfer>>, may_share: bool) {
-        let lanes = self.lanes.lock();
-        let (may_share, mut missing) = (may_share || lanes.len() == MAX_BULK_LANES, 0);
-        for transfer in heavy {
-            let healthy = lanes.iter().filter(|lane| !lane.opener.windows().line().is_suspended());
-            let lane = healthy.min_by_key(|lane| transfers(&lane.users));
-            let Some(Lane { opener, users }) = lane.filter(|lane| may_share || transfers(&lane.users) == 0)
-            else {
-                missing += 1;
-                continue;
-            };
-            *transfer.lane.lock() = Some(users.clone());
-            let opener = opener.clone();
-            // Detached, since it must outlive the first connection. It ends with the transfer or the lane.
-            tokio::spawn(async move {
-                let moved = async {
-                    carrier::open(&transfer, opener.ready().await.ok()?, opener.windows().clone()).await
-                };
-                if moved.await.is_none() {
-                    *transfer.lane.lock() = None;
-                }
-            });
-        }
-        if missing > 0 {
-            self.wanted.store(MAX_BULK_LANES.min(lanes.len() + missing), SeqCst);
-            self.dialer.wake();
-        }
-    }
-}
-
-/// The transfers that should move. Beside them, a session that has merely been open for long stays.
-fn heaviest(all: Vec<Arc<Transfer>>) -> Vec<Arc<Transfer>> {
-    let mut recent: Vec<_> = all.into_iter().map(|transfer| (transfer.take_recent(), transfer)).collect();
-    recent.retain(|(_, transfer)| transfer.is_movable());
-    let bytes = || recent.iter().map(|(bytes, _)| *bytes);
-    let threshold =
-        if bytes().sum::<u64>() > FAST { u64::MAX } else { bytes().max().unwrap_or_default() / 4 };
-    recent.into_iter().filter(|(bytes, _)| *bytes > threshold).map(|(_, transfer)| transfer).collect()
 }
