@@ -25,6 +25,7 @@ import page
 import parts
 import peers
 import systems
+from machine import hardware
 from measure import Plan, measure_realistic, measure_small
 from results import FRP, FRP_TCP, GO_PIKO, NGINX, PIKO, PIKO_PLAIN, RATHOLE, Results, goals
 from workloads import REALISTIC, SMALL, Workload, start_service
@@ -71,12 +72,6 @@ def find_systems(results: Results) -> Systems:
     if path := find_optional(skipped, RATHOLE, "RATHOLE"):
         found[RATHOLE], versions[RATHOLE] = partial(peers.rathole, path), version(path)
     return found
-
-
-def hardware() -> str:
-    model = re.search(r"model name\s*:\s*(.*)", Path("/proc/cpuinfo").read_text())
-    cores, kernel = len(os.sched_getaffinity(0)), os.uname().release.split("-")[0]
-    return f"{cores} cores ({model[1] if model else os.uname().machine}), Linux {kernel}"
 
 
 def run(chosen: list[str], plan: Plan, file: Path) -> Results:

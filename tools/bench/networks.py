@@ -21,7 +21,8 @@ from pathlib import Path
 
 import page
 import parts
-from compare import DEFAULT_BUILD, PAGE, find_optional, hardware, version
+from compare import DEFAULT_BUILD, PAGE, find_optional, version
+from machine import hardware
 from wan.measurements import Sample
 from wan.scenarios import SCENARIOS
 from wan.table import Results, is_distorted, render

@@ -2,13 +2,15 @@
 import ctypes, http.client, json, os, re, signal, subprocess, sys, tempfile, time
 from pathlib import Path
 
+from machine import find_nginx
+
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 from testkit import free_port as free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 #: The program that is measured.
 PIKO = Path(os.environ.get("PIKO", ROOT / "bin" / "piko")).resolve()
-NGINX = "/usr/sbin/nginx" if os.path.exists("/usr/sbin/nginx") else "nginx"
+NGINX = find_nginx()
 HEADERS = {"x-piko-endpoint": "bench", "x-api-key": "bench"}
 #: A plugin that checks the key of these headers, sets a tenant and strips the key.
 API_KEY = {"name": "keys", "path": str(ROOT / "plugins/dist/api-key.wasm"), "endpoints": ["bench"], "config": {"keys": [{"key": "bench", "tenant": "t"}]}}
@@ -86,7 +88,7 @@ def nginx(name, port, upstream, listen="", server="", http="", scheme="http"):
     conf = scratch / f"{name}.conf"
     temp = "".join(f"{n}_temp_path {scratch}/{name}-{n};" for n in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     conf.write_text(f"""
-daemon off; master_process off; pid {scratch}/{name}.pid; worker_processes 1; error_log {scratch}/{name}.error;
+user root; daemon off; master_process off; pid {scratch}/{name}.pid; worker_processes 1; error_log {scratch}/{name}.error;
 worker_rlimit_nofile 20000;
 events {{ worker_connections {4 * NGINX_POOL}; }}
 http {{

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from http.client import HTTPSConnection
+from pathlib import Path
 
 from parts import Node, agent, children, free_port, wait_for
 
@@ -13,6 +14,25 @@ from production.services import Process, haproxy, key_pair, nginx, services
 
 HOST = "app.bench.test"
 Settings = Mapping[str, object]
+
+#: What a node adds to each request and response, in the syntax of the two peers. Only their first hop adds it.
+NGINX_HEADERS = """
+    proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; proxy_set_header X-Forwarded-Proto $scheme;
+    proxy_set_header X-Forwarded-Host $http_host; proxy_set_header X-Forwarded-Port $server_port;
+    proxy_set_header Forwarded 'for=$remote_addr;host="$http_host";proto=$scheme';
+    proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Request-ID $request_id;
+    add_header X-Request-ID $request_id;"""
+HAPROXY_HEADERS = [
+    "option forwardfor",
+    "unique-id-format %[uuid()]",
+    "http-request set-header X-Forwarded-Proto https",
+    "http-request set-header X-Forwarded-Host %[req.hdr(host)]",
+    "http-request set-header X-Forwarded-Port %[dst_port]",
+    """http-request set-header Forwarded 'for=%[src];host="%[req.hdr(host)]";proto=https'""",
+    "http-request set-header X-Real-IP %[src]",
+    "http-request set-header X-Request-ID %[unique-id]",
+    "http-response set-header X-Request-ID %[unique-id]",
+]
 
 
 def client_context() -> ssl.SSLContext:
@@ -53,6 +73,7 @@ def piko(
     proxy: Mapping[str, object] = {},
     more: Mapping[str, object] = {},
     flags: tuple[str, ...] = (),
+    binary: Path | None = None,
 ) -> Chain:
     """With three hops, clients enter at a node without the tunnel. `flags` are the agent's."""
     config = {
@@ -63,20 +84,21 @@ def piko(
         **more,
     }
     name = secrets.token_hex(4)
-    nodes = [Node(f"node-{name}", config=config)]
+    nodes = [Node(f"node-{name}", config=config, binary=binary)]
     listeners = [f"{endpoint}/127.0.0.1:{port}" for endpoint, port in services().items()]
     flags += (f"--connect.tls.root-cas={key_pair()['cert']}", "--connect.tunnels=1", "--grace-period=1s")
-    behind = agent(f"agent-{name}", nodes[0].upstream, *listeners, flags=flags, scheme="https")
+    behind = agent(f"agent-{name}", nodes[0].upstream, *listeners, flags=flags, scheme="https", binary=binary)
     wait_for("the agent listens", lambda: nodes[0].tunnels() >= len(listeners))
     if hops > 2:
-        nodes.append(Node(f"relay-{name}", join=nodes[0], config=config))
+        nodes.append(Node(f"relay-{name}", join=nodes[0], config=config, binary=binary))
     chain = Chain("Piko", nodes[-1].proxy, [*(node.process for node in nodes), behind])
     wait_for("the endpoint is routed", lambda: chain.get("/1k")[0] < 500)
     return chain
 
 
-def nginx_hops(hops: int = 2, key: str = "ec", gzip_level: int = 0) -> Chain:
-    inner, port = nginx_hops(hops - 1) if hops > 1 else None, free_port()
+def nginx_hops(hops: int = 2, key: str = "ec", gzip_level: int = 0, *, adds_headers: bool = True) -> Chain:
+    inner = nginx_hops(hops - 1, adds_headers=False) if hops > 1 else None
+    port = free_port()
     pools = routes = ""
     for name, service in services().items():
         server = f"127.0.0.1:{inner.port if inner else service}"
@@ -88,15 +110,18 @@ def nginx_hops(hops: int = 2, key: str = "ec", gzip_level: int = 0) -> Chain:
     ssl_certificate {key_pair(key)["cert"]}; ssl_certificate_key {key_pair(key)["key"]};
     proxy_http_version 1.1; proxy_set_header Connection ""; proxy_buffering off; proxy_request_buffering off;
     proxy_buffer_size 64k; proxy_buffers 4 64k; client_body_buffer_size 64k;
+    {NGINX_HEADERS if adds_headers else ""}
     {f"gzip on; gzip_comp_level {gzip_level};" if gzip_level else ""} {routes}
   }}"""
     return Chain("NGINX", port, nginx(port, http, workers=2) + (inner.processes if inner else []))
 
 
-def haproxy_hops(hops: int = 2, key: str = "ec") -> Chain:
-    inner = haproxy_hops(hops - 1) if hops > 1 else None
+def haproxy_hops(hops: int = 2, key: str = "ec", *, adds_headers: bool = True) -> Chain:
+    inner = haproxy_hops(hops - 1, adds_headers=False) if hops > 1 else None
     # h2load needs a reason phrase.
     lines = ["http-reuse always", "http-response set-status 200 reason OK if { status 200 }"]
+    if adds_headers:
+        lines += HAPROXY_HEADERS
     if inner:
         lines.append(f"server next 127.0.0.1:{inner.port} ssl verify none alpn h2")
     else:

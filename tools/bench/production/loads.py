@@ -18,7 +18,6 @@ from production.rounds import Options, interleave
 from production.services import FILES, services
 
 PEERS = ("NGINX", "HAProxy")
-HEAD = ("Load", "Requests/s", "CPU µs", *(f"{what} ÷ {peer}" for peer in PEERS for what in ("Rate", "CPU")))
 HTTP1, HTTP2 = ("--h1", "-c32"), ("-c8", "-m8")
 #: Loads at a fixed rate take longer, and vary less.
 PACED_ROUNDS = 3
@@ -61,9 +60,10 @@ class Load:
         return rate, used / done * 1e6
 
 
+SMALL_HTTP2 = Load("1 kB, HTTP/2", "1k", HTTP2)
 COMMON = [
     Load("1 kB, HTTP/1.1", "1k", HTTP1),
-    Load("1 kB, HTTP/2", "1k", HTTP2),
+    SMALL_HTTP2,
     Load("1 kB, one connection", "1k", ("--h1", "-c1")),
     Load("100 kB, HTTP/1.1", "100k", HTTP1),
     Load("100 kB, HTTP/2", "100k", HTTP2),
@@ -73,13 +73,39 @@ COMMON = [
 ]
 HANDSHAKES = Load("handshakes", "1k", ("--h1", "-c300", "-n300", "-r3", "--rate-period=10ms"), is_paced=True)
 GZIP = Load("50 kB page", "page.html", (*HTTP1, "-Haccept-encoding:gzip"))
-#: The number of hops, the key type and the loads.
+
+
+@dataclass(frozen=True)
+class Setup:
+    loads: list[Load]
+    hops: int = 2
+    #: The type of the first hop's key.
+    key: str = "ec"
+    #: Whether the peers add the same forwarding headers and request ID as a node.
+    peers_add_headers: bool = True
+
+    def start(self, options: Options) -> dict[str, Chain]:
+        chains = {"Piko": piko(self.hops, self.key)}
+        if not options.is_training:
+            chains["NGINX"] = nginx_hops(self.hops, self.key, adds_headers=self.peers_add_headers)
+            chains["HAProxy"] = haproxy_hops(self.hops, self.key, adds_headers=self.peers_add_headers)
+        for name, binary in options.other_builds.items():
+            chains[name] = piko(self.hops, self.key, binary=binary)
+        return chains
+
+
 SETUPS = {
-    "Direct": (2, "ec", COMMON),
-    "Relayed": (3, "ec", COMMON),
-    "P-256": (2, "ec", [HANDSHAKES]),
-    "RSA": (2, "rsa", [HANDSHAKES]),
+    "Direct": Setup(COMMON),
+    "Peers without added headers": Setup([SMALL_HTTP2], peers_add_headers=False),
+    "Relayed": Setup(COMMON, hops=3),
+    "P-256": Setup([HANDSHAKES]),
+    "RSA": Setup([HANDSHAKES], key="rsa"),
 }
+
+
+def head(options: Options) -> tuple[str, ...]:
+    ratios = (f"{what} ÷ {system}" for system in (*PEERS, *options.other_builds) for what in ("Rate", "CPU"))
+    return ("Load", "Requests/s", "CPU µs", *ratios)
 
 
 def row(name: str, load: Load, chains: dict[str, Chain], options: Options) -> list[str]:
@@ -87,7 +113,7 @@ def row(name: str, load: Load, chains: dict[str, Chain], options: Options) -> li
     rounds = min(options.rounds, PACED_ROUNDS) if load.is_paced else options.rounds
     rates, times = interleave(systems, rounds, options.seconds)
     cells = [name, "" if load.is_paced else f"{rates.of('Piko'):,.0f}", f"{times.of('Piko'):,.0f}"]
-    for peer in PEERS:
+    for peer in (*PEERS, *options.other_builds):
         cells.append(rates.ratio_with_error("Piko", peer) if peer in chains and not load.is_paced else "")
         cells.append(f"{times.ratio('Piko', peer):.2f}" if peer in chains else "")
     return cells
@@ -107,13 +133,13 @@ def gzip_row(options: Options) -> list[str]:
 
 
 def rows(options: Options) -> Iterator[list[str]]:
-    for setup, (hops, key, loads) in SETUPS.items():
-        if chosen := [load for load in loads if options.selects(f"{setup}: {load.name}")]:
+    for name, setup in SETUPS.items():
+        if options.is_training and not setup.peers_add_headers:
+            continue
+        if chosen := [load for load in setup.loads if options.selects(f"{name}: {load.name}")]:
             with scope():
-                chains = {"Piko": piko(hops, key)}
-                if not options.is_training:
-                    chains |= {"NGINX": nginx_hops(hops, key), "HAProxy": haproxy_hops(hops, key)}
-                yield from (row(f"{setup}: {load.name}", load, chains, options) for load in chosen)
+                chains = setup.start(options)
+                yield from (row(f"{name}: {load.name}", load, chains, options) for load in chosen)
     if options.selects("gzip"):
         with scope():
             yield gzip_row(options)

@@ -2,7 +2,8 @@
 
 import random
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from pathlib import Path
 
 from report import Rounds
 
@@ -18,6 +19,8 @@ class Options:
     only: tuple[str, ...] = ()
     #: Without the systems that Piko is compared with.
     is_training: bool = False
+    #: Further binaries of Piko to compare with, by the names of their columns.
+    other_builds: Mapping[str, Path] = field(default_factory=dict)
 
     def selects(self, row: str) -> bool:
         return not self.only or any(text in row for text in self.only)

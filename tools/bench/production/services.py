@@ -41,7 +41,7 @@ def nginx(port: int, http: str, workers: int = 1) -> list[Process]:
     config = scratch / f"nginx-{port}.conf"
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     config.write_text(f"""
-daemon off; master_process off; pid {config}.pid; error_log stderr; events {{ worker_connections 4096; }}
+user root; daemon off; master_process off; pid {config}.pid; error_log stderr; events {{ worker_connections 4096; }}
 http {{
   access_log off; keepalive_requests 100000000; client_max_body_size 0;
   {"".join(f"{kind}_temp_path {config}.temp;" for kind in kinds)} {http}

@@ -51,7 +51,8 @@ def under_load(bed: Testbed, transfers: int = 1, upload: bool = False, warm_up: 
         if task.error:
             raise task.error
     rate = (meter.bytes - before) * 8e-6 / (time.monotonic() - began)
-    return {"rate": rate, **{name: probe.median_ms() for name, probe in probes.items()}}
+    medians = {name: probe.median_ms() for name, probe in probes.items()}
+    return {"rate": rate, "keystroke-p95": probes["keystroke"].p95_ms(), **medians}
 
 
 def first_byte(bed: Testbed) -> Sample:

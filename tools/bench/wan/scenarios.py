@@ -59,6 +59,7 @@ def sessions_after(title: str, fault: Callable[[Link], None]) -> Scenario:
 
 KEYSTROKE, RATE = {"keystroke": "keystroke, ms"}, {"rate": "Mbit/s"}
 LATENCY = KEYSTROKE | {"request": "small request, ms"}
+TAIL_LATENCY = KEYSTROKE | {"keystroke-p95": "its p95, ms"}
 SERVED = {"served": "served after, s"}
 SURVIVAL = {"sessions": "sessions that survive"}
 OUTAGE = SURVIVAL | SERVED
@@ -69,6 +70,7 @@ FAST, SLOW, LOSSY = Profile(), Profile(mbit=1), Profile(loss=0.02)
 DISTANT, NARROW, BLOATED = Profile(mbit=20, rtt=0.3), Profile(mbit=0.064, buffer=2), Profile(mbit=0.256, buffer=8)
 
 uploading = partial(under_load, upload=True)
+eight_downloads = partial(under_load, transfers=8)
 # Each takes about 80 s.
 narrow, bloated = partial(slow_transfer, size=600_000), partial(slow_transfer, size=2_400_000)
 
@@ -79,9 +81,9 @@ SCENARIOS = {
     "upload-1": Scenario("Upload, 1 Mbit/s", SLOW, uploading, KEYSTROKE),
     **with_variants("download-loss", Scenario("Download, 2 % loss", LOSSY, under_load, LATENCY | RATE)),
     **with_variants("upload-loss", Scenario("Upload, 2 % loss", LOSSY, uploading, KEYSTROKE)),
-    **with_variants(
-        "eight-loss", Scenario("Eight downloads, 1 % loss", Profile(loss=0.01), partial(under_load, transfers=8), RATE)
-    ),
+    "eight": Scenario("Eight downloads", FAST, eight_downloads, TAIL_LATENCY | RATE),
+    "eight-2": Scenario("Eight downloads, 2 % loss", LOSSY, eight_downloads, TAIL_LATENCY | RATE),
+    **with_variants("eight-loss", Scenario("Eight downloads, 1 % loss", Profile(loss=0.01), eight_downloads, RATE)),
     "download-300ms": Scenario("Download, 300 ms, 20 Mbit/s", DISTANT, partial(under_load, warm_up=10), RATE),
     "first-byte": Scenario("New connection, 300 ms", Profile(rtt=0.3), first_byte, FIRST_BYTE),
     "narrow-download": Scenario("Download, 64 kbit/s, 2 s buffer", NARROW, narrow, TRANSFER),

@@ -13,7 +13,7 @@ from wan.tunnels import SYSTEMS
 #: Above this share of late packets, a busy machine has distorted latencies and rates.
 MAX_LATE = 0.05
 #: The metrics that are compared with no tunnel, and their formats.
-RELATIVE = {"keystroke": ",.0f", "request": ",.0f", "rate": ".1f"}
+RELATIVE = {"keystroke": ",.0f", "keystroke-p95": ",.0f", "request": ",.0f", "rate": ".1f"}
 
 
 class Results(TypedDict):

@@ -176,5 +176,9 @@ class Probe:
             self.latencies.append(time.monotonic() - self.sent)
             time.sleep(random.uniform(0, 0.2))
 
+    def p95_ms(self) -> float:
+        latencies = sorted(self.latencies or [time.monotonic() - self.sent])
+        return 1e3 * latencies[len(latencies) * 95 // 100]
+
     def median_ms(self) -> float:
         return 1e3 * median(self.latencies or [time.monotonic() - self.sent])
