@@ -1,7 +1,7 @@
 //! The command line of the `piko` binary, with the subcommands in `commands`. It has no stable API.
 //!
 //! Cargo starts a library as soon as its dependencies are type-checked, and a binary only when their machine code is
-//! complete. As a library, this crate compiles beside `piko-gateway`.
+//! complete. As a library, this crate compiles beside `piko-gateway`, except in `make piko`, which saves memory instead.
 
 #![cfg_attr(
     not(feature = "server"),
