@@ -6,7 +6,7 @@
 
 #![allow(clippy::print_stdout, reason = "Cargo reads its instructions from there")]
 
-use std::env::var_os;
+use std::env::{var, var_os};
 
 const NO_JITTER: &str = "AWS_LC_SYS_NO_JITTER_ENTROPY";
 
@@ -14,8 +14,13 @@ fn main() {
     println!("cargo::rustc-check-cfg=cfg(aws_lc)");
     println!("cargo::rerun-if-env-changed={NO_JITTER}");
     let is_requested = var_os("CARGO_FEATURE_AWS_LC_RS").is_some();
-    let is_without_jitter = var_os(NO_JITTER).is_some_and(|value| value == "1");
+    let is_without_jitter = var(NO_JITTER).is_ok_and(|value| is_true(&value));
     if is_requested && is_without_jitter {
         println!("cargo::rustc-cfg=aws_lc");
     }
+}
+
+/// aws-lc-sys takes each of these for true.
+fn is_true(value: &str) -> bool {
+    ["1", "true", "yes", "y", "on"].contains(&value.to_lowercase().as_str())
 }
