@@ -19,6 +19,7 @@ use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
+use tokio_rustls::rustls;
 
 use super::local_user::Stranger;
 use super::secret::ClusterKey;
@@ -99,8 +100,13 @@ pub(crate) enum HandshakeError {
     Io(#[from] std::io::Error),
 }
 
-/// A hint for a protocol mismatch, which TLS reports as a corrupt message or a closed connection.
+/// A hint for an untrusted certificate, or for a protocol mismatch, which TLS reports as a corrupt message or a closed
+/// connection.
 fn advice(error: &std::io::Error) -> &'static str {
+    let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
+    if let Some(rustls::Error::InvalidCertificate(_)) = cause {
+        return " (check cluster.peer.tls.client.root_cas and server_name, or use only a cluster secret for links)";
+    }
     match error.kind() {
         ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
             " (check the port, and that both nodes or neither have a cluster secret)"
@@ -272,5 +278,12 @@ mod tests {
         assert!(matches!(accept(&mut io, &secret, None).await, Err(HandshakeError::NotPeer)));
         let (mut silent, _other) = tokio::io::duplex(64);
         assert!(matches!(accept(&mut silent, &secret, None).await, Err(HandshakeError::Timeout)));
+    }
+
+    #[test]
+    fn an_untrusted_certificate_is_not_blamed_on_the_secret() {
+        let untrusted = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        let error = HandshakeError::Io(std::io::Error::new(ErrorKind::InvalidData, untrusted));
+        assert!(error.to_string().contains("cluster.peer.tls.client.root_cas"), "{error}");
     }
 }
