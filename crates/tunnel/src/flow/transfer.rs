@@ -23,7 +23,7 @@ const NOTIFY_AFTER: u64 = 16 << 10;
 /// A line that holds data for this long explains why a transfer has made no progress.
 const SLOW_LINE: Duration = Duration::from_secs(1);
 /// A transfer without progress for this long does not compete for its connection.
-const ACTIVE_WITHIN: Duration = Duration::from_secs(2);
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 
 /// The transfers that started on one connection.
 type Table = Arc<Mutex<BTreeMap<Key, Arc<Transfer>>>>;
@@ -159,7 +159,7 @@ impl Transfer {
 
     /// Whether it has made progress recently.
     pub(crate) fn is_active(&self) -> bool {
-        self.progress.lock().at.elapsed() < ACTIVE_WITHIN
+        self.progress.lock().at.elapsed() < IDLE_AFTER
     }
 
     /// Whether it runs on this connection, and could leave it. That excludes a transfer whose last move is incomplete.

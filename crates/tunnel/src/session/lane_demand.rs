@@ -13,8 +13,9 @@ use crate::limits::MAX_BULK_LANES;
 pub(super) const MAX_DELAY: Duration = Duration::from_millis(15);
 /// The samples for which a lane's congestion window may grow before the lane is judged.
 const WARM_UP_SAMPLES: u32 = 2;
-/// The consecutive samples of an empty line that justify a second connection with BBR. BBR itself drains the queue for
-/// a few round trips now and then.
+/// The consecutive samples of an empty line that justify more connections. A single one may follow a back-off.
+const LOSS_BASED_SAMPLES: u32 = 2;
+/// The same with BBR, which drains the queue for a few round trips now and then.
 const BBR_SAMPLES: u32 = 8;
 /// BBR keeps a short queue on a full line, so only a delay below this counts as an empty one.
 const MIN_BBR_DELAY: Duration = Duration::from_millis(3);
@@ -22,6 +23,8 @@ const MIN_BBR_DELAY: Duration = Duration::from_millis(3);
 const BBR_DELAY_DIVISOR: u32 = 16;
 /// With this many bytes in flight, a connection may be limited by its socket buffers.
 const LARGE_WINDOW: u64 = 1 << 20;
+/// A loss-based sender that keeps fewer bytes in flight on an empty line loses about 0.5 % of its packets or more.
+const LOSSY_WINDOW: u64 = 24 << 10;
 
 /// How a sender reacts to packet loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,16 +33,6 @@ pub(super) enum CongestionControl {
     LossBased,
     /// It keeps its rate, so further connections overfill a full line.
     Bbr,
-}
-
-impl CongestionControl {
-    /// Into how many lanes a saturated one splits. Each step takes a handshake, which is slow on a lossy line.
-    pub(super) fn split_factor(self) -> usize {
-        match self {
-            CongestionControl::LossBased => MAX_BULK_LANES,
-            CongestionControl::Bbr => 2,
-        }
-    }
 }
 
 /// What the handshake has shown about the two ends of a connection.
@@ -71,23 +64,31 @@ pub(super) struct LaneDemand {
     samples: u32,
     /// The latest consecutive samples in which the lane was saturated and the line was not.
     saturated_samples: u32,
+    /// The sum of [`Sample::in_flight`] over those.
+    saturated_in_flight: u64,
 }
 
 impl LaneDemand {
-    /// Records a sample, and returns whether another lane would add throughput.
-    pub(super) fn needs_another_lane(&mut self, sample: Sample) -> bool {
+    /// Records a sample. If more lanes would add throughput, returns into how many this one should split.
+    pub(super) fn split_factor(&mut self, sample: Sample) -> Option<usize> {
         self.samples = self.samples.saturating_add(1);
         if self.samples <= WARM_UP_SAMPLES {
-            return false;
+            return None;
         }
         if !sample.is_lane_saturated() || sample.is_line_full() {
             self.saturated_samples = 0;
-            return false;
+            self.saturated_in_flight = 0;
+            return None;
         }
-        self.saturated_samples = self.saturated_samples.saturating_add(1);
+        self.saturated_samples += 1;
+        self.saturated_in_flight += sample.in_flight;
+        let window = self.saturated_in_flight / u64::from(self.saturated_samples);
         match sample.sender {
-            CongestionControl::LossBased => true,
-            CongestionControl::Bbr => self.saturated_samples >= BBR_SAMPLES,
+            CongestionControl::Bbr if self.saturated_samples < BBR_SAMPLES => None,
+            CongestionControl::LossBased if self.saturated_samples < LOSS_BASED_SAMPLES => None,
+            // Each doubling would take a handshake, which is slow on such a line.
+            CongestionControl::LossBased if window < LOSSY_WINDOW => Some(MAX_BULK_LANES),
+            _ => Some(2),
         }
     }
 }
@@ -125,7 +126,7 @@ mod tests {
     /// Repeats the samples for a minute.
     fn asks_for_a_lane(samples: &[Sample]) -> bool {
         let mut demand = LaneDemand::default();
-        samples.iter().cycle().take(300).any(|sample| demand.needs_another_lane(*sample))
+        samples.iter().cycle().take(300).any(|sample| demand.split_factor(*sample).is_some())
     }
 
     #[test]
@@ -142,6 +143,24 @@ mod tests {
             assert!(asks_for_a_lane(&[sample(sender, 1, 100, 10_000)]), "slowed down by loss");
             assert!(asks_for_a_lane(&[sample(sender, 1, 2, 3_000_000)]), "limited by its buffers");
         }
+    }
+
+    #[test]
+    fn one_sample_of_an_empty_line_is_not_enough() {
+        let mut samples = [sample(LossBased, 60, 90, 75_000); 20];
+        samples[10] = sample(LossBased, 1, 30, 20_000);
+        assert!(!asks_for_a_lane(&samples));
+    }
+
+    #[test]
+    fn only_heavy_loss_justifies_more_than_a_doubling() {
+        let factor = |sample| {
+            let mut demand = LaneDemand::default();
+            (0..20).find_map(|_| demand.split_factor(sample))
+        };
+        assert_eq!(factor(sample(LossBased, 1, 100, 10_000)), Some(MAX_BULK_LANES));
+        assert_eq!(factor(sample(LossBased, 1, 30, 40_000)), Some(2));
+        assert_eq!(factor(sample(Bbr, 1, 100, 10_000)), Some(2));
     }
 
     #[test]

@@ -33,16 +33,16 @@ impl BulkLanes {
     /// Returns when the lane is no longer shared, or after an attempt to split it.
     async fn watch_lane(&self, lane: &BulkLane, tunnel: &Opener) {
         let mut demand = LaneDemand::default();
-        let shared = loop {
+        let (shared, factor) = loop {
             let Some(shared) = self.describe_if_shared(lane) else {
                 return sleep(SAMPLE_INTERVAL).await;
             };
             let sample = sample_lane(&lane.opener, tunnel, shared.sender).await;
-            if demand.needs_another_lane(sample) {
-                break shared;
+            if let Some(factor) = demand.split_factor(sample) {
+                break (shared, factor);
             }
         };
-        let per_lane = shared.transfers.div_ceil(shared.sender.split_factor().min(shared.spare_lanes + 1));
+        let per_lane = shared.transfers.div_ceil(factor.min(shared.spare_lanes + 1));
         let deadline = Instant::now() + LANE_TIMEOUT;
         while !self.try_split(lane, per_lane) && Instant::now() < deadline {
             sleep(SAMPLE_INTERVAL / 2).await;
