@@ -12,7 +12,7 @@ PIKO_HEADERS = tuple(
     f"x-piko-{name}"
     for name in """
     affinity agent agent-id agent-info agent-version auth-email auth-groups auth-groups-truncated auth-method auth-user
-    authorization bulk bundle client destination endpoint error forward inspect-token instance known-nodes lanes
+    authorization bbr bulk bundle client destination endpoint error forward inspect-token instance known-nodes lanes
     last-try length listener lost-tunnels moved node-epoch node-id node-version nodes park ping-interval resumable
     resume sent started suspended-tunnels synchronized tenant-id through traces unvouched-proxy upgrade
     upgrade-body upgraded
