@@ -29,7 +29,7 @@ thread_local! {
 /// Either end of an established TLS connection.
 pub trait TlsStream: AsyncRead + AsyncWrite + Unpin {
     /// The stream below TLS.
-    type Transport: AsyncRead + Unpin;
+    type Transport: AsyncRead + AsyncWrite + Unpin;
     /// The state that is specific to a client or a server.
     type Side: SideData;
 
@@ -96,8 +96,10 @@ impl<S: TlsStream> Batched<S> {
                 break;
             }
             if let Err(error) = decrypt(connection, ciphertext.filled(), out) {
-                // The alert gets one attempt, and its failure would only hide the cause.
-                let _ = Pin::new(&mut self.stream).poll_flush(cx);
+                // A failed stream cannot be flushed. The alert gets one attempt, whose failure would only hide the cause.
+                let mut alert = Vec::new();
+                let _ = connection.write_tls(&mut alert);
+                let _ = Pin::new(transport).poll_write(cx, &alert);
                 return Poll::Ready(Err(error));
             }
         }
