@@ -2,6 +2,7 @@
 
 pub(crate) mod bdp;
 pub(crate) mod frame_size;
+pub(crate) mod lane_demand;
 pub(crate) mod payloads;
 pub mod read_size;
 pub mod recv_buffer;

@@ -3,6 +3,5 @@
 pub mod agent;
 pub mod bulk_lanes;
 mod carrier;
-mod lane_demand;
 mod maintenance;
 pub mod node;

@@ -17,9 +17,9 @@ use piko_wire::headers::SENT;
 use tokio::time::{Instant, timeout};
 
 use super::carrier;
-use super::lane_demand::{CongestionControl, Ends};
 use super::maintenance::Maintenance;
 use crate::control::ControlStream;
+use crate::flow::lane_demand::{CongestionControl, Ends};
 use crate::handshake::{BBR, BULK, CONTROL_PATH, PING_INTERVAL};
 use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;

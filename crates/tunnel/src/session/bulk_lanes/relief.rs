@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{BulkLanes, LANE_TIMEOUT, SAMPLE_INTERVAL};
+use crate::flow::lane_demand::MAX_DELAY;
 use crate::flow::transfer::Transfer;
 use crate::limits::MAX_BULK_LANES;
-use crate::session::lane_demand::MAX_DELAY;
 use crate::session::node::Opener;
 
 /// Above this many bytes per sample (about 330 Mbit/s), the delay is from a lack of CPU.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{BulkLane, BulkLanes, LANE_TIMEOUT, SAMPLE_INTERVAL};
+use crate::flow::lane_demand::{CongestionControl, LaneDemand, MAX_DELAY, Sample};
 use crate::limits::MAX_BULK_LANES;
-use crate::session::lane_demand::{CongestionControl, LaneDemand, MAX_DELAY, Sample};
 use crate::session::node::Opener;
 
 /// A lane with several active transfers.

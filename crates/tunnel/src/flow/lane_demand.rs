@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::limits::MAX_BULK_LANES;
 
 /// A PING that is delayed by this much has waited in a queue. Less is not worth a handshake.
-pub(super) const MAX_DELAY: Duration = Duration::from_millis(15);
+pub(crate) const MAX_DELAY: Duration = Duration::from_millis(15);
 /// The samples for which a lane's congestion window may grow before the lane is judged.
 const WARM_UP_SAMPLES: u32 = 2;
 /// The consecutive samples of an empty line that justify more connections. A single one may follow a back-off.
@@ -28,7 +28,7 @@ const LOSSY_WINDOW: u64 = 24 << 10;
 
 /// How a sender reacts to packet loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum CongestionControl {
+pub(crate) enum CongestionControl {
     /// It slows down, as CUBIC does. Further connections cannot overfill a line, so they are opened on little evidence.
     LossBased,
     /// It keeps its rate, so further connections overfill a full line.
@@ -37,30 +37,30 @@ pub(super) enum CongestionControl {
 
 /// What the handshake has shown about the two ends of a connection.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Ends {
-    pub(super) local: CongestionControl,
-    pub(super) remote: CongestionControl,
+pub(crate) struct Ends {
+    pub(crate) local: CongestionControl,
+    pub(crate) remote: CongestionControl,
     /// Whether the remote end can move a transfer from one bulk lane to another, which Piko 0.6 cannot.
-    pub(super) can_move_again: bool,
+    pub(crate) can_move_again: bool,
 }
 
 /// The state of a shared lane during one interval.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sample {
-    pub(super) sender: CongestionControl,
+pub(crate) struct Sample {
+    pub(crate) sender: CongestionControl,
     /// The round-trip time of the empty line.
-    pub(super) min_rtt: Duration,
+    pub(crate) min_rtt: Duration,
     /// By how much a PING on the tunnel exceeded `min_rtt`.
-    pub(super) line_delay: Duration,
+    pub(crate) line_delay: Duration,
     /// The same for a PING on the lane, which also waits in the lane's send queue.
-    pub(super) lane_delay: Duration,
+    pub(crate) lane_delay: Duration,
     /// The bytes that the lane carried per round trip.
-    pub(super) in_flight: u64,
+    pub(crate) in_flight: u64,
 }
 
 /// The evidence that one lane has gathered since its transfers last changed.
 #[derive(Debug, Default)]
-pub(super) struct LaneDemand {
+pub(crate) struct LaneDemand {
     samples: u32,
     /// The latest consecutive samples in which the lane was saturated and the line was not.
     saturated_samples: u32,
@@ -70,7 +70,7 @@ pub(super) struct LaneDemand {
 
 impl LaneDemand {
     /// Records a sample. If more lanes would add throughput, returns into how many this one should split.
-    pub(super) fn split_factor(&mut self, sample: Sample) -> Option<usize> {
+    pub(crate) fn split_factor(&mut self, sample: Sample) -> Option<usize> {
         self.samples = self.samples.saturating_add(1);
         if self.samples <= WARM_UP_SAMPLES {
             return None;
