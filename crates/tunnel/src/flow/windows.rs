@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::frame_size::FrameSize;
+use super::lane_demand::Ends;
 use super::payloads::Payloads;
 use super::recv_buffer::RecvBuffer;
 use crate::limits::{ACTIVE_WITHIN, BYTE_STREAM_TIMEOUT_FACTOR, MIN_STREAM_WINDOW, STALLED_AFTER};
@@ -48,6 +49,8 @@ pub struct Windows {
     pub(super) transfers: OnceLock<Box<dyn Any + Send + Sync>>,
     /// Both ends can move transfers to bulk lanes.
     pub(crate) can_move: AtomicBool,
+    /// Only the node's end has it, since that decides about bulk lanes.
+    pub(crate) ends: OnceLock<Ends>,
     /// Notified when a transfer has made progress.
     pub(crate) transferring: Notify,
     /// Body bytes that were read or discarded.
@@ -127,6 +130,7 @@ impl Windows {
             payloads: OnceLock::new(),
             transfers: OnceLock::new(),
             can_move: AtomicBool::new(false),
+            ends: OnceLock::new(),
             transferring: Notify::new(),
             consumed: AtomicU64::new(0),
             short_stream_bytes: AtomicU64::new(0),

@@ -38,7 +38,6 @@ pub struct Opener {
     sender: SendRequest<Bytes>,
     windows: Arc<Windows>,
     load: Arc<Load>,
-    pub(super) ends: Ends,
 }
 
 /// Drives a tunnel's I/O. The tunnel makes progress only while this runs.
@@ -70,7 +69,7 @@ pub async fn handshake<I: Io>(
             load.timestamps.get_or_init(Timestamps::default);
         }
         windows.can_move.store(headers.contains_key(BULK), Relaxed);
-        let ends = describe_ends(settings, &headers);
+        windows.ends.get_or_init(|| describe_ends(settings, &headers));
         let settings =
             &Settings { ping_interval: ping_interval(settings.ping_interval, &headers), ..settings.clone() };
         windows.line().update(|lifecycle| {
@@ -79,7 +78,7 @@ pub async fn handshake<I: Io>(
         });
         let pings = connection.ping_pong().expect("ping_pong is called only once");
         let maintenance = Box::new(Maintenance::new(windows.clone(), load.clone(), pings, settings));
-        Ok((Opener { sender, windows, load, ends }, Driver { connection, io, maintenance }, control))
+        Ok((Opener { sender, windows, load }, Driver { connection, io, maintenance }, control))
     };
     // Boxed, or its kilobytes would stay in the caller's future for the tunnel's lifetime.
     let whole = timeout(HANDSHAKE_TIMEOUT, Box::pin(whole));
@@ -137,6 +136,11 @@ impl Opener {
             timestamps.write(request, self.windows.now());
         }
         self.load.wait()
+    }
+
+    /// What the handshake has shown about the two ends.
+    pub(super) fn ends(&self) -> Ends {
+        *self.windows.ends.get().expect("the handshake sets it before there is an opener")
     }
 
     /// The number of requests so far.

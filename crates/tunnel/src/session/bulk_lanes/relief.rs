@@ -46,7 +46,7 @@ impl BulkLanes {
             match congested_since {
                 _ if !is_delayed || heavy.is_empty() => congested_since = None,
                 None => congested_since = Some(Instant::now()),
-                Some(since) if connection.ends.can_move_again || since.elapsed() >= LANE_TIMEOUT => {
+                Some(since) if connection.ends().can_move_again || since.elapsed() >= LANE_TIMEOUT => {
                     self.share(heavy)
                 }
                 Some(_) => self.spread(heavy),

@@ -21,7 +21,7 @@ struct SharedLane {
 impl BulkLanes {
     /// Passes some of the lane's transfers on to other lanes whenever that would add throughput.
     pub async fn split_when_saturated(&self, lane: &BulkLane, tunnel: &Opener) -> Infallible {
-        if !lane.opener.ends.can_move_again {
+        if !lane.opener.ends().can_move_again {
             return std::future::pending().await;
         }
         loop {
@@ -63,7 +63,7 @@ impl BulkLanes {
         if spare_lanes == 0 {
             return None;
         }
-        let ends = lane.opener.ends;
+        let ends = lane.opener.ends();
         let mut senders =
             transfers.iter().map(|transfer| if transfer.key.sends { ends.local } else { ends.remote });
         let is_bbr = senders.all(|sender| sender == CongestionControl::Bbr);
