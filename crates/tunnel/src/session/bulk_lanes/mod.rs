@@ -90,8 +90,8 @@ impl Lane {
                 }
             });
         }
-        // A transfer that returns to this lane is listed twice by now.
         self.transfers.retain(|transfer| transfer.strong_count() > 0);
+        // A transfer that returns to this lane is listed twice by now.
         self.transfers.sort_unstable_by_key(Weak::as_ptr);
         self.transfers.dedup_by_key(|transfer| transfer.as_ptr());
     }

@@ -30,7 +30,8 @@ impl BulkLanes {
 
     /// Returns when the connection's transfers have paused. It is congested if two PINGs in a row are delayed.
     async fn sample(&self, connection: &Opener) {
-        let (windows, requests) = (connection.windows(), connection.requests());
+        let windows = connection.windows();
+        let requests = connection.requests();
         let mut congested_since = None;
         loop {
             // A transfer that has the connection to itself would only lose its congestion window.
@@ -57,7 +58,7 @@ impl BulkLanes {
         }
     }
 
-    /// Distributes transfers over the lanes that are at work. The others stay empty, and so close eventually.
+    /// Distributes transfers over the active lanes. The others stay empty, and so close eventually.
     fn share(&self, transfers: Vec<Arc<Transfer>>) {
         let mut lanes = self.lanes.lock();
         let count = lanes.len();
