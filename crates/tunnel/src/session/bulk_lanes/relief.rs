@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{BulkLanes, LANE_TIMEOUT, SAMPLE_INTERVAL};
+use super::{BulkLanes, LANE_TIMEOUT, Lane, SAMPLE_INTERVAL};
 use crate::flow::lane_demand::MAX_DELAY;
 use crate::flow::transfer::Transfer;
 use crate::limits::MAX_BULK_LANES;
@@ -16,6 +16,25 @@ use crate::session::node::Opener;
 const FAST: u64 = 8 << 20;
 /// Sampling stops after this long without progress.
 const QUIET: Duration = Duration::from_secs(5);
+
+/// A lane, and the transfers that are about to move to it.
+struct Candidate<'a> {
+    lane: &'a mut Lane,
+    /// The number of transfers that the lane has already.
+    active: usize,
+    added: Vec<Arc<Transfer>>,
+}
+
+impl<'a> Candidate<'a> {
+    fn new(lane: &'a mut Lane) -> Self {
+        let active = lane.active_transfers().len();
+        Self { lane, active, added: Vec::new() }
+    }
+
+    fn load(&self) -> usize {
+        self.active + self.added.len()
+    }
+}
 
 impl BulkLanes {
     /// Moves transfers off a connection whenever they congest it.
@@ -62,24 +81,22 @@ impl BulkLanes {
     fn share(&self, transfers: Vec<Arc<Transfer>>) {
         let mut lanes = self.lanes.lock();
         let count = lanes.len();
-        let healthy = lanes.iter_mut().filter(|lane| lane.is_healthy());
         let mut candidates: Vec<_> =
-            healthy.map(|lane| (lane.active_transfers().len(), lane, Vec::new())).collect();
-        if candidates.iter().any(|(active, ..)| *active > 0) {
-            candidates.retain(|(active, ..)| *active > 0);
+            lanes.iter_mut().filter(|lane| lane.is_healthy()).map(Candidate::new).collect();
+        if candidates.iter().any(|candidate| candidate.active > 0) {
+            candidates.retain(|candidate| candidate.active > 0);
         } else {
             candidates.truncate(1);
         }
         for transfer in transfers {
-            let Some((_, _, added)) =
-                candidates.iter_mut().min_by_key(|(active, _, added)| active + added.len())
-            else {
-                return self.request(count + 1);
+            let Some(least_loaded) = candidates.iter_mut().min_by_key(|candidate| candidate.load()) else {
+                self.request(count + 1);
+                return;
             };
-            added.push(transfer);
+            least_loaded.added.push(transfer);
         }
-        for (_, lane, added) in candidates {
-            lane.admit(added);
+        for candidate in candidates {
+            candidate.lane.admit(candidate.added);
         }
     }
 
