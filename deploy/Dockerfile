@@ -1,8 +1,8 @@
 # Builds piko:latest with Docker alone: docker build -f deploy/Dockerfile -t piko .
 # On Linux with Rust, `make image` builds the same image without downloading a base image (tools/oci).
 # The version matches rust-toolchain.toml. Naming it here stops rustup from fetching components that only `make lint` needs.
-FROM rust:1.95.0-slim-bookworm AS build
-ENV RUSTUP_TOOLCHAIN=1.95.0
+FROM rust:1.100.1-slim-bookworm AS build
+ENV RUSTUP_TOOLCHAIN=1.100.1
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates cmake make gcc g++ libc6-dev python3 \
     && rm -rf /var/lib/apt/lists/*

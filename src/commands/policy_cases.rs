@@ -126,7 +126,8 @@ impl Case {
                 .map_err(|e| format!("request: {e}; write it like GET https://host/path"))?;
             let host = url[Position::BeforeHost..Position::AfterPort].to_owned();
             request.tcp = url.scheme() == "tcp";
-            (request.path, request.host) = (raw_path(target), Some(host.clone()).filter(|_| !request.tcp));
+            request.path = raw_path(target);
+            request.host = if request.tcp { None } else { Some(host.clone()) };
             endpoint = endpoint.or(request.tcp.then_some(host));
         }
         (request.method, request.destination) = (Some(method.to_owned()), self.to.clone());

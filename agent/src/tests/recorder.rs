@@ -39,7 +39,7 @@ impl Recorder {
         let log = read.clone();
         task.spawn(async move {
             let mut connections = JoinSet::new();
-            for number in 0.. {
+            for number in 0..=usize::MAX {
                 let (stream, _) = listener.accept().await.unwrap();
                 let log = log.clone();
                 connections.spawn(async move {

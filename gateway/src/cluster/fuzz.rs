@@ -45,8 +45,9 @@ pub fn gossip_packet(input: &[u8]) {
 
     let (mut senders, mut seen) = (halves(RECEIVER, 1, Some(&*KEY)).1, BTreeSet::<u8>::new());
     assert!(senders.open(&mut bytes, SENDER).is_err(), "accepted a forged packet");
-    for pair in input.chunks_exact(2).take(32) {
-        let (n, position) = (pair[0], usize::from(pair[1]));
+    let (pairs, _) = input.as_chunks();
+    for &[n, position] in pairs.iter().take(32) {
+        let position = usize::from(position);
         let mut packet = SENT[usize::from(n)].clone();
         let (mut modified, position) = (packet.clone(), position % packet.len());
         modified[position] ^= n.max(1);

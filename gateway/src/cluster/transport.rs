@@ -65,14 +65,14 @@ impl memberlist::transport::Transport for Transport {
     type Options = Arc<Port>;
 
     async fn new(port: Arc<Port>) -> Result<Self, Error> {
-        let resolver = <TokioSocketAddrResolver as AddressResolver>::new(()).await;
-        let resolver = resolver.map_err(|e| Error::Custom(e.to_string().into()))?;
+        let Ok(resolver) = <TokioSocketAddrResolver as AddressResolver>::new(()).await;
         let id = SmolStr::new(port.advertised.to_string());
         Ok(Transport { port, id, resolver })
     }
 
     async fn resolve(&self, addr: &SocketAddr) -> Result<SocketAddr, Error> {
-        self.resolver.resolve(addr).await.map_err(|e| Error::Custom(e.to_string().into()))
+        let Ok(resolved) = self.resolver.resolve(addr).await;
+        Ok(resolved)
     }
 
     fn local_id(&self) -> &SmolStr {

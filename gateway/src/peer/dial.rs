@@ -206,7 +206,7 @@ async fn poll_updates(node: Arc<RemoteNode>, links: Arc<Links>) -> Infallible {
             continue;
         };
         let fetched = tokio::select! {
-            fetched = sync::fetch_updates(&links, &node, have) => fetched,
+            fetched = sync::try_updates(&links, &node, have) => fetched,
             // A query on a link that has just broken would wait for its timeout.
             () = link_lost(&links, &node) => Err(query::QueryError::NoLink),
         };

@@ -37,7 +37,7 @@ fn identifies(headers: &HeaderMap, node: &RemoteNode) -> bool {
 }
 
 /// Fetches the table messages newer than version `have`, which gossip failed to deliver.
-pub(super) async fn fetch_updates(
+pub(super) async fn try_updates(
     links: &Links,
     node: &RemoteNode,
     have: u64,

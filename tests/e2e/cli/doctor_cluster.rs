@@ -66,7 +66,7 @@ async fn gossip_and_clocks_are_reported_as_they_are_now() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let admin = format!("--admin.bind-addr={}", listener.local_addr().unwrap());
     let _node = AbortOnDropHandle::new(tokio::spawn(async move {
-        for count in 1.. {
+        for count in 1..=u64::MAX {
             let _ = respond(listener.accept().await.unwrap().0, count).await;
         }
     }));

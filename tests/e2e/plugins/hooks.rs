@@ -265,7 +265,7 @@ fn hex(base64url: &str) -> String {
         _ => 63,
     };
     let bits: String = base64url.bytes().map(|c| format!("{:06b}", value(c))).collect();
-    let bytes = bits.as_bytes().chunks_exact(8).take(32);
+    let bytes = bits.as_bytes().as_chunks::<8>().0.iter().take(32);
     bytes.map(|b| format!("{:02x}", b.iter().fold(0_u8, |n, bit| (n << 1) | (bit - b'0')))).collect()
 }
 

@@ -27,7 +27,7 @@ async fn dockerd() -> (SocketAddr, Requests, AbortOnDropHandle<()>) {
     let record = requests.clone();
     let task = tokio::spawn(async move {
         let mut connections = tokio::task::JoinSet::new();
-        for number in 0.. {
+        for number in 0..=usize::MAX {
             let (stream, _) = listener.accept().await.unwrap();
             let record = record.clone();
             connections.spawn(async move { drop(connection(stream, number, &record).await) });

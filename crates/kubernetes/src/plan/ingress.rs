@@ -42,7 +42,7 @@ pub(super) fn add_all(plan: &mut Plan, cluster: &Cluster) {
         let may_guard = labels.as_ref().is_none_or(Labels::has_guard);
         let labels = labels.filter(|_| !object.is_closed);
         let endpoint =
-            Some(Syntax::KUBERNETES.names(ingress.annotations()).endpoint_id).filter(|_| paths.len() == 1);
+            (paths.len() == 1).then(|| Syntax::KUBERNETES.names(ingress.annotations()).endpoint_id);
         for (site, paths) in paths {
             let mut resolve = |mut rule: Rule, backend: Result<&IngressBackend, &str>| {
                 if let (Err(pattern), true) = (backend, may_guard) {

@@ -342,7 +342,7 @@ mod tests {
     use std::sync::Arc;
 
     use piko_test_support::within;
-    use tokio::io::{AsyncRead as _, AsyncWrite as _, AsyncWriteExt as _};
+    use tokio::io::{AsyncRead as _, AsyncWriteExt as _};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;

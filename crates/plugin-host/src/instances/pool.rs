@@ -125,8 +125,7 @@ impl Pool {
         is_huge: bool,
     ) -> Result<T, Failed> {
         // `checked_sub` stops at 0, so a race for the last one is harmless.
-        if !is_huge && self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err()
-        {
+        if !is_huge && self.penalty_calls.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
             let inline = poll_fn(|cx| {
                 let _ticking = self.runtime.ticking();
                 match clock::detect_yield(|| std::pin::Pin::new(&mut call).poll(cx)) {

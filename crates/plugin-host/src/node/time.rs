@@ -29,7 +29,7 @@ impl Clock {
     /// Moves a stopped clock forward. Returns `false` if it is running.
     pub(crate) fn advance(&self, by: Duration) -> bool {
         let by = by.as_nanos().div_ceil(1_000_000) as u64;
-        self.fixed_ms.fetch_update(Relaxed, Relaxed, |ms| (ms > 0).then(|| ms.saturating_add(by))).is_ok()
+        self.fixed_ms.try_update(Relaxed, Relaxed, |ms| (ms > 0).then(|| ms.saturating_add(by))).is_ok()
     }
 
     /// The time since the Unix epoch.

@@ -41,7 +41,7 @@ pub fn resume_records(input: &[u8]) {
 /// Whatever happens to the connections, each end receives exactly what the other sent. Each pair of bytes is an event.
 pub fn resume_cuts(events: &[u8]) {
     let mut pair = Pair::new();
-    for event in events.chunks_exact(2) {
+    for event in events.as_chunks::<2>().0 {
         let (end, amount) = (usize::from(event[0] & 1), usize::from(event[1]));
         let recent = pair.connections.len().saturating_sub(1 + amount % 3);
         match event[0] >> 4 {

@@ -119,7 +119,9 @@ impl Reservations {
                 let left = Some(expires.checked_sub(RESERVATION).unwrap_or(now));
                 let remote =
                     state.remote.entry(node).or_insert(Remote { left, is_saved: true, ..Remote::default() });
-                remote.claims.extend(Some(claim).filter(|_| remote.is_saved));
+                if remote.is_saved {
+                    remote.claims.push(claim);
+                }
             } else if state.local.len() < MAX_CLAIMS {
                 let (key, made) = ((claim.endpoint.clone(), claim.resource.clone()), claim.since);
                 let claim = Claim { since, ..claim };

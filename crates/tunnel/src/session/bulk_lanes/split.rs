@@ -21,13 +21,13 @@ struct SharedLane {
 impl BulkLanes {
     /// Passes some of the lane's transfers on to other lanes whenever that would add throughput.
     pub async fn split_when_saturated(&self, lane: &BulkLane, tunnel: &Opener) -> Infallible {
-        if !lane.opener.ends().can_move_again {
-            return std::future::pending().await;
+        if lane.opener.ends().can_move_again {
+            loop {
+                lane.opener.windows().transferring.notified().await;
+                Box::pin(self.watch_lane(lane, tunnel)).await;
+            }
         }
-        loop {
-            lane.opener.windows().transferring.notified().await;
-            Box::pin(self.watch_lane(lane, tunnel)).await;
-        }
+        std::future::pending().await
     }
 
     /// Returns when the lane is no longer shared, or after an attempt to split it.
