@@ -32,7 +32,7 @@ jobs:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
       - uses: actions/setup-python@v5
-        with: {python-version: "3.13"}
+        with: {python-version: "3.15"}
       - run: make desktop-agent
       - uses: actions/upload-artifact@v4
         with: {name: "dist-${{ matrix.os }}", path: dist}

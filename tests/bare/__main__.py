@@ -15,13 +15,15 @@ from machine import Machine, booted, bootstrap
 from terminal import Terminal
 
 APT = "DEBIAN_FRONTEND=noninteractive apt-get -y -qq --no-install-recommends"
-# What an ordinary user of Debian 12 cannot run: the tests that need root, Go, Node.js 20, a Rust target or a release.
+# What an ordinary user of Debian 12 cannot run: the tests that need root, a current Go, Node.js or Python, a Rust
+# target or a release.
 EXPECTED_SKIPS = [
     "cluster::partition::",
     "a_file_of_another_user",
     "a_socket_of_another_user",
     "tests/go",
     "sdk/node/tests",
+    "sdk/python/tests",
     "wasm32-wasip2",
     "PIKO_LAST_RELEASE",
 ]

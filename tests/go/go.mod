@@ -1,6 +1,6 @@
 module pikotest
 
-go 1.25.5
+go 1.27
 
 require (
 	github.com/andydunstall/yamux v0.1.6

@@ -39,6 +39,7 @@ class SkipsTest(unittest.TestCase):
             ("tests/go", "go", "echo go1.19.8"),
             ("tests/go", "go", "exit 127"),
             ("sdk/node/tests", "node", "exit 1"),
+            ("sdk/python/tests", "python3", "exit 1"),
             ("tests/programs", "unshare", "exit 1"),
         ):
             with self.subTest(suite), tempfile.TemporaryDirectory() as stubs:

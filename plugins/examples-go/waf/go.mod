@@ -1,6 +1,6 @@
 module example.com/waf
 
-go 1.25.0
+go 1.27
 
 require piko v0.0.0
 

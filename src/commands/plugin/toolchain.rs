@@ -30,17 +30,17 @@ const TOOLS: &[Tool] = &[
     Tool {
         commands: &["go"],
         probe: ("go", &["help", "buildjson"]),
-        hint: "Go 1.24 or later is missing: install it from https://go.dev/dl",
+        hint: "Go 1.27 or later is missing: install it from https://go.dev/dl",
     },
     Tool {
         commands: &["npm", "npx"],
         probe: (NPM, &["--version"]),
-        hint: "npm is missing: install Node.js 20 or later from https://nodejs.org",
+        hint: "npm is missing: install Node.js 26 or later from https://nodejs.org",
     },
     Tool {
         commands: &["python3"],
         probe: ("python3", &["--version"]),
-        hint: "Python is missing: install 3.11 or later from https://www.python.org/downloads",
+        hint: "Python is missing: install 3.15 or later from https://www.python.org/downloads",
     },
     Tool {
         commands: &["venv"],

@@ -38,12 +38,12 @@ LANGUAGES = {
               --config 'target.{TARGET}.linker="wasm-component-ld"'
             cp target/{TARGET}/release/hello.wasm .""",
     ),
-    "go": Language("go", "plugin.go", ("go.mod",), "Go 1.24", "go version", "go tool piko-build hello.wasm"),
+    "go": Language("go", "plugin.go", ("go.mod",), "Go 1.27", "go version", "go tool piko-build hello.wasm"),
     "ts": Language(
         "typescript",
         "plugin.ts",
         ("package.json.in", "package-lock.json.in", "tsconfig.json.in"),
-        "Node.js 20 with npm",
+        "Node.js 26 with npm",
         "command -v node && command -v npm",
         """test node_modules/.package-lock.json -nt package-lock.json || npm ci --silent --no-audit --no-fund
            npm run --silent build""",
@@ -52,7 +52,7 @@ LANGUAGES = {
         "python",
         "plugin.py",
         ("Makefile", "requirements.txt"),
-        "Make and Python 3.11 with venv",
+        "Make and Python 3.15 with venv",
         "command -v make && python3 -c 'import ensurepip'",
         "make --silent",
     ),

@@ -1,6 +1,6 @@
 module example.com/probe
 
-go 1.24
+go 1.27
 
 require piko v0.0.0
 
