@@ -15,6 +15,7 @@ import select
 import struct
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -88,7 +89,9 @@ class Link:
         with self.remote():
             remote = open_device(REMOTE, profile.congestion_control)
         local = open_device(LOCAL, profile.congestion_control)
-        memory = os.memfd_create("link")
+        # Some builds of Python, such as conda-forge's, lack os.memfd_create.
+        memory, path = tempfile.mkstemp(prefix="piko-link-")
+        os.unlink(path)
         os.ftruncate(memory, ctypes.sizeof(State))
         self.state = State.from_buffer(mmap.mmap(memory, 0))
         descriptors = (local, remote, memory)
