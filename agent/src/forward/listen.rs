@@ -123,12 +123,6 @@ async fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     listener.into_std()
 }
 
-pub(super) async fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind(addr).await?;
-    piko_net::udp::prepare(&socket)?;
-    Ok(socket)
-}
-
-pub(super) async fn bind_udp_on_ipv6_loopback(ipv4: &UdpSocket) -> Option<UdpSocket> {
-    bind_udp(SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.local_addr().ok()?.port()))).await.ok()
+pub(super) fn bind_udp_on_ipv6_loopback(ipv4: &UdpSocket) -> Option<UdpSocket> {
+    piko_net::udp::bind(SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.local_addr().ok()?.port()))).ok()
 }

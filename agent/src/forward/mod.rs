@@ -23,7 +23,7 @@ use crate::config::{ForwardConfig, LocalAddr, ProxyAddr};
 use crate::dial::cluster::Credentials;
 use crate::error::AgentError;
 pub use dialer::Dialer;
-use listen::{LocalListener, bind_udp, bind_udp_on_ipv6_loopback};
+use listen::{LocalListener, bind_udp_on_ipv6_loopback};
 use proxy::Proxy;
 
 /// Bound local ports, which forward once [`Forwarder::run`] is called.
@@ -68,7 +68,7 @@ impl Forwarder {
             let local = LocalAddr::parse(&key, &text.addr).map_err(AgentError::Config)?;
             let failed = move |source| AgentError::Bind { key, addr, source };
             if port.udp {
-                let socket = bind_udp(local.addr.socket()).await.map_err(failed)?;
+                let socket = piko_net::udp::bind(local.addr.socket()).map_err(failed)?;
                 udp_ports.push(BoundUdpPort {
                     endpoint,
                     socket,
@@ -99,7 +99,7 @@ impl Forwarder {
             listener.add_ipv6_loopback().await;
         }
         for port in udp_ports.iter_mut().filter(|port| port.is_localhost) {
-            port.ipv6 = bind_udp_on_ipv6_loopback(&port.socket).await;
+            port.ipv6 = bind_udp_on_ipv6_loopback(&port.socket);
         }
         Ok(Forwarder { dialer, ports, proxies, udp_ports })
     }

@@ -276,10 +276,9 @@ impl PublicPorts {
 
     /// One worker serves all flows of a port, so a flood on it cannot occupy the others.
     fn open_udp(&self, port: PublicPort, open: &OpenPort, settings: &Settings) -> io::Result<()> {
-        let socket = UdpSocket::bind(settings.addr(port))?;
-        socket.set_nonblocking(true)?;
         let (index, worker) = self.worker_of(port)?;
         let _entered = worker.enter();
+        let socket = piko_net::udp::bind(settings.addr(port))?;
         let counts = &self.metrics.ports;
         let udp = UdpPort {
             app: self.apps[index].clone(),
@@ -289,8 +288,6 @@ impl PublicPorts {
             dropped: counts.dropped_datagrams.clone(),
             closed: open.closed.clone(),
         };
-        let socket = tokio::net::UdpSocket::from_std(socket)?;
-        piko_net::udp::prepare(&socket)?;
         worker.spawn(
             udp.run(
                 socket,

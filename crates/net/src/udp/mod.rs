@@ -6,4 +6,4 @@ mod socket;
 
 pub use activity::Activity;
 pub use flows::{FlowId, FlowTable};
-pub use socket::{FlowAddrs, prepare, receive, try_send};
+pub use socket::{FlowAddrs, bind, receive, try_send};

@@ -6,6 +6,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 
 /// Socket buffer size that absorbs a burst of datagrams. The kernel caps it at `net.core.rmem_max`.
@@ -19,12 +20,17 @@ pub struct FlowAddrs {
     pub(super) local: Option<IpAddr>,
 }
 
-/// Prepares a socket for [`receive`].
-pub fn prepare(socket: &UdpSocket) -> io::Result<()> {
-    let options = socket2::SockRef::from(socket);
-    // Best effort: the defaults work, but drop more of a burst.
-    let _ = (options.set_recv_buffer_size(BUFFER), options.set_send_buffer_size(BUFFER));
-    request_destinations(socket)
+/// Binds a socket for [`receive`]. Must be called within a Tokio runtime.
+pub fn bind(addr: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
+    socket.set_nonblocking(true)?;
+    // The default sizes also work, but drop more of a burst.
+    let _ = socket.set_recv_buffer_size(BUFFER);
+    let _ = socket.set_send_buffer_size(BUFFER);
+    // A datagram that arrived before this option would lack its destination, and so would start a flow of its own.
+    request_destinations(&socket, addr)?;
+    socket.bind(&addr.into())?;
+    UdpSocket::from_std(socket.into())
 }
 
 #[cfg(target_os = "linux")]
@@ -43,14 +49,15 @@ mod linux {
     use nix::sys::socket::{
         ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
     };
+    use socket2::Socket;
     use tokio::io::Interest;
     use tokio::net::UdpSocket;
 
     use crate::udp::socket::FlowAddrs;
 
     /// Asks for the destination address of each datagram.
-    pub(super) fn request_destinations(socket: &UdpSocket) -> io::Result<()> {
-        Ok(match socket.local_addr()? {
+    pub(super) fn request_destinations(socket: &Socket, addr: SocketAddr) -> io::Result<()> {
+        Ok(match addr {
             SocketAddr::V4(_) => setsockopt(socket, sockopt::Ipv4PacketInfo, &true),
             SocketAddr::V6(_) => setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true),
         }?)
@@ -104,7 +111,7 @@ mod linux {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn request_destinations(_: &UdpSocket) -> io::Result<()> {
+fn request_destinations(_: &Socket, _: SocketAddr) -> io::Result<()> {
     Ok(())
 }
 
@@ -125,20 +132,41 @@ pub fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Res
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[tokio::test]
     async fn replies_come_from_the_address_that_the_client_used() {
         for wildcard in ["0.0.0.0:0", "[::]:0"] {
             // IPv6 may be disabled.
-            let Ok(server) = UdpSocket::bind(wildcard).await else { continue };
-            prepare(&server).unwrap();
+            let Ok(server) = bind(wildcard.parse().unwrap()) else { continue };
             let secondary = SocketAddr::from(([127, 0, 0, 2], server.local_addr().unwrap().port()));
             let (client, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 8]);
             client.send_to(b"ping", secondary).await.unwrap();
             let (_, flow) = receive(&server, &mut buffer).await.unwrap();
             try_send(&server, b"pong", flow).unwrap();
             assert_eq!(client.recv_from(&mut buffer).await.unwrap(), (4, secondary), "{wildcard}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_datagram_that_arrives_while_the_port_opens_has_its_destination() {
+        // No other test uses this address, so the port stays free between the rounds.
+        let addr = bind("127.0.0.77:0".parse().unwrap()).unwrap().local_addr().unwrap();
+        let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let running = Arc::new(());
+        let is_running = Arc::downgrade(&running);
+        std::thread::spawn(move || {
+            while is_running.strong_count() > 0 {
+                client.send_to(b"ping", addr).unwrap();
+            }
+        });
+
+        for _ in 0..200 {
+            let server = bind(addr).unwrap();
+            let (_, flow) = receive(&server, &mut [0; 8]).await.unwrap();
+            assert_eq!(flow.local, Some(addr.ip()));
         }
     }
 }
