@@ -162,13 +162,18 @@ mod tests {
         let client = ClientTls::load(&client).unwrap().config;
         let mut client = ClientConnection::new(client, ServerName::try_from(host).unwrap()).unwrap();
 
-        let (mut hello, mut reply) = (Vec::new(), Vec::new());
-        client.write_tls(&mut hello).unwrap();
-        server.read_tls(&mut &hello[..]).unwrap();
-        server.process_new_packets().unwrap();
-        server.write_tls(&mut reply).unwrap();
-        client.read_tls(&mut &reply[..]).unwrap();
-        client.process_new_packets().unwrap();
+        // With ring, the server asks for another key share, which takes a second round trip.
+        for _ in 0..2 {
+            let mut hello = Vec::new();
+            client.write_tls(&mut hello).unwrap();
+            server.read_tls(&mut &hello[..]).unwrap();
+            server.process_new_packets().unwrap();
+
+            let mut reply = Vec::new();
+            server.write_tls(&mut reply).unwrap();
+            client.read_tls(&mut &reply[..]).unwrap();
+            client.process_new_packets().unwrap();
+        }
 
         let leaf = webpki::EndEntityCert::try_from(&client.peer_certificates().unwrap()[0]).unwrap();
         leaf.valid_dns_names().next().unwrap().to_owned()
