@@ -132,7 +132,7 @@ pub fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Res
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
-    use std::sync::Arc;
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
 
@@ -140,7 +140,10 @@ mod tests {
     async fn replies_come_from_the_address_that_the_client_used() {
         for wildcard in ["0.0.0.0:0", "[::]:0"] {
             // IPv6 may be disabled.
-            let Ok(server) = bind(wildcard.parse().unwrap()) else { continue };
+            if UdpSocket::bind(wildcard).await.is_err() {
+                continue;
+            }
+            let server = bind(wildcard.parse().unwrap()).unwrap();
             let secondary = SocketAddr::from(([127, 0, 0, 2], server.local_addr().unwrap().port()));
             let (client, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 8]);
             client.send_to(b"ping", secondary).await.unwrap();
@@ -155,10 +158,10 @@ mod tests {
         // No other test uses this address, so the port stays free between the rounds.
         let addr = bind("127.0.0.77:0".parse().unwrap()).unwrap().local_addr().unwrap();
         let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let running = Arc::new(());
-        let is_running = Arc::downgrade(&running);
+        let stop = CancellationToken::new();
+        let _stop_on_drop = stop.clone().drop_guard();
         std::thread::spawn(move || {
-            while is_running.strong_count() > 0 {
+            while !stop.is_cancelled() {
                 client.send_to(b"ping", addr).unwrap();
             }
         });
