@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/url"
@@ -23,14 +22,16 @@ import (
 // timeout bounds every wait. It is long because CI runs other tests at the same time.
 const timeout = 30 * time.Second
 
+// firstPort is above the ports of the Rust tests, which run at the same time. It is below the ephemeral range, so
+// that no outgoing connection takes the port of a node that restarts.
+const firstPort = 32000
+
 var (
 	piko   = os.Getenv("PIKO")
 	goPiko = os.Getenv("GO_PIKO")
 	// The nodes are Piko's own, which checks the tests themselves.
 	onGoServer = piko == goPiko
-	// Below the ephemeral range, so that no outgoing connection takes the port of a node that restarts.
-	firstPort = 20000 + rand.IntN(10000)
-	usedPorts atomic.Int32
+	usedPorts  atomic.Int32
 )
 
 func TestMain(m *testing.M) {

@@ -53,7 +53,7 @@ export class Node {
     const flags = ['proxy', 'admin', 'cluster.gossip', 'cluster.peer'].map((port) => `--${port}.bind-addr=127.0.0.1:0`);
     flags.push(`--upstream.bind-addr=127.0.0.1:${upstreamPort}`, '--proxy.endpoint-grace=0');
     flags.push('--proxy.public-url=https://*.example.com', '--proxy.domains=example.com');
-    flags.push('--proxy.ports.range=23200-23299');
+    flags.push('--proxy.ports.range=32600-32699');
     const env = {};
     if (secure) {
       node.command('token', 'key', 'agents.key');

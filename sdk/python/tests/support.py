@@ -45,7 +45,7 @@ def with_asyncio(test):
 
 
 class Node:
-    def __init__(self, directory, secure=False, upstream_port=0, ports="23100-23199"):
+    def __init__(self, directory, secure=False, upstream_port=0, ports="32500-32599"):
         self.directory = directory
         flags = [f"--{port}.bind-addr=127.0.0.1:0" for port in ("proxy", "admin", "cluster.gossip", "cluster.peer")]
         flags += [f"--upstream.bind-addr=127.0.0.1:{upstream_port}", "--proxy.endpoint-grace=0"]

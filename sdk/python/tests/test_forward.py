@@ -107,8 +107,8 @@ def test_listener_refused_after_a_reconnect_is_reported(tmp_path, port):
         event = events.get(timeout=TIMEOUT)
         return isinstance(event, piko.Failed) and "proxy.ports.range" in event.reason
 
-    with Node(tmp_path, ports="23200-23200") as first:
-        listener = piko.forward("db", port, url=first.url, tcp=True, remote_port=23200, on_event=events.put)
+    with Node(tmp_path, ports="32700-32700") as first:
+        listener = piko.forward("db", port, url=first.url, tcp=True, remote_port=32700, on_event=events.put)
     with listener, Node(tmp_path, upstream_port=first.upstream_port):
         eventually(is_refusal)
 

@@ -70,7 +70,7 @@ pub fn free_addr() -> SocketAddr {
 /// Returns the first of `count` consecutive free ports.
 ///
 /// The ports are below the ephemeral range (32768 and up on Linux), so that an outgoing connection cannot take one
-/// before it is bound.
+/// before it is bound. The tests of Go clients and of the SDKs run at the same time, and use the ports from 32000.
 pub fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     const FIRST: u32 = 12_000;
