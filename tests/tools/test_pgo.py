@@ -1,4 +1,4 @@
-"""The profile that tools/pgo builds with. A script in place of Cargo prints the flag."""
+"""The profile that tools/pgo builds with. A script in place of `cargo build` prints the flag."""
 
 import os
 import shutil
@@ -14,7 +14,11 @@ class Profile(unittest.TestCase):
     def setUp(self):
         self.dir = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
         self.used = self.dir / "pgo/used.profdata"
-        (self.dir / "cargo").write_text('#!/bin/sh\n[ "$1" != build ] || printf %s "$PGO_FLAG"\n')
+        script = f"""#!/bin/sh
+            [ "$1" = build ] || exec "{shutil.which("cargo")}" "$@"
+            printf %s "$PGO_FLAG"
+        """
+        (self.dir / "cargo").write_text(script)
         (self.dir / "cargo").chmod(0o755)
 
     def build(self, **variables):
@@ -29,6 +33,13 @@ class Profile(unittest.TestCase):
         self.assertEqual(self.used.read_text(), "counts")
         self.assertEqual(self.build(PIKO_PGO="off").stdout, "")
         self.assertFalse(self.used.exists())
+
+    def test_cargo_may_clean_the_directory_for_another_profile(self):
+        profile = self.dir / "release.profdata"
+        profile.write_text("counts")
+        self.build(PIKO_PROFILE=str(profile))
+        result = self.build(PIKO_PGO="off")
+        self.assertEqual(result.returncode, 0, result.stderr)
 
     def test_a_missing_profile_is_an_error(self):
         result = self.build(PIKO_PROFILE=str(self.dir / "missing"))
