@@ -172,3 +172,21 @@ impl App {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With tokio's and the port's state, a larger future needs an allocation of 2.5 KiB instead of 2 KiB.
+    const MAX_FUTURE: usize = 1600;
+
+    fn size_of_future<'a, F>(_: impl Fn(&'a App, AcceptedConnection) -> F) -> usize {
+        size_of::<F>()
+    }
+
+    #[test]
+    fn a_silent_client_has_a_small_task() {
+        let size = size_of_future(App::serve);
+        assert!(size <= MAX_FUTURE, "{size} bytes");
+    }
+}

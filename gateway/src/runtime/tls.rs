@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use piko_net::tls::{
     ACME_TLS_ALPN, Batched, ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, RootCas,
     ServerAcceptor, ServerTls, ServerTlsConfig, TlsError, VerifiedClient,
@@ -135,8 +136,17 @@ impl Acceptor {
 
     /// Opens the connection. Returns `None`, after recording the failure, if the client sends nothing or TLS fails.
     /// Also returns `None` for an ACME validation, which ends with the handshake (RFC 8737, section 3).
-    pub(crate) async fn open(&self, accepted: AcceptedConnection, limits: ConnLimits) -> Option<Conn> {
-        let mut conn = Conn::open(accepted, self.0.as_ref(), limits).await?;
+    pub(crate) fn open(
+        &self,
+        accepted: AcceptedConnection,
+        limits: ConnLimits,
+    ) -> impl Future<Output = Option<Conn>> {
+        // An `async fn` would keep a second copy of the arguments in the task of every connection.
+        Conn::open(accepted, self.0.as_ref(), limits).map(|conn| self.admit(conn?))
+    }
+
+    /// Returns the connection unless it is an ACME validation, or its client certificate is no longer trusted.
+    fn admit(&self, mut conn: Conn) -> Option<Conn> {
         if matches!(conn.io(), Io::Tls(tls) if tls.get_ref().1.alpn_protocol() == Some(ACME_TLS_ALPN)) {
             return None;
         }
