@@ -82,14 +82,17 @@ impl FromStr for HumanDuration {
 
 impl fmt::Display for HumanDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (secs, nanos) = (self.0.as_secs(), self.0.subsec_nanos());
+        let secs = self.0.as_secs();
+        let nanos = self.0.subsec_nanos();
         match (secs, nanos) {
             (0, 0) => f.write_str("0s"),
             (0, n) if n % 1_000_000 == 0 => write!(f, "{}ms", n / 1_000_000),
             (0, n) if n % 1_000 == 0 => write!(f, "{}us", n / 1_000),
             (0, n) => write!(f, "{n}ns"),
             (s, 0) => {
-                let (h, m, s) = (s / 3600, s / 60 % 60, s % 60);
+                let h = s / 3600;
+                let m = s / 60 % 60;
+                let s = s % 60;
                 if h > 0 {
                     write!(f, "{h}h")?;
                 }

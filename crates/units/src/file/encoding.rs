@@ -26,8 +26,10 @@ pub(super) fn validate(bytes: Vec<u8>) -> io::Result<String> {
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
     let (units, rest) = bytes.as_chunks::<2>();
     let text = char::decode_utf16(units.iter().map(|pair| unit(*pair))).collect::<Result<String, _>>();
-    let text = text.ok().filter(|_| rest.is_empty());
-    text.map(String::into_bytes).ok_or_else(|| invalid("invalid UTF-16: save the file as UTF-8".into()))
+    match text {
+        Ok(text) if rest.is_empty() => Ok(text.into_bytes()),
+        _ => Err(invalid("invalid UTF-16: save the file as UTF-8".into())),
+    }
 }
 
 fn invalid(message: String) -> io::Error {

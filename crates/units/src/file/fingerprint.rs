@@ -75,7 +75,8 @@ fn stable_inode(_: &Metadata) -> Option<Inode> {
 }
 
 fn hash(path: &Path) -> io::Result<u64> {
-    let (mut reader, mut hasher) = (BufReader::new(File::open(path)?), DefaultHasher::new());
+    let mut reader = BufReader::new(File::open(path)?);
+    let mut hasher = DefaultHasher::new();
     loop {
         let chunk = reader.fill_buf()?;
         if chunk.is_empty() {
