@@ -69,10 +69,13 @@ pub fn content_length(headers: &HeaderMap) -> Result<Option<u64>, BadFraming> {
 
 /// Parses one or more decimal digits. Unlike `str::parse`, accepts no sign.
 pub fn decimal(digits: &[u8]) -> Option<u64> {
+    if digits.is_empty() {
+        return None;
+    }
     let append = |number: u64, digit: &u8| {
         number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
     };
-    digits.iter().try_fold(0, append).filter(|_| !digits.is_empty())
+    digits.iter().try_fold(0, append)
 }
 
 /// Returns the framing of an HTTP/2 request. `ended` is whether its head had END_STREAM set.

@@ -166,7 +166,8 @@ pub fn is_set_by_node(name: &HeaderName) -> bool {
 /// - body framing headers, and `Expect`, which the hop that reads the body handles;
 /// - the [`PRIVATE`] headers.
 pub fn strip(headers: &mut HeaderMap) {
-    let (mut kinds, mut dropped) = (HeaderKinds::default(), Vec::new());
+    let mut kinds = HeaderKinds::default();
+    let mut dropped = Vec::new();
     for name in headers.keys() {
         let kind = HeaderKind::of(name);
         kinds = kinds.with(kind);
@@ -246,7 +247,8 @@ pub fn announced_trailers(headers: &HeaderMap) -> Option<HeaderValue> {
 /// single header (RFC 9113, section 8.2.3).
 pub fn join_cookies(headers: &mut HeaderMap) {
     let mut crumbs = headers.get_all(header::COOKIE).into_iter();
-    let (Some(first), Some(second)) = (crumbs.next(), crumbs.next()) else { return };
+    let Some(first) = crumbs.next() else { return };
+    let Some(second) = crumbs.next() else { return };
     let mut joined = first.as_bytes().to_vec();
     for crumb in std::iter::once(second).chain(crumbs) {
         joined.extend_from_slice(b"; ");

@@ -199,7 +199,9 @@ mod tests {
         for text in ["a", "acme/a"] {
             let key: EndpointKey = text.parse().unwrap();
             let mut headers = HeaderMap::new();
-            key.headers().for_each(|(name, value)| drop(headers.insert(name, value.parse().unwrap())));
+            for (name, value) in key.headers() {
+                headers.insert(name, value.parse().unwrap());
+            }
             assert_eq!(EndpointKey::of_stream(&headers), Some(key));
         }
         let mut headers = HeaderMap::new();

@@ -57,7 +57,8 @@ impl<'a> RequestPath<'a> {
 
     /// Whether only some servers may find `prefix` at the start of the path or, if `is_whole`, as all of it.
     pub fn is_ambiguous_for(&self, prefix: &[Segment<'_>], is_whole: bool) -> bool {
-        let (Some(next), Some((_, start))) = (&self.next, self.segments.split_last()) else { return false };
+        let Some(next) = &self.next else { return false };
+        let Some((_, start)) = self.segments.split_last() else { return false };
         starts_with(prefix, start, Matching::Loose)
             && prefix.get(start.len()).map_or(is_whole && next.is_empty(), |wanted| {
                 decode_fully(wanted).is_none_or(|wanted| eq_ignore_case(stem(&wanted), stem(next)))

@@ -136,7 +136,8 @@ pub fn map_cookies(
         let is_host_cookie = start.is_some_and(|start| start.eq_ignore_ascii_case(HOST_COOKIE));
         for part in parts {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
-            let (name, value) = (name.trim(), value.trim());
+            let name = name.trim();
+            let value = value.trim();
             if name.eq_ignore_ascii_case("domain") && drops_domain(value) {
                 continue;
             }

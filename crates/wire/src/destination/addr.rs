@@ -41,7 +41,10 @@ impl DestinationAddr {
     /// The destination of an HTTP request for `PORT--NAME`, and the rest of the host. `None` if it has another form.
     pub fn split_port_host(host: &str) -> Option<(Result<DestinationAddr, InvalidDestination>, &str)> {
         let (digits, name) = host.split_at(host.bytes().take_while(u8::is_ascii_digit).count());
-        let name = name.strip_prefix("--").filter(|_| !digits.is_empty())?;
+        if digits.is_empty() {
+            return None;
+        }
+        let name = name.strip_prefix("--")?;
         Some((parse_port(digits).map(|port| DestinationAddr { host: None, port }), name))
     }
 
@@ -69,8 +72,8 @@ impl DestinationAddr {
         headers.remove(DESTINATION);
         let listener = headers.get(LISTENER).and_then(|listener| listener.to_str().ok()).unwrap_or_default();
         let (endpoint, Some(destination)) = split_relayed(listener) else { return Ok(None) };
-        let (endpoint, destination) =
-            (HeaderValue::from_str(endpoint), DestinationAddr::from_wire(destination)?);
+        let endpoint = HeaderValue::from_str(endpoint);
+        let destination = DestinationAddr::from_wire(destination)?;
         headers.insert(LISTENER, endpoint.map_err(|_| InvalidDestination("has an invalid endpoint"))?);
         Ok(Some(destination))
     }
@@ -135,8 +138,10 @@ pub(super) fn parse_name(text: &str) -> Result<Box<str>, InvalidDestination> {
 }
 
 pub(super) fn parse_port(text: &str) -> Result<u16, InvalidDestination> {
-    let port = text.parse().ok().filter(|_| !text.starts_with(['0', '+']));
-    port.ok_or(InvalidDestination("has an invalid port; use a number from 1 to 65535"))
+    match text.parse() {
+        Ok(port) if !text.starts_with(['0', '+']) => Ok(port),
+        _ => Err(InvalidDestination("has an invalid port; use a number from 1 to 65535")),
+    }
 }
 
 impl DestinationHost {

@@ -127,7 +127,8 @@ impl AgentFailure {
 
     /// The status, code, message and hint of this failure.
     pub const fn row(self) -> Row {
-        let (bad_request, bad_gateway) = (StatusCode::BAD_REQUEST, StatusCode::BAD_GATEWAY);
+        let bad_request = StatusCode::BAD_REQUEST;
+        let bad_gateway = StatusCode::BAD_GATEWAY;
         match self {
             AgentFailure::Framing(BadFraming::Length) => {
                 row(bad_request, "bad_request", "invalid content-length", "")

@@ -242,7 +242,8 @@ mod tests {
     }
 
     fn read(framing: Framing, bytes: &[u8], step: usize) -> Result<Read, BodyError> {
-        let (mut body, mut buffer) = (Decoder::new(framing), BytesMut::new());
+        let mut body = Decoder::new(framing);
+        let mut buffer = BytesMut::new();
         let mut read = Read { data: vec![], trailers: String::new(), rest: vec![], done: body.is_done() };
         let mut chunks = bytes.chunks(step);
         while !read.done {
@@ -264,7 +265,9 @@ mod tests {
             }
         }
         assert_eq!(read.done, body.is_done());
-        chunks.for_each(|chunk| buffer.extend_from_slice(chunk));
+        for chunk in chunks {
+            buffer.extend_from_slice(chunk);
+        }
         read.rest = buffer.to_vec();
         Ok(read)
     }
