@@ -65,7 +65,8 @@ impl Peek for Chunked<'_> {
 /// Regardless of read boundaries, the monitor agrees with a model that sees whole frames: on open streams, on
 /// incomplete heads, and on where a GOAWAY fits. A frame with the unused flag 0x80 is the server's.
 pub fn http2_frames(input: &[u8]) {
-    let (mut frames, mut rest) = (Vec::new(), input);
+    let mut frames = Vec::new();
+    let mut rest = input;
     // Too few for a flood, whose detection depends on time.
     while rest.len() >= 9 && frames.len() < 500 {
         let (frame, after) = rest.split_at(frame_length(rest).min(rest.len()));
@@ -73,8 +74,11 @@ pub fn http2_frames(input: &[u8]) {
         rest = after;
     }
     for step in [1, 7, usize::MAX] {
-        let (mut monitor, mut model) = (FrameMonitor::new(), Model::default());
-        PREFACE.chunks(step).for_each(|chunk| assert!(monitor.read(chunk).is_ok()));
+        let mut monitor = FrameMonitor::new();
+        let mut model = Model::default();
+        for chunk in PREFACE.chunks(step) {
+            assert!(monitor.read(chunk).is_ok());
+        }
         for run in frames.chunk_by(|a, b| is_outbound(a) == is_outbound(b)) {
             for chunk in run.concat().chunks(step) {
                 match is_outbound(run[0]) {
@@ -82,7 +86,9 @@ pub fn http2_frames(input: &[u8]) {
                     false => assert!(monitor.read(chunk).is_ok(), "reported as a flood"),
                 }
             }
-            run.iter().for_each(|frame| model.apply(frame));
+            for frame in run.iter() {
+                model.apply(frame);
+            }
             assert_eq!(monitor.is_idle(), model.open.is_empty());
             assert_eq!(monitor.has_request(), model.last_stream > 0);
             assert_eq!(monitor.partial_head_since().is_some(), model.is_in_head);
@@ -115,8 +121,10 @@ struct Model {
 impl Model {
     /// The types are DATA (0), HEADERS (1), RST_STREAM (3) and CONTINUATION (9).
     fn apply(&mut self, frame: &[u8]) {
-        let (kind, stream) = (frame[3], number(&frame[5..9]) & 0x7fff_ffff);
-        let (ends_stream, ends_headers) = (frame[4] & 1 != 0, frame[4] & 4 != 0);
+        let kind = frame[3];
+        let stream = number(&frame[5..9]) & 0x7fff_ffff;
+        let ends_stream = frame[4] & 1 != 0;
+        let ends_headers = frame[4] & 4 != 0;
         let is_truncated = frame.len() < frame_length(frame);
         if kind == 3 || is_outbound(frame) && kind <= 1 && ends_stream {
             self.open.remove(&stream);

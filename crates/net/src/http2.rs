@@ -132,10 +132,12 @@ impl FrameMonitor {
                     *last_stream = frame.stream;
                     open.insert(frame.stream);
                     control.refill(REQUEST_CREDIT);
-                    (*block, *awaits_continuation) = (None, !end_headers);
+                    *block = None;
+                    *awaits_continuation = !end_headers;
                 }
                 HEADERS => {
-                    (*block, *awaits_continuation) = (None, !end_headers);
+                    *block = None;
+                    *awaits_continuation = !end_headers;
                     spend(control, Reason::ControlFlood);
                 }
                 CONTINUATION => {
@@ -331,7 +333,8 @@ mod tests {
     async fn one_empty_frame_is_free_after_each_with_data() {
         let mut monitor = begun();
         monitor.read(&frame(HEADERS, END_HEADERS, 1, b"x")).unwrap();
-        let (message, empty) = (frame(DATA, 0, 1, b"small"), frame(DATA, 0, 1, &[]));
+        let message = frame(DATA, 0, 1, b"small");
+        let empty = frame(DATA, 0, 1, &[]);
         for _ in 0..10 * CONTROL_BURST {
             monitor.read(&[&message[..], &empty].concat()).unwrap();
         }
@@ -395,7 +398,8 @@ mod tests {
             assert!(monitor.has_request() && !monitor.is_idle() && monitor.partial_head_since().is_none());
             assert_eq!(monitor.control.left, CONTROL_BURST - 1, "in chunks of {at}");
             monitor.wrote(&frame(HEADERS, END_HEADERS, 1, b"abc"));
-            let (first, rest) = (frame(DATA, END_STREAM, 1, b"abc"), 10);
+            let first = frame(DATA, END_STREAM, 1, b"abc");
+            let rest = 10;
             monitor.wrote(&first[..rest]);
             assert_eq!(monitor.goaway(Code::NoError, ""), None, "in the middle of a frame");
             monitor.wrote(&first[rest..]);

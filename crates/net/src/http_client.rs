@@ -128,7 +128,8 @@ impl HttpClient {
 
     fn pools(&self) -> Result<Pools, HttpError> {
         let tls = self.tls.current().config;
-        let (mut pools, thread) = (self.pools.lock(), thread::current().id());
+        let mut pools = self.pools.lock();
+        let thread = thread::current().id();
         if let Some(current) = pools.get(&thread).filter(|pools| Arc::ptr_eq(&pools.tls, &tls)) {
             return Ok(current.clone());
         }
@@ -137,7 +138,8 @@ impl HttpClient {
             let policy = if self.follows_redirects { Policy::custom(redirect) } else { Policy::none() };
             builder.user_agent(USER_AGENT).referer(false).redirect(policy)
         };
-        let (proxied, direct) = (builder().build()?, builder().no_proxy().build()?);
+        let proxied = builder().build()?;
+        let direct = builder().no_proxy().build()?;
         Ok(pools.entry(thread).insert_entry(Pools { tls, proxied, direct }).get().clone())
     }
 }

@@ -127,7 +127,8 @@ impl Port {
             let _inside = on.enter();
             TcpListener::from_std(listener)?
         };
-        let (port, serve) = (self.clone(), Arc::new(serve));
+        let port = self.clone();
+        let serve = Arc::new(serve);
         let at = move |from| at(from).into();
         self.tasks.spawn_on(async move { port.run(listener, at, serve).await }, on);
         Ok(())
@@ -263,7 +264,8 @@ impl Port {
         // Fails only if the connection is already closed.
         let _ = stream.set_nodelay(true);
         let watch = permit.watch();
-        let (serve, Placement { on: to, held }) = (serve.clone(), at(from.ip()));
+        let serve = serve.clone();
+        let Placement { on: to, held } = at(from.ip());
         let task = if to.id() == Handle::current().id() {
             self.tasks.spawn(async move {
                 let _held = held;

@@ -176,7 +176,8 @@ fn parse_v1(line: &[u8]) -> Option<Option<SocketAddr>> {
 /// Parses a version 2 header from its version/command byte, its family/protocol byte and its payload.
 fn parse_v2(command: u8, family: u8, payload: &[u8]) -> Result<Option<SocketAddr>> {
     let client = |octets: usize| {
-        let (ip, port) = (payload.get(..octets)?, payload.get(2 * octets..2 * octets + 2)?);
+        let ip = payload.get(..octets)?;
+        let port = payload.get(2 * octets..2 * octets + 2)?;
         let ip =
             <[u8; 4]>::try_from(ip).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
         Some(client_addr(ip.ok()?, u16::from_be_bytes([port[0], port[1]])))

@@ -214,7 +214,8 @@ impl Conn {
     /// Drops the timers. Call it when another task takes over the connection: their wakers would keep the previous
     /// task's memory alive until they fire.
     pub fn drop_timers(&mut self) {
-        (self.read_timer, self.write_timer) = (None, None);
+        self.read_timer = None;
+        self.write_timer = None;
     }
 
     /// Multiplies the write timeout by `times`, for a client that may pause reading for longer.
@@ -249,8 +250,10 @@ impl Conn {
     pub fn abort(&mut self) {
         // If this fails, a normal close is the only option.
         let _ = self.io.tcp().set_zero_linger();
-        (self.read_ended, self.discard_writes, self.unframed, self.linger) =
-            (true, true, false, Linger::Done);
+        self.read_ended = true;
+        self.discard_writes = true;
+        self.unframed = false;
+        self.linger = Linger::Done;
     }
 
     /// Whether closing now could lose sent data because the client may still be sending. False if the connection was

@@ -30,10 +30,12 @@ impl AsyncRead for Conn {
             Poll::Ready(Ok(())) if buf.filled().len() == before => {
                 // A read into a full buffer also returns no bytes, but is not EOF.
                 this.client_closed = buf.remaining() > 0;
-                match this.write_error.filter(|_| this.client_closed) {
+                match this.write_error {
                     // The kernel reports a reset only once, and a write consumed it. A broken pipe follows a clean
                     // close.
-                    Some(reset) if reset != io::ErrorKind::BrokenPipe => Poll::Ready(Err(reset.into())),
+                    Some(reset) if this.client_closed && reset != io::ErrorKind::BrokenPipe => {
+                        Poll::Ready(Err(reset.into()))
+                    }
                     _ => Poll::Ready(Ok(())),
                 }
             }

@@ -322,7 +322,9 @@ impl Drop for Permit {
         limiter.per_address.release(*address);
         entry.guard.lock().take();
         limiter.open.fetch_sub(1, Relaxed);
-        limiter.budget.iter().for_each(|budget| budget.add_permits(1));
+        if let Some(budget) = &limiter.budget {
+            budget.add_permits(1);
+        }
         // Mark it, so that a concurrent abort does not leave `closing` incremented forever.
         if entry.mark_aborted(limiter.now()) {
             limiter.closing.fetch_sub(1, Release);
@@ -410,14 +412,15 @@ mod tests {
 
     #[test]
     fn ports_share_a_budget() {
-        let (budget, limits) =
-            (Arc::new(Semaphore::new(3)), LimiterConfig { max: 2, address_share: 1.0, reserve: 0 });
+        let budget = Arc::new(Semaphore::new(3));
+        let limits = LimiterConfig { max: 2, address_share: 1.0, reserve: 0 };
         let [one, other] =
             [(); 2].map(|()| Limiter::within(budget.clone(), limits, Arc::new(Counts::new("test"))));
         let fill = |limiter: &Arc<Limiter>| {
             std::iter::from_fn(|| limiter.enter(from("::1")).ok()).collect::<Vec<_>>()
         };
-        let (first, second) = (fill(&one), fill(&other));
+        let first = fill(&one);
+        let second = fill(&other);
         assert_eq!((first.len(), second.len(), other.open()), (2, 1, 1));
         drop((first, second));
         assert_eq!(budget.available_permits(), 3);
@@ -492,7 +495,9 @@ mod tests {
             assert!(limiter.open() <= 64 + limiter.eviction_batch(), "{} are open", limiter.open());
         }
         assert_eq!(limiter.counts().of(Reason::Full), 0);
-        flood.iter().for_each(tokio::task::JoinHandle::abort);
+        for task in &flood {
+            task.abort();
+        }
         for task in flood {
             let _ = task.await;
         }

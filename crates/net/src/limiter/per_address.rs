@@ -28,7 +28,8 @@ impl PerAddress {
     /// Returns the key to pass to [`PerAddress::release`], which is `None` for an exempt address. Fails if the address
     /// is at its limit.
     pub(super) fn take(&self, address: IpAddr, capacity: usize) -> Result<Option<IpAddr>, ()> {
-        let (Some(share), Some(address)) = (self.share, limit_key(address)) else { return Ok(None) };
+        let Some(share) = self.share else { return Ok(None) };
+        let Some(address) = limit_key(address) else { return Ok(None) };
         // However small the port, an address gets one connection.
         let max = ((capacity as f64 * share) as usize).max(1);
         let mut taken = self.taken[shard(address)].lock();

@@ -95,11 +95,13 @@ impl<I: AsyncWrite + Unpin> ShortQueue<I> {
             }
             self.credit = self.rate.quantum;
         }
-        let (mut slices, mut left) = ([IoSlice::new(&[]); 4], self.rate.quantum);
+        let mut slices = [IoSlice::new(&[]); 4];
+        let mut left = self.rate.quantum;
         let mut count = 0;
         for (slot, slice) in slices.iter_mut().zip(data.iter().filter(|slice| !slice.is_empty())) {
             *slot = IoSlice::new(&slice[..slice.len().min(left)]);
-            (left, count) = (left - slot.len(), count + 1);
+            left -= slot.len();
+            count += 1;
         }
         match &slices[..count] {
             [only] => Pin::new(&mut self.io).poll_write(cx, only),
@@ -177,7 +179,8 @@ mod tests {
     fn the_quantum_follows_the_line_but_not_an_idle_application() {
         let mut rate = Rate::new(MIN_QUANTUM, Instant::now());
         let mut after = |bytes_per_second, is_blocked: bool| {
-            (rate.bytes, rate.blocked_since) = (bytes_per_second, is_blocked.then_some(rate.began));
+            rate.bytes = bytes_per_second;
+            rate.blocked_since = is_blocked.then_some(rate.began);
             rate.update(rate.began + Duration::from_secs(1));
             rate.quantum
         };
@@ -196,9 +199,10 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         socket2::SockRef::from(&listener).set_recv_buffer_size(32 << 10).unwrap();
         let stream = crate::dial::connect([listener.local_addr().unwrap()], None).await.unwrap();
-        let (mut queue, mut peer) =
-            (ShortQueue::new(stream, |stream| Some(stream)), listener.accept().await.unwrap().0);
-        let (data, mut written) = ((0..4 << 20).map(|n| (n % 251) as u8).collect::<Vec<_>>(), 0);
+        let mut queue = ShortQueue::new(stream, |stream| Some(stream));
+        let mut peer = listener.accept().await.unwrap().0;
+        let data = (0..4 << 20).map(|n| (n % 251) as u8).collect::<Vec<_>>();
+        let mut written = 0;
         while let Ok(bytes) = tokio::time::timeout(3 * INTERVAL, queue.write(&data[written..])).await {
             written += bytes.unwrap();
         }

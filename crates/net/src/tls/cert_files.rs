@@ -38,7 +38,8 @@ struct Pair {
 impl CertFiles {
     /// Loads pairs of certificate and key files. Returns the source and its initial certificates.
     pub(super) fn load(paths: Vec<(PathBuf, PathBuf)>) -> Result<(CertFiles, CertSet), TlsError> {
-        let (mut pairs, mut certs) = (Vec::new(), Vec::new());
+        let mut pairs = Vec::new();
+        let mut certs = Vec::new();
         for (cert, key) in paths {
             let watcher = Mutex::new(FileWatcher::new([&cert, &key]));
             certs.push(Arc::new(certified_key(&cert, &key)?));
@@ -49,7 +50,8 @@ impl CertFiles {
 
     /// Updates `store` if any files changed. Invalid files are logged and ignored.
     pub(super) fn reload(&self, store: &CertStore) {
-        let (mut certs, mut changed) = (store.files.load().all.clone(), false);
+        let mut certs = store.files.load().all.clone();
+        let mut changed = false;
         for (pair, current) in self.0.iter().zip(&mut certs) {
             let cert = pair.cert.display();
             match pair.watcher.lock().reload_if_changed(|| certified_key(&pair.cert, &pair.key)) {
@@ -80,7 +82,8 @@ mod tests {
     fn a_renewed_certificate_is_served_and_an_invalid_one_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let pair = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let (first, second) = (pair(), pair());
+        let first = pair();
+        let second = pair();
         let [cert, key] = ["cert", "key"].map(|file| dir.path().join(file));
         let write = |cert_text: &str, pair: &rcgen::CertifiedKey<rcgen::KeyPair>| {
             rewrite(&cert, cert_text);

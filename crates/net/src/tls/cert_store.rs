@@ -213,15 +213,16 @@ mod tests {
     #[test]
     fn an_expired_certificate_gives_way_to_a_valid_wildcard() {
         let until = |year| {
-            let (mut params, key) =
-                (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+            let mut params = rcgen::CertificateParams::default();
+            let key = rcgen::KeyPair::generate().unwrap();
             params.not_after = rcgen::date_time_ymd(year, 1, 1);
             let chain = vec![params.self_signed(&key).unwrap().der().clone()];
             let key = key.serialize_der().try_into().unwrap();
             Arc::new(CertifiedKey::from_der(chain, key, &crate::tls::provider()).unwrap())
         };
         for (own, wildcard, serves_own) in [(2000, 2200, false), (2200, 2200, true), (2000, 2000, true)] {
-            let (store, own) = (CertStore::new(CertSet::new(Vec::new())), until(own));
+            let store = CertStore::new(CertSet::new(Vec::new()));
+            let own = until(own);
             store.managed.write().set("a.example.com", Some(own.clone()));
             store.managed.write().set("*.example.com", Some(until(wildcard)));
             assert_eq!(Arc::ptr_eq(&store.select(Some("a.example.com")).unwrap(), &own), serves_own);

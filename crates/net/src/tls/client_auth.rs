@@ -213,7 +213,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cas");
         let pair = || rcgen::generate_simple_self_signed(["client".to_owned()]).unwrap();
-        let (first, second) = (pair(), pair());
+        let first = pair();
+        let second = pair();
         std::fs::write(&path, first.cert.pem()).unwrap();
         let clients = LiveClientVerifier::load(path.clone()).unwrap();
         let accepts = |pair: &rcgen::CertifiedKey<rcgen::KeyPair>| {

@@ -68,7 +68,8 @@ pub(super) fn certified_key(cert: &Path, key: &Path) -> Result<CertifiedKey, Tls
 
 /// Loads a trust file, as trust anchors and as the certificates themselves.
 pub(super) fn trust_store(path: &Path) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), TlsError> {
-    let (mut roots, certificates) = (RootCertStore::empty(), certificates(path)?);
+    let mut roots = RootCertStore::empty();
+    let certificates = certificates(path)?;
     for (index, cert) in certificates.iter().enumerate() {
         let invalid =
             |e| TlsError::file(path, format!("certificate {} is not usable as a root: {e}", index + 1));

@@ -45,7 +45,8 @@ impl Pinned<'_> {
         if self.fields.has_alt_names {
             return verify_server_name(&ParsedCertificate::try_from(self.der)?, name);
         }
-        let (host, common_name) = (name.to_str(), self.fields.common_name.unwrap_or_default());
+        let host = name.to_str();
+        let common_name = self.fields.common_name.unwrap_or_default();
         let (host, pattern) = match (name, common_name.strip_prefix("*."), host.split_once('.')) {
             (ServerName::DnsName(_), Some(domain), Some((_, parent))) => (parent, domain),
             _ => (&*host, common_name),

@@ -188,7 +188,8 @@ impl ServerTls {
             let builder =
                 ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
             let mut config = builder.with_no_client_auth().with_cert_resolver(self.store.clone());
-            (config.ticketer, config.alpn_protocols) = (ticketer.clone(), alpn.clone());
+            config.ticketer = ticketer.clone();
+            config.alpn_protocols = alpn.clone();
             Ok::<_, TlsError>(Arc::new(config))
         };
         let verifier: Arc<dyn ClientCertVerifier> = match &self.clients {
@@ -267,7 +268,8 @@ impl ServerTls {
     pub async fn watch(self, stop: CancellationToken, on_client_cas: impl Fn()) {
         while stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_some() {
             // There may be thousands of files. This fails only if the runtime is shutting down.
-            let (files, store) = (self.files.clone(), self.store.clone());
+            let files = self.files.clone();
+            let store = self.store.clone();
             let _ = tokio::task::spawn_blocking(move || files.lock().reload(&store)).await;
             if self.reload_client_cas() {
                 on_client_cas();

@@ -36,7 +36,9 @@ impl<'a> Fields<'a> {
         let tbs = elements(elements(der).next()?.content).next().filter(|tbs| tbs.tag == SEQUENCE)?;
         // Skips the serial number, the signature algorithm and the issuer.
         let mut fields = elements(tbs.content).skip_while(|field| field.tag == VERSION).skip(3);
-        let (validity, subject, public_key) = (fields.next()?, fields.next()?, fields.next()?);
+        let validity = fields.next()?;
+        let subject = fields.next()?;
+        let public_key = fields.next()?;
         let mut validity = elements(validity.content).map(unix_time);
         let attributes = elements(subject.content).filter(|rdn| rdn.tag == SET).flat_map(children);
         let common_name = attributes.filter_map(|attribute| value_of(attribute, COMMON_NAME)).last();
@@ -86,7 +88,8 @@ fn unix_time(time: Element<'_>) -> Option<i64> {
         year => 2000 + year,
     };
     let pair = |at: usize| rest.get(at..at + 2)?.parse::<u8>().ok().map(i64::from);
-    let (month, day) = (pair(0)?, pair(2)?);
+    let month = pair(0)?;
+    let day = pair(2)?;
     // Counting years from March puts the leap day last.
     let (year, month) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
     let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469;
@@ -106,7 +109,8 @@ mod tests {
         let mut params = CertificateParams::new(["a.example".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, "b.example");
         // One UTCTime on a leap day, one GeneralizedTime.
-        (params.not_before, params.not_after) = (date_time_ymd(2024, 2, 29), date_time_ymd(2101, 3, 1));
+        params.not_before = date_time_ymd(2024, 2, 29);
+        params.not_after = date_time_ymd(2101, 3, 1);
         let der = params.self_signed(&key).unwrap().der().to_vec();
         let fields = Fields::parse(&der).unwrap();
         assert_eq!(fields.not_before, params.not_before.unix_timestamp());

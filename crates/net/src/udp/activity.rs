@@ -23,7 +23,9 @@ pub struct Activity {
 
 impl Activity {
     pub(super) fn new(port_has_reply: Arc<AtomicBool>) -> Activity {
-        let (started, is_open, has_reply) = (Instant::now(), AtomicBool::new(false), AtomicBool::new(false));
+        let started = Instant::now();
+        let is_open = AtomicBool::new(false);
+        let has_reply = AtomicBool::new(false);
         Activity { started, last: Mutex::new(started), is_open, has_reply, port_has_reply }
     }
 

@@ -58,7 +58,8 @@ struct Flow<T> {
 
 impl<T> Flow<T> {
     fn positions(&self) -> impl Iterator<Item = Position> + use<T> {
-        let (time, serial) = (self.indexed, self.serial);
+        let time = self.indexed;
+        let serial = self.serial;
         std::iter::once(None).chain(self.permit.address().map(Some)).map(move |group| (group, time, serial))
     }
 }
@@ -101,17 +102,22 @@ impl<T> FlowTable<T> {
         self.remove(&addrs);
         let client = addrs.client;
         let entered = self.limiter.enter(client).or_else(|reason| {
-            let group = Limiter::address_key(client.ip()).filter(|_| reason == Reason::AddressShare);
-            let oldest = self.longest_idle(group).filter(|_| may_evict()).ok_or(reason)?;
+            let group = if reason == Reason::AddressShare { Limiter::address_key(client.ip()) } else { None };
+            let oldest = self.longest_idle(group).ok_or(reason)?;
+            if !may_evict() {
+                return Err(reason);
+            }
             self.remove(&oldest);
             self.limiter.counts().record_silently(Reason::Evicted);
             self.limiter.enter(client)
         });
         let permit =
             entered.inspect_err(|reason| self.limiter.counts().record(*reason, &client.ip())).ok()?;
-        let (serial, activity) = (self.next_serial, Arc::new(Activity::new(self.has_reply.clone())));
+        let serial = self.next_serial;
+        let activity = Arc::new(Activity::new(self.has_reply.clone()));
         self.next_serial += 1;
-        let (indexed, value) = (activity.last(), start(FlowId { addrs, serial }, activity.clone()));
+        let indexed = activity.last();
+        let value = start(FlowId { addrs, serial }, activity.clone());
         let flow = Flow { value, serial, activity, indexed, permit };
         self.by_idle_time.extend(flow.positions().map(|position| (position, addrs)));
         Some(&self.flows.entry(addrs).or_insert(flow).value)
@@ -143,7 +149,8 @@ impl<T> FlowTable<T> {
     /// The longest idle flow that is not in use, of one address or of all.
     fn longest_idle(&mut self, group: Option<IpAddr>) -> Option<FlowAddrs> {
         let earliest = self.by_idle_time.first_key_value()?.0.1;
-        let (mut start, mut skipped) = (Bound::Included((group, earliest, 0)), 0);
+        let mut start = Bound::Included((group, earliest, 0));
+        let mut skipped = 0;
         // Each flow is reordered at most once, unless it gets datagrams meanwhile.
         for _ in 0..self.flows.len() + MAX_SKIPPED {
             let next = self.by_idle_time.range((start, Bound::Unbounded)).next();
@@ -246,7 +253,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_refused_client_waits_and_an_old_id_ends_nothing() {
-        let (mut table, client) = (table(2), "10.0.0.1:1");
+        let mut table = table(2);
+        let client = "10.0.0.1:1";
         let refused = table.admit(addrs(client), || true, |id, activity| (id, activity)).unwrap().0;
         table.ended(refused);
         assert!(send(&mut table, client).await.is_none());

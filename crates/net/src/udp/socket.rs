@@ -66,7 +66,8 @@ mod linux {
     /// Receives a datagram, and returns its length and its flow. Cancel safe.
     pub async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
         let receive = || {
-            let (mut buffers, mut control) = ([IoSliceMut::new(buffer)], [0; 64]);
+            let mut buffers = [IoSliceMut::new(buffer)];
+            let mut control = [0; 64];
             let message: nix::sys::socket::RecvMsg<'_, '_, SockaddrStorage> =
                 recvmsg(socket.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::empty())?;
             let from = message.address.ok_or(io::ErrorKind::InvalidData)?;
@@ -145,7 +146,8 @@ mod tests {
             }
             let server = bind(wildcard.parse().unwrap()).unwrap();
             let secondary = SocketAddr::from(([127, 0, 0, 2], server.local_addr().unwrap().port()));
-            let (client, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 8]);
+            let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            let mut buffer = [0; 8];
             client.send_to(b"ping", secondary).await.unwrap();
             let (_, flow) = receive(&server, &mut buffer).await.unwrap();
             try_send(&server, b"pong", flow).unwrap();

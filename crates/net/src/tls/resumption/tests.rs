@@ -36,13 +36,16 @@ fn pair() -> rcgen::CertifiedKey<rcgen::KeyPair> {
 
 impl Port {
     fn new(has_cas: bool) -> Port {
-        let (dir, pair) = (tempfile::tempdir().unwrap(), pair());
+        let dir = tempfile::tempdir().unwrap();
+        let pair = pair();
         let file = |name: &str, text: String| {
             std::fs::write(dir.path().join(name), text).unwrap();
             Some(dir.path().join(name))
         };
-        let (cert, key) = (file("cert", pair.cert.pem()), file("key", pair.signing_key.serialize_pem()));
-        let client_cas = file("cas", pair.cert.pem()).filter(|_| has_cas);
+        let cert = file("cert", pair.cert.pem());
+        let key = file("key", pair.signing_key.serialize_pem());
+        let cas = file("cas", pair.cert.pem());
+        let client_cas = if has_cas { cas } else { None };
         let tls = ServerTls::load(&ServerTlsConfig { cert, key, client_cas }).unwrap().unwrap();
         Port { acceptor: tls.acceptor(&[]).unwrap(), dir, tls }
     }
@@ -71,7 +74,8 @@ async fn handshake(acceptor: TlsAcceptor, client: &TlsConnector) -> Option<(Hand
     let (near, far) = tokio::io::duplex(1 << 16);
     let (client, server) =
         tokio::join!(client.connect("a.test".try_into().unwrap(), near), acceptor.accept(far));
-    let (mut client, mut server) = (client.ok()?, server.ok()?);
+    let mut client = client.ok()?;
+    let mut server = server.ok()?;
     // The tickets arrive before this byte.
     server.write_u8(0).await.unwrap();
     client.read_u8().await.unwrap();
@@ -93,7 +97,8 @@ async fn more_clients_resume_than_a_session_cache_holds() {
 #[tokio::test]
 async fn a_session_without_a_certificate_ends_when_one_is_requested() {
     for version in [&TLS12, &TLS13] {
-        let (port, other) = (Port::new(false), Port::new(true));
+        let port = Port::new(false);
+        let other = Port::new(true);
         let client = port.client(version);
         assert_eq!(port.visit(&client).await, Some((Full, false)));
         port.tls.request_client_certs(true);
