@@ -54,7 +54,8 @@ mod tests {
             }
             for background in ["back", "near", "chosen"] {
                 for text in ["text", "soft", "key", "good", "move", "bad", "worst"] {
-                    let (a, b) = (luminance(&colors[background]), luminance(&colors[text]));
+                    let a = luminance(&colors[background]);
+                    let b = luminance(&colors[text]);
                     let contrast = (a.max(b) + 0.05) / (a.min(b) + 0.05);
                     assert!(contrast >= 4.5, "{text} on {background}: {contrast:.2}");
                 }

@@ -60,7 +60,8 @@ impl ProcessMetrics {
         self.max_fds.set(fd_limit::limit().map_or(i64::MAX, value));
         let mut workers = 0;
         for (number, runtime) in runtimes.enumerate() {
-            let (number, runtime) = (number.to_string(), runtime.metrics());
+            let number = number.to_string();
+            let runtime = runtime.metrics();
             workers += runtime.num_workers();
             self.tasks.with_label_values(&[&number]).set(runtime.num_alive_tasks() as i64);
             self.queued.with_label_values(&[&number]).set(runtime.global_queue_depth() as i64);

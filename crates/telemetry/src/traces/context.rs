@@ -40,7 +40,8 @@ impl Context {
     }
 
     fn read(value: &[u8]) -> Option<Context> {
-        let (version, rest) = (value.get(..2)?, value.get(LENGTH..)?);
+        let version = value.get(..2)?;
+        let rest = value.get(LENGTH..)?;
         // Future versions may append fields.
         let valid = match version {
             b"00" => rest.is_empty(),
@@ -52,7 +53,8 @@ impl Context {
             return None;
         }
         let trace = u128::from(parse_hex(&value[3..19])?) << 64 | u128::from(parse_hex(&value[19..35])?);
-        let (span, flags) = (parse_hex(&value[36..52])?, parse_hex(&value[53..55])?);
+        let span = parse_hex(&value[36..52])?;
+        let flags = parse_hex(&value[53..55])?;
         (trace != 0 && span != 0).then_some(Context { trace, span, sampled: flags & SAMPLED != 0 })
     }
 

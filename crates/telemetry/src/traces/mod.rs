@@ -86,7 +86,8 @@ impl Traces {
 
     /// Like [`Traces::begin`], but never starts a new trace. For requests whose sampling a node has already decided.
     pub fn join(&self, caller: Option<Context>, name: impl FnOnce() -> SmolStr) -> Option<Recording> {
-        let (sink, caller) = (self.0.as_ref()?, caller.filter(|caller| caller.sampled)?);
+        let sink = self.0.as_ref()?;
+        let caller = caller.filter(|caller| caller.sampled)?;
         let parent = Parent { span: caller.span, remote: true };
         Some(Recording::new(sink, caller.child(), Some(parent), Kind::Server, name()))
     }
@@ -236,7 +237,8 @@ mod tests {
         root.event("plugin", Duration::from_millis(3), Vec::new());
         drop(child);
         drop(root);
-        let (child, root) = (spans.try_recv().expect("ended"), spans.try_recv().expect("ended"));
+        let child = spans.try_recv().expect("ended");
+        let root = spans.try_recv().expect("ended");
         assert_eq!(child.parent, Some(Parent { span: root.context.span, remote: false }));
         assert_eq!((child.kind, child.failure), (Kind::Client, Some("no_upstream")));
         assert_eq!((root.kind, root.failure, root.parent), (Kind::Server, None, None));
